@@ -164,7 +164,7 @@ pub(crate) async fn run(app: App) -> ExitOutcome {
         Ok(env) => {
             let outcome = app.command.run(&env).await;
             if outcome.is_ok() {
-                env.finish().await;
+                env.finish_discovery().await;
             }
             outcome
         }

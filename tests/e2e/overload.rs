@@ -79,7 +79,7 @@ impl Admin {
         let read = |path: PathBuf| fs_err::read_to_string(path).expect("it is there");
         let ca = certificate_from_pem(&read(dir.with_file_name("ca.pem"))).expect("a CA");
         let target =
-            ClusterTarget::user(&[cluster.address()], TrustAnchor::Ca(ca)).expect("a target");
+            ClusterTarget::for_user(&[cluster.address()], TrustAnchor::Ca(ca)).expect("a target");
         Self { target, token: read(dir.join("admin.token")).trim().parse().expect("a token") }
     }
 

@@ -116,8 +116,8 @@ fn ask(cluster: &Cluster, node: &str, worker: &str) -> Result<SecretsResponse, S
     let request = SecretsRequest { project: "default".into(), worker: worker.into() };
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
-        let target = ClusterTarget::agent(&[cluster.address()], &identity).expect("a target");
-        let answer = AgentClient::new(target.lazy()).secrets(request).await;
+        let target = ClusterTarget::for_agent(&[cluster.address()], &identity).expect("a target");
+        let answer = AgentClient::new(target.lazy_channel()).secrets(request).await;
         answer.map(tonic::Response::into_inner)
     })
 }

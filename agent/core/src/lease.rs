@@ -11,14 +11,14 @@ impl AgentCore {
     /// Handles the start of a session: acknowledgements from the previous session no longer count.
     pub(crate) fn on_connected(&mut self) {
         self.acked_heartbeat_ms = None;
-        self.has_session_set = false;
+        self.has_desired_set_in_session = false;
     }
 
     /// Handles the acknowledgement of a heartbeat sent at `sent_ms`: extends leases and starts
     /// exclusive workers that are ready.
     pub(crate) fn on_heartbeat_acked(&mut self, sent_ms: u64, effects: &mut Vec<CoreEffect>) {
         self.acked_heartbeat_ms = self.acked_heartbeat_ms.max(Some(sent_ms));
-        if !self.has_session_set {
+        if !self.has_desired_set_in_session {
             return;
         }
 
@@ -42,7 +42,7 @@ impl AgentCore {
         for (key, worker) in &self.workers {
             let is_active = matches!(worker.step, LifecycleStep::Starting | LifecycleStep::Running);
             if let Some(lease_ms) = worker.lease_ms
-                && (is_active && worker.is_desired && worker.stop.is_none())
+                && (is_active && worker.is_desired && worker.stop_request.is_none())
             {
                 let until_ms = acked_ms.saturating_add(lease_ms);
                 effects.push(CoreEffect::ExtendLease { key: key.clone(), until_ms });

@@ -88,7 +88,7 @@ pub enum CoreInput {
     /// The worker's outputs are in the store, or there are none to upload.
     Published { key: WorkerKey, outcome: Outcome },
     /// The worker's whole log is in the store, and that was acknowledged.
-    Sealed { key: WorkerKey },
+    LogSealed { key: WorkerKey },
     /// The worker ended long ago and its log is no longer wanted.
     Expired { key: WorkerKey },
 }

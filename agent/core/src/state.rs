@@ -11,9 +11,9 @@ use crate::{DesiredSetVersion, ReportedPhase, WorkerStatus};
 pub struct AgentCore {
     pub(crate) applied_version: DesiredSetVersion,
     /// Whether a set has been applied since startup. Until then, no worker counts as unlisted.
-    pub(crate) has_set: bool,
+    pub(crate) has_desired_set: bool,
     /// Whether a set has been applied in the current session.
-    pub(crate) has_session_set: bool,
+    pub(crate) has_desired_set_in_session: bool,
     /// Send time of the latest heartbeat acknowledged in this session.
     pub(crate) acked_heartbeat_ms: Option<u64>,
     pub(crate) workers: BTreeMap<WorkerKey, TrackedWorker>,
@@ -32,7 +32,7 @@ pub(crate) struct TrackedWorker {
     /// lists it.
     pub(crate) lease_ms: Option<u64>,
     /// The stop reason and grace period in ms, if the worker was asked to stop.
-    pub(crate) stop: Option<(String, u64)>,
+    pub(crate) stop_request: Option<(String, u64)>,
     /// Whether the last applied set lists the worker.
     pub(crate) is_desired: bool,
     /// Whether the worker's whole log is in the store.
@@ -66,8 +66,8 @@ impl AgentCore {
     pub fn new(applied_version: DesiredSetVersion) -> Self {
         Self {
             applied_version,
-            has_set: false,
-            has_session_set: false,
+            has_desired_set: false,
+            has_desired_set_in_session: false,
             acked_heartbeat_ms: None,
             workers: BTreeMap::new(),
             orphans: Vec::new(),
@@ -136,7 +136,7 @@ impl TrackedWorker {
             may_start: false,
             predecessor: None,
             lease_ms: None,
-            stop: None,
+            stop_request: None,
             is_desired: false,
             is_log_sealed: false,
             defers_log_close: false,

@@ -34,7 +34,7 @@ impl AgentCore {
             CoreInput::Wedged { key } => self.on_wedged(&key, &mut effects),
             CoreInput::Ended { key } => self.on_ended(&key, &mut effects),
             CoreInput::Published { key, outcome } => self.on_published(&key, outcome, &mut effects),
-            CoreInput::Sealed { key } => self.on_sealed(&key, &mut effects),
+            CoreInput::LogSealed { key } => self.on_sealed(&key, &mut effects),
             CoreInput::Expired { key } => {
                 if self.workers.get(&key).is_some_and(TrackedWorker::is_released) {
                     self.on_sealed(&key, &mut effects);
@@ -75,8 +75,8 @@ impl AgentCore {
             self.applied_version = set.version;
             effects.push(CoreEffect::Persist(set.version));
         }
-        self.has_set = true;
-        self.has_session_set = true;
+        self.has_desired_set = true;
+        self.has_desired_set_in_session = true;
 
         let tombstones: BTreeMap<&WorkerKey, &Tombstone> =
             set.tombstones.iter().map(|tombstone| (&tombstone.key, tombstone)).collect();
@@ -154,12 +154,12 @@ impl AgentCore {
             return;
         }
 
-        let was_stopping = match &worker.stop {
+        let was_stopping = match &worker.stop_request {
             // Every set repeats its tombstones; only a shorter grace period changes anything.
             Some((_, grace_ms)) if *grace_ms <= tombstone.grace_ms => return,
             previous => previous.is_some(),
         };
-        worker.stop = Some((tombstone.reason.clone(), tombstone.grace_ms));
+        worker.stop_request = Some((tombstone.reason.clone(), tombstone.grace_ms));
 
         match worker.step {
             LifecycleStep::Preparing if was_stopping => {}
@@ -185,7 +185,7 @@ impl AgentCore {
             return;
         };
         worker.port = port;
-        if let Some((reason, _)) = &worker.stop {
+        if let Some((reason, _)) = &worker.stop_request {
             let outcome = cancelled(reason);
             self.release_unstarted(key, outcome, effects);
             return;
@@ -220,8 +220,9 @@ impl AgentCore {
     /// acknowledged heartbeat.
     pub(crate) fn ready_workers(&self) -> Vec<WorkerKey> {
         let key_if_ready = |(key, worker): (&WorkerKey, &TrackedWorker)| {
-            let is_ready =
-                worker.step == LifecycleStep::Prepared && worker.may_start && worker.stop.is_none();
+            let is_ready = worker.step == LifecycleStep::Prepared
+                && worker.may_start
+                && worker.stop_request.is_none();
             (is_ready && self.has_free_resources(key)).then(|| key.clone())
         };
         self.workers.iter().filter_map(key_if_ready).collect()
@@ -235,7 +236,7 @@ impl AgentCore {
             )
         };
         let Some(worker) = self.worker_in_step(key, is_unstarted) else { return };
-        let outcome = match &worker.stop {
+        let outcome = match &worker.stop_request {
             Some((reason, _)) => cancelled(reason),
             None => outcome,
         };
@@ -247,7 +248,7 @@ impl AgentCore {
             return;
         };
         worker.step = LifecycleStep::Running;
-        let stop = worker.stop.clone();
+        let stop = worker.stop_request.clone();
 
         self.report(key, effects);
         effects.push(CoreEffect::Follow(key.clone()));
@@ -286,7 +287,7 @@ impl AgentCore {
     fn publish(&mut self, key: &WorkerKey, all_exited: bool, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get_mut(key) else { return };
         worker.step = LifecycleStep::Publishing { all_exited };
-        let stopped = worker.stop.is_some();
+        let stopped = worker.stop_request.is_some();
         self.report(key, effects);
         effects.push(CoreEffect::Publish { key: key.clone(), stopped });
     }
@@ -295,7 +296,7 @@ impl AgentCore {
         let Some(worker) = self.workers.get_mut(key) else { return };
         let LifecycleStep::Publishing { all_exited } = worker.step else { return };
 
-        let outcome = match (&worker.stop, outcome) {
+        let outcome = match (&worker.stop_request, outcome) {
             // The worker succeeded before the stop reached it, so the success stands.
             (_, Outcome::Succeeded) => Outcome::Succeeded,
             (Some((reason, _)), Outcome::Ended { .. }) => cancelled(reason),
@@ -343,14 +344,18 @@ impl AgentCore {
     /// desired set no longer lists it.
     fn remove_if_done(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get(key) else { return };
-        if worker.is_released() && worker.is_log_sealed && self.has_set && !worker.is_desired {
+        if worker.is_released()
+            && worker.is_log_sealed
+            && self.has_desired_set
+            && !worker.is_desired
+        {
             self.workers.remove(key);
             effects.push(CoreEffect::Remove(key.clone()));
         }
     }
 
     fn report_orphans(&mut self, effects: &mut Vec<CoreEffect>) {
-        if !self.has_set {
+        if !self.has_desired_set {
             return;
         }
 

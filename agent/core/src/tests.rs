@@ -111,7 +111,7 @@ fn worker_lifecycle_runs_from_desired_to_removed() {
     assert_eq!(env.take(), ["report Released"]);
     env.desired(set(6, &[]));
     assert_eq!(env.take(), ["persist 1/6"], "its log is not sealed yet");
-    env.tell(CoreInput::Sealed { key: only });
+    env.tell(CoreInput::LogSealed { key: only });
     assert_eq!(env.take(), ["remove"]);
 }
 
@@ -120,7 +120,7 @@ fn worker_directory_is_kept_until_worker_leaves_desired_set() {
     let mut env = CoreFixture::running(1, 5);
     env.tell(CoreInput::Ended { key: key(1) });
     env.tell(CoreInput::Published { key: key(1), outcome: Outcome::Succeeded });
-    env.tell(CoreInput::Sealed { key: key(1) });
+    env.tell(CoreInput::LogSealed { key: key(1) });
     env.take();
     env.desired(set(7, &[wanted(1)]));
     assert_eq!(env.take(), ["persist 1/7"], "the group has not heard of its end");
@@ -257,7 +257,7 @@ fn log_of_vanished_worker_is_closed_after_its_attempt_ends() {
         assert_eq!(env.take(), ["persist 1/1", "report Released"]);
         env.desired(set(2, &[])).desired(set(3, &[]));
         assert_eq!(env.take(), ["persist 1/2", "close", "persist 1/3"]);
-        env.tell(CoreInput::Sealed { key: key(1) });
+        env.tell(CoreInput::LogSealed { key: key(1) });
         assert_eq!(env.take(), ["remove"]);
     }
 }
@@ -304,7 +304,7 @@ fn f34_unkillable_worker_publishes_result_before_release() {
         assert_eq!(env.take(), Vec::<String>::new(), "published once");
         let failed = Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
         env.tell(CoreInput::Published { key: key(1), outcome: failed.clone() });
-        env.tell(CoreInput::Sealed { key: key(1) });
+        env.tell(CoreInput::LogSealed { key: key(1) });
         env.tell(CoreInput::Wedged { key: key(1) });
         assert_eq!(env.outcome(1), Some(failed.clone()));
         if ends_first {
@@ -426,7 +426,7 @@ fn answer(effect: &CoreEffect, fails: bool) -> Option<CoreInput> {
         CoreEffect::Publish { key, .. } => {
             Some(CoreInput::Published { key, outcome: Outcome::Succeeded })
         }
-        CoreEffect::CloseLog(key) => Some(CoreInput::Sealed { key }),
+        CoreEffect::CloseLog(key) => Some(CoreInput::LogSealed { key }),
         _ => None,
     }
 }
@@ -508,7 +508,7 @@ proptest! {
                 RandomAction::CarryOut(..) => continue,
                 RandomAction::End(n) => CoreInput::Ended { key: key(n) },
                 RandomAction::Wedge(n) => CoreInput::Wedged { key: key(n) },
-                RandomAction::Seal(n) => CoreInput::Sealed { key: key(n) },
+                RandomAction::Seal(n) => CoreInput::LogSealed { key: key(n) },
             };
             for effect in core.step(input) {
                 match &effect {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use runyard_pipeline::{Preparation, PreparationStep, Source, variable_suffix};
 use runyard_remote::{RemoteClient, RemoteError, RemoteErrorKind, RemoteManifest};
-use runyard_text::{plain, shorten};
+use runyard_text::{escape_controls, shorten};
 use runyard_types::{ByteSize, Cause};
 
 use crate::fault::WorkerFailure;
@@ -29,7 +29,7 @@ const PROGRESS_INTERVAL_BYTES: u64 = 256 << 20;
 /// Runs the built-in stage that the file `definition` describes, and returns the exit status.
 pub fn built_in_stage_main(definition: &Path) -> u8 {
     let Err(WorkerFailure { cause, reason }) = run(definition) else { return 0 };
-    let reason = plain(&reason);
+    let reason = escape_controls(&reason);
     // If either write fails, the exit status still reports the failure.
     let _ = writeln!(std::io::stderr(), "error: {reason}");
     let _ = write_output_value(ERROR_VALUE, &shorten(&reason, ERROR_CHARS_MAX));
@@ -40,7 +40,7 @@ pub fn built_in_stage_main(definition: &Path) -> u8 {
 fn run(definition: &Path) -> Result<(), WorkerFailure> {
     let definition = fs_err::read(definition).map_err(host_error)?;
     let preparation: Preparation = serde_json::from_slice(&definition).map_err(|error| {
-        WorkerFailure::error(format!(
+        WorkerFailure::system_error(format!(
             "cannot read the stage ({error}); run `runyard nodes upgrade`"
         ))
     })?;
@@ -53,7 +53,7 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
     let summary = match preparation.step {
         PreparationStep::Pin => {
             let Source::Remote(remote) = source else {
-                return Err(WorkerFailure::error(format!("{source} cannot be pinned")));
+                return Err(WorkerFailure::system_error(format!("{source} cannot be pinned")));
             };
             let manifest = runtime.block_on(client.pin(remote, include)).map_err(remote_error)?;
 
@@ -61,8 +61,8 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
             fs_err::create_dir(folder).map_err(host_error)?;
             fs_err::write(folder.join(RemoteManifest::FILE_NAME), manifest.to_bytes())
                 .map_err(host_error)?;
-            write_output_value(Preparation::PIN_VALUE, &manifest.pin())?;
-            format!("pinned at {}", manifest.pin())
+            write_output_value(Preparation::PIN_VALUE, &manifest.content_id())?;
+            format!("pinned at {}", manifest.content_id())
         }
         PreparationStep::Verify => {
             runtime.block_on(client.verify(&read_manifest()?, include)).map_err(remote_error)?;
@@ -92,30 +92,30 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
 }
 
 fn check(preparation: &Preparation) -> Result<(), WorkerFailure> {
-    let files =
-        input_path(Preparation::FILES).ok_or_else(|| WorkerFailure::error("no files to check"))?;
+    let files = input_path(Preparation::FILES)
+        .ok_or_else(|| WorkerFailure::system_error("no files to check"))?;
     let report = runyard_tables::run_checks(&files, &preparation.input.checks);
     report.passed.iter().for_each(|line| log(&format!("passed: {line}")));
 
     if report.failures.is_empty() {
         Ok(())
     } else {
-        Err(WorkerFailure::failure(report.failures.join("; ")))
+        Err(WorkerFailure::user_failure(report.failures.join("; ")))
     }
 }
 
 /// Reads the stage's manifest. For mounted data, replaces its source with the mount path that the
 /// agent has checked against its allowlist.
 fn read_manifest() -> Result<RemoteManifest, WorkerFailure> {
-    let folder =
-        input_path(Preparation::MANIFEST).ok_or_else(|| WorkerFailure::error("no manifest"))?;
+    let folder = input_path(Preparation::MANIFEST)
+        .ok_or_else(|| WorkerFailure::system_error("no manifest"))?;
     let bytes = fs_err::read(folder.join(RemoteManifest::FILE_NAME)).map_err(host_error)?;
     let mut manifest = RemoteManifest::from_bytes(&bytes).map_err(remote_error)?;
 
     match input_path(Preparation::FILES) {
         Some(mount) => manifest.source = format!("mount:{}", mount.display()),
         None if manifest.source.starts_with("mount:") => {
-            return Err(WorkerFailure::failure(
+            return Err(WorkerFailure::user_failure(
                 "the version's manifest is of a mount, but the version is not; add it again",
             ));
         }
@@ -130,30 +130,30 @@ fn input_path(name: &str) -> Option<PathBuf> {
 
 fn write_output_value(name: &str, value: &str) -> Result<(), WorkerFailure> {
     let path = std::env::var_os("RUNYARD_OUTPUT").unwrap_or_default();
-    fs_err::write(path, format!("{name}={}\n", plain(value))).map_err(host_error)
+    fs_err::write(path, format!("{name}={}\n", escape_controls(value))).map_err(host_error)
 }
 
 fn log(line: &str) {
     // A log that cannot be written is no reason to fail.
-    let _ = writeln!(std::io::stdout(), "{}", plain(line));
+    let _ = writeln!(std::io::stdout(), "{}", escape_controls(line));
 }
 
 fn host_error(error: std::io::Error) -> WorkerFailure {
-    WorkerFailure::with_cause_chain(&error)
+    WorkerFailure::system_error_from(&error)
 }
 
 /// Classifies an error. A server may recover and another node may have disk space, so those are
 /// retried.
 fn remote_error(error: RemoteError) -> WorkerFailure {
     match error.kind() {
-        RemoteErrorKind::Denied => WorkerFailure::failure(format!(
+        RemoteErrorKind::Denied => WorkerFailure::user_failure(format!(
             "{error}. A run's credentials are the project's secrets: `runyard secrets set NAME`"
         )),
-        RemoteErrorKind::Disk => WorkerFailure::error(error.to_string()),
+        RemoteErrorKind::Disk => WorkerFailure::system_error(error.to_string()),
         // Unlike the coordinator and the CLI, a stage does not get AWS_CA_BUNDLE.
-        _ if error.is_transient() => WorkerFailure::error(
+        _ if error.is_transient() => WorkerFailure::system_error(
             error.to_string().replace("AWS_CA_BUNDLE", "the agent's SSL_CERT_FILE"),
         ),
-        _ => WorkerFailure::failure(error.to_string()),
+        _ => WorkerFailure::user_failure(error.to_string()),
     }
 }

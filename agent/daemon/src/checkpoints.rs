@@ -15,8 +15,8 @@ mod status;
 pub(crate) use context::{CheckpointContext, CheckpointedWorker};
 pub(crate) use restore::restore;
 pub(crate) use save_request::{
-    SaveReason, checkpoint_before_time_limit, record_termination, requested_save_reason,
-    save_and_exit,
+    SaveReason, checkpoint_before_time_limit, record_termination, request_save_and_exit,
+    requested_save_reason,
 };
 
 use std::sync::Arc;
@@ -52,13 +52,13 @@ fn saves_folder(spec: &WorkerSpec) -> bool {
 pub(crate) async fn watch_checkpoints(ctx: &Arc<CheckpointContext>) {
     loop {
         let scan_interval = match &*ctx.worker.watcher().lock().await {
-            Some(CheckpointWatcher::Folder(folder)) => folder.pause(),
+            Some(CheckpointWatcher::Folder(folder)) => folder.scan_interval(),
             _ => POLL_INTERVAL,
         };
         // Cancel-safe: a timer and a watched value.
         tokio::select! {
             () = tokio::time::sleep(scan_interval) => {}
-            () = ctx.ended() => return,
+            () = ctx.wait_until_finished() => return,
         }
         save_checkpoints(ctx).await;
     }
@@ -79,12 +79,12 @@ pub(crate) async fn save_checkpoints(ctx: &Arc<CheckpointContext>) {
             if let Some(dir) = &dir {
                 let empty_dir_warning = || {
                     if dir.saved_checkpoints().is_empty() {
-                        status::nothing_written(ctx)
+                        status::nothing_written_warning(ctx)
                     } else {
                         None
                     }
                 };
-                let warning = dir.warning().or_else(empty_dir_warning).unwrap_or_default();
+                let warning = dir.current_warning().or_else(empty_dir_warning).unwrap_or_default();
                 status::report(ctx, CheckpointStatus { warning, ..Default::default() });
             }
             dir.map(CheckpointWatcher::Entries)
@@ -138,7 +138,7 @@ async fn save_entries(
             Err(fault) => {
                 tracing::warn!(worker = %ctx.key, step = checkpoint.step, reason = fault.reason, "failed to save checkpoint");
                 if dir.is_unchanged(&checkpoint) {
-                    dir.refuse(&checkpoint, &fault.reason);
+                    dir.record_refusal(&checkpoint, &fault.reason);
                 } else {
                     dir.skip_checkpoint(&checkpoint);
                 }
@@ -165,7 +165,7 @@ fn adopt(ctx: &CheckpointContext) -> Option<CheckpointWatcher> {
         return Some(CheckpointWatcher::Folder(Box::new(FolderWatcher::adopt(ctx, path))));
     }
 
-    let dir = CheckpointDir::adopt(&ctx.work, path, &ctx.worker_dir);
+    let dir = CheckpointDir::adopt(&ctx.work_dir, path, &ctx.worker_dir);
     let saved_checkpoints = dir.saved_checkpoints();
     if !saved_checkpoints.is_empty() {
         ctx.outbox.update_later(&ctx.key, |report| report.checkpoints = saved_checkpoints);
@@ -179,19 +179,20 @@ async fn publish(
     checkpoint: &CompletedCheckpoint,
 ) -> Result<SavedCheckpoint, WorkerFailure> {
     let name = RelPath::parse(&checkpoint.step)
-        .map_err(|error| WorkerFailure::failure(error.to_string()))?;
-    let root = Arc::new(dir.open().map_err(|error| WorkerFailure::failure(error_chain(&error)))?);
+        .map_err(|error| WorkerFailure::user_failure(error.to_string()))?;
+    let root =
+        Arc::new(dir.open().map_err(|error| WorkerFailure::user_failure(error_chain(&error)))?);
     let source = root.clone();
     let worker_dir = ctx.worker_dir.clone();
     let step = name.clone();
     let pinned = blocking(move || PinnedCheckpoint::new(&source, &step, &worker_dir)).await??;
-    let changed = || WorkerFailure::failure("it was replaced or removed");
+    let changed = || WorkerFailure::user_failure("it was replaced or removed");
     if !dir.is_unchanged(checkpoint) {
         return Err(changed());
     }
 
     let listing = pinned.as_ref().map(|(_, listing)| listing.clone());
-    let upload_warning = status::UploadWarning::new(ctx, &checkpoint.step);
+    let upload_warning = status::UploadFailureReporter::new(ctx, &checkpoint.step);
     let label = format!("checkpoint {}", checkpoint.step);
     let names = [name];
     let publish = async move |uploader: Uploader| {

@@ -32,7 +32,7 @@ impl CoordinatorClient {
     }
 
     /// Returns a client for the blobs of `project`.
-    pub(crate) fn remote(&self, project: &ProjectName) -> RemoteStore {
+    pub(crate) fn remote_store(&self, project: &ProjectName) -> RemoteStore {
         RemoteStore::new(self.channels.bulk(), project.clone())
     }
 }

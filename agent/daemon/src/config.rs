@@ -44,7 +44,7 @@ pub struct AgentConfig {
     /// Coordinator addresses, as `host:port`. May be empty if the agent has joined before.
     pub addresses: Vec<String>,
     /// The token for joining the cluster on first start. Ignored once the agent has an identity.
-    pub join: Option<JoinToken>,
+    pub join_token: Option<JoinToken>,
     /// The node's name.
     pub node: NodeName,
     /// Number of simulated devices to offer instead of the host's real ones.
@@ -71,13 +71,13 @@ pub struct AgentConfig {
     /// The address that serves `/metrics`, without authentication. `None` disables it.
     pub metrics: Option<SocketAddr>,
     /// Interval between health checks of a GPU. `None` disables the checks.
-    pub gpu_checks: Option<Duration>,
+    pub gpu_check_interval: Option<Duration>,
     /// The users that stages run as when they are host processes. Any user other than the agent's
     /// own requires root.
     pub stage_users: StageUsers,
     /// When this host goes away, for example at the end of a Slurm job, in ms since the Unix epoch.
     /// 0 means never.
-    pub until_ms: u64,
+    pub available_until_ms: u64,
     /// Host directories under which `mount:` inputs are allowed.
     pub mounts: Vec<PathBuf>,
     /// Size limit in bytes for the cache of inputs and code. Python environments and framework
@@ -94,14 +94,14 @@ pub struct AgentConfig {
     pub workers_cgroup: Option<String>,
     /// Cancel this when the host is about to shut down. The cluster drains the node, and the agent
     /// then exits.
-    pub leave: CancellationToken,
+    pub drain_and_exit: CancellationToken,
     /// Publishes the agent's phase. The code that supervises the process subscribes to it.
     pub phase: watch::Sender<AgentPhase>,
     /// The buffer from which the agent's log is served through the coordinator. The code that sets
     /// up logging writes to a clone.
     pub log: AgentLogBuffer,
     /// The function that syncs workers' files to disk. Tests replace it to delay syncs.
-    pub sync: SyncFile,
+    pub sync_file: SyncFile,
     /// Receives the binaries that the cluster wants this node to upgrade to; the receiver records
     /// the outcome ([`crate::UpgradeRecord`]). `None` if the host's administrator upgrades the
     /// agent manually.
@@ -110,7 +110,7 @@ pub struct AgentConfig {
     pub version: String,
     /// The binary to run as a shim; its `main` must call [`crate::dispatch`] first. `None` uses the
     /// current binary.
-    pub exe: Option<PathBuf>,
+    pub shim_exe: Option<PathBuf>,
 }
 
 impl AgentConfig {
@@ -120,7 +120,7 @@ impl AgentConfig {
         Self {
             state_dir,
             addresses,
-            join: None,
+            join_token: None,
             node,
             simulated_devices: None,
             cpu: None,
@@ -133,21 +133,21 @@ impl AgentConfig {
             gateway_certificate: None,
             gateway_url: None,
             metrics: None,
-            gpu_checks: Some(DEFAULT_GPU_CHECK_INTERVAL),
+            gpu_check_interval: Some(DEFAULT_GPU_CHECK_INTERVAL),
             stage_users: StageUsers::default(),
-            until_ms: 0,
+            available_until_ms: 0,
             mounts: Vec::new(),
             cache_bytes: 20 << 30,
             cache_age: Some(DEFAULT_CACHE_AGE),
             environments: None,
             workers_cgroup: None,
-            leave: CancellationToken::new(),
+            drain_and_exit: CancellationToken::new(),
             phase: watch::Sender::default(),
             log: AgentLogBuffer::default(),
-            sync: crate::host::sync,
+            sync_file: crate::host::sync,
             upgrades: None,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            exe: None,
+            shim_exe: None,
         }
     }
 

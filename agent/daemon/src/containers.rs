@@ -112,8 +112,8 @@ impl ContainerManager {
     }
 
     /// Returns the engine name reported to the scheduler, or an empty string if there is no engine.
-    pub(crate) fn name(&self) -> String {
-        self.engine.borrow().as_ref().map(ContainerEngine::name).unwrap_or_default()
+    pub(crate) fn engine_name(&self) -> String {
+        self.engine.borrow().as_ref().map(ContainerEngine::name_and_version).unwrap_or_default()
     }
 
     /// Returns a description of the engine for users.
@@ -127,7 +127,7 @@ impl ContainerManager {
     pub(crate) fn engine(&self) -> Result<ContainerEngine, WorkerFailure> {
         let engine = self.engine.borrow().clone();
         engine.map_err(|error| {
-            WorkerFailure::error(format!("containers are unavailable on this node: {error}"))
+            WorkerFailure::system_error(format!("containers are unavailable on this node: {error}"))
         })
     }
 
@@ -205,9 +205,9 @@ fn summarize_check(engine: &ContainerEngine, start: ContainerStartCheck, gpus: u
 
 fn pull_failure(error: &ImagePullError) -> WorkerFailure {
     if error.is_user_error() {
-        WorkerFailure::failure(error_chain(error))
+        WorkerFailure::user_failure(error_chain(error))
     } else {
-        WorkerFailure::with_cause_chain(error)
+        WorkerFailure::system_error_from(error)
     }
 }
 

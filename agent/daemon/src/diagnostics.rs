@@ -19,7 +19,7 @@ use runyard_runtime::{Account, Isolation, Launcher};
 use runyard_support::{error_chain, wall_ms};
 use runyard_transport::task::{BlockingError, blocking};
 
-pub use host::{check_open_files, check_python, first_line};
+pub use host::{check_open_files, check_python, first_output_line};
 
 use crate::client::CoordinatorClient;
 use crate::config::AgentConfig;
@@ -61,12 +61,12 @@ pub async fn check_host(dir: &Path) -> Vec<HostCheck> {
 
     let node_name = "";
     let devices_config = runyard_devices::DevicesConfig {
-        records: Some(dir.join(DEVICES_FILE)),
+        health_records_file: Some(dir.join(DEVICES_FILE)),
         is_read_only: true,
         ..runyard_devices::DevicesConfig::from_environment(node_name)
     };
     let devices = match blocking(move || DeviceManager::open(&devices_config)).await {
-        Ok(opened) => opened.map(Arc::new).map_err(|error| gpus::unusable_driver(&error)),
+        Ok(opened) => opened.map(Arc::new).map_err(|error| gpus::unusable_driver_check(&error)),
         Err(error) => Err(task_failure("GPUs", &error)),
     };
     let manager = devices.clone().ok();
@@ -194,7 +194,7 @@ fn probe_isolation() -> HostCheck {
 
 fn check_isolation(isolation: &Isolation) -> HostCheck {
     let guarantees = isolation.cleanup_guarantee();
-    match isolation.missing.as_slice() {
+    match isolation.missing_features.as_slice() {
         [] => HostCheck::ok("isolation", guarantees),
         missing => HostCheck::warn(
             "isolation",
@@ -232,7 +232,7 @@ async fn check_stage_users(names: Vec<String>) -> Option<HostCheck> {
 fn check_mounts(folders: &[PathBuf], users: &StageUsers) -> HostCheck {
     let can_open = |folder: &Path| fs_err::read_dir(folder).is_ok();
     let is_readable = |folder: &Path| {
-        users.distinct().into_iter().any(|user| match user {
+        users.distinct_users().into_iter().any(|user| match user {
             Some(user) => {
                 user.with_fs_identity(|| can_open(folder)).unwrap_or_else(|_| can_open(folder))
             }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 pub enum AgentError {
     /// Another agent holds the lock on the state directory.
     #[error("another agent is using `{}`; stop it, or give this agent its own state directory", .0.display())]
-    Locked(PathBuf),
+    StateDirLocked(PathBuf),
     /// The state directory is a copy of another one on this host.
     #[error(
         "`{}` is a copy of `{original}` made since the last boot: an agent using it would treat the \
@@ -16,7 +16,7 @@ pub enum AgentError {
          If the directory was moved and no agent runs at the old path, remove `{}` and try again",
         path.display(), marker.display()
     )]
-    Copied {
+    StateDirCopied {
         /// The state directory.
         path: PathBuf,
         /// The directory that it was copied from.
@@ -88,7 +88,7 @@ pub enum AgentError {
     OtherCluster(PathBuf),
     /// The cluster rejected the join request.
     #[error("failed to join the cluster: {0}")]
-    Refused(String),
+    JoinRefused(String),
     /// The cluster already has a node with this name, so a different token would not help.
     #[error("failed to join the cluster: {0}")]
     NameTaken(String),

@@ -33,7 +33,7 @@ use tonic::Streaming;
 
 pub(crate) use capture::{CapturedOutput, capture_in_worker, capture_on_host};
 use process::{ExecControl, ExecProcess};
-pub(crate) use unattended::exit_code_of;
+pub(crate) use unattended::run_for_exit_code;
 
 use crate::client::CoordinatorClient;
 use crate::containers::ContainerManager;
@@ -95,19 +95,24 @@ async fn open_streams(
 
     let (handle, paths) = (job.clone(), ctx.paths.clone());
     let worker = blocking(move || {
-        let shim = handle.shim(&paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        let shim = handle
+            .open_shim_dir(&paths)
+            .map_err(|error| WorkerFailure::system_error_from(&error))?;
         let running = shim
             .filter(|worker| worker.state().is_ok_and(|state| state == WorkerDirState::Running));
         let worker = running
-            .ok_or_else(|| WorkerFailure::failure(format!("{} is not running", handle.key)))?;
+            .ok_or_else(|| WorkerFailure::user_failure(format!("{} is not running", handle.key)))?;
 
         // A shim without isolation runs only a client, such as `docker run`, so a command beside it
         // would have access to the bare host. A container is entered through its engine instead.
-        let shim_spec = worker.spec().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        let shim_spec = worker.spec().map_err(|error| WorkerFailure::system_error_from(&error))?;
         match shim_spec.isolation {
-            IsolationMode::None if handle.spec().image.is_empty() => Err(WorkerFailure::failure(
-                format!("{} has no isolated environment to enter", handle.key),
-            )),
+            IsolationMode::None if handle.spec().image.is_empty() => {
+                Err(WorkerFailure::user_failure(format!(
+                    "{} has no isolated environment to enter",
+                    handle.key
+                )))
+            }
             IsolationMode::None | IsolationMode::Auto | IsolationMode::User => {
                 Ok((worker, published_port(&shim_spec.argv)))
             }
@@ -122,8 +127,8 @@ async fn open_streams(
             // May block: for a container, the stage's environment is found by scanning all
             // processes.
             let command = blocking(move || {
-                let command = process::command(&ctx, &job, &worker, &exec);
-                command.map(|command| (command, exec.terminal)).map_err(WorkerFailure::failure)
+                let command = process::build_command(&ctx, &job, &worker, &exec);
+                command.map(|command| (command, exec.terminal)).map_err(WorkerFailure::user_failure)
             });
             let ((command, container_processes), size) =
                 WorkerFailure::flatten(command.await).map_err(|fault| fault.reason)?;
@@ -204,7 +209,7 @@ impl ExecStreams {
         let relay_input = async {
             tokio::select! {
                 // A command may close its stdin and keep running.
-                _ = flow_control::write(input_reader, input, &sender, acknowledge) => {}
+                _ = flow_control::copy_and_acknowledge(input_reader, input, &sender, acknowledge) => {}
                 () = exited.cancelled() => {}
             }
         };

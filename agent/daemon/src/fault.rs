@@ -13,18 +13,18 @@ pub(crate) struct WorkerFailure {
 
 impl WorkerFailure {
     /// Creates a failure caused by the user's code or files.
-    pub(crate) fn failure(reason: impl Into<String>) -> Self {
+    pub(crate) fn user_failure(reason: impl Into<String>) -> Self {
         Self { cause: Cause::Failure, reason: reason.into() }
     }
 
     /// Creates a failure caused by the machine or by Runyard.
-    pub(crate) fn error(reason: impl Into<String>) -> Self {
+    pub(crate) fn system_error(reason: impl Into<String>) -> Self {
         Self { cause: Cause::Error, reason: reason.into() }
     }
 
     /// Like [`Self::system_error`], with the error's whole chain of causes as the message.
-    pub(crate) fn with_cause_chain(error: &dyn std::error::Error) -> Self {
-        Self::error(error_chain(error))
+    pub(crate) fn system_error_from(error: &dyn std::error::Error) -> Self {
+        Self::system_error(error_chain(error))
     }
 
     /// Returns the result of a blocking task that can fail. A panic becomes a failure too.
@@ -39,6 +39,6 @@ impl WorkerFailure {
 
 impl From<BlockingError> for WorkerFailure {
     fn from(error: BlockingError) -> Self {
-        Self::error(format!("internal agent error: {error}"))
+        Self::system_error(format!("internal agent error: {error}"))
     }
 }

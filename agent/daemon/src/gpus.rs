@@ -3,5 +3,5 @@
 mod checks;
 mod inventory;
 
-pub(crate) use checks::{check_after_work, check_idle_devices};
+pub(crate) use checks::{check_idle_devices, self_test_released_devices};
 pub(crate) use inventory::inventory;

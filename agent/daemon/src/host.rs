@@ -6,7 +6,7 @@ mod fsync;
 mod interfaces;
 mod memory;
 
-pub(crate) use async_fd::readable;
+pub(crate) use async_fd::register_readable;
 pub(crate) use disk_space::{DiskUsage, file_system_device, free_bytes, used_bytes};
 pub(crate) use fsync::sync;
 pub use fsync::{SyncFile, SyncScope};

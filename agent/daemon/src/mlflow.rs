@@ -46,7 +46,7 @@ pub(crate) struct MlflowContext {
     pub(crate) client: Arc<CoordinatorClient>,
     pub(crate) tasks: TaskSpawner,
     /// Has [`REQUESTS_MAX`] permits.
-    pub(crate) requests: Arc<Semaphore>,
+    pub(crate) request_permits: Arc<Semaphore>,
 }
 
 /// Answers one request. The client's own credentials, which are meant for another server, are
@@ -78,7 +78,7 @@ async fn forward(
 
     // The semaphores are never closed.
     let worker_permit = job.mlflow_requests.clone().acquire_owned().await.ok();
-    let permits = [worker_permit, ctx.requests.clone().acquire_owned().await.ok()];
+    let permits = [worker_permit, ctx.request_permits.clone().acquire_owned().await.ok()];
     if path_and_query.starts_with("/api/2.0/mlflow-artifacts/") {
         return tunnel::transfer_artifact(ctx, &head, body, permits).await;
     }
@@ -118,7 +118,7 @@ fn has_only_system_metrics(request: &[u8]) -> bool {
 fn authenticate<'a>(ctx: &MlflowContext, uri: &'a Uri) -> Option<(Arc<WorkerHandle>, &'a str)> {
     let path = uri.path_and_query()?.as_str().strip_prefix('/')?;
     let (secret, rest) = path.split_at(path.find('/')?);
-    let job = ctx.registry.find_by_uid(ctx.access.verifier(secret)?)?;
+    let job = ctx.registry.find_by_unique_name(ctx.access.secret_verifier(secret)?)?;
     (!job.is_finished()).then_some((job, rest))
 }
 

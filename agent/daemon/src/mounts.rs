@@ -78,7 +78,7 @@ impl MountScanner {
             let thread = std::thread::Builder::new().name("survey".into()).spawn(run_scans);
             if let Err(error) = thread {
                 // Empty the queue. Dropping its senders fails the requests that joined meanwhile.
-                while self.queues.next(mount).is_some() {}
+                while self.queues.start_next_scan(mount).is_some() {}
                 return Err(format!("failed to start the scan thread: {error}"));
             }
         }
@@ -108,7 +108,7 @@ impl MountScanner {
                 });
                 current.send_replace(Some(result));
             }
-            sender = self.queues.next(mount);
+            sender = self.queues.start_next_scan(mount);
         }
     }
 }
@@ -178,7 +178,7 @@ pub(crate) async fn handle_scan_request(
         let (digest, error_message, shared) = match result {
             None => Default::default(),
             Some(Ok(fingerprint)) => {
-                (fingerprint.digest.to_string(), String::new(), fingerprint.shared)
+                (fingerprint.digest.to_string(), String::new(), fingerprint.is_on_network_fs)
             }
             Some(Err(reason)) => (String::new(), reason, false),
         };

@@ -99,7 +99,7 @@ impl ReportOutbox {
     }
 
     /// Returns the number of workers in each phase.
-    pub(crate) fn phases(&self) -> BTreeMap<Phase, u64> {
+    pub(crate) fn count_by_phase(&self) -> BTreeMap<Phase, u64> {
         self.with_state(|state| {
             let mut phases = BTreeMap::new();
             for report in state.reports.values() {

@@ -36,14 +36,18 @@ pub(crate) struct ResolvedPythonEnv {
     pub(crate) path: PathBuf,
     pub(crate) built: Option<BuiltEnvironment>,
     /// Absolute paths of the code directories that contain packages.
-    pub(crate) sources: Vec<PathBuf>,
+    pub(crate) source_dirs: Vec<PathBuf>,
     /// Warnings for the start of the stage's log.
     pub(crate) notices: Vec<String>,
 }
 
 /// Completes `spec`, which was read from the requirements files, with the stage's `python:`
 /// settings and variables, and pins its git requirements to the commits that the run resolved.
-pub(crate) fn apply_stage(spec: &mut EnvironmentSpec, python: &Python, stage: &WorkerSpec) {
+pub(crate) fn apply_stage_settings(
+    spec: &mut EnvironmentSpec,
+    python: &Python,
+    stage: &WorkerSpec,
+) {
     let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     spec.python = non_empty(&python.version);
     spec.index = non_empty(&python.index);
@@ -66,9 +70,9 @@ pub(crate) fn apply_stage(spec: &mut EnvironmentSpec, python: &Python, stage: &W
 pub(crate) fn build_failure(error: &EnvironmentError) -> WorkerFailure {
     match error {
         EnvironmentError::Step { .. } | EnvironmentError::UvSourcesWithConda => {
-            WorkerFailure::failure(error_chain(error))
+            WorkerFailure::user_failure(error_chain(error))
         }
-        _ => WorkerFailure::with_cause_chain(error),
+        _ => WorkerFailure::system_error_from(error),
     }
 }
 
@@ -81,11 +85,11 @@ pub(crate) fn host_environment(
         return Ok(ResolvedPythonEnv {
             path,
             built: None,
-            sources: Vec::new(),
+            source_dirs: Vec::new(),
             notices: Vec::new(),
         });
     }
-    Err(WorkerFailure::error(format!(
+    Err(WorkerFailure::system_error(format!(
         "`python: venv: {venv}`: `{}` does not exist on this node",
         path.join("bin/python").display()
     )))
@@ -99,11 +103,12 @@ pub(crate) fn read_requirements(
 ) -> Result<Requirements, WorkerFailure> {
     let path = &python.requirements_path;
     if path.is_empty() {
-        return requirements::from_text(work, &python.requirements)
-            .map_err(|reason| WorkerFailure::failure(format!("Python environment: {reason}")));
+        return requirements::from_text(work, &python.requirements).map_err(|reason| {
+            WorkerFailure::user_failure(format!("Python environment: {reason}"))
+        });
     }
 
-    let invalid = |reason| WorkerFailure::failure(format!("`python: {path}`: {reason}"));
+    let invalid = |reason| WorkerFailure::user_failure(format!("`python: {path}`: {reason}"));
     let read = match path.rsplit('/').next().unwrap_or_default() {
         "uv.lock" => {
             // Verify that the path to the lock file does not leave the snapshot through a symlink.

@@ -13,7 +13,7 @@ use runyard_transport::task::blocking;
 
 use log_search::LogSearch;
 
-use crate::exec::{ExecContext, exit_code_of};
+use crate::exec::{ExecContext, run_for_exit_code};
 use crate::fault::WorkerFailure;
 use crate::outbox::ReportOutbox;
 use crate::worker::{WorkerHandle, ready_files};
@@ -41,7 +41,7 @@ pub(crate) async fn watch(
     // been removed is not created again.
     tokio::select! {
         biased;
-        () = job.ended() => {}
+        () = job.wait_until_finished() => {}
         () = probe.repeat(&outbox) => {}
     }
 }
@@ -88,7 +88,7 @@ impl ReadyProbe {
 
     async fn check_command(&self, command: String) -> Result<(), String> {
         let argv = vec!["/bin/sh".to_owned(), "-ec".to_owned(), command];
-        match exit_code_of(&self.ctx, &self.job, argv, EXEC_TIMEOUT).await {
+        match run_for_exit_code(&self.ctx, &self.job, argv, EXEC_TIMEOUT).await {
             Ok(0) => Ok(()),
             Ok(code) => Err(format!("the readiness command exited with code {code}")),
             Err(reason) => Err(format!("the readiness command failed: {reason}")),
@@ -96,7 +96,7 @@ impl ReadyProbe {
     }
 
     async fn check_file(&self, path: String) -> Result<(), String> {
-        let work = self.job.workspace(&self.ctx.paths).work();
+        let work = self.job.workspace(&self.ctx.paths).work_dir();
         on_blocking_pool(move || {
             if ready_files::exists(&work, &path) {
                 Ok(())
@@ -115,7 +115,8 @@ impl ReadyProbe {
             let mut search = match previous_search {
                 Some(search) => search,
                 None => {
-                    let worker = job.shim(&ctx.paths).map_err(|error| error_chain(&error))?;
+                    let worker =
+                        job.open_shim_dir(&ctx.paths).map_err(|error| error_chain(&error))?;
                     LogSearch::open(&worker.ok_or("the replica has ended")?)?
                 }
             };

@@ -77,7 +77,7 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
             })
         }),
         CoreEffect::CancelPrepare(key) => with_worker_handle(&ctx.registry, &key, |job| {
-            job.cancel.cancel();
+            job.cancel_prepare.cancel();
             None
         }),
         CoreEffect::SendHeartbeat => {
@@ -120,14 +120,14 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
             })
         }),
         CoreEffect::ExpeditePublish(key) => with_worker_handle(&ctx.registry, &key, |job| {
-            job.skip_optional.cancel();
+            job.skip_optional_steps.cancel();
             None
         }),
         CoreEffect::CloseLog(key) => {
             let (log_ctx, inbox) = (reconciler.logs.clone(), ctx.inbox.clone());
             ctx.tasks.spawn("close-log", async move {
                 logs::close(&log_ctx, &key).await;
-                inbox.send_input(CoreInput::Sealed { key }).await;
+                inbox.send_input(CoreInput::LogSealed { key }).await;
             });
             None
         }
@@ -180,11 +180,11 @@ fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, job: &Arc<WorkerH
     }
 
     if job.spec().checkpoints.is_some() {
-        let task_ctx = ctx.checkpoints(job);
+        let task_ctx = ctx.checkpoint_context(job);
         ctx.tasks
             .spawn("checkpoints", async move { checkpoints::watch_checkpoints(&task_ctx).await });
         if job.spec().timeout_ms > 0 {
-            let task_ctx = ctx.checkpoints(job);
+            let task_ctx = ctx.checkpoint_context(job);
             ctx.tasks.spawn("time-limit", async move {
                 checkpoints::checkpoint_before_time_limit(&task_ctx).await;
             });
@@ -197,7 +197,7 @@ fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, job: &Arc<WorkerH
         let (sealed, ()) =
             tokio::join!(logs::follow(&log_ctx, &handle), logs::follow_metrics(&log_ctx, &handle));
         if sealed {
-            inbox.send_input(CoreInput::Sealed { key: handle.key.clone() }).await;
+            inbox.send_input(CoreInput::LogSealed { key: handle.key.clone() }).await;
         }
     });
 }
@@ -215,7 +215,7 @@ fn hold_devices(ctx: &WorkerContext, job: &WorkerHandle) {
     let share = spec.gpu_share.map(|share| share.thousandths);
 
     for uuid in &spec.devices {
-        ctx.devices.hold(uuid, job.key.clone(), share, TimestampMs(since_ms), &earlier_usage);
+        ctx.devices.add_holder(uuid, job.key.clone(), share, TimestampMs(since_ms), &earlier_usage);
         ctx.registry.hold_device(uuid.clone(), &job.key);
     }
 }

@@ -65,7 +65,8 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
     let dir = StateDir::open(&config.state_dir)?;
     let paths = dir.paths.clone();
     // Before joining, so that a wrong file is reported while the join token is still unused.
-    let open_tls = |source| GatewayTls::open(source, config.gateway_url.as_ref(), &paths.gateway());
+    let open_tls =
+        |source| GatewayTls::open(source, config.gateway_url.as_ref(), &paths.gateway_dir());
     let tls = config.gateway_certificate.as_ref().map(open_tls).transpose()?;
 
     let mut persisted = PersistedAgentState::load(&paths)?;
@@ -75,13 +76,13 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
         // after a requested stop.
         joined = session::load_or_join(&config, &paths, &mut persisted) => joined?,
         () = stop.cancelled() => return Ok(()),
-        () = config.leave.cancelled() => return Ok(()),
+        () = config.drain_and_exit.cancelled() => return Ok(()),
     };
     persisted.save(&paths)?;
     if config.address.is_none() {
         config.address = Some(session::local_route_address(&addresses));
     }
-    let target = ClusterTarget::agent(&addresses, &identity)?;
+    let target = ClusterTarget::for_agent(&addresses, &identity)?;
 
     let host = blocking({
         let (config, paths) = (config.clone(), paths.clone());
@@ -111,7 +112,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
             files: host.file_cache,
             environments: host.environments,
             containers: Arc::new(host.containers),
-            images: Arc::new(ImageTracker::open(paths.images())),
+            images: Arc::new(ImageTracker::open(paths.image_usage_file())),
         }),
         devices: host.devices,
         gateway: gateway.map(Arc::new),
@@ -161,7 +162,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
         workers,
         logs: agent.log_context(),
         exec: agent.exec_context(),
-        sync_batcher: Arc::new(SyncBatcher::new(config.sync, &paths.root)),
+        sync_batcher: Arc::new(SyncBatcher::new(config.sync_file, &paths.root)),
         cleanup_tx,
         heartbeat_now: heartbeat_now.clone(),
     };
@@ -172,7 +173,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
     tasks.spawn("phase", publish_phase(agent.client.connected.subscribe(), config.phase.clone()));
     tasks.spawn(
         "leave",
-        drain::stop_when_drained(config.leave.clone(), registry.clone(), stop.clone()),
+        drain::stop_when_drained(config.drain_and_exit.clone(), registry.clone(), stop.clone()),
     );
 
     stop.cancelled().await;
@@ -208,7 +209,7 @@ async fn start_gateway(
     tls: Option<&GatewayTls>,
 ) -> Result<Option<Gateway>, AgentError> {
     let Some(address) = config.gateway else { return Ok(None) };
-    let mut options = GatewayOptions::new(address, paths.gateway());
+    let mut options = GatewayOptions::new(address, paths.gateway_dir());
     options.tls = tls.map(GatewayTls::server_config);
     let gateway = Gateway::start(options).await?;
 
@@ -233,7 +234,7 @@ fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<RecoveredWorker>, AgentError
     let _ = done_rx.recv_timeout(EXEC_KILL_TIMEOUT);
 
     let path = ctx.paths.worker_dirs();
-    worker::scan(ctx).map_err(AgentError::io("scan for workers in", &path))
+    worker::adopt_all(ctx).map_err(AgentError::io("scan for workers in", &path))
 }
 
 /// Waits a limited time for the engine and GPU probes begun at startup, which may be slow or hang.
@@ -280,7 +281,7 @@ fn start_session(
         health::watch_pressure(cache.clone(), devices.clone(), disk_rx, pressure_tx),
     );
     tasks.spawn("disk", health::watch_disk(agent.paths.root.clone(), disk_tx));
-    if let Some(interval) = agent.config.gpu_checks {
+    if let Some(interval) = agent.config.gpu_check_interval {
         tasks.spawn("checks", gpus::check_idle_devices(devices.clone(), interval));
     }
     tasks.spawn("expiry", expire(cache, outbox.clone(), agent.inbox.clone()));

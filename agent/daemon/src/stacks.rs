@@ -60,7 +60,7 @@ async fn collect(
 
     let problem = dumps.iter().find_map(|dump| dump.as_ref().err()).cloned().unwrap_or_default();
     let stacks = ranks.iter().zip(dumps).map(|(rank, dump)| {
-        let family = tree.family(rank, &ranks);
+        let family = tree.processes_of_rank(rank, &ranks);
         let has_state = |letters: &str| {
             let matched_earlier = earlier.iter().filter(|process| letters.contains(process.state));
             let mut still_present = matched_earlier
@@ -94,11 +94,11 @@ async fn processes(
     let first_rank = job.spec().rank.saturating_mul(job.spec().devices.len().max(1) as u32);
     let (paths, job) = (ctx.paths.clone(), job.clone());
     let read = blocking(move || {
-        let listed = job.shim(&paths).and_then(|shim| match shim {
+        let listed = job.open_shim_dir(&paths).and_then(|shim| match shim {
             Some(shim) => shim.stage_processes(&RANK_VARIABLES),
             None => Ok(Vec::new()),
         });
-        listed.map_err(|error| WorkerFailure::with_cause_chain(&error))
+        listed.map_err(|error| WorkerFailure::system_error_from(&error))
     });
 
     match tokio::time::timeout(PROC_TIMEOUT, read).await {

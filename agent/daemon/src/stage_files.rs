@@ -42,7 +42,7 @@ pub(crate) fn reject_symlink_in_path(
         path.push(part);
         if path.symlink_metadata().is_ok_and(|metadata| metadata.is_symlink()) {
             let link = path.strip_prefix(work).unwrap_or(&path).display();
-            return Err(WorkerFailure::failure(format!(
+            return Err(WorkerFailure::user_failure(format!(
                 "input `{name}`: `at: {}`: cannot place files in `{link}`, which is a symlink or a `mount:` \
                  input; use a different `at`",
                 destination.as_str()

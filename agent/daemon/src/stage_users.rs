@@ -23,7 +23,7 @@ impl StageUsers {
     }
 
     /// Returns the distinct users, including `None` if some stages run as the agent's own.
-    pub(crate) fn distinct(&self) -> BTreeSet<Option<&Account>> {
+    pub(crate) fn distinct_users(&self) -> BTreeSet<Option<&Account>> {
         std::iter::once(&self.default_user)
             .chain(self.projects.values())
             .map(Option::as_ref)
@@ -32,7 +32,7 @@ impl StageUsers {
 
     /// Returns the distinct users other than the agent's own.
     pub(crate) fn accounts(&self) -> impl Iterator<Item = &Account> {
-        self.distinct().into_iter().flatten()
+        self.distinct_users().into_iter().flatten()
     }
 
     /// Returns the names of the users other than the agent's own.
@@ -41,7 +41,7 @@ impl StageUsers {
     }
 
     /// Returns whether any stages run as a user other than the agent's own.
-    pub(crate) fn has_accounts(&self) -> bool {
+    pub(crate) fn has_separate_users(&self) -> bool {
         self.accounts().next().is_some()
     }
 }

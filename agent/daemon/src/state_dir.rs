@@ -34,7 +34,7 @@ pub(crate) struct AgentPaths {
 }
 
 impl AgentPaths {
-    pub(crate) fn identity(&self) -> PathBuf {
+    pub(crate) fn identity_file(&self) -> PathBuf {
         self.root.join("identity.pem")
     }
 
@@ -64,7 +64,7 @@ impl AgentPaths {
     }
 
     /// Returns the download directory for an upgrade's binary.
-    pub(crate) fn upgrade(&self) -> PathBuf {
+    pub(crate) fn upgrade_dir(&self) -> PathBuf {
         self.root.join("upgrade")
     }
 
@@ -82,16 +82,16 @@ impl AgentPaths {
         }
     }
 
-    pub(crate) fn gateway(&self) -> PathBuf {
+    pub(crate) fn gateway_dir(&self) -> PathBuf {
         self.root.join("gateway")
     }
 
     /// Returns the path of the file that records which images stages have used.
-    pub(crate) fn images(&self) -> PathBuf {
+    pub(crate) fn image_usage_file(&self) -> PathBuf {
         self.root.join("images.json")
     }
 
-    pub(crate) fn devices(&self) -> PathBuf {
+    pub(crate) fn devices_file(&self) -> PathBuf {
         self.root.join(DEVICES_FILE)
     }
 
@@ -174,7 +174,9 @@ impl StateDir {
             .map_err(AgentError::io("open", &path))?;
         let lock = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => lock,
-            Err((_, nix::errno::Errno::EWOULDBLOCK)) => return Err(AgentError::Locked(root)),
+            Err((_, nix::errno::Errno::EWOULDBLOCK)) => {
+                return Err(AgentError::StateDirLocked(root));
+            }
             Err((_, errno)) => return Err(AgentError::io("lock", &path)(errno.into())),
         };
         reject_copied_state_dir(&root)?;
@@ -235,7 +237,7 @@ fn reject_copied_state_dir(root: &Path) -> Result<(), AgentError> {
     match saved {
         Some(saved) if saved == current => return Ok(()),
         Some(saved) if saved.boot_id == current.boot_id && saved.inode != current.inode => {
-            return Err(AgentError::Copied {
+            return Err(AgentError::StateDirCopied {
                 path: root.to_path_buf(),
                 original: saved.path,
                 marker,

@@ -143,12 +143,12 @@ pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
 async fn fetch(ctx: &UpgradeContext, order: &UpgradeOrder) -> Result<PathBuf, String> {
     let root = Digest::parse(&order.root).map_err(|error| error.to_string())?;
     let project = ProjectName::new(&order.project).map_err(|error| error.to_string())?;
-    let dir = ctx.paths.upgrade();
-    let remote = ctx.client.remote(&project);
+    let dir = ctx.paths.upgrade_dir();
+    let remote = ctx.client.remote_store(&project);
     remove_dir_if_present(&dir).map_err(|error| error.to_string())?;
 
     let destination = dir.clone();
-    let fetched = ctx.client.transfers.data(&ctx.tasks.stop, move || async move {
+    let fetched = ctx.client.transfers.run_data_transfer(&ctx.tasks.stop, move || async move {
         let downloader = Downloader::new(remote);
         let tree = downloader.tree(root).await?;
         downloader.fetch_tree(&tree, &RelPath::default(), &destination).await?;
@@ -171,7 +171,7 @@ async fn wait_for_result(ctx: &UpgradeContext, order: u64) {
         }
     };
 
-    if let Err(error) = remove_dir_if_present(&ctx.paths.upgrade()) {
+    if let Err(error) = remove_dir_if_present(&ctx.paths.upgrade_dir()) {
         tracing::warn!(%error, "failed to remove downloaded binary from the state directory");
     }
     publish_status(ctx, record);

@@ -50,8 +50,8 @@ mod supervise;
 mod sync_batcher;
 mod watcher;
 
-pub(crate) use adoption::{is_expired, scan};
-pub(crate) use container::{client_environment, exec_env_dir, worker_container_engine};
+pub(crate) use adoption::{adopt_all, is_expired};
+pub(crate) use container::{engine_client_environment, exec_env_dir, worker_container_engine};
 pub(crate) use context::{ProcessHost, WorkerContext};
 pub(crate) use device_usage::DeviceUsageRecorder;
 pub(crate) use directory::clean_up_directories;

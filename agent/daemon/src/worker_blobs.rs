@@ -35,13 +35,13 @@ pub(crate) struct WorkerBlobs {
 }
 
 impl WorkerBlobs {
-    pub(crate) fn remote(&self) -> RemoteStore {
-        self.client.remote(&self.key.attempt.task.project)
+    pub(crate) fn remote_store(&self) -> RemoteStore {
+        self.client.remote_store(&self.key.attempt.task.project)
     }
 
     /// Creates a downloader for a worker's project that uses the local cache and logs its progress.
     pub(crate) fn downloader(&self, label: &str) -> Downloader {
-        Downloader::new(self.remote())
+        Downloader::new(self.remote_store())
             .with_cache(self.cache.clone())
             .with_progress(progress_logger(&self.key, label))
     }
@@ -59,14 +59,20 @@ impl WorkerBlobs {
     {
         let mut failing_since: Option<Instant> = None;
         loop {
-            let uploader = Uploader::new(self.remote());
+            let uploader = Uploader::new(self.remote_store());
             let attempt = publish.clone();
-            let result = self.client.transfers.data(&self.stop, move || attempt(uploader)).await;
+            let result = self
+                .client
+                .transfers
+                .run_data_transfer(&self.stop, move || attempt(uploader))
+                .await;
             let error = match result {
                 Ok(Ok(published)) => return Ok(published),
                 Ok(Err(error)) => error,
                 Err(error) => {
-                    return Err(WorkerFailure::error(format!("failed to upload {label}: {error}")));
+                    return Err(WorkerFailure::system_error(format!(
+                        "failed to upload {label}: {error}"
+                    )));
                 }
             };
             if let Some(fault) = user_failure(label, &error) {
@@ -78,7 +84,7 @@ impl WorkerBlobs {
             if !connected {
                 failing_since = None;
             } else if since.elapsed() >= STORE_TIMEOUT || !is_remote(&error) {
-                return Err(WorkerFailure::error(format!(
+                return Err(WorkerFailure::system_error(format!(
                     "failed to upload {label}: {}",
                     error_chain(&error)
                 )));
@@ -102,12 +108,13 @@ fn progress_logger(key: &WorkerKey, label: &str) -> ProgressCallback {
     })
 }
 
-pub(crate) fn parse_root(label: &str, root: &str) -> Result<Digest, WorkerFailure> {
-    Digest::parse(root).map_err(|error| WorkerFailure::error(format!("{label}: `{root}`: {error}")))
+pub(crate) fn parse_root_digest(label: &str, root: &str) -> Result<Digest, WorkerFailure> {
+    Digest::parse(root)
+        .map_err(|error| WorkerFailure::system_error(format!("{label}: `{root}`: {error}")))
 }
 
 pub(crate) fn fetch_failure(label: &str, error: &dyn std::error::Error) -> WorkerFailure {
-    WorkerFailure::error(format!("failed to fetch {label}: {}", error_chain(error)))
+    WorkerFailure::system_error(format!("failed to fetch {label}: {}", error_chain(error)))
 }
 
 fn is_remote(error: &TransferError) -> bool {
@@ -127,5 +134,5 @@ fn user_failure(label: &str, error: &TransferError) -> Option<WorkerFailure> {
         }
         _ => return None,
     };
-    Some(WorkerFailure::failure(text))
+    Some(WorkerFailure::user_failure(text))
 }

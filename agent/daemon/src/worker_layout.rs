@@ -18,6 +18,6 @@ pub(crate) const WORKSPACE_DIR: &str = "space";
 pub(crate) const EXEC_ENV_DIR: &str = "doors";
 /// A marker file: the stage was asked to save a checkpoint. Its directory exists only for workers
 /// that read it.
-pub(crate) const SAVE_REQUESTED: &str = "doors/save-requested";
+pub(crate) const SAVE_REQUESTED_MARKER: &str = "doors/save-requested";
 /// A marker file: the container engine reported an OOM kill.
 pub(crate) const OOM_MARKER: &str = "oom";

@@ -60,14 +60,14 @@ impl DeviceChecker {
         let mut stuck = self.stuck.lock().unwrap_or_else(PoisonError::into_inner);
         stuck.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
         if !stuck.is_empty() {
-            return CheckOutcome::Unknown("a previous self-test is still hung".into());
+            return CheckOutcome::NotRun("a previous self-test is still hung".into());
         }
         drop(stuck);
 
         let mut child = match self.spawn_child(uuid) {
             Ok(child) => child,
             Err(error) => {
-                return CheckOutcome::Unknown(format!("failed to start the self-test: {error}"));
+                return CheckOutcome::NotRun(format!("failed to start the self-test: {error}"));
             }
         };
 
@@ -84,7 +84,7 @@ impl DeviceChecker {
                 }
                 Ok(None) => std::thread::sleep(POLL_INTERVAL),
                 Err(error) => {
-                    break Some(CheckOutcome::Unknown(format!(
+                    break Some(CheckOutcome::NotRun(format!(
                         "failed to wait for the self-test: {error}"
                     )));
                 }
@@ -100,7 +100,7 @@ impl DeviceChecker {
         let _ = child.stdout.take().map(|mut stdout| stdout.read_to_string(&mut output));
         match serde_json::from_str::<SelfTestResult>(&output) {
             Ok(result) => result.into(),
-            Err(_) => CheckOutcome::Unknown("the self-test process died".into()),
+            Err(_) => CheckOutcome::NotRun("the self-test process died".into()),
         }
     }
 
@@ -148,7 +148,7 @@ pub(crate) enum CheckOutcome {
         symptom: Option<(Symptom, String)>,
     },
     /// The test could not be run.
-    Unknown(String),
+    NotRun(String),
     /// The test was cancelled because a worker was assigned the device.
     Cancelled,
 }
@@ -176,7 +176,7 @@ impl From<SelfTestResult> for CheckOutcome {
                 Self::with_symptom(Symptom::CudaNotReady, reason)
             }
             SelfTestResult::CudaStarted => Self::Done { copy_rate: None, symptom: None },
-            SelfTestResult::Unchecked { reason } => Self::Unknown(reason),
+            SelfTestResult::Unchecked { reason } => Self::NotRun(reason),
         }
     }
 }

@@ -217,7 +217,7 @@ impl Cuda {
     }
 
     /// Launches the kernel to fill `output`, and waits for it to finish.
-    pub(crate) fn run(
+    pub(crate) fn run_kernel(
         &self,
         kernel: &SelfTestKernel,
         output: &DeviceBuffer,

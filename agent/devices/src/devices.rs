@@ -66,7 +66,7 @@ pub enum DevicesError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DevicesConfig {
     /// Offer this many simulated devices instead of the host's real ones.
-    pub simulated: Option<u32>,
+    pub simulated_count: Option<u32>,
     /// The memory size of each simulated device.
     pub simulated_memory: ByteSize,
     /// The node name, used to give simulated devices different UUIDs on each node.
@@ -77,9 +77,9 @@ pub struct DevicesConfig {
     pub cuda_library: Option<PathBuf>,
     /// The binary to run as the driver helper process. Its `main` must call [`crate::dispatch`]
     /// first.
-    pub exe: PathBuf,
+    pub helper_binary: PathBuf,
     /// Where to persist faults across agent restarts. `None` disables persistence.
-    pub records: Option<PathBuf>,
+    pub health_records_file: Option<PathBuf>,
     /// Path of the kernel log, where the driver logs its errors. It may be unreadable.
     pub kernel_log: PathBuf,
     /// Set if an agent on this host already offers the devices and persists their faults. The fault
@@ -96,13 +96,13 @@ impl DevicesConfig {
             path.map(PathBuf::from)
         };
         Self {
-            simulated: None,
+            simulated_count: None,
             simulated_memory: ByteSize(16 << 30),
             node: node.into(),
             nvml_library: path_from(NVML_LIB_VARIABLE),
             cuda_library: path_from(CUDA_LIB_VARIABLE),
-            exe: "/proc/self/exe".into(),
-            records: None,
+            helper_binary: "/proc/self/exe".into(),
+            health_records_file: None,
             kernel_log: "/dev/kmsg".into(),
             is_read_only: false,
         }
@@ -146,11 +146,11 @@ impl DeviceManager {
     /// Fails if too many simulated devices are requested.
     pub fn start(config: &DevicesConfig) -> Result<Self, DevicesError> {
         let (inbox, events) = mpsc::channel();
-        let is_real = config.simulated.is_none();
+        let is_real = config.simulated_count.is_none();
         let mut log = is_real.then(|| KernelLog::open(&config.kernel_log)).flatten();
         let logged_errors = log.as_mut().map(KernelLog::read_new_errors);
 
-        let source = match config.simulated {
+        let source = match config.simulated_count {
             Some(count) if count > SIMULATED_MAX => return Err(DevicesError::TooMany(count)),
             Some(count) => DeviceSource::Simulated(SimulatedDevices::new(
                 &config.node,
@@ -158,15 +158,15 @@ impl DeviceManager {
                 config.simulated_memory,
             )),
             None => {
-                let (exe, library) = (config.exe.clone(), config.nvml_library.clone());
+                let (exe, library) = (config.helper_binary.clone(), config.nvml_library.clone());
                 DeviceSource::Driver(Box::new(DriverClient::new(exe, library, inbox.clone(), log)))
             }
         };
 
-        let records = if is_real { config.records.clone() } else { None };
+        let records = if is_real { config.health_records_file.clone() } else { None };
         let mut registry = DeviceRegistry::load(records, logged_errors, now());
         let probes_cuda = is_real && !config.is_read_only;
-        registry.cuda_probes = probes_cuda.then(BTreeMap::new);
+        registry.last_cuda_probes = probes_cuda.then(BTreeMap::new);
         let registry = if config.is_read_only { registry.without_persistence() } else { registry };
         let shared = Arc::new(MonitorShared::new(registry));
 
@@ -180,13 +180,17 @@ impl DeviceManager {
             .map_err(DevicesError::Thread)?;
 
         let checker = |mode_argument| {
-            DeviceChecker::new(config.exe.clone(), config.cuda_library.clone(), mode_argument)
+            DeviceChecker::new(
+                config.helper_binary.clone(),
+                config.cuda_library.clone(),
+                mode_argument,
+            )
         };
         let devices = Self {
             shared,
             inbox,
-            checker: checker(self_test::VERB),
-            cuda_prober: Arc::new(checker(self_test::PROBE_VERB)),
+            checker: checker(self_test::SELF_TEST_ARGUMENT),
+            cuda_prober: Arc::new(checker(self_test::PROBE_ARGUMENT)),
             library: config.nvml_library.clone(),
             kernel_log: config.kernel_log.clone(),
             is_read_only: config.is_read_only,
@@ -227,8 +231,8 @@ impl DeviceManager {
 
     /// Returns the device files that the holder of the devices `held_uuids` must not access: those
     /// of all other devices on this host.
-    pub fn files_of_others(&self, held_uuids: &[String]) -> Vec<PathBuf> {
-        let mut files = self.shared.lock().registry.files_of_others(held_uuids);
+    pub fn files_of_other_devices(&self, held_uuids: &[String]) -> Vec<PathBuf> {
+        let mut files = self.shared.lock().registry.files_of_other_devices(held_uuids);
         if held_uuids.is_empty() {
             // The driver may not have reported the devices yet.
             files.extend(device_files::all_gpu_device_files());
@@ -255,7 +259,9 @@ impl DeviceManager {
     /// Blocks until the change counter exceeds `last_version`, for at most two seconds. Returns the
     /// value to pass to the next call.
     pub fn wait_for_change(&self, last_version: u64) -> u64 {
-        self.shared.wait_until(Duration::from_secs(2), |state| state.version > last_version).version
+        self.shared
+            .wait_until(Duration::from_secs(2), |state| state.change_count > last_version)
+            .change_count
     }
 
     /// Returns the reason to drain this host, if a device fault is severe enough that no new work
@@ -277,14 +283,14 @@ impl DeviceManager {
 
     /// Returns the processes on a device at the last poll, with a description of what occupies it.
     /// Returns `None` if the device is empty or its state is unknown.
-    pub fn leftover_processes(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
-        self.shared.lock().registry.leftover_processes(uuid)
+    pub fn occupying_processes(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
+        self.shared.lock().registry.occupying_processes(uuid)
     }
 
     /// Runs a brief compute and copy self-test on a device and records the result. Blocks until the
     /// test ends, and cancels it immediately if a worker is assigned the device. The device must
     /// otherwise be idle.
-    pub fn check(&self, uuid: &str) {
+    pub fn run_self_test(&self, uuid: &str) {
         let newest_holder = || {
             self.shared
                 .lock()
@@ -309,14 +315,14 @@ impl DeviceManager {
 
         self.shared.apply_event(|registry| {
             registry.under_test.remove(uuid);
-            registry.record_check(uuid, outcome, now());
+            registry.record_self_test(uuid, outcome, now());
         });
         self.shared.persist();
     }
 
     /// Returns the latest self-test result of each device, by UUID.
-    pub fn checks(&self) -> BTreeMap<String, DeviceCheck> {
-        self.shared.lock().registry.checks.clone()
+    pub fn self_test_results(&self) -> BTreeMap<String, DeviceCheck> {
+        self.shared.lock().registry.self_test_results.clone()
     }
 
     /// Returns the device errors since boot that are still in the kernel log, including resolved
@@ -328,8 +334,8 @@ impl DeviceManager {
 
     /// Returns whether a device is cordoned and a passing self-test would clear that. Only a test
     /// run by the device's own agent makes it available again.
-    pub fn awaits_check(&self, uuid: &str) -> bool {
-        !self.is_read_only && self.shared.lock().registry.awaits_check(uuid)
+    pub fn awaits_self_test(&self, uuid: &str) -> bool {
+        !self.is_read_only && self.shared.lock().registry.awaits_self_test(uuid)
     }
 
     /// Sets or clears the worker that holds a device. Simulated devices appear busy while held. An
@@ -338,7 +344,7 @@ impl DeviceManager {
         match worker {
             Some(worker) => {
                 let whole_device = None;
-                self.hold(uuid, worker, whole_device, now(), &WorkerDeviceUsage::default());
+                self.add_holder(uuid, worker, whole_device, now(), &WorkerDeviceUsage::default());
             }
             None => self.shared.lock().registry.holders.release(uuid, |_any_worker| true),
         }
@@ -348,7 +354,7 @@ impl DeviceManager {
     /// possibly before this agent started. Faults from that time on are attributed to the worker.
     /// `earlier_usage` is its utilization so far, as recorded by an earlier agent. A repeated call
     /// changes nothing.
-    pub fn hold(
+    pub fn add_holder(
         &self,
         uuid: &str,
         worker: WorkerKey,
@@ -356,8 +362,11 @@ impl DeviceManager {
         since: TimestampMs,
         earlier_usage: &WorkerDeviceUsage,
     ) {
-        let usage =
-            earlier_usage.0.get(uuid).cloned().unwrap_or_else(|| UsageAccumulator::since(since));
+        let usage = earlier_usage
+            .0
+            .get(uuid)
+            .cloned()
+            .unwrap_or_else(|| UsageAccumulator::starting_at(since));
         let holder = DeviceHolder { worker, since, share, memory_used: None, usage };
         self.shared.lock().registry.holders.hold(uuid, holder);
     }
@@ -380,7 +389,7 @@ impl DeviceManager {
 
     /// Records who uses how much of a shared device.
     pub fn record_shares(&self, uuid: &str, reading: SharedDeviceReading) {
-        self.shared.lock().registry.holders.record(uuid, reading);
+        self.shared.lock().registry.holders.record_share_reading(uuid, reading);
     }
 }
 
@@ -402,7 +411,7 @@ mod tests {
 
     fn simulated(count: u32) -> DevicesConfig {
         DevicesConfig {
-            simulated: Some(count),
+            simulated_count: Some(count),
             nvml_library: None,
             ..DevicesConfig::from_environment("a")
         }
@@ -460,7 +469,13 @@ mod tests {
         let devices = DeviceManager::open(&simulated(1)).expect("opened");
         let uuid = devices.inventory()[0].uuid.clone();
         for since in [1_000, 9_000] {
-            devices.hold(&uuid, worker(), None, TimestampMs(since), &WorkerDeviceUsage::default());
+            devices.add_holder(
+                &uuid,
+                worker(),
+                None,
+                TimestampMs(since),
+                &WorkerDeviceUsage::default(),
+            );
         }
         assert_eq!(
             devices.shared.lock().registry.holders.on_device(&uuid)[0].since,

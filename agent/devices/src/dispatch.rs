@@ -14,9 +14,9 @@ pub fn dispatch() {
     let mode = args.next();
     let mut library_path = || args.next().map(PathBuf::from);
     match mode.as_deref().and_then(OsStr::to_str) {
-        Some(helper::VERB) => helper::serve(library_path()),
-        Some(mode @ (self_test::VERB | self_test::PROBE_VERB)) => {
-            let is_probe = mode == self_test::PROBE_VERB;
+        Some(helper::HELPER_ARGUMENT) => helper::serve(library_path()),
+        Some(mode @ (self_test::SELF_TEST_ARGUMENT | self_test::PROBE_ARGUMENT)) => {
+            let is_probe = mode == self_test::PROBE_ARGUMENT;
             self_test::serve(library_path().as_deref(), is_probe);
         }
         _ => return,

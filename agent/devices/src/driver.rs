@@ -9,7 +9,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
-use crate::helper::{HelperMessage, VERB};
+use crate::helper::{HELPER_ARGUMENT, HelperMessage};
 use crate::kernel_log::{KernelLog, LoggedXid};
 use crate::monitor_event::MonitorEvent;
 
@@ -133,7 +133,11 @@ impl DriverClient {
         }
 
         let mut command = Command::new(&self.exe);
-        command.arg(VERB).args(&self.library).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .arg(HELPER_ARGUMENT)
+            .args(&self.library)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         // Shield the helper from the terminal's Ctrl-C: the agent still reports on devices while it
         // closes its session.
         command.process_group(0);

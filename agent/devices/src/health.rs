@@ -87,13 +87,17 @@ impl HealthRecord {
         let current = symptoms_in(sample);
         let is_still_active = |recorded: &RecordedSymptom| match recorded.symptom.rule().cleared_by
         {
-            ClearCondition::Gone => {
+            ClearCondition::NoLongerSeen => {
                 let is_withheld = recorded.symptom.rule().action > HealthAction::Warn;
                 current.iter().any(|(symptom, _)| *symptom == recorded.symptom)
                     || (is_withheld && sample.at.since(recorded.last_seen).0 < CLEAR_DELAY_MS)
             }
-            ClearCondition::Hour => sample.at.since(recorded.last_seen).0 < MOMENTARY_SYMPTOM_MS,
-            ClearCondition::Checked | ClearCondition::CudaStarts | ClearCondition::Reset => true,
+            ClearCondition::UnseenForAnHour => {
+                sample.at.since(recorded.last_seen).0 < MOMENTARY_SYMPTOM_MS
+            }
+            ClearCondition::SelfTestPassed | ClearCondition::CudaStarts | ClearCondition::Reset => {
+                true
+            }
         };
         self.symptoms.retain(is_still_active);
 
@@ -122,11 +126,11 @@ impl HealthRecord {
     }
 
     /// Records a passed self-test, clearing the symptoms that were waiting for one.
-    pub(crate) fn record_passed_check(&mut self) {
+    pub(crate) fn record_passed_self_test(&mut self) {
         self.symptoms.retain(|recorded| {
             !matches!(
                 recorded.symptom.rule().cleared_by,
-                ClearCondition::Checked | ClearCondition::CudaStarts
+                ClearCondition::SelfTestPassed | ClearCondition::CudaStarts
             )
         });
     }
@@ -137,15 +141,16 @@ impl HealthRecord {
     }
 
     /// Returns whether a passing self-test would make the device available again.
-    pub(crate) fn awaits_check(&self) -> bool {
+    pub(crate) fn awaits_self_test(&self) -> bool {
         let withheld = || {
             self.symptoms
                 .iter()
                 .filter(|recorded| recorded.symptom.rule().action > HealthAction::Warn)
         };
         withheld().next().is_some()
-            && withheld()
-                .all(|recorded| recorded.symptom.rule().cleared_by == ClearCondition::Checked)
+            && withheld().all(|recorded| {
+                recorded.symptom.rule().cleared_by == ClearCondition::SelfTestPassed
+            })
     }
 
     /// Returns the verdict for the most severe symptom, or `None` if the device is healthy.
@@ -182,7 +187,7 @@ impl HealthRecord {
         let impact_of = |recorded: &RecordedSymptom| match recorded.symptom {
             // MIG-capable devices contain this error: it terminates only the affected process, and
             // XID 95 is raised if others may be affected.
-            Symptom::Xid(48) if is_mig_instance => WorkloadImpact::Excused,
+            Symptom::Xid(48) if is_mig_instance => WorkloadImpact::FailureExcused,
             symptom => symptom.rule().impact,
         };
 
@@ -215,7 +220,10 @@ impl HealthRecord {
 
 impl RecordedSymptom {
     fn stays_until_reset(&self) -> bool {
-        matches!(self.symptom.rule().cleared_by, ClearCondition::Checked | ClearCondition::Reset)
+        matches!(
+            self.symptom.rule().cleared_by,
+            ClearCondition::SelfTestPassed | ClearCondition::Reset
+        )
     }
 
     fn name(&self) -> String {
@@ -253,12 +261,12 @@ fn symptoms_in(sample: &DeviceSample) -> Vec<(Symptom, String)> {
         add(Symptom::RemapFailed, "");
     }
     if let Some(count @ 1..) = sample.ecc_uncorrected {
-        add(Symptom::Uncorrected, &format!("{count} since the driver was loaded"));
+        add(Symptom::UncorrectedMemoryErrors, &format!("{count} since the driver was loaded"));
     }
     if let Some(reasons) =
         sample.throttle_reasons.as_deref().filter(|text| text.contains("hardware"))
     {
-        add(Symptom::Slowed, reasons);
+        add(Symptom::HardwareThrottling, reasons);
     }
     current
 }
@@ -291,21 +299,24 @@ mod tests {
             );
 
             record.apply_sample(&at(3_000));
-            let is_brief =
-                rule.cleared_by == ClearCondition::Gone && rule.action == HealthAction::Warn;
+            let is_brief = rule.cleared_by == ClearCondition::NoLongerSeen
+                && rule.action == HealthAction::Warn;
             assert_eq!(record.symptoms().is_empty(), is_brief, "{}", rule.symptom);
             record.apply_sample(&at(2_000 + CLEAR_DELAY_MS));
             assert_eq!(
                 record.symptoms().is_empty(),
-                rule.cleared_by == ClearCondition::Gone,
+                rule.cleared_by == ClearCondition::NoLongerSeen,
                 "{}",
                 rule.symptom
             );
             record.apply_sample(&at(2_000 + MOMENTARY_SYMPTOM_MS));
-            let stays = !matches!(rule.cleared_by, ClearCondition::Gone | ClearCondition::Hour);
+            let stays = !matches!(
+                rule.cleared_by,
+                ClearCondition::NoLongerSeen | ClearCondition::UnseenForAnHour
+            );
             assert_eq!(record.symptoms().is_empty(), !stays, "{}", rule.symptom);
             let mut checked = record.clone();
-            checked.record_passed_check();
+            checked.record_passed_self_test();
             assert_eq!(
                 checked.symptoms().is_empty(),
                 rule.cleared_by != ClearCondition::Reset,
@@ -322,7 +333,7 @@ mod tests {
 
     #[test]
     fn f37_symptoms_that_affect_workloads_do_more_than_warn() {
-        for rule in RULES.iter().filter(|rule| rule.impact >= WorkloadImpact::Excused) {
+        for rule in RULES.iter().filter(|rule| rule.impact >= WorkloadImpact::FailureExcused) {
             assert!(rule.action > HealthAction::Warn, "{}", rule.symptom);
         }
     }
@@ -335,13 +346,13 @@ mod tests {
         record.apply_sample(&errors(2_000, 3));
         assert_eq!(
             record.workload_impact(TimestampMs(1_000), false).expect("hit").0,
-            WorkloadImpact::Excused
+            WorkloadImpact::FailureExcused
         );
         assert_eq!(record.workload_impact(TimestampMs(1_500), false), None, "it began after that");
         record.apply_sample(&errors(3_000, 4));
         assert_eq!(
             record.workload_impact(TimestampMs(1_500), false).expect("hit").0,
-            WorkloadImpact::Excused
+            WorkloadImpact::FailureExcused
         );
     }
 
@@ -371,7 +382,7 @@ mod tests {
             record.workload_impact(TimestampMs(0), in_part).expect("hit").0
         };
         assert_eq!(work(&[48], false), WorkloadImpact::Stopped);
-        assert_eq!(work(&[48, 94], true), WorkloadImpact::Excused);
+        assert_eq!(work(&[48, 94], true), WorkloadImpact::FailureExcused);
         assert_eq!(work(&[48, 95], true), WorkloadImpact::Stopped);
     }
 
@@ -383,7 +394,7 @@ mod tests {
             record.add_symptom(Symptom::Xid(programs), TimestampMs(1), "");
             assert_eq!(symptom(&record), None, "{programs}");
         }
-        record.add_symptom(Symptom::Slowed, TimestampMs(1), "hardware: too hot");
+        record.add_symptom(Symptom::HardwareThrottling, TimestampMs(1), "hardware: too hot");
         record.add_symptom(Symptom::Xid(31), TimestampMs(2), "");
         let words = "clocks throttled by hardware";
         assert_eq!(symptom(&record).as_deref(), Some(words), "without what changes");
@@ -409,8 +420,8 @@ mod tests {
             Symptom::Fault,
             Symptom::RemapPending,
             Symptom::RemapFailed,
-            Symptom::Uncorrected,
-            Symptom::Slowed,
+            Symptom::UncorrectedMemoryErrors,
+            Symptom::HardwareThrottling,
         ];
         assert_eq!(shown, all);
         let well = DeviceSample {

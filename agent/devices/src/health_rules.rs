@@ -14,7 +14,7 @@ pub enum Symptom {
     Missing,
     /// The driver is unresponsive.
     #[serde(rename = "Silent")]
-    Silent,
+    DriverUnresponsive,
     /// Querying the device returns an error, or the driver does not currently list it.
     Fault,
     /// A bad memory row will be remapped at the next reset.
@@ -23,10 +23,10 @@ pub enum Symptom {
     RemapFailed,
     /// The device has uncorrectable memory errors.
     #[serde(rename = "Uncorrected")]
-    Uncorrected,
+    UncorrectedMemoryErrors,
     /// The hardware is throttling the clocks.
     #[serde(rename = "Slowed")]
-    Slowed,
+    HardwareThrottling,
     /// The self-test produced wrong results.
     WrongResults,
     /// The self-test failed with a device error.
@@ -77,7 +77,7 @@ pub enum WorkloadImpact {
     CausedByWorkload,
     /// The workload keeps running. If it fails, that counts as an infrastructure error and it is
     /// retried elsewhere.
-    Excused,
+    FailureExcused,
     /// The workload cannot continue. It is stopped with an infrastructure error and retried
     /// elsewhere.
     Stopped,
@@ -88,11 +88,11 @@ pub enum WorkloadImpact {
 pub enum ClearCondition {
     /// The symptom is no longer seen. If it cordoned the device, it must stay absent for 30
     /// seconds.
-    Gone,
+    NoLongerSeen,
     /// The symptom has not been seen for an hour.
-    Hour,
+    UnseenForAnHour,
     /// A self-test passed, or the condition of [`Self::Reset`] is met.
-    Checked,
+    SelfTestPassed,
     /// CUDA initializes. A reset alone does not show that.
     CudaStarts,
     /// The device was reset or its driver reloaded, as detected by a restart of its energy counter,
@@ -163,7 +163,7 @@ const fn xid(
 
 /// Policy for application errors, which leave the device healthy.
 const APPLICATION_ERROR: SymptomPolicy =
-    (HealthAction::Warn, WorkloadImpact::CausedByWorkload, ClearCondition::Hour);
+    (HealthAction::Warn, WorkloadImpact::CausedByWorkload, ClearCondition::UnseenForAnHour);
 /// Policy for errors that make the device unusable until it is reset.
 const BROKEN: SymptomPolicy =
     (HealthAction::Cordon, WorkloadImpact::Stopped, ClearCondition::Reset);
@@ -171,11 +171,11 @@ const BROKEN: SymptomPolicy =
 const FATAL: SymptomPolicy = (HealthAction::Drain, WorkloadImpact::Stopped, ClearCondition::Reset);
 /// Policy for errors that need a reset, but that running work may survive.
 const DEGRADED: SymptomPolicy =
-    (HealthAction::Cordon, WorkloadImpact::Excused, ClearCondition::Reset);
+    (HealthAction::Cordon, WorkloadImpact::FailureExcused, ClearCondition::Reset);
 /// Policy for errors whose number alone does not show a fault. Another symptom does if there is
 /// one.
 const NOTICE: SymptomPolicy =
-    (HealthAction::Warn, WorkloadImpact::Unaffected, ClearCondition::Hour);
+    (HealthAction::Warn, WorkloadImpact::Unaffected, ClearCondition::UnseenForAnHour);
 
 /// All health rules. An XID without a rule causes a warning for one hour.
 ///
@@ -194,7 +194,7 @@ pub const RULES: &[HealthRule] = &[
     xid(
         45,
         "kernels aborted, for example after a kill",
-        (HealthAction::Warn, WorkloadImpact::Unaffected, ClearCondition::Hour),
+        (HealthAction::Warn, WorkloadImpact::Unaffected, ClearCondition::UnseenForAnHour),
         "",
         RuleSource::Plugin,
     ),
@@ -213,7 +213,7 @@ pub const RULES: &[HealthRule] = &[
     xid(
         64,
         "failed to remap a faulty memory row",
-        (HealthAction::Drain, WorkloadImpact::Excused, ClearCondition::Reset),
+        (HealthAction::Drain, WorkloadImpact::FailureExcused, ClearCondition::Reset),
         REPLACE,
         RuleSource::Catalogue,
     ),
@@ -221,7 +221,7 @@ pub const RULES: &[HealthRule] = &[
     xid(
         74,
         "an NVLink to another device failed",
-        (HealthAction::Cordon, WorkloadImpact::Excused, ClearCondition::Reset),
+        (HealthAction::Cordon, WorkloadImpact::FailureExcused, ClearCondition::Reset),
         RESET,
         RuleSource::Catalogue,
     ),
@@ -236,7 +236,7 @@ pub const RULES: &[HealthRule] = &[
     xid(
         94,
         "memory error contained to one application",
-        (HealthAction::Cordon, WorkloadImpact::Excused, ClearCondition::Reset),
+        (HealthAction::Cordon, WorkloadImpact::FailureExcused, ClearCondition::Reset),
         RESET,
         RuleSource::Catalogue,
     ),
@@ -275,7 +275,7 @@ pub const RULES: &[HealthRule] = &[
         symptom: Symptom::ResetRequired,
         summary: "the driver asks for a reset of the device",
         action: HealthAction::Cordon,
-        impact: WorkloadImpact::Excused,
+        impact: WorkloadImpact::FailureExcused,
         cleared_by: ClearCondition::Reset,
         remedy: RESET,
         source: RuleSource::Nvml,
@@ -284,7 +284,7 @@ pub const RULES: &[HealthRule] = &[
         symptom: Symptom::RebootRequired,
         summary: "the driver asks for a reboot of the host",
         action: HealthAction::Drain,
-        impact: WorkloadImpact::Excused,
+        impact: WorkloadImpact::FailureExcused,
         cleared_by: ClearCondition::Reset,
         remedy: REBOOT,
         source: RuleSource::Nvml,
@@ -293,7 +293,7 @@ pub const RULES: &[HealthRule] = &[
         symptom: Symptom::NvlinkFailed,
         summary: "fatal NVLink error",
         action: HealthAction::Cordon,
-        impact: WorkloadImpact::Excused,
+        impact: WorkloadImpact::FailureExcused,
         cleared_by: ClearCondition::Reset,
         remedy: RESET,
         source: RuleSource::Catalogue,
@@ -303,7 +303,7 @@ pub const RULES: &[HealthRule] = &[
         summary: "non-fatal NVSwitch error",
         action: HealthAction::Warn,
         impact: WorkloadImpact::Unaffected,
-        cleared_by: ClearCondition::Hour,
+        cleared_by: ClearCondition::UnseenForAnHour,
         remedy: "",
         source: RuleSource::FabricManager,
     },
@@ -320,7 +320,7 @@ pub const RULES: &[HealthRule] = &[
         symptom: Symptom::SwitchFailed,
         summary: "the NVSwitch fabric failed",
         action: HealthAction::Drain,
-        impact: WorkloadImpact::Excused,
+        impact: WorkloadImpact::FailureExcused,
         cleared_by: ClearCondition::Reset,
         remedy: "reboot the host; if the error recurs, have its GPU board serviced",
         source: RuleSource::FabricManager,
@@ -330,16 +330,16 @@ pub const RULES: &[HealthRule] = &[
         summary: "the driver has lost the device",
         action: HealthAction::Cordon,
         impact: WorkloadImpact::Stopped,
-        cleared_by: ClearCondition::Gone,
+        cleared_by: ClearCondition::NoLongerSeen,
         remedy: REBOOT,
         source: RuleSource::Nvml,
     },
     HealthRule {
-        symptom: Symptom::Silent,
+        symptom: Symptom::DriverUnresponsive,
         summary: "the driver is not responding",
         action: HealthAction::Cordon,
         impact: WorkloadImpact::Unaffected,
-        cleared_by: ClearCondition::Gone,
+        cleared_by: ClearCondition::NoLongerSeen,
         remedy: "check that `nvidia-smi` works; if not, reload the driver or reboot the host",
         source: RuleSource::Runyard,
     },
@@ -347,8 +347,8 @@ pub const RULES: &[HealthRule] = &[
         symptom: Symptom::Fault,
         summary: "the device is responding abnormally",
         action: HealthAction::Cordon,
-        impact: WorkloadImpact::Excused,
-        cleared_by: ClearCondition::Gone,
+        impact: WorkloadImpact::FailureExcused,
+        cleared_by: ClearCondition::NoLongerSeen,
         remedy: REBOOT,
         source: RuleSource::Nvml,
     },
@@ -357,7 +357,7 @@ pub const RULES: &[HealthRule] = &[
         summary: "a faulty memory row is waiting to be remapped",
         action: HealthAction::Warn,
         impact: WorkloadImpact::Unaffected,
-        cleared_by: ClearCondition::Gone,
+        cleared_by: ClearCondition::NoLongerSeen,
         remedy: RESET,
         source: RuleSource::Dcgm,
     },
@@ -365,27 +365,27 @@ pub const RULES: &[HealthRule] = &[
         symptom: Symptom::RemapFailed,
         summary: "a faulty memory row cannot be remapped",
         action: HealthAction::Drain,
-        impact: WorkloadImpact::Excused,
-        cleared_by: ClearCondition::Gone,
+        impact: WorkloadImpact::FailureExcused,
+        cleared_by: ClearCondition::NoLongerSeen,
         remedy: REPLACE,
         source: RuleSource::Dcgm,
     },
     HealthRule {
-        symptom: Symptom::Uncorrected,
+        symptom: Symptom::UncorrectedMemoryErrors,
         summary: "uncorrectable memory errors",
         action: HealthAction::Cordon,
-        impact: WorkloadImpact::Excused,
-        cleared_by: ClearCondition::Gone,
+        impact: WorkloadImpact::FailureExcused,
+        cleared_by: ClearCondition::NoLongerSeen,
         remedy: RESET,
         source: RuleSource::Dcgm,
     },
     HealthRule {
-        symptom: Symptom::Slowed,
+        symptom: Symptom::HardwareThrottling,
         summary: "clocks throttled by hardware",
         action: HealthAction::Warn,
         impact: WorkloadImpact::Unaffected,
         // Throttling can come and go from second to second.
-        cleared_by: ClearCondition::Hour,
+        cleared_by: ClearCondition::UnseenForAnHour,
         remedy: "check the device's cooling and power supply",
         source: RuleSource::Dcgm,
     },
@@ -393,7 +393,7 @@ pub const RULES: &[HealthRule] = &[
         symptom: Symptom::WrongResults,
         summary: "the device returns wrong results",
         action: HealthAction::Cordon,
-        impact: WorkloadImpact::Excused,
+        impact: WorkloadImpact::FailureExcused,
         cleared_by: ClearCondition::Reset,
         remedy: "verify its recent results; reset the device (reboot if persistence mode is off), and replace it if the error recurs",
         source: RuleSource::Runyard,
@@ -402,8 +402,8 @@ pub const RULES: &[HealthRule] = &[
         symptom: Symptom::CheckFails,
         summary: "the self-test failed with an error",
         action: HealthAction::Cordon,
-        impact: WorkloadImpact::Excused,
-        cleared_by: ClearCondition::Checked,
+        impact: WorkloadImpact::FailureExcused,
+        cleared_by: ClearCondition::SelfTestPassed,
         remedy: RESET,
         source: RuleSource::Runyard,
     },
@@ -411,8 +411,8 @@ pub const RULES: &[HealthRule] = &[
         symptom: Symptom::CheckHangs,
         summary: "the self-test timed out",
         action: HealthAction::Cordon,
-        impact: WorkloadImpact::Excused,
-        cleared_by: ClearCondition::Checked,
+        impact: WorkloadImpact::FailureExcused,
+        cleared_by: ClearCondition::SelfTestPassed,
         remedy: RESET,
         source: RuleSource::Runyard,
     },
@@ -421,7 +421,7 @@ pub const RULES: &[HealthRule] = &[
         summary: "CUDA cannot start on the device",
         action: HealthAction::Warn,
         impact: WorkloadImpact::Unaffected,
-        cleared_by: ClearCondition::Checked,
+        cleared_by: ClearCondition::SelfTestPassed,
         remedy: "reboot the host after a driver upgrade; check that the agent may open `/dev/nvidia*`",
         source: RuleSource::Runyard,
     },
@@ -429,7 +429,7 @@ pub const RULES: &[HealthRule] = &[
         symptom: Symptom::CudaNotReady,
         summary: "the host is not ready for CUDA",
         action: HealthAction::Cordon,
-        impact: WorkloadImpact::Excused,
+        impact: WorkloadImpact::FailureExcused,
         cleared_by: ClearCondition::CudaStarts,
         remedy: "start `nvidia-fabricmanager` on an NVSwitch system; reboot the host after a driver upgrade",
         source: RuleSource::Runyard,
@@ -439,7 +439,7 @@ pub const RULES: &[HealthRule] = &[
         summary: "host-to-device copies are slower than one PCIe lane",
         action: HealthAction::Warn,
         impact: WorkloadImpact::Unaffected,
-        cleared_by: ClearCondition::Checked,
+        cleared_by: ClearCondition::SelfTestPassed,
         remedy: "check the link width with `nvidia-smi -q -d PCIE`, and that the card is seated properly",
         source: RuleSource::Runyard,
     },
@@ -449,7 +449,7 @@ pub const RULES: &[HealthRule] = &[
 static UNLISTED: HealthRule = xid(
     0,
     "an error with no health rule",
-    (HealthAction::Warn, WorkloadImpact::Unaffected, ClearCondition::Hour),
+    (HealthAction::Warn, WorkloadImpact::Unaffected, ClearCondition::UnseenForAnHour),
     "look it up in NVIDIA's XID catalog",
     RuleSource::Runyard,
 );
@@ -493,12 +493,12 @@ impl fmt::Display for Symptom {
         match self {
             Self::Xid(number) => write!(f, "XID {number}"),
             Self::Missing => f.write_str("missing"),
-            Self::Silent => f.write_str("no response"),
+            Self::DriverUnresponsive => f.write_str("no response"),
             Self::Fault => f.write_str("abnormal response"),
             Self::RemapPending => f.write_str("row remapping pending"),
             Self::RemapFailed => f.write_str("row remapping failed"),
-            Self::Uncorrected => f.write_str("uncorrected memory errors"),
-            Self::Slowed => f.write_str("hardware throttling"),
+            Self::UncorrectedMemoryErrors => f.write_str("uncorrected memory errors"),
+            Self::HardwareThrottling => f.write_str("hardware throttling"),
             Self::WrongResults => f.write_str("check: wrong results"),
             Self::CheckFails => f.write_str("check: error"),
             Self::CheckHangs => f.write_str("check: timeout"),

@@ -23,7 +23,7 @@ use crate::nvml::{self, NvmlReader};
 use crate::{DeviceInfo, DeviceSample};
 
 /// The first command-line argument, which selects helper mode.
-pub(crate) const VERB: &str = "__devices";
+pub(crate) const HELPER_ARGUMENT: &str = "__devices";
 /// Timeout for each wait for a driver event.
 const EVENT_TIMEOUT_MS: u32 = 5_000;
 

@@ -27,7 +27,7 @@ pub struct SharedDeviceReading {
     /// A user of the device that the cluster does not account for. It keeps new shares away.
     pub occupant: Option<String>,
     /// Whether memory has not been attributable for a while.
-    pub is_unchecked: bool,
+    pub is_memory_unattributed: bool,
 }
 
 /// The holders of each device, by UUID, oldest first.
@@ -54,7 +54,7 @@ impl DeviceHolders {
     }
 
     /// Returns the latest reading of a shared device.
-    pub(crate) fn reading(&self, uuid: &str) -> Option<&SharedDeviceReading> {
+    pub(crate) fn share_reading(&self, uuid: &str) -> Option<&SharedDeviceReading> {
         self.readings.get(uuid)
     }
 
@@ -83,7 +83,7 @@ impl DeviceHolders {
 
     /// Adds a sample to the usage of the device's holders.
     pub(crate) fn add_sample(&mut self, info: &DeviceInfo, sample: &DeviceSample) {
-        let held_thousandths = self.thousandths(&info.uuid);
+        let held_thousandths = self.held_thousandths(&info.uuid);
         for holder in self.holders.get_mut(&info.uuid).into_iter().flatten() {
             let Some(share) = holder.share else {
                 holder.usage.add(sample);
@@ -108,12 +108,12 @@ impl DeviceHolders {
     }
 
     /// Returns how many thousandths of a device are held.
-    pub(crate) fn thousandths(&self, uuid: &str) -> u32 {
+    pub(crate) fn held_thousandths(&self, uuid: &str) -> u32 {
         self.on_device(uuid).iter().map(|holder| holder.share.unwrap_or(WHOLE_GPU)).sum()
     }
 
     /// Records a reading of a device, unless it is no longer shared.
-    pub(crate) fn record(&mut self, uuid: &str, reading: SharedDeviceReading) {
+    pub(crate) fn record_share_reading(&mut self, uuid: &str, reading: SharedDeviceReading) {
         let holders = self.holders.get_mut(uuid).into_iter().flatten();
         let mut is_shared = false;
         for holder in holders.filter(|holder| holder.share.is_some()) {
@@ -152,14 +152,17 @@ mod tests {
     #[test]
     fn releasing_a_share_keeps_its_neighbour_and_the_last_clears_the_reading() {
         let mut holders = shared();
-        assert_eq!(holders.thousandths("GPU-1"), 750);
-        holders.record("GPU-1", SharedDeviceReading { is_unchecked: true, ..Default::default() });
+        assert_eq!(holders.held_thousandths("GPU-1"), 750);
+        holders.record_share_reading(
+            "GPU-1",
+            SharedDeviceReading { is_memory_unattributed: true, ..Default::default() },
+        );
         holders.release("GPU-1", |worker| *worker == key("a"));
-        assert_eq!(holders.thousandths("GPU-1"), 250);
-        assert!(holders.reading("GPU-1").is_some());
+        assert_eq!(holders.held_thousandths("GPU-1"), 250);
+        assert!(holders.share_reading("GPU-1").is_some());
         holders.release("GPU-1", |worker| *worker == key("b"));
-        holders.record("GPU-1", SharedDeviceReading::default());
-        assert!(holders.on_device("GPU-1").is_empty() && holders.reading("GPU-1").is_none());
+        holders.record_share_reading("GPU-1", SharedDeviceReading::default());
+        assert!(holders.on_device("GPU-1").is_empty() && holders.share_reading("GPU-1").is_none());
     }
 
     #[test]
@@ -176,7 +179,10 @@ mod tests {
             holders.add_sample(&info, &sample);
         }
         let memory_used = BTreeMap::from([(key("b"), ByteSize(20))]);
-        holders.record("GPU-1", SharedDeviceReading { memory_used, ..Default::default() });
+        holders.record_share_reading(
+            "GPU-1",
+            SharedDeviceReading { memory_used, ..Default::default() },
+        );
         let usage = |at: usize| {
             let own =
                 BTreeMap::from([("GPU-1".into(), holders.on_device("GPU-1")[at].usage.clone())]);

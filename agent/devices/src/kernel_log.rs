@@ -27,12 +27,12 @@ pub(crate) struct LoggedXid {
     /// The line's sequence number since boot. Errors are ordered by this number because kernel log
     /// timestamps drift by minutes per month, which would blame a worker for an earlier worker's
     /// error.
-    pub(crate) line: u64,
+    pub(crate) line_number: u64,
     pub(crate) address: PciAddress,
     pub(crate) symptom: Symptom,
     pub(crate) detail: String,
     /// The time of the previous read of the log. The error occurred after it.
-    pub(crate) after: TimestampMs,
+    pub(crate) occurred_after: TimestampMs,
 }
 
 impl LoggedXid {
@@ -114,7 +114,13 @@ fn parse_errors(line: &str, after: TimestampMs) -> Option<Vec<LoggedXid>> {
     };
 
     let line = head.split(',').nth(1)?.parse().ok()?;
-    let error = |(symptom, detail)| LoggedXid { line, address, symptom, detail, after };
+    let error = |(symptom, detail)| LoggedXid {
+        line_number: line,
+        address,
+        symptom,
+        detail,
+        occurred_after: after,
+    };
     Some(symptoms.into_iter().flatten().map(error).collect())
 }
 
@@ -199,7 +205,7 @@ mod tests {
         let mut read_new_errors = || -> Vec<(u64, String, Symptom)> {
             log.read_new_errors()
                 .iter()
-                .map(|one| (one.line, one.address.to_string(), one.symptom))
+                .map(|one| (one.line_number, one.address.to_string(), one.symptom))
                 .collect()
         };
         let error = |line, address: &str, xid| (line, address.to_owned(), Symptom::Xid(xid));

@@ -20,7 +20,7 @@ pub(crate) struct MonitorState {
     pub(crate) polls_started: u64,
     pub(crate) polls_done: u64,
     /// Change counter, incremented on every poll and every driver event.
-    pub(crate) version: u64,
+    pub(crate) change_count: u64,
     /// Why the NVML library could not be loaded.
     pub(crate) library_error: Option<String>,
     /// Whether the monitor thread has exited.
@@ -33,7 +33,7 @@ impl MonitorShared {
             registry,
             polls_started: 0,
             polls_done: 0,
-            version: 0,
+            change_count: 0,
             library_error: None,
             is_closed: false,
         };
@@ -67,7 +67,7 @@ impl MonitorShared {
     pub(crate) fn update(&self, update: impl FnOnce(&mut MonitorState)) {
         let mut state = self.lock();
         update(&mut state);
-        state.version += 1;
+        state.change_count += 1;
         drop(state);
         self.changed.notify_all();
     }

@@ -154,7 +154,8 @@ impl NvmlReader {
                 .map(|capability| format!("{}.{}", capability.major, capability.minor)),
             vbios: device.vbios_version().ok(),
             pci,
-            numa_node: address.and_then(|address| address.numa_node(Path::new(pci::DEVICES))),
+            numa_node: address
+                .and_then(|address| address.numa_node(Path::new(pci::SYSFS_DEVICES_DIR))),
             nvlink_peers: peers,
             files: device_files::gpu_device_files(device),
             ..DeviceInfo::default()

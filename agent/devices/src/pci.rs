@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 
 /// The sysfs directory that lists PCI devices.
-pub(crate) const DEVICES: &str = "/sys/bus/pci/devices";
+pub(crate) const SYSFS_DEVICES_DIR: &str = "/sys/bus/pci/devices";
 
 /// A PCI address without the function number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

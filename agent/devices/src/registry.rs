@@ -35,7 +35,7 @@ const SHARES_UNCHECKED: &str = "memory shares are not enforced, because the agen
 pub(crate) struct DeviceRegistry {
     devices: Vec<(DeviceInfo, DeviceSample)>,
     /// Health records, by the UUID of the physical device.
-    records: BTreeMap<String, HealthRecord>,
+    health_records: BTreeMap<String, HealthRecord>,
     pub(crate) holders: DeviceHolders,
     /// Occupants according to the last sample. `confirmed_occupants` has those confirmed by two
     /// consecutive samples.
@@ -47,10 +47,10 @@ pub(crate) struct DeviceRegistry {
     /// Devices with a self-test in progress. Processes on them do not count as occupants.
     pub(crate) under_test: BTreeSet<String>,
     /// The latest self-test result of each device, by UUID.
-    pub(crate) checks: BTreeMap<String, DeviceCheck>,
+    pub(crate) self_test_results: BTreeMap<String, DeviceCheck>,
     /// The poll count at the last CUDA probe of each physical device. `None` if devices are offered
     /// without a probe.
-    pub(crate) cuda_probes: Option<BTreeMap<String, u32>>,
+    pub(crate) last_cuda_probes: Option<BTreeMap<String, u32>>,
     /// Physical devices that an earlier agent saw during this boot, and whether each required
     /// draining the host.
     restored: BTreeMap<String, bool>,
@@ -119,8 +119,9 @@ impl DeviceRegistry {
             write_period: 0,
         };
 
-        let is_new =
-            |error: &&LoggedXid| persisted.last_log_line.is_some_and(|last| error.line > last);
+        let is_new = |error: &&LoggedXid| {
+            persisted.last_log_line.is_some_and(|last| error.line_number > last)
+        };
         for error in logged_errors.iter().flatten().filter(is_new) {
             let saved_devices = persisted.devices.iter().chain(&persisted.offered);
             for info in saved_devices.filter(|info| error.concerns(info)) {
@@ -147,10 +148,11 @@ impl DeviceRegistry {
             |(uuid, record): (&String, &HealthRecord)| (uuid.clone(), record.requires_drain());
         let restored = persisted.records.iter().map(drains).collect();
         // If the log has no errors, use 0 so that any later error counts as new.
-        let last_log_line = logged_errors.map(|errors| errors.last().map_or(0, |error| error.line));
+        let last_log_line =
+            logged_errors.map(|errors| errors.last().map_or(0, |error| error.line_number));
         Self {
             devices,
-            records: persisted.records,
+            health_records: persisted.records,
             restored,
             last_log_line,
             file,
@@ -173,7 +175,7 @@ impl DeviceRegistry {
     ) {
         self.update_occupants(occupants);
         for (info, sample) in polled.iter().filter(|(info, _)| info.mig_parent.is_none()) {
-            self.records.entry(info.uuid.clone()).or_default().apply_sample(sample);
+            self.health_records.entry(info.uuid.clone()).or_default().apply_sample(sample);
         }
         for (info, sample) in &polled {
             self.holders.add_sample(info, sample);
@@ -200,7 +202,7 @@ impl DeviceRegistry {
             .retain(|uuid, _| missing.iter().any(|(info, _)| info.physical_uuid() == uuid));
         for (info, _) in &missing {
             let since = *self.missing_since.entry(info.physical_uuid().to_owned()).or_insert(at);
-            let record = self.records.entry(info.physical_uuid().to_owned()).or_default();
+            let record = self.health_records.entry(info.physical_uuid().to_owned()).or_default();
             if at.since(since).0 < LOST_AFTER_MS {
                 record.add_symptom(Symptom::Fault, at, "the driver no longer lists it");
             } else {
@@ -234,30 +236,34 @@ impl DeviceRegistry {
         // Restart the grace period: a reloaded driver may take a moment to list all devices.
         self.missing_since.clear();
         // The driver that returns may be another version, or lack its fabric manager.
-        if let Some(probes) = &mut self.cuda_probes {
+        if let Some(probes) = &mut self.last_cuda_probes {
             probes.clear();
         }
 
         for (info, sample) in &mut self.devices {
             *sample = empty_sample(sample);
-            let record = self.records.entry(info.physical_uuid().to_owned()).or_default();
-            record.add_symptom(Symptom::Silent, at, reason);
+            let record = self.health_records.entry(info.physical_uuid().to_owned()).or_default();
+            record.add_symptom(Symptom::DriverUnresponsive, at, reason);
         }
     }
 
     /// Records an XID reported by the driver.
     pub(crate) fn record_xid(&mut self, uuid: &str, number: u64, at: TimestampMs) {
-        self.records.entry(uuid.to_owned()).or_default().add_symptom(Symptom::Xid(number), at, "");
+        self.health_records.entry(uuid.to_owned()).or_default().add_symptom(
+            Symptom::Xid(number),
+            at,
+            "",
+        );
     }
 
     /// Records errors from the kernel log, skipping those that the driver has already reported,
     /// which is most of them.
     pub(crate) fn record_logged_errors(&mut self, errors: &[LoggedXid], at: TimestampMs) {
         for error in errors {
-            self.last_log_line = Some(error.line);
+            self.last_log_line = Some(error.line_number);
             for (info, _) in self.devices.iter().filter(|(info, _)| error.concerns(info)) {
-                let record = self.records.entry(info.uuid.clone()).or_default();
-                if !record.is_new_since(error.symptom, error.after) {
+                let record = self.health_records.entry(info.uuid.clone()).or_default();
+                if !record.is_new_since(error.symptom, error.occurred_after) {
                     record.add_symptom(error.symptom, at, &error.detail);
                 }
             }
@@ -266,25 +272,29 @@ impl DeviceRegistry {
 
     /// Records that the driver has lost a device.
     pub(crate) fn record_lost(&mut self, uuid: &str, at: TimestampMs) {
-        self.records.entry(uuid.to_owned()).or_default().add_symptom(Symptom::Missing, at, "");
+        self.health_records.entry(uuid.to_owned()).or_default().add_symptom(
+            Symptom::Missing,
+            at,
+            "",
+        );
         // Skip the grace period.
         self.missing_since.insert(uuid.to_owned(), TimestampMs(0));
     }
 
     /// Records the outcome of a self-test.
-    pub(crate) fn record_check(&mut self, uuid: &str, outcome: CheckOutcome, at: TimestampMs) {
+    pub(crate) fn record_self_test(&mut self, uuid: &str, outcome: CheckOutcome, at: TimestampMs) {
         let Some((info, _)) = self.devices.iter().find(|(info, _)| info.uuid == uuid) else {
             return;
         };
 
-        let record = self.records.entry(info.physical_uuid().to_owned()).or_default();
+        let record = self.health_records.entry(info.physical_uuid().to_owned()).or_default();
         let check = match outcome {
             CheckOutcome::Cancelled => return,
-            CheckOutcome::Unknown(summary) => {
+            CheckOutcome::NotRun(summary) => {
                 DeviceCheck { at, passed: None, summary, copy_rate: None }
             }
             CheckOutcome::Done { copy_rate, symptom } => {
-                record.record_passed_check();
+                record.record_passed_self_test();
                 let passed = Some(symptom.is_none());
                 let summary = match &symptom {
                     None => "compute and copy tests passed".to_owned(),
@@ -296,14 +306,14 @@ impl DeviceRegistry {
                 DeviceCheck { at, passed, summary, copy_rate: copy_rate.map(ByteSize) }
             }
         };
-        self.checks.insert(uuid.to_owned(), check);
+        self.self_test_results.insert(uuid.to_owned(), check);
     }
 
     /// Returns whether a passing self-test would make a device available again.
-    pub(crate) fn awaits_check(&self, uuid: &str) -> bool {
+    pub(crate) fn awaits_self_test(&self, uuid: &str) -> bool {
         let device = self.devices.iter().find(|(info, _)| info.uuid == uuid);
-        let record = device.and_then(|(info, _)| self.records.get(info.physical_uuid()));
-        record.is_some_and(HealthRecord::awaits_check)
+        let record = device.and_then(|(info, _)| self.health_records.get(info.physical_uuid()));
+        record.is_some_and(HealthRecord::awaits_self_test)
     }
 
     /// Returns all devices, each with its holder and health status.
@@ -317,7 +327,8 @@ impl DeviceRegistry {
             };
             let shares = holders.iter().filter_map(share).collect();
 
-            let verdict = self.records.get(info.physical_uuid()).and_then(HealthRecord::verdict);
+            let verdict =
+                self.health_records.get(info.physical_uuid()).and_then(HealthRecord::verdict);
             let symptom = verdict.as_ref().and_then(|verdict| verdict.symptom.clone());
             let health = self.health(info, verdict, held_by.is_some());
             DeviceInfo { held_by, shares, health, symptom, ..info.clone() }
@@ -331,7 +342,7 @@ impl DeviceRegistry {
         verdict: Option<HealthVerdict>,
         is_held: bool,
     ) -> HealthStatus {
-        let share_reading = self.holders.reading(&info.uuid);
+        let share_reading = self.holders.share_reading(&info.uuid);
         let occupant = if is_held {
             share_reading.and_then(|reading| reading.occupant.clone())
         } else {
@@ -353,7 +364,7 @@ impl DeviceRegistry {
             (None, None) if info.memory.is_none() => {
                 HealthStatus::Warned("the driver does not report the memory size".into())
             }
-            (None, None) if share_reading.is_some_and(|reading| reading.is_unchecked) => {
+            (None, None) if share_reading.is_some_and(|reading| reading.is_memory_unattributed) => {
                 HealthStatus::Warned(SHARES_UNCHECKED.into())
             }
             (None, None) => HealthStatus::Ok,
@@ -361,7 +372,7 @@ impl DeviceRegistry {
     }
 
     /// Returns the device files that other devices need and the devices in `held_uuids` do not.
-    pub(crate) fn files_of_others(&self, held_uuids: &[String]) -> Vec<PathBuf> {
+    pub(crate) fn files_of_other_devices(&self, held_uuids: &[String]) -> Vec<PathBuf> {
         let files = |is_held: bool| -> BTreeSet<_> {
             let devices =
                 self.devices.iter().filter(|(info, _)| held_uuids.contains(&info.uuid) == is_held);
@@ -380,7 +391,7 @@ impl DeviceRegistry {
     pub(crate) fn samples(&self) -> Vec<DeviceSample> {
         let with_xids = |(info, sample): &(DeviceInfo, DeviceSample)| {
             let is_real = !info.simulated && sample.at.get() > 0;
-            let record = is_real.then(|| self.records.get(info.physical_uuid())).flatten();
+            let record = is_real.then(|| self.health_records.get(info.physical_uuid())).flatten();
             let xids = record.map(|record| record.xids.clone()).unwrap_or_default();
             DeviceSample { last_xid: record.map(HealthRecord::last_xid), xids, ..sample.clone() }
         };
@@ -390,8 +401,10 @@ impl DeviceRegistry {
     /// Returns the reason to drain the host, if any device's health requires it.
     pub(crate) fn drain_reason(&self) -> Option<String> {
         let drain_reason = |(info, _): &(DeviceInfo, DeviceSample)| {
-            let record =
-                self.records.get(info.physical_uuid()).filter(|record| record.requires_drain())?;
+            let record = self
+                .health_records
+                .get(info.physical_uuid())
+                .filter(|record| record.requires_drain())?;
             Some(format!("GPU {}: {}", info.index, record.verdict()?.reason))
         };
         self.devices.iter().find_map(drain_reason)
@@ -402,7 +415,7 @@ impl DeviceRegistry {
     pub(crate) fn workload_impact(&self, worker: &WorkerKey) -> Option<(WorkloadImpact, String)> {
         let impacts = self.holders.held_by(worker).filter_map(|(uuid, holder)| {
             let (info, _) = self.devices.iter().find(|(info, _)| info.uuid == *uuid)?;
-            let record = self.records.get(info.physical_uuid())?;
+            let record = self.health_records.get(info.physical_uuid())?;
             let (impact, description) =
                 record.workload_impact(holder.since, info.mig_parent.is_some())?;
             // The driver does not say which process on a device caused an error.
@@ -420,7 +433,7 @@ impl DeviceRegistry {
 
     /// Returns the processes on a device, regardless of owner, with a description. Returns `None`
     /// if the device is empty or its state is unknown.
-    pub(crate) fn leftover_processes(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
+    pub(crate) fn occupying_processes(&self, uuid: &str) -> Option<(Vec<DeviceProcess>, String)> {
         let (_, sample) = self.devices.iter().find(|(info, _)| info.uuid == uuid)?;
         let description = self.occupants.get(uuid)?;
         Some((sample.processes.clone().unwrap_or_default(), description.clone()))
@@ -431,7 +444,7 @@ impl DeviceRegistry {
         let file = self.file.clone()?;
         let write_period = self.poll_count.div_ceil(POLLS_PER_WRITE);
         let version = RecordsVersion {
-            symptoms: symptoms(&self.records),
+            symptoms: symptoms(&self.health_records),
             last_log_line: self.last_log_line,
             write_period,
         };
@@ -440,12 +453,12 @@ impl DeviceRegistry {
         }
 
         let infos = self.devices.iter().map(|(info, _)| info.clone());
-        let (devices, offered) = infos.partition(|info| is_withheld(&self.records, info));
+        let (devices, offered) = infos.partition(|info| is_withheld(&self.health_records, info));
         let persisted = PersistedRecords {
             boot_id: boot_id(),
             devices,
             offered,
-            records: self.records.clone(),
+            records: self.health_records.clone(),
             last_log_line: self.last_log_line,
         };
         Some(UnsavedRecords { file, persisted, version })
@@ -536,11 +549,11 @@ mod tests {
             device("other", &["gpu1", "memory", "other half"]),
         ];
         let known = DeviceRegistry { devices, ..DeviceRegistry::default() };
-        let others = |own: &str| known.files_of_others(&[own.to_owned()]);
+        let others = |own: &str| known.files_of_other_devices(&[own.to_owned()]);
         let paths = |files: &[&str]| files.iter().map(PathBuf::from).collect::<Vec<_>>();
         assert_eq!(others("one"), paths(&["gpu0", "other half"]));
         assert_eq!(others("whole"), paths(&["gpu1", "half", "memory", "other half"]));
-        assert_eq!(known.files_of_others(&[]).len(), 5);
+        assert_eq!(known.files_of_other_devices(&[]).len(), 5);
     }
 
     #[test]

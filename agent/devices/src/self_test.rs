@@ -11,10 +11,10 @@ use crate::cuda::{Cuda, CudaError};
 use crate::helper;
 
 /// The first command-line argument, which selects self-test mode.
-pub(crate) const VERB: &str = "__devices-check";
+pub(crate) const SELF_TEST_ARGUMENT: &str = "__devices-check";
 /// The first command-line argument that selects a CUDA probe: a self-test that ends once CUDA has
 /// initialized.
-pub(crate) const PROBE_VERB: &str = "__devices-probe";
+pub(crate) const PROBE_ARGUMENT: &str = "__devices-probe";
 /// `CUDA_ERROR_SYSTEM_NOT_READY` and `CUDA_ERROR_SYSTEM_DRIVER_MISMATCH`. Unlike other
 /// initialization errors, they hit every program on the host, whatever its user or environment.
 const HOST_ERRORS: [i32; 2] = [802, 803];
@@ -136,7 +136,7 @@ fn run_device_self_test(cuda: &Cuda) -> Result<SelfTestResult, CudaError> {
 
     let kernel = cuda.load_kernel()?;
     for _ in 0..LAUNCHES {
-        cuda.run(&kernel, &memory, ROUNDS)?;
+        cuda.run_kernel(&kernel, &memory, ROUNDS)?;
     }
     cuda.download(&memory, received)?;
     let expected: Vec<u8> =

@@ -70,8 +70,8 @@ impl SimulatedDevices {
             let held_ms =
                 holders.on_device(&device.uuid).first().map(|holder| at.since(holder.since).0);
             // Workers fill only their shares of the memory.
-            let held_thousandths =
-                held_ms.map_or(WHOLE_GPU, |_| holders.thousandths(&device.uuid).min(WHOLE_GPU));
+            let held_thousandths = held_ms
+                .map_or(WHOLE_GPU, |_| holders.held_thousandths(&device.uuid).min(WHOLE_GPU));
             let memory =
                 ByteSize(self.memory.0 * u64::from(held_thousandths) / u64::from(WHOLE_GPU));
             (info, device.sample(at, held_ms, memory))

@@ -21,10 +21,10 @@ const GAP_MS_MAX: u64 = 30_000;
 pub struct DeviceUse {
     pub uuid: String,
     /// Time from when the worker acquired the device until the last sample.
-    pub time: DurationMs,
+    pub held_time: DurationMs,
     /// The part of `held_time` without samples, for example while no agent was running. Only energy
     /// is known for this part.
-    pub unsampled: DurationMs,
+    pub unsampled_time: DurationMs,
     /// The fraction of time in which a kernel was running, from 0 to 1.
     pub utilization_ratio: Option<f64>,
     /// Utilization in up to 64 consecutive buckets of equal length. `None` for a bucket without
@@ -33,7 +33,7 @@ pub struct DeviceUse {
     pub memory_peak: Option<ByteSize>,
     pub energy_joules: Option<f64>,
     /// Total time for which the clocks were throttled.
-    pub throttled: Option<DurationMs>,
+    pub throttled_time: Option<DurationMs>,
 }
 
 /// A worker's device usage so far, in a serializable form from which another agent can resume.
@@ -70,7 +70,7 @@ pub(crate) struct UsageAccumulator {
 
 impl UsageAccumulator {
     /// Creates an accumulator for a worker that acquired the device at `since`.
-    pub(crate) fn since(since: TimestampMs) -> Self {
+    pub(crate) fn starting_at(since: TimestampMs) -> Self {
         Self { since, ..Self::default() }
     }
 
@@ -140,13 +140,13 @@ impl UsageAccumulator {
         let ratio = |(busy, observed): &(f64, f64)| (*observed > 0.0).then(|| busy / observed);
         DeviceUse {
             uuid: uuid.to_owned(),
-            time: self.last.map_or(DurationMs::ZERO, |(at, _)| at.since(self.since)),
-            unsampled: DurationMs(self.unsampled_ms),
+            held_time: self.last.map_or(DurationMs::ZERO, |(at, _)| at.since(self.since)),
+            unsampled_time: DurationMs(self.unsampled_ms),
             utilization_ratio: ratio(&(busy, observed)),
             utilization_buckets: self.buckets.iter().map(ratio).collect(),
             memory_peak: self.memory_peak,
             energy_joules: self.energy_joules,
-            throttled: self.throttled_ms.map(DurationMs),
+            throttled_time: self.throttled_ms.map(DurationMs),
         }
     }
 }
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn week_of_gpu_samples_is_summarized_compactly() {
-        let mut usage = UsageAccumulator::since(TimestampMs(5_000));
+        let mut usage = UsageAccumulator::starting_at(TimestampMs(5_000));
         const WEEK: u64 = 7 * 86_400;
         for second in 0..=WEEK {
             let busy = second >= WEEK / 2;
@@ -175,7 +175,10 @@ mod tests {
             });
         }
         let sum = usage.summary("GPU-1");
-        assert_eq!((sum.time, sum.unsampled), (DurationMs(WEEK * 1_000), DurationMs::ZERO));
+        assert_eq!(
+            (sum.held_time, sum.unsampled_time),
+            (DurationMs(WEEK * 1_000), DurationMs::ZERO)
+        );
         let ratio = sum.utilization_ratio.expect("told");
         assert!((ratio - 0.5).abs() < 0.001, "{ratio}");
         let buckets: Vec<f64> = sum.utilization_buckets.iter().flatten().copied().collect();
@@ -185,7 +188,7 @@ mod tests {
         assert!(buckets[buckets.len() / 2 + 1..].iter().all(|part| *part > 0.99), "{buckets:?}");
         assert_eq!(sum.memory_peak, Some(ByteSize(9)));
         assert!((sum.energy_joules.expect("told") - WEEK as f64 * 300.0).abs() < 1.0);
-        assert_eq!(sum.throttled, Some(DurationMs(WEEK / 4 * 1_000)));
+        assert_eq!(sum.throttled_time, Some(DurationMs(WEEK / 4 * 1_000)));
     }
 
     #[test]
@@ -195,16 +198,19 @@ mod tests {
             power_watts: watts,
             ..DeviceSample::default()
         };
-        let mut usage = UsageAccumulator::since(TimestampMs(1_000));
+        let mut usage = UsageAccumulator::starting_at(TimestampMs(1_000));
         usage.add(&at(1_000, None));
         usage.add(&at(2_000, None));
         let sum = usage.summary("GPU-1");
-        assert_eq!((sum.energy_joules, sum.utilization_ratio, sum.throttled), (None, None, None));
+        assert_eq!(
+            (sum.energy_joules, sum.utilization_ratio, sum.throttled_time),
+            (None, None, None)
+        );
         usage.add(&at(3_000, Some(200.0)));
         usage.add(&at(603_000, Some(200.0)));
         usage.add(&at(604_000, Some(100.0)));
         let sum = usage.summary("GPU-1");
-        assert_eq!((sum.energy_joules, sum.unsampled), (Some(300.0), DurationMs(600_000)));
+        assert_eq!((sum.energy_joules, sum.unsampled_time), (Some(300.0), DurationMs(600_000)));
     }
 
     #[test]
@@ -217,7 +223,7 @@ mod tests {
             energy_joules: Some(ms as f64 / 10.0),
             ..DeviceSample::default()
         };
-        let mut usage = UsageAccumulator::since(TimestampMs(0));
+        let mut usage = UsageAccumulator::starting_at(TimestampMs(0));
         (0..=HOUR).step_by(1_000).for_each(|ms| usage.add(&at(ms)));
         let kept =
             serde_json::to_vec(&WorkerDeviceUsage(BTreeMap::from([("GPU-1".into(), usage)])));
@@ -226,16 +232,19 @@ mod tests {
         let usage = next.get_mut("GPU-1").expect("it is there");
         (2 * HOUR..=3 * HOUR).step_by(1_000).for_each(|ms| usage.add(&at(ms)));
         let sum = WorkerDeviceUsage(next).summaries().remove(0);
-        assert_eq!((sum.time, sum.unsampled), (DurationMs(3 * HOUR), DurationMs(HOUR)));
+        assert_eq!((sum.held_time, sum.unsampled_time), (DurationMs(3 * HOUR), DurationMs(HOUR)));
         assert!((sum.energy_joules.expect("told") - 3.0 * 360_000.0).abs() < 1.0, "{sum:?}");
         assert_eq!(sum.utilization_ratio, Some(1.0), "it worked whenever it was read");
         let buckets = &sum.utilization_buckets;
         assert!(buckets.contains(&None) && buckets.iter().flatten().all(|part| *part > 0.99));
 
         // An accumulator without earlier state reports that time as unobserved.
-        let mut anew = UsageAccumulator::since(TimestampMs(0));
+        let mut anew = UsageAccumulator::starting_at(TimestampMs(0));
         (2 * HOUR..=3 * HOUR).step_by(1_000).for_each(|ms| anew.add(&at(ms)));
         let sum = anew.summary("GPU-1");
-        assert_eq!((sum.time, sum.unsampled), (DurationMs(3 * HOUR), DurationMs(2 * HOUR)));
+        assert_eq!(
+            (sum.held_time, sum.unsampled_time),
+            (DurationMs(3 * HOUR), DurationMs(2 * HOUR))
+        );
     }
 }

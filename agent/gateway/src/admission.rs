@@ -58,7 +58,7 @@ pub(crate) async fn admit(
     // their revision by chance.
     let mut is_random = preferred.is_none();
     for _ in 0..PICKS_MAX {
-        let split = deployment.split();
+        let split = deployment.traffic_split();
         let revision = match preferred.take() {
             Some(revision) => revision,
             None => pick(deployment, &split, selection)?,
@@ -77,18 +77,19 @@ pub(crate) async fn admit(
                 let mut attempt = RequestAttempt::begin(deployment, revision, replica, now);
                 if is_random && let RevisionSelection::Weighted { user } = selection {
                     let number = attempt.revision.number;
-                    attempt.observation = Some(deployment.watch.begin(number, &split.shares, user));
+                    attempt.observation =
+                        Some(deployment.watch.begin_observation(number, &split.shares, user));
                 }
                 return Ok(attempt);
             }
             // A new route has removed the replicas. Pick again once it is published.
             Err(SlotShortage::Unavailable) => deployment.await_update(),
             Err(shortage) => {
-                revision.slots().reject(now);
+                revision.slots().count_rejection(now);
                 if is_random && let RevisionSelection::Weighted { user } = selection {
                     deployment.watch.record_refusal(revision.number, &split.shares, user);
                 }
-                let stable = overflow_target(&deployment.split(), &revision, selection);
+                let stable = overflow_target(&deployment.traffic_split(), &revision, selection);
                 preferred = Some(stable.ok_or_else(|| refusal(deployment, shortage))?);
                 is_random = false;
             }
@@ -104,17 +105,19 @@ fn pick(
 ) -> Result<Arc<Revision>, Refusal> {
     match selection {
         RevisionSelection::Weighted { user } => {
-            let drawn = split.draw(&deployment.shared.rng, user);
+            let drawn = split.draw(&deployment.gateway_context.rng, user);
             drawn.cloned().ok_or_else(|| refusal(deployment, SlotShortage::Unavailable))
         }
-        RevisionSelection::Preview(number) => split.preview(number).cloned().ok_or_else(|| {
-            let name = &deployment.name;
-            let error = format!(
-                "revision {number} of `{name}` is not ready or not being rolled out; see \
+        RevisionSelection::Preview(number) => {
+            split.previewable_revision(number).cloned().ok_or_else(|| {
+                let name = &deployment.name;
+                let error = format!(
+                    "revision {number} of `{name}` is not ready or not being rolled out; see \
                  `runyard deploy get {name}`"
-            );
-            Refusal::new(StatusCode::NOT_FOUND, error)
-        }),
+                );
+                Refusal::new(StatusCode::NOT_FOUND, error)
+            })
+        }
     }
 }
 
@@ -124,8 +127,8 @@ fn overflow_target(
     busy_revision: &Revision,
     selection: RevisionSelection,
 ) -> Option<Arc<Revision>> {
-    let stable = split.serving.as_ref().filter(|stable| stable.number != busy_revision.number)?;
-    let is_canary = busy_revision.spec().on_trial || split.has_traffic(stable.number);
+    let stable = split.fallback.as_ref().filter(|stable| stable.number != busy_revision.number)?;
+    let is_canary = busy_revision.spec().is_rolling_out || split.has_traffic(stable.number);
     (is_canary && matches!(selection, RevisionSelection::Weighted { .. }))
         .then(|| Arc::clone(stable))
 }
@@ -157,13 +160,13 @@ async fn wait_for_slot(
     mut shortage: SlotShortage,
 ) -> Result<Arc<ReplicaState>, SlotShortage> {
     let mut limit = wait_limit(revision, shortage);
-    if overflow_target(&deployment.split(), revision, selection).is_some() {
+    if overflow_target(&deployment.traffic_split(), revision, selection).is_some() {
         limit = limit.min(CANARY_WAIT_MAX);
     }
 
     let (ticket, is_first) = {
         let mut slots = revision.slots();
-        (slots.enqueue(shortage, Instant::now()).ok_or(shortage)?, slots.waiting() == 1)
+        (slots.enqueue(shortage, Instant::now()).ok_or(shortage)?, slots.queue_len() == 1)
     };
     let _dequeue_on_drop = QueueGuard { revision, ticket };
     if is_first && shortage == SlotShortage::Starting {
@@ -173,7 +176,7 @@ async fn wait_for_slot(
     let acquired = poll_fn(|context| {
         // Read the split under the lock, so that the wake-up after a change is not missed.
         let mut slots = revision.slots();
-        if !is_eligible(&deployment.split(), revision.number, selection) {
+        if !is_eligible(&deployment.traffic_split(), revision.number, selection) {
             return Poll::Ready(Err(SlotShortage::Unavailable));
         }
         match slots.acquire(tried, Some(ticket), Instant::now()) {
@@ -201,9 +204,9 @@ fn is_eligible(split: &TrafficSplit, number: u32, selection: RevisionSelection) 
     match selection {
         RevisionSelection::Weighted { .. } => {
             split.has_traffic(number)
-                || split.serving.as_ref().is_some_and(|serving| serving.number == number)
+                || split.fallback.as_ref().is_some_and(|serving| serving.number == number)
         }
-        RevisionSelection::Preview(_) => split.preview(number).is_some(),
+        RevisionSelection::Preview(_) => split.previewable_revision(number).is_some(),
     }
 }
 

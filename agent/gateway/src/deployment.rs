@@ -45,7 +45,7 @@ impl GatewayContext {
 pub(crate) struct Deployment {
     pub(crate) project: ProjectName,
     pub(crate) name: DeploymentName,
-    pub(crate) shared: Arc<GatewayContext>,
+    pub(crate) gateway_context: Arc<GatewayContext>,
     recent_responses: Mutex<RecentResponses>,
     pub(crate) watch: Watch,
     pub(crate) keys: ArcSwap<KeyRing>,
@@ -58,7 +58,7 @@ pub(crate) struct Deployment {
 pub(crate) struct DeploymentState {
     pub(crate) revisions: BTreeMap<u32, RevisionEntry>,
     /// The route's fallback revision, which [`Self::fallback_revision`] may override.
-    serving: u32,
+    fallback_by_route: u32,
     /// According to the route, revisions up to this number were rolled back.
     rolled_back_through: u32,
     /// The latest rollback that this gateway made itself.
@@ -80,24 +80,24 @@ impl DeploymentState {
     /// If the route still names a rolled-back revision as fallback, the route is stale and the
     /// latch's target wins. The exception is a route that no longer contains that target, because a
     /// bad revision is better than none.
-    pub(crate) fn serving(&self) -> u32 {
+    pub(crate) fn fallback_revision(&self) -> u32 {
         let is_routed =
             |number| self.revisions.get(&number).is_some_and(|entry| !entry.is_draining);
         match &self.latch {
             Some(latch)
-                if self.serving > latch.fallback
-                    && self.serving <= latch.revision
+                if self.fallback_by_route > latch.fallback
+                    && self.fallback_by_route <= latch.revision
                     && is_routed(latch.fallback) =>
             {
                 latch.fallback
             }
-            _ => self.serving,
+            _ => self.fallback_by_route,
         }
     }
 
     /// Returns whether a revision is newer than every rollback, and may therefore get traffic
     /// besides the fallback revision.
-    pub(crate) fn is_after_rollbacks(&self, number: u32) -> bool {
+    pub(crate) fn is_newer_than_rollbacks(&self, number: u32) -> bool {
         let latched = self.latch.as_ref().map_or(0, |latch| latch.revision);
         number > latched.max(self.rolled_back_through)
     }
@@ -113,7 +113,7 @@ impl Deployment {
         let state = Mutex::new(DeploymentState { latch, ..DeploymentState::default() });
         let watch = Watch::new(&project, &name, &shared.latches.baselines);
         let (recent_responses, keys, split) = Default::default();
-        Self { project, name, shared, recent_responses, watch, keys, split, state }
+        Self { project, name, gateway_context: shared, recent_responses, watch, keys, split, state }
     }
 
     /// Records which revision served a request, so that the response can receive feedback.
@@ -132,7 +132,7 @@ impl Deployment {
         self.recent_responses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn split(&self) -> Guard<Arc<TrafficSplit>> {
+    pub(crate) fn traffic_split(&self) -> Guard<Arc<TrafficSplit>> {
         self.split.load()
     }
 
@@ -146,9 +146,9 @@ impl Deployment {
         let mut state = self.lock();
         if let Some(route) = route {
             self.keys.store(Arc::new(self.keys.load().updated(route)));
-            state.serving = route.serving;
-            state.rolled_back_through = route.latch;
-            state.drain_timeout = Duration::from_millis(route.drain_ms);
+            state.fallback_by_route = route.fallback_revision;
+            state.rolled_back_through = route.rolled_back_through;
+            state.drain_timeout = Duration::from_millis(route.drain_timeout_ms);
         }
 
         let specs = route.map_or(&[][..], |route| &route.revisions);
@@ -184,11 +184,11 @@ impl Deployment {
     pub(crate) fn tick(&self, now: Instant) {
         let mut has_failed = false;
         for entry in self.lock().revisions.values() {
-            entry.revision.slots().meter.tick(now);
+            entry.revision.slots().concurrency_meter.tick(now);
             has_failed |= !entry.is_draining && entry.revision.fail_if_stalled(now);
         }
         if has_failed {
-            self.readiness_changed();
+            self.on_readiness_changed();
         }
     }
 
@@ -198,27 +198,27 @@ impl Deployment {
     }
 
     /// Recomputes the traffic split after a replica became ready or unready.
-    pub(crate) fn readiness_changed(&self) {
+    pub(crate) fn on_readiness_changed(&self) {
         self.publish_split(&mut self.lock());
         self.notify_changed();
     }
 
     pub(crate) fn notify_changed(&self) {
-        self.shared.notify_changed();
+        self.gateway_context.notify_changed();
     }
 
     /// Recomputes the traffic split and publishes it atomically.
     pub(crate) fn publish_split(&self, state: &mut DeploymentState) {
         let now = Instant::now();
-        let fallback = state.serving();
+        let fallback = state.fallback_revision();
         for entry in state.revisions.values().filter(|entry| !entry.is_draining) {
             let revision = &entry.revision;
-            revision.refresh(now);
+            revision.refresh_readiness(now);
             let should_serve = revision.number == fallback || entry.weight >= FULL_WEIGHT;
             if should_serve && revision.is_ready() && !revision.is_stalled(now) {
                 // The revision may have missed its readiness deadline, but it is meant to serve and
                 // is now ready.
-                let mut status = revision.status();
+                let mut status = revision.readiness();
                 if std::mem::take(&mut status.failed) {
                     status.detail.clear();
                 }
@@ -229,7 +229,7 @@ impl Deployment {
         self.split.store(Arc::clone(&split));
         for (number, entry) in &state.revisions {
             entry.revision.slots().wake_all();
-            let mut status = entry.revision.status();
+            let mut status = entry.revision.readiness();
             status.idle_since =
                 if split.has_traffic(*number) { None } else { status.idle_since.or(Some(now)) };
         }
@@ -240,7 +240,7 @@ impl Deployment {
         let state = self.lock();
         let parts = state.revisions.iter().filter(|(_, entry)| !entry.is_draining).map(
             |(revision_number, entry)| {
-                let detail = entry.revision.status().detail.clone();
+                let detail = entry.revision.readiness().detail.clone();
                 let detail = if detail.is_empty() { "not ready yet".into() } else { detail };
                 format!("revision {revision_number}: {detail}")
             },
@@ -256,14 +256,14 @@ impl Deployment {
             let revision = &entry.revision;
             let latch = state.latch.as_ref().filter(|latch| {
                 latch.revision == number
-                    && self.shared.latches.is_latch_reportable(&self.project, &self.name)
+                    && self.gateway_context.latches.is_latch_reportable(&self.project, &self.name)
             });
             let counters = &revision.counters;
             let (is_ready, is_stalled) = (revision.is_ready(), revision.is_stalled(now));
             let ready_replicas = revision.ready_replicas();
             let watch = self.watch.report(number);
             let drained = is_drained(revision, state.drain_timeout, now);
-            let status = revision.status();
+            let status = revision.readiness();
             let detail = if is_stalled && !status.failed { STALLED_DETAIL } else { &status.detail };
             let slots = revision.slots();
 
@@ -277,19 +277,20 @@ impl Deployment {
                 failed: status.failed,
                 requests: slots.requests,
                 errors: counters.errors.load(Ordering::Relaxed),
-                rescued: counters.rescued.load(Ordering::Relaxed),
+                hidden_errors: counters.hidden_errors.load(Ordering::Relaxed),
                 in_flight: slots.in_flight,
-                concurrency: slots.meter.mean(now).max(slots.waiting()),
+                concurrency: slots.concurrency_meter.mean(now).max(slots.queue_len()),
                 rejected: slots.rejected,
                 drained,
-                latency: counters.latency(),
+                latency: counters.latency_histogram(),
                 e_value: watch.e_value,
                 alarm: watch.alarm,
                 watch_epoch: watch.epoch,
                 signals: watch.signals,
                 rolled_back: latch.is_some(),
-                reason: latch.map(|latch| latch.reason.clone()).unwrap_or_default(),
-                affected: latch.map_or(0, |latch| latch.affected.max(affected_requests(revision))),
+                rollback_reason: latch.map(|latch| latch.reason.clone()).unwrap_or_default(),
+                affected_requests: latch
+                    .map_or(0, |latch| latch.affected.max(client_visible_errors(revision))),
             }
         };
         state.revisions.iter().map(report).collect()
@@ -301,13 +302,13 @@ impl Deployment {
 }
 
 /// Returns the number of requests for which the client saw an error.
-pub(crate) fn affected_requests(revision: &Revision) -> u64 {
+pub(crate) fn client_visible_errors(revision: &Revision) -> u64 {
     let errors = revision.counters.errors.load(Ordering::Relaxed);
-    errors.saturating_sub(revision.counters.rescued.load(Ordering::Relaxed))
+    errors.saturating_sub(revision.counters.hidden_errors.load(Ordering::Relaxed))
 }
 
 fn is_drained(revision: &Revision, drain_timeout: Duration, now: Instant) -> bool {
-    let idle_since = revision.status().idle_since;
+    let idle_since = revision.readiness().idle_since;
     let in_flight = revision.slots().in_flight;
     idle_since.is_some_and(|since| {
         let idle = now - since;

@@ -26,7 +26,7 @@ impl ReplicasInUse {
     /// has drained.
     pub(crate) fn sweep(&self, now: Instant) -> bool {
         let mut replicas = self.lock();
-        replicas.iter().for_each(|replica| replica.pool.close_expired(now));
+        replicas.iter().for_each(|replica| replica.connection_pool.close_expired(now));
         replicas.extract_if(.., |replica| !replica.is_in_use(now)).count() > 0
     }
 

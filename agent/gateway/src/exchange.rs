@@ -65,8 +65,8 @@ impl RequestAttempt {
     /// Takes the replica out of rotation until it passes another probe.
     pub(crate) fn mark_unreachable(&self, problem: &str) {
         if self.replica.mark_unready() {
-            self.revision.status().detail = format!("{}: {problem}", self.replica.spec.task);
-            self.deployment.readiness_changed();
+            self.revision.readiness().detail = format!("{}: {problem}", self.replica.spec.task);
+            self.deployment.on_readiness_changed();
         }
     }
 
@@ -89,7 +89,9 @@ impl RequestAttempt {
         // Count first, because the watch may roll back and report the affected requests.
         if is_error {
             let counters = &self.revision.counters;
-            counters.rescued.fetch_add(u64::from(self.is_hidden_from_client), Ordering::Relaxed);
+            counters
+                .hidden_errors
+                .fetch_add(u64::from(self.is_hidden_from_client), Ordering::Relaxed);
             counters.errors.fetch_add(1, Ordering::Relaxed);
         }
         self.observe(if is_error { RequestEnding::Failed } else { RequestEnding::Complete });

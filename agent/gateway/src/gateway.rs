@@ -133,9 +133,9 @@ impl Gateway {
             changes: watch::Sender::new(0),
         });
         let proxy = Arc::new(Proxy {
-            table: ArcSwap::default(),
+            routing_table: ArcSwap::default(),
             upstream: Arc::new(Upstream::new(options.response_timeout)),
-            upgrades: connections.clone(),
+            tunnel_tasks: connections.clone(),
         });
 
         let exit = CancellationToken::new();
@@ -211,7 +211,7 @@ impl Gateway {
         }
 
         deployments.retain(|key, deployment| routed.contains_key(key) || !deployment.is_empty());
-        inner.proxy.table.store(Arc::new(table));
+        inner.proxy.routing_table.store(Arc::new(table));
         if inner.in_use.sweep(Instant::now()) || has_added {
             inner.shared.notify_changed();
         }

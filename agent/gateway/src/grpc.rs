@@ -37,7 +37,7 @@ const UNAUTHENTICATED: u32 = 16;
 pub(crate) struct GrpcCall {
     /// Two revisions get the same calls. Only then can a revision that has lost a method be told
     /// from a client that calls a wrong one.
-    pub(crate) is_side_by_side: bool,
+    pub(crate) compares_revisions: bool,
 }
 
 /// Returns whether a request is a gRPC call. gRPC-Web is ordinary HTTP.
@@ -53,7 +53,7 @@ impl GrpcCall {
     pub(crate) fn is_server_fault(self, metadata: &HeaderMap) -> bool {
         match status(metadata) {
             Some(UNKNOWN | DEADLINE_EXCEEDED | INTERNAL | UNAVAILABLE | DATA_LOSS) => true,
-            Some(UNIMPLEMENTED) => self.is_side_by_side,
+            Some(UNIMPLEMENTED) => self.compares_revisions,
             _ => false,
         }
     }

@@ -48,7 +48,7 @@ pub(crate) fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
 }
 
 /// Returns the items of a header whose values are lists.
-pub(crate) fn items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn list_items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &[u8]> {
     let separator = if name == header::COOKIE { b';' } else { b',' };
     let values = headers.get_all(name).into_iter().map(HeaderValue::as_bytes);
     values
@@ -57,7 +57,7 @@ pub(crate) fn items(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item
 }
 
 pub(crate) fn has_connection_option(headers: &HeaderMap, option: &str) -> bool {
-    items(headers, header::CONNECTION).any(|item| item.eq_ignore_ascii_case(option.as_bytes()))
+    list_items(headers, header::CONNECTION).any(|item| item.eq_ignore_ascii_case(option.as_bytes()))
 }
 
 /// Returns whether the message requests a protocol upgrade that the gateway passes on. An upgrade
@@ -65,7 +65,8 @@ pub(crate) fn has_connection_option(headers: &HeaderMap, option: &str) -> bool {
 pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
     headers.contains_key(header::UPGRADE)
         && has_connection_option(headers, "upgrade")
-        && !items(headers, header::UPGRADE).any(|protocol| protocol.eq_ignore_ascii_case(b"h2c"))
+        && !list_items(headers, header::UPGRADE)
+            .any(|protocol| protocol.eq_ignore_ascii_case(b"h2c"))
 }
 
 /// Removes what a replica must not get from a client, and gives HTTP/2 requests the `Host` and the
@@ -81,7 +82,7 @@ pub(crate) fn normalize_request(request: &mut Parts, keep_upgrade: bool) {
 
     if headers.contains_key(header::COOKIE) {
         let forwarded =
-            items(headers, header::COOKIE).filter(|cookie| !cookie.starts_with(LOGIN_COOKIE));
+            list_items(headers, header::COOKIE).filter(|cookie| !cookie.starts_with(LOGIN_COOKIE));
         let cookies = forwarded.collect::<Vec<_>>().join(&b"; "[..]);
         headers.remove(header::COOKIE);
         if !cookies.is_empty() {
@@ -108,7 +109,7 @@ pub(crate) fn strip_reserved(headers: &mut HeaderMap) {
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap, keep_upgrade: bool) {
     let upgrade = keep_upgrade.then(|| headers.get(header::UPGRADE).cloned()).flatten();
 
-    let connection_options: Vec<HeaderName> = items(headers, header::CONNECTION)
+    let connection_options: Vec<HeaderName> = list_items(headers, header::CONNECTION)
         .filter(|option| !option.eq_ignore_ascii_case(b"keep-alive"))
         .filter_map(|option| HeaderName::from_bytes(option).ok())
         .collect();
@@ -142,7 +143,7 @@ pub(crate) fn add_forwarded(
 ) {
     let had_earlier_hops = headers.append(FORWARDED_FOR, origin.address.clone());
     if had_earlier_hops {
-        let hops = items(headers, FORWARDED_FOR).collect::<Vec<_>>().join(&b", "[..]);
+        let hops = list_items(headers, FORWARDED_FOR).collect::<Vec<_>>().join(&b", "[..]);
         set(headers, FORWARDED_FOR, hops);
     }
 

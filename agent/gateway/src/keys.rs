@@ -77,7 +77,7 @@ fn bearer_token(authorization: &[u8]) -> Option<&[u8]> {
 
 impl ApiKey {
     /// Counts a request against the key's rate limit.
-    pub(crate) fn charge(&self) -> Result<(), Refusal> {
+    pub(crate) fn charge_rate_limit(&self) -> Result<(), Refusal> {
         let Some(rate) = self.rate else { return Ok(()) };
         let token =
             self.bucket.lock().unwrap_or_else(PoisonError::into_inner).take(rate, Instant::now());

@@ -32,18 +32,18 @@ pub(crate) fn copy(
     let deployment = &primary.deployment;
     // Retries and previews are not observed, and are not copied either.
     let Some(original) = primary.observation.as_mut() else { return };
-    let shadow = deployment.split().draw_shadow(&deployment.shared.rng).cloned();
+    let shadow = deployment.traffic_split().draw_shadow(&deployment.gateway_context.rng).cloned();
     let Some(shadow) = shadow.filter(|shadow| shadow.number != primary.revision.number) else {
         return;
     };
     let Ok(permit) = Arc::clone(&shadow.mirror_permits).try_acquire_owned() else {
-        return shadow.slots().reject(Instant::now());
+        return shadow.slots().count_rejection(Instant::now());
     };
 
-    let mut observation = deployment.watch.mirror(original, shadow.number);
+    let mut observation = deployment.watch.begin_copy_observation(original, shadow.number);
     let mut parts = request.parts.clone();
     let grpc = request.grpc;
-    let body = request.body.copy(BODY_MAX);
+    let body = request.body.copy_when_complete(BODY_MAX);
     parts.headers.insert(headers::SHADOW, HeaderValue::from_static("1"));
 
     let (upstream, deployment) = (Arc::clone(upstream), Arc::clone(deployment));
@@ -53,13 +53,13 @@ pub(crate) fn copy(
         let now = Instant::now();
         let (tried_replicas, queue_ticket) = (&[], None);
         let slot = shadow.slots().acquire(tried_replicas, queue_ticket, now);
-        let Ok(replica) = slot else { return shadow.slots().reject(now) };
+        let Ok(replica) = slot else { return shadow.slots().count_rejection(now) };
 
         let mut attempt = RequestAttempt::begin(&deployment, shadow, replica, now);
         observation.restart_clock();
         attempt.observation = Some(observation);
         attempt.is_hidden_from_client = true;
-        let body = ReplayableBody::complete(chunks);
+        let body = ReplayableBody::from_chunks(chunks);
         send(&upstream, UpstreamRequest { parts, body, grpc, is_upgrade: false }, attempt).await;
     });
 }

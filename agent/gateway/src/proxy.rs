@@ -13,7 +13,7 @@ use hyper::upgrade::OnUpgrade;
 use tokio_util::task::TaskTracker;
 
 use crate::admission::RevisionSelection;
-use crate::body::{ResponseBody, full};
+use crate::body::{ResponseBody, full_body};
 use crate::deployment::Deployment;
 use crate::exchange::RequestAttempt;
 use crate::grpc::{self, GrpcCall};
@@ -31,9 +31,9 @@ const FEEDBACK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The state shared by all proxied requests.
 #[derive(Debug)]
 pub(crate) struct Proxy {
-    pub(crate) table: ArcSwap<RoutingTable>,
+    pub(crate) routing_table: ArcSwap<RoutingTable>,
     pub(crate) upstream: Arc<Upstream>,
-    pub(crate) upgrades: TaskTracker,
+    pub(crate) tunnel_tasks: TaskTracker,
 }
 
 impl Proxy {
@@ -48,8 +48,8 @@ impl Proxy {
         let is_https = origin.is_https(&parts.headers);
         headers::normalize_request(&mut parts, is_upgrade);
 
-        let (deployment, is_prefixed) = match self.table.load().find(&parts, is_grpc) {
-            Ok(Destination::Root(deployment)) => (deployment, false),
+        let (deployment, is_prefixed) = match self.routing_table.load().find(&parts, is_grpc) {
+            Ok(Destination::Unprefixed(deployment)) => (deployment, false),
             Ok(Destination::Prefixed(deployment)) => (deployment, true),
             Ok(Destination::Redirect(location)) => return response::redirect(location),
             Err(refusal) => return refusal.into_response(is_grpc),
@@ -68,11 +68,12 @@ impl Proxy {
         }
 
         let prefix = original_uri.as_ref().map(routing::split_path).map(|(name, _rest)| name);
-        let id = headers::request_id(&parts.headers, || deployment.shared.rng.next());
+        let id = headers::request_id(&parts.headers, || deployment.gateway_context.rng.next());
         headers::add_forwarded(&mut parts.headers, origin, prefix, is_https);
         parts.headers.insert(headers::REQUEST_ID, id.clone());
-        let grpc =
-            is_grpc.then(|| GrpcCall { is_side_by_side: deployment.split().is_side_by_side() });
+        let grpc = is_grpc.then(|| GrpcCall {
+            compares_revisions: deployment.traffic_split().compares_revisions(),
+        });
         let request = UpstreamRequest { parts, body: ReplayableBody::new(body), is_upgrade, grpc };
 
         let result = retry::send(&self.upstream, &deployment, &request, selection, &id).await;
@@ -100,8 +101,8 @@ impl Proxy {
 
         response.map(|body| match (body, request.parts.extensions.get::<OnUpgrade>()) {
             (Either::Left(http1_exchange), Some(client)) if is_upgraded => {
-                upgrade::spawn_tunnel(&self.upgrades, client.clone(), http1_exchange, attempt);
-                full("")
+                upgrade::spawn_tunnel(&self.tunnel_tasks, client.clone(), http1_exchange, attempt);
+                full_body("")
             }
             (body, _) => TrackedBody::new(body, attempt, request).boxed_unsync(),
         })
@@ -125,7 +126,7 @@ fn authorize(
     request: &mut Parts,
     is_grpc: bool,
 ) -> Result<RevisionSelection, Refusal> {
-    let split = deployment.split();
+    let split = deployment.traffic_split();
     let keys = deployment.keys.load();
     // The header that pins a user to a revision may be the one that holds the API key, which
     // `authenticate` removes.
@@ -145,7 +146,7 @@ fn authorize(
         return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, error));
     }
     if let Some(key) = key {
-        key.charge()?;
+        key.charge_rate_limit()?;
     }
     selection
 }

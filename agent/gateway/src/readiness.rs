@@ -46,7 +46,7 @@ pub(crate) async fn keep_probing(
                 deployment = %deployment.name, revision = revision.number,
                 replica = %replica.spec.task, "replica is ready"
             );
-            deployment.readiness_changed();
+            deployment.on_readiness_changed();
             replica.reprobe.notified().await;
         }
     };
@@ -60,7 +60,7 @@ pub(crate) async fn keep_probing(
 async fn probe_until_ready(deployment: &Deployment, revision: &Revision, replica: &ReplicaState) {
     // Its connections close on return, so that they do not occupy a single-threaded server.
     let client = &upstream::hyper_client(revision.spec().grpc);
-    let warm_ups = warm_up::parse(&revision.spec().ready.warm_up);
+    let warm_ups = warm_up::parse(&revision.spec().readiness_probe.warm_up);
 
     let mut attempt = 0;
     loop {
@@ -72,7 +72,7 @@ async fn probe_until_ready(deployment: &Deployment, revision: &Revision, replica
         match outcome {
             Ok(()) => return,
             Err(problem) => {
-                let mut status = revision.status();
+                let mut status = revision.readiness();
                 // A failed revision keeps its original failure reason.
                 if !status.failed {
                     status.detail = format!("{}: {problem}", replica.spec.task);
@@ -83,13 +83,13 @@ async fn probe_until_ready(deployment: &Deployment, revision: &Revision, replica
         if revision.fail_if_readiness_timed_out(Instant::now()) {
             tracing::warn!(
                 deployment = %deployment.name, revision = revision.number,
-                detail = revision.status().detail, "revision did not become ready"
+                detail = revision.readiness().detail, "revision did not become ready"
             );
-            deployment.readiness_changed();
+            deployment.on_readiness_changed();
         }
 
         let remaining = time_left(revision).filter(|remaining| !remaining.is_zero());
-        let pause = PROBE_BACKOFF.ceiling(attempt);
+        let pause = PROBE_BACKOFF.delay_without_jitter(attempt);
         tokio::time::sleep(remaining.map_or(pause, |remaining| pause.min(remaining))).await;
         attempt = attempt.saturating_add(1);
     }
@@ -98,7 +98,7 @@ async fn probe_until_ready(deployment: &Deployment, revision: &Revision, replica
 /// Returns the time left until the readiness deadline, or `None` if there is no limit.
 fn time_left(revision: &Revision) -> Option<Duration> {
     let timeout = revision.readiness_timeout()?;
-    let since = revision.status().unready_since;
+    let since = revision.readiness().unready_since;
     Some(since.map_or(timeout, |start| timeout.saturating_sub(start.elapsed())))
 }
 
@@ -115,18 +115,18 @@ async fn probe(
     let address = &replica.spec.address;
     let spec = Arc::clone(&revision.spec());
 
-    if spec.ready.checked_by_agent {
+    if spec.readiness_probe.checked_by_agent {
         connection_pool::connect(address)
             .await
             .map_err(|error| format!("failed to connect: {error}"))?;
     } else if spec.grpc {
-        let check = check_grpc(client, address, &spec.ready.health_service);
+        let check = check_grpc(client, address, &spec.readiness_probe.health_service);
         tokio::time::timeout(capped(PROBE_TIMEOUT), check)
             .await
             .unwrap_or_else(|_| Err("timed out".into()))
             .map_err(|error| format!("gRPC health check: {}", error_chain(&*error)))?;
     } else {
-        check_path(client, address, &spec.ready.path, capped(PROBE_TIMEOUT)).await?;
+        check_path(client, address, &spec.readiness_probe.path, capped(PROBE_TIMEOUT)).await?;
     }
 
     for (index, request) in warm_ups.iter().enumerate() {

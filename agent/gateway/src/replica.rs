@@ -15,7 +15,7 @@ pub(crate) struct ReplicaState {
     pub(crate) spec: Replica,
     /// Changed only while the revision's slots are locked.
     pub(crate) in_flight: AtomicU32,
-    pub(crate) pool: ConnectionPool,
+    pub(crate) connection_pool: ConnectionPool,
     /// When the replica left the route, and its drain timeout.
     removal: OnceLock<(Instant, Duration)>,
     /// The replica passed its readiness checks, and no connection to it has failed since.
@@ -32,7 +32,7 @@ impl ReplicaState {
         Self {
             spec,
             in_flight: AtomicU32::new(0),
-            pool: ConnectionPool::default(),
+            connection_pool: ConnectionPool::default(),
             removal: OnceLock::new(),
             ready: AtomicBool::new(false),
             was_ready: AtomicBool::new(false),
@@ -41,7 +41,7 @@ impl ReplicaState {
         }
     }
 
-    pub(crate) fn load(&self) -> u32 {
+    pub(crate) fn requests_in_flight(&self) -> u32 {
         self.in_flight.load(Ordering::Relaxed)
     }
 
@@ -57,21 +57,21 @@ impl ReplicaState {
 
     /// Returns whether the replica is routed or draining. Once false, it stays false.
     pub(crate) fn is_in_use(&self, now: Instant) -> bool {
-        self.removal
-            .get()
-            .is_none_or(|(since, drain_timeout)| self.load() > 0 && now - *since < *drain_timeout)
+        self.removal.get().is_none_or(|(since, drain_timeout)| {
+            self.requests_in_flight() > 0 && now - *since < *drain_timeout
+        })
     }
 
     /// Returns whether the replica has ever been ready and is not in `tried`.
     pub(crate) fn is_untried(&self, tried: &[Arc<Self>]) -> bool {
-        self.was_ready() && !tried.iter().any(|candidate| std::ptr::eq(&**candidate, self))
+        self.was_ever_ready() && !tried.iter().any(|candidate| std::ptr::eq(&**candidate, self))
     }
 
     pub(crate) fn is_ready(&self) -> bool {
         self.ready.load(Ordering::Acquire)
     }
 
-    pub(crate) fn was_ready(&self) -> bool {
+    pub(crate) fn was_ever_ready(&self) -> bool {
         self.was_ready.load(Ordering::Acquire)
     }
 

@@ -56,7 +56,7 @@ impl ReplayableBody {
         Self::from_parts(Vec::new(), (!body.is_end_stream()).then_some(body))
     }
 
-    pub(crate) fn complete(chunks: Vec<Bytes>) -> Self {
+    pub(crate) fn from_chunks(chunks: Vec<Bytes>) -> Self {
         Self::from_parts(chunks, /* unread */ None)
     }
 
@@ -80,7 +80,7 @@ impl ReplayableBody {
 
     /// Returns a channel that receives the body once it has passed through. The channel closes if
     /// the body exceeds `bytes_max` or is not read to its end.
-    pub(crate) fn copy(&self, bytes_max: usize) -> oneshot::Receiver<Vec<Bytes>> {
+    pub(crate) fn copy_when_complete(&self, bytes_max: usize) -> oneshot::Receiver<Vec<Bytes>> {
         let (sender, receiver) = oneshot::channel();
         match self.lock() {
             Some(mut state) => (state.copy, state.buffered_bytes_max) = (Some(sender), bytes_max),
@@ -110,7 +110,7 @@ impl ReplayableBody {
     }
 
     /// Returns whether the client failed to deliver the body.
-    pub(crate) fn is_broken(&self) -> bool {
+    pub(crate) fn has_client_failed(&self) -> bool {
         self.lock().is_some_and(|state| state.is_broken)
     }
 

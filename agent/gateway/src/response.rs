@@ -5,11 +5,11 @@ use std::time::Duration;
 use http::{HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};
 
-use crate::body::{ResponseBody, full};
+use crate::body::{ResponseBody, full_body};
 use crate::grpc;
 
 fn json_response(status: StatusCode, body: &Value) -> Response<ResponseBody> {
-    let mut response = Response::new(full(format!("{body}\n")));
+    let mut response = Response::new(full_body(format!("{body}\n")));
     *response.status_mut() = status;
     let json = HeaderValue::from_static("application/json");
     response.headers_mut().insert(header::CONTENT_TYPE, json);
@@ -28,7 +28,7 @@ pub(crate) fn json_error(status: StatusCode, error: &str) -> Response<ResponseBo
 
 /// Returns a redirect that keeps the method and the body, and is not cached.
 pub(crate) fn redirect(location: HeaderValue) -> Response<ResponseBody> {
-    let mut response = Response::new(full(""));
+    let mut response = Response::new(full_body(""));
     *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
     response.headers_mut().insert(header::LOCATION, location);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -80,7 +80,7 @@ impl Refusal {
 }
 
 fn trailers_only(status: StatusCode, message: &str) -> Response<ResponseBody> {
-    let mut response = Response::new(full(""));
+    let mut response = Response::new(full_body(""));
     *response.headers_mut() = grpc::error_trailers(status, message);
     response.headers_mut().insert(header::CONTENT_TYPE, grpc::CONTENT_TYPE);
     response

@@ -113,12 +113,12 @@ impl FailedAttempts {
         }
 
         // Reload the split, because this failure may just have shifted the traffic.
-        let split = failed.deployment.split();
+        let split = failed.deployment.traffic_split();
         let candidates = match selection {
-            RevisionSelection::Preview(number) => [split.preview(number), None],
+            RevisionSelection::Preview(number) => [split.previewable_revision(number), None],
             RevisionSelection::Weighted { .. } => [
                 (split.shares.share_of(failed_revision.number) >= 1.0).then_some(failed_revision),
-                split.serving.as_ref(),
+                split.fallback.as_ref(),
             ],
         };
         let next = candidates
@@ -132,7 +132,7 @@ impl FailedAttempts {
     /// Stops counting the errors as hidden by a retry, because the client gets an error after all.
     fn unhide_errors(&self) {
         for revision in &self.revisions {
-            revision.counters.rescued.fetch_sub(1, Ordering::Relaxed);
+            revision.counters.hidden_errors.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }

@@ -38,7 +38,7 @@ pub(crate) struct Revision {
 pub(crate) struct RevisionCounters {
     pub(crate) errors: AtomicU64,
     /// The errors that no client saw, because a retry succeeded or the request was mirrored.
-    pub(crate) rescued: AtomicU64,
+    pub(crate) hidden_errors: AtomicU64,
     latency: [AtomicU64; LATENCY_BUCKETS_MS.len() + 1],
 }
 
@@ -50,7 +50,7 @@ impl RevisionCounters {
         self.latency[bucket.unwrap_or(LATENCY_BUCKETS_MS.len())].fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn latency(&self) -> Vec<u64> {
+    pub(crate) fn latency_histogram(&self) -> Vec<u64> {
         self.latency.iter().map(|count| count.load(Ordering::Relaxed)).collect()
     }
 }
@@ -80,7 +80,7 @@ impl Revision {
         }
     }
 
-    pub(crate) fn status(&self) -> MutexGuard<'_, RevisionReadiness> {
+    pub(crate) fn readiness(&self) -> MutexGuard<'_, RevisionReadiness> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -107,18 +107,18 @@ impl Revision {
 
     /// Returns the readiness timeout, if there is one.
     pub(crate) fn readiness_timeout(&self) -> Option<Duration> {
-        Some(Duration::from_millis(self.spec().ready.timeout_ms))
+        Some(Duration::from_millis(self.spec().readiness_probe.timeout_ms))
             .filter(|timeout| !timeout.is_zero())
     }
 
     /// Updates the readiness state after a change of the replicas.
-    pub(crate) fn refresh(&self, now: Instant) {
+    pub(crate) fn refresh_readiness(&self, now: Instant) {
         let spec = self.spec();
         let ready = self.ready_replicas() as usize;
         let total = spec.replicas.len();
 
-        let mut status = self.status();
-        status.has_been_ready |= spec.started;
+        let mut status = self.readiness();
+        status.has_been_ready |= spec.is_past_startup;
         if total == 0 && self.queues_while_starting() {
             (status.failed, status.detail) = (false, "scaled to zero".into());
         } else if total == 0 {
@@ -141,7 +141,7 @@ impl Revision {
     /// failed.
     pub(crate) fn fail_if_readiness_timed_out(&self, now: Instant) -> bool {
         let Some(timeout) = self.readiness_timeout() else { return false };
-        let mut status = self.status();
+        let mut status = self.readiness();
         if status.failed || status.unready_since.is_none_or(|since| now - since < timeout) {
             return false;
         }
@@ -157,15 +157,15 @@ impl Revision {
     pub(crate) fn is_stalled(&self, now: Instant) -> bool {
         let grace =
             self.readiness_timeout().map_or(STALL_GRACE, |timeout| timeout.min(STALL_GRACE));
-        self.spec().on_trial && self.slots().stalled_for(now) >= grace
+        self.spec().is_rolling_out && self.slots().stalled_for(now) >= grace
     }
 
     /// Marks the revision as failed if it has been stalled for its readiness timeout. Returns
     /// whether it newly failed.
     pub(crate) fn fail_if_stalled(&self, now: Instant) -> bool {
         let Some(timeout) = self.readiness_timeout() else { return false };
-        let mut status = self.status();
-        if status.failed || !self.spec().on_trial || self.slots().stalled_for(now) < timeout {
+        let mut status = self.readiness();
+        if status.failed || !self.spec().is_rolling_out || self.slots().stalled_for(now) < timeout {
             return false;
         }
 
@@ -176,7 +176,7 @@ impl Revision {
 
     /// Returns whether the revision is past its start and has a ready replica.
     pub(crate) fn is_ready(&self) -> bool {
-        self.status().has_been_ready && self.ready_replicas() > 0
+        self.readiness().has_been_ready && self.ready_replicas() > 0
     }
 
     pub(crate) fn ready_replicas(&self) -> u32 {
@@ -184,22 +184,22 @@ impl Revision {
     }
 
     /// Returns whether the revision has been ready, which lets it take requests as a last resort.
-    pub(crate) fn was_ready(&self) -> bool {
-        self.status().has_been_ready
-            && self.slots().replicas().iter().any(|replica| replica.was_ready())
+    pub(crate) fn was_ever_ready(&self) -> bool {
+        self.readiness().has_been_ready
+            && self.slots().replicas().iter().any(|replica| replica.was_ever_ready())
     }
 
     /// Returns whether requests wait for this revision while it has no ready replica.
     pub(crate) fn queues_while_starting(&self) -> bool {
         let spec = self.spec();
-        spec.autoscaled && spec.started
+        spec.autoscaled && spec.is_past_startup
     }
 
     /// Returns whether the revision keeps its share of the traffic: it is ready, or it is scaled to
     /// zero or starting from there. A revision whose replicas have crashed loses its share.
     pub(crate) fn keeps_traffic_share(&self) -> bool {
         self.is_ready()
-            || self.queues_while_starting() && !self.spec().on_trial && !self.was_ready()
+            || self.queues_while_starting() && !self.spec().is_rolling_out && !self.was_ever_ready()
     }
 
     /// Returns whether the revision can take a request that has failed on the replicas in `tried`.

@@ -1,14 +1,14 @@
 //! Automatic rollback: feeds finished requests to the watch, whose statistical tests compare a
 //! revision with its predecessor, and acts when a test crosses its threshold.
 
-use crate::deployment::{Deployment, affected_requests};
+use crate::deployment::{Deployment, client_visible_errors};
 use crate::latch::RollbackLatch;
 use crate::watch::{Observation, RequestEnding};
 
 impl Deployment {
     /// Records the end of a request, which may cause a rollback. The state must not be locked.
     pub(crate) fn observe(&self, observation: Observation, ending: RequestEnding) {
-        for regressed_revision in self.watch.finish(observation, ending) {
+        for regressed_revision in self.watch.finish_observation(observation, ending) {
             self.roll_back_or_alarm(regressed_revision);
         }
     }
@@ -17,16 +17,16 @@ impl Deployment {
     /// If there is no revision to roll back to, raises its alarm instead.
     pub(crate) fn roll_back_or_alarm(&self, number: u32) {
         let mut state = self.lock();
-        let fallback = state.serving();
+        let fallback = state.fallback_revision();
         let is_out_of_service =
-            number < fallback || number > fallback && !state.is_after_rollbacks(number);
+            number < fallback || number > fallback && !state.is_newer_than_rollbacks(number);
         if is_out_of_service {
             return;
         }
 
         let target =
             state.revisions.get(&fallback).filter(|entry| fallback != number && !entry.is_draining);
-        if !target.is_some_and(|entry| entry.revision.was_ready()) {
+        if !target.is_some_and(|entry| entry.revision.was_ever_ready()) {
             if let Some(reason) = self.watch.raise_alarm(number) {
                 tracing::warn!(
                     deployment = %self.name, revision = number, reason,
@@ -38,7 +38,7 @@ impl Deployment {
         }
 
         let (Some(entry), Some(reason)) =
-            (state.revisions.get(&number), self.watch.crossing(number))
+            (state.revisions.get(&number), self.watch.crossing_reason(number))
         else {
             return;
         };
@@ -48,7 +48,7 @@ impl Deployment {
             revision: number,
             fallback,
             reason,
-            affected: affected_requests(&entry.revision),
+            affected: client_visible_errors(&entry.revision),
         };
         tracing::warn!(
             deployment = %self.name, revision = number, to = fallback, reason = latch.reason,
@@ -58,6 +58,6 @@ impl Deployment {
         state.latch = Some(latch.clone());
         // Shift the traffic first, then persist. The rollback is reported only after both.
         self.publish_split(&mut state);
-        self.shared.latches.set(latch);
+        self.gateway_context.latches.set(latch);
     }
 }

@@ -14,20 +14,20 @@ pub struct Route {
     pub deployment: DeploymentName,
     pub revisions: Vec<RouteRevision>,
     /// Revisions up to this number were rolled back and get no traffic, except for the fallback.
-    pub latch: u32,
+    pub rolled_back_through: u32,
     /// The revision that gets the remaining traffic and is the rollback target. During a canary it
     /// is the stable revision. Otherwise it is the previous revision, for as long as its replicas
     /// are kept warm.
-    pub serving: u32,
+    pub fallback_revision: u32,
     /// How long in-flight requests may continue after their revision has lost its traffic.
-    pub drain_ms: u64,
+    pub drain_timeout_ms: u64,
     /// Requests need one of `keys`. If that list is empty, all requests are refused.
     pub requires_key: bool,
     pub keys: Vec<RouteKey>,
     /// Host names that select this deployment and no other.
     pub hosts: Vec<String>,
     /// The number of gateways, which share the false-alarm rate of automatic rollbacks.
-    pub gateways: u32,
+    pub gateway_count: u32,
 }
 
 /// An API key of a deployment.
@@ -53,7 +53,7 @@ pub struct RouteRevision {
     /// The revision's share of requests in thousandths, once it is ready.
     pub weight_permille: u32,
     pub replicas: Vec<Replica>,
-    pub ready: ReadinessProbe,
+    pub readiness_probe: ReadinessProbe,
     /// The previous revision's request count. With `baseline_errors`, it gives the error rate that
     /// this revision is compared with when it serves alone.
     pub baseline_requests: u64,
@@ -67,9 +67,9 @@ pub struct RouteRevision {
     /// Replicas come and go. Requests wait while none is ready.
     pub autoscaled: bool,
     /// The revision is past its start, so one ready replica is enough.
-    pub started: bool,
+    pub is_past_startup: bool,
     /// The rollout has not finished. A request may select the revision with `x-runyard-revision`.
-    pub on_trial: bool,
+    pub is_rolling_out: bool,
     pub traffic: TrafficSettings,
     /// The statistical tests that compare this revision with `baseline_revision`.
     pub watch: WatchSettings,
@@ -127,7 +127,7 @@ pub struct RevisionReport {
     /// negative feedback, and gRPC statuses that blame the server. 429 is not an error.
     pub errors: u64,
     /// The errors that no client saw, because a retry succeeded or the request was mirrored.
-    pub rescued: u64,
+    pub hidden_errors: u64,
     /// Requests whose response is not yet complete.
     pub in_flight: u64,
     /// The revision may be stopped: it gets no traffic, and either has nothing in flight or has
@@ -141,9 +141,9 @@ pub struct RevisionReport {
     /// This gateway, or an earlier one on this host, rolled the revision back. Set after the
     /// rollback has been written to disk, or the write has failed.
     pub rolled_back: bool,
-    pub reason: String,
+    pub rollback_reason: String,
     /// Requests for which the client saw an error before the rollback.
-    pub affected: u64,
+    pub affected_requests: u64,
     /// Requests in flight or waiting: the mean of about the last second, rounded up, and at least
     /// those that wait now.
     pub concurrency: u32,

@@ -23,7 +23,7 @@ pub(crate) struct RoutingTable {
 #[derive(Debug)]
 pub(crate) enum Destination {
     /// The replica sees the path as it is.
-    Root(Arc<Deployment>),
+    Unprefixed(Arc<Deployment>),
     /// The path starts with the deployment's name, which the replica does not see.
     Prefixed(Arc<Deployment>),
     /// The client is sent to this location.
@@ -51,17 +51,17 @@ impl RoutingTable {
             && let Some(candidates) = self.by_host.get(&host_name(host))
         {
             return select_by_project(candidates, host, project_header(request))
-                .map(Destination::Root);
+                .map(Destination::Unprefixed);
         }
 
         if let Some(name) = request.headers.get(headers::DEPLOYMENT) {
             let name = String::from_utf8_lossy(name.as_bytes());
-            return self.find_by_name(&name, request).map(Destination::Root);
+            return self.find_by_name(&name, request).map(Destination::Unprefixed);
         }
 
         // A stock gRPC client sends `/Service/Method`, and cannot add a prefix.
         if is_grpc && request.uri.path().matches('/').count() == 2 {
-            return self.find_sole_grpc(request).map(Destination::Root);
+            return self.find_sole_grpc(request).map(Destination::Unprefixed);
         }
 
         let (name, _) = split_path(&request.uri);

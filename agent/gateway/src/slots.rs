@@ -40,7 +40,7 @@ pub(crate) struct ReplicaSlots {
     last_ticket: QueueTicket,
     /// The first rejection since a response last completed or the revision was idle.
     stalled_since: Option<Instant>,
-    pub(crate) meter: ConcurrencyMeter,
+    pub(crate) concurrency_meter: ConcurrencyMeter,
     pub(crate) in_flight: u64,
     pub(crate) requests: u64,
     pub(crate) rejected: u64,
@@ -56,7 +56,7 @@ impl ReplicaSlots {
             queue: BTreeMap::new(),
             last_ticket: QueueTicket::default(),
             stalled_since: None,
-            meter: ConcurrencyMeter::new(now),
+            concurrency_meter: ConcurrencyMeter::new(now),
             in_flight: 0,
             requests: 0,
             rejected: 0,
@@ -140,9 +140,9 @@ impl ReplicaSlots {
         let is_any_ready = untried.clone().any(|replica| replica.is_ready());
         untried
             .filter(|replica| replica.is_ready() || !is_any_ready)
-            .filter(|replica| replica.load() < self.max_concurrency)
+            .filter(|replica| replica.requests_in_flight() < self.max_concurrency)
             .take(2)
-            .min_by_key(|replica| replica.load())
+            .min_by_key(|replica| replica.requests_in_flight())
             .ok_or(SlotShortage::Busy)
     }
 
@@ -166,7 +166,7 @@ impl ReplicaSlots {
     pub(crate) fn enqueue(&mut self, shortage: SlotShortage, now: Instant) -> Option<QueueTicket> {
         // Without a waiting request, a revision would never leave zero replicas.
         let limit = self.max_queue.max(u32::from(shortage == SlotShortage::Starting));
-        if self.waiting() >= limit {
+        if self.queue_len() >= limit {
             return None;
         }
 
@@ -191,12 +191,12 @@ impl ReplicaSlots {
         self.queue.values().for_each(Waker::wake_by_ref);
     }
 
-    pub(crate) fn waiting(&self) -> u32 {
+    pub(crate) fn queue_len(&self) -> u32 {
         self.queue.len() as u32
     }
 
     /// Counts a request for which the revision had no capacity.
-    pub(crate) fn reject(&mut self, now: Instant) {
+    pub(crate) fn count_rejection(&mut self, now: Instant) {
         self.rejected += 1;
         if self.in_flight > 0 {
             self.stalled_since.get_or_insert(now);
@@ -209,8 +209,8 @@ impl ReplicaSlots {
     }
 
     fn on_load_changed(&mut self, now: Instant) {
-        let concurrency = self.in_flight + u64::from(self.waiting());
-        self.meter.set(concurrency, now);
+        let concurrency = self.in_flight + u64::from(self.queue_len());
+        self.concurrency_meter.set(concurrency, now);
         if concurrency == 0 {
             self.stalled_since = None;
         }

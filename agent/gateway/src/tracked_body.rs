@@ -56,7 +56,7 @@ impl TrackedBody {
         let Some((body, attempt)) = self.source.take() else { return };
         // Before the slot is freed, so that the next request finds the connection.
         if let Either::Left(http1_exchange) = body {
-            http1_exchange.recycle(&attempt.replica.pool);
+            http1_exchange.recycle(&attempt.replica.connection_pool);
         }
         attempt.finish(/* is_error */ false);
     }
@@ -64,7 +64,7 @@ impl TrackedBody {
     /// Ends the body early. A gRPC client gets a status, and any other a broken stream.
     fn abort(&mut self, status: StatusCode, problem: &str) -> Result<Frame<Bytes>, BoxError> {
         if let Some((_, attempt)) = self.source.take()
-            && !self.request.is_broken()
+            && !self.request.has_client_failed()
         {
             attempt.finish(/* is_error */ true);
         }

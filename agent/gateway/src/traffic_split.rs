@@ -56,10 +56,10 @@ pub(crate) struct TrafficSplit {
     parts: Vec<(u32, Arc<Revision>)>,
     total: u32,
     /// The revision that gets the remaining traffic, and the retries of the others.
-    pub(crate) serving: Option<Arc<Revision>>,
+    pub(crate) fallback: Option<Arc<Revision>>,
     pub(crate) shares: Arc<TrafficShares>,
     /// The ready revisions whose rollout has not finished.
-    pub(crate) on_trial: Vec<Arc<Revision>>,
+    pub(crate) rolling_out: Vec<Arc<Revision>>,
     /// The revision that gets copies of requests.
     pub(crate) shadow: Option<Arc<Revision>>,
     pub(crate) sticky: Option<StickyHeader>,
@@ -107,7 +107,7 @@ impl TrafficSplit {
             end += *weight;
             *weight = end;
         }
-        Self { parts, total, serving: fallback, shares, ..Self::default() }
+        Self { parts, total, fallback, shares, ..Self::default() }
     }
 
     /// Returns the hash of a request's sticky header, which is the same on every gateway.
@@ -135,13 +135,13 @@ impl TrafficSplit {
     }
 
     /// Returns a revision that a request may select: it is in rollout, or has traffic anyway.
-    pub(crate) fn preview(&self, number: u32) -> Option<&Arc<Revision>> {
+    pub(crate) fn previewable_revision(&self, number: u32) -> Option<&Arc<Revision>> {
         let weighted = self.parts.iter().map(|(_, revision)| revision);
-        weighted.chain(&self.on_trial).find(|revision| revision.number == number)
+        weighted.chain(&self.rolling_out).find(|revision| revision.number == number)
     }
 
     /// Returns whether several revisions get requests or their copies.
-    pub(crate) fn is_side_by_side(&self) -> bool {
+    pub(crate) fn compares_revisions(&self) -> bool {
         self.parts.len() > 1 || self.shadow.is_some()
     }
 

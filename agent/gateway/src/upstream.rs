@@ -121,7 +121,7 @@ impl Upstream {
         match &result {
             Ok(response) => attempt.record_response_head(response.status(), response.headers()),
             Err(SendError::Unreachable(problem)) => attempt.mark_unreachable(problem),
-            Err(SendError::Broken(problem)) if request.body.is_broken() => {
+            Err(SendError::Broken(problem)) if request.body.has_client_failed() => {
                 return Err(SendError::ClientBroken(problem.clone()));
             }
             // The revision never promised to speak HTTP/2, so this must not count towards a rollback.
@@ -141,7 +141,9 @@ impl Upstream {
         let address = &replica.spec.address;
         Ok(match request.grpc {
             Some(_) => Box::pin(self.http2.send(request, address)).await?.map(Either::Right),
-            None => http1::send(request, address, &replica.pool).await?.map(Either::Left),
+            None => {
+                http1::send(request, address, &replica.connection_pool).await?.map(Either::Left)
+            }
         })
     }
 }

@@ -254,7 +254,7 @@ fn log_seconds(launcher: &Launcher, root: &Path, script: &str) -> f64 {
     launcher.launch(worker.path(), &[]).expect("launched");
     let mut watcher = runyard_runtime::notify::WorkerDirWatcher::new().expect("inotify");
     watcher.watch(&worker).expect("watched");
-    let mut reader: SpoolReader = worker.output();
+    let mut reader: SpoolReader = worker.output_reader();
 
     let mut dropped_bytes = 0;
     while !reader.ended() {

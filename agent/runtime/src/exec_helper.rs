@@ -299,7 +299,7 @@ impl ExecSupervisor {
     /// signal n.
     fn run(mut self) -> i32 {
         loop {
-            if let Ok(Some((_, status))) = sys::wait(self.command.as_raw(), libc::WNOHANG) {
+            if let Ok(Some((_, status))) = sys::waitpid(self.command.as_raw(), libc::WNOHANG) {
                 if libc::WIFEXITED(status) {
                     return libc::WEXITSTATUS(status);
                 }

@@ -35,7 +35,7 @@ const TRANSIENT_MESSAGES: [&str; 7] = [
 pub struct GitRefQuery {
     pub url: String,
     /// A branch, a tag, `HEAD`, a full ref name, or an abbreviated commit ID.
-    pub name: String,
+    pub ref_name: String,
     /// The names and values of the secrets that `url` and `ref_name` reference as `${NAME}`.
     pub secrets: Vec<(String, String)>,
     /// The user to run git as, and that user's home directory. `None` means this process's user.
@@ -59,7 +59,7 @@ impl GitRefQuery {
     /// # Errors
     /// Fails if the URL is not allowed, git fails, or the repository has no such ref.
     pub fn resolve(&self, is_cancelled: impl Fn() -> bool) -> Result<String, GitRefError> {
-        let (url, name) = (self.expanded(&self.url), self.expanded(&self.name));
+        let (url, name) = (self.expanded(&self.url), self.expanded(&self.ref_name));
         if !url.split_once("://").is_some_and(|(scheme, _)| SCHEMES.contains(&scheme)) {
             return Err(
                 self.error(&format!("the URL's scheme must be one of {}", SCHEMES.join(", ")))
@@ -102,15 +102,18 @@ impl GitRefQuery {
             Ok(StepOutcome::Cancelled) => {
                 Err(self.error(&format!("git timed out after {} s", self.timeout.as_secs())))
             }
-            Ok(StepOutcome::Status(status, output)) if !status.success() => {
+            Ok(StepOutcome::Exited(status, output)) if !status.success() => {
                 Err(self.error(&format!("git failed: {output}")))
             }
-            Ok(StepOutcome::Status(..)) => match commits_by_precedence.pop_first() {
+            Ok(StepOutcome::Exited(..)) => match commits_by_precedence.pop_first() {
                 Some((_, commit)) => Ok(commit),
                 // An abbreviated commit ID is already pinned, and the installer will check it.
-                None if self.name.len() >= 4 && is_hexadecimal(&self.name) => Ok(self.name.clone()),
+                None if self.ref_name.len() >= 4 && is_hexadecimal(&self.ref_name) => {
+                    Ok(self.ref_name.clone())
+                }
                 None => {
-                    Err(self.error(&format!("the repository has no branch or tag `{}`", self.name)))
+                    Err(self
+                        .error(&format!("the repository has no branch or tag `{}`", self.ref_name)))
                 }
             },
         }

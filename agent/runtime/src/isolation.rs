@@ -28,7 +28,7 @@ const MOUNT_FEATURES: [(&str, &str, &str); 2] = [
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Isolation {
     /// The agent runs as root, so stages can run as other users.
-    pub root: bool,
+    pub agent_is_root: bool,
     /// Stages get a PID namespace, so the kernel kills leftover processes when the shim exits.
     pub pid_namespace: bool,
     /// The PID namespace is obtained through a user namespace.
@@ -45,7 +45,7 @@ pub struct Isolation {
     /// The available cgroup controllers.
     pub cgroups: CgroupLayout,
     /// The unavailable features, each with its reason.
-    pub missing: Vec<String>,
+    pub missing_features: Vec<String>,
 }
 
 /// Why the host could not be probed.
@@ -89,7 +89,7 @@ impl Isolation {
             private_shm: true,
             // The directory may be under the host's `/tmp`, which is hidden from the worker.
             preserved_paths: vec![read_only_dir.clone()],
-            read_only: vec![(read_only_dir.clone(), read_only_dir.clone())],
+            read_only_mounts: vec![(read_only_dir.clone(), read_only_dir.clone())],
             closed_devices: vec!["/dev/full".into()],
             limits: CgroupLimits { pids: Some(PIDS_BY_NAMESPACE_MIN), ..CgroupLimits::default() },
             ..WorkerSpec::default()
@@ -98,7 +98,7 @@ impl Isolation {
         let status = run_probe(launcher, scratch, &spec)?;
         let _ = fs_err::remove_dir_all(&tmp);
         let _ = fs_err::remove_dir(&read_only_dir);
-        Ok(Self::from_report(&status.isolation, cgroups))
+        Ok(Self::from_report(&status.isolation_report, cgroups))
     }
 
     /// Checks whether stages can run as `user` in `folder`, by running a no-op worker. Returns the
@@ -172,7 +172,7 @@ impl Isolation {
         }
 
         Self {
-            root: nix::unistd::Uid::effective().is_root(),
+            agent_is_root: nix::unistd::Uid::effective().is_root(),
             pid_namespace: has("pid-namespace"),
             user_namespace: has("user-namespace"),
             private_tmp: has("private-tmp") && has("private-shm"),
@@ -180,7 +180,7 @@ impl Isolation {
             device_limits: has("device-limits"),
             pids_by_namespace: has("pids"),
             cgroups,
-            missing,
+            missing_features: missing,
         }
     }
 
@@ -226,8 +226,16 @@ mod tests {
         let words = "no-root-namespaces:EPERM pid-namespace mount-namespace user-namespace no-private-tmp:EACCES";
         let got = Isolation::from_report(words, CgroupLayout::default());
         assert!(got.pid_namespace && got.user_namespace && !got.private_tmp);
-        assert!(got.missing.contains(&"root namespaces: EPERM".to_string()), "{:?}", got.missing);
-        assert!(got.missing.iter().any(|m| m.starts_with("cgroup memory")), "{:?}", got.missing);
+        assert!(
+            got.missing_features.contains(&"root namespaces: EPERM".to_string()),
+            "{:?}",
+            got.missing_features
+        );
+        assert!(
+            got.missing_features.iter().any(|m| m.starts_with("cgroup memory")),
+            "{:?}",
+            got.missing_features
+        );
         assert!(
             Isolation::from_report("", CgroupLayout::default())
                 .cleanup_guarantee()
@@ -239,7 +247,8 @@ mod tests {
     fn missing_read_only_mounts_are_reported_with_reason() {
         let missing_features = |words: &str| {
             let got = Isolation::from_report(words, CgroupLayout::default());
-            let of_mounts = got.missing.iter().filter(|m| m.starts_with("read-only mounts"));
+            let of_mounts =
+                got.missing_features.iter().filter(|m| m.starts_with("read-only mounts"));
             (got.read_only_mounts, of_mounts.cloned().collect::<Vec<_>>().join("|"))
         };
         let (no, why) = missing_features("pid-namespace no-read-only-mounts:EPERM");

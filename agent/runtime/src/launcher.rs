@@ -23,11 +23,11 @@ use nix::sys::socket::{
 use nix::unistd::pipe2;
 
 use crate::exec_helper;
-use crate::secrets::{SECRETS_MAX, StageSecrets, create_secret_memfd};
+use crate::secrets::{SECRETS_BYTES_MAX, StageSecrets, create_secret_memfd};
 use crate::shim::{IDLE_MESSAGE, PATH_MAX};
 use crate::spec::IsolationMode;
 use crate::worker::WorkerDir;
-use crate::zygote::ZYGOTE;
+use crate::zygote::ZYGOTE_ARGUMENT;
 
 /// Maximum number of attempts per launch. An exiting keeper may cost one attempt, and a dying
 /// zygote two: a killed zygote still consumes the request that it was waiting for, and may close
@@ -291,7 +291,7 @@ impl Launcher {
         let (ours, theirs) = seqpacket_socket_pair().map_err(zygote_error)?;
         let child = self
             .program()
-            .arg(ZYGOTE)
+            .arg(ZYGOTE_ARGUMENT)
             .env_clear()
             .stdin(Stdio::from(theirs))
             .stdout(Stdio::null())
@@ -354,7 +354,7 @@ fn secret_file(secrets: &[(String, String)]) -> Result<Option<OwnedFd>, String> 
     }
 
     let bytes = StageSecrets::encode(secrets);
-    if bytes.len() > SECRETS_MAX {
+    if bytes.len() > SECRETS_BYTES_MAX {
         return Err(format!("the secrets total {} bytes; the limit is 1 MiB", bytes.len()));
     }
     create_secret_memfd(bytes)
@@ -384,7 +384,8 @@ mod tests {
                 pipes.push(pipe);
             }
             let file = secret_file(&[("TOKEN".into(), "x".repeat(50_000))]).expect("made");
-            let secrets = StageSecrets::take(&File::from(file.expect("some"))).expect("read");
+            let secrets =
+                StageSecrets::read_and_truncate(&File::from(file.expect("some"))).expect("read");
             return assert_eq!(secrets.pairs().map(<[u8]>::len).sum::<usize>(), 50_006);
         }
         if !Uid::effective().is_root() {

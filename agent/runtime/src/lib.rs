@@ -35,7 +35,9 @@ pub use account::Account;
 pub use isolation::{Isolation, PIDS_BY_NAMESPACE_MIN, ProbeError};
 pub use launcher::{LaunchError, Launcher};
 pub use process_owner::{ProcessOwner, process_owner};
-pub use processes::{LAUNCHER_MARK, LeftoverProcess, StageProcess, WORKER_MARKER, kill_marked};
+pub use processes::{
+    LeftoverProcess, RANK_LAUNCHER_MARK, StageProcess, WORKER_MARKER, kill_marked_processes,
+};
 pub use shim::with_read_only_paths;
 pub use spec::{CgroupLimits, IsolationMode, SpecError, SpoolLimits, UnixUser, WorkerSpec};
 pub use status::{ExitReason, ExitStatus, StatusError};

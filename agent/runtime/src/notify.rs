@@ -15,11 +15,11 @@ use crate::worker::WorkerDir;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WorkerNotification {
     /// The worker's spool has grown.
-    Output(String),
+    NewOutput(String),
     /// The worker's status file appeared, or its lock was released.
-    State(String),
+    StateChanged(String),
     /// The kernel dropped events, so every worker must be checked.
-    All,
+    EventsLost,
 }
 
 /// Watches worker directories. Its file descriptor is readable when notifications are pending, for
@@ -80,7 +80,7 @@ impl WorkerDirWatcher {
 
             for event in events {
                 if event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW) {
-                    notifications.push(WorkerNotification::All);
+                    notifications.push(WorkerNotification::EventsLost);
                     continue;
                 }
                 if event.mask.contains(AddWatchFlags::IN_IGNORED) {
@@ -91,9 +91,9 @@ impl WorkerDirWatcher {
                 let Some((uid, is_spool)) = self.watches.get(&event.wd) else { continue };
                 let name = event.name.as_deref().and_then(|name| name.to_str()).unwrap_or_default();
                 if *is_spool {
-                    notifications.push(WorkerNotification::Output(uid.clone()));
+                    notifications.push(WorkerNotification::NewOutput(uid.clone()));
                 } else if name == "status" || name == "lock" {
-                    notifications.push(WorkerNotification::State(uid.clone()));
+                    notifications.push(WorkerNotification::StateChanged(uid.clone()));
                 }
             }
         }

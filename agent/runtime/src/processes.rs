@@ -51,7 +51,7 @@ pub const WORKER_MARKER: &str = "RUNYARD_WORKER";
 /// The environment entry of the own processes of a launcher such as torchrun, as opposed to its
 /// ranks. They get no checkpoint signal, because they would end the ranks or forward it to shells
 /// that die of it.
-pub const LAUNCHER_MARK: &str = "RUNYARD_LAUNCHER=1";
+pub const RANK_LAUNCHER_MARK: &str = "RUNYARD_LAUNCHER=1";
 
 /// The marker variable of processes that users start in a worker's container, set instead of
 /// [`WORKER_MARKER`]. Its value names the exec session.
@@ -122,7 +122,7 @@ impl ProcessHandle {
                 let mut handle = [PollFd::new(handle.as_fd(), PollFlags::POLLIN)];
                 poll(&mut handle, PollTimeout::ZERO) != Ok(0)
             }
-            Self::PidAndStart(pid, started_ticks) => stat(pid.as_raw())
+            Self::PidAndStart(pid, started_ticks) => read_proc_stat(pid.as_raw())
                 .is_none_or(|stat| stat.started_ticks != *started_ticks || !stat.is_alive()),
         }
     }
@@ -145,18 +145,18 @@ impl ProcessHandle {
 /// Returns a process's start time in clock ticks since boot, which distinguishes processes that
 /// reuse a PID. Returns `None` if there is no such process.
 pub(crate) fn start_ticks(pid: i32) -> Option<u64> {
-    stat(pid).map(|stat| stat.started_ticks)
+    read_proc_stat(pid).map(|stat| stat.started_ticks)
 }
 
 /// Returns the PID of a process's parent, which is 0 if it has none in this PID namespace. Returns
 /// `None` if there is no such process.
 pub(crate) fn parent(pid: i32) -> Option<i32> {
-    stat(pid).map(|stat| stat.parent)
+    read_proc_stat(pid).map(|stat| stat.parent)
 }
 
 /// Returns the oldest child of a process, if that child is still alive.
-pub(crate) fn first_child(parent: i32) -> Option<i32> {
-    let children = pids().into_iter().filter_map(|pid| Some((stat(pid)?, pid)));
+pub(crate) fn oldest_child(parent: i32) -> Option<i32> {
+    let children = pids().into_iter().filter_map(|pid| Some((read_proc_stat(pid)?, pid)));
     let (oldest, pid) = children
         .filter(|(stat, _)| stat.parent == parent)
         .min_by_key(|(stat, pid)| (stat.started_ticks, *pid))?;
@@ -166,25 +166,26 @@ pub(crate) fn first_child(parent: i32) -> Option<i32> {
 /// Returns whether a process has been killed. It may be stuck while exiting, or waiting for other
 /// processes.
 pub(crate) fn is_dying(pid: i32) -> bool {
-    let status = status(pid);
-    let has_pending_kill = |set| has_signal(&status, set, Signal::SIGKILL);
+    let status = read_proc_status(pid);
+    let has_pending_kill = |set| signal_set_contains(&status, set, Signal::SIGKILL);
     // An exiting process releases its memory first.
-    let has_no_memory = !status.is_empty() && field(&status, "VmSize:").is_none();
+    let has_no_memory = !status.is_empty() && status_field(&status, "VmSize:").is_none();
     has_no_memory || has_pending_kill("SigPnd:") || has_pending_kill("ShdPnd:")
 }
 
 /// Returns the contents of `/proc/PID/status`, or an empty string if there is no such process.
-fn status(pid: i32) -> String {
+fn read_proc_status(pid: i32) -> String {
     std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default()
 }
 
-fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
+fn status_field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
 }
 
 /// Returns whether the signal set named `set` in a process's status contains `signal`.
-fn has_signal(status: &str, set: &str, signal: Signal) -> bool {
-    let set = field(status, set).and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or(0);
+fn signal_set_contains(status: &str, set: &str, signal: Signal) -> bool {
+    let set =
+        status_field(status, set).and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or(0);
     set & (1 << (signal as i32 - 1)) != 0
 }
 
@@ -211,7 +212,7 @@ pub(crate) fn container_processes(worker_uid: &str, since_ticks: u64) -> Vec<Pid
     let is_in_other_namespace =
         |pid: i32| namespace(&pid.to_string()).is_some_and(|theirs| Some(theirs) != our_namespace);
 
-    let processes = pids().into_iter().filter_map(|pid| Some((stat(pid)?, pid)));
+    let processes = pids().into_iter().filter_map(|pid| Some((read_proc_stat(pid)?, pid)));
     // Check the marker last, because reading the environment of a process that is stuck in the
     // kernel may block.
     let marked = processes.filter(|(stat, pid)| {
@@ -234,7 +235,7 @@ fn notify(processes: Vec<Pid>, signal: Signal) -> usize {
         let started_ticks = start_ticks(pid.as_raw());
         let Ok(handle) = ProcessHandle::open(*pid) else { return false };
         let should_signal =
-            handles_signal(*pid, signal) && !has_variable(pid.as_raw(), LAUNCHER_MARK);
+            handles_signal(*pid, signal) && !has_variable(pid.as_raw(), RANK_LAUNCHER_MARK);
         // Check the start time again, because the PID may have been reused (F30).
         should_signal && start_ticks(pid.as_raw()) == started_ticks && handle.signal(signal).is_ok()
     });
@@ -243,14 +244,16 @@ fn notify(processes: Vec<Pid>, signal: Signal) -> usize {
 
 /// Returns whether a process has a handler for `signal`, or blocks it in order to wait for it.
 pub(crate) fn handles_signal(pid: Pid, signal: Signal) -> bool {
-    let status = status(pid.as_raw());
-    (has_signal(&status, "SigCgt:", signal) || has_signal(&status, "SigBlk:", signal))
+    let status = read_proc_status(pid.as_raw());
+    (signal_set_contains(&status, "SigCgt:", signal)
+        || signal_set_contains(&status, "SigBlk:", signal))
         && !exit_trap::dies_of(pid.as_raw(), &status, signal)
 }
 
 /// Returns whether a process is PID 1 of its PID namespace.
 pub(crate) fn is_init(pid: Pid) -> bool {
-    field(&status(pid.as_raw()), "NSpid:").is_some_and(|numbers| numbers.ends_with("\t1"))
+    status_field(&read_proc_status(pid.as_raw()), "NSpid:")
+        .is_some_and(|numbers| numbers.ends_with("\t1"))
 }
 
 fn pids() -> Vec<i32> {
@@ -258,7 +261,7 @@ fn pids() -> Vec<i32> {
     entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
-fn stat(pid: i32) -> Option<ProcStat> {
+fn read_proc_stat(pid: i32) -> Option<ProcStat> {
     let bytes = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&bytes);
 
@@ -277,9 +280,9 @@ fn stat(pid: i32) -> Option<ProcStat> {
 pub(crate) fn descendants(ancestor: Pid) -> Vec<Pid> {
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for pid in pids() {
-        if let Some(process) = stat(pid).filter(ProcStat::is_alive) {
+        if let Some(process) = read_proc_stat(pid).filter(ProcStat::is_alive) {
             children.entry(process.parent).or_default().push(pid);
-        } else if let Some(process) = stat(pid) {
+        } else if let Some(process) = read_proc_stat(pid) {
             // A zombie is dead, but its children may not be. The negative PID marks it.
             children.entry(process.parent).or_default().push(-pid);
         }
@@ -322,13 +325,13 @@ pub(crate) fn kill_descendants(ancestor: Pid) {
 }
 
 /// Returns the living processes that carry this worker's marker or are among `cgroup_members`.
-pub(crate) fn leftover_processes(worker_uid: &str, cgroup_members: &[i32]) -> Vec<LeftoverProcess> {
+pub(crate) fn worker_processes(worker_uid: &str, cgroup_members: &[i32]) -> Vec<LeftoverProcess> {
     let mut found = Vec::new();
     for pid in pids() {
         if !cgroup_members.contains(&pid) && !is_marked(pid, worker_uid) {
             continue;
         }
-        if let Some(process) = stat(pid).filter(ProcStat::is_alive) {
+        if let Some(process) = read_proc_stat(pid).filter(ProcStat::is_alive) {
             found.push(LeftoverProcess { pid, name: process.name, state: process.state });
         }
     }
@@ -336,7 +339,7 @@ pub(crate) fn leftover_processes(worker_uid: &str, cgroup_members: &[i32]) -> Ve
 }
 
 /// Kills all processes that carry the marker of the worker `worker_uid`.
-pub fn kill_marked(worker_uid: &str) {
+pub fn kill_marked_processes(worker_uid: &str) {
     // Scan twice. A child forked during a scan is caught by the second one, or by the caller's next
     // call.
     for _ in 0..2 {

@@ -18,7 +18,7 @@ const MFD_NOEXEC_SEAL: u32 = 8;
 /// match too much of the log.
 const LINE_MIN: usize = 8;
 /// Maximum total size of a stage's secrets in bytes, including their names.
-pub(crate) const SECRETS_MAX: usize = 1 << 20;
+pub(crate) const SECRETS_BYTES_MAX: usize = 1 << 20;
 
 /// The secrets of one stage. Zeroed on drop.
 #[derive(Default)]
@@ -36,13 +36,13 @@ impl StageSecrets {
     /// Reads encoded secrets until EOF.
     pub(crate) fn read(reader: impl Read) -> io::Result<Self> {
         let mut bytes = Vec::new();
-        reader.take(SECRETS_MAX as u64 + 1).read_to_end(&mut bytes)?;
+        reader.take(SECRETS_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
         Ok(Self { bytes })
     }
 
     /// Reads the secrets from `file` and truncates it, because other processes may keep it open
     /// while the stage runs.
-    pub(crate) fn take(file: &File) -> io::Result<Self> {
+    pub(crate) fn read_and_truncate(file: &File) -> io::Result<Self> {
         let secrets = Self::read(file)?;
         file.set_len(0)?;
         Ok(secrets)

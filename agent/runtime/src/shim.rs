@@ -41,4 +41,4 @@ pub(crate) use container_env::push_export_line;
 pub(crate) use keeper::{IDLE_MESSAGE, LaunchRequest, PACKET_MAX, PATH_MAX, run_keeper};
 pub use read_only::with_read_only_paths;
 pub(crate) use stage::StageCommand;
-pub(crate) use start::STATUS_RESERVE;
+pub(crate) use start::STATUS_RESERVED_BYTES;

@@ -10,7 +10,7 @@ mod encoding;
 mod tests;
 mod validation;
 
-pub(crate) use validation::check_uid;
+pub(crate) use validation::check_worker_uid;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -50,15 +50,15 @@ pub struct WorkerSpec {
     /// A mount point may be the host path itself, and is otherwise created. A symlink at the mount
     /// point is replaced by the mount. It stays if mounting is impossible, or if the shim does not
     /// know this field.
-    pub read_only: Vec<(PathBuf, PathBuf)>,
+    pub read_only_mounts: Vec<(PathBuf, PathBuf)>,
     /// Device files that the stage must not open, enforced if a mount namespace is available.
     /// Missing files are ignored.
     pub closed_devices: Vec<PathBuf>,
     /// Variables that replace those in `env` if all `closed_devices` really are closed. `env` must
     /// be safe without them, because an older shim ignores this field.
-    pub env_if_closed: Vec<(OsString, OsString)>,
+    pub env_if_devices_closed: Vec<(OsString, OsString)>,
     /// Lines that the shim writes to the log before the stage starts.
-    pub notices: Vec<String>,
+    pub log_notices: Vec<String>,
     /// Texts that are masked in the log, like the secrets.
     pub masked_texts: Vec<String>,
     /// The stage's user and groups. Requires root. `None` uses those of the agent.

@@ -25,9 +25,9 @@ pub struct ExitStatus {
     /// CPU time of the worker's processes in milliseconds.
     pub cpu_ms: u64,
     /// Total bytes of output, which is also the offset just past the last byte.
-    pub log_end: u64,
+    pub log_end_offset: u64,
     /// Bytes of output that the shim dropped because of the quota or a full disk.
-    pub log_dropped: u64,
+    pub log_dropped_bytes: u64,
     /// The ID of the boot in which the worker ran.
     pub boot_id: String,
     /// When the stage started, in Unix milliseconds.
@@ -37,7 +37,7 @@ pub struct ExitStatus {
     /// The isolation that the stage got, as space-separated words such as `pid-namespace`,
     /// `mount-namespace`, `private-tmp` and `memory`. A feature that failed appears as
     /// `no-FEATURE:why`.
-    pub isolation: String,
+    pub isolation_report: String,
 }
 
 /// Why a worker ended.
@@ -50,7 +50,7 @@ pub enum ExitReason {
     Stopped,
     /// The deadline set by the agent passed, as happens to an exclusive stage that has lost its
     /// agent.
-    Deadline,
+    LeaseExpired,
     /// The stage exceeded its timeout.
     Timeout,
     /// The stage never started. `error` has the reason.
@@ -61,7 +61,7 @@ impl ExitReason {
     const ALL: [(Self, &str); 5] = [
         (Self::Exit, "exit"),
         (Self::Stopped, "stopped"),
-        (Self::Deadline, "deadline"),
+        (Self::LeaseExpired, "deadline"),
         (Self::Timeout, "timeout"),
         (Self::NotStarted, "not-started"),
     ];
@@ -111,12 +111,12 @@ impl ExitStatus {
         put("oom-kills", &self.oom_kills);
         put("peak-memory-bytes", &self.peak_memory_bytes);
         put("cpu-ms", &self.cpu_ms);
-        put("log-end", &self.log_end);
-        put("log-dropped", &self.log_dropped);
+        put("log-end", &self.log_end_offset);
+        put("log-dropped", &self.log_dropped_bytes);
         put("boot", &self.boot_id);
         put("started-ms", &self.started_ms);
         put("ended-ms", &self.ended_ms);
-        put("isolation", &self.isolation);
+        put("isolation", &self.isolation_report);
 
         out.push_str("end\n");
         out
@@ -145,12 +145,12 @@ impl ExitStatus {
                 "oom-kills" => status.oom_kills = number()?,
                 "peak-memory-bytes" => status.peak_memory_bytes = number()?,
                 "cpu-ms" => status.cpu_ms = number()?,
-                "log-end" => status.log_end = number()?,
-                "log-dropped" => status.log_dropped = number()?,
+                "log-end" => status.log_end_offset = number()?,
+                "log-dropped" => status.log_dropped_bytes = number()?,
                 "boot" => status.boot_id = unescape(value),
                 "started-ms" => status.started_ms = number()?,
                 "ended-ms" => status.ended_ms = number()?,
-                "isolation" => status.isolation = unescape(value),
+                "isolation" => status.isolation_report = unescape(value),
                 _ => {}
             }
         }
@@ -188,12 +188,12 @@ mod tests {
             oom_kills: 1,
             peak_memory_bytes: 2,
             cpu_ms: 3,
-            log_end: 4,
-            log_dropped: 5,
+            log_end_offset: 4,
+            log_dropped_bytes: 5,
             boot_id: "b".into(),
             started_ms: 6,
             ended_ms: 7,
-            isolation: "pid-namespace no-memory:EACCES".into(),
+            isolation_report: "pid-namespace no-memory:EACCES".into(),
         };
         let text = status.encode();
         assert_eq!(ExitStatus::decode(&text).expect("own text"), status);

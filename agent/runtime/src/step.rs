@@ -37,7 +37,7 @@ pub struct StepError {
 /// How a step ended.
 pub(crate) enum StepOutcome {
     /// The command exited with this status and these final output lines.
-    Status(ExitStatus, String),
+    Exited(ExitStatus, String),
     /// The log callback cancelled the command.
     Cancelled,
 }
@@ -79,7 +79,7 @@ pub(crate) fn run(
     Ok(match streamed.map_err(step_error("read the output of"))? {
         ControlFlow::Break(()) => StepOutcome::Cancelled,
         ControlFlow::Continue(()) => {
-            StepOutcome::Status(status, lines.tail.make_contiguous().join("\n"))
+            StepOutcome::Exited(status, lines.tail.make_contiguous().join("\n"))
         }
     })
 }

@@ -107,7 +107,7 @@ pub(crate) fn exit_now(code: i32) -> ! {
 
 /// Calls `waitpid` and returns the exited child's PID and raw wait status. Returns `Ok(None)` if
 /// `WNOHANG` is set and no child has exited. Fails with `ECHILD` if there are no children.
-pub(crate) fn wait(pid: i32, options: libc::c_int) -> io::Result<Option<(Pid, i32)>> {
+pub(crate) fn waitpid(pid: i32, options: libc::c_int) -> io::Result<Option<(Pid, i32)>> {
     let mut status = 0;
     loop {
         // SAFETY: the pointer is to a live local of the right type.
@@ -235,7 +235,11 @@ pub(crate) fn set_controlling_terminal(terminal: BorrowedFd<'_>) -> io::Result<(
 }
 
 /// Sets a terminal's size in characters, which also notifies the processes that use it.
-pub(crate) fn set_size(terminal: BorrowedFd<'_>, rows: u16, columns: u16) -> io::Result<()> {
+pub(crate) fn set_terminal_size(
+    terminal: BorrowedFd<'_>,
+    rows: u16,
+    columns: u16,
+) -> io::Result<()> {
     let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the descriptor and the `winsize` are valid, and the kernel only reads the latter.
     match unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &size) } {

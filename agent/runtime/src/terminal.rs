@@ -41,7 +41,7 @@ impl PtyMaster {
     /// # Errors
     /// Fails if the kernel rejects the request.
     pub fn resize(&self, rows: u16, columns: u16) -> io::Result<()> {
-        sys::set_size(self.0.as_fd(), rows, columns)
+        sys::set_terminal_size(self.0.as_fd(), rows, columns)
     }
 
     /// Duplicates the master's descriptor.

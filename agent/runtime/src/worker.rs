@@ -126,7 +126,7 @@ impl WorkerDir {
     pub fn adopt(path: &Path) -> Result<Self, WorkerError> {
         let uid =
             path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        crate::spec::check_uid(&uid)
+        crate::spec::check_worker_uid(&uid)
             .map_err(|source| WorkerError::Spec { uid: uid.clone(), source })?;
         fs::metadata(path.join("spec"))?;
         Ok(Self { path: path.to_path_buf(), uid })
@@ -160,7 +160,7 @@ impl WorkerDir {
     }
 
     /// Returns a reader positioned at the start of the worker's output.
-    pub fn output(&self) -> SpoolReader {
+    pub fn output_reader(&self) -> SpoolReader {
         SpoolReader::open(self.path.join("spool"))
     }
 
@@ -226,7 +226,7 @@ impl WorkerDir {
     /// Kills the processes that a lost shim left behind, and waits up to `timeout` for them to
     /// exit. Returns those that remain; an empty result means that the worker is released. If the
     /// shim is alive, nothing is killed.
-    pub fn clean_up(&self, timeout: Duration) -> Result<Vec<LeftoverProcess>, WorkerError> {
+    pub fn kill_leftovers(&self, timeout: Duration) -> Result<Vec<LeftoverProcess>, WorkerError> {
         let cgroups = WorkerCgroups::planned(&self.spec()?.cgroups);
         let deadline = Instant::now() + timeout;
         let mut is_last_scan = false;
@@ -252,7 +252,7 @@ impl WorkerDir {
 
             // Normally the kernel has killed everything by now. Scanning all processes is expensive
             // on a busy host, so that case needs only one scan.
-            let leftovers = processes::leftover_processes(&self.uid, &member_pids);
+            let leftovers = processes::worker_processes(&self.uid, &member_pids);
             if leftovers.is_empty() && is_lost {
                 cgroups.remove();
             }
@@ -261,7 +261,7 @@ impl WorkerDir {
             }
 
             if is_lost {
-                processes::kill_marked(&self.uid);
+                processes::kill_marked_processes(&self.uid);
             }
             is_last_scan = Instant::now() >= deadline;
             std::thread::sleep(Duration::from_millis(5));
@@ -271,7 +271,7 @@ impl WorkerDir {
     /// Returns the worker's live processes, found by their marker variable and cgroup.
     pub fn live_processes(&self) -> Result<Vec<LeftoverProcess>, WorkerError> {
         let cgroups = WorkerCgroups::planned(&self.spec()?.cgroups);
-        Ok(processes::leftover_processes(&self.uid, &cgroups.members()))
+        Ok(processes::worker_processes(&self.uid, &cgroups.members()))
     }
 
     /// Returns the stage's processes, oldest first, with the values of their numeric `variables`.

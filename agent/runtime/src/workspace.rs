@@ -46,15 +46,15 @@ impl Workspace {
         let workspace = Self::open(root);
         for dir in [
             root.to_path_buf(),
-            workspace.work(),
+            workspace.work_dir(),
             workspace.tmp(),
             root.join("run"),
-            workspace.results(),
-            workspace.checkpoint(),
+            workspace.results_dir(),
+            workspace.checkpoint_dir(),
         ] {
             std::fs::create_dir(&dir).map_err(io_error("create", &dir))?;
         }
-        for file in [workspace.metrics(), workspace.output(), workspace.summary()] {
+        for file in [workspace.metrics_file(), workspace.output_file(), workspace.summary_file()] {
             std::fs::File::create_new(&file).map_err(io_error("create", &file))?;
         }
 
@@ -70,7 +70,7 @@ impl Workspace {
     }
 
     /// Returns the working directory, which receives the code snapshot.
-    pub fn work(&self) -> PathBuf {
+    pub fn work_dir(&self) -> PathBuf {
         self.root.join("work")
     }
 
@@ -86,33 +86,33 @@ impl Workspace {
     }
 
     /// Returns `$RUNYARD_RESULTS`, the directory for an evaluation's result files.
-    pub fn results(&self) -> PathBuf {
+    pub fn results_dir(&self) -> PathBuf {
         self.root.join("run/results")
     }
 
     /// Returns the default `$RUNYARD_CHECKPOINT_DIR`, used unless the pipeline specifies a path.
-    pub fn checkpoint(&self) -> PathBuf {
+    pub fn checkpoint_dir(&self) -> PathBuf {
         self.root.join("run/checkpoint")
     }
 
     /// Returns `$RUNYARD_METRICS`, a file of metrics as JSON lines.
-    pub fn metrics(&self) -> PathBuf {
+    pub fn metrics_file(&self) -> PathBuf {
         self.root.join("run/metrics.jsonl")
     }
 
     /// Returns `$RUNYARD_OUTPUT`, a file of `key=value` lines for later stages.
-    pub fn output(&self) -> PathBuf {
+    pub fn output_file(&self) -> PathBuf {
         self.root.join("run/output")
     }
 
     /// Returns `$RUNYARD_SUMMARY`, a Markdown file for the run's page.
-    pub fn summary(&self) -> PathBuf {
+    pub fn summary_file(&self) -> PathBuf {
         self.root.join("run/summary.md")
     }
 
     /// Returns `$RUNYARD_HEARTBEAT`, a file that the stage touches to show progress. It is not
     /// created with the workspace.
-    pub fn heartbeat(&self) -> PathBuf {
+    pub fn heartbeat_file(&self) -> PathBuf {
         self.root.join("run/heartbeat")
     }
 
@@ -124,7 +124,7 @@ impl Workspace {
 
     /// Returns the file from which an interpreter reads the stage's command. No module can have its
     /// name.
-    pub fn script(&self) -> PathBuf {
+    pub fn script_file(&self) -> PathBuf {
         self.root.join("run/stage-script")
     }
 

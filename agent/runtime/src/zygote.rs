@@ -16,11 +16,11 @@ use crate::shim::{self, LaunchRequest, PACKET_MAX};
 use crate::sys::{self, SingleThreaded, exit_now};
 
 /// The hidden first argument that selects zygote mode.
-pub(crate) const ZYGOTE: &str = "__zygote";
+pub(crate) const ZYGOTE_ARGUMENT: &str = "__zygote";
 
 /// Runs the zygote and exits if the command line selects it. Otherwise returns.
 pub(crate) fn dispatch() {
-    if std::env::args_os().nth(1).as_deref() == Some(OsStr::new(ZYGOTE)) {
+    if std::env::args_os().nth(1).as_deref() == Some(OsStr::new(ZYGOTE_ARGUMENT)) {
         match SingleThreaded::check() {
             Ok(single_threaded) => exit_now(serve(single_threaded).map_or(1, |()| 0)),
             Err(_) => exit_now(2),

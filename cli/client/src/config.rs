@@ -35,7 +35,7 @@ impl CliConfig {
     /// Loads the user's config and overlays the nearest directory's config on it.
     pub fn load(paths: &CliPaths) -> Result<Self> {
         let user_config = Self::read(&paths.config.join("config.toml"))?;
-        match &paths.local {
+        match &paths.local_config {
             Some(local_dir) => {
                 let folder_config = Self::read(&local_dir.join("config.toml"))?;
                 let has_folder_credentials = folder_config.credentials.is_some();
@@ -97,7 +97,7 @@ mod tests {
         CliPaths {
             config: dir.join("user"),
             cache: dir.join("cache"),
-            local: Some(dir.join("local")),
+            local_config: Some(dir.join("local")),
         }
     }
 

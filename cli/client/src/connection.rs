@@ -29,7 +29,7 @@ pub struct ConnectionConfig {
     pub is_dev: bool,
     /// Whether that dev cluster appears to be stopped. If so, a refused connection to this host is
     /// not retried.
-    pub is_stopped: bool,
+    pub is_stopped_dev: bool,
 }
 
 impl fmt::Debug for ConnectionConfig {
@@ -84,7 +84,7 @@ impl ConnectionConfig {
                             origin,
                             context: None,
                             is_dev: false,
-                            is_stopped: false,
+                            is_stopped_dev: false,
                         }
                     }
                     (_, None) => {
@@ -99,9 +99,9 @@ impl ConnectionConfig {
         if is_chosen_by_folder {
             connection.reject_foreign_token(global, &env_var)?;
         } else if let Some(path) = &global.token_file {
-            connection.token = Some(read_token(&files::read_secret(path)?)?);
+            connection.token = Some(parse_user_token(&files::read_secret(path)?)?);
         } else if let Some(token) = env_var("RUNYARD_TOKEN") {
-            connection.token = Some(read_token(&token)?);
+            connection.token = Some(parse_user_token(&token)?);
         }
         Ok(connection)
     }
@@ -134,8 +134,13 @@ impl ConnectionConfig {
     }
 
     fn from_stored(stored: StoredCredentials, ca: Option<Vec<CertificateDer<'static>>>) -> Self {
-        let StoredCredentials { credentials, origin, context, is_from_folder_config, is_stopped } =
-            stored;
+        let StoredCredentials {
+            credentials,
+            origin,
+            context,
+            is_from_folder_config,
+            is_stopped_dev: is_stopped,
+        } = stored;
         // `runyard dev` is the only command that names a cluster in a directory's config file. It
         // also creates the `dev` context.
         let is_dev =
@@ -144,12 +149,12 @@ impl ConnectionConfig {
         let CredentialsFile { addresses, ca: stored_ca, token } = credentials;
         let context = if ca.is_none() { context } else { None };
         let ca = ca.unwrap_or(stored_ca);
-        Self { addresses, ca, token, origin, context, is_dev, is_stopped }
+        Self { addresses, ca, token, origin, context, is_dev, is_stopped_dev: is_stopped }
     }
 }
 
 /// Parses a user token. The error does not contain the token.
-pub fn read_token(text: &str) -> Result<UserToken> {
+pub fn parse_user_token(text: &str) -> Result<UserToken> {
     text.trim().parse().context(CliErrorKind::Auth, || "invalid user token".into())
 }
 
@@ -168,7 +173,7 @@ struct StoredCredentials {
     /// Whether a directory's config file named the credentials file.
     is_from_folder_config: bool,
     /// Whether these belong to a `runyard dev` cluster that appears to be stopped.
-    is_stopped: bool,
+    is_stopped_dev: bool,
 }
 
 /// Builds the error for when no cluster is configured.
@@ -206,7 +211,8 @@ fn load_stored_credentials(
                 origin: format!("`{}`", file.display()),
                 context: None,
                 is_from_folder_config: config.has_folder_credentials,
-                is_stopped: config.has_folder_credentials && runyard_devcluster::is_stopped(file),
+                is_stopped_dev: config.has_folder_credentials
+                    && runyard_devcluster::is_stopped(file),
             }));
         }
         (None, None) => match (&config.context, contexts.current()?) {
@@ -226,7 +232,7 @@ fn load_stored_credentials(
         origin: format!("context `{name}`"),
         context: Some(name),
         is_from_folder_config: false,
-        is_stopped,
+        is_stopped_dev: is_stopped,
     }))
 }
 

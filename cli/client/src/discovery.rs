@@ -12,7 +12,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::rpc::{Client, once};
+use crate::rpc::{Client, request_once};
 
 /// How long a finished command waits for the first discovery response.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -76,7 +76,9 @@ async fn refresh(
     ca: &mut Vec<CertificateDer<'static>>,
     context: Option<&(ContextStore, Name)>,
 ) -> bool {
-    let Ok(status) = once(client.fleet().status(v1::StatusRequest {})).await else { return false };
+    let Ok(status) = request_once(client.fleet().status(v1::StatusRequest {})).await else {
+        return false;
+    };
     let endpoints = updated_addresses(&client.addresses(), &status.peers);
     *ca = updated_authorities(ca, &status.authorities_der);
     client.update_endpoints(&endpoints, ca.clone());

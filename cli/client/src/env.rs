@@ -13,7 +13,7 @@ use crate::connection::ConnectionConfig;
 use crate::discovery::EndpointDiscovery;
 use crate::options::{GlobalArgs, StaleChoice};
 use crate::paths::CliPaths;
-use crate::rpc::{Client, once};
+use crate::rpc::{Client, request_once};
 
 /// The resolved settings and the printer of one CLI command.
 #[derive(Debug)]
@@ -94,7 +94,7 @@ impl CommandContext {
 
         let mut terminal = std::io::stderr().lock();
         // Write errors are ignored: without a prompt, no confirmation arrives.
-        let _ = write!(terminal, "{} [y/N] ", runyard_output::plain(question));
+        let _ = write!(terminal, "{} [y/N] ", runyard_output::escape_controls(question));
         let _ = terminal.flush();
         drop(terminal);
 
@@ -119,7 +119,7 @@ impl CommandContext {
     }
 
     /// Returns the global flags and the settings from the config files, unmerged.
-    pub fn settings(&self) -> (&GlobalArgs, &CliConfig) {
+    pub fn flags_and_config(&self) -> (&GlobalArgs, &CliConfig) {
         (&self.global, &self.config)
     }
 
@@ -141,8 +141,8 @@ impl CommandContext {
         }
 
         // `--stale=now`: read from any coordinator, and report how old its state may be.
-        let client = client.accepting_stale();
-        let status = once(client.fleet().status(v1::StatusRequest {})).await?;
+        let client = client.accepting_stale_reads();
+        let status = request_once(client.fleet().status(v1::StatusRequest {})).await?;
         if status.age_ms > 0 {
             self.printer.set_staleness(/* reason_prefix */ "", status.age_ms);
         }
@@ -150,7 +150,7 @@ impl CommandContext {
     }
 
     /// Called after a successful command. Waits briefly for discovered endpoints to be saved.
-    pub async fn finish(&self) {
+    pub async fn finish_discovery(&self) {
         self.discovery.finish().await;
     }
 

@@ -15,14 +15,14 @@ mod paths;
 mod rpc;
 
 pub use config::CliConfig;
-pub use connection::{ConnectionConfig, read_ca, read_token, split_addresses};
+pub use connection::{ConnectionConfig, parse_user_token, read_ca, split_addresses};
 pub use discovery::{updated_addresses, updated_authorities};
 pub use env::CommandContext;
 pub use options::{GlobalArgs, StaleChoice};
 pub use paths::CliPaths;
 pub use rpc::{
     AuthChannel, Client, ExecControlSender, ExecStream, LogStream, RunTarget, RunUpdate,
-    RunUpdateStream, UploadedTree, data_transfer_error, gate_exit, is_finished, is_retryable,
-    is_run_name, is_run_waiting, new_idempotency_key, once, retry, retry_for,
+    RunUpdateStream, UploadedTree, data_transfer_error, gate_exit_outcome, is_finished,
+    is_retryable, is_run_name, is_run_waiting, new_idempotency_key, request_once, retry, retry_for,
     retry_if_not_executed, source_size,
 };

@@ -10,7 +10,7 @@ pub struct CliPaths {
     /// `$XDG_CACHE_HOME/runyard`.
     pub cache: PathBuf,
     /// The `.runyard` directory in the working directory or its nearest ancestor that has one.
-    pub local: Option<PathBuf>,
+    pub local_config: Option<PathBuf>,
 }
 
 impl CliPaths {
@@ -23,7 +23,7 @@ impl CliPaths {
         let config = absolute_path_var("XDG_CONFIG_HOME").unwrap_or_else(|| home.join(".config"));
         let cache = absolute_path_var("XDG_CACHE_HOME").unwrap_or_else(|| home.join(".cache"));
         let local = std::env::current_dir().ok().and_then(|dir| find_local_config_dir(&dir));
-        Self { config: config.join("runyard"), cache: cache.join("runyard"), local }
+        Self { config: config.join("runyard"), cache: cache.join("runyard"), local_config: local }
     }
 }
 

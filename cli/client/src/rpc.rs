@@ -27,8 +27,8 @@ pub use exec_stream::{ExecControlSender, ExecStream};
 pub use follow::{RunUpdate, RunUpdateStream, is_run_waiting};
 pub use logs::LogStream;
 pub use names::{RunTarget, is_run_name};
-pub use retry::{is_retryable, once, retry, retry_for, retry_if_not_executed};
-pub use runs::{gate_exit, is_finished};
+pub use retry::{is_retryable, request_once, retry, retry_for, retry_if_not_executed};
+pub use runs::{gate_exit_outcome, is_finished};
 pub use upload::UploadedTree;
 pub use upload_size::source_size;
 pub use versions::data_transfer_error;
@@ -80,12 +80,12 @@ impl Client {
 
     /// Creates a client over an existing channel.
     pub fn from_channel(channel: Channel, token: Option<&UserToken>, project: &str) -> Self {
-        let auth = token.map_or_else(AuthInterceptor::none, AuthInterceptor::new);
+        let auth = token.map_or_else(AuthInterceptor::without_token, AuthInterceptor::new);
         Self { channel, target: None, auth, stale_reads: None, project: project.to_owned() }
     }
 
     /// Returns a client whose requests accept stale responses.
-    pub fn accepting_stale(self) -> Self {
+    pub fn accepting_stale_reads(self) -> Self {
         Self { auth: self.auth.with_stale_reads(), ..self }
     }
 

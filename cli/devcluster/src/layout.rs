@@ -10,53 +10,53 @@ pub struct ClusterLayout {
 
 impl ClusterLayout {
     /// Returns the supervisor's lock file.
-    pub fn lock(&self) -> PathBuf {
+    pub fn lock_file(&self) -> PathBuf {
         self.root.join("lock")
     }
 
     /// Returns the coordinator's data directory.
-    pub fn coordinator(&self) -> PathBuf {
+    pub fn coordinator_dir(&self) -> PathBuf {
         self.root.join("coordinator")
     }
 
     /// Returns an agent's data directory.
-    pub fn agent(&self, name: &str) -> PathBuf {
+    pub fn agent_dir(&self, name: &str) -> PathBuf {
         self.root.join("agents").join(name)
     }
 
     /// Returns the parent of an agent's worker directories.
-    pub fn workers(&self, name: &str) -> PathBuf {
-        self.agent(name).join("workers")
+    pub fn workers_dir(&self, name: &str) -> PathBuf {
+        self.agent_dir(name).join("workers")
     }
 
     /// Returns the file that captures a process's stdout and stderr.
-    pub fn log(&self, name: &str) -> PathBuf {
+    pub fn log_file(&self, name: &str) -> PathBuf {
         self.root.join("logs").join(format!("{name}.log"))
     }
 
     /// Returns the file that stores a process's `ProcessIdentity`.
-    pub fn pid(&self, name: &str) -> PathBuf {
+    pub fn pid_file(&self, name: &str) -> PathBuf {
         self.root.join("pids").join(format!("{name}.json"))
     }
 
     /// Returns the file that persists the ports across restarts.
-    pub fn ports(&self) -> PathBuf {
+    pub fn ports_file(&self) -> PathBuf {
         self.root.join("ports.json")
     }
 
     /// Returns the credentials file for clients: addresses, CA and admin token.
-    pub fn credentials(&self) -> PathBuf {
+    pub fn credentials_file(&self) -> PathBuf {
         self.root.join("credentials.toml")
     }
 
     /// Returns the CA certificate file.
-    pub fn ca(&self) -> PathBuf {
+    pub fn ca_file(&self) -> PathBuf {
         self.root.join("ca.pem")
     }
 
     /// Returns the admin token file.
-    pub fn token(&self) -> PathBuf {
-        self.coordinator().join("admin.token")
+    pub fn token_file(&self) -> PathBuf {
+        self.coordinator_dir().join("admin.token")
     }
 }
 

@@ -52,7 +52,7 @@ pub struct ClusterOptions {
     /// The directory of Python environments, shared with the user's other clusters.
     pub environments: PathBuf,
     /// The log filter of the processes.
-    pub log: String,
+    pub log_filter: String,
     /// Environment variables for the processes, in addition to the inherited ones.
     pub env: BTreeMap<String, String>,
     /// Further environment variables that only the coordinator gets.
@@ -106,14 +106,14 @@ impl Cluster {
             std::fs::create_dir_all(&folder).map_err(io_error("create directory", &folder))?;
         }
 
-        let ports = ClusterPorts::load(&layout.ports())?;
+        let ports = ClusterPorts::load(&layout.ports_file())?;
         let mut cluster = Self { options, layout, ports, processes: BTreeMap::new(), _lock: lock };
-        if !cluster.layout.token().exists() {
+        if !cluster.layout.token_file().exists() {
             cluster.initialize()?;
         }
 
-        for name in cluster.names() {
-            if let Some(process) = ManagedProcess::adopt(&cluster.layout.pid(&name)) {
+        for name in cluster.process_names() {
+            if let Some(process) = ManagedProcess::adopt(&cluster.layout.pid_file(&name)) {
                 cluster.processes.insert(name, watch::SupervisedProcess::new(process));
             }
         }
@@ -126,13 +126,13 @@ impl Cluster {
         let (configured_port, saved_port) = (self.options.listen.port(), self.ports.coordinator);
         if configured_port != 0 && saved_port != 0 && configured_port != saved_port {
             self.ports.has_coordinator_moved = true;
-            for name in self.names().iter().rev() {
+            for name in self.process_names().iter().rev() {
                 self.terminate(name)?;
             }
         }
 
         let adopted: Vec<String> = self.processes.keys().cloned().collect();
-        for name in self.names() {
+        for name in self.process_names() {
             if !self.processes.contains_key(&name) {
                 self.start_process(&name)?;
             }
@@ -145,7 +145,7 @@ impl Cluster {
     }
 
     /// Returns the names of all processes, in start order.
-    pub fn names(&self) -> Vec<String> {
+    pub fn process_names(&self) -> Vec<String> {
         let agents = self.options.agents.iter().map(|agent| agent.name.clone());
         std::iter::once(COORDINATOR.to_owned()).chain(agents).collect()
     }
@@ -193,13 +193,13 @@ impl Cluster {
             supervised.process.wait(TERMINATE_TIMEOUT);
         }
         self.kill(name)?;
-        let _ = std::fs::remove_file(self.layout.pid(name));
+        let _ = std::fs::remove_file(self.layout.pid_file(name));
         Ok(())
     }
 
     /// Returns the PIDs of the running shims on a node.
-    pub fn shims(&self, name: &str) -> Vec<i32> {
-        workers::running_shim_pids(&self.layout.workers(name))
+    pub fn shim_pids(&self, name: &str) -> Vec<i32> {
+        workers::running_shim_pids(&self.layout.workers_dir(name))
     }
 
     /// Stops the cluster, continuing after errors.
@@ -221,7 +221,7 @@ impl Cluster {
         }
 
         let worker_roots: Vec<PathBuf> =
-            agents.iter().map(|name| self.layout.workers(name)).collect();
+            agents.iter().map(|name| self.layout.workers_dir(name)).collect();
         workers::stop_all(&worker_roots, grace);
         outcome.and(self.terminate(COORDINATOR))
     }
@@ -231,7 +231,7 @@ impl Cluster {
 /// `runyard dev` will start its coordinator.
 pub fn is_stopped(credentials: &Path) -> bool {
     let Some(root) = credentials.parent() else { return false };
-    let pid_file = ClusterLayout { root: root.to_owned() }.pid(COORDINATOR);
+    let pid_file = ClusterLayout { root: root.to_owned() }.pid_file(COORDINATOR);
     let coordinator = fs_err::read(pid_file).ok();
     let coordinator =
         coordinator.and_then(|text| serde_json::from_slice::<ProcessIdentity>(&text).ok());
@@ -240,12 +240,12 @@ pub fn is_stopped(credentials: &Path) -> bool {
     // A crashed coordinator keeps its PID file while `dev` restarts it. After a reboot, no `dev` is
     // running.
     coordinator.is_none_or(|coordinator| {
-        this_process.is_some_and(|this_process| this_process.boot != coordinator.boot)
+        this_process.is_some_and(|this_process| this_process.boot_id != coordinator.boot_id)
     })
 }
 
 fn lock(layout: &ClusterLayout) -> Result<Flock<std::fs::File>, ClusterError> {
-    let path = layout.lock();
+    let path = layout.lock_file();
     let file = std::fs::File::options()
         .create(true)
         .append(true)

@@ -19,7 +19,7 @@ pub struct ProcessIdentity {
     pub started: u64,
     /// The ID of the boot that `started` counts from.
     #[serde(rename = "boot")]
-    pub(crate) boot: String,
+    pub(crate) boot_id: String,
 }
 
 /// A cluster process, either spawned or adopted by this supervisor.
@@ -36,12 +36,12 @@ impl ProcessIdentity {
     /// Returns the identity of the process `pid`, if it exists.
     pub fn from_pid(pid: i32) -> Option<Self> {
         let (started, _) = read_start_time_and_state(pid)?;
-        Some(Self { pid, started, boot: boot_id() })
+        Some(Self { pid, started, boot_id: boot_id() })
     }
 
     /// Returns whether the process is running. A zombie is not.
     pub fn is_alive(&self) -> bool {
-        self.boot == boot_id()
+        self.boot_id == boot_id()
             && read_start_time_and_state(self.pid).is_some_and(|(started, state)| {
                 started == self.started && state != 'Z' && state != 'X'
             })
@@ -57,7 +57,7 @@ impl ManagedProcess {
         let identity = ProcessIdentity::from_pid(pid).unwrap_or_else(|| ProcessIdentity {
             pid,
             started: 0,
-            boot: boot_id(),
+            boot_id: boot_id(),
         });
         Self { identity, child: Some(child), exit_status: None }
     }
@@ -137,7 +137,7 @@ mod tests {
         let other =
             ProcessIdentity { started: process.identity.started + 1, ..process.identity.clone() };
         assert!(!other.is_alive(), "the same number with another start is another process");
-        let other = ProcessIdentity { boot: "another".into(), ..process.identity.clone() };
+        let other = ProcessIdentity { boot_id: "another".into(), ..process.identity.clone() };
         assert!(!other.is_alive());
         process.signal(Signal::SIGKILL);
         assert!(process.wait(Duration::from_secs(10)));

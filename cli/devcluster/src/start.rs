@@ -47,7 +47,7 @@ struct TokenCreateOutput {
 impl Cluster {
     /// Initializes the cluster with `server init`.
     pub(super) fn initialize(&self) -> Result<(), ClusterError> {
-        let dir = self.layout.coordinator();
+        let dir = self.layout.coordinator_dir();
         // A directory without a token was left by an interrupted initialization and has never been
         // used.
         if dir.exists() {
@@ -57,7 +57,7 @@ impl Cluster {
         let dir_text = dir.display().to_string();
         let stdout = self.run_cli(&["server", "init", "--dir", &dir_text, "-o", "json"])?;
         let output: ServerInitOutput = parse_command_output("server init", &stdout)?;
-        replace_file(&self.layout.ca(), &output.ca_pem)
+        replace_file(&self.layout.ca_file(), &output.ca_pem)
     }
 
     /// Starts a stopped process and waits until it is ready.
@@ -75,7 +75,7 @@ impl Cluster {
             listen.set_port(self.ports.coordinator);
         }
 
-        let dir = self.layout.coordinator();
+        let dir = self.layout.coordinator_dir();
         let announcement_file = dir.join("address.json");
         // Remove the file left by a killed coordinator.
         let _ = std::fs::remove_file(&announcement_file);
@@ -101,7 +101,7 @@ impl Cluster {
         // Track the process even if it is not ready, so that it is stopped with the others.
         self.processes.insert(COORDINATOR.to_owned(), SupervisedProcess::new(process));
         self.ports.coordinator = address?.port();
-        self.ports.save(&self.layout.ports())?;
+        self.ports.save(&self.layout.ports_file())?;
         self.write_credentials()
     }
 
@@ -112,7 +112,7 @@ impl Cluster {
         let damaged =
             |path: &Path, reason: String| ClusterError::Corrupt { path: path.into(), reason };
 
-        let (ca, token) = (self.layout.ca(), self.layout.token());
+        let (ca, token) = (self.layout.ca_file(), self.layout.token_file());
         let credentials = CredentialsFile {
             addresses: vec![self.address()],
             ca: trusted_cas_from_pem(&read(&ca)?)
@@ -125,14 +125,14 @@ impl Cluster {
             ),
         };
 
-        let path = self.layout.credentials();
+        let path = self.layout.credentials_file();
         credentials.save(&path).map_err(|error| {
             ClusterError::io("write", &path)(std::io::Error::other(error.to_string()))
         })
     }
 
     fn start_agent(&mut self, agent: &AgentOptions) -> Result<(), ClusterError> {
-        let dir = self.layout.agent(&agent.name);
+        let dir = self.layout.agent_dir(&agent.name);
         std::fs::create_dir_all(&dir).map_err(ClusterError::io("create directory", &dir))?;
 
         let mut command = self.command(&agent.name)?;
@@ -195,13 +195,13 @@ impl Cluster {
         };
 
         self.ports.gateways.insert(agent.name.clone(), port);
-        self.ports.save(&self.layout.ports())?;
+        self.ports.save(&self.layout.ports_file())?;
         Ok(port)
     }
 
     /// Builds a `runyard` command whose stdout and stderr go to the log file for `name`.
     fn command(&self, name: &str) -> Result<Command, ClusterError> {
-        let path = self.layout.log(name);
+        let path = self.layout.log_file(name);
         let open = || {
             File::options()
                 .create(true)
@@ -211,7 +211,7 @@ impl Cluster {
         };
 
         let mut command = self.base_command();
-        command.env("RUNYARD_LOG", &self.options.log);
+        command.env("RUNYARD_LOG", &self.options.log_filter);
         command.stdin(Stdio::null()).stdout(open()?).stderr(open()?);
         // Ctrl-C in a terminal must reach only the supervisor, which then stops the others in
         // order.
@@ -235,7 +235,7 @@ impl Cluster {
         let process = ManagedProcess::from_child(child);
         let text = serde_json::to_string(&process.identity)
             .expect("a process identity serializes to JSON");
-        replace_file(&self.layout.pid(name), &text)?;
+        replace_file(&self.layout.pid_file(name), &text)?;
         Ok(process)
     }
 
@@ -246,7 +246,7 @@ impl Cluster {
         mut poll_ready: impl FnMut() -> Option<T>,
     ) -> Result<T, ClusterError> {
         let deadline = Instant::now() + READY_TIMEOUT;
-        let log = self.layout.log(name);
+        let log = self.layout.log_file(name);
         loop {
             if let Some(value) = poll_ready() {
                 return Ok(value);
@@ -284,10 +284,10 @@ impl Cluster {
 
     /// Returns the environment variables that point the CLI at this cluster.
     pub fn client_env(&self) -> Vec<(&'static str, OsString)> {
-        let token = std::fs::read_to_string(self.layout.token()).unwrap_or_default();
+        let token = std::fs::read_to_string(self.layout.token_file()).unwrap_or_default();
         vec![
             ("RUNYARD_ADDRESS", self.address().into()),
-            ("RUNYARD_CA", self.layout.ca().into()),
+            ("RUNYARD_CA", self.layout.ca_file().into()),
             ("RUNYARD_TOKEN", token.trim().into()),
         ]
     }

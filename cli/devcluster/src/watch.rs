@@ -40,9 +40,9 @@ pub enum SupervisorEvent {
 
 impl Cluster {
     /// Checks every process once, and restarts those whose backoff has elapsed.
-    pub fn watch(&mut self) -> Vec<SupervisorEvent> {
+    pub fn restart_crashed(&mut self) -> Vec<SupervisorEvent> {
         let mut events = Vec::new();
-        for name in self.names() {
+        for name in self.process_names() {
             let Some(supervised) = self.processes.get_mut(&name) else { continue };
             let Some(exit_status) = supervised.process.exit_status() else { continue };
 
@@ -51,7 +51,7 @@ impl Cluster {
                     if supervised.started_at.elapsed() > STABLE_UPTIME {
                         supervised.restarts = 0;
                     }
-                    let pause = RESTART_BACKOFF.ceiling(supervised.restarts);
+                    let pause = RESTART_BACKOFF.delay_without_jitter(supervised.restarts);
                     supervised.restart_at = Some(Instant::now() + pause);
                     events.push(SupervisorEvent::Died { name, exit_status, pause });
                 }

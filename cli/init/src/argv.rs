@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use runyard_types::Name;
 
 use crate::options::{OptionType, ScriptOption};
-use crate::python::{PyValue, assigned_arguments};
+use crate::python::{PyValue, argv_bindings};
 
 /// Returns the arguments in order, up to the first one without a name, because later ones could not
 /// be passed.
 pub(super) fn positional_options(text: &str) -> Vec<ScriptOption> {
     let mut by_index: BTreeMap<usize, ScriptOption> = BTreeMap::new();
-    for argument in assigned_arguments(text) {
+    for argument in argv_bindings(text) {
         let name = argument.name.to_ascii_lowercase();
         let name = name.trim_matches('_').to_owned();
         if Name::new(&name).is_err() || argument.index == 0 {
@@ -35,7 +35,7 @@ pub(super) fn positional_options(text: &str) -> Vec<ScriptOption> {
             choices: Vec::new(),
             help: String::new(),
             is_switch: false,
-            has_documented_value: false,
+            is_default_from_invocation: false,
         });
     }
 

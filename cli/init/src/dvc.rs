@@ -82,7 +82,8 @@ impl DvcProject {
         }
 
         let mut scope = VariableScope::new(root, style);
-        if let Some(params) = resolve(folder, "params.yaml").filter(|path| root.join(path).exists())
+        if let Some(params) =
+            resolve_path(folder, "params.yaml").filter(|path| root.join(path).exists())
         {
             let selected_keys = None;
             scope.load_file(&params, selected_keys)?;
@@ -104,7 +105,7 @@ impl DvcProject {
         // label (the argument of `as_map` and `as_list`).
         for (_, artifact) in document.field("artifacts").as_map("").unwrap_or_default() {
             let text = |key| scope.interpolate(&artifact.field(key).scalar()?).ok();
-            let path = text("path").and_then(|path| resolve(folder, &path));
+            let path = text("path").and_then(|path| resolve_path(folder, &path));
             self.artifacts.extend(path.zip(text("type")));
         }
 
@@ -117,9 +118,9 @@ impl DvcProject {
             let files = outputs.filter(|output| {
                 output.field("md5").scalar().is_some_and(|md5| !md5.ends_with(".dir"))
             });
-            self.file_outputs.extend(
-                files.filter_map(|output| resolve(&stage.folder, &output.field("path").scalar()?)),
-            );
+            self.file_outputs.extend(files.filter_map(|output| {
+                resolve_path(&stage.working_dir, &output.field("path").scalar()?)
+            }));
         }
         Ok(())
     }
@@ -127,16 +128,16 @@ impl DvcProject {
 
 /// Returns the paths that a `.dvc` file in `folder` tracks.
 fn recorded_outputs(folder: &str, dvc_file: &DvcValue) -> Vec<String> {
-    let folder = resolve(folder, &dvc_file.field("wdir").scalar().unwrap_or_default());
+    let folder = resolve_path(folder, &dvc_file.field("wdir").scalar().unwrap_or_default());
     let outputs = dvc_file.field("outs").as_list("").unwrap_or_default().iter();
     outputs
-        .filter_map(|output| resolve(folder.as_ref()?, &output.field("path").scalar()?))
+        .filter_map(|output| resolve_path(folder.as_ref()?, &output.field("path").scalar()?))
         .collect()
 }
 
 /// Joins `path` to `folder` and removes `.` and `..`. Returns `None` for a URL, an absolute path, or
 /// a path that leaves the repository.
-pub(crate) fn resolve(folder: &str, path: &str) -> Option<String> {
+pub(crate) fn resolve_path(folder: &str, path: &str) -> Option<String> {
     if path.starts_with(['/', '~']) || path.contains("://") || path.contains(char::is_control) {
         return None;
     }

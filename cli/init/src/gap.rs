@@ -24,7 +24,7 @@ impl PipelineGap {
     }
 
     /// Formats the gap as comment lines, indented by `indent` spaces.
-    pub(crate) fn comment(&self, indent: usize) -> String {
+    pub(crate) fn todo_comment(&self, indent: usize) -> String {
         let margin = " ".repeat(indent);
         let mut text = String::new();
         let mut line = format!("{margin}# TODO:");

@@ -102,7 +102,7 @@ fn with_findings(
         text: composed.text,
         notes: composed.notes,
         gaps: composed.gaps,
-        imported: composed.imported,
+        imported: composed.imported_stages,
         ignore_text,
         scripts,
         data: repository.data,

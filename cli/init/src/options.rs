@@ -30,7 +30,7 @@ pub(super) struct ScriptOption {
     pub(super) is_switch: bool,
     /// Whether `default` comes from an invocation found in the repository. The script's own default
     /// may differ.
-    pub(super) has_documented_value: bool,
+    pub(super) is_default_from_invocation: bool,
 }
 
 /// Returns the options that a script declares, in order and without duplicates.
@@ -164,7 +164,7 @@ fn build_option(
         choices,
         help,
         is_switch,
-        has_documented_value: false,
+        is_default_from_invocation: false,
     })
 }
 

@@ -78,11 +78,11 @@ fn receiver(before: &[PyToken]) -> Option<PyValue> {
 /// Returns the variables that are assigned a path, as in `MODEL = Path("models") / "net.pt"`, each
 /// with its first value.
 pub(super) fn constants(text: &str) -> BTreeMap<String, String> {
-    constants_with(text, BTreeMap::new())
+    constants_from_known(text, BTreeMap::new())
 }
 
 /// Like [`constants`], starting from variables whose values are already known.
-pub(super) fn constants_with(
+pub(super) fn constants_from_known(
     text: &str,
     mut constants: BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
@@ -232,7 +232,7 @@ pub(super) struct ArgvBinding {
 }
 
 /// Returns the variables that are assigned elements of `sys.argv`.
-pub(super) fn assigned_arguments(text: &str) -> Vec<ArgvBinding> {
+pub(super) fn argv_bindings(text: &str) -> Vec<ArgvBinding> {
     let tokens = tokens(text);
     let mut bindings = Vec::new();
     for equals_index in 1..tokens.len() {

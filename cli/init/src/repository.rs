@@ -64,7 +64,7 @@ pub(super) struct Repository {
     /// Why a script was not chosen although there were candidates, with the remedy.
     pub(super) ambiguities: Vec<String>,
     /// The paths that git ignores; directories end in `/`.
-    pub(super) ignored: Vec<String>,
+    pub(super) git_ignored: Vec<String>,
     pub(super) files: RepositoryFiles,
 }
 
@@ -74,7 +74,7 @@ pub(super) fn list(root: &Path) -> Repository {
     let ignored = git::ignored(root);
     Repository {
         in_git: ignored.is_some(),
-        ignored: ignored.unwrap_or_default(),
+        git_ignored: ignored.unwrap_or_default(),
         default_branch: git::default_branch(root),
         has_notebooks: files.has_notebooks(),
         environment: Environment::read(root, &files),
@@ -134,7 +134,7 @@ impl Repository {
     }
 
     fn find_data(&mut self, root: &Path) {
-        let ignored = self.in_git.then_some(self.ignored.as_slice());
+        let ignored = self.in_git.then_some(self.git_ignored.as_slice());
         self.data = data::find(root, ignored, &self.files.skipped_links, self);
         self.partly_tracked_folders = data::take_partly_tracked_folders(&mut self.data);
         self.untracked_data = data::find_untracked(root, &git::untracked(root), self);

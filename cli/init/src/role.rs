@@ -8,13 +8,13 @@ pub(super) enum OptionRole {
     /// A path to read data from.
     Data,
     /// A path to write to.
-    Out,
+    Output,
     /// A path to read a model from.
     Model,
     Port,
     Host,
     /// Any other path, such as a config file. It keeps its default.
-    Path,
+    OtherPath,
     /// A value that the user may want to set.
     Value,
 }
@@ -40,13 +40,13 @@ pub(super) fn role(option: &ScriptOption, writes_model: bool) -> OptionRole {
     }
 
     if name_has(OUTPUT_WORDS) || name_has(PER_EXAMPLE_WORDS) {
-        return OptionRole::Out;
+        return OptionRole::Output;
     }
     if name_has(&["model", "ckpt", "checkpoint", "weights", "artifact"]) {
         // For a training script, `--model resnet18` names an architecture, but `--model-dir` is an
         // output path.
         return match (writes_model, is_path_like) {
-            (true, true) => OptionRole::Out,
+            (true, true) => OptionRole::Output,
             (true, false) => OptionRole::Value,
             (false, _) => OptionRole::Model,
         };
@@ -55,7 +55,7 @@ pub(super) fn role(option: &ScriptOption, writes_model: bool) -> OptionRole {
         // `--dataset mnist` names a data set; a default with a `/` or an extension is a path.
         return OptionRole::Data;
     }
-    if is_path_like { OptionRole::Path } else { OptionRole::Value }
+    if is_path_like { OptionRole::OtherPath } else { OptionRole::Value }
 }
 
 /// Returns whether an option's name or help says that its value is a path.

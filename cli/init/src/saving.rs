@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use crate::paths::is_relative;
-use crate::python::{PyCall, PyValue, calls, constants_with, evaluate_path};
+use crate::paths::is_plain_relative;
+use crate::python::{PyCall, PyValue, calls, constants_from_known, evaluate_path};
 
 /// What to write for a script that saves checkpoints.
 #[derive(Debug, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub(crate) struct CheckpointAdvice {
     /// The value for `checkpoint:`, if it is known.
     pub(crate) folder: Option<String>,
     /// What the user must do before the stage resumes.
-    pub(crate) gap: Option<String>,
+    pub(crate) todo: Option<String>,
 }
 
 /// A script's calls, and the variables in it that hold known paths.
@@ -62,7 +62,7 @@ pub(crate) fn checkpoint_advice(
              them: save them in a directory DIR, declare `checkpoint: DIR`, and {remedy}"
         )),
     };
-    Some(CheckpointAdvice { folder: usage.folder, gap })
+    Some(CheckpointAdvice { folder: usage.folder, todo: gap })
 }
 
 impl ScriptCalls {
@@ -73,7 +73,7 @@ impl ScriptCalls {
                 initial_paths.insert(format!("{prefix}{}", name.replace('-', "_")), value.clone());
             }
         }
-        Self { calls: calls(text), paths: constants_with(text, initial_paths) }
+        Self { calls: calls(text), paths: constants_from_known(text, initial_paths) }
     }
 
     fn call(&self, method: &str) -> Option<&PyCall> {
@@ -84,7 +84,7 @@ impl ScriptCalls {
     fn path(&self, value: Option<&PyValue>) -> Option<String> {
         let path = evaluate_path(value?, &self.paths)?;
         let path = path.trim_start_matches("./").trim_end_matches('/');
-        (is_relative(path) && path != ".").then(|| path.to_owned())
+        (is_plain_relative(path) && path != ".").then(|| path.to_owned())
     }
 
     /// Evaluates a call's first argument, which may be passed as `keyword`.

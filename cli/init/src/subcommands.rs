@@ -247,7 +247,7 @@ fn option_from_parameter(parameter: &PyParameter, is_fire: bool) -> Option<Scrip
         choices: Vec::new(),
         help,
         is_switch: kind == OptionType::Bool && !is_fire,
-        has_documented_value: false,
+        is_default_from_invocation: false,
     })
 }
 

@@ -234,7 +234,7 @@ fn huge_data_is_a_mount() {
     let dir = repository_with(&[("train.py", "open('data/x.bin')\n"), ("data/a.csv", "")]);
     let huge = fs_err::File::create(dir.path().join("data/x.npy")).expect("create");
     // A sparse file has the length without using disk space.
-    huge.set_len(compose::MOUNT_BYTES + 1).expect("a long file");
+    huge.set_len(compose::MOUNT_THRESHOLD_BYTES + 1).expect("a long file");
     let text = written(dir.path()).text;
     assert!(
         text.contains(&format!("mount:{}/data", dir.path().display()))

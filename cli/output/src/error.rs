@@ -20,5 +20,5 @@ pub fn report(error: &CliError, as_json: bool) -> ExitOutcome {
 
 /// Escapes control characters, because messages may quote untrusted text.
 fn escape_error_text(text: &str) -> String {
-    text.lines().map(|line| format!("{}\n", super::plain(line))).collect()
+    text.lines().map(|line| format!("{}\n", super::escape_controls(line))).collect()
 }

@@ -35,12 +35,12 @@ impl StreamingList {
     }
 
     /// Formats the next item.
-    pub fn item(&mut self, value: &Value) -> Result<String> {
+    pub fn format_item(&mut self, value: &Value) -> Result<String> {
         let is_first = self.count == 0;
         self.count += 1;
 
         Ok(match &self.format {
-            Some(OutputFormat::Template(template)) => template.line(value)?,
+            Some(OutputFormat::Template(template)) => template.render_line(value)?,
             Some(OutputFormat::Json) => {
                 let prefix = if is_first { self.json_header() } else { ",\n".to_owned() };
                 format!("{prefix}    {value}")
@@ -56,7 +56,7 @@ impl StreamingList {
     }
 
     /// Returns the text that closes the document.
-    pub fn end(self) -> String {
+    pub fn closing_text(self) -> String {
         match (&self.format, self.count) {
             (Some(OutputFormat::Json), 0) => format!("{}]\n}}\n", self.json_header().trim_end()),
             (Some(OutputFormat::Json), _) => "\n  ]\n}\n".into(),
@@ -95,8 +95,8 @@ mod tests {
     fn render_all_items(age_ms: u64, format: OutputFormat, values: &[Value]) -> String {
         let mut items = StreamingList::new(Some(format), age_ms);
         let mut text: String =
-            values.iter().map(|value| items.item(value).expect("a text")).collect();
-        text.push_str(&items.end());
+            values.iter().map(|value| items.format_item(value).expect("a text")).collect();
+        text.push_str(&items.closing_text());
         text
     }
 

@@ -33,15 +33,15 @@ pub use progress::{ByteProgress, Progress};
 pub use progress_choice::ProgressChoice;
 pub use render_options::RenderOptions;
 pub use runyard_text::{
-    Sanitiser, TailScreen, code_block, escape_markdown, join_lines, plain, shorten,
+    Sanitiser, TailScreen, code_block, escape_controls, escape_markdown, join_lines, shorten,
 };
 pub use screen::Screen;
-pub use stage_summary::{describe_wait, final_stage_summary, stage_span};
+pub use stage_summary::{describe_wait, final_stage_summary, stage_start_and_end_ms};
 pub use sweep_summary::{best_trial_facts, describe_sweep_progress};
 pub use table::{Cell, Column, Table};
 pub use units::{
-    age, bytes, count, cpus, duration, energy, format_money, gpu_amount, minute, number, percent,
-    time,
+    age, bytes, count, cpus, duration, energy, format_money, gpu_amount, number, percent, time,
+    time_to_minute,
 };
 pub use view::{FormatParser, OutputFormat, Printable, json_of};
 pub use wrap::{wrap_text, wrap_with_indent};

@@ -22,7 +22,7 @@ pub struct Printer {
     pub format: Option<OutputFormat>,
     pub quiet: bool,
     /// Whether escape sequences in untrusted text are passed through.
-    pub raw: bool,
+    pub keeps_escapes: bool,
     pub stdout_tty: bool,
     pub stderr_tty: bool,
     pub stderr_color: bool,
@@ -58,7 +58,7 @@ impl Printer {
         Self {
             format: options.format,
             quiet: options.quiet,
-            raw: options.raw,
+            keeps_escapes: options.raw,
             stdout_tty,
             stderr_tty,
             stderr_width: if stderr_tty { columns } else { None },
@@ -128,9 +128,11 @@ impl Printer {
             OutputFormat::Json => pretty_json(&self.document(printable.json()?)),
             OutputFormat::Yaml => yaml::document(&self.document(printable.json()?)),
             OutputFormat::Jsonl => json_lines(&self.document(printable.json()?)),
-            OutputFormat::Name => {
-                printable.names().iter().map(|name| format!("{}\n", super::plain(name))).collect()
-            }
+            OutputFormat::Name => printable
+                .names()
+                .iter()
+                .map(|name| format!("{}\n", super::escape_controls(name)))
+                .collect(),
             OutputFormat::Csv => printable.table(&options).csv(),
             OutputFormat::Template(template) => {
                 template.render(&self.document(printable.json()?))?

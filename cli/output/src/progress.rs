@@ -10,9 +10,11 @@ use tokio::time::Instant;
 
 use crate::approval::{describe_approval, stages_awaiting_approval};
 use crate::progress_choice::ProgressChoice;
-use crate::stage_summary::{describe_wait, further_checks, summarize_stage, truncate_wait_line};
-use crate::sweep_summary::{first_failure, milestone};
-use crate::{Printer, glyph, plain, tone};
+use crate::stage_summary::{
+    describe_wait, further_gate_check_lines, summarize_stage, truncate_wait_line,
+};
+use crate::sweep_summary::{describe_first_failed_trial, milestone_key};
+use crate::{Printer, escape_controls, glyph, tone};
 
 /// How often elapsed times are redrawn.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,7 +66,7 @@ impl Progress {
     }
 
     /// Prints a line to stderr, above the live display.
-    pub fn line(&self, text: &str) {
+    pub fn print_line(&self, text: &str) {
         match self.choice {
             ProgressChoice::None => {}
             _ => self.bars.suspend(|| self.printer.warn(text)),
@@ -181,7 +183,7 @@ impl StageProgressBars {
         match (self.progress.choice, &self.wait_reason) {
             (ProgressChoice::Tty, _) => self.draw(),
             (ProgressChoice::Plain, Some((stage, reason))) => {
-                self.progress.line(&format!("{} {stage}: {reason}", glyph("queued")));
+                self.progress.print_line(&format!("{} {stage}: {reason}", glyph("queued")));
             }
             _ => {}
         }
@@ -192,9 +194,10 @@ impl StageProgressBars {
         if self.run_waiting_for != run.waiting_for {
             self.run_waiting_for.clone_from(&run.waiting_for);
             if !self.run_waiting_for.is_empty() {
-                let (name, awaited) = (plain(&run.name), plain(&run.waiting_for));
+                let (name, awaited) =
+                    (escape_controls(&run.name), escape_controls(&run.waiting_for));
                 self.progress
-                    .line(&format!("{} {name} is waiting for {awaited}", glyph("waiting")));
+                    .print_line(&format!("{} {name} is waiting for {awaited}", glyph("waiting")));
             }
         }
 
@@ -220,7 +223,11 @@ impl StageProgressBars {
                 if !task.warning.is_empty()
                     && self.shown_warnings.insert((stage.name.clone(), task.warning.clone()))
                 {
-                    let line = format!("warning: {}: {}", plain(&task.key), plain(&task.warning));
+                    let line = format!(
+                        "warning: {}: {}",
+                        escape_controls(&task.key),
+                        escape_controls(&task.warning)
+                    );
                     self.progress.bars.suspend(|| self.progress.printer.warn(&line));
                 }
             }
@@ -234,7 +241,7 @@ impl StageProgressBars {
             if let Some(text) = describe_approval(run, stage)
                 && self.shown_warnings.insert((stage.name.clone(), text.clone()))
             {
-                let line = format!("{} {}", glyph("waiting"), plain(&text));
+                let line = format!("{} {}", glyph("waiting"), escape_controls(&text));
                 self.progress.bars.suspend(|| self.progress.printer.warn(&line));
             }
         }
@@ -243,10 +250,10 @@ impl StageProgressBars {
     /// Prints the first failed trial of each sweep. Later ones are only counted.
     fn note_failed_trials(&mut self, run: &v1::Run) {
         for stage in run.stages.iter().filter(|stage| stage.sweep.is_some()) {
-            if let Some(line) = first_failure(stage)
+            if let Some(line) = describe_first_failed_trial(stage)
                 && self.failed_sweeps.insert(stage.name.clone())
             {
-                self.progress.line(&format!("{} {}", glyph("warn"), plain(&line)));
+                self.progress.print_line(&format!("{} {}", glyph("warn"), escape_controls(&line)));
             }
         }
     }
@@ -286,7 +293,7 @@ impl StageProgressBars {
             bar.set_message(format!(
                 "{style}{}{style:#} {:name_width$}  {}",
                 glyph(&stage.state),
-                plain(&stage.name),
+                escape_controls(&stage.name),
                 summary
             ));
         }
@@ -304,16 +311,16 @@ impl StageProgressBars {
             let change_key = stage
                 .sweep
                 .as_ref()
-                .map_or_else(|| summary.clone(), |sweep| milestone(stage, sweep));
+                .map_or_else(|| summary.clone(), |sweep| milestone_key(stage, sweep));
             if self.last_summaries.get(&stage.name) == Some(&change_key) {
                 continue;
             }
 
             let is_first = !self.last_summaries.contains_key(&stage.name);
             if !(is_first && matches!(stage.state.as_str(), "waiting" | "queued")) {
-                let (glyph, name) = (glyph(&stage.state), plain(&stage.name));
-                self.progress.line(&format!("{glyph} {name}: {summary}"));
-                further_checks(stage).for_each(|line| self.progress.line(&line));
+                let (glyph, name) = (glyph(&stage.state), escape_controls(&stage.name));
+                self.progress.print_line(&format!("{glyph} {name}: {summary}"));
+                further_gate_check_lines(stage).for_each(|line| self.progress.print_line(&line));
             }
             self.last_summaries.insert(stage.name.clone(), change_key);
         }

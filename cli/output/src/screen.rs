@@ -71,7 +71,7 @@ impl Screen {
     }
 
     /// Waits until it is time to redraw. Returns `false` if the user quits.
-    pub async fn wait(&mut self, interval: Duration) -> bool {
+    pub async fn wait_for_redraw(&mut self, interval: Duration) -> bool {
         tokio::select! {
             // All branches are cancel-safe: a timer, signals, and a key read that the next call
             // resumes.

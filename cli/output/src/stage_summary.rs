@@ -3,13 +3,13 @@
 use runyard_proto::v1;
 
 use crate::approval::awaits_approval;
-use crate::{count, describe_sweep_progress, duration, glyph, plain, wrap_with_indent};
+use crate::{count, describe_sweep_progress, duration, escape_controls, glyph, wrap_with_indent};
 
 /// Summarizes a stage's state. Includes the elapsed time if the stage has ended or `now_ms` is
 /// non-zero.
 pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
     if awaits_approval(stage) {
-        return plain(&stage.reason);
+        return escape_controls(&stage.reason);
     }
     if let Some(sweep) = &stage.sweep
         && !stage.tasks.is_empty()
@@ -18,7 +18,7 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
     }
 
     let tasks = &stage.tasks;
-    let mut summary = plain(&stage.state);
+    let mut summary = escape_controls(&stage.state);
     if tasks.len() > 1 {
         let finished_count = tasks.iter().filter(|task| task.ended_ms > 0).count();
         summary.push_str(&format!(" {finished_count}/{}", tasks.len()));
@@ -27,7 +27,8 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
     let cached_count = tasks.iter().filter(|task| task.cached).count();
     if cached_count > 0 && cached_count == tasks.len() {
         summary.push_str(" from the cache");
-        let reason = tasks.first().map(|task| plain(&task.cache_reason)).unwrap_or_default();
+        let reason =
+            tasks.first().map(|task| escape_controls(&task.cache_reason)).unwrap_or_default();
         if !reason.is_empty() {
             summary.push_str(&format!(" ({reason})"));
         }
@@ -37,7 +38,8 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
     let attempt =
         tasks.iter().filter(|task| task.ended_ms == 0).find_map(|task| task.attempts.last());
     if let Some(attempt) = attempt {
-        let nodes: Vec<String> = attempt.workers.iter().map(|worker| plain(&worker.node)).collect();
+        let nodes: Vec<String> =
+            attempt.workers.iter().map(|worker| escape_controls(&worker.node)).collect();
         if !nodes.is_empty() {
             summary.push_str(&format!(" on {}", nodes.join(", ")));
         }
@@ -46,7 +48,10 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
         if let Some(worker) = attempt.workers.iter().find(is_preparing) {
             // In plain mode every change prints a line, so omit details such as pip's output.
             let short_detail = if now_ms > 0 { None } else { worker.detail.split(": ").next() };
-            summary.push_str(&format!(": {}", plain(short_detail.unwrap_or(&worker.detail))));
+            summary.push_str(&format!(
+                ": {}",
+                escape_controls(short_detail.unwrap_or(&worker.detail))
+            ));
         }
     }
 
@@ -64,15 +69,15 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
     let reason = reason(stage);
     let reason = if stage.kind == "gate" { reason.lines().next().unwrap_or("") } else { reason };
     if !reason.is_empty() {
-        summary.push_str(&format!(": {}", plain(reason)));
+        summary.push_str(&format!(": {}", escape_controls(reason)));
     }
     summary
 }
 
 /// Summarizes a sweep that has started. What its single trials do is left to `runyard sweep show`.
 fn summarize_sweep(stage: &v1::Stage, sweep: &v1::SweepProgress, now_ms: u64) -> String {
-    let mut summary = plain(&stage.state);
-    match stage_span(stage) {
+    let mut summary = escape_controls(&stage.state);
+    match stage_start_and_end_ms(stage) {
         (0, _) => {}
         (_, 0) if now_ms == 0 => {}
         (started, 0) => summary.push_str(&format!(" {}", duration(now_ms, started, 0))),
@@ -84,13 +89,13 @@ fn summarize_sweep(stage: &v1::Stage, sweep: &v1::SweepProgress, now_ms: u64) ->
 
     summary.push_str(&format!(": {}", describe_sweep_progress(sweep)));
     if !stage.reason.is_empty() {
-        summary.push_str(&format!("; {}", plain(&stage.reason)));
+        summary.push_str(&format!("; {}", escape_controls(&stage.reason)));
     }
     summary
 }
 
 /// Returns when a stage's first task started and when the stage ended. Each is 0 until then.
-pub fn stage_span(stage: &v1::Stage) -> (u64, u64) {
+pub fn stage_start_and_end_ms(stage: &v1::Stage) -> (u64, u64) {
     let started = stage.tasks.iter().map(|task| task.started_ms).filter(|at_ms| *at_ms > 0).min();
     let has_ended = matches!(stage.state.as_str(), "succeeded" | "failed" | "error" | "cancelled");
     let ended = if has_ended { stage.tasks.iter().map(|task| task.ended_ms).max() } else { None };
@@ -105,9 +110,9 @@ fn reason(stage: &v1::Stage) -> &str {
 }
 
 /// Returns the indented lines of a gate's summary that follow the one in [`summarize_stage`].
-pub(super) fn further_checks(stage: &v1::Stage) -> impl Iterator<Item = String> {
+pub(super) fn further_gate_check_lines(stage: &v1::Stage) -> impl Iterator<Item = String> {
     let summary = if stage.kind == "gate" { reason(stage) } else { "" };
-    summary.lines().skip(1).map(|line| format!("  {}", plain(line)))
+    summary.lines().skip(1).map(|line| format!("  {}", escape_controls(line)))
 }
 
 /// Returns the summary to print after the live display is cleared: failed stages, and successful
@@ -122,7 +127,7 @@ pub fn final_stage_summary(run: &v1::Run, width: Option<u16>) -> String {
     let mut out = String::new();
     for stage in run.stages.iter().filter(is_reported) {
         let checks: String =
-            further_checks(stage).map(|line| wrap_with_indent(&line, width)).collect();
+            further_gate_check_lines(stage).map(|line| wrap_with_indent(&line, width)).collect();
         let mut stage = stage.clone();
         // Further lines, such as installer output, are left to `runyard why`.
         let keep_first_line =
@@ -130,7 +135,7 @@ pub fn final_stage_summary(run: &v1::Run, width: Option<u16>) -> String {
         keep_first_line(&mut stage.reason);
         stage.tasks.iter_mut().for_each(|task| keep_first_line(&mut task.reason));
 
-        let name = plain(&stage.name);
+        let name = escape_controls(&stage.name);
         let summary = summarize_stage(&stage, /* now_ms */ 0);
         let line = format!("{} {name}: {}", glyph(&stage.state), summary.trim_end_matches(':'));
         out.push_str(&wrap_with_indent(&line, width));
@@ -155,11 +160,11 @@ fn summarize_reasons(response: &v1::WhyResponse) -> String {
         } else {
             reason.nodes.to_string()
         };
-        phrases.push(format!("{} on {nodes}", plain(short_reason.trim_end())));
+        phrases.push(format!("{} on {nodes}", escape_controls(short_reason.trim_end())));
     }
 
     if phrases.is_empty() {
-        return plain(response.sentence.lines().next().unwrap_or_default());
+        return escape_controls(response.sentence.lines().next().unwrap_or_default());
     }
     if response.reasons.len() > REASONS_MAX {
         phrases.push("…".to_owned());
@@ -172,11 +177,11 @@ pub fn describe_wait(response: &v1::WhyResponse) -> (String, String) {
     let (run, task) = response.task.split_once('/').unwrap_or((&response.task, ""));
     let stage = task.split('[').next().unwrap_or_default();
     (
-        plain(stage),
+        escape_controls(stage),
         format!(
             "queued: {}{COMMAND_SEPARATOR}runyard why {}",
             summarize_reasons(response),
-            plain(run)
+            escape_controls(run)
         ),
     )
 }

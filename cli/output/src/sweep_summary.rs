@@ -75,13 +75,13 @@ fn format_params(params: &BTreeMap<String, String>) -> String {
 
 /// Returns a value that changes only a few times in a sweep's life: when the stage's state does,
 /// after each tenth of the trials, and when the confirmation starts.
-pub(super) fn milestone(stage: &v1::Stage, sweep: &v1::SweepProgress) -> String {
+pub(super) fn milestone_key(stage: &v1::Stage, sweep: &v1::SweepProgress) -> String {
     let tenths = sweep.finished.saturating_mul(10) / sweep.planned.max(1);
     format!("{} {tenths} {} {}", stage.state, sweep.planned, sweep.confirming)
 }
 
 /// Describes the first failed trial of a sweep, and how to read the logs of all that failed.
-pub(super) fn first_failure(stage: &v1::Stage) -> Option<String> {
+pub(super) fn describe_first_failed_trial(stage: &v1::Stage) -> Option<String> {
     let task = stage.tasks.iter().find(|task| task.trial == "failed")?;
     let (run, name) = task.key.split_once('/')?;
     let reason = task.reason.lines().next().unwrap_or("no score");
@@ -139,7 +139,7 @@ mod tests {
         let stage = v1::Stage { state: "running".into(), ..Default::default() };
         let at = |finished| {
             let best_value = Some(f64::from(finished));
-            milestone(
+            milestone_key(
                 &stage,
                 &v1::SweepProgress { planned: 4_096, finished, best_value, ..sweep() },
             )

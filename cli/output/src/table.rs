@@ -6,8 +6,8 @@ use comfy_table::{ColumnConstraint, ContentArrangement, Width, presets};
 
 use crate::render_options::RenderOptions;
 use crate::wrap::wrap_text;
-use crate::{Tone, age, bytes, csv, duration, glyph, minute, time, tone};
-use crate::{join_lines, plain};
+use crate::{Tone, age, bytes, csv, duration, glyph, time, time_to_minute, tone};
+use crate::{escape_controls, join_lines};
 
 /// Spaces between columns, and the indent of overflow lines below a row.
 const GAP: u16 = 2;
@@ -26,7 +26,7 @@ pub struct Column {
 impl Column {
     /// Creates a column that is always shown.
     pub const fn new(title: &'static str) -> Self {
-        Self::wide_if(title, false)
+        Self::wide_only_if(title, false)
     }
 
     /// Creates a column that is never truncated, for values such as IDs and times.
@@ -36,7 +36,7 @@ impl Column {
 
     /// Creates a column that is wide-only if `is_uninformative` is true, for example when all rows have
     /// the same value.
-    pub const fn wide_if(title: &'static str, is_uninformative: bool) -> Self {
+    pub const fn wide_only_if(title: &'static str, is_uninformative: bool) -> Self {
         Self {
             title: Cow::Borrowed(title),
             csv_title: None,
@@ -46,15 +46,15 @@ impl Column {
     }
 
     /// Creates a column that appears only in wide tables.
-    pub const fn wide(title: &'static str) -> Self {
-        Self::wide_if(title, true)
+    pub const fn wide_only(title: &'static str) -> Self {
+        Self::wide_only_if(title, true)
     }
 
     /// Creates a column whose title is untrusted text, such as a parameter's name.
-    pub fn named(title: &str, csv_title: &str) -> Self {
+    pub fn with_csv_title(title: &str, csv_title: &str) -> Self {
         Self {
-            title: plain(title).into(),
-            csv_title: Some(plain(csv_title)),
+            title: escape_controls(title).into(),
+            csv_title: Some(escape_controls(csv_title)),
             wide: false,
             is_never_truncated: false,
         }
@@ -77,20 +77,21 @@ pub struct Cell {
 impl Cell {
     /// Creates a cell from text, which may be untrusted.
     pub fn new(text: impl ToString) -> Self {
-        Self { text: plain(&text.to_string()), ..Self::default() }
+        Self { text: escape_controls(&text.to_string()), ..Self::default() }
     }
 
     /// Creates a cell from lines of text. The row shows them joined; if the terminal is too narrow
     /// for that, each starts its own line below the row.
     pub fn lines(text: &str) -> Self {
-        let lines = text.lines().filter(|line| !line.trim().is_empty()).map(plain).collect();
+        let lines =
+            text.lines().filter(|line| !line.trim().is_empty()).map(escape_controls).collect();
         Self { text: join_lines(text), brief: Some(String::new()), lines, ..Self::default() }
     }
 
     /// Creates a cell with a state and its glyph.
     pub fn state(state: &str) -> Self {
         Self {
-            text: format!("{} {}", glyph(state), plain(state)),
+            text: format!("{} {}", glyph(state), escape_controls(state)),
             raw: Some(state.into()),
             tone: Some(tone(state)),
             ..Self::default()
@@ -117,7 +118,7 @@ impl Cell {
     pub fn state_with_details(state: &str, details: &str) -> Self {
         let mut cell = Self::state(state);
         if !details.is_empty() {
-            cell.text = format!("{} ({})", cell.text, plain(details));
+            cell.text = format!("{} ({})", cell.text, escape_controls(details));
         }
         cell
     }
@@ -129,7 +130,7 @@ impl Cell {
 
     /// Creates a timestamp cell, precise to the minute, or to the millisecond in wide tables.
     pub fn time(options: &RenderOptions, at_ms: u64) -> Self {
-        let text = if options.wide { time(at_ms) } else { minute(at_ms) };
+        let text = if options.wide { time(at_ms) } else { time_to_minute(at_ms) };
         Self { text, raw: Some(at_ms.to_string()), ..Self::default() }
     }
 
@@ -150,7 +151,7 @@ impl Cell {
     }
 
     /// Creates a cell with a different value for CSV.
-    pub fn with_raw(text: impl ToString, raw: impl ToString) -> Self {
+    pub fn with_csv(text: impl ToString, raw: impl ToString) -> Self {
         Self { raw: Some(raw.to_string()), ..Self::new(text) }
     }
 

@@ -3,7 +3,7 @@
 use runyard_errors::{CliError, Result};
 use serde_json::Value;
 
-use crate::plain;
+use crate::escape_controls;
 
 /// A parsed output template: literal text and field references.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,13 +66,13 @@ impl Template {
     /// Renders a document, or each of its items if it is a list.
     pub(super) fn render(&self, value: &Value) -> Result<String> {
         match value.get("items").and_then(Value::as_array) {
-            Some(items) => items.iter().map(|item| self.line(item)).collect(),
-            None => self.line(value),
+            Some(items) => items.iter().map(|item| self.render_line(item)).collect(),
+            None => self.render_line(value),
         }
     }
 
     /// Renders one value, ending with a newline.
-    pub(super) fn line(&self, value: &Value) -> Result<String> {
+    pub(super) fn render_line(&self, value: &Value) -> Result<String> {
         let mut out = String::new();
         for part in &self.0 {
             match part {
@@ -101,7 +101,7 @@ fn render_field(value: &Value, path: &str) -> Result<String> {
 
     Ok(match current {
         Value::Null => String::new(),
-        Value::String(text) => plain(text),
+        Value::String(text) => escape_controls(text),
         Value::Array(_) | Value::Object(_) => current.to_string(),
         scalar => scalar.to_string(),
     })

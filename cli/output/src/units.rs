@@ -111,7 +111,7 @@ pub fn time(at_ms: u64) -> String {
 }
 
 /// Formats a timestamp to the minute, for tables: `2026-12-25 02:00Z`.
-pub fn minute(at_ms: u64) -> String {
+pub fn time_to_minute(at_ms: u64) -> String {
     let text = time(at_ms);
     match text.get(..16) {
         Some(minute) if text.ends_with('Z') => format!("{}Z", minute.replace('T', " ")),
@@ -165,7 +165,7 @@ mod tests {
     fn instants_never_panic() {
         assert_eq!(time(1_700_000_000_123), "2023-11-14T22:13:20.123Z");
         assert_eq!(time(u64::MAX), format!("{}ms", u64::MAX));
-        assert_eq!(minute(1_700_000_000_123), "2023-11-14 22:13Z");
-        assert_eq!((minute(0), minute(u64::MAX)), (String::new(), time(u64::MAX)));
+        assert_eq!(time_to_minute(1_700_000_000_123), "2023-11-14 22:13Z");
+        assert_eq!((time_to_minute(0), time_to_minute(u64::MAX)), (String::new(), time(u64::MAX)));
     }
 }

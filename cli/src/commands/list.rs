@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 /// A list with the Raft log index that it was read at, or 0 if the response had none.
 #[derive(Debug)]
 pub(crate) struct IndexedList<T> {
-    pub(crate) index: u64,
+    pub(crate) raft_index: u64,
     pub(crate) items: Vec<T>,
 }
 
@@ -46,6 +46,6 @@ impl<T: Message> IndexedList<T> {
     pub(crate) fn to_json(&self, name: &str) -> Result<Value> {
         let items: Vec<Value> =
             self.items.iter().map(|item| json_of(name, item)).collect::<Result<_>>()?;
-        Ok(json!({ "api_version": "runyard.v1", "index": self.index, "items": items }))
+        Ok(json!({ "api_version": "runyard.v1", "index": self.raft_index, "items": items }))
     }
 }

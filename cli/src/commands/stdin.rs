@@ -11,7 +11,7 @@ use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
 const BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the given names, replacing `-` with the whitespace-separated names on stdin.
-pub(crate) fn names(args: &[String]) -> Result<Vec<String>> {
+pub(crate) fn expand_dashes(args: &[String]) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for name in args {
         if name == "-" {
@@ -24,8 +24,8 @@ pub(crate) fn names(args: &[String]) -> Result<Vec<String>> {
 }
 
 /// Returns a single name, reading it from stdin if it is `-`.
-pub(crate) fn name(arg: &str) -> Result<String> {
-    let mut names = names(std::slice::from_ref(&arg.to_owned()))?;
+pub(crate) fn expand_dash(arg: &str) -> Result<String> {
+    let mut names = expand_dashes(std::slice::from_ref(&arg.to_owned()))?;
     match (names.pop(), names.is_empty()) {
         (Some(name), true) => Ok(name),
         (None, _) => Err(CliError::usage("expected a name on stdin")),

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use runyard_blobs::BlobStore;
 use runyard_blobs::store::{BlobLocation, StoreFiles};
 use runyard_datadir::blob_dir::{parse_location, recorded_location};
-use runyard_datadir::directory::store_dir;
+use runyard_datadir::directory::local_blob_dir;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::v1::BackupFile;
 use runyard_replication::StateView;
@@ -19,7 +19,7 @@ use runyard_types::TimestampMs;
 
 use crate::error::BackupError;
 use crate::header::BackupSummary;
-use crate::location::{BackupDir, SUFFIX};
+use crate::location::{BACKUP_SUFFIX, BackupDir};
 use crate::schedule::backups_to_prune;
 use crate::write::write;
 
@@ -43,7 +43,7 @@ impl ListedBackup {
     /// Returns a sort key, `(generation, log index)`, that orders a cluster's backups independently
     /// of clocks.
     fn sort_key(&self) -> Option<(u64, u64)> {
-        self.summary.as_ref().ok().map(|summary| (summary.generation, summary.index))
+        self.summary.as_ref().ok().map(|summary| (summary.generation, summary.log_index))
     }
 }
 
@@ -53,8 +53,8 @@ impl From<ListedBackup> for BackupFile {
         let file = Self { file: path.display().to_string(), bytes, ..Self::default() };
         match summary {
             Ok(summary) => Self {
-                saved_ms: summary.saved_ms.saturating_sub(summary.age_ms),
-                index: summary.index,
+                saved_ms: summary.saved_ms.saturating_sub(summary.staleness_ms),
+                index: summary.log_index,
                 generation: summary.generation,
                 runs: summary.runs,
                 ..file
@@ -65,7 +65,7 @@ impl From<ListedBackup> for BackupFile {
 }
 
 pub(crate) fn scheduled_backups(store: &BlobStore) -> BackupDir {
-    BackupDir::new(store.side_files(), FOLDER)
+    BackupDir::new(store.raw_files(), FOLDER)
 }
 
 /// Returns the backup directory for `dir`, which may be a blob store, a coordinator's data
@@ -81,7 +81,7 @@ pub fn resolve_backup_dir(dir: &Path) -> Result<BackupDir, BackupError> {
         // If the data directory's blob store setting is unreadable, look in the data directory
         // itself.
         stores.extend(recorded_location(dir).ok().flatten());
-        stores.push(BlobLocation::Folder(store_dir(dir)));
+        stores.push(BlobLocation::Folder(local_blob_dir(dir)));
     }
 
     for store in &stores {
@@ -89,7 +89,7 @@ pub fn resolve_backup_dir(dir: &Path) -> Result<BackupDir, BackupError> {
         let exists = if candidate.is_local() {
             candidate.path().is_dir()
         } else {
-            !candidate.names()?.is_empty()
+            !candidate.names_and_sizes()?.is_empty()
         };
         if exists {
             return Ok(candidate);
@@ -110,8 +110,8 @@ pub fn list_in_store(store: &BlobStore) -> Result<Vec<ListedBackup>, BackupError
 /// Fails if the directory cannot be read, or a request to the bucket fails.
 pub fn list(dir: &BackupDir) -> Result<Vec<ListedBackup>, BackupError> {
     let mut backups = Vec::new();
-    for (name, bytes) in dir.names()? {
-        match dir.inspect(&name) {
+    for (name, bytes) in dir.names_and_sizes()? {
+        match dir.read_summary(&name) {
             Err(unreachable @ BackupError::Blobs(_)) => return Err(unreachable),
             summary => backups.push(ListedBackup { path: dir.path().join(name), bytes, summary }),
         }
@@ -125,12 +125,12 @@ pub fn list(dir: &BackupDir) -> Result<Vec<ListedBackup>, BackupError> {
 /// that a restored or recovered cluster never overwrites backups of an earlier generation.
 fn scheduled_file_name(due: TimestampMs, generation: u64) -> String {
     let due = format_rfc3339(due).replace(['-', ':'], "");
-    format!("{due}-{generation}{SUFFIX}")
+    format!("{due}-{generation}{BACKUP_SUFFIX}")
 }
 
 /// Returns whether the file is named like a scheduled backup. Other files are never pruned.
 fn is_scheduled_name(name: &str) -> bool {
-    let parts = name.strip_suffix(SUFFIX).and_then(|name| name.split_once("Z-"));
+    let parts = name.strip_suffix(BACKUP_SUFFIX).and_then(|name| name.split_once("Z-"));
     let are_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     parts.is_some_and(|(due, generation)| {
         due.len() == "20261223T180000".len()
@@ -169,7 +169,7 @@ pub fn create_scheduled(
     };
 
     let bytes = dir.size(&file).map_err(io::Error::other)?;
-    let saved = TimestampMs(summary.saved_ms.saturating_sub(summary.age_ms));
+    let saved = TimestampMs(summary.saved_ms.saturating_sub(summary.staleness_ms));
     Ok(CompletedBackup { due, saved, file, bytes })
 }
 

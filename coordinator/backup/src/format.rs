@@ -240,14 +240,14 @@ mod tests {
     use crate::header::StoreSummary;
 
     fn header() -> BackupHeader {
-        let store = StoreSummary { dir: "/blobs".into(), shared: false, references: 3 };
+        let store = StoreSummary { dir: "/blobs".into(), shared: false, blob_references: 3 };
         let summary = BackupSummary {
-            group: "G".into(),
+            cluster_id: "G".into(),
             generation: 1,
             peer: "07".into(),
-            index: 9,
+            log_index: 9,
             saved_ms: 5,
-            age_ms: 0,
+            staleness_ms: 0,
             state_version: 1,
             version: "0.1.0".into(),
             runs: 1,
@@ -256,7 +256,7 @@ mod tests {
             models: 4,
             deployments: 5,
             store,
-            key: "k".into(),
+            sealing_key_id: "k".into(),
         };
         BackupHeader { summary, ca_pem: "pem".into(), ca_key: "00".into() }
     }

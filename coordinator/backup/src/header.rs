@@ -8,20 +8,20 @@ use serde::{Deserialize, Serialize};
 pub struct BackupSummary {
     /// The cluster's ID.
     #[serde(rename = "group")]
-    pub group: String,
+    pub cluster_id: String,
     /// The cluster's generation, which increases with each restore and recovery.
     pub generation: u64,
     /// ID of the coordinator that wrote the backup.
     pub peer: String,
     /// Index of the last Raft log entry that the backup includes.
     #[serde(rename = "index")]
-    pub index: u64,
+    pub log_index: u64,
     /// When the backup was written, by the writing coordinator's clock.
     pub saved_ms: u64,
     /// Upper bound on how stale the state was when it was written; 0 if it included every
     /// acknowledged change.
     #[serde(rename = "age_ms")]
-    pub age_ms: u64,
+    pub staleness_ms: u64,
     pub state_version: u32,
     /// Version of the binary that wrote the backup.
     pub version: String,
@@ -33,7 +33,7 @@ pub struct BackupSummary {
     pub store: StoreSummary,
     /// ID of the encryption key (the sealing key) that decrypts the backup.
     #[serde(rename = "key")]
-    pub key: String,
+    pub sealing_key_id: String,
 }
 
 /// Describes the blob store that the state refers to. Blobs are not part of the backup.
@@ -45,7 +45,7 @@ pub struct StoreSummary {
     pub shared: bool,
     /// Number of blob references in the state. `verify --blobs` checks each of them.
     #[serde(rename = "references")]
-    pub references: u64,
+    pub blob_references: u64,
 }
 
 /// The first part of the file.

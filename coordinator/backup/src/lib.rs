@@ -23,7 +23,7 @@ pub use location::{BackupDir, backup_size};
 pub use restore::{
     ClusterRecovery, RecoveryReport, RestoreCa, RestoreReport, prepare_recovery, restore,
 };
-pub use retention::{for_each_retained_state, prune_saved, retain_saved_backup};
-pub use schedule::{BackupAction, next_due};
+pub use retention::{for_each_retained_state, prune_saved_backup_copies, retain_saved_backup};
+pub use schedule::{BackupAction, next_backup_action};
 pub use verify::{BlobCheckReport, VerifiedBackup, inspect, verify};
 pub use write::write;

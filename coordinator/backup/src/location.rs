@@ -11,7 +11,7 @@ use crate::error::BackupError;
 use crate::format::BackupReader;
 use crate::header::{BackupHeader, BackupSummary};
 
-pub(crate) const SUFFIX: &str = ".backup";
+pub(crate) const BACKUP_SUFFIX: &str = ".backup";
 /// File name prefix of a backup that is being written to a directory.
 pub(crate) const TEMPORARY_PREFIX: &str = ".tmp-";
 /// How much of an object is requested for its header.
@@ -67,8 +67,8 @@ impl BackupDir {
     }
 
     /// Returns the names and sizes of the backups.
-    pub(crate) fn names(&self) -> Result<Vec<(String, u64)>, BackupError> {
-        let is_backup = |name: &str| !name.starts_with('.') && name.ends_with(SUFFIX);
+    pub(crate) fn names_and_sizes(&self) -> Result<Vec<(String, u64)>, BackupError> {
+        let is_backup = |name: &str| !name.starts_with('.') && name.ends_with(BACKUP_SUFFIX);
         Ok(self.sizes()?.filter(|(name, _)| is_backup(name)).collect())
     }
 
@@ -90,16 +90,17 @@ impl BackupDir {
 
         let Some(data) = self.files.get(&self.name_in_store(name))? else {
             // A missing bucket looks like a missing object, except to a listing.
-            self.names()?;
+            self.names_and_sizes()?;
             return Err(self.not_found_error(name));
         };
         BackupReader::from_reader(&path, Box::new(Cursor::new(data)))
     }
 
     /// Returns a backup's summary, without reading the rest of it.
-    pub(crate) fn inspect(&self, name: &str) -> Result<BackupSummary, BackupError> {
+    pub(crate) fn read_summary(&self, name: &str) -> Result<BackupSummary, BackupError> {
         if !self.is_local()
-            && let Some(start) = self.files.get_start(&self.name_in_store(name), HEADER_BYTES)?
+            && let Some(start) =
+                self.files.get_first_bytes(&self.name_in_store(name), HEADER_BYTES)?
             && let Ok((header, _)) =
                 BackupReader::from_reader(name.as_ref(), Box::new(Cursor::new(start)))
         {

@@ -19,7 +19,7 @@ use runyard_datadir::address_book::PeerAddressBook;
 use runyard_datadir::blob_dir::{parse_location, record_location};
 use runyard_datadir::directory;
 use runyard_datadir::error::InitError;
-use runyard_datadir::init::{self, ExternalCa, InitReport, clear_unfinished};
+use runyard_datadir::init::{self, ExternalCa, InitReport, clear_unfinished_init};
 use runyard_datadir::store_marker::is_owned_by;
 use runyard_encryption::{EncryptionKey, reencrypt_state};
 use runyard_replication::{PublishedState, RaftStateMachine, encode_state};
@@ -89,7 +89,7 @@ pub struct RestoreReport {
     /// Summary of the restored backup.
     pub summary: BackupSummary,
     /// The shared blob store that the coordinator will use; `None` if it keeps its own blobs.
-    pub blobs: Option<String>,
+    pub shared_blob_store: Option<String>,
 }
 
 /// Restores the backup at `path` into `dir`, which becomes the data directory of the cluster's
@@ -122,11 +122,11 @@ pub fn restore(
                     key
                 }
             };
-            (init::load_or_create_ca(&summary.group, external_ca)?, key)
+            (init::load_or_create_ca(&summary.cluster_id, external_ca)?, key)
         }
     };
 
-    let mut state = reencrypt_state(&key, &summary.group, loaded.state);
+    let mut state = reencrypt_state(&key, &summary.cluster_id, loaded.state);
     let surviving_peer = None;
     state.rebootstrap(surviving_peer);
     // Forget the last blob store migration: the operator chooses the store, and the migration's
@@ -139,10 +139,10 @@ pub fn restore(
         state.authorities = None;
     }
 
-    let generation = next_generation(summary.generation.max(summary.index));
+    let generation = next_generation(summary.generation.max(summary.log_index));
     let blobs = shared_store(path, &summary)?;
-    init::prepare(dir)?;
-    clear_unfinished(dir)?;
+    init::create_data_dir(dir)?;
+    clear_unfinished_init(dir)?;
     if let Some(blobs) = &blobs {
         record_location(dir, blobs)?;
     }
@@ -150,14 +150,14 @@ pub fn restore(
     let state = encode_state(state);
     let init_report = init::bootstrap_first_coordinator(
         dir,
-        &summary.group,
+        &summary.cluster_id,
         &ca,
         &key,
         generation,
         Some(&state),
     )?;
     let blobs = blobs.as_ref().map(ToString::to_string);
-    Ok(RestoreReport { init: init_report, generation, summary, blobs })
+    Ok(RestoreReport { init: init_report, generation, summary, shared_blob_store: blobs })
 }
 
 /// Returns the shared store of the cluster that is restored from the backup at `path`.
@@ -166,7 +166,7 @@ fn shared_store(path: &Path, summary: &BackupSummary) -> Result<Option<BlobLocat
     // path, `STORE/backups/FILE`, gives the new one.
     let store = path.ancestors().nth(2).and_then(|store| parse_location(store).ok());
     if let Some(bucket) = store.filter(|store| store.folder().is_none())
-        && is_owned_by(&StoreFiles::from_environment(&bucket)?, &summary.group)?
+        && is_owned_by(&StoreFiles::from_environment(&bucket)?, &summary.cluster_id)?
     {
         return Ok(Some(bucket));
     }
@@ -192,11 +192,11 @@ pub struct RecoveryReport {
     pub peer: String,
     pub generation: u64,
     /// The highest log index that this coordinator knew to be committed by a majority.
-    pub committed: u64,
+    pub commit_index: u64,
     /// Index of the last entry in this coordinator's log. Recovery keeps the whole log.
     pub last_index: u64,
     /// Timestamp of the last entry. Anything that other coordinators acknowledged after it is lost.
-    pub newest_ms: u64,
+    pub last_entry_ms: u64,
     /// The coordinators that recovery removes, each with its address if known.
     pub removed_peers: Vec<(String, String)>,
 }
@@ -208,11 +208,11 @@ pub struct RecoveryReport {
 /// Fails if `dir` has no cluster, the coordinator depends on no other, or the directory is in use,
 /// corrupt or owned by another user.
 pub fn prepare_recovery(dir: &Path) -> Result<ClusterRecovery, BackupError> {
-    let (identity, _) = directory::load(dir)?;
+    let (identity, _) = directory::load_identity_and_ca(dir)?;
     check_owner(dir)?;
     directory::check_writable(dir)?;
 
-    let cluster_id = ClusterId(directory::cluster_id_number(&identity.group));
+    let cluster_id = ClusterId(directory::cluster_id_number(&identity.cluster_id));
     let settings = RaftConfig::new(directory::raft_dir(dir), cluster_id, PeerId(identity.peer));
     let machine = RaftStateMachine::new(PublishedState::new());
     let mut survivor = salvage(settings, Arc::new(OsDisk), machine)
@@ -234,12 +234,12 @@ pub fn prepare_recovery(dir: &Path) -> Result<ClusterRecovery, BackupError> {
     other_peers.remove(&identity.peer);
 
     let report = RecoveryReport {
-        cluster_id: identity.group,
+        cluster_id: identity.cluster_id,
         peer: format!("{:016x}", identity.peer),
         generation: survivor.identity.generation,
-        committed: survivor.commit,
+        commit_index: survivor.commit,
         last_index: survivor.last_index,
-        newest_ms: survivor.machine.state_mut().clock.newest.0,
+        last_entry_ms: survivor.machine.state_mut().clock.unadjusted_wall.0,
         removed_peers: other_peers
             .into_iter()
             .map(|(id, address)| (format!("{id:016x}"), address))

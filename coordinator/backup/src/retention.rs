@@ -12,7 +12,7 @@ use runyard_types::TimestampMs;
 
 use crate::directory::scheduled_backups;
 use crate::error::BackupError;
-use crate::location::{BackupDir, SUFFIX};
+use crate::location::{BACKUP_SUFFIX, BackupDir};
 use crate::verify::LoadedBackup;
 use crate::write::write;
 
@@ -23,7 +23,7 @@ const PREFIX: &str = "until-";
 const RETENTION_MS: u64 = 7 * 86_400_000;
 
 fn saved_backups(store: &BlobStore) -> BackupDir {
-    BackupDir::new(store.side_files(), FOLDER)
+    BackupDir::new(store.raw_files(), FOLDER)
 }
 
 /// Returns how the names of the copies that expire at `until` start. Names sort by that time.
@@ -46,7 +46,7 @@ pub fn retain_saved_backup(
 
     let dir = saved_backups(store);
     let until = TimestampMs(now.0.saturating_add(RETENTION_MS));
-    let name = format!("{}-{}{SUFFIX}", name_prefix(until), ulid::Ulid::generate());
+    let name = format!("{}-{}{BACKUP_SUFFIX}", name_prefix(until), ulid::Ulid::generate());
     let staleness_ms = 0;
     dir.create(&name, |out| write(store, identity, view, staleness_ms, out))?;
     dir.verify(&name).map_err(io::Error::other)?;
@@ -54,11 +54,11 @@ pub fn retain_saved_backup(
 }
 
 /// Removes the copies of saved backups whose time is up.
-pub fn prune_saved(store: &BlobStore, now: TimestampMs) -> Result<(), BackupError> {
+pub fn prune_saved_backup_copies(store: &BlobStore, now: TimestampMs) -> Result<(), BackupError> {
     let dir = saved_backups(store);
     dir.remove_unfinished(|name| is_expired(name, now)).map_err(BackupError::io(&dir.path()))?;
 
-    let names = dir.names()?;
+    let names = dir.names_and_sizes()?;
     names
         .iter()
         .filter(|(name, _)| is_expired(name, now))
@@ -74,7 +74,7 @@ pub fn for_each_retained_state(
     mut visit: impl FnMut(&str, &State),
 ) -> Result<(), BackupError> {
     for dir in [scheduled_backups(store), saved_backups(store)] {
-        for (name, _) in dir.names()? {
+        for (name, _) in dir.names_and_sizes()? {
             if let Some(state) = read_state(&dir, &name)? {
                 visit(&name, &state);
             }
@@ -101,7 +101,7 @@ fn read_state(dir: &BackupDir, name: &str) -> Result<Option<State>, BackupError>
             tracing::warn!(%error, "a corrupt backup keeps no blobs");
             Ok(None)
         }
-        Err(error) if dir.names()?.iter().any(|(listed, _)| listed == name) => Err(error),
+        Err(error) if dir.names_and_sizes()?.iter().any(|(listed, _)| listed == name) => Err(error),
         Err(_) => Ok(None),
     }
 }

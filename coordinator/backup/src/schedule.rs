@@ -20,7 +20,7 @@ pub enum BackupAction {
 }
 
 /// Returns what the leader should do at `now`. `last_due` is the due time of the last backup.
-pub fn next_due(
+pub fn next_backup_action(
     schedule: &BackupSchedule,
     last_due: Option<TimestampMs>,
     now: TimestampMs,
@@ -76,7 +76,8 @@ mod tests {
     ) -> Vec<(u64, u64)> {
         let mut all = Vec::new();
         for now in (from..to).step_by(step) {
-            if let BackupAction::Create(due) = next_due(schedule, *made, TimestampMs(now)) {
+            if let BackupAction::Create(due) = next_backup_action(schedule, *made, TimestampMs(now))
+            {
                 *made = Some(due);
                 all.push((now, due.0));
             }
@@ -106,16 +107,16 @@ mod tests {
         let at = |hours| TimestampMs(hours * HOUR);
         let made = Some(at(24));
         assert_eq!(
-            next_due(&every(24), made, at(31)),
+            next_backup_action(&every(24), made, at(31)),
             BackupAction::Wait(Duration::from_secs(17 * 3_600))
         );
-        assert_eq!(next_due(&every(1), made, at(31)), BackupAction::Create(at(31)));
+        assert_eq!(next_backup_action(&every(1), made, at(31)), BackupAction::Create(at(31)));
         assert_eq!(
-            next_due(&every(48), made, at(31)),
+            next_backup_action(&every(48), made, at(31)),
             BackupAction::Wait(Duration::from_secs(17 * 3_600))
         );
         let off = BackupSchedule { every: None, ..every(1) };
-        assert_eq!(next_due(&off, None, at(31)), BackupAction::Never);
+        assert_eq!(next_backup_action(&off, None, at(31)), BackupAction::Never);
     }
 
     #[test]

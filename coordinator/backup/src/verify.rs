@@ -30,7 +30,7 @@ const EXAMPLES_MAX: usize = 10;
 /// Fails if the file is not a backup or its header is corrupt.
 pub fn inspect(path: &Path) -> Result<BackupSummary, BackupError> {
     match BackupDir::split_url(path)? {
-        Some((dir, name)) => dir.inspect(&name),
+        Some((dir, name)) => dir.read_summary(&name),
         None => BackupReader::open(path).map(|(header, _)| header.summary),
     }
 }
@@ -44,7 +44,7 @@ pub struct VerifiedBackup {
     /// Whether the MAC was verified and the CA's private key decrypted. `false` if no key was
     /// given.
     #[serde(rename = "opened")]
-    pub opened: bool,
+    pub is_authenticated: bool,
     /// The result of the blob check, or `None` if no store was given.
     pub blobs: Option<BlobCheckReport>,
 }
@@ -79,7 +79,12 @@ pub fn verify(
 
     let blobs = blobs.map(|dir| check_blobs(&loaded.state, dir)).transpose()?;
     let summary = loaded.header.summary;
-    Ok(VerifiedBackup { summary, state_bytes: loaded.state_bytes, opened: key.is_some(), blobs })
+    Ok(VerifiedBackup {
+        summary,
+        state_bytes: loaded.state_bytes,
+        is_authenticated: key.is_some(),
+        blobs,
+    })
 }
 
 /// A backup loaded into memory that has passed every check that needs no key.
@@ -129,13 +134,13 @@ impl LoadedBackup {
         key: &EncryptionKey,
         key_path: &Path,
     ) -> Result<Ca, BackupError> {
-        let BackupSummary { group: cluster_id, key: required, .. } = &self.header.summary;
+        let BackupSummary { cluster_id, sealing_key_id: required, .. } = &self.header.summary;
         let wrong_key = || BackupError::WrongKey {
             path: key_path.to_owned(),
             found: key.id(),
             required: required.clone(),
         };
-        let key = &key.with_id(required).ok_or_else(wrong_key)?;
+        let key = &key.find_by_id(required).ok_or_else(wrong_key)?;
 
         let tampered = || BackupError::Tampered { path: self.path.clone() };
         if !self.trailer.verify_backup_mac(key) {
@@ -154,7 +159,7 @@ fn check_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError
         return Err(BackupError::NoStore { dir: dir.to_owned() });
     }
 
-    let store = BlobStore::view_at(files.clone())?;
+    let store = BlobStore::open_read_only_at(files.clone())?;
     let mut seen: BTreeSet<(ProjectName, Digest)> = BTreeSet::new();
     let mut report = BlobCheckReport::default();
     let mut missing = Vec::new();
@@ -178,7 +183,7 @@ fn check_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError
     }
 
     // Check again with a fresh view, because a concurrent writer may have moved the blobs.
-    let store = if missing.is_empty() { store } else { BlobStore::view_at(files)? };
+    let store = if missing.is_empty() { store } else { BlobStore::open_read_only_at(files)? };
     for (project, digest, kind, name) in missing {
         if !is_stored(&store, &project, digest, kind)? {
             report.missing += 1;
@@ -205,7 +210,7 @@ fn has_tree_of_any_size(
         ..Default::default()
     };
     let has_chunk = |chunk: &Digest| store.find_missing(project, &[*chunk]).is_empty();
-    match is_tree_complete(&store.source(project), root, limits, has_chunk) {
+    match is_tree_complete(&store.chunk_source(project), root, limits, has_chunk) {
         Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => Ok(false),
         result => result,
     }

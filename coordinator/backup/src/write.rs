@@ -25,7 +25,8 @@ pub fn write(
     let key = identity
         .encryption_key_for_state(&view.state)
         .map_err(|error| io::Error::other(error_chain(&error)))?;
-    let encrypted_ca_key = key.encrypt(&identity.id, ca.key_der()).map_err(io::Error::other)?;
+    let encrypted_ca_key =
+        key.encrypt(&identity.cluster_id, ca.key_der()).map_err(io::Error::other)?;
 
     let header = BackupHeader {
         summary: summary(store, identity, view, staleness_ms, key.id()),
@@ -34,7 +35,7 @@ pub fn write(
     };
 
     let mut writer = BackupWriter::begin(out, &header)?;
-    let state = reencrypt_state(&key, &identity.id, view.state.without_wrapped_keys());
+    let state = reencrypt_state(&key, &identity.cluster_id, view.state.without_wrapped_keys());
     write_state(&state, &mut writer)?;
     writer.flush()?;
     writer.finish(&key)
@@ -53,12 +54,12 @@ fn summary(
 
     let count = |size: usize| size as u64;
     BackupSummary {
-        group: identity.id.clone(),
+        cluster_id: identity.cluster_id.clone(),
         generation: identity.generation,
-        peer: format!("{:016x}", identity.peer),
-        index: view.index,
+        peer: format!("{:016x}", identity.peer_id),
+        log_index: view.index,
         saved_ms: wall_ms(),
-        age_ms: staleness_ms,
+        staleness_ms,
         state_version: state.version,
         version: VERSION.to_owned(),
         runs: count(state.runs.size()),
@@ -69,8 +70,8 @@ fn summary(
         store: StoreSummary {
             dir: store.location().to_string(),
             shared: store.is_shared(),
-            references,
+            blob_references: references,
         },
-        key: key_id,
+        sealing_key_id: key_id,
     }
 }

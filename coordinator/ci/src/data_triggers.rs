@@ -11,8 +11,8 @@ use runyard_leader::run_policy::concurrency_groups;
 use runyard_proto::v1::SubmitRequest;
 use runyard_replication::ProposalError;
 use runyard_requests::admission::storage_quota;
-use runyard_requests::auth::authorization::operator_action;
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::auth::authorization::describe_operator_stage;
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_state::entity::{DataFiring, DataTriggerKey, Role, RunTemplate, TriggerOwner};
 use runyard_state::{Command, DataTriggerChange, IdempotencyKey, RefuseFiring, SubmitRun};
 use runyard_support::truncate_with_ellipsis;
@@ -58,7 +58,7 @@ async fn follow_state(ctx: &CiContext) {
                         .get(&oldest.number)
                         .filter(|at| at.elapsed() < RETRY_INTERVAL);
                     if recent_attempt.is_none() {
-                        fire(ctx, key, template, oldest, trigger.delay.as_deref()).await;
+                        fire(ctx, key, template, oldest, trigger.delay_reason.as_deref()).await;
                     }
                     handled_at.insert(
                         oldest.number,
@@ -111,7 +111,7 @@ async fn submit(
     template: &RunTemplate,
     firing: &DataFiring,
 ) -> Result<(), Status> {
-    let _guard = ctx.store.guard();
+    let _guard = ctx.store.guard_against_collection();
     let request = SubmitRequest {
         project: project.to_string(),
         pipeline: template.file.text.clone(),
@@ -132,7 +132,8 @@ async fn submit(
     let validated = blocking(check).await;
     let validated = validated.map_err(grpc_status::task_failed("validate the pipeline"))??;
 
-    let role = operator_action(&validated.pipeline).map_or(Role::Submitter, |_| Role::Operator);
+    let role =
+        describe_operator_stage(&validated.pipeline).map_or(Role::Submitter, |_| Role::Operator);
     let permission =
         ctx.replicated.local_view().state.check_user_has_role(&template.principal, project, role);
     permission.map_err(|missing_role| {
@@ -151,8 +152,12 @@ async fn submit(
         priority: template.priority,
         ..validated
     };
-    command.policy.firing = Some(Box::new(firing.clone()));
+    command.policy.data_firing = Some(Box::new(firing.clone()));
     command.policy.groups = concurrency_groups(&command).map_err(Status::invalid_argument)?;
 
-    ctx.replicated.propose(Command::SubmitRun(Box::new(command))).await.map(drop).map_err(status)
+    ctx.replicated
+        .propose(Command::SubmitRun(Box::new(command)))
+        .await
+        .map(drop)
+        .map_err(proposal_status)
 }

@@ -12,10 +12,10 @@ use axum::routing::{MethodRouter, post};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use runyard_forge::verify_webhook;
 use runyard_requests::admission;
-use runyard_requests::http_error::{API_VERSION, error, status_response};
+use runyard_requests::http_error::{API_VERSION, json_error_response, status_response};
 use runyard_state::entity::RepositoryRef;
 use runyard_transport::FairLimiter;
-use runyard_transport::retry::busy;
+use runyard_transport::retry::busy_status;
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -70,7 +70,7 @@ async fn receive(
     let permit =
         admission::client_ip(&parts.extensions).map(|ip| limits.reads.try_acquire_for_ip(ip));
     if matches!(permit, Some(None)) {
-        return status_response(busy(
+        return status_response(busy_status(
             "too many webhooks are being received; the next poll finds the change",
         ));
     }
@@ -83,16 +83,16 @@ async fn receive(
                 "the webhook is larger than {} MiB; the next poll finds the change",
                 BODY_BYTES_MAX >> 20
             );
-            return error(StatusCode::PAYLOAD_TOO_LARGE, "too_large", &message);
+            return json_error_response(StatusCode::PAYLOAD_TOO_LARGE, "too_large", &message);
         }
         Ok(Err(cause)) => {
             let message = format!("failed to read the webhook: {cause}");
-            return error(StatusCode::BAD_REQUEST, "invalid_argument", &message);
+            return json_error_response(StatusCode::BAD_REQUEST, "invalid_argument", &message);
         }
         Err(_) => {
             let message =
                 format!("timed out after {}s reading the webhook", READ_TIMEOUT.as_secs());
-            return error(StatusCode::REQUEST_TIMEOUT, "deadline_exceeded", &message);
+            return json_error_response(StatusCode::REQUEST_TIMEOUT, "deadline_exceeded", &message);
         }
     };
 
@@ -104,7 +104,7 @@ async fn receive(
         }
         Err(cause) => {
             limits.log_refusal(&cause);
-            error(StatusCode::UNAUTHORIZED, "unauthenticated", REFUSAL)
+            json_error_response(StatusCode::UNAUTHORIZED, "unauthenticated", REFUSAL)
         }
     }
 }

@@ -60,7 +60,7 @@ pub async fn run(ctx: CiContext, stop: CancellationToken) {
 
         if !outbox.is_empty() {
             for (id, destination) in &mut destinations {
-                if let Some(delivery) = destination.start(&ctx, &view.state, now_ms()) {
+                if let Some(delivery) = destination.start_delivery(&ctx, &view.state, now_ms()) {
                     let (ctx, id) = (&ctx, id.clone());
                     sending
                         .push(async move { (id, send::deliver(ctx, &delivery).await, delivery) });
@@ -77,7 +77,7 @@ pub async fn run(ctx: CiContext, stop: CancellationToken) {
             () = stop.cancelled() => return,
             Some((id, outcome, delivery)) = sending.next() => {
                 if let Some(destination) = destinations.get_mut(&id) {
-                    destination.finish(&ctx, &delivery, outcome, now_ms());
+                    destination.finish_delivery(&ctx, &delivery, outcome, now_ms());
                 }
             }
             Some(()) = clearing.next() => {}

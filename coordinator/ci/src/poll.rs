@@ -93,17 +93,17 @@ pub(crate) async fn run(ctx: CiContext, stop: CancellationToken) {
 
 /// Polls a repository at its interval, when a schedule fires, and on request.
 async fn poll_loop(ctx: CiContext, key: RepositoryRef, transfers: Arc<Semaphore>) {
-    let status = ctx.repositories.channel(&key);
+    let status = ctx.repositories.status_channel(&key);
     let mut requests = status.subscribe();
     let mut cache = PollCache::default();
 
     loop {
         let started_at = Instant::now();
-        let requested = status.borrow().requested;
+        let requested = status.borrow().polls_requested;
         let current = ctx.replicated.local_view().state.ci.repositories.get(&key).cloned();
         let Some(repository) = current else { return };
 
-        let mut wait = Duration::from_millis(repository.settings.poll.0);
+        let mut wait = Duration::from_millis(repository.settings.poll_interval.0);
         if !repository.paused {
             let poll = Box::pin(Poll::run(&ctx, repository, &mut cache, &transfers));
             let problems = AssertUnwindSafe(poll).catch_unwind().await.unwrap_or_else(|panic| {
@@ -120,7 +120,7 @@ async fn poll_loop(ctx: CiContext, key: RepositoryRef, transfers: Arc<Semaphore>
             status.send_modify(|status| {
                 status.polled_ms = wall_ms();
                 status.problems = problems;
-                status.served = requested;
+                status.poll_requests_served = requested;
             });
             if let Some(firing_ms) = cache.next_firing_ms {
                 wait = wait.min(Duration::from_millis(firing_ms.saturating_sub(wall_ms())));
@@ -130,7 +130,7 @@ async fn poll_loop(ctx: CiContext, key: RepositoryRef, transfers: Arc<Semaphore>
         tokio::select! {
             // Both branches are cancel-safe.
             () = sleep(wait) => {}
-            _ = requests.wait_for(|status| status.requested > requested) => {}
+            _ = requests.wait_for(|status| status.polls_requested > requested) => {}
         }
         sleep_until(started_at + POLL_INTERVAL_MIN).await;
     }

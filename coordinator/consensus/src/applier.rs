@@ -187,7 +187,7 @@ impl<S: StateMachine> Applier<S> {
 
     /// Captures the state for a snapshot. Returns `None` if nothing was applied since the last
     /// capture.
-    pub(crate) fn capture(&mut self) -> Option<CapturedSnapshot> {
+    pub(crate) fn capture_snapshot(&mut self) -> Option<CapturedSnapshot> {
         if self.entries_since_snapshot == 0 {
             return None;
         }

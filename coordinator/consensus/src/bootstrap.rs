@@ -80,7 +80,7 @@ pub(crate) fn create_data_dir(
     config: &BootstrapConfig,
     state: Option<&[u8]>,
 ) -> Result<(), StartError> {
-    config::check_segment(config.segment_bytes)?;
+    config::check_segment_size(config.segment_bytes)?;
     if config.peer.0 == 0 {
         let reason = "0 is not a valid peer ID".to_owned();
         return Err(StartError::Config { name: "peer", reason });
@@ -134,7 +134,7 @@ pub(crate) fn begin_generation(
 ) -> Result<[WalItem; 4], StartError> {
     // Mark the snapshot as if received from a leader, so that the log restarts after it.
     let meta = SnapshotMeta {
-        received: true,
+        is_from_peer: true,
         ..SnapshotMeta::for_state(generation, generation, members, state)
     };
     snapshot::save(disk, dir, &meta, state).map_err(|source| StartError::Io {
@@ -170,7 +170,7 @@ pub fn discard_unstarted(dir: &Path, disk: &dyn Disk) -> Result<(), StartError> 
     if is_unstarted() {
         let io_error =
             |source| StartError::Io { operation: "clearing", path: dir.to_owned(), source };
-        for sequence in log::open::sequences(disk, dir)? {
+        for sequence in log::open::segment_sequences(disk, dir)? {
             disk.remove(&dir.join(segment::file_name(sequence))).map_err(io_error)?;
         }
         disk.sync_dir(dir).map_err(io_error)?;
@@ -185,9 +185,9 @@ pub fn discard_unstarted(dir: &Path, disk: &dyn Disk) -> Result<(), StartError> 
 ///
 /// Fails if the WAL is missing or corrupt.
 pub fn identity(dir: &Path, disk: &dyn Disk) -> Result<PeerIdentity, StartError> {
-    for sequence in log::open::sequences(disk, dir)?.into_iter().rev() {
+    for sequence in log::open::segment_sequences(disk, dir)?.into_iter().rev() {
         let path = dir.join(segment::file_name(sequence));
-        let (header, items) = log::open::peek(disk, &path)?;
+        let (header, items) = log::open::peek_segment(disk, &path)?;
         // The first record of each segment repeats all the fields needed here, but the newest
         // segment may still be empty.
         if !items.is_empty() {
@@ -225,7 +225,7 @@ pub(crate) fn load_peer(
 ) -> Result<LoadedPeer, StartError> {
     config.check()?;
     let dir = &config.dir;
-    if log::open::sequences(disk.as_ref(), dir)?.is_empty() {
+    if log::open::segment_sequences(disk.as_ref(), dir)?.is_empty() {
         return Err(StartError::Empty { dir: dir.clone() });
     }
 
@@ -247,7 +247,7 @@ pub(crate) fn load_peer(
         .retain(|meta| selected.as_ref().is_some_and(|(newest, _)| meta.index <= newest.index));
     remove_leftovers(disk.as_ref(), dir, &recovered.metadata.snapshots)
         .map_err(|source| StartError::Io { operation: "tidying", path: dir.clone(), source })?;
-    log.ensure_reserve()?;
+    log.ensure_reserve_segment()?;
 
     let identity = PeerIdentity {
         cluster_id: log.cluster_id,
@@ -270,7 +270,7 @@ pub(crate) fn load_peer(
             ),
         },
     })?;
-    log.ensure_reserve()?;
+    log.ensure_reserve_segment()?;
 
     for note in &notes {
         tracing::error!(dir = %dir.display(), "{note}");
@@ -318,7 +318,7 @@ fn check_log(dir: &Path, log: &WalWriter, recovered: &RecoveredWal) -> Result<()
     let corrupt =
         |reason: String| Err(StartError::corrupt(&file, log.write_offset as usize, reason));
 
-    if metadata.genesis.is_none() {
+    if metadata.initial_members.is_none() {
         return corrupt("the WAL does not record the cluster's initial voters".into());
     }
     if let Some(last) = recovered.entries.last().filter(|last| last.term > metadata.term) {
@@ -388,7 +388,7 @@ fn select_snapshot(
                 return Ok(Some((meta.clone(), bytes)));
             }
             Ok(_) => (0, "the WAL is missing entries after the snapshot".to_owned()),
-            Err(snapshot::SnapshotLoadError::Newer(version)) => {
+            Err(snapshot::SnapshotLoadError::NewerFormat(version)) => {
                 return Err(StartError::NewerFormat { file, found: version, supported: 1 });
             }
             Err(snapshot::SnapshotLoadError::Damaged { offset, reason }) => {
@@ -420,7 +420,7 @@ fn initial_state(recovered: &RecoveredWal, snapshot: Option<&SnapshotMeta>) -> I
     let metadata = &recovered.metadata;
     let (applied, applied_term, members) = match snapshot {
         Some(meta) => (meta.index, meta.term, meta.members.clone()),
-        None => (GENESIS_INDEX, GENESIS_TERM, metadata.genesis.clone().unwrap_or_default()),
+        None => (GENESIS_INDEX, GENESIS_TERM, metadata.initial_members.clone().unwrap_or_default()),
     };
     let entries = recovered.entries.iter().filter(|entry| entry.index > applied).cloned().collect();
 

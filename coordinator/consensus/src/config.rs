@@ -6,7 +6,7 @@ use crate::{
     core::{CoreConfig, CoreStatus, OutboundMessage},
     error::{FatalError, StartError},
     ids::{ClusterId, PeerId},
-    log::writer::entry_max,
+    log::writer::entry_bytes_limit,
     snapshot_transfer::SnapshotDownload,
 };
 
@@ -112,8 +112,8 @@ impl RaftConfig {
             return invalid("peer", "0 is not a valid peer ID".into());
         }
 
-        check_segment(self.segment_bytes)?;
-        let entry_limit = entry_max(self.segment_bytes);
+        check_segment_size(self.segment_bytes)?;
+        let entry_limit = entry_bytes_limit(self.segment_bytes);
         if self.max_entry_bytes as u64 > entry_limit {
             return invalid(
                 "max_entry_bytes",
@@ -143,7 +143,7 @@ impl RaftConfig {
 const SEGMENT_BYTES_MIN: u64 = 32 << 10;
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-pub(crate) fn check_segment(bytes: u64) -> Result<(), StartError> {
+pub(crate) fn check_segment_size(bytes: u64) -> Result<(), StartError> {
     if (SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&bytes) && bytes.is_multiple_of(4096) {
         return Ok(());
     }

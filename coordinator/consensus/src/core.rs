@@ -39,7 +39,7 @@ use crate::{
 
 /// The consensus state of one peer. See [`RaftInput`] and [`RaftOutputs`] for its contract.
 pub struct RaftCore {
-    raw: RawNode<LogTail>,
+    raw_node: RawNode<LogTail>,
     config: CoreConfig,
     elections: ElectionTimer,
     probes: ProbeThrottle,
@@ -90,9 +90,9 @@ pub struct RaftCore {
     /// Index of the last entry passed to the state machine.
     dispatched_index: u64,
     /// Bytes held by `apply_backlog`.
-    backlog_bytes: u64,
+    apply_backlog_bytes: u64,
     /// Sizes of the batches passed to the state machine, as (index, bytes).
-    backlog: VecDeque<(u64, u64)>,
+    apply_backlog: VecDeque<(u64, u64)>,
 }
 
 /// Time that a transfer target gets to take over before another request, and time spent looking for
@@ -105,9 +105,9 @@ const QUORUM_TICKS: (u64, u64) = (2, 5);
 
 struct UnsyncedWrite {
     /// Sequence number of the write that must become durable first.
-    write: u64,
+    write_number: u64,
     /// Number of the last `Ready` batch that waits for that write.
-    ready: u64,
+    ready_number: u64,
     /// The Raft term as of this write.
     term: u64,
     /// Total size of the entries and messages.
@@ -130,7 +130,7 @@ impl RaftCore {
         let raft_config = raft::Config {
             id: config.peer.0,
             election_tick: config.election_ticks,
-            max_election_tick: ElectionTimer::limit(config.election_ticks),
+            max_election_tick: ElectionTimer::timeout_limit(config.election_ticks),
             heartbeat_tick: config.heartbeat_ticks,
             applied: initial_state.applied,
             max_size_per_msg: config.max_append_bytes,
@@ -151,7 +151,7 @@ impl RaftCore {
             .map_err(|error| FatalError::Internal(format!("failed to start Raft: {error}")))?;
 
         let mut core = Self {
-            raw,
+            raw_node: raw,
             elections: ElectionTimer::new(config.seed, config.peer.0, config.election_ticks),
             probes: ProbeThrottle::default(),
             commit_notifier: CommitNotifier::default(),
@@ -179,8 +179,8 @@ impl RaftCore {
             applied,
             replicated_index: 0,
             dispatched_index: applied,
-            backlog_bytes: 0,
-            backlog: VecDeque::new(),
+            apply_backlog_bytes: 0,
+            apply_backlog: VecDeque::new(),
         };
 
         core.update_election_timeout();
@@ -203,8 +203,8 @@ impl RaftCore {
             self.proposals.fail_if_deposed(self.term(), self.is_leader(), &mut out.responses);
         }
 
-        self.reads.send_request(&mut self.raw);
-        while self.raw.has_ready() {
+        self.reads.send_request(&mut self.raw_node);
+        while self.raw_node.has_ready() {
             self.process_ready(&mut out);
         }
 
@@ -213,15 +213,15 @@ impl RaftCore {
         if let Err(error) = self.campaign_if_sole_member() {
             tracing::error!(%error, "failed to become leader of a single-member cluster");
         }
-        if has_committed_in_own_term(&self.raw) {
-            self.reads.send_request(&mut self.raw);
+        if has_committed_in_own_term(&self.raw_node) {
+            self.reads.send_request(&mut self.raw_node);
         }
-        while self.raw.has_ready() {
+        while self.raw_node.has_ready() {
             self.process_ready(&mut out);
         }
 
         self.update_election_timeout();
-        out.snapshot_wanted = self.raw.store().take_snapshot_wanted();
+        out.snapshot_wanted = self.raw_node.store().take_snapshot_wanted();
         out
     }
 
@@ -233,22 +233,22 @@ impl RaftCore {
     /// Returns whether a follower may not know the commit index. If so, the caller should send
     /// [`RaftInput::NotifyCommit`] unless new entries go out first.
     pub fn needs_commit_notification(&self) -> bool {
-        self.commit_notifier.uninformed_followers(&self.raw.raft).next().is_some()
+        self.commit_notifier.uninformed_followers(&self.raw_node.raft).next().is_some()
     }
 
     /// Returns the term of the entry at `index`, if it is still in memory.
     pub(crate) fn term_of(&self, index: u64) -> Option<u64> {
-        self.raw.raft.raft_log.term(index).ok().filter(|term| *term > 0)
+        self.raw_node.raft.raft_log.term(index).ok().filter(|term| *term > 0)
     }
 
     /// Returns the current term.
     pub(crate) fn term(&self) -> u64 {
-        self.raw.raft.term
+        self.raw_node.raft.term
     }
 
     /// Returns this peer's role.
     pub fn role(&self) -> RaftRole {
-        match self.raw.raft.state {
+        match self.raw_node.raft.state {
             StateRole::Leader => RaftRole::Leader,
             StateRole::Follower => RaftRole::Follower,
             StateRole::Candidate | StateRole::PreCandidate => RaftRole::Candidate,
@@ -257,7 +257,7 @@ impl RaftCore {
 
     /// Returns this peer's current status.
     pub fn status(&self) -> CoreStatus {
-        let raft = &self.raw.raft;
+        let raft = &self.raw_node.raft;
         CoreStatus {
             role: self.role(),
             term: raft.term,
@@ -267,7 +267,7 @@ impl RaftCore {
             applied: self.applied,
             last_index: raft.raft_log.last_index(),
             last_durable: raft.raft_log.persisted,
-            proposals: self.proposals.count(),
+            pending_proposals: self.proposals.count(),
             members: self.members.clone(),
         }
     }
@@ -278,7 +278,7 @@ impl RaftCore {
     fn slow_down_quorum_check(&mut self) {
         let (counted, total) = QUORUM_TICKS;
         if self.is_leader() && self.ticks % total >= counted {
-            let elapsed = &mut self.raw.raft.election_elapsed;
+            let elapsed = &mut self.raw_node.raft.election_elapsed;
             *elapsed = elapsed.saturating_sub(1);
         }
     }
@@ -286,19 +286,19 @@ impl RaftCore {
     /// Sends the commit index to the followers that may not know it.
     fn notify_commit(&mut self) {
         let followers: Vec<u64> =
-            self.commit_notifier.uninformed_followers(&self.raw.raft).collect();
+            self.commit_notifier.uninformed_followers(&self.raw_node.raft).collect();
         for peer in followers {
-            self.raw.raft.send_append(peer);
+            self.raw_node.raft.send_append(peer);
         }
     }
 
     fn report_unreachable(&mut self, peer: PeerId) {
         self.probes.forget(peer.0);
-        self.raw.report_unreachable(peer.0);
+        self.raw_node.report_unreachable(peer.0);
     }
 
     fn update_election_timeout(&mut self) {
-        self.elections.update_timeout(&mut self.raw.raft, &self.members.voters);
+        self.elections.update_timeout(&mut self.raw_node.raft, &self.members.voters);
     }
 
     fn is_sole_member(&self) -> bool {
@@ -309,50 +309,50 @@ impl RaftCore {
     /// actually be alone.
     fn campaign_if_sole_member(&mut self) -> raft::Result<()> {
         if self.is_sole_member() && !self.is_leader() && self.may_campaign() {
-            self.raw.campaign()?;
+            self.raw_node.campaign()?;
             self.update_election_timeout();
         }
         Ok(())
     }
 
     fn is_leader(&self) -> bool {
-        self.raw.raft.state == StateRole::Leader
+        self.raw_node.raft.state == StateRole::Leader
     }
 
     /// Returns whether this peer may campaign now. It may not while restoring a snapshot or
     /// abstaining. A sole voter ignores abstention, but wins immediately and so must wait until its
     /// whole log is durable.
     fn may_campaign(&self) -> bool {
-        let is_restoring = self.restoring_index.is_some() || self.raw.snap().is_some();
-        let configuration = self.raw.raft.prs().conf();
+        let is_restoring = self.restoring_index.is_some() || self.raw_node.snap().is_some();
+        let configuration = self.raw_node.raft.prs().conf();
         let is_sole_voter = configuration.voters().ids().iter().all(|id| id == self.config.peer.0);
-        !is_restoring && if is_sole_voter { self.is_durable() } else { !self.is_abstaining }
+        !is_restoring && if is_sole_voter { self.is_log_durable() } else { !self.is_abstaining }
     }
 
     /// Returns whether the whole log is durable, which raft-rs assumes of an election winner.
-    fn is_durable(&self) -> bool {
-        let log = &self.raw.raft.raft_log;
+    fn is_log_durable(&self) -> bool {
+        let log = &self.raw_node.raft.raft_log;
         log.persisted == log.last_index()
     }
 
     fn tick(&mut self, out: &mut RaftOutputs) {
         self.ticks += 1;
         if self.is_leader() || self.may_campaign() {
-            self.raw.tick();
+            self.raw_node.tick();
             self.slow_down_quorum_check();
         } else {
             // Keep counting the leader's silence, so that this peer can still vote for another
             // candidate.
-            self.raw.raft.election_elapsed += 1;
+            self.raw_node.raft.election_elapsed += 1;
         }
 
-        self.elections.tick(&self.raw.raft);
+        self.elections.tick(&self.raw_node.raft);
         if self.ticks < self.transfer_deadline {
             self.try_transfer_leadership();
         }
 
         self.reads.tick(&mut out.responses);
-        self.membership.tick(&mut self.raw, &self.members);
+        self.membership.tick(&mut self.raw_node, &self.members);
         self.notify_commit();
     }
 
@@ -363,13 +363,13 @@ impl RaftCore {
             RaftInput::Message(bytes) => self.handle_message(&bytes, out),
             RaftInput::Propose { id, data } => {
                 let limit = self.config.max_entry_bytes;
-                if let Err(error) = self.proposals.propose(&mut self.raw, id, data, limit) {
+                if let Err(error) = self.proposals.propose(&mut self.raw_node, id, data, limit) {
                     out.responses.push(RaftResponse::Refused { id, error });
                 }
             }
             RaftInput::ChangeMembership { id, change } => {
                 let result = self.membership.propose(
-                    &mut self.raw,
+                    &mut self.raw_node,
                     &mut self.proposals,
                     &self.members,
                     id,
@@ -386,17 +386,17 @@ impl RaftCore {
             RaftInput::Synced { write } => self.handle_synced(write, out),
             RaftInput::Applied { index } => self.handle_applied(index),
             RaftInput::SnapshotSaved(meta) => {
-                self.raw.mut_store().record_saved_snapshot(&meta);
+                self.raw_node.mut_store().record_saved_snapshot(&meta);
 
                 // Write the commit index first: the WAL must not record a snapshot beyond its
                 // recorded commit index.
-                let log = &self.raw.raft.raft_log;
+                let log = &self.raw_node.raft.raft_log;
                 let commit = WalItem::Commit(log.committed.min(log.persisted));
                 let mut items = vec![commit, WalItem::Snapshot(meta)];
                 if planted(Bug::SnapshotBeyondLog) {
                     items.remove(0);
                 }
-                self.write(items, out);
+                self.issue_wal_write(items, out);
             }
             RaftInput::SnapshotReceived { index } => {
                 if let Some((meta, message)) =
@@ -406,11 +406,11 @@ impl RaftCore {
                     self.step_raft(message);
                 }
             }
-            RaftInput::SnapshotLost { index } => {
+            RaftInput::SnapshotDownloadFailed { index } => {
                 self.pending_offer.take_if(|(meta, _)| meta.index == index);
             }
             RaftInput::SnapshotDamaged { index } => {
-                out.snapshot_damaged |= self.raw.mut_store().snapshot_damaged(index);
+                out.snapshot_damaged |= self.raw_node.mut_store().forget_damaged_snapshot(index);
             }
             RaftInput::SnapshotSent { to, arrived } => {
                 let status = if arrived {
@@ -418,12 +418,12 @@ impl RaftCore {
                 } else {
                     raft::SnapshotStatus::Failure
                 };
-                self.raw.report_snapshot(to.0, status);
+                self.raw_node.report_snapshot(to.0, status);
             }
             RaftInput::Unreachable(peer) => self.report_unreachable(peer),
             RaftInput::PeerExited(peer) => {
                 self.report_unreachable(peer);
-                self.elections.stop_waiting_for(&mut self.raw.raft, peer.0);
+                self.elections.stop_waiting_for(&mut self.raw_node.raft, peer.0);
             }
             RaftInput::Abstain(is_abstaining) => self.is_abstaining = is_abstaining,
             RaftInput::AllowTwoVoters(allows) => self.membership.allow_two_voters(allows),

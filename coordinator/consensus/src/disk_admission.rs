@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::log::{ReserveState, WalCapacity, writer::entry_cost};
+use crate::log::{ReserveState, WalCapacity, writer::entry_wal_bytes};
 
 /// A leader whose oldest pending write is older than this transfers leadership with
 /// `RaftInput::TransferLeadership`.
@@ -31,7 +31,9 @@ fn margin(segment_bytes: u64) -> u64 {
 pub(crate) fn state(capacity: WalCapacity, queued_bytes: u64, segment_bytes: u64) -> DiskState {
     if capacity.reserve != ReserveState::DiskFull {
         DiskState::Ready
-    } else if capacity.segment_free_bytes >= queued_bytes + margin(segment_bytes) + entry_cost(0) {
+    } else if capacity.segment_free_bytes
+        >= queued_bytes + margin(segment_bytes) + entry_wal_bytes(0)
+    {
         DiskState::Reserve
     } else {
         DiskState::ReadOnly
@@ -56,7 +58,7 @@ pub(crate) fn decide(
     entry_bytes: usize,
 ) -> DiskAdmission {
     let fits = capacity.segment_free_bytes
-        >= queued_bytes + margin(segment_bytes) + entry_cost(entry_bytes);
+        >= queued_bytes + margin(segment_bytes) + entry_wal_bytes(entry_bytes);
     match capacity.reserve {
         ReserveState::Ready => DiskAdmission::Yes,
         _ if fits => DiskAdmission::Yes,

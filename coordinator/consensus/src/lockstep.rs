@@ -47,7 +47,7 @@ pub struct StepEffects<R> {
     /// committed and applied. Rejected membership changes also appear here.
     pub replies: Vec<(u64, Result<R, ProposeError>)>,
     /// Committed membership changes, as (proposal ID, resulting membership).
-    pub changes: Vec<(u64, Members)>,
+    pub membership_changes: Vec<(u64, Members)>,
     /// Results of reads, by read ID. A read that may be served carries the applied index.
     pub reads: Vec<(u64, Result<u64, ReadError>)>,
     /// A snapshot to download from a peer and pass to [`LockstepPeer::receive_snapshot`].
@@ -59,7 +59,7 @@ impl<R> Default for StepEffects<R> {
         Self {
             messages: Vec::new(),
             replies: Vec::new(),
-            changes: Vec::new(),
+            membership_changes: Vec::new(),
             reads: Vec::new(),
             fetch_snapshot: None,
         }
@@ -146,7 +146,7 @@ impl<S: StateMachine> LockstepPeer<S> {
     /// # Errors
     ///
     /// See [`step`](Self::step).
-    pub fn write(&mut self) -> Result<StepEffects<S::Reply>, FatalError> {
+    pub fn flush_writes(&mut self) -> Result<StepEffects<S::Reply>, FatalError> {
         let synced = self.flush_held_writes()?.map(|write| RaftInput::Synced { write });
         self.step(synced)
     }
@@ -164,8 +164,8 @@ impl<S: StateMachine> LockstepPeer<S> {
     ) -> Result<StepEffects<S::Reply>, FatalError> {
         let index = meta.index;
         let expected = SnapshotMeta::for_state(index, meta.term, meta.members.clone(), bytes);
-        if !meta.received || expected.digest != meta.digest || expected.bytes != meta.bytes {
-            return self.step([RaftInput::SnapshotLost { index }]);
+        if !meta.is_from_peer || expected.digest != meta.digest || expected.bytes != meta.bytes {
+            return self.step([RaftInput::SnapshotDownloadFailed { index }]);
         }
 
         snapshot::save(self.disk.as_ref(), &self.config.dir, meta, bytes)
@@ -248,7 +248,7 @@ impl<S: StateMachine> LockstepPeer<S> {
                     effects.replies.push((*id, Err(ProposeError::DiskFull)));
                     continue;
                 }
-                queued_bytes += crate::log::writer::entry_cost(data.len());
+                queued_bytes += crate::log::writer::entry_wal_bytes(data.len());
             }
             admitted.push(input);
         }
@@ -286,7 +286,7 @@ impl<S: StateMachine> LockstepPeer<S> {
                 ..
             } = &item
             {
-                effects.changes.push((*id, members.clone()));
+                effects.membership_changes.push((*id, members.clone()));
             }
             let reply = self.applier.apply(item, self.disk.as_ref(), &self.config.dir)?;
             effects.replies.extend(reply.map(|(id, reply)| (id, Ok(reply))));
@@ -312,7 +312,7 @@ impl<S: StateMachine> LockstepPeer<S> {
     /// Writes as many held writes as free space allows. Returns the number of the last one made
     /// durable.
     fn flush_held_writes(&mut self) -> Result<Option<u64>, FatalError> {
-        self.log.ensure_reserve()?;
+        self.log.ensure_reserve_segment()?;
 
         let mut last_durable = None;
         let mut recorded_snapshot = false;
@@ -331,22 +331,27 @@ impl<S: StateMachine> LockstepPeer<S> {
                     break;
                 }
             }
-            self.log.ensure_reserve()?;
+            self.log.ensure_reserve_segment()?;
         }
 
         if recorded_snapshot {
             self.log.compact()?;
             let dir = &self.config.dir;
             let snapshots = &self.log.metadata.snapshots;
-            snapshot::prune(self.disk.as_ref(), dir, snapshots, snapshot::PruneMode::Older)
-                .map_err(|e| FatalError::new("tidying", dir, e))?;
-            self.log.ensure_reserve()?;
+            snapshot::prune(
+                self.disk.as_ref(),
+                dir,
+                snapshots,
+                snapshot::PruneMode::UnrecordedAndOlder,
+            )
+            .map_err(|e| FatalError::new("tidying", dir, e))?;
+            self.log.ensure_reserve_segment()?;
         }
         Ok(last_durable)
     }
 
     fn save_snapshot(&mut self) -> Result<Vec<RaftInput>, FatalError> {
-        let Some(capture) = self.applier.capture() else { return Ok(Vec::new()) };
+        let Some(capture) = self.applier.capture_snapshot() else { return Ok(Vec::new()) };
         let meta = capture.save(self.disk.as_ref(), &self.config.dir)?;
         match &meta {
             Some(meta) => self.applier.record_snapshot_size(meta.bytes),

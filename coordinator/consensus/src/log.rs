@@ -23,5 +23,5 @@ pub(crate) mod writer;
 pub(crate) use open::{OpenedLog, create, open};
 pub(crate) use record::WalItem;
 pub(crate) use recovered::{RecoveredWal, WalMetadata};
-pub(crate) use segment::make_reserve;
+pub(crate) use segment::create_reserve_segment;
 pub(crate) use writer::{AppendError, ReserveState, WalCapacity, WalWriter};

@@ -58,8 +58,8 @@ impl SimDisk {
     }
 
     /// Returns the total size of all files, in bytes.
-    pub fn used(&self) -> u64 {
-        self.fs().used()
+    pub fn used_bytes(&self) -> u64 {
+        self.fs().used_bytes()
     }
 
     /// Returns the number of unsynced bytes and unsynced sectors.
@@ -83,14 +83,14 @@ impl SimDisk {
     /// Returns the contents of a file.
     pub fn bytes(&self, path: &Path) -> io::Result<Vec<u8>> {
         let fs = self.fs();
-        let id = fs.id(path)?;
+        let id = fs.file_id(path)?;
         Ok(fs.files[&id].current.clone())
     }
 
     /// Replaces a file's contents directly, to simulate corruption or a manual edit.
     pub fn overwrite(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
         let mut fs = self.fs();
-        let id = fs.id(path)?;
+        let id = fs.file_id(path)?;
         let file = fs.files.get_mut(&id).expect("every directory entry refers to a file");
         file.durable.clone_from(&bytes);
         file.current = bytes;
@@ -99,7 +99,7 @@ impl SimDisk {
     }
 
     /// Flips one bit of a file.
-    pub fn flip(&self, path: &Path, byte: usize, bit: u8) -> io::Result<()> {
+    pub fn flip_bit(&self, path: &Path, byte: usize, bit: u8) -> io::Result<()> {
         let mut bytes = self.bytes(path)?;
         let target = bytes.get_mut(byte).ok_or(io::ErrorKind::UnexpectedEof)?;
         *target ^= 1 << (bit % 8);
@@ -133,14 +133,14 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        let id = self.fs().id(path)?;
+        let id = self.fs().file_id(path)?;
         Ok(Box::new(SimFileHandle { disk: self.clone(), id }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut fs = self.fs();
         fs.begin_operation()?;
-        fs.id(from)?;
+        fs.file_id(from)?;
         fs.change_name(NameOp::Rename { from: from.to_owned(), to: to.to_owned() });
         Ok(())
     }
@@ -148,7 +148,7 @@ impl Disk for SimDisk {
     fn remove(&self, path: &Path) -> io::Result<()> {
         let mut fs = self.fs();
         fs.begin_operation()?;
-        fs.id(path)?;
+        fs.file_id(path)?;
         fs.change_name(NameOp::Unlink { path: path.to_owned() });
         Ok(())
     }

@@ -33,7 +33,7 @@ pub struct SnapshotMeta {
     /// The cluster's members at `index`.
     pub members: Members,
     /// Whether the snapshot came from another peer. If so, the log restarts after it.
-    pub received: bool,
+    pub is_from_peer: bool,
 }
 
 impl SnapshotMeta {
@@ -51,7 +51,7 @@ impl SnapshotMeta {
 
     pub(crate) fn for_state(index: u64, term: u64, members: Members, bytes: &[u8]) -> Self {
         let digest = *blake3::hash(bytes).as_bytes();
-        Self { index, term, bytes: bytes.len() as u64, digest, members, received: false }
+        Self { index, term, bytes: bytes.len() as u64, digest, members, is_from_peer: false }
     }
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
@@ -60,7 +60,7 @@ impl SnapshotMeta {
         put_u64(out, self.bytes);
         out.extend_from_slice(&self.digest);
         self.members.encode(out);
-        out.push(u8::from(self.received));
+        out.push(u8::from(self.is_from_peer));
     }
 
     pub(crate) fn decode(reader: &mut FieldReader<'_>) -> Result<Self, MalformedRecord> {
@@ -70,7 +70,7 @@ impl SnapshotMeta {
             bytes: reader.u64()?,
             digest: reader.array()?,
             members: Members::decode(reader)?,
-            received: reader.u8()? != 0,
+            is_from_peer: reader.u8()? != 0,
         })
     }
 
@@ -78,7 +78,7 @@ impl SnapshotMeta {
     /// without a WAL record is harmless, whereas a local snapshot beyond the end of the log proves
     /// that entries were lost.
     pub(crate) fn file_name(&self) -> String {
-        let kind = if self.received { RECEIVED } else { LOCAL };
+        let kind = if self.is_from_peer { RECEIVED } else { LOCAL };
         format!("{kind}-{:016}.snap", self.index)
     }
 }
@@ -162,7 +162,7 @@ pub(crate) enum SnapshotLoadError {
     #[error("is corrupt at byte {offset}: {reason}")]
     Damaged { offset: u64, reason: &'static str },
     #[error("was written by a newer version (format {0})")]
-    Newer(u32),
+    NewerFormat(u32),
 }
 
 /// Loads and verifies the snapshot described by `meta`, and returns its serialized state.
@@ -192,7 +192,7 @@ pub(crate) fn load(
         return Err(damaged(CRC_OFFSET, "header checksum mismatch"));
     }
     if format != FORMAT {
-        return Err(SnapshotLoadError::Newer(format));
+        return Err(SnapshotLoadError::NewerFormat(format));
     }
 
     let stored = SnapshotMeta::decode(&mut FieldReader::new(fields)).map_err(malformed)?;
@@ -226,7 +226,7 @@ pub(crate) enum PruneMode {
     Unrecorded,
     /// Only files older than the newest recorded snapshot. A newer one may have just been saved and
     /// be about to be recorded.
-    Older,
+    UnrecordedAndOlder,
 }
 
 /// Deletes snapshot files that are not in `recorded`, which is ordered oldest first.
@@ -239,7 +239,7 @@ pub(crate) fn prune(
     let newest_index = recorded.last().map_or(0, |meta| meta.index);
     for (path, received, index) in files(disk, dir)? {
         let is_recorded =
-            recorded.iter().any(|meta| (meta.received, meta.index) == (received, index));
+            recorded.iter().any(|meta| (meta.is_from_peer, meta.index) == (received, index));
         if !is_recorded && (mode == PruneMode::Unrecorded || index < newest_index) {
             disk.remove(&path)?;
         }
@@ -269,7 +269,7 @@ mod tests {
             found.into_iter().map(|(_, _, index)| index).collect::<Vec<_>>()
         };
         // The WAL records the third snapshot. The fourth is saved but not yet recorded.
-        prune(&disk, dir, &marks[1..3], PruneMode::Older).expect("pruned");
+        prune(&disk, dir, &marks[1..3], PruneMode::UnrecordedAndOlder).expect("pruned");
         assert_eq!(left(), [20, 30, 40]);
         assert_eq!(load(&disk, dir, &marks[3]).expect("it is there"), b"state");
         // At startup, no snapshot is about to be recorded.

@@ -32,7 +32,7 @@ impl SnapshotFile {
         // To the requester, every snapshot is a received one. This peer may have taken it itself or
         // received it too, and the file's name and header depend on which.
         for received in [false, true] {
-            let meta = SnapshotMeta { received, ..requested.clone() };
+            let meta = SnapshotMeta { is_from_peer: received, ..requested.clone() };
             let header = snapshot::header(&meta);
             let Ok(file) = disk.open(&dir.join(meta.file_name())) else { continue };
             let mut stored_header = vec![0; header.len()];
@@ -283,7 +283,7 @@ impl Drop for SnapshotDownload {
                 // Best effort: the next download removes any leftover.
                 let _ = self.disk.remove(&self.temp_path());
             }
-            (self.send_input)(RaftInput::SnapshotLost { index: self.meta.index });
+            (self.send_input)(RaftInput::SnapshotDownloadFailed { index: self.meta.index });
         }
     }
 }
@@ -306,7 +306,7 @@ mod tests {
     }
 
     fn download(disk: &SimDisk, dir: &Path, meta: &SnapshotMeta) -> (SnapshotDownload, Told) {
-        let (told, meta) = (Told::default(), SnapshotMeta { received: true, ..meta.clone() });
+        let (told, meta) = (Told::default(), SnapshotMeta { is_from_peer: true, ..meta.clone() });
         let inputs = told.clone();
         let tell = Box::new(move |input: RaftInput| {
             inputs.lock().expect("no panic").push(format!("{input:?}"));
@@ -353,7 +353,7 @@ mod tests {
 
         let rotten = disk.crash(&crate::sim::CrashMode::KeepAll);
         let part = rotten.files().remove(0).0;
-        rotten.flip(&part, 5_000, 1).expect("it is that long");
+        rotten.flip_bit(&part, 5_000, 1).expect("it is that long");
         for (disk, is_whole) in [(disk, true), (rotten, false)] {
             let (mut incoming, _) = download(&disk, &dir, &meta);
             incoming.resume().expect("the disk works");

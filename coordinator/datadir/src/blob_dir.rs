@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory;
 use crate::error::InitError;
-use crate::store_marker::move_number;
+use crate::store_marker::read_migration_number;
 
 /// The contents of `blobs.json`.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ pub fn startup_location(
 
     let departure = moved_from.iter().rfind(|(location, _)| *location == flag.to_string());
     let stored_migration_number =
-        || StoreFiles::from_environment(&flag).and_then(|files| move_number(&files));
+        || StoreFiles::from_environment(&flag).and_then(|files| read_migration_number(&files));
     if departure.is_some_and(|(_, number)| stored_migration_number().unwrap_or(0) < *number) {
         tracing::warn!(%flag, "ignoring --blobs, because the blobs have been moved; remove the flag");
         return recorded_location(data_dir);
@@ -85,7 +85,7 @@ pub fn record_location(data_dir: &Path, location: &BlobLocation) -> Result<(), I
 }
 
 /// Durably records that migration `number` has taken the blobs from one shared store to another.
-pub fn record_move(
+pub fn record_blob_migration(
     data_dir: &Path,
     from: &BlobLocation,
     to: &BlobLocation,
@@ -97,7 +97,7 @@ pub fn record_move(
 }
 
 /// Writes the setting to a temporary file, so that recording it later takes only a rename.
-pub fn prepare(data_dir: &Path, location: &BlobLocation) -> Result<(), InitError> {
+pub fn prepare_location_record(data_dir: &Path, location: &BlobLocation) -> Result<(), InitError> {
     write_prepared(data_dir, &setting_with_location(data_dir, location))
 }
 
@@ -150,12 +150,12 @@ pub fn is_same_location(a: &BlobLocation, b: &BlobLocation) -> bool {
 }
 
 /// Returns whether `inner` is `outer` or lies below it.
-pub fn contains(outer: &BlobLocation, inner: &BlobLocation) -> bool {
+pub fn location_contains(outer: &BlobLocation, inner: &BlobLocation) -> bool {
     Path::new(&inner.to_string()).starts_with(outer.to_string())
 }
 
 /// Returns whether the state references any blobs.
-pub fn has_blobs(state: &State) -> bool {
+pub fn references_blobs(state: &State) -> bool {
     let mut has_any = false;
     state.for_each_blob_ref(|_| has_any = true);
     has_any
@@ -169,7 +169,7 @@ mod tests {
     fn known_or_prepared_blob_dir_is_recorded_on_full_disk() {
         let folder = tempfile::tempdir().expect("a folder");
         let (home, dir) = (folder.path(), &location("/shared"));
-        prepare(home, dir).expect("there is room");
+        prepare_location_record(home, dir).expect("there is room");
         // A directory at the temporary file's path makes every write fail.
         fs_err::create_dir(home.join("blobs.tmp")).expect("made");
         for _ in 0..2 {
@@ -193,7 +193,7 @@ mod tests {
         record_location(home, &old).expect("written");
         let legacy = format!("{{\"dir\":\"{old}\"}}\n");
         assert_eq!(fs_err::read_to_string(path(home)).expect("read"), legacy);
-        record_move(home, &old, &new, 1).expect("written");
+        record_blob_migration(home, &old, &new, 1).expect("written");
         assert_eq!(chosen(&old), Some(new));
         assert_eq!(chosen(&location("/other")), Some(location("/other")));
         StoreFiles::folder(&dir).put("move", "1\n").expect("written");
@@ -203,8 +203,8 @@ mod tests {
     #[test]
     fn nested_locations_are_recognized_by_whole_components() {
         let outer = location("s3://bucket/a");
-        assert!(contains(&outer, &location("s3://bucket/a/b")));
-        assert!(!contains(&outer, &location("s3://bucket/ab")));
-        assert!(contains(&location("s3://bucket"), &outer));
+        assert!(location_contains(&outer, &location("s3://bucket/a/b")));
+        assert!(!location_contains(&outer, &location("s3://bucket/ab")));
+        assert!(location_contains(&location("s3://bucket"), &outer));
     }
 }

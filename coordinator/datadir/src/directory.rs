@@ -16,13 +16,13 @@ pub struct ServerIdentity {
     pub(crate) format: u32,
     /// The cluster's ID.
     #[serde(rename = "group")]
-    pub group: String,
+    pub cluster_id: String,
     /// This coordinator's ID.
     pub peer: u64,
     /// The cluster's initial Raft voters. Empty in a single-coordinator cluster that predates this
     /// field.
     #[serde(default, rename = "founders")]
-    pub founders: Vec<u64>,
+    pub initial_voters: Vec<u64>,
     pub ca_pem: String,
     /// ID and hash of the initial token, which the first start adds to the state. Only the
     /// cluster's first coordinator has one.
@@ -31,18 +31,18 @@ pub struct ServerIdentity {
 
 impl ServerIdentity {
     /// Returns the cluster's initial Raft voters.
-    pub fn founders(&self) -> Vec<u64> {
-        if self.founders.is_empty() { vec![self.peer] } else { self.founders.clone() }
+    pub fn initial_voters(&self) -> Vec<u64> {
+        if self.initial_voters.is_empty() { vec![self.peer] } else { self.initial_voters.clone() }
     }
 }
 
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const IDENTITY_FORMAT: u32 = 1;
 
 pub fn raft_dir(dir: &Path) -> PathBuf {
     dir.join("raft")
 }
 
-pub fn store_dir(dir: &Path) -> PathBuf {
+pub fn local_blob_dir(dir: &Path) -> PathBuf {
     dir.join("blobs")
 }
 
@@ -54,7 +54,7 @@ pub fn identity_path(dir: &Path) -> PathBuf {
     dir.join("group.json")
 }
 
-pub(crate) fn key_path(dir: &Path) -> PathBuf {
+pub(crate) fn ca_key_path(dir: &Path) -> PathBuf {
     dir.join("ca.key")
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn write_secret_file(path: &Path, text: &str) -> Result<(), InitError
 /// Checks that this process can write to the data directory and its subdirectories, so that the
 /// caller fails early with an error that names the directory.
 pub fn check_writable(dir: &Path) -> Result<(), InitError> {
-    let subdirs = [raft_dir(dir), store_dir(dir), read_model_dir(dir)];
+    let subdirs = [raft_dir(dir), local_blob_dir(dir), read_model_dir(dir)];
     for folder in
         std::iter::once(dir.to_owned()).chain(subdirs.into_iter().filter(|subdir| subdir.exists()))
     {
@@ -127,7 +127,7 @@ pub fn check_writable(dir: &Path) -> Result<(), InitError> {
 }
 
 /// Loads the data directory's identity and the CA with its private key.
-pub fn load(dir: &Path) -> Result<(ServerIdentity, Ca), InitError> {
+pub fn load_identity_and_ca(dir: &Path) -> Result<(ServerIdentity, Ca), InitError> {
     let path = identity_path(dir);
     // An inaccessible directory must not be mistaken for an empty one.
     if !path.try_exists().map_err(InitError::io(&path))? {
@@ -143,14 +143,14 @@ pub fn load(dir: &Path) -> Result<(ServerIdentity, Ca), InitError> {
 
     let identity: ServerIdentity =
         serde_json::from_str(&read(&path)?).map_err(|error| damaged(&path, error.to_string()))?;
-    if identity.format > FORMAT {
+    if identity.format > IDENTITY_FORMAT {
         return Err(damaged(
             &path,
             format!("format {} is newer than this binary supports", identity.format),
         ));
     }
 
-    let key_file = key_path(dir);
+    let key_file = ca_key_path(dir);
     let key = hex::decode(read(&key_file)?.trim())
         .map_err(|error| damaged(&key_file, error.to_string()))?;
     let ca = Ca::from_pem(&identity.ca_pem, &key).map_err(|error| match error {

@@ -12,14 +12,14 @@ use runyard_types::Digest;
 
 use crate::blob_dir;
 use crate::directory::{
-    self, FORMAT, ServerIdentity, ca_bundle_path, cluster_id_number, encryption_key_path,
-    identity_path, key_path, raft_dir, remove_if_present, save_ca_bundle, save_encryption_key,
-    write_secret_file,
+    self, IDENTITY_FORMAT, ServerIdentity, ca_bundle_path, ca_key_path, cluster_id_number,
+    encryption_key_path, identity_path, raft_dir, remove_if_present, save_ca_bundle,
+    save_encryption_key, write_secret_file,
 };
 use crate::error::InitError;
 
 /// Removes what an interrupted initialization left in a directory that has no cluster yet.
-pub fn clear_unfinished(dir: &Path) -> Result<(), InitError> {
+pub fn clear_unfinished_init(dir: &Path) -> Result<(), InitError> {
     check_no_existing_cluster(dir)?;
     blob_dir::remove_setting(dir)?;
     discard_unstarted(&directory::raft_dir(dir), &OsDisk)
@@ -36,11 +36,11 @@ pub struct InitReport {
     /// The initial admin token. Its only plaintext copy on disk is `admin_file`.
     pub token: String,
     pub ca_pem: String,
-    pub pin: String,
+    pub ca_pin: String,
     /// The file, with mode 0600, that holds the token.
-    pub admin_file: PathBuf,
+    pub admin_token_file: PathBuf,
     /// The file, with mode 0600, that holds the key that decrypts backups.
-    pub sealing_file: PathBuf,
+    pub sealing_key_file: PathBuf,
 }
 
 /// The initial contents of a coordinator's data directory.
@@ -49,7 +49,7 @@ pub struct PeerBootstrap<'a> {
     pub peer: u64,
     pub generation: u64,
     /// The cluster's initial Raft voters. They include this peer only if it is the sole member.
-    pub founders: &'a [u64],
+    pub initial_voters: &'a [u64],
     pub ca_pem: String,
     /// The CA's private key, as PKCS #8 DER.
     pub ca_key: &'a [u8],
@@ -58,7 +58,7 @@ pub struct PeerBootstrap<'a> {
     pub sealing_key: &'a EncryptionKey,
     /// The cluster's current CA bundle, if the log starts with a different one. The other
     /// coordinators would no longer recognize a peer that used the old CAs.
-    pub authorities: Option<&'a CaBundle>,
+    pub ca_bundle: Option<&'a CaBundle>,
     /// The encoded state that the log starts from, or `None` for an empty state.
     pub state: Option<&'a [u8]>,
 }
@@ -79,7 +79,7 @@ pub fn generate_peer_id() -> u64 {
 }
 
 /// Creates `dir` if it does not exist. Fails if it already contains a cluster.
-pub fn prepare(dir: &Path) -> Result<(), InitError> {
+pub fn create_data_dir(dir: &Path) -> Result<(), InitError> {
     fs_err::create_dir_all(dir).map_err(InitError::io(dir))?;
     set_private(dir)?;
     check_no_existing_cluster(dir)
@@ -144,8 +144,8 @@ pub fn init_cluster_with_ca(
     let cluster_id = ulid::Ulid::generate().to_string();
     let ca = load_or_create_ca(&cluster_id, external_ca)?;
 
-    prepare(dir)?;
-    clear_unfinished(dir)?;
+    create_data_dir(dir)?;
+    clear_unfinished_init(dir)?;
     let sealing_key = EncryptionKey::generate().map_err(|_| InitError::Random)?;
     let (generation, state) = (1, None);
     bootstrap_first_coordinator(dir, &cluster_id, &ca, &sealing_key, generation, state)
@@ -173,12 +173,12 @@ pub fn bootstrap_first_coordinator(
             cluster_id,
             peer,
             generation,
-            founders: &[peer],
+            initial_voters: &[peer],
             ca_pem: ca_pem.clone(),
             ca_key: ca.key_der(),
             first_token: Some((token.id.as_str().to_owned(), token.hash())),
             sealing_key,
-            authorities: None,
+            ca_bundle: None,
             state,
         },
     )?;
@@ -187,9 +187,9 @@ pub fn bootstrap_first_coordinator(
         cluster_id: cluster_id.to_owned(),
         token: token.expose(),
         ca_pem,
-        pin: ca.pin().to_string(),
-        admin_file,
-        sealing_file: encryption_key_path(dir),
+        ca_pin: ca.pin().to_string(),
+        admin_token_file: admin_file,
+        sealing_key_file: encryption_key_path(dir),
     })
 }
 
@@ -200,11 +200,11 @@ pub fn bootstrap_peer(dir: &Path, bootstrap: &PeerBootstrap<'_>) -> Result<(), I
         cluster_id: ClusterId(cluster_id_number(bootstrap.cluster_id)),
         peer: PeerId(bootstrap.peer),
         generation: bootstrap.generation,
-        voters: bootstrap.founders.iter().copied().map(PeerId).collect(),
+        voters: bootstrap.initial_voters.iter().copied().map(PeerId).collect(),
         segment_bytes: SEGMENT_BYTES,
     };
     let log_dir = raft_dir(dir);
-    let is_initial_voter = bootstrap.founders.contains(&bootstrap.peer);
+    let is_initial_voter = bootstrap.initial_voters.contains(&bootstrap.peer);
     let result = match bootstrap.state {
         Some(state) => runyard_consensus::init_from_snapshot(&log_dir, &OsDisk, &config, state),
         None if is_initial_voter => runyard_consensus::init(&log_dir, &OsDisk, &config),
@@ -212,18 +212,18 @@ pub fn bootstrap_peer(dir: &Path, bootstrap: &PeerBootstrap<'_>) -> Result<(), I
     };
     result.map_err(|source| InitError::Log { dir: dir.to_owned(), source })?;
 
-    write_secret_file(&key_path(dir), &hex::encode(bootstrap.ca_key))?;
+    write_secret_file(&ca_key_path(dir), &hex::encode(bootstrap.ca_key))?;
     save_encryption_key(dir, bootstrap.sealing_key)?;
-    match bootstrap.authorities {
+    match bootstrap.ca_bundle {
         Some(bundle) => save_ca_bundle(dir, bundle)?,
         None => remove_if_present(&ca_bundle_path(dir))?,
     }
 
     let identity = ServerIdentity {
-        format: FORMAT,
-        group: bootstrap.cluster_id.to_owned(),
+        format: IDENTITY_FORMAT,
+        cluster_id: bootstrap.cluster_id.to_owned(),
         peer: bootstrap.peer,
-        founders: bootstrap.founders.to_vec(),
+        initial_voters: bootstrap.initial_voters.to_vec(),
         ca_pem: bootstrap.ca_pem.clone(),
         first_token: bootstrap.first_token.clone(),
     };
@@ -248,8 +248,8 @@ mod tests {
         let made = || {
             let dir = tempfile::tempdir().expect("a folder");
             let made = init(dir.path()).expect("a group");
-            let sealing = fs_err::read_to_string(made.sealing_file).expect("it is there");
-            (made.token, made.pin, sealing)
+            let sealing = fs_err::read_to_string(made.sealing_key_file).expect("it is there");
+            (made.token, made.ca_pin, sealing)
         };
         let (one, other) = (made(), made());
         assert!(one.0 != other.0 && one.1 != other.1 && one.2 != other.2);

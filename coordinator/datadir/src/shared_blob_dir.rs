@@ -7,7 +7,7 @@ use runyard_blobs::StoreError;
 use runyard_blobs::store::{BlobLocation, StoreCopy, StoreFiles};
 
 use crate::blob_dir::{is_same_location, record_location, recorded_location};
-use crate::directory::store_dir;
+use crate::directory::local_blob_dir;
 use crate::error::InitError;
 use crate::store_marker::{
     INCOMING_DIR, StoreOwnership, foreign_entry, mark_incoming, mark_owned, ownership,
@@ -137,10 +137,10 @@ pub struct SharedDirSetup<'a> {
     /// Whether this coordinator is the cluster's only member, which allows it to choose the store.
     pub is_sole_member: bool,
     /// Whether the state references any blobs.
-    pub has_blobs: bool,
+    pub state_references_blobs: bool,
     /// The sequence number of the blob store migration, to record in a store that this setup
     /// completes.
-    pub move_number: u64,
+    pub migration_number: u64,
 }
 
 impl SharedDirSetup<'_> {
@@ -152,7 +152,7 @@ impl SharedDirSetup<'_> {
 
         let location = files.location();
         let dir = location.to_string();
-        let local = store_dir(self.data_dir);
+        let local = local_blob_dir(self.data_dir);
         let previous = recorded_location(self.data_dir)?;
         let is_recorded =
             previous.as_ref().is_some_and(|previous| is_same_location(previous, location));
@@ -197,7 +197,8 @@ impl SharedDirSetup<'_> {
             }
             marker => {
                 // A coordinator that had no blobs yet has migrated none.
-                let expects_blobs = self.has_blobs || (is_recorded && marker == Unclaimed);
+                let expects_blobs =
+                    self.state_references_blobs || (is_recorded && marker == Unclaimed);
                 if expects_blobs && !store_has_blobs()? {
                     let previous = previous.as_ref().map(ToString::to_string);
                     return Err(SharedBlobDirError::Empty { dir, previous });
@@ -205,7 +206,7 @@ impl SharedDirSetup<'_> {
                 if marker == Unclaimed && !is_recorded {
                     check_unused(files)?;
                 }
-                self.finish(files)?;
+                self.mark_as_cluster_store(files)?;
             }
         }
 
@@ -215,7 +216,7 @@ impl SharedDirSetup<'_> {
         if has_local_blobs {
             // All blobs are now in the shared store. If the rename fails, the old directory is
             // ignored from now on.
-            let renamed = migrated_dir(self.data_dir);
+            let renamed = retired_blob_dir(self.data_dir);
             if let Err(error) = fs_err::rename(&local, &renamed) {
                 tracing::warn!(%error, "failed to rename the old blob directory after copying it");
             }
@@ -226,7 +227,7 @@ impl SharedDirSetup<'_> {
     /// Checks that the coordinator can use its local blob directory `local`: it must contain blobs if
     /// the state references any.
     pub fn check_local_blob_dir(&self, local: &Path) -> Result<(), SharedBlobDirError> {
-        if self.has_blobs && !local.join(PROJECTS_DIR).exists() {
+        if self.state_references_blobs && !local.join(PROJECTS_DIR).exists() {
             return Err(SharedBlobDirError::Empty {
                 dir: local.display().to_string(),
                 previous: None,
@@ -243,17 +244,17 @@ impl SharedDirSetup<'_> {
     ) -> Result<(), SharedBlobDirError> {
         tracing::info!(from = %local.display(), to = %to.location(), "copying blobs");
         let from = StoreFiles::folder(local);
-        self.claim(from.location(), to)?;
+        self.claim_migration_target(from.location(), to)?;
         record_location(self.data_dir, to.location())?;
 
-        let copy = StoreCopy { from: &from, to, in_use: false };
+        let copy = StoreCopy { from: &from, to, is_source_in_use: false };
         let should_continue = |_| true;
         copy.run(should_continue).map_err(|source| SharedBlobDirError::Copy {
             local: local.to_owned(),
             dir: to.location().to_string(),
             source: Box::new(source),
         })?;
-        self.finish(to)
+        self.mark_as_cluster_store(to)
     }
 
     /// Reads the store's markers. Fails if it belongs to another cluster.
@@ -269,7 +270,11 @@ impl SharedDirSetup<'_> {
     }
 
     /// Marks `to` as the target of a migration from `from`. It must not contain blobs yet.
-    pub fn claim(&self, from: &BlobLocation, to: &StoreFiles) -> Result<(), SharedBlobDirError> {
+    pub fn claim_migration_target(
+        &self,
+        from: &BlobLocation,
+        to: &StoreFiles,
+    ) -> Result<(), SharedBlobDirError> {
         let location = to.location();
         match self.ownership(to)? {
             StoreOwnership::Incoming => Ok(()),
@@ -294,23 +299,24 @@ impl SharedDirSetup<'_> {
     }
 
     /// Completes a migration by marking `files` as the cluster's blob store.
-    pub fn finish(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
-        mark_owned(files, self.cluster_id, self.move_number).map_err(access_error(files.location()))
+    pub fn mark_as_cluster_store(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
+        mark_owned(files, self.cluster_id, self.migration_number)
+            .map_err(access_error(files.location()))
     }
 }
 
 /// Returns the path to which a coordinator's local blobs are renamed after a migration. They are no
 /// longer needed.
-pub fn migrated_dir(data_dir: &Path) -> PathBuf {
-    store_dir(data_dir).with_extension("moved")
+pub fn retired_blob_dir(data_dir: &Path) -> PathBuf {
+    local_blob_dir(data_dir).with_extension("moved")
 }
 
 /// Returns whether `previous` was written to after `files` was copied from it. An unreadable store
 /// counts as having nothing newer.
 fn is_older(files: &StoreFiles, previous: &BlobLocation) -> bool {
     let previous_term =
-        StoreFiles::from_environment(previous).and_then(|previous| previous.last_term());
-    matches!((files.last_term(), previous_term), (Ok(term), Ok(previous_term)) if previous_term > term)
+        StoreFiles::from_environment(previous).and_then(|previous| previous.last_writer_term());
+    matches!((files.last_writer_term(), previous_term), (Ok(term), Ok(previous_term)) if previous_term > term)
 }
 
 #[cfg(test)]
@@ -345,8 +351,8 @@ mod tests {
                 data_dir: &home,
                 cluster_id: "G1",
                 is_sole_member: is_alone,
-                has_blobs,
-                move_number: 0,
+                state_references_blobs: has_blobs,
+                migration_number: 0,
             };
             sharer.adopt_store(&files(&self.at(name)))
         }
@@ -354,7 +360,7 @@ mod tests {
         /// Writes to the directory as the leader of `term`.
         fn write(&self, name: &str, term: u64) {
             let store = BlobStore::open_shared(self.at(name), 1).expect("a store");
-            store.take_over(term).expect("takes over");
+            store.take_over_writing(term).expect("takes over");
             store.put_blob(&ProjectName::default_project(), format!("{term}")).expect("written");
         }
     }
@@ -375,7 +381,7 @@ mod tests {
     fn local_blobs_migrate_to_shared_directory_and_setting_persists() {
         let hosts = SharedDirFixture::new();
         let (home, project) = (hosts.at("home"), ProjectName::default_project());
-        let own = BlobStore::open(store_dir(&home)).expect("a store");
+        let own = BlobStore::open(local_blob_dir(&home)).expect("a store");
         let id = own.put_blob(&project, "from before").expect("written");
         drop(own);
         hosts.write("others", 1);
@@ -389,18 +395,18 @@ mod tests {
             data_dir: &home,
             cluster_id: "G1",
             is_sole_member: true,
-            has_blobs: true,
-            move_number: 0,
+            state_references_blobs: true,
+            migration_number: 0,
         }
-        .claim(&at(&store_dir(&home)), &files(&shared))
+        .claim_migration_target(&at(&local_blob_dir(&home)), &files(&shared))
         .expect("it is empty");
         for _ in 0..2 {
             hosts.settle("shared", true, true).expect("it is copied, or was");
             assert_eq!(recorded_location(&home).expect("read"), Some(at(&shared)));
-            assert!(!store_dir(&home).exists() && migrated_dir(&home).exists());
+            assert!(!local_blob_dir(&home).exists() && retired_blob_dir(&home).exists());
         }
         let store = BlobStore::open_shared(&shared, 1).expect("a store");
-        store.take_over(1).expect("takes over");
+        store.take_over_writing(1).expect("takes over");
         store.get_blob(&project, &id).expect("it came along");
     }
 
@@ -408,16 +414,18 @@ mod tests {
     fn blob_migration_works_for_coordinator_without_blobs() {
         let hosts = SharedDirFixture::new();
         let (home, shared) = (hosts.at("home"), hosts.at("shared"));
-        drop(BlobStore::open(store_dir(&home)).expect("a store"));
+        drop(BlobStore::open(local_blob_dir(&home)).expect("a store"));
         // What the coordinator does as it restarts.
         let sharer = SharedDirSetup {
             data_dir: &home,
             cluster_id: "G1",
             is_sole_member: true,
-            has_blobs: false,
-            move_number: 0,
+            state_references_blobs: false,
+            migration_number: 0,
         };
-        sharer.claim(&at(&store_dir(&home)), &files(&shared)).expect("it is empty");
+        sharer
+            .claim_migration_target(&at(&local_blob_dir(&home)), &files(&shared))
+            .expect("it is empty");
         record_location(&home, &at(&shared)).expect("written");
         for _ in 0..2 {
             sharer.adopt_store(&files(&shared)).expect("nothing is missing");
@@ -429,7 +437,7 @@ mod tests {
     fn failed_blob_migration_can_be_redirected_to_another_directory() {
         let hosts = SharedDirFixture::new();
         let (home, small, large) = (hosts.at("home"), hosts.at("small"), hosts.at("large"));
-        let own = BlobStore::open(store_dir(&home)).expect("a store");
+        let own = BlobStore::open(local_blob_dir(&home)).expect("a store");
         own.put_blob(&ProjectName::default_project(), "from before").expect("written");
         drop(own);
         // Simulate a start that failed to copy the blobs.
@@ -437,14 +445,16 @@ mod tests {
             data_dir: &home,
             cluster_id: "G1",
             is_sole_member: true,
-            has_blobs: true,
-            move_number: 0,
+            state_references_blobs: true,
+            migration_number: 0,
         };
-        sharer.claim(&at(&store_dir(&home)), &files(&small)).expect("it is empty");
+        sharer
+            .claim_migration_target(&at(&local_blob_dir(&home)), &files(&small))
+            .expect("it is empty");
         record_location(&home, &at(&small)).expect("written");
         sharer.adopt_store(&files(&large)).expect("they are copied");
         assert_eq!(recorded_location(&home).expect("read"), Some(at(&large)));
-        assert!(large.join(PROJECTS_DIR).exists() && !store_dir(&home).exists());
+        assert!(large.join(PROJECTS_DIR).exists() && !local_blob_dir(&home).exists());
     }
 
     #[test]
@@ -480,19 +490,19 @@ mod tests {
             data_dir: &home,
             cluster_id: "G1",
             is_sole_member: false,
-            has_blobs: true,
-            move_number: 2,
+            state_references_blobs: true,
+            migration_number: 2,
         };
         sharer.check_claimed(&target).expect_err("this host sees another directory");
-        sharer.claim(&at(&hosts.at("old")), &target).expect("it is empty");
+        sharer.claim_migration_target(&at(&hosts.at("old")), &target).expect("it is empty");
         sharer.check_claimed(&target).expect("it sees the claim");
         hosts.write("target", 1);
         for is_alone in [true, false] {
             hosts.settle("target", is_alone, true).expect_err("the copy may be incomplete");
         }
-        sharer.finish(&target).expect("marked");
+        sharer.mark_as_cluster_store(&target).expect("marked");
         sharer.adopt_store(&target).expect("it is complete");
-        assert_eq!(crate::store_marker::move_number(&target).expect("read"), 2);
+        assert_eq!(crate::store_marker::read_migration_number(&target).expect("read"), 2);
     }
 
     fn at(dir: &Path) -> BlobLocation {

@@ -74,7 +74,7 @@ pub(crate) fn mark_owned(
     cluster_id: &str,
     migration_number: u64,
 ) -> Result<(), StoreError> {
-    if migration_number > move_number(files)? {
+    if migration_number > read_migration_number(files)? {
         files.put(MIGRATION_NUMBER, format!("{migration_number}\n"))?;
     }
     files.put(OWNER, format!("{cluster_id}\n"))?;
@@ -88,7 +88,7 @@ pub(crate) fn mark_owned(
 }
 
 /// Returns the sequence number of the migration that filled the store, or 0 if there was none.
-pub fn move_number(files: &StoreFiles) -> Result<u64, StoreError> {
+pub fn read_migration_number(files: &StoreFiles) -> Result<u64, StoreError> {
     let marker = files.get(MIGRATION_NUMBER)?;
     Ok(marker.and_then(|text| String::from_utf8_lossy(&text).trim().parse().ok()).unwrap_or(0))
 }
@@ -100,6 +100,6 @@ pub fn is_owned_by(files: &StoreFiles, cluster_id: &str) -> Result<bool, StoreEr
 
 /// Returns whether `dir` is marked as some cluster's blob directory. If an expected marker is
 /// missing, the directory is not mounted.
-pub fn is_marked(dir: &Path) -> bool {
+pub fn has_owner_marker(dir: &Path) -> bool {
     dir.join(OWNER).exists()
 }

@@ -54,12 +54,15 @@ pub fn reencrypt_state(key: &EncryptionKey, cluster_id: &str, mut state: State) 
 
     let secrets = state.secrets.iter().filter_map(|(secret_id, secret)| {
         let (project, name) = secret_id;
-        if secrets::decrypt_secret(&current_key, project, name, &secret.sealed).is_some() {
+        if secrets::decrypt_secret(&current_key, project, name, &secret.ciphertext).is_some() {
             return None;
         }
-        let value = secrets::decrypt_secret(key, project, name, &secret.sealed)?;
+        let value = secrets::decrypt_secret(key, project, name, &secret.ciphertext)?;
         let sealed = secrets::encrypt_secret(key, project, name, &value).ok()?;
-        Some((secret_id.clone(), Secret { sealed, key: key_number, ..Secret::clone(secret) }))
+        Some((
+            secret_id.clone(),
+            Secret { ciphertext: sealed, key_number, ..Secret::clone(secret) },
+        ))
     });
     for (secret_id, secret) in secrets.collect::<Vec<_>>() {
         state.secrets.insert_mut(secret_id, secret.into());

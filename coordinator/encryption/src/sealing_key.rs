@@ -111,13 +111,13 @@ impl EncryptionKey {
     }
 
     /// Returns the current or previous key with this ID, without any other keys.
-    pub fn with_id(&self, id: &str) -> Option<Self> {
+    pub fn find_by_id(&self, id: &str) -> Option<Self> {
         self.materials().find(|material| material.id() == id).cloned().map(Self::from)
     }
 
     /// Derives subkeys for another cipher: one from the current key, then one from each previous
     /// key.
-    pub(crate) fn derive(&self, context: &str) -> impl Iterator<Item = [u8; 32]> {
+    pub(crate) fn derive_subkeys(&self, context: &str) -> impl Iterator<Item = [u8; 32]> {
         self.materials()
             .map(move |material| blake3::derive_key(context, hex::encode(material.0).as_bytes()))
     }
@@ -243,7 +243,7 @@ mod tests {
         assert_eq!(third.decrypt("one", &old).as_deref(), Some(b"hush".as_slice()));
         let new = third.encrypt("one", b"hush").expect("sealed");
         assert_eq!((first.decrypt("one", &new), second.decrypt("one", &new)), (None, None));
-        assert!(third.with_id(&first.id()).is_some() && first.with_id(&third.id()).is_none());
+        assert!(third.find_by_id(&first.id()).is_some() && first.find_by_id(&third.id()).is_none());
 
         // Wrapped keys are not retained forever, and an ordinary secret is not accepted as a
         // wrapped key.

@@ -22,7 +22,7 @@ pub struct EncryptError;
 
 /// Returns a cipher for the current key, then one for each previous key.
 fn ciphers(key: &EncryptionKey) -> impl Iterator<Item = XChaCha20Poly1305> {
-    key.derive("runyard 2026-12-17 secrets of projects")
+    key.derive_subkeys("runyard 2026-12-17 secrets of projects")
         .map(|key| XChaCha20Poly1305::new(&key.into()))
 }
 

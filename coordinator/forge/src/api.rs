@@ -7,8 +7,8 @@ use url::Url;
 
 use crate::error::ForgeError;
 use crate::model::ForgeKind;
-use crate::rate_limit::{TokenBudget, requested_wait};
-use crate::text::quote;
+use crate::rate_limit::{TokenRateLimiter, rate_limit_wait};
+use crate::text::redacted_excerpt;
 use crate::transport::{self, HttpResponse, NETWORK_REMEDY};
 
 /// A renamed repository answers with one redirect.
@@ -21,7 +21,7 @@ pub(crate) struct ApiClient {
     base: Url,
     token: Option<String>,
     headers: HeaderMap,
-    rate_limiter: TokenBudget,
+    rate_limiter: TokenRateLimiter,
 }
 
 /// One API call. `operation` completes "failed to …", and `path` is relative to the API's URL.
@@ -79,7 +79,7 @@ impl ApiClient {
             headers.insert("authorization", value);
         }
 
-        let rate_limiter = TokenBudget::new(&base, token);
+        let rate_limiter = TokenRateLimiter::new(&base, token);
         Ok(Self { kind, base, token: token.map(str::to_owned), headers, rate_limiter })
     }
 
@@ -127,7 +127,7 @@ impl ApiClient {
         response: &HttpResponse,
     ) -> Result<T, ForgeError> {
         serde_json::from_slice(&response.body).map_err(|error| {
-            let error = quote(&error.to_string(), self.token.as_deref());
+            let error = redacted_excerpt(&error.to_string(), self.token.as_deref());
             let cause = format!("the response is not from {}'s API ({error})", self.kind);
             ForgeError::new(operation, cause, API_REMEDY)
         })
@@ -144,12 +144,12 @@ impl ApiClient {
 
     fn response_error(&self, operation: &str, response: &HttpResponse) -> ForgeError {
         let mut cause = format!("{} answered {}", self.kind, response.status);
-        let message = quote(&error_message(response), self.token.as_deref());
+        let message = redacted_excerpt(&error_message(response), self.token.as_deref());
         if !message.is_empty() {
             cause = format!("{cause}: {message}");
         }
 
-        if let Some(wait) = requested_wait(response) {
+        if let Some(wait) = rate_limit_wait(response) {
             self.rate_limiter.pause(wait);
             return ForgeError::rate_limited(operation, cause, wait);
         }

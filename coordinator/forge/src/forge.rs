@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::api::ApiClient;
 use crate::error::ForgeError;
-use crate::location::{encode_segment, parse_api, repository_path};
+use crate::location::{encode_segment, parse_api_url, repository_path};
 use crate::model::{Comment, ForgeKind, PullRequest};
 use crate::pages::PageReader;
 use crate::wire::{MergeRequestJson, PullRequestJson};
@@ -22,7 +22,7 @@ const GITLAB_DEVELOPER: u64 = 30;
 pub struct Forge {
     api: ApiClient,
     /// The repository's path below the API's URL.
-    repository: String,
+    repository_path: String,
     pages: PageReader,
     /// The ID of the token's user, once known.
     token_user_id: OnceLock<u64>,
@@ -36,9 +36,9 @@ impl Forge {
         repository_url: &str,
         token: Option<&str>,
     ) -> Result<Self, ForgeError> {
-        let api = parse_api(api)?;
+        let api = parse_api_url(api)?;
         Ok(Self {
-            repository: repository_path(kind, &api, repository_url)?,
+            repository_path: repository_path(kind, &api, repository_url)?,
             api: ApiClient::new(kind, api, token)?,
             pages: PageReader::default(),
             token_user_id: OnceLock::new(),
@@ -46,14 +46,14 @@ impl Forge {
     }
 
     /// Returns every open pull request that has a head commit, by ascending number.
-    pub async fn open_pull_requests(&self) -> Result<Vec<PullRequest>, ForgeError> {
+    pub async fn list_open_pull_requests(&self) -> Result<Vec<PullRequest>, ForgeError> {
         let error = match self.list_pull_requests().await {
             Err(error) if self.api.kind == ForgeKind::Gitea && error.has_status(404) => error,
             result => return result,
         };
 
         // Gitea also answers 404 for a repository that cannot have pull requests.
-        let repository = self.api.get::<Value>("read the repository", &self.repository).await;
+        let repository = self.api.get::<Value>("read the repository", &self.repository_path).await;
         let Ok(repository) = repository else { return Err(error) };
         if repository["empty"] == true
             || repository["mirror"] == true
@@ -75,7 +75,7 @@ impl Forge {
             ForgeKind::GitLab => "merge_requests?state=opened&order_by=created_at&sort=asc",
             ForgeKind::Gitea => "pulls?state=open&sort=oldest",
         };
-        let path = format!("{}/{list_query}", self.repository);
+        let path = format!("{}/{list_query}", self.repository_path);
 
         Ok(if kind == ForgeKind::GitLab {
             let merge_requests: Vec<MergeRequestJson> =
@@ -98,9 +98,9 @@ impl Forge {
         let kind = self.api.kind;
         let name = encode_segment(&comment.author);
         let path = if kind == ForgeKind::GitLab {
-            format!("{}/members/all/{}", self.repository, comment.author_id)
+            format!("{}/members/all/{}", self.repository_path, comment.author_id)
         } else {
-            format!("{}/collaborators/{name}/permission", self.repository)
+            format!("{}/collaborators/{name}/permission", self.repository_path)
         };
 
         match self.api.get::<Value>(&format!("read the permissions of {name}"), &path).await {
@@ -128,10 +128,10 @@ impl Forge {
         }
 
         let operation = "check for a deletion";
-        let path = format!("{}/{object}", self.repository);
+        let path = format!("{}/{object}", self.repository_path);
         let lookup = self.api.get::<Value>(operation, &path).await;
         if lookup.is_err_and(|error| error.has_status(404))
-            && self.api.get::<Value>(operation, &self.repository).await.is_ok()
+            && self.api.get::<Value>(operation, &self.repository_path).await.is_ok()
         {
             let remedy = "none is needed if the commit or the pull request was deleted";
             return error.permanent_if(true).with_remedy(remedy);
@@ -144,7 +144,7 @@ impl fmt::Debug for Forge {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Forge")
             .field("kind", &self.api.kind)
-            .field("repository", &self.repository)
+            .field("repository", &self.repository_path)
             .finish_non_exhaustive()
     }
 }

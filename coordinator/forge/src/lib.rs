@@ -18,7 +18,7 @@ mod wire;
 
 pub use error::ForgeError;
 pub use forge::Forge;
-pub use location::{default_api, guess_forge};
+pub use location::{default_api_url, guess_forge};
 pub use model::{Comment, CommitStatus, ForgeKind, PullRequest, StatusState};
-pub use notify::{escape_slack, send_signed, send_slack};
+pub use notify::{escape_slack, send_signed_webhook, send_slack};
 pub use signature::{WebhookError, verify_webhook};

@@ -19,7 +19,7 @@ pub fn guess_forge(url: &str) -> Option<ForgeKind> {
 }
 
 /// Returns the usual API URL for the repository at `url`. For SSH, it assumes HTTPS on port 443.
-pub fn default_api(kind: ForgeKind, url: &str) -> Result<String, ForgeError> {
+pub fn default_api_url(kind: ForgeKind, url: &str) -> Result<String, ForgeError> {
     let CloneUrl { host, http_origin, segments } = CloneUrl::parse(url)?;
     let origin = http_origin.unwrap_or_else(|| format!("https://{host}"));
 
@@ -40,7 +40,7 @@ pub fn default_api(kind: ForgeKind, url: &str) -> Result<String, ForgeError> {
 }
 
 /// Parses the base URL of an API.
-pub(crate) fn parse_api(api: &str) -> Result<Url, ForgeError> {
+pub(crate) fn parse_api_url(api: &str) -> Result<Url, ForgeError> {
     let is_valid = |url: &Url| {
         matches!(url.scheme(), "http" | "https")
             && url.username().is_empty()
@@ -127,7 +127,7 @@ mod tests {
     use crate::model::ForgeKind::{GitHub, GitLab, Gitea};
 
     fn endpoint(kind: ForgeKind, api: &str, url: &str) -> String {
-        format!("{api}/{}", repository_path(kind, &parse_api(api).unwrap(), url).unwrap())
+        format!("{api}/{}", repository_path(kind, &parse_api_url(api).unwrap(), url).unwrap())
     }
 
     #[test]
@@ -143,7 +143,7 @@ mod tests {
             (Gitea, "http://h.test:3000/git/o/r.git", "http://h.test:3000/git/api/v1/repos/o/r"),
             (Gitea, "git@[::1]:o/r.git", "https://[::1]/api/v1/repos/o/r"),
         ] {
-            assert_eq!(endpoint(kind, &default_api(kind, url).unwrap(), url), expected);
+            assert_eq!(endpoint(kind, &default_api_url(kind, url).unwrap(), url), expected);
         }
     }
 
@@ -166,8 +166,8 @@ mod tests {
     #[test]
     fn invalid_urls_are_refused_without_being_quoted() {
         for url in ["", ":", "/a/b:c/d", "file:///a/b", "https://u:hunter2@h.test/r", "é]:"] {
-            assert!(!default_api(Gitea, url).unwrap_err().to_string().contains("hunter2"));
+            assert!(!default_api_url(Gitea, url).unwrap_err().to_string().contains("hunter2"));
         }
-        assert!(parse_api("https://u:hunter2@h.test/api/v1").is_err());
+        assert!(parse_api_url("https://u:hunter2@h.test/api/v1").is_err());
     }
 }

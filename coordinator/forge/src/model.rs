@@ -31,16 +31,16 @@ pub struct PullRequest {
     /// The author's user name.
     pub author: String,
     /// The head commit, in hexadecimal.
-    pub head: String,
+    pub head_commit: String,
     /// The base repository's ref for the head: `refs/pull/N/head` or `refs/merge-requests/N/head`.
     pub head_ref: String,
     /// The source branch. For a fork, it is a branch of the fork.
-    pub branch: String,
+    pub source_branch: String,
     /// The target branch.
-    pub base: String,
+    pub target_branch: String,
     /// The fork's owner or project ID. `None` only if the head is known to be a branch of the base
     /// repository.
-    pub fork: Option<String>,
+    pub fork_owner: Option<String>,
     pub draft: bool,
     pub labels: Vec<String>,
 }

@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 use url::Url;
 
 use crate::error::ForgeError;
-use crate::rate_limit::requested_wait;
-use crate::signature::sign_standard;
-use crate::text::quote;
+use crate::rate_limit::rate_limit_wait;
+use crate::signature::standard_webhook_signature;
+use crate::text::redacted_excerpt;
 use crate::transport::{self, HttpResponse, NETWORK_REMEDY};
 
 const OPERATION: &str = "send the notification";
@@ -25,7 +25,7 @@ pub fn escape_slack(text: &str) -> String {
 
 /// Posts `body` with the headers of Standard Webhooks. `key` is `whsec_BASE64` or the raw key.
 /// Keep `id` the same across retries, so that the receiver can drop duplicates.
-pub async fn send_signed(
+pub async fn send_signed_webhook(
     url: &str,
     key: &[u8],
     id: &str,
@@ -33,7 +33,7 @@ pub async fn send_signed(
     body: &Value,
 ) -> Result<(), ForgeError> {
     let body = body.to_string();
-    let signature = sign_standard(key, id, now_s, body.as_bytes());
+    let signature = standard_webhook_signature(key, id, now_s, body.as_bytes());
 
     let mut headers = HeaderMap::new();
     headers.insert("webhook-timestamp", now_s.into());
@@ -56,7 +56,7 @@ async fn post(url: &str, headers: HeaderMap, body: String) -> Result<(), ForgeEr
 
     let response =
         transport::send(Method::POST, url.clone(), headers, Some(body)).await.map_err(|cause| {
-            ForgeError::new(OPERATION, quote(&cause, url.host_str()), NETWORK_REMEDY)
+            ForgeError::new(OPERATION, redacted_excerpt(&cause, url.host_str()), NETWORK_REMEDY)
         })?;
     if response.status.is_success() {
         return Ok(());
@@ -66,7 +66,7 @@ async fn post(url: &str, headers: HeaderMap, body: String) -> Result<(), ForgeEr
     if let Some(code) = error_code(&response, &url) {
         cause = format!("{cause}: {code}");
     }
-    if let Some(wait) = requested_wait(&response) {
+    if let Some(wait) = rate_limit_wait(&response) {
         return Err(ForgeError::rate_limited(OPERATION, cause, wait));
     }
 

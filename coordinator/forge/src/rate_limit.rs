@@ -20,7 +20,7 @@ const WRITE_LIMITS: [(usize, Duration); 2] = [(80, Duration::from_secs(61)), (50
 const WRITE_HISTORY: Duration = Duration::from_secs(3601);
 
 /// Returns how long to wait if this failed response reports a rate limit.
-pub(crate) fn requested_wait(response: &HttpResponse) -> Option<Duration> {
+pub(crate) fn rate_limit_wait(response: &HttpResponse) -> Option<Duration> {
     let header = |name| response.header(name);
     let parse_date =
         |text: &str| Some(DateTimeParser::new().parse_timestamp(text).ok()?.as_second());
@@ -56,11 +56,11 @@ pub(crate) fn requested_wait(response: &HttpResponse) -> Option<Duration> {
 }
 
 /// The rate limit state of one token on one server, shared by the whole process.
-pub(crate) struct TokenBudget {
+pub(crate) struct TokenRateLimiter {
     key: Vec<u8>,
 }
 
-impl TokenBudget {
+impl TokenRateLimiter {
     pub(crate) fn new(api: &Url, token: Option<&str>) -> Self {
         let name = format!("{} {}", api.origin().ascii_serialization(), token.unwrap_or_default());
         Self { key: digest(&SHA256, name.as_bytes()).as_ref().to_vec() }
@@ -129,7 +129,7 @@ mod tests {
             headers: headers.map(|(k, v)| (k.parse().unwrap(), v.parse().unwrap())).collect(),
             body: body.into(),
         };
-        requested_wait(&response).map(|wait| wait.as_secs())
+        rate_limit_wait(&response).map(|wait| wait.as_secs())
     }
 
     #[test]

@@ -53,7 +53,12 @@ pub fn verify_webhook(secret: &[u8], headers: &HeaderMap, body: &[u8]) -> Result
 }
 
 /// Returns the `webhook-signature` header of Standard Webhooks.
-pub(crate) fn sign_standard(secret: &[u8], id: &str, time_s: u64, body: &[u8]) -> String {
+pub(crate) fn standard_webhook_signature(
+    secret: &[u8],
+    id: &str,
+    time_s: u64,
+    body: &[u8],
+) -> String {
     let content = signed_content(id.as_bytes(), time_s.to_string().as_bytes(), body);
     format!("v1,{}", STANDARD.encode(hmac::sign(&standard_key(secret), &content)))
 }
@@ -108,7 +113,8 @@ mod tests {
         let (secret, id) =
             ("whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw", "msg_p5jXN8AQM9LWM0D4loKWxJek");
         let body = r#"{"test": 2432232314}"#;
-        let signature = sign_standard(secret.as_bytes(), id, 1614265330, body.as_bytes());
+        let signature =
+            standard_webhook_signature(secret.as_bytes(), id, 1614265330, body.as_bytes());
         assert_eq!(signature, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
         let list = format!("v1,b2xk v2,other {signature}");
         let headers =

@@ -56,7 +56,7 @@ pub(crate) fn fit_status(kind: ForgeKind, status: &CommitStatus) -> CommitStatus
 }
 
 /// Returns one short line of `text` for an error message, with `secret` removed.
-pub(crate) fn quote(text: &str, secret: Option<&str>) -> String {
+pub(crate) fn redacted_excerpt(text: &str, secret: Option<&str>) -> String {
     let text = secret.map_or_else(|| text.to_owned(), |secret| text.replace(secret, "[redacted]"));
     shorten(one_line(&text).trim(), QUOTE_CHARS_MAX)
 }

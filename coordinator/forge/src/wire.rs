@@ -107,11 +107,11 @@ impl PullRequestJson {
             number: self.number,
             title: self.title,
             author,
-            head: self.head.sha.filter(|sha| is_commit_id(sha))?,
+            head_commit: self.head.sha.filter(|sha| is_commit_id(sha))?,
             head_ref: format!("refs/pull/{}/head", self.number),
-            branch: self.head.name,
-            base: self.base.name,
-            fork,
+            source_branch: self.head.name,
+            target_branch: self.base.name,
+            fork_owner: fork,
             draft: self.draft.unwrap_or(is_wip),
             labels: self.labels.into_iter().flatten().map(|label| label.name).collect(),
         })
@@ -147,7 +147,7 @@ impl MergeRequestJson {
         self.source_project_id != Some(self.target_project_id)
     }
 
-    pub(crate) fn is_open_at(&self, commit: &str) -> bool {
+    pub(crate) fn is_open_with_head(&self, commit: &str) -> bool {
         self.state == "opened" && self.sha.as_deref() == Some(commit)
     }
 
@@ -161,12 +161,12 @@ impl MergeRequestJson {
         Some(PullRequest {
             number: self.iid,
             head_ref: self.head_ref(),
-            fork: self.is_fork().then_some(source),
+            fork_owner: self.is_fork().then_some(source),
             title: self.title,
             author: self.author.unwrap_or_default().into_name(),
-            head: self.sha.filter(|sha| is_commit_id(sha))?,
-            branch: self.source_branch,
-            base: self.target_branch,
+            head_commit: self.sha.filter(|sha| is_commit_id(sha))?,
+            source_branch: self.source_branch,
+            target_branch: self.target_branch,
             draft: self.draft.or(self.work_in_progress).unwrap_or(false),
             labels: self.labels.unwrap_or_default(),
         })
@@ -195,6 +195,6 @@ mod tests {
         });
         let pull: PullRequestJson = serde_json::from_value(pull).unwrap();
         let pull = pull.into_pull_request(ForgeKind::Gitea).unwrap();
-        assert_eq!((pull.draft, pull.fork.as_deref()), (true, Some("guest")));
+        assert_eq!((pull.draft, pull.fork_owner.as_deref()), (true, Some("guest")));
     }
 }

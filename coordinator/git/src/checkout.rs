@@ -12,11 +12,11 @@ use crate::disk::{children, remove};
 #[derive(Debug)]
 pub struct Checkout {
     /// Holds the work tree and git's index files.
-    pub(crate) container: TempDir,
+    pub(crate) temp_dir: TempDir,
     /// A lock on `container`, which tells it from the leftovers of a killed process.
     _lock: File,
     path: PathBuf,
-    pub(crate) lfs_pointers: Vec<PathBuf>,
+    pub(crate) skipped_lfs_pointers: Vec<PathBuf>,
 }
 
 impl Checkout {
@@ -27,8 +27,8 @@ impl Checkout {
 
     /// Returns the LFS pointer files that a clone also leaves as they are, relative to the root.
     /// They have no `filter=lfs` attribute, or `.lfsconfig` excludes them from fetching.
-    pub fn lfs_pointers(&self) -> &[PathBuf] {
-        &self.lfs_pointers
+    pub fn skipped_lfs_pointers(&self) -> &[PathBuf] {
+        &self.skipped_lfs_pointers
     }
 
     /// Creates an empty checkout in `parent`, and removes abandoned ones.
@@ -51,6 +51,6 @@ impl Checkout {
 
         let path = container.path().join("tree");
         fs_err::create_dir(&path)?;
-        Ok(Self { container, _lock: lock, path, lfs_pointers: Vec::new() })
+        Ok(Self { temp_dir: container, _lock: lock, path, skipped_lfs_pointers: Vec::new() })
     }
 }

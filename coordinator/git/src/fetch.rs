@@ -77,12 +77,12 @@ impl Fetcher<'_> {
         ref_commits: &[(String, String)],
         any_commit: &str,
     ) -> Result<(), GitError> {
-        self.repository.prepare(any_commit).await?;
+        self.repository.create_or_repair(any_commit).await?;
         let commits: Vec<&str> = ref_commits.iter().map(|(_, commit)| commit.as_str()).collect();
         let present_commits = self.repository.present_commits(&commits).await?;
         let (present_refs, missing_refs): (Vec<_>, Vec<_>) =
             ref_commits.iter().cloned().partition(|(_, commit)| present_commits.contains(commit));
-        self.repository.pin(present_refs).await?;
+        self.repository.write_mirror_refs(present_refs).await?;
 
         let mut names: BTreeSet<String> = missing_refs.into_iter().map(|(name, _)| name).collect();
         let refspec = |name: &String| format!("+{name}:{}\n", mirror_ref(name));
@@ -110,7 +110,7 @@ impl Fetcher<'_> {
 
     /// Fetches a submodule's commit if it is absent, without history if the server allows that.
     pub(crate) async fn fetch_commit(&self, commit: &str) -> Result<(), GitError> {
-        self.repository.prepare(commit).await?;
+        self.repository.create_or_repair(commit).await?;
         if self.has_commit(commit).await? {
             return Ok(());
         }
@@ -147,14 +147,14 @@ impl Fetcher<'_> {
             return Ok(());
         }
 
-        self.repository.prepare(commit).await?;
+        self.repository.create_or_repair(commit).await?;
         let objects = self.repository.dir.join("objects");
         let packs = objects.join("pack");
         let old_packs: BTreeSet<_> = children(&packs).collect();
 
         let build_command = |url: &str| {
             self.repository
-                .git(format!("fetch from {url}"))
+                .git_command(format!("fetch from {url}"))
                 // A pack appears all at once, so a killed fetch leaves no commit without its files.
                 .config("fetch.unpackLimit", "1")
                 .args(["fetch", "--quiet", "--no-tags", "--no-auto-gc", "--no-write-fetch-head"])
@@ -162,7 +162,7 @@ impl Fetcher<'_> {
                 .args(flags)
                 .args(["--", url])
                 .stdin(refspecs.as_str())
-                .limit_growth(&objects, self.bytes_max)
+                .limit_dir_growth(&objects, self.bytes_max)
         };
         let result = self.connector.run(self.url, build_command).await.map(drop);
 

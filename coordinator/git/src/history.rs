@@ -35,13 +35,13 @@ impl BareRepository {
         limit: usize,
     ) -> Result<Vec<Commit>, GitError> {
         let command = self
-            .git(format!("read the commits {range}"))
+            .git_command(format!("read the commits {range}"))
             .args(["log", "-z", "--no-mailmap", "--format=%H%x00%an <%ae>%x00%ct%x00%s%x00%B"])
             .args([format!("--max-count={}", limit.min(i32::MAX as usize))])
             // Ordering walks the whole range, which for a single ID is its whole history.
             .args((ids.len() > 1).then_some("--date-order"))
             .args(["--end-of-options", range, "--"]);
-        let output = self.read(ids, command).await?;
+        let output = self.run_reading_commits(ids, command).await?;
 
         let output = String::from_utf8_lossy(&output);
         let fields: Vec<&str> = output.split('\0').collect();
@@ -57,8 +57,11 @@ impl BareRepository {
     }
 
     pub(crate) async fn merge_base(&self, a: &str, b: &str) -> Result<Option<String>, GitError> {
-        let command = self.git(format!("find the merge base of {a} and {b}"));
-        match self.read(&[a, b], command.args(["merge-base", "--end-of-options", a, b])).await {
+        let command = self.git_command(format!("find the merge base of {a} and {b}"));
+        match self
+            .run_reading_commits(&[a, b], command.args(["merge-base", "--end-of-options", a, b]))
+            .await
+        {
             Ok(output) => Ok(Some(String::from_utf8_lossy(&output).trim().to_owned())),
             Err(GitError { kind: GitErrorKind::NoResult | GitErrorKind::CommitAbsent, .. }) => {
                 Ok(None)
@@ -73,10 +76,10 @@ impl BareRepository {
         new: &str,
     ) -> Result<Vec<String>, GitError> {
         let command = self
-            .git(format!("compare {old} with {new}"))
+            .git_command(format!("compare {old} with {new}"))
             .args(["diff-tree", "-r", "-z", "--name-only", "--no-renames"])
             .args(["--ignore-submodules=none", "--end-of-options", old, new, "--"]);
-        let output = self.read(&[old, new], command).await?;
+        let output = self.run_reading_commits(&[old, new], command).await?;
         Ok(String::from_utf8_lossy(&output).split_terminator('\0').map(str::to_owned).collect())
     }
 
@@ -95,7 +98,9 @@ impl BareRepository {
         }
 
         let list_args = ["ls-tree", "-l", "-z", "--end-of-options", commit, &parts.join("/")];
-        let output = self.read(&[commit], self.git(&operation).args(list_args)).await?;
+        let output = self
+            .run_reading_commits(&[commit], self.git_command(&operation).args(list_args))
+            .await?;
         let Some(entry) = output.strip_suffix(b"\0").and_then(TreeEntry::parse) else {
             return Ok(None);
         };
@@ -106,8 +111,8 @@ impl BareRepository {
                 refuse(GitErrorKind::TooLarge, &cause)
             }
             EntryKind::File => {
-                let command = self.git(&operation).args(["cat-file", "blob", &entry.id]);
-                self.read(&[commit], command.limit_stdout(bytes_max)).await.map(Some)
+                let command = self.git_command(&operation).args(["cat-file", "blob", &entry.id]);
+                self.run_reading_commits(&[commit], command.limit_stdout(bytes_max)).await.map(Some)
             }
             EntryKind::Symlink => refuse(GitErrorKind::Refused, "it is a symlink"),
             EntryKind::Directory | EntryKind::Submodule => {

@@ -30,7 +30,7 @@ impl CheckoutWriter<'_> {
             return Ok(());
         }
 
-        let config = tree.config(&work_tree.repository, ".lfsconfig").await?;
+        let config = tree.read_config_file(&work_tree.repository, ".lfsconfig").await?;
         let pointers = self.select_pointers(work_tree, &config, pointers).await?;
         if pointers.is_empty() {
             return Ok(());
@@ -38,7 +38,8 @@ impl CheckoutWriter<'_> {
 
         // A fork's commit may use only the LFS server that a commit of the repository itself names.
         if let Some(trusted_tree) = work_tree.trusted_tree().await? {
-            let trusted_config = trusted_tree.config(&work_tree.repository, ".lfsconfig").await?;
+            let trusted_config =
+                trusted_tree.read_config_file(&work_tree.repository, ".lfsconfig").await?;
             if configured_server(&trusted_config) != configured_server(&config) {
                 let cause = format!("the LFS server differs from that at {}", trusted_tree.commit);
                 return Err(GitError::new(GitErrorKind::Untrusted, OPERATION, cause));
@@ -82,7 +83,7 @@ impl CheckoutWriter<'_> {
     ) -> Result<Vec<LfsPointer>, GitError> {
         let path_of = |pointer: &LfsPointer| pointer.entry.path.as_os_str().as_bytes().to_vec();
         let command = self
-            .git(work_tree, "read the attributes of LFS files")
+            .git_command(work_tree, "read the attributes of LFS files")
             .args(["check-attr", "--cached", "-z", "--stdin", "filter"])
             .stdin(pointers.iter().map(path_of).collect::<Vec<_>>().join(&0));
         let output = command.run().await?;
@@ -111,7 +112,7 @@ impl CheckoutWriter<'_> {
         }
         let dir = work_tree.dir.strip_prefix(self.checkout.path()).unwrap_or(&work_tree.dir);
         self.checkout
-            .lfs_pointers
+            .skipped_lfs_pointers
             .extend(skipped_pointers.iter().map(|pointer| dir.join(&pointer.entry.path)));
         Ok(selected_pointers)
     }
@@ -126,11 +127,11 @@ impl CheckoutWriter<'_> {
             return Ok(None);
         };
 
-        let file = self.checkout.container.path().join("lfs-patterns");
+        let file = self.checkout.temp_dir.path().join("lfs-patterns");
         let lines: Vec<&str> = patterns.split(',').map(str::trim).collect();
         fs_err::write(&file, lines.join("\n")).map_err(GitError::disk)?;
 
-        let command = self.git(work_tree, "apply the patterns in .lfsconfig").args([
+        let command = self.git_command(work_tree, "apply the patterns in .lfsconfig").args([
             "ls-files",
             "-z",
             "--cached",
@@ -152,7 +153,7 @@ impl CheckoutWriter<'_> {
         let is_api = url.kind == UrlKind::Http && configured_server(config).is_some();
 
         url = self.connector.reachable_url(url);
-        if url.kind == UrlKind::Ssh && !self.connector.has_key_for(&url) {
+        if url.kind == UrlKind::Ssh && !self.connector.has_ssh_key_for(&url) {
             url = url.on_http_server(&format!("https://{}", url.host)).unwrap_or(url);
         }
 
@@ -179,25 +180,26 @@ impl CheckoutWriter<'_> {
         let tree_line = |pointer: &LfsPointer| format!("100644 blob {0}\t{0}\n", pointer.entry.id);
         let lines: String =
             pointers.iter().map(tree_line).collect::<BTreeSet<_>>().into_iter().collect();
-        let tree = work_tree.repository.git(OPERATION).args(["mktree"]).stdin(lines).run().await?;
+        let tree =
+            work_tree.repository.git_command(OPERATION).args(["mktree"]).stdin(lines).run().await?;
         let tree = String::from_utf8_lossy(&tree);
 
         let fetch_command = |token_scope: &str| {
             let mut command = work_tree
                 .repository
-                .git(OPERATION)
+                .git_command(OPERATION)
                 .config("remote.origin.url", &server.to_string())
                 .config("lfs.ssh.autoMultiplex", "false")
                 .config("lfs.transfer.maxRetries", "2")
                 .args([Path::new("-C"), &work_tree.repository.dir])
                 .args(["lfs", "fetch", "origin", tree.trim()])
-                .limit_growth(&work_tree.repository.dir.join(LFS_DIR), self.size.bytes_max);
+                .limit_dir_growth(&work_tree.repository.dir.join(LFS_DIR), self.size.bytes_max);
             if server.kind == UrlKind::Http {
                 command = command
                     .config("lfs.url", &server.to_string())
                     .config("lfs.basicTransfersOnly", "true");
             }
-            self.connector.connect(command, server, Some(token_scope))
+            self.connector.add_remote_access(command, server, Some(token_scope))
         };
 
         // Forges return an Authorization header for each download, and refuse a request with two, so the

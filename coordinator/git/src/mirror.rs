@@ -13,7 +13,7 @@ use crate::history::Commit;
 use crate::names::{check_commit_ids, is_ref_name, mirror_ref};
 use crate::remote::{Connector, Remote};
 use crate::store::BareRepository;
-use crate::submodule::remove_unused_caches;
+use crate::submodule::remove_unused_submodule_caches;
 use crate::work_tree::check_out;
 
 type DirLock = tokio::sync::Mutex<()>;
@@ -165,7 +165,7 @@ impl Mirror {
 
         let _guard = self.lock.lock().await;
         let dir = self.repository.dir.clone();
-        disk_io(move || remove_unused_caches(&dir)).await?;
+        disk_io(move || remove_unused_submodule_caches(&dir)).await?;
 
         let checkout =
             check_out(&connector, &self.repository, commit, trusted_commit, self.limits.bytes_max);
@@ -174,7 +174,7 @@ impl Mirror {
 
     /// Lets garbage collection remove the commits that only the ref `name` reached.
     pub async fn forget_ref(&self, name: &str) {
-        let command = self.repository.git("delete a ref");
+        let command = self.repository.git_command("delete a ref");
         let deletion = command.args(["update-ref", "-d", &mirror_ref(name)]).run();
         if let Err(error) = self.read(&[], deletion).await {
             tracing::debug!(%error, "failed to delete ref from git mirror");

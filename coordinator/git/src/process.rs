@@ -63,9 +63,9 @@ pub(crate) struct GitCommand {
     stdout_bytes_max: u64,
     growth_limit: Option<(PathBuf, u64)>,
     /// Set for a command that contacts a server: the text to redact from its errors.
-    pub(crate) secrets: Option<Vec<String>>,
+    pub(crate) secrets_to_redact: Option<Vec<String>>,
     /// Keeps the SSH key on disk until the command ends.
-    pub(crate) key_file: Option<NamedTempFile>,
+    pub(crate) ssh_key_file: Option<NamedTempFile>,
 }
 
 /// Kills git and its helpers when dropped, unless git has been awaited.
@@ -92,8 +92,8 @@ impl GitCommand {
             stdin: Vec::new(),
             stdout_bytes_max: STDOUT_BYTES_MAX,
             growth_limit: None,
-            secrets: None,
-            key_file: None,
+            secrets_to_redact: None,
+            ssh_key_file: None,
         }
         .config("core.hooksPath", "/dev/null")
     }
@@ -126,7 +126,7 @@ impl GitCommand {
     }
 
     /// Stops the command when it has added more than `bytes_max` to `dir`.
-    pub(crate) fn limit_growth(self, dir: &Path, bytes_max: u64) -> Self {
+    pub(crate) fn limit_dir_growth(self, dir: &Path, bytes_max: u64) -> Self {
         Self { growth_limit: Some((dir.to_owned(), bytes_max)), ..self }
     }
 
@@ -212,8 +212,8 @@ impl GitCommand {
             }
             _ => {
                 let stderr = if stderr.is_empty() { status.to_string() } else { stderr };
-                let stderr = redact(&stderr, self.secrets.as_deref().unwrap_or_default());
-                let is_remote = self.secrets.is_some();
+                let stderr = redact(&stderr, self.secrets_to_redact.as_deref().unwrap_or_default());
+                let is_remote = self.secrets_to_redact.is_some();
                 Err(diagnose(operation, &stderr, is_remote))
             }
         }

@@ -64,7 +64,7 @@ impl Connector {
         self.login.is_some() && url.kind == UrlKind::Http && self.is_repository_server(url)
     }
 
-    pub(crate) fn has_key_for(&self, url: &GitUrl) -> bool {
+    pub(crate) fn has_ssh_key_for(&self, url: &GitUrl) -> bool {
         self.ssh_key.is_some() && url.kind == UrlKind::Ssh && self.is_repository_server(url)
     }
 
@@ -85,7 +85,7 @@ impl Connector {
     pub(crate) fn reachable_url(&self, url: GitUrl) -> GitUrl {
         let needs_key = url.kind == UrlKind::Ssh && self.ssh_key.is_none();
         if needs_key && self.url.kind == UrlKind::Http && url.host == self.url.host {
-            return url.on_http_server(&self.url.prefix).unwrap_or(url);
+            return url.on_http_server(&self.url.server_prefix).unwrap_or(url);
         }
         url
     }
@@ -101,7 +101,7 @@ impl Connector {
         build_command: impl Fn(&str) -> GitCommand,
     ) -> Result<Vec<u8>, GitError> {
         let command = |url: &GitUrl, token_scope| {
-            self.connect(build_command(&url.to_string()), url, token_scope)
+            self.add_remote_access(build_command(&url.to_string()), url, token_scope)
         };
         let (token_for_all_paths, no_token) = (Some(""), None);
         let redirect_error = match command(url, token_for_all_paths)?.run().await {
@@ -132,13 +132,13 @@ impl Connector {
 
     /// Lets `command` contact `url`. If `url` is on the repository's server, requests for paths
     /// under `token_scope` carry the token.
-    pub(crate) fn connect(
+    pub(crate) fn add_remote_access(
         &self,
         mut command: GitCommand,
         url: &GitUrl,
         token_scope: Option<&str>,
     ) -> Result<GitCommand, GitError> {
-        command.secrets = Some(self.secrets());
+        command.secrets_to_redact = Some(self.secrets());
         let protocols = match url.kind {
             UrlKind::Local => "file",
             UrlKind::Ssh => "ssh",
@@ -155,7 +155,7 @@ impl Connector {
             && self.has_token_for(url)
         {
             let encoded = base64::engine::general_purpose::STANDARD.encode(login);
-            let key = format!("http.{}{scope}.extraHeader", url.prefix);
+            let key = format!("http.{}{scope}.extraHeader", url.server_prefix);
             command = command
                 .config(&key, &format!("Authorization: Basic {encoded}"))
                 .config("http.followRedirects", "false");
@@ -171,13 +171,13 @@ impl Connector {
         // Without either option, ssh would offer the keys of the coordinator's user.
         let mut identity = "-o PubkeyAuthentication=no".to_owned();
         if let Some(key) = &self.ssh_key
-            && self.has_key_for(url)
+            && self.has_ssh_key_for(url)
         {
             // The file is created with mode 0600.
             let mut file = tempfile::NamedTempFile::with_prefix("runyard-ssh-")?;
             file.write_all(key.as_bytes())?;
             identity = ssh_path_option("IdentityFile", file.path());
-            command.key_file = Some(file);
+            command.ssh_key_file = Some(file);
         }
 
         let known_hosts = ssh_path_option("UserKnownHostsFile", &self.known_hosts);
@@ -224,8 +224,8 @@ mod tests {
             {
                 assert!(!connector.has_token_for(&url(other)), "{other}");
             }
-            assert!(connector.has_key_for(&url("ssh://git@h.invalid/b")));
-            assert!(!connector.has_key_for(&url("git@other.invalid:a")));
+            assert!(connector.has_ssh_key_for(&url("ssh://git@h.invalid/b")));
+            assert!(!connector.has_ssh_key_for(&url("git@other.invalid:a")));
         }
     }
 

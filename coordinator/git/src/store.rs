@@ -25,12 +25,12 @@ pub(crate) struct BareRepository {
 }
 
 impl BareRepository {
-    pub(crate) fn git(&self, operation: impl Into<String>) -> GitCommand {
+    pub(crate) fn git_command(&self, operation: impl Into<String>) -> GitCommand {
         GitCommand::new(operation).env("GIT_DIR", &self.dir)
     }
 
     /// Creates or repairs the repository, in the object format of `commit`.
-    pub(crate) async fn prepare(&self, commit: &str) -> Result<(), GitError> {
+    pub(crate) async fn create_or_repair(&self, commit: &str) -> Result<(), GitError> {
         let dir = self.dir.clone();
         let is_sha256 = commit.len() == SHA256_DIGITS;
         disk_io(move || {
@@ -53,7 +53,7 @@ impl BareRepository {
             return Ok(BTreeSet::new());
         }
 
-        let command = self.git("look up commits").stdin(ids.join("\n") + "\n");
+        let command = self.git_command("look up commits").stdin(ids.join("\n") + "\n");
         match command.args(["cat-file", "--batch-check=%(objecttype) %(objectname)"]).run().await {
             Ok(output) => Ok(String::from_utf8_lossy(&output)
                 .lines()
@@ -68,7 +68,7 @@ impl BareRepository {
 
     /// Runs a command that reads `commits`. If it fails for an unknown reason although they are
     /// present, the repository is damaged and is cleared.
-    pub(crate) fn read(
+    pub(crate) fn run_reading_commits(
         &self,
         commits: &[&str],
         command: GitCommand,
@@ -96,7 +96,10 @@ impl BareRepository {
     }
 
     /// Points refs at commits that are present, which protects them from garbage collection.
-    pub(crate) async fn pin(&self, refs: Vec<(String, String)>) -> Result<(), GitError> {
+    pub(crate) async fn write_mirror_refs(
+        &self,
+        refs: Vec<(String, String)>,
+    ) -> Result<(), GitError> {
         let dir = self.dir.clone();
         disk_io(move || {
             refs.iter().try_for_each(|(name, commit)| {
@@ -115,7 +118,7 @@ impl BareRepository {
         }
 
         let command = self
-            .git("collect garbage")
+            .git_command("collect garbage")
             .config("gc.autoDetach", "false")
             .config("gc.autoPackLimit", &PACKS_MAX.to_string())
             .config("gc.pruneExpire", "1.day.ago")
@@ -123,7 +126,7 @@ impl BareRepository {
             .config("repack.writeBitmaps", "false")
             .config("pack.threads", "1")
             .config("pack.windowMemory", "64m");
-        self.read(&[], command.args(["gc", "--auto", "--quiet"])).await.map(drop)
+        self.run_reading_commits(&[], command.args(["gc", "--auto", "--quiet"])).await.map(drop)
     }
 }
 

@@ -62,7 +62,7 @@ impl CheckoutWriter<'_> {
         trusted_commit: Option<String>,
     ) -> Result<(), GitError> {
         self.submodule_count += 1;
-        if parent.depth == DEPTH_MAX || self.submodule_count > COUNT_MAX {
+        if parent.submodule_depth == DEPTH_MAX || self.submodule_count > COUNT_MAX {
             let cause = format!("the limit is {COUNT_MAX} submodules, nested {DEPTH_MAX} deep");
             return Err(GitError::new(GitErrorKind::Refused, "check it out", cause));
         }
@@ -78,7 +78,7 @@ impl CheckoutWriter<'_> {
             commit: entry.id.clone(),
             trusted_commit,
             dir: parent.dir.join(&entry.path),
-            depth: parent.depth + 1,
+            submodule_depth: parent.submodule_depth + 1,
         };
 
         let fetcher = Fetcher {
@@ -106,7 +106,7 @@ async fn submodule_urls(
     repository: &BareRepository,
     tree: &CommitTree,
 ) -> Result<BTreeMap<PathBuf, String>, GitError> {
-    let config = tree.config(repository, ".gitmodules").await?;
+    let config = tree.read_config_file(repository, ".gitmodules").await?;
     let urls = config.iter().filter_map(|(key, path)| {
         let name = key.strip_prefix("submodule.")?.strip_suffix(".path")?;
         let setting = |key: &str| config.get(&format!("submodule.{name}.{key}"));
@@ -137,7 +137,7 @@ fn trusted_commit(
 }
 
 /// Removes the caches of submodules that no recent checkout has used.
-pub(crate) fn remove_unused_caches(mirror_dir: &Path) -> std::io::Result<()> {
+pub(crate) fn remove_unused_submodule_caches(mirror_dir: &Path) -> std::io::Result<()> {
     let is_unused = |dir: &PathBuf| {
         let last_used = fs_err::metadata(dir.join("HEAD")).and_then(|head| head.modified());
         last_used

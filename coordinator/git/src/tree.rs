@@ -62,7 +62,9 @@ impl CommitTree {
         let operation = format!("list the files of commit {commit}");
         // With `-t`, a tree that repeats empty directories also reaches the limit on output.
         let args = ["ls-tree", "-r", "-t", "-l", "-z", "--end-of-options", commit];
-        let output = repository.read(&[commit], repository.git(&operation).args(args)).await?;
+        let output = repository
+            .run_reading_commits(&[commit], repository.git_command(&operation).args(args))
+            .await?;
 
         let mut entries = BTreeMap::<PathBuf, TreeEntry>::new();
         for record in output.split(|&byte| byte == 0).filter(|record| !record.is_empty()) {
@@ -90,7 +92,7 @@ impl CommitTree {
     }
 
     /// Reads the file `name`, in git's configuration format, without following its includes.
-    pub(crate) async fn config(
+    pub(crate) async fn read_config_file(
         &self,
         repository: &BareRepository,
         name: &str,
@@ -103,7 +105,9 @@ impl CommitTree {
         }
 
         let args = ["config", "--no-includes", "-z", "--list", "--blob", &entry.id];
-        let output = repository.read(&[&self.commit], repository.git(operation).args(args)).await?;
+        let output = repository
+            .run_reading_commits(&[&self.commit], repository.git_command(operation).args(args))
+            .await?;
         let output = String::from_utf8_lossy(&output);
         let pairs = output.split('\0').filter_map(|pair| pair.split_once('\n'));
         Ok(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect())

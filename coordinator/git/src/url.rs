@@ -25,7 +25,7 @@ pub fn check_url(url: &str) -> Result<UrlKind, GitError> {
 pub(crate) struct GitUrl {
     pub(crate) kind: UrlKind,
     /// Everything before the path, such as `https://host:3000` or `git@host:`.
-    pub(crate) prefix: String,
+    pub(crate) server_prefix: String,
     pub(crate) path: String,
     /// In lowercase, and empty for a local repository.
     pub(crate) host: String,
@@ -80,7 +80,7 @@ impl GitUrl {
             }
         };
         let prefix = url[..url.len() - path.len()].to_owned();
-        Ok(Self { kind, prefix, path: path.to_owned(), host, port })
+        Ok(Self { kind, server_prefix: prefix, path: path.to_owned(), host, port })
     }
 
     /// Resolves a URL from `.gitmodules`, which may be relative to this one.
@@ -98,9 +98,9 @@ impl GitUrl {
             }
         }
 
-        let is_scp_relative = self.prefix.ends_with(':') && !self.path.starts_with('/');
+        let is_scp_relative = self.server_prefix.ends_with(':') && !self.path.starts_with('/');
         let root = if is_scp_relative { "" } else { "/" };
-        Self::parse(&format!("{}{root}{}", self.prefix, parts.join("/")))
+        Self::parse(&format!("{}{root}{}", self.server_prefix, parts.join("/")))
     }
 
     /// Parses a URL from a commit, which must not name the coordinator's disk. Drops the user name
@@ -120,7 +120,7 @@ impl GitUrl {
     }
 
     pub(crate) fn is_https(&self) -> bool {
-        self.prefix.starts_with("https://")
+        self.server_prefix.starts_with("https://")
     }
 
     /// Returns the same path on the HTTP server at `prefix`.
@@ -137,7 +137,7 @@ impl GitUrl {
 
 impl fmt::Display for GitUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.prefix, self.path)
+        write!(f, "{}{}", self.server_prefix, self.path)
     }
 }
 

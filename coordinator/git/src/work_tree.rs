@@ -21,7 +21,7 @@ pub(crate) struct WorkTree {
     pub(crate) trusted_commit: Option<String>,
     pub(crate) dir: PathBuf,
     /// The number of repositories above this one.
-    pub(crate) depth: usize,
+    pub(crate) submodule_depth: usize,
 }
 
 /// The state of one checkout in progress.
@@ -48,7 +48,7 @@ pub(crate) async fn check_out(
         commit: commit.to_owned(),
         trusted_commit: trusted_commit.map(str::to_owned),
         dir: checkout.path().to_owned(),
-        depth: 0,
+        submodule_depth: 0,
     };
 
     let size = CheckoutSize::new(bytes_max);
@@ -77,10 +77,10 @@ impl CheckoutWriter<'_> {
             // Git converts line endings as a clone does. No filter is configured, so none runs.
             // Attributes such as `ident` can make files larger than their blobs.
             let command = self
-                .git(work_tree, format!("check out commit {}", work_tree.commit))
+                .git_command(work_tree, format!("check out commit {}", work_tree.commit))
                 .args(["read-tree", "--reset", "-u", "--no-recurse-submodules", &work_tree.commit])
-                .limit_growth(&dir, self.size.bytes_max);
-            work_tree.repository.read(&[&work_tree.commit], command).await?;
+                .limit_dir_growth(&dir, self.size.bytes_max);
+            work_tree.repository.run_reading_commits(&[&work_tree.commit], command).await?;
 
             self.write_lfs_files(work_tree, &tree).await?;
             self.write_submodules(work_tree, &tree).await
@@ -88,17 +88,21 @@ impl CheckoutWriter<'_> {
     }
 
     /// Starts a command that uses the files and the index of `work_tree`.
-    pub(crate) fn git(&self, work_tree: &WorkTree, operation: impl Into<String>) -> GitCommand {
+    pub(crate) fn git_command(
+        &self,
+        work_tree: &WorkTree,
+        operation: impl Into<String>,
+    ) -> GitCommand {
         work_tree
             .repository
-            .git(operation)
+            .git_command(operation)
             .env("GIT_WORK_TREE", &work_tree.dir)
             .env("GIT_INDEX_FILE", self.index_file(work_tree))
             .args([Path::new("-C"), &work_tree.dir])
     }
 
     fn index_file(&self, work_tree: &WorkTree) -> PathBuf {
-        self.checkout.container.path().join(format!("index-{}", work_tree.depth))
+        self.checkout.temp_dir.path().join(format!("index-{}", work_tree.submodule_depth))
     }
 }
 

@@ -117,7 +117,7 @@ async fn index_events(
 fn pause_max(result: Result<Result<(), ReadModelError>, BlockingError>) -> Option<Duration> {
     match result {
         Ok(Ok(())) => None,
-        Ok(Err(ReadModelError::Full)) => Some(DISK_FULL_RETRY_MAX),
+        Ok(Err(ReadModelError::DiskFull)) => Some(DISK_FULL_RETRY_MAX),
         Ok(Err(_)) | Err(_) => Some(RETRY_MAX),
     }
 }

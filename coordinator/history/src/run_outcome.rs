@@ -44,7 +44,7 @@ pub fn is_overtaken(task: &Task) -> bool {
 
 /// Returns the stages whose failure makes the run fail.
 pub(crate) fn failed_stages(run: &Run) -> impl Iterator<Item = &StageName> {
-    let required_stages = run.stages.iter().filter(|(_, stage)| !stage.auxiliary);
+    let required_stages = run.stages.iter().filter(|(_, stage)| !stage.is_added_by_gate);
     required_stages.filter(|(_, stage)| stage.failed + stage.error > 0).map(|(name, _)| name)
 }
 

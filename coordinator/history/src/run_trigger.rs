@@ -6,11 +6,11 @@ use runyard_state::entity::{Approval, GroupName, Run, RunHold};
 
 /// Returns the event that started the run, or `None` for a run started by hand.
 pub(crate) fn trigger_view(run: &Run) -> Option<v1::Trigger> {
-    let data_trigger = run.policy.firing.as_ref().map(|firing| v1::Trigger {
+    let data_trigger = run.policy.data_firing.as_ref().map(|firing| v1::Trigger {
         kind: firing.data.kind().to_owned(),
         data: firing.data.to_string(),
         data_version: firing.version,
-        causes: firing.causes.iter().map(ToString::to_string).collect(),
+        causes: firing.causing_pipelines.iter().map(ToString::to_string).collect(),
         ..Default::default()
     });
     let Some(trigger) = &run.policy.trigger else { return data_trigger };

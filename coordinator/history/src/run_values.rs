@@ -101,7 +101,7 @@ pub fn representative_tasks<'a>(
     let stage_representatives = |tasks: &[&'a Task]| {
         let first = tasks.first()?;
         let Parent::Stage { stage, .. } = &first.key.parent else { return None };
-        if run.stages.get(stage)?.auxiliary {
+        if run.stages.get(stage)?.is_added_by_gate {
             return None;
         }
 
@@ -146,7 +146,7 @@ pub struct RunValues {
     pub metrics: ValuesByName<f64>,
     /// The tasks whose MLflow parameters belong here: the name of each, and the task that ran.
     #[serde(rename = "sources")]
-    pub sources: Vec<(String, TaskKey)>,
+    pub mlflow_param_sources: Vec<(String, TaskKey)>,
 }
 
 impl RunValues {
@@ -156,13 +156,13 @@ impl RunValues {
         let sole_tasks = || stages.iter().filter(|tasks| tasks.len() == 1).flatten();
         for (name, value) in run.into_iter().flat_map(|run| &run.params) {
             // A trial's value replaces the parameter's default.
-            if sole_tasks().all(|named_task| named_task.task.values_in.get(name).is_none()) {
+            if sole_tasks().all(|named_task| named_task.task.param_values.get(name).is_none()) {
                 values.params.insert("", name, value.clone());
             }
         }
 
         for named_task in sole_tasks() {
-            for (name, value) in named_task.task.values_in.iter() {
+            for (name, value) in named_task.task.param_values.iter() {
                 values.params.insert(&named_task.name, name, value.to_owned());
             }
         }
@@ -172,7 +172,9 @@ impl RunValues {
                 named_task.task.attempts.first().map(|_| named_task.task.key.clone());
             let source =
                 producing_attempt(named_task.task).map(|attempt| attempt.task).or(key_if_started);
-            values.sources.extend(source.map(|source| (named_task.name.clone(), source)));
+            values
+                .mlflow_param_sources
+                .extend(source.map(|source| (named_task.name.clone(), source)));
         }
         values
     }

@@ -50,7 +50,7 @@ impl ResultCode {
     pub fn of(run: &Run) -> Self {
         Self {
             snapshot: run.code_root,
-            is_released: run.policy.release().is_some(),
+            is_released: run.policy.release_trigger().is_some(),
             branch: run.git.branch.clone(),
             clean_commit: if run.git.dirty { String::new() } else { run.git.commit.clone() },
         }

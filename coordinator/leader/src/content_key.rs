@@ -40,8 +40,11 @@ impl CacheKeyInputs {
             return None;
         };
         let component = self.0.get(&format!("input {}", input.name))?;
-        let fingerprint =
-            component.strip_prefix(&mount_value_prefix(path, *by_content, &input.at))?;
+        let fingerprint = component.strip_prefix(&mount_value_prefix(
+            path,
+            *by_content,
+            &input.workspace_path,
+        ))?;
         Digest::parse(fingerprint).ok()
     }
 
@@ -265,11 +268,11 @@ pub fn components(
                 components.insert(git_component(requirement), commit.clone());
                 continue;
             }
-            ResolvedSource::Tree(root) => format!("{root} at {:?}", input.at),
+            ResolvedSource::Tree(root) => format!("{root} at {:?}", input.workspace_path),
             ResolvedSource::Mount { path, digest: by_content, fingerprint } => {
                 let fingerprint = fingerprint
                     .map_or_else(|| UNKNOWN_FINGERPRINT.to_owned(), |digest| digest.to_string());
-                mount_value_prefix(path, *by_content, &input.at) + &fingerprint
+                mount_value_prefix(path, *by_content, &input.workspace_path) + &fingerprint
             }
         };
 
@@ -364,10 +367,10 @@ mod tests {
         let run = run.expect("it is there");
         let input = |(at, source)| ResolvedInput {
             name: "data".into(),
-            from: "many.rows".into(),
+            declared_source: "many.rows".into(),
             source,
-            at: Some(format!("data/n={at}")),
-            folder: None,
+            workspace_path: Some(format!("data/n={at}")),
+            matrix_dir: None,
             arch: None,
         };
         let inputs: Vec<_> = sources.into_iter().enumerate().map(input).collect();
@@ -403,10 +406,10 @@ mod tests {
 
         let input = |digest| ResolvedInput {
             name: "data".into(),
-            from: "mount:/data".into(),
+            declared_source: "mount:/data".into(),
             source: ResolvedSource::Mount { path: "/data".into(), digest, fingerprint: None },
-            at: Some("data/n=0".into()),
-            folder: None,
+            workspace_path: Some("data/n=0".into()),
+            matrix_dir: None,
             arch: None,
         };
         assert_eq!(before.mount_fingerprint(&input(false)), Some(Digest::of(b"x")));

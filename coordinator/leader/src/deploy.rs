@@ -44,7 +44,7 @@ pub fn deployment_commands(
 ) -> (Vec<Command>, Option<u64>) {
     let mut commands = Vec::new();
     let mut next_check_ms = None;
-    for key in state.active.iter() {
+    for key in state.active_tasks.iter() {
         match unless_unavailable(|| deploy_stage_command(read_text, snapshots, state, key)) {
             Some(command) => commands.extend(command),
             None => next_check_ms = Some(STORE_RETRY_MS),
@@ -56,8 +56,9 @@ pub fn deployment_commands(
         for revision in deployment.live_revisions() {
             let (command, wait_ms) = next_command(soft_state, now.0, state, deployment, revision);
             commands.extend(command);
-            commands.extend(readiness::passed_checks(soft_state, state, deployment, revision));
-            commands.extend(autoscale::scale(soft_state, now, state, deployment, revision));
+            commands
+                .extend(readiness::passed_check_commands(soft_state, state, deployment, revision));
+            commands.extend(autoscale::scale_command(soft_state, now, state, deployment, revision));
             next_check_ms = match (next_check_ms, wait_ms) {
                 (Some(a), Some(b)) => Some(std::cmp::min::<u64>(a, b)),
                 (a, b) => a.or(b),
@@ -66,10 +67,10 @@ pub fn deployment_commands(
     }
 
     if !state.deployments.is_empty()
-        && !state.queued.is_empty()
+        && !state.queued_tasks.is_empty()
         && soft_state.is_due("deployment capacity check", CAPACITY_CHECK_INTERVAL)
     {
-        commands.extend(capacity::free_capacity(soft_state, state, now));
+        commands.extend(capacity::free_capacity_command(soft_state, state, now));
     }
     (commands, next_check_ms)
 }
@@ -84,7 +85,7 @@ fn follow_alias_command(state: &State, deployment: &Deployment) -> Option<Comman
         return None;
     }
 
-    let alias_move = state.move_to_follow(deployment)?;
+    let alias_move = state.alias_move_to_follow(deployment)?;
     let serving = deployment.revision(deployment.serving?)?;
     let version =
         state.model(&deployment.project, &serving.spec.model)?.version(alias_move.version)?;
@@ -247,8 +248,8 @@ fn revision_spec(
         ready_within: deploy.ready.within,
         warm_up,
         canary_permille: deploy.canary.map_or(1000, |canary| u32::from(canary.weight_permille)),
-        hold: deploy.canary.map(|canary| canary.hold).unwrap_or_default(),
-        drain: deploy.drain,
+        canary_hold: deploy.canary.map(|canary| canary.hold).unwrap_or_default(),
+        drain_timeout: deploy.drain,
         keep_warm: deploy.keep_warm,
         protocol: deploy.protocol,
         options: deploy.options.clone(),

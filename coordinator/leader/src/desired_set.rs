@@ -59,7 +59,7 @@ pub(crate) fn desired_set(
         }
         set.workers.extend(desired_worker(state, task, attempt, key));
     }
-    old_agents::allow_links(state, &mut set);
+    old_agents::allow_symlinks(state, &mut set);
 
     for (key, stop) in &node.orphans {
         let Some(stop) = stop else { continue };
@@ -172,7 +172,7 @@ fn desired_worker(
 
 /// Returns the worker's part of its device, and the device memory that it may use.
 fn gpu_share(state: &State, task: &Task, worker: &Worker) -> Option<wire::GpuShare> {
-    let (thousandths, share) = worker.share.zip(task.resources.gpu.share)?;
+    let (thousandths, share) = worker.gpu_share.zip(task.resources.gpu.share)?;
     let mut devices = state.nodes.get(&worker.node).into_iter().flat_map(|node| &node.devices);
     let device = devices.find(|device| worker.devices.contains(&device.uuid));
     let memory = share.memory_of(device.map(|device| device.memory).unwrap_or_default());
@@ -243,8 +243,8 @@ fn stage_spec(
         .filter_map(|input| {
             let mut message = wire::Input {
                 name: input.name.clone(),
-                at: input.at.clone().unwrap_or_default(),
-                folder: input.folder.clone().unwrap_or_default(),
+                at: input.workspace_path.clone().unwrap_or_default(),
+                folder: input.matrix_dir.clone().unwrap_or_default(),
                 include: stage_spec::include_patterns(stage, &input.name).to_vec(),
                 hub: preparation::hub_snapshot(stage, task, &input.name),
                 ..Default::default()
@@ -254,8 +254,8 @@ fn stage_spec(
                 ResolvedSource::Mount { path, digest: by_content, fingerprint } => {
                     message.mount.clone_from(path);
                     message.mount_content = *by_content;
-                    if input.from.starts_with("dataset://") {
-                        message.version.clone_from(&input.from);
+                    if input.declared_source.starts_with("dataset://") {
+                        message.version.clone_from(&input.declared_source);
                     }
                     message.mount_digest =
                         fingerprint.map_or_else(String::new, |fingerprint| fingerprint.to_string());
@@ -332,7 +332,8 @@ fn checkpoints(
 
     let worker = attempt.workers.get(key.rank as usize);
     let has_started = worker.is_some_and(|worker| worker.phase >= WorkerPhase::Running);
-    let resume_from = attempt.progress.as_ref().and_then(|progress| progress.from.as_ref());
+    let resume_from =
+        attempt.checkpoints.as_ref().and_then(|progress| progress.resumed_from.as_ref());
     if !has_started && let Some(checkpoint) = resume_from.and_then(|id| task.checkpoint(id)) {
         message.step.clone_from(&checkpoint.step);
         // A checkpoint has one tree per rank. The agent expects this worker's own last.
@@ -360,7 +361,7 @@ fn replica_spec(
         port,
         command,
         secrets,
-        drain,
+        drain_timeout: drain,
         ..
     } = &revision.spec;
 
@@ -420,7 +421,7 @@ mod tests {
         for (name, address) in [(&first, "10.1.0.1"), (&second, "10.1.0.2")] {
             env.node(name.as_str(), &[]);
             let mut node = Node::clone(&env.state.nodes[name]);
-            node.reach.networks.insert("ib0".into(), address.into());
+            node.reachability.networks.insert("ib0".into(), address.into());
             env.state.nodes.insert_mut(name.clone(), Arc::new(node));
         }
         env.submit(GANG);

@@ -43,7 +43,7 @@ impl TaskEnv<'_> {
     /// parameter of this name, or else the empty string.
     fn trial_value(&self, trial: &Task, name: &str) -> Value {
         let sampled_value =
-            trial.values_in.get(name).map(|text| Value::from(&ParamValue::of_trial(text)));
+            trial.param_values.get(name).map(|text| Value::from(&ParamValue::of_trial(text)));
         let run_param = || self.run_value(&Reference::Param(name.to_owned()));
         sampled_value.or_else(run_param).unwrap_or_else(|| Value::String(String::new()))
     }
@@ -68,7 +68,7 @@ impl Env for TaskEnv<'_> {
                 Some(Value::Float(self.first_task(stage)?.sweep()?.best?.value))
             }
             Reference::Matrix(axis) => {
-                self.task.values_in.get(axis).map(|value| Value::String(value.into()))
+                self.task.param_values.get(axis).map(|value| Value::String(value.into()))
             }
             Reference::Metric { stage, name } => {
                 self.first_task(stage)?.result.metrics.get(name).copied().map(Value::Float)

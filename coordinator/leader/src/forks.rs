@@ -80,7 +80,10 @@ mod tests {
         env.queue("p-3/a", Vec::new());
         let (live, now) = (LeaderSoftState::new(), env.state.clock.elapsed);
         let placed = |cache_scopes| {
-            let can = AgentCapabilities { cache_scopes, ..AgentCapabilities::default() };
+            let can = AgentCapabilities {
+                supports_cache_scopes: cache_scopes,
+                ..AgentCapabilities::default()
+            };
             live.open_session(&node, mpsc::channel(1).0, can);
             let commands = place_queued_tasks(&live, &env.state, now).0.into_iter().flatten();
             let placements = commands.flat_map(|command| match command {

@@ -61,7 +61,7 @@ pub fn unpinned_in_snapshot(
     files: &[CodeFile],
     stage: &Stage,
 ) -> Result<BTreeSet<String>, String> {
-    let source = store.source(project);
+    let source = store.chunk_source(project);
     let mut read_error = None;
     let mut bytes_left = BYTES_MAX;
     let paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).collect();

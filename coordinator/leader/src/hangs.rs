@@ -54,7 +54,7 @@ pub fn stalled_workers(
 }
 
 /// Returns the command that records the hang, unless it ended while the evidence was collected.
-pub fn conclude(
+pub fn record_hang_command(
     soft_state: &LeaderSoftState,
     state: &State,
     key: &AttemptKey,
@@ -78,7 +78,7 @@ pub fn conclude(
 }
 
 /// Returns the commands that clear the warnings of attempts that make progress again.
-pub fn clear_resumed(soft_state: &LeaderSoftState, state: &State) -> Vec<Command> {
+pub fn clear_hang_commands(soft_state: &LeaderSoftState, state: &State) -> Vec<Command> {
     let has_resumed = |key: &&AttemptKey| {
         let hung =
             watched_attempt(state, key).filter(|(_, attempt)| attempt.ongoing_hang().is_some());
@@ -91,7 +91,7 @@ pub fn clear_resumed(soft_state: &LeaderSoftState, state: &State) -> Vec<Command
                 report.phase() == Phase::Running && report.progress() == Progress::Advancing
             })
     };
-    state.unsettled.iter().filter(has_resumed).cloned().map(Command::ClearHang).collect()
+    state.unsettled_attempts.iter().filter(has_resumed).cloned().map(Command::ClearHang).collect()
 }
 
 /// Returns a running attempt with its stage, if the stage is watched.

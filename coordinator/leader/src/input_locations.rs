@@ -105,7 +105,14 @@ mod tests {
             let (name, from, source) = ("data".into(), "b.rows".into(), ResolvedSource::Tree(root));
             env.queue(
                 "p-1/a",
-                vec![ResolvedInput { name, from, source, at: None, folder: None, arch: None }],
+                vec![ResolvedInput {
+                    name,
+                    declared_source: from,
+                    source,
+                    workspace_path: None,
+                    matrix_dir: None,
+                    arch: None,
+                }],
             );
             let reported = [(root.to_string(), 1 << 30)].into();
             live.record_large_inputs(&holder.parse().expect("a name"), &reported);

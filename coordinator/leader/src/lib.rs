@@ -64,14 +64,14 @@ pub use push::PushState;
 pub use release::gate_promotion;
 pub use reports::convert::{node_hello, resources_message};
 pub use reports::ingest::{
-    IngestedReports, ingest_reports, record_revision_reports, release_gang_workers,
+    IngestedReports, gang_release_commands, ingest_reports, record_revision_reports,
 };
-pub use reports::orphans::{note_orphans, orphans_update};
+pub use reports::orphans::{record_orphans, set_orphans_command};
 pub use requeue::Requeue;
 pub use resolve::{TaskReadiness, task_readiness, task_variables};
 pub use retention::{ArchiveBatch, RetentionPolicy, next_archive_batch};
 pub use scheduling::placement::place_queued_tasks;
 pub use secrets::delivery::secrets_for_worker;
-pub use secrets::store::set_secret;
+pub use secrets::store::set_secret_command;
 pub use session::check_may_open_session;
 pub use soft_state::{AgentCapabilities, LeaderSoftState};

@@ -14,7 +14,7 @@ use crate::upgrade;
 /// Time after which a node is unreachable if its connection was reset and no new session followed.
 /// Leaves 400 ms to notice and commit the change, so that the node is unreachable within two
 /// seconds.
-pub const RESET_MS: u64 = 1_600;
+pub const UNREACHABLE_AFTER_RESET_MS: u64 = 1_600;
 /// An unreachable node that was last seen within this time is ready again.
 const READY_AGAIN_MS: u64 = 2_000;
 /// Attempts at least this old get a longer timeout before they are declared lost.
@@ -40,7 +40,7 @@ pub fn liveness_commands(
             // sent heartbeats to the previous leader.
             let silence = soft_state.silence(&node.name);
             let silent_ms =
-                silence.map_or_else(|| soft_state.age_ms(), |silence| silence.silent_ms);
+                silence.map_or_else(|| soft_state.leadership_age_ms(), |silence| silence.silent_ms);
             commands.extend(lose_expired_attempts(
                 state,
                 soft_state.timeouts(),
@@ -54,8 +54,8 @@ pub fn liveness_commands(
     commands.extend(maintenance::due_commands(state, now));
     commands.extend(drain::due_evictions(soft_state, state, now));
     commands.extend(stop_timed_out_gangs(state, now));
-    commands.extend(upgrade::advance(soft_state, state, now));
-    commands.extend(gangs::stop_gang_survivors(soft_state, state, now));
+    commands.extend(upgrade::due_commands(soft_state, state, now));
+    commands.extend(gangs::stop_survivors_command(soft_state, state, now));
     commands
 }
 
@@ -63,7 +63,7 @@ pub fn liveness_commands(
 pub fn prune_reports(soft_state: &LeaderSoftState, state: &State) {
     // Keep the reports of an unknown attempt, which may be newer than this view.
     soft_state.retain_worker_reports(|key| {
-        state.unsettled.contains(&key.attempt) || state.attempt(&key.attempt).is_none()
+        state.unsettled_attempts.contains(&key.attempt) || state.attempt(&key.attempt).is_none()
     });
     soft_state.retain_revision_reports(|key| needs_gateway_reports(state, key));
 }
@@ -84,7 +84,7 @@ fn needs_gateway_reports(state: &State, (project, name, number): &RevisionKey) -
 /// Stops gangs whose workers were not all prepared in time, because the prepared workers hold their
 /// devices idle.
 fn stop_timed_out_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = Command> + '_ {
-    state.unsettled.iter().filter_map(move |key| {
+    state.unsettled_attempts.iter().filter_map(move |key| {
         let (_, attempt) = state.attempt(key)?;
         let is_preparing = attempt.outcome.is_none()
             && !attempt.may_start
@@ -115,7 +115,7 @@ pub fn unapplied_reports<'a>(
     state: &'a State,
 ) -> Vec<(&'a NodeName, WorkerKey)> {
     let mut unapplied = Vec::new();
-    for key in state.unsettled.iter() {
+    for key in state.unsettled_attempts.iter() {
         let Some((_, attempt)) = state.attempt(key) else { continue };
         for (rank, worker) in attempt.workers.iter().enumerate() {
             let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
@@ -162,9 +162,11 @@ fn liveness_change(soft_state: &LeaderSoftState, now: DurationMs, node: &Node) -
             let is_silent = match soft_state.silence(&node.name) {
                 Some(silence) => {
                     silence.silent_ms >= timeouts.unreachable_ms()
-                        || silence.reset_ms.is_some_and(|ms| ms >= RESET_MS)
+                        || silence
+                            .disconnected_ms
+                            .is_some_and(|ms| ms >= UNREACHABLE_AFTER_RESET_MS)
                 }
-                None => soft_state.age_ms() >= timeouts.unreachable_ms(),
+                None => soft_state.leadership_age_ms() >= timeouts.unreachable_ms(),
             };
             if is_silent { change_to(Liveness::Unreachable) } else { None }
         }
@@ -197,7 +199,7 @@ fn lose_expired_attempts(
     silent_ms: u64,
 ) -> Vec<Command> {
     let unreachable_ms = unreachable_for(node, timeouts, now);
-    let has_expired = |key: &&WorkerKey| match state.lease_of(&key.attempt.task) {
+    let has_expired = |key: &&WorkerKey| match state.exclusive_lease_of(&key.attempt.task) {
         // This includes finished attempts, whose processes may still be alive. The state alone does
         // not show when the node was last seen: a heartbeat may be acknowledged while the entry
         // that marks the node unreachable is being written.
@@ -207,7 +209,7 @@ fn lose_expired_attempts(
             !is_recorded && unreachable_ms.min(silent_ms) >= lease.0
         }
         None => {
-            !state.replaceable.contains_key(&key.attempt.task)
+            !state.replaceable_tasks.contains_key(&key.attempt.task)
                 && lost_after(state, timeouts, key).is_some_and(|limit| unreachable_ms >= limit)
         }
     };

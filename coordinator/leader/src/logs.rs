@@ -37,7 +37,8 @@ pub fn closable_lost_logs(state: &State, lost: &mut BTreeSet<WorkerKey>) -> Vec<
 pub fn workers_with_incomplete_logs(
     state: &State,
 ) -> impl Iterator<Item = (WorkerKey, &Attempt, &Worker)> {
-    let unsettled = state.unsettled.iter().filter_map(|key| Some((key, state.attempt(key)?.1)));
+    let unsettled =
+        state.unsettled_attempts.iter().filter_map(|key| Some((key, state.attempt(key)?.1)));
     unsettled
         .flat_map(|(key, attempt)| {
             let ranks = attempt.workers.iter().zip(0_u32..);
@@ -84,6 +85,10 @@ pub fn check_seal_request<'a>(
         SealChannel::Metrics => &worker.metrics,
     };
     // Sealing is idempotent: a repeated request returns the current offset.
-    let is_repeated = request.to <= progress.to && (progress.complete || !request.last);
-    Ok(if is_repeated { ControlFlow::Break(progress.to) } else { ControlFlow::Continue(progress) })
+    let is_repeated = request.to <= progress.sealed_to && (progress.complete || !request.last);
+    Ok(if is_repeated {
+        ControlFlow::Break(progress.sealed_to)
+    } else {
+        ControlFlow::Continue(progress)
+    })
 }

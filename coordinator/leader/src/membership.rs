@@ -9,7 +9,7 @@ use runyard_state::{RemovePeer, State};
 pub fn allows_two_voters(state: &State, members: &Members) -> bool {
     let is_leaving = |peer: &Peer| {
         peer.removed
-            || peer.replacement.as_ref().is_some_and(|replacement| replacement.by.is_some())
+            || peer.replacement.as_ref().is_some_and(|replacement| replacement.new_peer.is_some())
     };
     let sole_voter = match members.voters.as_slice() {
         [id] => state.peers.get(id),
@@ -25,7 +25,7 @@ pub fn joined_replacement_peers(state: &State) -> impl Iterator<Item = (u64, Rem
     current_peers.filter_map(|(id, peer)| {
         let replacement = peer.replacement.as_ref()?;
         let principal = replacement.principal.clone();
-        Some((replacement.by?, RemovePeer { peer: *id, principal }))
+        Some((replacement.new_peer?, RemovePeer { peer: *id, principal }))
     })
 }
 

@@ -17,8 +17,8 @@ pub(crate) const PIPELINE_REFUSAL: &str = "echo 'the agent on this node is too o
 pub fn mark_old_agents(soft_state: &LeaderSoftState, fleet: &mut ClusterSnapshot) {
     for (name, capabilities) in soft_state.old_agents() {
         if let Some(node) = fleet.nodes.get_mut(&name) {
-            node.refuses_forks = !capabilities.cache_scopes;
-            node.has_old_agent = !capabilities.new_pipelines;
+            node.refuses_forks = !capabilities.supports_cache_scopes;
+            node.has_old_agent = !capabilities.supports_pipeline_v2;
         }
     }
 }
@@ -28,9 +28,9 @@ pub fn mark_old_agents(soft_state: &LeaderSoftState, fleet: &mut ClusterSnapshot
 pub fn refuse_unstarted_workers(set: &mut wire::DesiredSet, capabilities: AgentCapabilities) {
     let unstarted = set.workers.iter_mut().filter(|worker| !worker.started);
     for spec in unstarted.filter_map(|worker| worker.spec.as_mut()) {
-        let refusal = if !spec.cache_scope.is_empty() && !capabilities.cache_scopes {
+        let refusal = if !spec.cache_scope.is_empty() && !capabilities.supports_cache_scopes {
             FORK_REFUSAL
-        } else if spec.pipeline_version != 0 && !capabilities.new_pipelines {
+        } else if spec.pipeline_version != 0 && !capabilities.supports_pipeline_v2 {
             PIPELINE_REFUSAL
         } else {
             continue;
@@ -56,7 +56,7 @@ pub fn refuse_unstarted_workers(set: &mut wire::DesiredSet, capabilities: AgentC
 /// Removes what an agent of release 0.1.0 would mishandle: it would serve a deployment that requires
 /// API keys to every client, and fail a stage for variables that it does not know.
 pub fn hide_serving_features(set: &mut wire::DesiredSet, capabilities: AgentCapabilities) {
-    if capabilities.new_pipelines {
+    if capabilities.supports_pipeline_v2 {
         return;
     }
 
@@ -71,8 +71,8 @@ pub fn hide_serving_features(set: &mut wire::DesiredSet, capabilities: AgentCapa
 /// Release 0.1.0 rejects such a tree as invalid.
 ///
 /// No stage of a version 2 file runs on such an agent, so these stages always store links.
-pub(crate) fn allow_links(state: &State, set: &mut wire::DesiredSet) {
-    if set.workers.is_empty() || !state.supports_links() {
+pub(crate) fn allow_symlinks(state: &State, set: &mut wire::DesiredSet) {
+    if set.workers.is_empty() || !state.supports_symlinks() {
         return;
     }
 

@@ -64,7 +64,7 @@ impl PushState {
         self.recheck_at_ms = None;
         self.last_inputs = inputs;
         let mut set = desired_set::desired_set(&view.state, view.index, generation, node);
-        if self.drains.withhold(&mut set, soft_state, &view.state, node, now_ms) {
+        if self.drains.withhold_tombstones(&mut set, soft_state, &view.state, node, now_ms) {
             self.recheck_at_ms = Some(now_ms + DRAIN_POLL_MS);
         }
         let omitted = desired_set::limit_to_size(&mut set, &mut self.sent_workers, SET_BYTES_MAX);

@@ -22,7 +22,7 @@ pub(crate) struct ReplicaDrains(BTreeMap<WorkerKey, u64>);
 
 impl ReplicaDrains {
     /// Removes the tombstones of draining replicas from `set`. Returns whether there are any.
-    pub(crate) fn withhold(
+    pub(crate) fn withhold_tombstones(
         &mut self,
         set: &mut DesiredSet,
         soft_state: &LeaderSoftState,
@@ -65,7 +65,7 @@ fn stopping_replica(state: &State, key: &WorkerKey) -> Option<(String, u64)> {
     if attempt.stop.is_none() || !is_running || spec.protocol == Protocol::None {
         return None;
     }
-    Some((routes::replica_address(state, attempt)?, spec.drain.0))
+    Some((routes::replica_address(state, attempt)?, spec.drain_timeout.0))
 }
 
 /// Returns whether a gateway may still have requests on the replica at `address`.
@@ -73,7 +73,7 @@ fn stopping_replica(state: &State, key: &WorkerKey) -> Option<(String, u64)> {
 /// A gateway that is cut off keeps its last routes, so its last report counts until it is lost. A
 /// new leader first lets the gateways report. Those of release 0.1.0 never do.
 fn is_in_use(soft_state: &LeaderSoftState, state: &State, address: &str) -> bool {
-    let is_new_leader = soft_state.age_ms() < RECONNECT_TIMEOUT_MS;
+    let is_new_leader = soft_state.leadership_age_ms() < RECONNECT_TIMEOUT_MS;
     soft_state.with_serving_memory(|memory| {
         routes::gateways(state).any(|node| {
             let in_use = memory.replicas_in_use.get(&node.name);

@@ -73,8 +73,8 @@ pub fn reproducing_run(
         sources().any(|source| matches!(source, Source::File(file) if file == path))
     });
     rerun.pinned.retain(|pinned, _| sources().any(|source| source.to_string() == *pinned));
-    rerun.readers = param_receivers(run, &pipeline);
-    rerun.params.retain(|name, _| rerun.readers.contains_key(name.as_str()));
+    rerun.param_readers = param_receivers(run, &pipeline);
+    rerun.params.retain(|name, _| rerun.param_readers.contains_key(name.as_str()));
     rerun.policy = RunPolicy {
         no_promote: Some(format!("the run reproduces {}", reproduction.version)),
         reproduces: Some(Box::new(reproduction)),
@@ -154,7 +154,7 @@ fn repeat_trials(
     scored_sweeps: &BTreeSet<String>,
 ) -> Option<Vec<OriginalTrial>> {
     let tune = stage.tune.as_mut()?;
-    tune.start_with = trials.iter().map(|task| StartWith::Point(task.point())).collect();
+    tune.start_with = trials.iter().map(|task| StartWith::Point(task.search_point())).collect();
     tune.trials = u32::try_from(trials.len()).ok()?;
     tune.method = TuneMethod::Random;
     if !scored_sweeps.contains(stage.name.as_str()) {

@@ -148,10 +148,10 @@ fn resolve_inputs(
         if let Some((_, root)) = replacement {
             resolved.push(ResolvedInput {
                 name: name.to_string(),
-                from: format!("the model {}", root.short()),
+                declared_source: format!("the model {}", root.short()),
                 source: ResolvedSource::Tree(*root),
-                at: input.at.clone(),
-                folder: None,
+                workspace_path: input.at.clone(),
+                matrix_dir: None,
                 arch: None,
             });
             continue;
@@ -182,10 +182,10 @@ fn resolve_inputs(
                 let parts = parts.map_err(|reason| (Cause::Failure, reason))?;
                 resolved.extend(parts.into_iter().map(|(path, root)| ResolvedInput {
                     name: name.to_string(),
-                    from: input.source.to_string(),
+                    declared_source: input.source.to_string(),
                     source: ResolvedSource::Tree(root),
-                    at: Some(format!("{folder}/{path}")),
-                    folder: Some(folder.clone()),
+                    workspace_path: Some(format!("{folder}/{path}")),
+                    matrix_dir: Some(folder.clone()),
                     arch: None,
                 }));
                 continue;
@@ -232,10 +232,10 @@ fn resolve_inputs(
 
         resolved.push(ResolvedInput {
             name: name.to_string(),
-            from: input.source.to_string(),
+            declared_source: input.source.to_string(),
             source,
-            at: input.at.clone(),
-            folder: None,
+            workspace_path: input.at.clone(),
+            matrix_dir: None,
             arch: None,
         });
     }
@@ -278,10 +278,10 @@ fn resolve_stage_output(
         };
         resolved.push(ResolvedInput {
             name: name.to_owned(),
-            from: format!("{producer}.{output}"),
+            declared_source: format!("{producer}.{output}"),
             source: ResolvedSource::Tree(produced.root),
-            at: target_path,
-            folder,
+            workspace_path: target_path,
+            matrix_dir: folder,
             arch: None,
         });
     }
@@ -347,7 +347,9 @@ mod tests {
             let all = resolve_stage_output(&env.state, run, "rows", &at, &from, &output)
                 .expect("resolved");
             all.into_iter()
-                .map(|input| (input.folder.unwrap_or_default(), input.at.unwrap_or_default()))
+                .map(|input| {
+                    (input.matrix_dir.unwrap_or_default(), input.workspace_path.unwrap_or_default())
+                })
                 .collect::<Vec<_>>()
         };
         let pair = |folder: &str, at: &str| (folder.to_owned(), at.to_owned());

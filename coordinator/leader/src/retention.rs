@@ -52,7 +52,7 @@ impl ArchiveBatch {
 
     /// Returns the command that removes the batch from the state once it has been written.
     pub fn command(&self, written: ArchiveWriteResult) -> ArchiveRuns {
-        let replicas = self.replicas.iter().zip(written.replicas);
+        let replicas = self.replicas.iter().zip(written.replica_offsets);
         ArchiveRuns {
             project: self.project.clone(),
             runs: self.runs.iter().map(|(run, _)| run.name.clone()).collect(),
@@ -102,7 +102,7 @@ pub fn next_archive_batch(
     let has_excess_events =
         state.events.size() >= state.limits.events_kept as usize + policy.events_batch;
     let is_archivable = |event: &&Arc<Event>| {
-        !state.has_archived(event) && !stuck_projects.contains(&event.archive_project())
+        !state.is_event_archived(event) && !stuck_projects.contains(&event.archive_project())
     };
     let mut replicas = replicas::replicas_to_archive(state, stuck_projects);
     let project = match old_runs.first() {

@@ -45,7 +45,7 @@ fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Ro
         .serving
         .or(deployment.stopped_for_capacity)
         .and_then(|number| deployment.revision(number));
-    let keys = deployment.keys.iter().flatten().map(|(name, key)| wire::RouteKey {
+    let keys = deployment.api_keys.iter().flatten().map(|(name, key)| wire::RouteKey {
         name: name.to_string(),
         digest: key.hash.to_string(),
         rate_requests: key.rate.map_or(0, |rate| rate.requests),
@@ -60,11 +60,11 @@ fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Ro
             .map(|revision| route_revision(state, deployment, revision))
             .collect(),
         // The highest revision number that has been rolled back.
-        latch: deployment.latch,
+        latch: deployment.highest_rolled_back,
         // The revision that gets the traffic if the gateway rolls back.
         serving: deployment.fallback().unwrap_or(0),
-        drain_ms: serving.map_or(0, |revision| revision.spec.drain.0),
-        requires_key: deployment.keys.is_some(),
+        drain_ms: serving.map_or(0, |revision| revision.spec.drain_timeout.0),
+        requires_key: deployment.api_keys.is_some(),
         keys: keys.collect(),
         hosts: deployment.hosts().into_iter().cloned().collect(),
         gateways: gateway_count,
@@ -125,7 +125,7 @@ fn replicas(
 ) -> Vec<wire::RouteReplica> {
     state
         .replicas(&deployment.project, &deployment.name, revision.number)
-        .filter(|task| revision.has_passed_check(task))
+        .filter(|task| revision.has_passed_ready_check(task))
         .filter_map(|task| {
             let address = replica_address(state, running_attempt(task)?)?;
             Some(wire::RouteReplica { task: task.key.to_string(), address })

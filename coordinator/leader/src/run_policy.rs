@@ -24,7 +24,7 @@ const GROUP_BYTES_MAX: usize = 1_000;
 pub fn concurrency_groups(submit: &SubmitRun) -> Result<Vec<ConcurrencyGroup>, String> {
     let SubmitRun { pipeline, params, git, policy, .. } = submit;
     let mut groups = Vec::new();
-    if let Some(trigger) = policy.release() {
+    if let Some(trigger) = policy.release_trigger() {
         let name = GroupName::Release(trigger.release_line());
         groups.push(ConcurrencyGroup { name, if_running: IfRunning::Queue });
     }
@@ -71,7 +71,7 @@ fn group_name(
 ///
 /// # Errors
 /// Returns a message with the reason and the remedy.
-pub fn check_not_reserved(
+pub fn check_secret_not_reserved(
     state: &State,
     project: &ProjectName,
     secret: &SecretName,
@@ -95,7 +95,7 @@ pub fn may_get_secret(
     secret: &SecretName,
 ) -> bool {
     match &policy.trigger {
-        Some(trigger) if policy.release().is_none() => {
+        Some(trigger) if policy.release_trigger().is_none() => {
             let repository = state.repository(project, &trigger.repository);
             !policy.is_fork()
                 && repository

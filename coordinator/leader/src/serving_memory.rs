@@ -13,13 +13,13 @@ pub(crate) struct ServingMemory {
     pub(crate) replicas_in_use: BTreeMap<NodeName, BTreeSet<String>>,
     /// For each autoscaled revision, when it last needed each number of replicas, on the elapsed
     /// clock.
-    pub(crate) needed: BTreeMap<RevisionKey, BTreeMap<u32, DurationMs>>,
+    pub(crate) replica_needs: BTreeMap<RevisionKey, BTreeMap<u32, DurationMs>>,
 }
 
 impl ServingMemory {
     /// Records that a revision needs `needed` replicas now, and returns the most that it needed
     /// within `window`. A new leader assumes that the `current` number has just been needed.
-    pub(crate) fn peak_need(
+    pub(crate) fn record_need_and_get_peak(
         &mut self,
         key: RevisionKey,
         current: u32,
@@ -27,7 +27,8 @@ impl ServingMemory {
         now: DurationMs,
         window: DurationMs,
     ) -> u32 {
-        let history = self.needed.entry(key).or_insert_with(|| BTreeMap::from([(current, now)]));
+        let history =
+            self.replica_needs.entry(key).or_insert_with(|| BTreeMap::from([(current, now)]));
         history.retain(|count, needed_at| {
             *count > needed && now.0.saturating_sub(needed_at.0) < window.0
         });
@@ -46,7 +47,7 @@ mod tests {
         let mut memory = ServingMemory::default();
         let times_and_needs = [(0, 0), (1, 5), (5, 3), (10, 0), (11, 0), (15, 0)];
         let peaks = times_and_needs.map(|(now, needed)| {
-            memory.peak_need(key.clone(), 2, needed, DurationMs(now), DurationMs(10))
+            memory.record_need_and_get_peak(key.clone(), 2, needed, DurationMs(now), DurationMs(10))
         });
         assert_eq!(peaks, [2, 5, 5, 5, 3, 0]);
     }

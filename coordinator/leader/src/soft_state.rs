@@ -38,7 +38,7 @@ struct SoftStateInner {
     orphans: BTreeMap<NodeName, BTreeSet<WorkerKey>>,
     /// The projects whose work each node has run during this leadership. Data from that work may
     /// still be in transit.
-    grants: BTreeSet<(NodeName, ProjectName)>,
+    project_grants: BTreeSet<(NodeName, ProjectName)>,
     /// What the last scheduling pass left for the next one.
     queue_memory: QueueMemory,
     input_locations: InputLocations,
@@ -61,7 +61,7 @@ pub struct LeaderSoftState {
     age: LeaderClock,
     timeouts: NodeTimeouts,
     /// A counter that advances with every report, to wake the controllers.
-    pub reports: watch::Sender<u64>,
+    pub report_counter: watch::Sender<u64>,
 }
 
 impl Default for LeaderSoftState {
@@ -80,7 +80,7 @@ impl LeaderSoftState {
     pub fn with_clock(age_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         let age = LeaderClock(Box::new(age_ms));
         let timeouts = NodeTimeouts::DEFAULT;
-        Self { inner: Mutex::default(), age, timeouts, reports: watch::Sender::new(0) }
+        Self { inner: Mutex::default(), age, timeouts, report_counter: watch::Sender::new(0) }
     }
 
     /// Replaces the default liveness timeouts.
@@ -94,7 +94,7 @@ impl LeaderSoftState {
     }
 
     /// Returns how long this coordinator has been the leader.
-    pub fn age_ms(&self) -> u64 {
+    pub fn leadership_age_ms(&self) -> u64 {
         self.age.0()
     }
 
@@ -109,7 +109,7 @@ impl LeaderSoftState {
             inner.orphans.remove(node);
             inner.serving.replicas_in_use.remove(node);
             inner.revisions.retain(|(_, gateway), _| gateway != node);
-            inner.grants.retain(|(owner, _)| owner != node);
+            inner.project_grants.retain(|(owner, _)| owner != node);
         });
     }
 
@@ -137,7 +137,7 @@ impl LeaderSoftState {
     /// Rate-limits an expensive `operation`: returns `true`, and records it as done now, if it has
     /// not run for `interval`.
     pub(crate) fn is_due(&self, operation: &'static str, interval: Duration) -> bool {
-        let now_ms = self.age_ms();
+        let now_ms = self.leadership_age_ms();
         let interval_ms = interval.as_millis() as u64;
         self.with_inner(|inner| {
             let last_run_ms = inner.last_run_ms.get(operation);
@@ -151,7 +151,7 @@ impl LeaderSoftState {
     }
 
     /// Wakes the controllers.
-    pub fn notify(&self) {
-        self.reports.send_modify(|count| *count += 1);
+    pub fn wake_controllers(&self) {
+        self.report_counter.send_modify(|count| *count += 1);
     }
 }

@@ -7,7 +7,7 @@ use runyard_pipeline::{
 };
 use runyard_proto::agent::{RungRule, WorkerSpec};
 use runyard_state::entity::{Attempt, PythonEnvironment, Run, Task};
-use runyard_state::{State, stage_uses_new_features};
+use runyard_state::{State, stage_uses_v4_features};
 use runyard_types::{Name, StageName};
 
 use crate::preparation::credential_names;
@@ -25,7 +25,7 @@ pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String>
         .filter_map(|(name, value)| Some((Name::new(name).ok()?, value.clone())))
         .filter(|(name, _)| {
             mentions_param(stage, name)
-                || run.readers.get(name).is_some_and(|readers| readers.contains(&stage.name))
+                || run.param_readers.get(name).is_some_and(|readers| readers.contains(&stage.name))
                 || run.policy.reproduces.is_none()
                     && !run.pipeline.stages.iter().any(|any_stage| mentions_param(any_stage, name))
         })
@@ -52,13 +52,13 @@ pub fn retain_params_of(
 /// Returns the parameters of a task: those of its stage, overridden by a trial's values.
 pub(crate) fn task_params(run: &Run, stage: &Stage, task: &Task) -> BTreeMap<Name, String> {
     let mut params = visible_params(run, stage);
-    params.extend(task.point());
+    params.extend(task.search_point());
     params
 }
 
 /// Returns a task's matrix axes and their values. A trial has none: its values are parameters.
 pub(crate) fn matrix_values(task: &Task) -> impl Iterator<Item = (&str, &str)> {
-    task.trial().is_none().then(|| task.values_in.iter()).into_iter().flatten()
+    task.trial().is_none().then(|| task.param_values.iter()).into_iter().flatten()
 }
 
 /// Returns the variables with a trial's number and seed. Empty for any other task.
@@ -81,7 +81,8 @@ pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option
 
     let tune = stage.tune.as_ref()?;
     let steps = runyard_tuning::rungs(tune.early_stop.as_ref()?);
-    let is_resumed = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());
+    let is_resumed =
+        attempt.checkpoints.as_ref().is_some_and(|progress| progress.resumed_from.is_some());
     Some(RungRule { metric: tune.metric.name.clone(), steps, is_resumed })
 }
 
@@ -183,7 +184,7 @@ pub(crate) fn pinned_python_environment(stage: &Stage, task: &Task) -> Option<Py
 /// Returns the `pipeline_version` of the stage's workers: 0 if an agent of release 0.1.0 can run
 /// them, and otherwise the file's version.
 pub(crate) fn pipeline_version(run: &Run, stage: &Stage) -> u32 {
-    if stage_uses_new_features(&run.pipeline, stage) { run.pipeline.version } else { 0 }
+    if stage_uses_v4_features(&run.pipeline, stage) { run.pipeline.version } else { 0 }
 }
 
 /// Returns the secrets that a task of `stage` receives.

@@ -15,7 +15,7 @@ mod trial;
 
 pub use advance::{advance_sweep, advance_sweeps};
 pub use origin::earlier_sweep;
-pub use replay::{RememberedTrial, trials_to_remember, with_final_limits};
+pub use replay::{RememberedTrial, trials_to_remember, with_final_sweep_limits};
 pub use runyard_tuning::ConfirmedScore;
 pub use store::SweepStore;
 pub use summary::{BestTrialSummary, SweepSummary, summarize_sweep};

@@ -110,14 +110,18 @@ fn new_features_need_a_finalized_state_and_a_new_agent() {
         let mut old = env.state.clone();
         old.version = 3;
         let uid = Uid::parse("01ARZ3NDEKTSV4RRFFQ69G5FAV").expect("a ULID");
-        let refusal = old.admits(&submission(&text, uid)).expect_err(&text).to_string();
+        let refusal =
+            old.check_version_allows(&submission(&text, uid)).expect_err(&text).to_string();
         assert!(refusal.contains("runyard cluster finalize"), "{refusal}");
 
         env.queue("p-1/a", Vec::new());
         let plan = |new_pipelines| {
             let (live, mut fleet) = (LeaderSoftState::new(), cluster_snapshot(&env.state));
             for name in ["n1", "n2"] {
-                let can = AgentCapabilities { new_pipelines, ..AgentCapabilities::default() };
+                let can = AgentCapabilities {
+                    supports_pipeline_v2: new_pipelines,
+                    ..AgentCapabilities::default()
+                };
                 live.open_session(&node(name), mpsc::channel(1).0, can);
             }
             mark_old_agents(&live, &mut fleet);

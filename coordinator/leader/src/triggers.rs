@@ -58,13 +58,13 @@ pub struct Change<'a> {
     pub paths: Option<&'a [String]>,
     /// The pipeline file. A change to it always counts, or `paths` would let a change to a gate
     /// pass unseen.
-    pub file: &'a str,
+    pub pipeline_file: &'a str,
 }
 
 impl Change<'_> {
     fn matches(&self, patterns: &[String]) -> bool {
         self.paths.is_none_or(|paths| {
-            paths.iter().any(|path| path == self.file) || any_path_matches(patterns, paths)
+            paths.iter().any(|path| path == self.pipeline_file) || any_path_matches(patterns, paths)
         })
     }
 }
@@ -177,7 +177,7 @@ pub enum Firing {
 }
 
 /// Returns the newest firing after `handled_ms`, if one has come. Earlier ones never run.
-pub fn firing(schedule: &Schedule, handled_ms: u64, now_ms: u64) -> Option<Firing> {
+pub fn latest_firing(schedule: &Schedule, handled_ms: u64, now_ms: u64) -> Option<Firing> {
     let due_ms = schedule.last_in(handled_ms, now_ms)?;
     let is_missed =
         now_ms.saturating_sub(due_ms) > MISSED_AFTER_MS && schedule.missed == Missed::Skip;

@@ -20,7 +20,7 @@ const FETCH_TIMEOUT_MS: u64 = 30 * 60_000;
 const HEALTHY_TIMEOUT_MS: u64 = 10 * 60_000;
 
 /// Returns the commands that advance the upgrade in progress.
-pub(crate) fn advance(
+pub(crate) fn due_commands(
     soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
@@ -79,7 +79,7 @@ fn step_for_asked_node(
     }
 
     // Allow twice the time, because the agent may also have to restore the old binary.
-    let timeout_ms = upgrade.within.0.saturating_mul(2).saturating_add(FETCH_TIMEOUT_MS);
+    let timeout_ms = upgrade.takeover_timeout.0.saturating_mul(2).saturating_add(FETCH_TIMEOUT_MS);
     if now.0.saturating_sub(order.since.0) <= timeout_ms {
         return None;
     }
@@ -102,16 +102,16 @@ fn step_for_settling_node(
     };
     let liveness_since = state.nodes.get(name).map_or(order.since, |node| node.liveness_since);
     let healthy_since = order.since.max(liveness_since);
-    if problem.is_none() && now.0.saturating_sub(healthy_since.0) >= upgrade.settle.0 {
+    if problem.is_none() && now.0.saturating_sub(healthy_since.0) >= upgrade.settle_time.0 {
         return Some(UpgradeStep::Finish { order: order.number });
     }
 
-    let timeout_ms = HEALTHY_TIMEOUT_MS.saturating_add(upgrade.settle.0);
+    let timeout_ms = HEALTHY_TIMEOUT_MS.saturating_add(upgrade.settle_time.0);
     (now.0.saturating_sub(order.since.0) > timeout_ms).then(|| {
         let problem = problem.unwrap_or_else(|| "its liveness is flapping".to_owned());
         let reason = format!(
             "on version {}, the node did not stay healthy for {}: {problem}",
-            upgrade.version, upgrade.settle
+            upgrade.version, upgrade.settle_time
         );
         UpgradeStep::Fail { order: order.number, reason }
     })
@@ -131,7 +131,7 @@ fn unhealthy_reason(node: &Node, unhealthy_before: u32) -> Option<String> {
     } else {
         None
     };
-    node.trouble.clone().or(new_fault)
+    node.health_problem.clone().or(new_fault)
 }
 
 /// Time allowed for agents to open their sessions after a leader change.
@@ -157,13 +157,13 @@ fn next_batch<'a>(
             continue;
         };
         match soft_state.session(name) {
-            Some(session) if !session.capabilities.upgrade => skipped.push(skip(
+            Some(session) if !session.capabilities.upgrades_itself => skipped.push(skip(
                 "its agent does not accept remote upgrades (it is too old, or they are disabled); run \
                  `runyard agent upgrade` on the host".into(),
             )),
             Some(_) if reason_to_defer(node).is_none() => ready.push((name, UpgradeStep::Ask)),
             // Give the agents time to find a new leader first.
-            None if soft_state.age_ms() < RECONNECT_TIMEOUT_MS && node.liveness == Liveness::Ready => return skipped,
+            None if soft_state.leadership_age_ms() < RECONNECT_TIMEOUT_MS && node.liveness == Liveness::Ready => return skipped,
             _ => {
                 let reason = reason_to_defer(node).unwrap_or_else(|| "its agent is not connected".into());
                 deferred.push(skip(format!("{reason}; upgrade it when it is healthy")));
@@ -174,7 +174,7 @@ fn next_batch<'a>(
     if ready.is_empty() {
         skipped.extend(deferred);
     }
-    ready.truncate(upgrade.batch as usize);
+    ready.truncate(upgrade.batch_size as usize);
     ready.into_iter().chain(skipped).collect()
 }
 

@@ -39,7 +39,8 @@ pub(crate) async fn check(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let mut audit_record = PendingAuditRecord::for_request(&policy.rule, &request, &ctx.audit);
+    let mut audit_record =
+        PendingAuditRecord::for_request(&policy.rpc_policy, &request, &ctx.audit);
     if let Some(parameters) = path_parameters(policy, request.uri().path()) {
         parameters.clone_into(&mut audit_record.subject);
     }
@@ -52,7 +53,7 @@ pub(crate) async fn check(
         }
         Err(error) => {
             // Read a refused upload so that its client sees the error, but only for known callers.
-            if policy.rule.is_long_running && !audit_record.user.is_empty() {
+            if policy.rpc_policy.is_long_running && !audit_record.user.is_empty() {
                 body::discard(request.into_body()).await;
             }
             Err(error)
@@ -68,7 +69,7 @@ pub(crate) async fn check(
 
 /// Returns the part of `path` from the first parameter of the policy's route on.
 fn path_parameters<'a>(policy: &MlflowPolicy, path: &'a str) -> Option<&'a str> {
-    let (_method, route) = policy.rule.path.split_once(' ')?;
+    let (_method, route) = policy.rpc_policy.path.split_once(' ')?;
     let (prefix, _) = route.split_once('{')?;
     let (_, parameters) = path.split_once(prefix)?;
     Some(parameters)
@@ -82,13 +83,13 @@ async fn run_admitted(
     next: Next,
     audit_record: &mut PendingAuditRecord,
 ) -> Result<Response, MlflowError> {
-    if !policy.rule.is_exempt_from_memory_limit {
+    if !policy.rpc_policy.is_exempt_from_memory_limit {
         ctx.admission.check_memory()?;
     }
 
     let mut permits = None;
     // A streamed call takes a stream permit in its handler instead.
-    if !policy.rule.is_long_running {
+    if !policy.rpc_policy.is_long_running {
         // Only tests send requests without a peer address.
         let address = admission::client_ip(request.extensions());
         let address_permit = address.map(|ip| ctx.admission.admit(ip)).transpose()?;
@@ -137,12 +138,12 @@ fn authorize_user(
     let mut principal =
         authentication::authenticate_with_rate_limit(ctx, request.extensions(), &header)?;
     audit_record.user.clone_from(&principal.name);
-    audit_record.token.clone_from(&principal.token);
+    audit_record.token_id.clone_from(&principal.token_id);
     principal.audit_details = audit_record.details.clone();
 
     let scope = AuthzScope::Project(project.clone());
     let authorization =
-        AuthzContext { token: principal.token.clone(), role: Some(policy.role), scope };
+        AuthzContext { token_id: principal.token_id.clone(), role: Some(policy.role), scope };
     authorization.authorize(&ctx.replicated.local_view().state).map_err(|status| {
         MlflowError::denied(format!(
             "{}. The tracking URI selects the project: https://HOST/mlflow/PROJECT",
@@ -206,7 +207,7 @@ fn authorize_stage(
     if !policy.allows_stages {
         return Err(MlflowError::denied(format!(
             "a stage may not call `{}`; it takes a user's token with the {} role",
-            policy.rule.path,
+            policy.rpc_policy.path,
             policy.role.as_str()
         )));
     }

@@ -14,7 +14,7 @@ use crate::body;
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::{MlflowError, MlflowResult};
-use crate::ownership::{ChangeKind, check_model_id, check_run_id};
+use crate::ownership::{ChangeKind, check_may_change_model_id, check_may_change_run_id};
 use crate::request::{MlflowPath, MlflowRequest};
 use crate::response::{empty_reply, reply};
 use crate::route::{MlflowRoute, route};
@@ -46,8 +46,12 @@ async fn locate_writable(
 ) -> Result<ArtifactLocation, MlflowError> {
     let location = locate(ctx, caller, path)?;
     match &location.owner {
-        ArtifactOwner::Run(id) => check_run_id(ctx, caller, id, ChangeKind::Content).await?,
-        ArtifactOwner::Model(id) => check_model_id(ctx, caller, id, ChangeKind::Content).await?,
+        ArtifactOwner::Run(id) => {
+            check_may_change_run_id(ctx, caller, id, ChangeKind::Content).await?
+        }
+        ArtifactOwner::Model(id) => {
+            check_may_change_model_id(ctx, caller, id, ChangeKind::Content).await?
+        }
         // This is a model version's tree, which the tracking store itself refuses to change.
         ArtifactOwner::Tree(_) => {}
     }

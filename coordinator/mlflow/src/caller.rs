@@ -44,7 +44,7 @@ impl MlflowCaller {
     }
 
     /// Returns the attempt and its pipeline run if the caller is a stage.
-    pub(crate) fn stage(&self) -> Option<(&AttemptKey, &Run)> {
+    pub(crate) fn as_pipeline_stage(&self) -> Option<(&AttemptKey, &Run)> {
         match &self.identity {
             MlflowIdentity::User(_) => None,
             MlflowIdentity::Stage { attempt, run } => Some((attempt, run)),
@@ -53,14 +53,14 @@ impl MlflowCaller {
 
     /// Returns the project's tracking data, with this caller as the writer.
     pub(crate) fn tracking(&self, ctx: &MlflowContext) -> ProjectTracking {
-        let stage = self.stage();
+        let stage = self.as_pipeline_stage();
         let origin = stage.map(|(key, run)| StageOrigin { attempt: key.clone(), run_uid: run.uid });
         ctx.tracking.project(&self.project).written_by(origin)
     }
 
     /// Checks during a transfer that the user still has `role`, or that the stage's attempt has not ended.
     pub(crate) fn check_still_allowed(&self, state: &State, role: Role) -> Result<(), MlflowError> {
-        let Some((key, _)) = self.stage() else {
+        let Some((key, _)) = self.as_pipeline_stage() else {
             return self.require_role(state, role, "the transfer was stopped");
         };
         match state.attempt(key) {
@@ -82,7 +82,7 @@ impl MlflowCaller {
 
         let scope = AuthzScope::Project(self.project.clone());
         let authorization =
-            AuthzContext { token: principal.token.clone(), role: Some(role), scope };
+            AuthzContext { token_id: principal.token_id.clone(), role: Some(role), scope };
         authorization
             .authorize(state)
             .map_err(|status| MlflowError::denied(format!("{action}: {}", status.message())))

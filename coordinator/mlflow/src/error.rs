@@ -10,7 +10,7 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use runyard_requests::audit::pending_record::AuditOutcome;
 use runyard_tracking::TrackingError;
-use runyard_transport::retry::{RetryDecision, busy, classify, is_not_executed};
+use runyard_transport::retry::{RetryDecision, busy_status, classify, is_not_executed};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
@@ -147,7 +147,7 @@ impl From<TrackingError> for MlflowError {
             TrackingError::AlreadyExists(message) => Self::already_exists(message),
             TrackingError::Invalid(message) => Self::invalid(message),
             TrackingError::Refused(message) => Self::exhausted(message),
-            TrackingError::Busy(message) => busy(message).into(),
+            TrackingError::Busy(message) => busy_status(message).into(),
             TrackingError::Unavailable(message) => Self::unavailable(message),
             TrackingError::Internal(message) => Self::internal(message),
         }
@@ -156,15 +156,15 @@ impl From<TrackingError> for MlflowError {
 
 #[cfg(test)]
 mod tests {
-    use runyard_transport::retry::{busy, not_executed};
+    use runyard_transport::retry::{busy_status, not_executed_status};
 
     use super::*;
 
     #[test]
     fn only_transient_errors_get_a_status_that_the_client_retries() {
         for (status, expected, code) in [
-            (busy("overloaded"), 429, "REQUEST_LIMIT_EXCEEDED"),
-            (not_executed("no leader"), 429, "TEMPORARILY_UNAVAILABLE"),
+            (busy_status("overloaded"), 429, "REQUEST_LIMIT_EXCEEDED"),
+            (not_executed_status("no leader"), 429, "TEMPORARILY_UNAVAILABLE"),
             (Status::unavailable("the leader has changed"), 503, "TEMPORARILY_UNAVAILABLE"),
             (Status::resource_exhausted("quota"), 507, "RESOURCE_EXHAUSTED"),
             (Status::out_of_range("too large"), 413, "INVALID_PARAMETER_VALUE"),

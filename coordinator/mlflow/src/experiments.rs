@@ -102,7 +102,7 @@ async fn set_tag(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    if caller.stage().is_some_and(|(_, run)| run.policy.is_fork()) {
+    if caller.as_pipeline_stage().is_some_and(|(_, run)| run.policy.is_fork()) {
         return Err(MlflowError::denied(
             "a fork's run may not change an experiment, which other runs share; tag the run instead",
         ));

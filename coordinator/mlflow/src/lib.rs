@@ -50,11 +50,11 @@ const HEADERS: [(&str, &str); 3] = [
 
 /// Returns the routes for users' MLflow clients.
 pub fn router(ctx: &MlflowContext) -> Router {
-    entry::router(calls(ctx)).layer(map_response(add_headers))
+    entry::router(calls_router(ctx)).layer(map_response(add_headers))
 }
 
 /// Returns the router of the calls. It refuses a request that neither `entry` nor the agent's tunnel has marked.
-pub fn calls(ctx: &MlflowContext) -> Router {
+pub fn calls_router(ctx: &MlflowContext) -> Router {
     let auth = Arc::new(ctx.auth.clone());
     let add_route = |router: Router<MlflowContext>, MlflowRoute { policy, handler }| {
         let check = from_fn_with_state((Arc::clone(&auth), policy), access::check);
@@ -114,8 +114,9 @@ mod tests {
 
     #[test]
     fn a21_mlflow_policies_map_one_to_one_to_handlers() {
-        let handled: Vec<&str> = handlers().map(|route| route.policy.rule.path).collect();
-        let rows: BTreeSet<&str> = MLFLOW_CALLS.iter().map(|policy| policy.rule.path).collect();
+        let handled: Vec<&str> = handlers().map(|route| route.policy.rpc_policy.path).collect();
+        let rows: BTreeSet<&str> =
+            MLFLOW_CALLS.iter().map(|policy| policy.rpc_policy.path).collect();
         assert_eq!((handled.len(), rows.len()), (MLFLOW_CALLS.len(), MLFLOW_CALLS.len()));
         assert_eq!(BTreeSet::from_iter(handled), rows);
     }

@@ -7,8 +7,8 @@ use serde_json::json;
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::MlflowResult;
-use crate::ownership::{ChangeKind, check_model_id, check_run_id};
-use crate::request::{MlflowPath, MlflowRequest, missing};
+use crate::ownership::{ChangeKind, check_may_change_model_id, check_may_change_run_id};
+use crate::request::{MlflowPath, MlflowRequest, missing_field_error};
 use crate::response::{empty_reply, reply};
 use crate::route::{MlflowRoute, route};
 use crate::{tags, views};
@@ -43,16 +43,16 @@ async fn create(
     let fields = request.fields();
     let new_model = NewLoggedModel {
         experiment_id: fields.text("experiment_id")?.to_owned(),
-        name: fields.string("name")?.unwrap_or_default(),
-        model_type: fields.string("model_type")?,
-        source_run_id: fields.string("source_run_id")?,
+        name: fields.optional_string("name")?.unwrap_or_default(),
+        model_type: fields.optional_string("model_type")?,
+        source_run_id: fields.optional_string("source_run_id")?,
         params: tags::params_from_client(fields.key_values("params")?),
-        tags: tags::with_origin(&caller, fields.key_values("tags")?),
+        tags: tags::with_origin_tags(&caller, fields.key_values("tags")?),
     };
 
     // The client resolves `runs:/RUN/NAME` to the newest such model, so this is a change to the run's files.
     if let Some(run_id) = &new_model.source_run_id {
-        check_run_id(&ctx, &caller, run_id, ChangeKind::Content).await?;
+        check_may_change_run_id(&ctx, &caller, run_id, ChangeKind::Content).await?;
     }
 
     let model = caller.tracking(&ctx).create_model(new_model).await?;
@@ -83,9 +83,9 @@ async fn finalize(
     caller.audit.set_subject(id.clone());
     let status =
         request.fields().variant("status", &STATUSES.map(|status| (status.as_str(), status)))?;
-    let status = status.ok_or_else(|| missing("status"))?;
+    let status = status.ok_or_else(|| missing_field_error("status"))?;
 
-    check_model_id(&ctx, &caller, &id, ChangeKind::Content).await?;
+    check_may_change_model_id(&ctx, &caller, &id, ChangeKind::Content).await?;
     let model = caller.tracking(&ctx).finalize_model(&id, status).await?;
     reply_with(&model)
 }
@@ -95,7 +95,7 @@ async fn delete(
     caller: MlflowCaller,
     MlflowPath(id): MlflowPath<String>,
 ) -> MlflowResult {
-    check_model_id(&ctx, &caller, &id, ChangeKind::Content).await?;
+    check_may_change_model_id(&ctx, &caller, &id, ChangeKind::Content).await?;
     caller.tracking(&ctx).delete_model(&id).await?;
     empty_reply()
 }
@@ -107,7 +107,7 @@ async fn log_params(
     request: MlflowRequest,
 ) -> MlflowResult {
     let params = tags::params_from_client(request.fields().key_values("params")?);
-    check_model_id(&ctx, &caller, &id, ChangeKind::Values).await?;
+    check_may_change_model_id(&ctx, &caller, &id, ChangeKind::Values).await?;
     caller.tracking(&ctx).log_model_params(&id, params).await?;
     empty_reply()
 }
@@ -122,9 +122,9 @@ async fn set_tags(
     // The client's `register_model` ends by setting this tag. Any stage that may promote may set it, because the model may
     // come from an earlier run whose stage was cached.
     let is_registration = matches!(&tags[..], [(key, _)] if key == VERSIONS_TAG)
-        && caller.stage().is_some_and(|(_, run)| run.policy.no_promote.is_none());
+        && caller.as_pipeline_stage().is_some_and(|(_, run)| run.policy.no_promote.is_none());
     if !is_registration {
-        check_model_id(&ctx, &caller, &id, ChangeKind::Values).await?;
+        check_may_change_model_id(&ctx, &caller, &id, ChangeKind::Values).await?;
     }
 
     caller.tracking(&ctx).set_model_tags(&id, tags).await?;
@@ -136,8 +136,8 @@ async fn delete_tag(
     caller: MlflowCaller,
     MlflowPath((id, key)): MlflowPath<(String, String)>,
 ) -> MlflowResult {
-    tags::check_not_origin(&key)?;
-    check_model_id(&ctx, &caller, &id, ChangeKind::Values).await?;
+    tags::check_tag_not_reserved(&key)?;
+    check_may_change_model_id(&ctx, &caller, &id, ChangeKind::Values).await?;
     caller.tracking(&ctx).delete_model_tag(&id, &key).await?;
     empty_reply()
 }

@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::{MlflowError, MlflowResult};
-use crate::ownership::{self, ChangeKind, check_run_id};
-use crate::request::{MlflowRequest, RequestFields, missing};
+use crate::ownership::{self, ChangeKind, check_may_change_run_id};
+use crate::request::{MlflowRequest, RequestFields, missing_field_error};
 use crate::response::empty_reply;
 use crate::route::{MlflowRoute, route};
 use crate::tags;
@@ -60,7 +60,7 @@ async fn set_tag(
     request: MlflowRequest,
 ) -> Result<Response, MlflowError> {
     let (key, value) = request.fields().key_value()?;
-    tags::check_not_origin(&key)?;
+    tags::check_tag_not_reserved(&key)?;
     let batch = RunBatch { tags: vec![(key, value)], ..RunBatch::default() };
     log(&ctx, &caller, request.fields().run_id()?, batch).await
 }
@@ -84,12 +84,14 @@ fn metric(fields: RequestFields<'_>) -> Result<LoggedMetric, MlflowError> {
         key: fields.text("key")?.to_owned(),
         point: MetricPoint {
             step: fields.integer("step")?.unwrap_or_default(),
-            timestamp_ms: fields.integer("timestamp")?.ok_or_else(|| missing("timestamp"))?,
-            value: fields.number("value")?.ok_or_else(|| missing("value"))?,
+            timestamp_ms: fields
+                .integer("timestamp")?
+                .ok_or_else(|| missing_field_error("timestamp"))?,
+            value: fields.number("value")?.ok_or_else(|| missing_field_error("value"))?,
         },
-        model_id: fields.string("model_id")?,
-        dataset_name: fields.string("dataset_name")?,
-        dataset_digest: fields.string("dataset_digest")?,
+        model_id: fields.optional_string("model_id")?,
+        dataset_name: fields.optional_string("dataset_name")?,
+        dataset_digest: fields.optional_string("dataset_digest")?,
     })
 }
 
@@ -104,13 +106,14 @@ async fn log(
     let is_task_metrics = {
         let snapshot = tracking.snapshot().await?;
         let run = snapshot.run(run_id)?;
-        ownership::check_run(ctx, caller, run, ChangeKind::Values)?;
+        ownership::check_may_change_run(ctx, caller, run, ChangeKind::Values)?;
 
         // After `load_model`, the client links every metric to that model. Refusing would fail the stage, so a point for a
         // model that the stage may not change goes to the run alone.
         for metric in &mut metrics {
             let is_foreign = |model: &_| {
-                ownership::check_model(ctx, caller, &snapshot, model, ChangeKind::Values).is_err()
+                ownership::check_may_change_model(ctx, caller, &snapshot, model, ChangeKind::Values)
+                    .is_err()
             };
             metric.model_id.take_if(|id| snapshot.model(id).is_ok_and(|model| is_foreign(model)));
         }
@@ -146,8 +149,8 @@ async fn delete_tag(
 ) -> MlflowResult {
     let id = request.fields().run_id()?;
     let key = request.fields().text("key")?;
-    tags::check_not_origin(key)?;
-    check_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    tags::check_tag_not_reserved(key)?;
+    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).delete_run_tag(id, key).await?;
     empty_reply()
 }
@@ -165,10 +168,10 @@ async fn log_inputs(
         datasets.push(DatasetInput {
             name: dataset.text("name")?.to_owned(),
             digest: dataset.text("digest")?.to_owned(),
-            source_type: dataset.string("source_type")?.unwrap_or_default(),
-            source: dataset.string("source")?.unwrap_or_default(),
-            schema: dataset.string("schema")?,
-            profile: dataset.string("profile")?,
+            source_type: dataset.optional_string("source_type")?.unwrap_or_default(),
+            source: dataset.optional_string("source")?.unwrap_or_default(),
+            schema: dataset.optional_string("schema")?,
+            profile: dataset.optional_string("profile")?,
             tags: input.tags("tags")?,
         });
     }
@@ -177,7 +180,7 @@ async fn log_inputs(
     }
 
     let id = fields.run_id()?;
-    check_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).log_inputs(id, datasets, models).await?;
     empty_reply()
 }
@@ -194,7 +197,7 @@ async fn log_outputs(
         models.push(ModelOutput { model_id, step: output.integer("step")?.unwrap_or_default() });
     }
 
-    check_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).log_outputs(id, models).await?;
     empty_reply()
 }
@@ -211,7 +214,7 @@ async fn log_model(
         MlflowError::invalid(format!("`model_json` is not a JSON object: {error}"))
     })?;
     if let Some(name) = MODEL_FIELDS.iter().find(|name| !model.contains_key(**name)) {
-        return Err(missing(&format!("model_json.{name}")));
+        return Err(missing_field_error(&format!("model_json.{name}")));
     }
 
     model.retain(|name, _| MODEL_FIELDS.contains(&name.as_str()) || name == "model_uuid");
@@ -221,7 +224,7 @@ async fn log_model(
         }
     }
 
-    check_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).append_model_history(id, model.into()).await?;
     empty_reply()
 }

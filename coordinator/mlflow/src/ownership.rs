@@ -21,23 +21,26 @@ pub(crate) enum ChangeKind {
 
 /// Returns whether the caller is a stage of the pipeline run in `origin`.
 pub(crate) fn is_own_pipeline_run(caller: &MlflowCaller, origin: Option<&StageOrigin>) -> bool {
-    caller.stage().zip(origin).is_some_and(|((_, run), origin)| origin.run_uid == run.uid)
+    caller
+        .as_pipeline_stage()
+        .zip(origin)
+        .is_some_and(|((_, run), origin)| origin.run_uid == run.uid)
 }
 
 /// Returns whether the caller is an attempt of the task in `origin`.
 pub(crate) fn is_own_task(caller: &MlflowCaller, origin: Option<&StageOrigin>) -> bool {
-    let caller_task = caller.stage().map(|(attempt, _)| &attempt.task);
+    let caller_task = caller.as_pipeline_stage().map(|(attempt, _)| &attempt.task);
     is_own_pipeline_run(caller, origin) && caller_task == origin.map(|origin| &origin.attempt.task)
 }
 
 /// Checks that the caller may make a change to `run`.
-pub(crate) fn check_run(
+pub(crate) fn check_may_change_run(
     ctx: &MlflowContext,
     caller: &MlflowCaller,
     run: &TrackedRun,
     kind: ChangeKind,
 ) -> Result<(), MlflowError> {
-    if caller.stage().is_some() {
+    if caller.as_pipeline_stage().is_some() {
         return check_stage(caller, "run", &run.id, run.origin.as_ref());
     }
     if kind == ChangeKind::Values || run.user == caller.user_name() {
@@ -49,14 +52,14 @@ pub(crate) fn check_run(
 }
 
 /// Checks that the caller may make a change to `model`, which belongs to the user of its source run.
-pub(crate) fn check_model(
+pub(crate) fn check_may_change_model(
     ctx: &MlflowContext,
     caller: &MlflowCaller,
     snapshot: &TrackingSnapshot,
     model: &LoggedModel,
     kind: ChangeKind,
 ) -> Result<(), MlflowError> {
-    if caller.stage().is_some() {
+    if caller.as_pipeline_stage().is_some() {
         // A later stage evaluates and registers the model, and the client then tags it.
         if kind == ChangeKind::Values && is_own_pipeline_run(caller, model.origin.as_ref()) {
             return Ok(());
@@ -65,7 +68,7 @@ pub(crate) fn check_model(
     }
 
     let source = model.source_run_id.as_ref().and_then(|id| snapshot.run(id).ok());
-    source.map_or(Ok(()), |run| check_run(ctx, caller, run, kind))
+    source.map_or(Ok(()), |run| check_may_change_run(ctx, caller, run, kind))
 }
 
 fn check_stage(
@@ -86,23 +89,23 @@ fn check_stage(
 }
 
 /// Checks that the caller may make a change to the run `id`.
-pub(crate) async fn check_run_id(
+pub(crate) async fn check_may_change_run_id(
     ctx: &MlflowContext,
     caller: &MlflowCaller,
     id: &str,
     kind: ChangeKind,
 ) -> Result<(), MlflowError> {
     let snapshot = caller.tracking(ctx).snapshot().await?;
-    check_run(ctx, caller, snapshot.run(id)?, kind)
+    check_may_change_run(ctx, caller, snapshot.run(id)?, kind)
 }
 
 /// Checks that the caller may make a change to the logged model `id`.
-pub(crate) async fn check_model_id(
+pub(crate) async fn check_may_change_model_id(
     ctx: &MlflowContext,
     caller: &MlflowCaller,
     id: &str,
     kind: ChangeKind,
 ) -> Result<(), MlflowError> {
     let snapshot = caller.tracking(ctx).snapshot().await?;
-    check_model(ctx, caller, &snapshot, snapshot.model(id)?, kind)
+    check_may_change_model(ctx, caller, &snapshot, snapshot.model(id)?, kind)
 }

@@ -18,7 +18,7 @@ const ARTIFACT_PREFIX: &str = "/api/2.0/mlflow-artifacts/artifacts/";
 #[derive(Debug, Clone, Copy)]
 pub struct MlflowPolicy {
     /// The policy for users. Its `path` is `METHOD PATH`, without `/api/VERSION/`. See [`Self::path`].
-    pub rule: RpcPolicy,
+    pub rpc_policy: RpcPolicy,
     pub role: Role,
     /// Whether a stage may make the call. The handler limits a stage's changes to what its task created.
     pub allows_stages: bool,
@@ -27,7 +27,7 @@ pub struct MlflowPolicy {
 impl MlflowPolicy {
     const fn new(call: &'static str, role: Role) -> Self {
         let rule = rpc_policy::users(call, role, RoleScope::Project);
-        Self { rule, role, allows_stages: false }
+        Self { rpc_policy: rule, role, allows_stages: false }
     }
 
     const fn allow_stages(self) -> Self {
@@ -36,21 +36,24 @@ impl MlflowPolicy {
 
     /// Marks a call whose body is streamed to the handler, without a limit on its size or duration.
     const fn streamed(self) -> Self {
-        Self { rule: RpcPolicy { is_long_running: true, ..self.rule }, ..self }
+        Self { rpc_policy: RpcPolicy { is_long_running: true, ..self.rpc_policy }, ..self }
     }
 
     const fn exempt_from_memory_limit(self) -> Self {
-        Self { rule: RpcPolicy { is_exempt_from_memory_limit: true, ..self.rule }, ..self }
+        Self {
+            rpc_policy: RpcPolicy { is_exempt_from_memory_limit: true, ..self.rpc_policy },
+            ..self
+        }
     }
 
     /// Returns the HTTP method.
     pub fn method(&self) -> &'static str {
-        self.rule.path.split_once(' ').map_or("", |(method, _)| method)
+        self.rpc_policy.path.split_once(' ').map_or("", |(method, _)| method)
     }
 
     /// Returns the full route pattern.
     pub fn path(&self) -> String {
-        let path = self.rule.path.split_once(' ').map_or("", |(_, path)| path);
+        let path = self.rpc_policy.path.split_once(' ').map_or("", |(_, path)| path);
         let version = if path == "mlflow/server-info" { "3.0" } else { "2.0" };
         format!("/api/{version}/{path}")
     }
@@ -69,7 +72,7 @@ const fn log(call: &'static str) -> MlflowPolicy {
 /// An audited change.
 const fn change(call: &'static str, role: Role) -> MlflowPolicy {
     let policy = MlflowPolicy::new(call, role);
-    MlflowPolicy { rule: RpcPolicy { is_audited: true, ..policy.rule }, ..policy }
+    MlflowPolicy { rpc_policy: RpcPolicy { is_audited: true, ..policy.rpc_policy }, ..policy }
 }
 
 /// The policies of all MLflow calls.

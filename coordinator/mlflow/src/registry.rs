@@ -46,7 +46,11 @@ pub(crate) fn routes() -> Vec<MlflowRoute> {
 }
 
 /// Checks that a stage's run may change the registry, and that its owner has `role`. A user's role is in the call's policy.
-fn check_stage(state: &State, caller: &MlflowCaller, role: Role) -> Result<(), MlflowError> {
-    let Some((_, run)) = caller.stage() else { return Ok(()) };
+fn authorize_if_pipeline_stage(
+    state: &State,
+    caller: &MlflowCaller,
+    role: Role,
+) -> Result<(), MlflowError> {
+    let Some((_, run)) = caller.as_pipeline_stage() else { return Ok(()) };
     state.check_may_change_registry(run, role).map_err(MlflowError::denied)
 }

@@ -118,7 +118,7 @@ impl<'a> RequestFields<'a> {
 
     /// Returns a required, non-empty string.
     pub(crate) fn text(self, name: &str) -> Result<&'a str, MlflowError> {
-        self.optional_text(name)?.ok_or_else(|| missing(name))
+        self.optional_text(name)?.ok_or_else(|| missing_field_error(name))
     }
 
     /// Returns a string, or `None` if it is absent or empty.
@@ -127,14 +127,14 @@ impl<'a> RequestFields<'a> {
     }
 
     /// Returns an owned string, or `None` if it is absent or empty.
-    pub(crate) fn string(self, name: &str) -> Result<Option<String>, MlflowError> {
+    pub(crate) fn optional_string(self, name: &str) -> Result<Option<String>, MlflowError> {
         Ok(self.optional_text(name)?.map(str::to_owned))
     }
 
     /// Returns `run_id`, which old clients call `run_uuid`.
     pub(crate) fn run_id(self) -> Result<&'a str, MlflowError> {
         let legacy_id = self.optional_text("run_uuid")?;
-        self.optional_text("run_id")?.or(legacy_id).ok_or_else(|| missing("run_id"))
+        self.optional_text("run_id")?.or(legacy_id).ok_or_else(|| missing_field_error("run_id"))
     }
 
     /// Returns a string, which may be empty, or `None` if it is absent.
@@ -205,7 +205,7 @@ impl<'a> RequestFields<'a> {
     /// Returns a required object.
     pub(crate) fn object(self, name: &str) -> Result<Self, MlflowError> {
         let object = self.read(name, "an object", |value| value.as_object().map(Self))?;
-        object.ok_or_else(|| missing(name))
+        object.ok_or_else(|| missing_field_error(name))
     }
 
     /// Returns a list of objects, which is empty if the field is absent.
@@ -259,7 +259,7 @@ impl<'a> RequestFields<'a> {
 }
 
 /// Returns the error for an absent field that is required.
-pub(crate) fn missing(name: &str) -> MlflowError {
+pub(crate) fn missing_field_error(name: &str) -> MlflowError {
     MlflowError::invalid(format!("missing value for the required parameter `{name}`"))
 }
 
@@ -287,7 +287,7 @@ mod tests {
         assert!(fields.max_results(1, 6).is_err());
         assert_eq!(fields.number("value"), Ok(Some(f64::NEG_INFINITY)));
         assert_eq!(fields.number("exact"), Ok(Some(0.1 + 0.2)));
-        assert_eq!(fields.text("name"), Err(missing("name")));
+        assert_eq!(fields.text("name"), Err(missing_field_error("name")));
         assert_eq!(fields.variant("status", &[("A", 'a'), ("B", 'b')]), Ok(Some('b')));
         assert!(fields.variant("status", &[("A", 'a')]).is_err());
         assert!(fields.integer("exact").is_err() && fields.text("status").is_err());

@@ -23,7 +23,7 @@ where
     H: Handler<T, MlflowContext>,
     T: 'static,
 {
-    let policy = MLFLOW_CALLS.iter().find(|policy| policy.rule.path == call);
+    let policy = MLFLOW_CALLS.iter().find(|policy| policy.rpc_policy.path == call);
     let policy = policy.unwrap_or_else(|| panic!("`{call}` has no row in policy.rs"));
     let method = policy.method().parse::<Method>().ok();
     let method = method.and_then(|method| MethodFilter::try_from(method).ok());

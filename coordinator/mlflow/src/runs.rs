@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::MlflowResult;
-use crate::ownership::{ChangeKind, check_run_id};
+use crate::ownership::{ChangeKind, check_may_change_run_id};
 use crate::request::MlflowRequest;
 use crate::response::{empty_reply, reply};
 use crate::route::{MlflowRoute, route};
@@ -38,12 +38,12 @@ async fn create(
 ) -> MlflowResult {
     let fields = request.fields();
     let new_run = NewRun {
-        experiment_id: fields.string("experiment_id")?.unwrap_or_default(),
-        name: fields.string("run_name")?.unwrap_or_default(),
+        experiment_id: fields.optional_string("experiment_id")?.unwrap_or_default(),
+        name: fields.optional_string("run_name")?.unwrap_or_default(),
         // The client's `user_id` is only the name of its Unix account.
         user: caller.user_name().to_owned(),
         start_ms: fields.integer("start_time")?,
-        tags: tags::with_origin(&caller, fields.key_values("tags")?),
+        tags: tags::with_origin_tags(&caller, fields.key_values("tags")?),
     };
 
     let run = caller.tracking(&ctx).create_run(new_run).await?;
@@ -70,14 +70,14 @@ async fn update(
     let update = RunUpdate {
         status: fields.variant("status", &STATUSES.map(|status| (status.as_str(), status)))?,
         end_ms: fields.integer("end_time")?,
-        name: fields.string("run_name")?,
+        name: fields.optional_string("run_name")?,
     };
     if let Some(status) = update.status {
         caller.audit.set_text(format!("status {}", status.as_str()));
     }
 
     let id = fields.run_id()?;
-    check_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     let run = caller.tracking(&ctx).update_run(id, update).await?;
     reply(json!({ "run_info": views::run_info(&run) }))
 }
@@ -88,7 +88,7 @@ async fn delete(
     request: MlflowRequest,
 ) -> MlflowResult {
     let id = request.fields().run_id()?;
-    check_run_id(&ctx, &caller, id, ChangeKind::Content).await?;
+    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Content).await?;
     caller.tracking(&ctx).delete_run(id).await?;
     empty_reply()
 }
@@ -99,7 +99,7 @@ async fn restore(
     request: MlflowRequest,
 ) -> MlflowResult {
     let id = request.fields().run_id()?;
-    check_run_id(&ctx, &caller, id, ChangeKind::Content).await?;
+    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Content).await?;
     caller.tracking(&ctx).restore_run(id).await?;
     empty_reply()
 }

@@ -45,7 +45,7 @@ async fn experiments(
 ) -> Result<Response, MlflowError> {
     let fields = request.fields();
     let search = ExperimentSearch {
-        filter: fields.string("filter")?.unwrap_or_default(),
+        filter: fields.optional_string("filter")?.unwrap_or_default(),
         order_by: fields.strings("order_by")?,
         view: fields.variant("view_type", &VIEWS)?.unwrap_or_default(),
         page: page_request(fields)?,
@@ -68,7 +68,7 @@ async fn runs(
     let fields = request.fields();
     let search = RunSearch {
         experiment_ids: fields.strings("experiment_ids")?,
-        filter: fields.string("filter")?.unwrap_or_default(),
+        filter: fields.optional_string("filter")?.unwrap_or_default(),
         order_by: fields.strings("order_by")?,
         view: fields.variant("run_view_type", &VIEWS)?.unwrap_or_default(),
         page: page_request(fields)?,
@@ -86,7 +86,7 @@ async fn logged_models(
     let fields = request.fields();
     let mut search = ModelSearch {
         experiment_ids: fields.strings("experiment_ids")?,
-        filter: fields.string("filter")?.unwrap_or_default(),
+        filter: fields.optional_string("filter")?.unwrap_or_default(),
         page: page_request(fields)?,
         ..ModelSearch::default()
     };
@@ -114,7 +114,7 @@ async fn logged_models(
 
 fn dataset_selector(fields: RequestFields<'_>) -> Result<DatasetSelector, MlflowError> {
     let name = fields.text("dataset_name")?.to_owned();
-    Ok(DatasetSelector { name, digest: fields.string("dataset_digest")? })
+    Ok(DatasetSelector { name, digest: fields.optional_string("dataset_digest")? })
 }
 
 /// Returns a metric's points. Without `max_results` it returns all, because such a client does not ask for further pages.
@@ -141,7 +141,7 @@ async fn metric_history(
 }
 
 fn page_request(fields: RequestFields<'_>) -> Result<PageRequest, MlflowError> {
-    let token = fields.string("page_token")?.unwrap_or_default();
+    let token = fields.optional_string("page_token")?.unwrap_or_default();
     Ok(PageRequest { max_results: fields.integer("max_results")?, token })
 }
 

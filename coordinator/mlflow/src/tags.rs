@@ -14,9 +14,9 @@ const COMMIT_TAG: &str = "mlflow.source.git.commit";
 const TRUNCATION_MARK: &str = "...[truncated]";
 
 /// Returns the tags of a new run or logged model: the client's, and those of the calling stage.
-pub(crate) fn with_origin(caller: &MlflowCaller, tags: KeyValues) -> KeyValues {
+pub(crate) fn with_origin_tags(caller: &MlflowCaller, tags: KeyValues) -> KeyValues {
     let mut tags = from_client(tags);
-    let Some((attempt, run)) = caller.stage() else { return tags };
+    let Some((attempt, run)) = caller.as_pipeline_stage() else { return tags };
 
     let commit = &run.git.commit;
     if !commit.is_empty() && tags.iter().all(|(key, _)| key != COMMIT_TAG) {
@@ -42,7 +42,7 @@ pub(crate) fn params_from_client(params: KeyValues) -> KeyValues {
 }
 
 /// Refuses a call that sets or deletes a single origin tag.
-pub(crate) fn check_not_origin(key: &str) -> Result<(), MlflowError> {
+pub(crate) fn check_tag_not_reserved(key: &str) -> Result<(), MlflowError> {
     if ORIGIN_TAGS.contains(&key) {
         return Err(MlflowError::invalid(format!("Runyard sets the tag {key}; use another name")));
     }

@@ -114,7 +114,7 @@ impl CaSet {
     /// CA's name constraints forbid are omitted.
     pub fn issue_server(&self, hosts: &[String], now: SystemTime) -> Result<TlsIdentity, CaError> {
         let (permitted, forbidden): (Vec<_>, Vec<_>) =
-            hosts.iter().cloned().partition(|host| self.current.permits(host, now));
+            hosts.iter().cloned().partition(|host| self.current.permits_host(host, now));
         for host in forbidden {
             tracing::warn!(
                 host,

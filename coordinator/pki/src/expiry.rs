@@ -36,7 +36,7 @@ pub fn expiring_cluster_certificates(
         Some(EndingCertificate {
             kind: kind.into(),
             name: String::new(),
-            until_ms: status.until_ms,
+            until_ms: status.expires_ms,
             remedy: format!("the coordinator failed to renew it: {}", status.renewal_error?),
         })
     });

@@ -18,7 +18,7 @@ use crate::own_certificates::LocalCertificates;
 impl ClusterIdentity {
     /// Returns the ID and generation of the cluster, which together identify one history of events.
     pub fn id_and_generation(&self) -> (String, u64) {
-        (self.id.clone(), self.generation)
+        (self.cluster_id.clone(), self.generation)
     }
 
     /// Returns the addresses at which users and agents reach the cluster, this coordinator's first.
@@ -53,7 +53,7 @@ impl ClusterIdentity {
         match current.newer_ca_bundle(state) {
             Some(bundle) => {
                 let key = self.encryption_key_for_state(state)?;
-                CaSet::decrypt(bundle, &self.id, &key).map(Arc::new)
+                CaSet::decrypt(bundle, &self.cluster_id, &key).map(Arc::new)
             }
             None => Ok(current),
         }
@@ -64,14 +64,14 @@ impl ClusterIdentity {
         &self,
         state: &State,
     ) -> Result<Arc<EncryptionKey>, CaSetError> {
-        self.key_store.key_for_state(&self.id, state)
+        self.key_store.key_for_state(&self.cluster_id, state)
     }
 
     /// Encrypts a CA's private key for storage in `state`.
     pub fn encrypt_ca(&self, state: &State, ca: &Ca) -> Result<entity::StoredCa, tonic::Status> {
         let key = self.encryption_key_for_state(state);
         let key = key.map_err(|error| tonic::Status::internal(error_chain(&error)))?;
-        let encrypted = key.encrypt(&self.id, ca.key_der());
+        let encrypted = key.encrypt(&self.cluster_id, ca.key_der());
         let encrypted = encrypted.map_err(|error| tonic::Status::internal(error.to_string()))?;
         Ok(entity::StoredCa { certificates: ca.to_pem(), key: Ciphertext(encrypted) })
     }
@@ -86,9 +86,9 @@ pub struct ClusterIdentity {
     /// [`encryption_key_for_state`](Self::encryption_key_for_state).
     pub key_store: EncryptionKeyStore,
     /// The cluster's ID.
-    pub id: String,
+    pub cluster_id: String,
     /// This coordinator's ID.
-    pub peer: u64,
+    pub peer_id: u64,
     /// The cluster's generation, which increases with each restore and recovery.
     pub generation: u64,
     /// The addresses at which users and agents reach this coordinator.

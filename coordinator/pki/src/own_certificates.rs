@@ -12,9 +12,9 @@ use tokio::time::timeout;
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The kind of certificate that a coordinator presents to users and agents.
-pub const USERS: &str = "users";
+pub const USER_FACING_CERTIFICATE: &str = "users";
 /// The kind of certificate that a coordinator presents to other coordinators.
-pub const PEERS: &str = "peers";
+pub const PEER_CERTIFICATE: &str = "peers";
 
 /// The certificates that this coordinator has issued to itself.
 #[derive(Debug, Default)]
@@ -30,17 +30,17 @@ struct LocalCertificatesState {
 /// The status of one certificate.
 #[derive(Debug, Clone, Default)]
 pub struct CertificateStatus {
-    pub until_ms: u64,
+    pub expires_ms: u64,
     /// Fingerprint of the certificate's key. The next two fields identify CAs in the same way.
     pub fingerprint: String,
     /// The issuing CA.
     pub issuer: String,
     /// The CAs that are trusted where this certificate is presented.
-    pub trusted: Vec<String>,
+    pub trusted_ca_pins: Vec<String>,
     /// The error, if a due or requested renewal failed.
     pub renewal_error: Option<String>,
     /// Number of renewal requests that this status covers.
-    pub handled_requests: u64,
+    pub handled_renewal_requests: u64,
 }
 
 impl LocalCertificates {
@@ -73,7 +73,7 @@ impl LocalCertificates {
         let requests = self.0.borrow().requests;
 
         let is_handled = |state: &LocalCertificatesState| {
-            state.statuses.values().all(|status| status.handled_requests >= requests)
+            state.statuses.values().all(|status| status.handled_renewal_requests >= requests)
         };
         let result = timeout(RENEWAL_TIMEOUT, changes.wait_for(is_handled)).await;
         let Ok(Ok(state)) = result else {
@@ -82,9 +82,12 @@ impl LocalCertificates {
 
         match state.statuses.values().find_map(|status| status.renewal_error.clone()) {
             Some(error) => Err(error),
-            None => {
-                Ok(state.statuses.values().map(|status| status.until_ms).min().unwrap_or_default())
-            }
+            None => Ok(state
+                .statuses
+                .values()
+                .map(|status| status.expires_ms)
+                .min()
+                .unwrap_or_default()),
         }
     }
 
@@ -95,16 +98,16 @@ impl LocalCertificates {
     /// Returns the certificates that this coordinator presents, for a listing of all certificates.
     pub fn presented(&self) -> ShownCertificates {
         let statuses = self.statuses();
-        let mut trusted_sets = statuses.values().map(|status| status.trusted.clone());
+        let mut trusted_sets = statuses.values().map(|status| status.trusted_ca_pins.clone());
         let mut trusted_everywhere = trusted_sets.next().unwrap_or_default();
         for trusted in trusted_sets {
             trusted_everywhere.retain(|pin| trusted.contains(pin));
         }
 
         let to_message = |(kind, status): (&'static str, CertificateStatus)| Certificate {
-            kind: if kind == PEERS { "peer" } else { "coordinator" }.into(),
+            kind: if kind == PEER_CERTIFICATE { "peer" } else { "coordinator" }.into(),
             fingerprint: status.fingerprint,
-            until_ms: status.until_ms,
+            until_ms: status.expires_ms,
             authority: status.issuer,
             ..Certificate::default()
         };

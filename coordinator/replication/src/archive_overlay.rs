@@ -61,7 +61,7 @@ impl ArchivedRunOverlay {
 /// since the archive was read; the replica is then shown without its archived attempts.
 fn merge_attempts(archived: &Task, current: Option<&Arc<Task>>) -> Option<Task> {
     let Some(current) = current else { return Some(archived.clone()) };
-    let last_archived = current.archived_attempts.as_ref()?.attempts;
+    let last_archived = current.archived_attempts.as_ref()?.last_attempt;
     let last_index =
         archived.attempts.iter().position(|attempt| attempt.number == last_archived)?;
     let mut attempts = archived.attempts[..=last_index].to_vec();

@@ -38,5 +38,5 @@ pub struct ArchiveWriteResult {
     /// The new end offset of the archive log.
     pub end: u64,
     /// The offsets of the replica records, in order.
-    pub replicas: Vec<u64>,
+    pub replica_offsets: Vec<u64>,
 }

@@ -135,7 +135,7 @@ impl ReplicatedState {
     }
 
     /// Returns a handle for stale reads, which succeed even without a leader.
-    pub fn stale(&self) -> Self {
+    pub fn with_stale_reads(&self) -> Self {
         Self { is_stale: true, ..self.clone() }
     }
 
@@ -157,10 +157,12 @@ impl ReplicatedState {
     }
 
     /// Returns an upper bound on the staleness of this peer's view.
-    pub fn age_ms(&self) -> u64 {
+    pub fn staleness_ms(&self) -> u64 {
         match self.consensus.status().role {
             RaftRole::Leader => 0,
-            RaftRole::Follower | RaftRole::Candidate => self.published.age().as_millis() as u64,
+            RaftRole::Follower | RaftRole::Candidate => {
+                self.published.staleness().as_millis() as u64
+            }
         }
     }
 
@@ -204,7 +206,7 @@ impl ReplicatedState {
         self.published.watch()
     }
 
-    pub fn status(&self) -> RaftStatus {
+    pub fn raft_status(&self) -> RaftStatus {
         self.consensus.status()
     }
 
@@ -238,7 +240,7 @@ impl ReplicatedState {
             return Err(ProposalError::Propose(ProposeError::NotLeader { hint: status.leader }));
         }
 
-        let clocks = self.clocks();
+        let clocks = self.skew_detector();
         if let Some(skew_ms) = clocks.own_skew_ms(&status.members.voters, clocks.now()) {
             self.consensus.transfer_leadership();
             return Err(ProposalError::WrongClock { skew_ms });
@@ -343,7 +345,7 @@ impl ReplicatedState {
     }
 
     /// Returns the tracker of the other peers' clocks.
-    pub fn clocks(&self) -> &Arc<ClockSkewDetector> {
+    pub fn skew_detector(&self) -> &Arc<ClockSkewDetector> {
         &self.published.clocks
     }
 
@@ -351,7 +353,7 @@ impl ReplicatedState {
     /// wrong.
     pub fn detected_clock_skew(&self) -> Option<i64> {
         let members = self.consensus.status().members;
-        let clocks = self.clocks();
+        let clocks = self.skew_detector();
         clocks.own_skew_ms(&members.voters, clocks.now())
     }
 

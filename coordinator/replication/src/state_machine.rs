@@ -62,7 +62,7 @@ impl PublishedState {
             last_proposed_at: Mutex::new(Instant::now()),
             leader_lost_at: Mutex::default(),
             has_seen_leader: AtomicBool::default(),
-            apply_durations: Mutex::new(Histogram::short()),
+            apply_durations: Mutex::new(Histogram::for_short_durations()),
             consistency_snapshots: ConsistencySnapshots::new(),
             clocks: Arc::new(ClockSkewDetector::new()),
             #[cfg(debug_assertions)]
@@ -93,12 +93,12 @@ impl PublishedState {
 
     /// Returns an upper bound on the staleness of a non-leader's view. A peer that has not seen a
     /// leader since it restarted is only as fresh as its last log entry.
-    pub(crate) fn age(&self) -> Duration {
+    pub(crate) fn staleness(&self) -> Duration {
         let is_lost = self.leader_lost_at.lock().unwrap_or_else(PoisonError::into_inner).is_some();
         if !is_lost || self.has_seen_leader.load(Ordering::Relaxed) {
             return self.leaderless_duration();
         }
-        let newest_ms = self.view().state.clock.newest.0;
+        let newest_ms = self.view().state.clock.unadjusted_wall.0;
         Duration::from_millis(wall_ms().saturating_sub(newest_ms)).max(self.leaderless_duration())
     }
 
@@ -346,10 +346,10 @@ mod tests {
         machine.publish(1);
         let year = Duration::from_secs(365 * 86_400);
         published.record_leader_known(false);
-        assert!(published.age() > year && published.leaderless_duration() < year);
+        assert!(published.staleness() > year && published.leaderless_duration() < year);
         published.record_leader_known(true);
         published.record_leader_known(false);
-        assert!(published.age() < year, "it has all that was known to that leader");
+        assert!(published.staleness() < year, "it has all that was known to that leader");
     }
 
     #[test]

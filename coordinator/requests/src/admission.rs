@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use runyard_transport::retry::busy;
+use runyard_transport::retry::busy_status;
 use runyard_transport::{ConnectInfo, FairLimiter, FairPermit};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -120,7 +120,7 @@ impl AdmissionControl {
     pub fn acquire_stream_permit(&self, user: &str) -> Result<FairPermit<String>, Status> {
         self.streams.try_acquire_for_owner(user.to_owned()).ok_or_else(|| {
             self.record_shed("too many open log and event streams");
-            busy(format!(
+            busy_status(format!(
                 "too many log and event streams are open on this coordinator to open another for {user}; \
                  close some (`logs -f`, `events -f`, `run`), or give the coordinator more memory"
             ))
@@ -138,7 +138,7 @@ impl AdmissionControl {
         }
 
         self.record_shed("low on memory");
-        Err(busy(format!(
+        Err(busy_status(format!(
             "the coordinator is using {} of {} MiB of memory and is temporarily rejecting new work; if this \
              persists, give it more memory",
             used >> 20,
@@ -157,7 +157,7 @@ impl AdmissionControl {
 
     fn shed(&self) -> Status {
         self.record_shed("too many concurrent requests");
-        busy("the coordinator is overloaded; try again in a moment")
+        busy_status("the coordinator is overloaded; try again in a moment")
     }
 
     /// Counts a shed request. Logs only the 1st, 2nd, 4th, 8th and so on, so that a flood of

@@ -7,20 +7,20 @@ use runyard_replication::ProposalError;
 use runyard_state::{CommandError, CommandReply};
 use runyard_support::error_chain;
 use runyard_tracking::TrackingError;
-use runyard_transport::retry::busy;
+use runyard_transport::retry::busy_status;
 use runyard_transport::task::BlockingError;
 use tonic::Status;
 
 const BUSY: &str = "the coordinator's Raft log is overloaded; try again in a moment";
 
 /// Maps a failed proposal or read to a status.
-pub fn status(failure: ProposalError) -> Status {
+pub fn proposal_status(failure: ProposalError) -> Status {
     match failure {
-        ProposalError::Refused(refusal) => refused(&refusal),
+        ProposalError::Refused(refusal) => refusal_status(&refusal),
         ProposalError::TooLarge { .. } => Status::invalid_argument(failure.to_string()),
         ProposalError::DiskFull { .. } => Status::resource_exhausted(failure.to_string()),
-        ProposalError::Propose(ProposeError::Busy) => busy(BUSY),
-        ProposalError::Read(ReadError::Busy) => busy(BUSY),
+        ProposalError::Propose(ProposeError::Busy) => busy_status(BUSY),
+        ProposalError::Read(ReadError::Busy) => busy_status(BUSY),
         ProposalError::Propose(error) => {
             let text = format!("cannot propose a change now: {error}");
             if matches!(error, ProposeError::TooLarge { .. }) {
@@ -39,13 +39,13 @@ pub fn status(failure: ProposalError) -> Status {
 
 /// Describes a blocking task that panicked or was cancelled, including the panic message.
 /// `operation` completes the phrase "failed to".
-pub fn task_failure(operation: &str, error: &BlockingError) -> String {
+pub fn describe_task_failure(operation: &str, error: &BlockingError) -> String {
     format!("failed to {operation}: {error}")
 }
 
 /// Returns a function that maps the failure of a blocking task to an `Internal` status.
 pub fn task_failed(operation: &'static str) -> impl FnOnce(BlockingError) -> Status {
-    move |error| Status::internal(task_failure(operation, &error))
+    move |error| Status::internal(describe_task_failure(operation, &error))
 }
 
 /// Maps a reply of the wrong kind to an `Internal` status. The reply is safe to show: replies hold
@@ -57,7 +57,7 @@ pub fn unexpected_reply(operation: &str, reply: &CommandReply) -> Status {
 }
 
 /// Maps a command that the state machine rejected to a status.
-pub fn refused(refusal: &CommandError) -> Status {
+pub fn refusal_status(refusal: &CommandError) -> Status {
     let text = refusal.to_string();
     match refusal {
         CommandError::NotFound { .. } => Status::not_found(text),
@@ -72,7 +72,7 @@ pub fn refused(refusal: &CommandError) -> Status {
 }
 
 /// Maps a blob store error to a status.
-pub fn store(error: StoreError) -> Status {
+pub fn store_status(error: StoreError) -> Status {
     map_store_error(&error)
 }
 
@@ -96,15 +96,15 @@ fn map_store_error(error: &StoreError) -> Status {
 }
 
 /// Maps an error reading a log's segment lists to a status.
-pub fn manifest_chain(error: ManifestChainError) -> Status {
+pub fn manifest_chain_status(error: ManifestChainError) -> Status {
     match error {
-        ManifestChainError::Store(error) => store(error),
+        ManifestChainError::Store(error) => store_status(error),
         ManifestChainError::Decode(error) => Status::data_loss(error.to_string()),
     }
 }
 
 /// Maps a blob store error that is shared by all requests in one fsync batch.
-pub fn shared_store(error: std::sync::Arc<StoreError>) -> Status {
+pub fn shared_store_status(error: std::sync::Arc<StoreError>) -> Status {
     map_store_error(&error)
 }
 
@@ -113,7 +113,7 @@ pub fn internal(error: &dyn std::error::Error) -> Status {
 }
 
 /// Maps an error of the tracking store to a status.
-pub fn tracking(error: TrackingError) -> Status {
+pub fn tracking_status(error: TrackingError) -> Status {
     match error {
         TrackingError::NotFound(text) => Status::not_found(text),
         TrackingError::AlreadyExists(text) => Status::already_exists(text),
@@ -159,8 +159,12 @@ mod tests {
 
     async fn until(replicated: &ReplicatedState, disk: DiskState) {
         let end = tokio::time::Instant::now() + TIMEOUT;
-        while replicated.status().disk != disk {
-            assert!(tokio::time::Instant::now() < end, "never {disk:?}: {:?}", replicated.status());
+        while replicated.raft_status().disk != disk {
+            assert!(
+                tokio::time::Instant::now() < end,
+                "never {disk:?}: {:?}",
+                replicated.raft_status()
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -198,7 +202,7 @@ mod tests {
 
         // Fill the disk, so that the last segment can be started but the one after it cannot be
         // allocated.
-        disk.set_capacity(Some(disk.used()));
+        disk.set_capacity(Some(disk.used_bytes()));
         let mut made = 0;
         let denied = loop {
             match replicated.propose(create(made)).await {
@@ -210,13 +214,13 @@ mod tests {
             }
         };
         assert!(matches!(denied, ProposalError::DiskFull { reserve: true, .. }), "{denied:?}");
-        let status = super::status(denied);
+        let status = super::proposal_status(denied);
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
         for part in ["/data/raft", "only changes that end work", "free some disk space"] {
             assert!(status.message().contains(part), "`{part}` is missing in {}", status.message());
         }
         // Commands that end or remove something are accepted until the reserve is used up.
-        assert_eq!(replicated.status().disk, DiskState::Reserve);
+        assert_eq!(replicated.raft_status().disk, DiskState::Reserve);
         let mut ended = 0;
         let denied = loop {
             match replicated.propose(revoke(ended)).await {
@@ -227,7 +231,7 @@ mod tests {
         };
         assert!(ended > 10, "{ended} ends went into the reserve");
         assert!(matches!(denied, ProposalError::DiskFull { reserve: false, .. }), "{denied:?}");
-        let status = super::status(denied);
+        let status = super::proposal_status(denied);
         assert_eq!(status.code(), tonic::Code::ResourceExhausted);
         assert!(status.message().contains("the state is read-only"), "{}", status.message());
         // Reads still work, and writes resume once there is space.

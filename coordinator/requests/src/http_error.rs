@@ -24,7 +24,7 @@ impl From<Status> for ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let (http_status, error_code) = http_code(self.0.code());
-        let mut response = error(http_status, error_code, self.0.message());
+        let mut response = json_error_response(http_status, error_code, self.0.message());
         if http_status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
@@ -38,7 +38,7 @@ impl IntoResponse for ApiError {
 }
 
 /// Builds an error response with a stable machine-readable code and a human-readable message.
-pub fn error(http_status: StatusCode, error_code: &str, message: &str) -> Response {
+pub fn json_error_response(http_status: StatusCode, error_code: &str, message: &str) -> Response {
     let body =
         json!({ "api_version": API_VERSION, "error": { "code": error_code, "message": message } });
     (http_status, Json(body)).into_response()

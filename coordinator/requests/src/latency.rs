@@ -34,8 +34,8 @@ struct LatencyMetricsInner {
 impl Default for LatencyMetricsInner {
     fn default() -> Self {
         Self {
-            wal_writes: Histogram::short(),
-            scheduler_passes: Histogram::short(),
+            wal_writes: Histogram::for_short_durations(),
+            scheduler_passes: Histogram::for_short_durations(),
             request_latencies: BTreeMap::new(),
             request_counts: BTreeMap::new(),
             log_bytes: 0,
@@ -67,7 +67,7 @@ impl LatencyMetrics {
         inner
             .request_latencies
             .entry(service)
-            .or_insert_with(Histogram::short)
+            .or_insert_with(Histogram::for_short_durations)
             .add(duration.as_secs_f64());
     }
 
@@ -108,9 +108,9 @@ impl LatencyMetrics {
 
         let help = "Bytes of code, inputs, outputs and logs received and sent through RPCs.";
         let BlobTraffic {
-            received,
-            sent,
-            presigned,
+            received_bytes: received,
+            sent_bytes: sent,
+            presigned_bytes: presigned,
             direct_uploads_stored,
             direct_uploads_abandoned,
         } = &*self.traffic;

@@ -16,7 +16,7 @@ fn invalid(error: impl std::fmt::Display) -> Status {
 }
 
 /// Parses a request's project name. An empty name means `default`.
-pub fn project(text: &str) -> Result<ProjectName, Status> {
+pub fn parse_project(text: &str) -> Result<ProjectName, Status> {
     if text.is_empty() {
         Ok(ProjectName::default_project())
     } else {
@@ -24,25 +24,29 @@ pub fn project(text: &str) -> Result<ProjectName, Status> {
     }
 }
 
-pub fn model(text: &str) -> Result<ModelName, Status> {
+pub fn parse_model(text: &str) -> Result<ModelName, Status> {
     ModelName::new(text).map_err(invalid)
 }
 
-pub fn deployment(text: &str) -> Result<DeploymentName, Status> {
+pub fn parse_deployment(text: &str) -> Result<DeploymentName, Status> {
     DeploymentName::new(text).map_err(invalid)
 }
 
-pub fn taints(texts: &[String]) -> Result<BTreeSet<Taint>, Status> {
+pub fn parse_taints(texts: &[String]) -> Result<BTreeSet<Taint>, Status> {
     texts.iter().map(|text| text.parse::<Taint>().map_err(invalid)).collect()
 }
 
-pub fn labels(texts: &[String]) -> Result<BTreeMap<String, String>, Status> {
+pub fn parse_labels(texts: &[String]) -> Result<BTreeMap<String, String>, Status> {
     let parse = |text: &String| text.parse::<Label>().map(|Label { key, value }| (key, value));
     texts.iter().map(|text| parse(text).map_err(invalid)).collect()
 }
 
 /// Resolves a run by its name, `@last`, or a unique prefix of its UID.
-pub fn run<'a>(state: &'a State, project: &ProjectName, text: &str) -> Result<&'a Run, Status> {
+pub fn resolve_run<'a>(
+    state: &'a State,
+    project: &ProjectName,
+    text: &str,
+) -> Result<&'a Run, Status> {
     let mut project_runs = state
         .runs
         .iter()
@@ -94,7 +98,7 @@ pub enum ResolvedTarget<'a> {
 
 /// Resolves a target such as `digits-42`, `digits-42/train`, `…[3]`, `…[seed=0]`, `….2`, `….2:0`,
 /// `digits@2` or `digits@2/replica[0]`.
-pub fn target<'a>(
+pub fn resolve_target<'a>(
     state: &'a State,
     project: &ProjectName,
     text: &str,
@@ -102,7 +106,7 @@ pub fn target<'a>(
     let Some((head, tail)) = text.split_once('/') else {
         let replicas = revision_replicas(state, project, text);
         return if replicas.is_empty() {
-            run(state, project, text).map(ResolvedTarget::Run)
+            resolve_run(state, project, text).map(ResolvedTarget::Run)
         } else {
             Ok(ResolvedTarget::Revision(replicas))
         };
@@ -114,7 +118,7 @@ pub fn target<'a>(
         ))
     };
     if !head.contains('@') || head == "@last" {
-        let run = run(state, project, head)?;
+        let run = resolve_run(state, project, head)?;
         // Replace `@last` or a UID prefix with the run's name.
         let full_name = format!("{}/{tail}", run.name);
         if let Some((stage, label)) =

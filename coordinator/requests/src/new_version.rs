@@ -13,7 +13,7 @@ use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
 use crate::admission::storage_quota::check_storage_quota;
-use crate::grpc_status::{self, refused, status};
+use crate::grpc_status::{self, proposal_status, refusal_status};
 use crate::proposals::{already_applied, propose_idempotent};
 
 /// Size limit of an in-place version's manifest, which is read into memory.
@@ -26,10 +26,10 @@ pub struct NewVersion<'a> {
     /// The digest of the uploaded tree.
     pub root: &'a str,
     /// The data's external location, if the tree holds only its manifest.
-    pub in_place: Option<String>,
+    pub in_place_location: Option<String>,
     /// Whether to check, before the upload, that the version would be accepted.
     pub check_only: bool,
-    pub key: Option<RequestKey>,
+    pub idempotency_key: Option<RequestKey>,
 }
 
 impl NewVersion<'_> {
@@ -42,33 +42,33 @@ impl NewVersion<'_> {
         command: Box<dyn FnOnce(VersionContent) -> Command + Send + '_>,
     ) -> Result<Option<(u64, bool)>, Status> {
         if self.check_only {
-            let view = replicated.linearizable_view().await.map_err(status)?;
+            let view = replicated.linearizable_view().await.map_err(proposal_status)?;
             check_storage_quota(replicated, store, self.project)?;
             let content = VersionContent { root: Digest::of(b"not uploaded"), bytes: 0, files: 0 };
             return view
                 .state
                 .dry_run(command(content))
                 .map(|()| None)
-                .map_err(|refusal| refused(&refusal));
+                .map_err(|refusal| refusal_status(&refusal));
         }
 
         let root = Digest::parse(self.root)
             .map_err(|error| Status::invalid_argument(format!("root: {error}")))?;
         // Protects the tree from garbage collection until the state refers to it.
-        let _guard = store.guard();
-        let content = if already_applied(replicated, self.key).await? {
+        let _guard = store.guard_against_collection();
+        let content = if already_applied(replicated, self.idempotency_key).await? {
             // A retry gets the cached reply, so the sizes are not used.
             VersionContent { root, bytes: 0, files: 0 }
         } else {
             let store = Arc::clone(store);
             let project = self.project.clone();
-            let in_place = self.in_place;
+            let in_place = self.in_place_location;
             blocking(move || measure(&store, &project, root, in_place.as_deref()))
                 .await
                 .map_err(grpc_status::task_failed("read the uploaded tree"))??
         };
 
-        match propose_idempotent(replicated, self.key, command(content)).await? {
+        match propose_idempotent(replicated, self.idempotency_key, command(content)).await? {
             CommandReply::Registered { version, existed } => Ok(Some((version, existed))),
             reply => Err(grpc_status::unexpected_reply("add the version", &reply)),
         }
@@ -117,8 +117,8 @@ fn measure_manifest(
         [only_file] if only_file.path.as_str() == RemoteManifest::FILE_NAME => only_file,
         _ => return Err(invalid(format!("the tree must hold only {}", RemoteManifest::FILE_NAME))),
     };
-    let bytes =
-        read_file(&store.source(project), file, MANIFEST_BYTES_MAX).map_err(tree_read_error)?;
+    let bytes = read_file(&store.chunk_source(project), file, MANIFEST_BYTES_MAX)
+        .map_err(tree_read_error)?;
     let manifest =
         RemoteManifest::from_bytes(&bytes).map_err(|error| invalid(error.to_string()))?;
 

@@ -5,7 +5,7 @@ use runyard_state::{Command, CommandReply, IdempotentCommand};
 use runyard_transport::RequestKey;
 use tonic::Status;
 
-use crate::grpc_status::{refused, status};
+use crate::grpc_status::{proposal_status, refusal_status};
 
 /// Proposes a request's command. With an idempotency `key`, the command is applied at most once,
 /// and retries get the first response.
@@ -14,18 +14,21 @@ pub async fn propose_idempotent(
     key: Option<RequestKey>,
     command: Command,
 ) -> Result<CommandReply, Status> {
-    replicated.propose(with_key(replicated, key, command)?).await.map_err(status)
+    replicated
+        .propose(with_idempotency_key(replicated, key, command)?)
+        .await
+        .map_err(proposal_status)
 }
 
 /// Wraps `command` with the idempotency key, if there is one and the state version supports it.
 /// Rejects commands that an older binary in the cluster could not read.
-pub fn with_key(
+pub fn with_idempotency_key(
     replicated: &ReplicatedState,
     key: Option<RequestKey>,
     command: Command,
 ) -> Result<Command, Status> {
     let view = replicated.local_view();
-    view.state.admits(&command).map_err(|refusal| refused(&refusal))?;
+    view.state.check_version_allows(&command).map_err(|refusal| refusal_status(&refusal))?;
 
     Ok(match key {
         Some(key) if view.state.caches_command_replies() => {
@@ -42,6 +45,6 @@ pub async fn already_applied(
     key: Option<RequestKey>,
 ) -> Result<bool, Status> {
     let Some(key) = key else { return Ok(false) };
-    let view = replicated.linearizable_view().await.map_err(status)?;
+    let view = replicated.linearizable_view().await.map_err(proposal_status)?;
     Ok(view.state.has_cached_reply(&key.digest()))
 }

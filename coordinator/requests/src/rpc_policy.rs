@@ -13,7 +13,7 @@ use runyard_state::entity::Role;
 pub fn is_exempt_from_memory_limit(path: &str) -> bool {
     let policy = match path.strip_prefix("/api/v1/rpc/") {
         Some(name) => RPCS.iter().find(|policy| policy.name() == name),
-        None => find(RPCS, path).or_else(|| find(ROUTES, path)),
+        None => find_policy(RPCS, path).or_else(|| find_policy(ROUTES, path)),
     };
     policy.is_some_and(|policy| policy.is_exempt_from_memory_limit)
 }
@@ -654,7 +654,7 @@ pub static ROUTES: &[RpcPolicy] = &[
 ];
 
 /// Returns the policy of an RPC or route, by exact path.
-pub fn find(policies: &'static [RpcPolicy], path: &str) -> Option<&'static RpcPolicy> {
+pub fn find_policy(policies: &'static [RpcPolicy], path: &str) -> Option<&'static RpcPolicy> {
     policies.iter().find(|policy| policy.path == path)
 }
 
@@ -663,7 +663,7 @@ pub fn find(policies: &'static [RpcPolicy], path: &str) -> Option<&'static RpcPo
 /// A route that ends in `{*name}` matches every path below it. Routes with other parameters are not matched, so they
 /// must keep the default consistency and traffic class.
 pub fn for_path(path: &str) -> Option<&'static RpcPolicy> {
-    find(RPCS, path).or_else(|| {
+    find_policy(RPCS, path).or_else(|| {
         ROUTES.iter().find(|policy| match policy.path.split_once("{*") {
             Some((prefix, _)) => path.starts_with(prefix),
             None => policy.path == path,

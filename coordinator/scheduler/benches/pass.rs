@@ -21,8 +21,12 @@ const PROJECTS: usize = 20;
 const RUNS: usize = 21;
 /// The options that the leader uses. Wait reasons are off, because `why` computes them on demand
 /// for one task.
-const OPTIONS: PassOptions =
-    PassOptions { now_ms: 0, reserve_after_ms: 600_000, reasons: false, listed_max: 1_024 };
+const OPTIONS: PassOptions = PassOptions {
+    now_ms: 0,
+    reserve_after_ms: 600_000,
+    computes_wait_reasons: false,
+    listed_waiting_max: 1_024,
+};
 
 fn main() {
     measure("steady, one shape", &cluster(true), &queue(1), STEADY_MAX);
@@ -125,7 +129,7 @@ fn spread_over_users(
         let workers = held_devices.map(|(index, _)| RunningAllocation {
             devices: vec![(index, 1_000)],
             cpu: CpuMilli(7_000),
-            release: ReleaseTime::Within(3_600_000),
+            release_time: ReleaseTime::Within(3_600_000),
             ..RunningAllocation::default()
         });
         fleet.sharing.workers.insert(name.clone(), workers.collect());
@@ -152,7 +156,7 @@ fn queue(shapes: usize) -> Vec<Demand> {
             };
             Demand {
                 owner: "ann".into(),
-                since_ms: task_index as u64,
+                ready_since_ms: task_index as u64,
                 nodes: if shape % 12 == 11 { 4 } else { 1 },
                 ..Demand::new(key.expect("a valid key"), resources)
             }

@@ -34,7 +34,11 @@ fn main() {
 }
 
 fn measure(name: &str, cluster: &ClusterSnapshot, queue: &[Demand], limit: Duration) {
-    let options = PassOptions { reasons: false, listed_max: 1_024, ..PassOptions::default() };
+    let options = PassOptions {
+        computes_wait_reasons: false,
+        listed_waiting_max: 1_024,
+        ..PassOptions::default()
+    };
     let mut placed = 0;
     let times = (0..RUNS).map(|_| {
         let start = Instant::now();
@@ -108,7 +112,10 @@ fn queue(shapes: usize) -> Vec<Demand> {
     let demand = |task_index: usize| {
         let key =
             TaskKey::parse(&project, &format!("sweep-1/train[{task_index}]")).expect("a valid key");
-        Demand { since_ms: task_index as u64, ..Demand::new(key, resources(task_index % shapes)) }
+        Demand {
+            ready_since_ms: task_index as u64,
+            ..Demand::new(key, resources(task_index % shapes))
+        }
     };
     (0..TASKS).map(demand).collect()
 }

@@ -117,7 +117,7 @@ impl<'a> FairAccounts<'a> {
                 user,
                 resource,
                 amount,
-                since_ms: demand.since_ms,
+                since_ms: demand.ready_since_ms,
                 is_trial: demand.is_trial,
             });
         }
@@ -126,7 +126,7 @@ impl<'a> FairAccounts<'a> {
             accounts.users[user].name_order = name_order;
         }
 
-        for ((project, name), last_served) in &cluster.sharing.memory.last_served {
+        for ((project, name), last_served) in &cluster.sharing.queue_memory.last_served {
             if let Some(user) = accounts.user_index(project, name) {
                 let end_if_ongoing =
                     |last| if last == LastServed::Ongoing { LastServed::At(now_ms) } else { last };
@@ -218,7 +218,7 @@ impl<'a> FairAccounts<'a> {
     }
 
     /// Counts the demand at queue index `demand` as held from now on.
-    pub(crate) fn charge(&mut self, demand: usize) {
+    pub(crate) fn charge_demand(&mut self, demand: usize) {
         let DemandCharge { user, resource, amount, .. } = self.charges[demand];
         let user = &mut self.users[user];
         for share in [&mut user.shares[resource], &mut self.projects[user.project].shares[resource]]
@@ -305,7 +305,7 @@ impl<'a> FairAccounts<'a> {
 
 /// Returns the share and the use of each user who has used the fleet recently or has a demand in
 /// `queue`, ordered by project and user.
-pub fn shares(cluster: &ClusterSnapshot, queue: &[Demand]) -> Vec<AccountShare> {
+pub fn account_shares(cluster: &ClusterSnapshot, queue: &[Demand]) -> Vec<AccountShare> {
     let accounts = FairAccounts::new(cluster, queue, 0);
     let row = |&user: &usize| {
         let UserState { name, project, shares: [gpu, cpu], .. } = accounts.users[user];
@@ -328,7 +328,7 @@ fn free_capacity(cluster: &ClusterSnapshot) -> [u64; 2] {
         for device in node
             .devices
             .iter()
-            .filter(|device| device.holder.is_none() && device.withheld.is_none())
+            .filter(|device| device.holder.is_none() && device.withheld_reason.is_none())
         {
             let shared: u64 = device.shares.iter().map(|share| u64::from(share.thousandths)).sum();
             free[GPU] += u64::from(WHOLE_GPU).saturating_sub(shared);

@@ -21,7 +21,7 @@ impl ClusterView<'_> {
 
         for &device_index in &device_indexes {
             let device = &mut node.devices[device_index];
-            device.used += class.part_of(device);
+            device.used_thousandths += class.thousandths_of(device);
             if class.is_share() {
                 device.holder = DeviceOccupant::Shared;
                 node.placed_shares.push((device_index, demand));

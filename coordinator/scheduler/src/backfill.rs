@@ -34,7 +34,7 @@ pub(crate) struct NodeHold {
     pub(crate) shortfall: u64,
     pub(crate) held: NodeResources,
     /// The CPU and the memory that it would withhold if they were free.
-    pub(crate) needed: [u64; 2],
+    pub(crate) needed_cpu_and_memory: [u64; 2],
     /// Whether anything was withheld at some point of the pass.
     pub(crate) has_withheld: bool,
 }
@@ -54,7 +54,7 @@ impl ResourceHold {
             return None;
         }
 
-        let can_preempt = match (&reserved.key.parent, later.interruption) {
+        let can_preempt = match (&reserved.key.parent, later.on_preemption) {
             _ if !reserved.lends_reservation => false,
             (_, PreemptionBehavior::Forbidden) => false,
             // Replicas preempt only tasks of low priority.
@@ -99,11 +99,16 @@ impl NodeHold {
         let mut devices: Vec<_> = usable_devices(view, node_index, class).collect();
         // Prefer the devices that lack the least, then the fullest, then the smallest.
         devices.sort_by_key(|(_, device)| {
-            (class.part_of(device).saturating_sub(device.free()), device.free(), device.memory)
+            (
+                class.thousandths_of(device).saturating_sub(device.free_thousandths()),
+                device.free_thousandths(),
+                device.memory,
+            )
         });
         let parts = devices.into_iter().take(class.device_count);
-        let parts = parts
-            .map(|(device_index, device)| (device_index, device.free().min(class.part_of(device))));
+        let parts = parts.map(|(device_index, device)| {
+            (device_index, device.free_thousandths().min(class.thousandths_of(device)))
+        });
 
         // The workers that free the missing devices also free CPU and memory. Whichever they are,
         // that much need not be withheld.
@@ -111,8 +116,9 @@ impl NodeHold {
         let free_devices = count_devices_with_capacity(view, node_index, class, nothing_released);
         let lacking_devices = class.device_count.saturating_sub(free_devices);
         let running = workers_on(view, sharing, node_index).iter();
-        let running = running
-            .filter(|worker| !matches!(worker.release, ReleaseTime::Never | ReleaseTime::OnDemand));
+        let running = running.filter(|worker| {
+            !matches!(worker.release_time, ReleaseTime::Never | ReleaseTime::OnDemand)
+        });
         let running = running
             .map(|worker| (worker.devices.len() as u64, worker.cpu.get(), worker.memory.get()));
         let placed = node.placed_demands.iter().map(|&demand| &queue[demand].resources);
@@ -133,7 +139,7 @@ impl NodeHold {
             devices: parts.filter(|&(_, part)| part > 0).collect(),
         };
         let has_withheld = held.cpu > 0 || held.memory > 0 || !held.devices.is_empty();
-        Self { node_index, shortfall, held, needed, has_withheld }
+        Self { node_index, shortfall, held, needed_cpu_and_memory: needed, has_withheld }
     }
 
     /// Subtracts the held resources from the node. The caller records the change in
@@ -143,7 +149,7 @@ impl NodeHold {
         node.cpu_free = node.cpu_free.saturating_sub(self.held.cpu);
         node.memory_free = node.memory_free.saturating_sub(self.held.memory);
         for &(device_index, part) in &self.held.devices {
-            node.devices[device_index].used += part;
+            node.devices[device_index].used_thousandths += part;
             node.devices[device_index].holder = DeviceOccupant::Shared;
         }
     }
@@ -169,7 +175,7 @@ pub(crate) fn latest_start_ms(
     task: &TaskKey,
     node_index: usize,
 ) -> Option<u64> {
-    let release_ms = |worker: &RunningAllocation| match worker.release {
+    let release_ms = |worker: &RunningAllocation| match worker.release_time {
         ReleaseTime::Never | ReleaseTime::OnDemand => None,
         _ if worker.borrowed_from.as_ref() == Some(task) => Some(0),
         ReleaseTime::Within(ms) => Some(ms),

@@ -14,7 +14,8 @@ pub fn tasks_unblocked_by(
     queue: &[Demand],
     options: &PassOptions,
 ) -> Vec<TaskKey> {
-    let options = PassOptions { reasons: false, listed_max: usize::MAX, ..*options };
+    let options =
+        PassOptions { computes_wait_reasons: false, listed_waiting_max: usize::MAX, ..*options };
     let waiting = schedule(current, queue, &options).waiting;
     if waiting.is_empty() {
         return Vec::new();

@@ -53,13 +53,13 @@ impl<'a> DemandShape<'a> {
             mig: gpu.mig.as_deref(),
             network: demand.network.as_deref(),
             mounts: &demand.mounts,
-            container: demand.container,
-            fork: demand.fork,
+            container: demand.needs_container,
+            fork: demand.is_fork,
             needs_new_agent: demand.needs_new_agent,
             avoid: &demand.avoid,
             cached_inputs: &demand.cached_inputs,
             max_duration_ms: demand.max_duration_ms,
-            expected_ms: demand.expected_ms,
+            expected_ms: demand.expected_duration_ms,
             constraints: demand.resources.constraints.as_deref(),
         }
     }
@@ -69,16 +69,16 @@ impl<'a> DemandShape<'a> {
 #[derive(Clone)]
 pub(crate) struct DemandClass {
     pub(crate) device_count: usize,
-    pub(crate) part: GpuPart,
+    pub(crate) gpu_part: GpuPart,
     pub(crate) cpu: u64,
     pub(crate) memory: u64,
     pub(crate) gang_size: usize,
     pub(crate) device_memory: std::ops::RangeInclusive<u64>,
     /// For each device kind, whether its model is acceptable.
-    pub(crate) models: Vec<bool>,
+    pub(crate) accepts_model_by_kind: Vec<bool>,
     /// For each device kind, whether its driver version, CUDA version and compute capability are
     /// acceptable.
-    pub(crate) versions: Vec<bool>,
+    pub(crate) accepts_versions_by_kind: Vec<bool>,
     /// For each entry of `ClusterView::host_kinds`, the mismatch that excludes such hosts, if any.
     pub(crate) host_mismatches: Vec<Option<HostMismatch>>,
     /// The required network. `Some(None)` means that no node is on it.
@@ -88,9 +88,9 @@ pub(crate) struct DemandClass {
     /// Nodes that do not provide all required mounts.
     pub(crate) nodes_without_mounts: BTreeSet<usize>,
     /// Whether the node must have a container runtime.
-    pub(crate) container: bool,
+    pub(crate) needs_container: bool,
     /// Whether the node must accept code from forks.
-    pub(crate) fork: bool,
+    pub(crate) is_fork: bool,
     /// Whether the node's agent must be newer than release 0.1.0.
     pub(crate) needs_new_agent: bool,
     /// Nodes whose end time comes before the task is certain to have finished.
@@ -142,15 +142,19 @@ impl DemandClass {
 
         Self {
             device_count: gpu.count as usize,
-            part: GpuPart::new(gpu, demand.fork, view),
+            gpu_part: GpuPart::new(gpu, demand.is_fork, view),
             cpu: demand.resources.cpu.get(),
             memory: demand.resources.memory.get(),
             gang_size: demand.gang_size(),
             device_memory: gpu.memory.min.map_or(0, ByteSize::get)
                 ..=gpu.memory.max.map_or(u64::MAX, ByteSize::get),
-            models: view.kinds.iter().map(|(model, _)| filter.accepts_model(model)).collect(),
-            versions: view
-                .kinds
+            accepts_model_by_kind: view
+                .device_kinds
+                .iter()
+                .map(|(model, _)| filter.accepts_model(model))
+                .collect(),
+            accepts_versions_by_kind: view
+                .device_kinds
                 .iter()
                 .map(|(_, versions)| filter.accepts_versions(versions))
                 .collect(),
@@ -169,8 +173,8 @@ impl DemandClass {
             } else {
                 nodes_without_mounts.collect()
             },
-            container: demand.container,
-            fork: demand.fork,
+            needs_container: demand.needs_container,
+            is_fork: demand.is_fork,
             // An old agent would not hold a worker to its share.
             needs_new_agent: demand.needs_new_agent || gpu.share.is_some(),
             ending_too_soon: view
@@ -184,7 +188,7 @@ impl DemandClass {
             maintenance_too_soon: view
                 .maintenance_starts
                 .iter()
-                .filter(|(_, closes_ms)| demand.expected_ms > *closes_ms)
+                .filter(|(_, closes_ms)| demand.expected_duration_ms > *closes_ms)
                 .map(|(node_index, _)| *node_index)
                 .collect(),
             avoid_nodes,
@@ -199,26 +203,26 @@ impl DemandClass {
 
     /// Returns whether `device` meets the requirements, regardless of whether it is free.
     pub(crate) fn suits(&self, device: &DeviceState<'_>) -> bool {
-        self.models[device.kind]
-            && self.versions[device.kind]
+        self.accepts_model_by_kind[device.kind]
+            && self.accepts_versions_by_kind[device.kind]
             && self.device_memory.contains(&device.memory)
-            && self.part.suits(device, self.device_count)
+            && self.gpu_part.suits(device, self.device_count)
     }
 
     /// Returns whether a worker takes a part of a device and leaves the rest to others.
     pub(crate) fn is_share(&self) -> bool {
-        self.part.shared().is_some()
+        self.gpu_part.non_exclusive_share().is_some()
     }
 
     /// Returns the thousandths that a worker takes of a suitable device.
-    pub(crate) fn part_of(&self, device: &DeviceState<'_>) -> u32 {
-        self.part.thousandths_of(device)
+    pub(crate) fn thousandths_of(&self, device: &DeviceState<'_>) -> u32 {
+        self.gpu_part.thousandths_of(device)
     }
 
     /// Returns the class with its request changed to a share of one GPU.
     pub(crate) fn with_share(&self, view: &ClusterView<'_>, share: GpuShare) -> Self {
         let gpu = GpuRequest { count: 1, share: Some(share), ..GpuRequest::default() };
-        let part = GpuPart::new(&gpu, self.fork, view);
-        Self { device_count: 1, part, needs_new_agent: true, ..self.clone() }
+        let part = GpuPart::new(&gpu, self.is_fork, view);
+        Self { device_count: 1, gpu_part: part, needs_new_agent: true, ..self.clone() }
     }
 }

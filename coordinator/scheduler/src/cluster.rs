@@ -138,7 +138,7 @@ pub struct Device {
     pub shares: Vec<DeviceShare>,
     /// Why the device is unavailable even if no worker holds it: it is unhealthy, wedged or in use
     /// by a foreign process.
-    pub withheld: Option<String>,
+    pub withheld_reason: Option<String>,
 }
 
 /// The part of a device that one worker holds.
@@ -157,6 +157,6 @@ impl Device {
 
     /// Returns whether the whole device can be allocated now.
     pub fn is_free(&self) -> bool {
-        self.holder.is_none() && self.shares.is_empty() && self.withheld.is_none()
+        self.holder.is_none() && self.shares.is_empty() && self.withheld_reason.is_none()
     }
 }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_types::{ByteSize, CpuMilli, GpuShare, NodeName, Taint};
 
 use crate::constraints::describe_versions;
-use crate::format::label;
-use crate::holders::{add_holders, emptiest_shared};
+use crate::format::format_label;
+use crate::holders::{add_holders, largest_free_share};
 use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, first_blocker};
 use crate::{Availability, ReasonCount, WaitReason};
@@ -79,7 +79,8 @@ pub(crate) fn count_reasons(
             _ => "",
         };
 
-        let reservation = if blocker == Some(Blocker::Reserved) { node.first_hold } else { 0 };
+        let reservation =
+            if blocker == Some(Blocker::Reserved) { node.first_reservation_number } else { 0 };
         let new_group =
             || (blocker, BlockedNodes { first_node: node_index, ..BlockedNodes::default() });
         let (_, group) = groups.entry((order, detail, reservation)).or_insert_with(new_group);
@@ -89,7 +90,7 @@ pub(crate) fn count_reasons(
             group.examples.push(node.name.clone());
         }
         if matches!(blocker, Some(Blocker::DevicesBusy(_))) {
-            group.part = group.part.max(emptiest_shared(pass, node_index, class));
+            group.part = group.part.max(largest_free_share(pass, node_index, class));
         }
         add_holders(pass, node_index, class, blocker, &mut group.holders);
     }
@@ -215,11 +216,11 @@ fn to_wait_reason(
         Blocker::Unlabelled => {
             let labels = resources.constraints.as_ref().map(|constraints| &constraints.labels);
             let requested = labels.and_then(|labels| labels.get_key_value(detail));
-            WaitReason::Unlabelled { requested: requested.map(label).unwrap_or_default() }
+            WaitReason::Unlabelled { requested: requested.map(format_label).unwrap_or_default() }
         }
         Blocker::Tainted => WaitReason::Tainted { taint: detail.to_owned() },
         Blocker::MaintenanceTooSoon => {
-            WaitReason::MaintenanceTooSoon { expected_ms: demand.expected_ms }
+            WaitReason::MaintenanceTooSoon { expected_ms: demand.expected_duration_ms }
         }
         Blocker::EndsTooSoon => WaitReason::EndsTooSoon { max_duration_ms: demand.max_duration_ms },
         // These are the numbers that `order_and_amount` gives to each `Availability`.

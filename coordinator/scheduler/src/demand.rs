@@ -15,7 +15,7 @@ pub struct Demand {
     /// Orders one owner's demands of equal `priority`, highest first.
     pub owner_priority: i32,
     /// When the task became ready. Of one owner's equal demands, the oldest is placed first.
-    pub since_ms: u64,
+    pub ready_since_ms: u64,
     /// The resources required on each node.
     pub resources: Resources,
     /// The number of nodes in the gang. Zero is treated as one.
@@ -25,9 +25,9 @@ pub struct Demand {
     /// Host paths that the task reads. A node must provide all of them.
     pub mounts: Vec<String>,
     /// Whether the task runs in a container, and so needs a node with Podman or Docker.
-    pub container: bool,
+    pub needs_container: bool,
     /// Whether the task runs code from a fork.
-    pub fork: bool,
+    pub is_fork: bool,
     /// Whether the task uses pipeline features that an agent of release 0.1.0 would ignore.
     pub needs_new_agent: bool,
     /// Nodes (`None`) and devices (`Some(uuid)`) on which the task has just failed. They are reused
@@ -41,11 +41,11 @@ pub struct Demand {
     pub max_duration_ms: Option<u64>,
     /// The task's expected duration, or 0 if it can be interrupted at any time. The task is not
     /// placed on a node whose maintenance window starts sooner.
-    pub expected_ms: u64,
+    pub expected_duration_ms: u64,
     /// The longest time from placement to release, or `None` if unknown. Unlike `max_duration_ms`,
     /// it decides only whether the task may use reserved resources.
     pub time_limit_ms: Option<u64>,
-    pub interruption: PreemptionBehavior,
+    pub on_preemption: PreemptionBehavior,
     /// Whether the task is a sweep trial, which runs beyond its owner's share only on idle GPUs.
     pub is_trial: bool,
     /// Whether preemptible work may use the resources that are reserved for this demand.
@@ -80,20 +80,20 @@ impl Demand {
             priority: 0,
             owner: String::new(),
             owner_priority: 0,
-            since_ms: 0,
+            ready_since_ms: 0,
             resources,
             nodes: 1,
             network: None,
             mounts: Vec::new(),
-            container: false,
-            fork: false,
+            needs_container: false,
+            is_fork: false,
             needs_new_agent: false,
             avoid: BTreeSet::new(),
             cached_inputs: BTreeMap::new(),
             max_duration_ms: None,
-            expected_ms: 0,
+            expected_duration_ms: 0,
             time_limit_ms: None,
-            interruption: PreemptionBehavior::Forbidden,
+            on_preemption: PreemptionBehavior::Forbidden,
             is_trial: false,
             lends_reservation: false,
             has_borrowers: false,
@@ -118,15 +118,20 @@ pub struct PassOptions {
     pub reserve_after_ms: u64,
     /// Whether to compute wait reasons for unplaced demands. This costs a check of every node for
     /// every demand shape.
-    pub reasons: bool,
+    pub computes_wait_reasons: bool,
     /// How many of the first waiting demands the plan lists. It affects no decision, but ordering
     /// and listing a long queue takes a third of a pass.
-    pub listed_max: usize,
+    pub listed_waiting_max: usize,
 }
 
 impl Default for PassOptions {
     /// Allows a second reservation after ten minutes, and lists all waiting demands with reasons.
     fn default() -> Self {
-        Self { now_ms: 0, reserve_after_ms: 600_000, reasons: true, listed_max: usize::MAX }
+        Self {
+            now_ms: 0,
+            reserve_after_ms: 600_000,
+            computes_wait_reasons: true,
+            listed_waiting_max: usize::MAX,
+        }
     }
 }

@@ -7,10 +7,10 @@ use runyard_types::{ByteSize, CpuMilli, NodeName, Resources, TaskKey};
 
 use crate::constraints::DeviceFilter;
 use crate::count_reasons::count_reasons;
-use crate::format::{cpus, list};
+use crate::format::{format_cpus, format_list};
 use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, blockers};
-use crate::reserve::{is_only_busy, usable_devices};
+use crate::reserve::{fits_when_idle, usable_devices};
 use crate::suggestion::{SuggestedChange, cheapest_suggestion};
 use crate::verify_suggestion::starts_after_change;
 use crate::{ClusterSnapshot, Demand, Node, PassOptions, Placement, ReasonCount};
@@ -28,12 +28,12 @@ pub struct Explanation {
     /// up to `nodes_total`.
     pub reasons: Vec<ReasonCount>,
     /// The cheapest change that would let the task start. `None` if no single change is enough.
-    pub change: Option<SuggestedChange>,
+    pub suggested_change: Option<SuggestedChange>,
     /// The nodes that could run the task if it were not for other work. Empty if the project's GPU
     /// quota blocks the task.
-    pub contended: Vec<ContendedNode>,
+    pub contended_nodes: Vec<ContendedNode>,
     /// The node that comes closest to satisfying the request.
-    pub largest: Option<NodeSummary>,
+    pub largest_node: Option<NodeSummary>,
 }
 
 /// What a waiting task lacks on a node because other work holds or has reserved it.
@@ -74,9 +74,9 @@ pub fn explain(
         position: None,
         nodes_total: cluster.nodes.len(),
         reasons: Vec::new(),
-        change: None,
-        contended: Vec::new(),
-        largest: largest_node(cluster, &demand.resources),
+        suggested_change: None,
+        contended_nodes: Vec::new(),
+        largest_node: largest_node(cluster, &demand.resources),
     };
 
     let mut waiting = pass.waiting.iter().enumerate();
@@ -85,11 +85,11 @@ pub fn explain(
     {
         explanation.position = Some(ahead + 1);
         explanation.reasons = count_reasons(&pass, unplaced);
-        explanation.change = cheapest_suggestion(&pass, unplaced, |change| {
+        explanation.suggested_change = cheapest_suggestion(&pass, unplaced, |change| {
             starts_after_change(cluster, queue, options, unplaced.demand, change)
         });
         if !unplaced.is_over_quota {
-            explanation.contended = contended_nodes(&pass, unplaced);
+            explanation.contended_nodes = contended_nodes(&pass, unplaced);
         }
     }
     Some(explanation)
@@ -122,7 +122,7 @@ fn contended_nodes(pass: &SchedulingPass<'_>, unplaced: UnplacedDemand) -> Vec<C
         })
     };
 
-    let busy = (0..view.nodes.len()).filter(|&node_index| is_only_busy(view, node_index, class));
+    let busy = (0..view.nodes.len()).filter(|&node_index| fits_when_idle(view, node_index, class));
     busy.filter_map(contended).collect()
 }
 
@@ -155,8 +155,8 @@ pub(crate) fn count_suitable_devices(node: &Node, request: &Resources) -> usize 
 impl fmt::Display for NodeSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let devices = self.devices.iter().map(|(model, count)| format!("{count} × {model}"));
-        let host_resources = [cpus(self.cpu), format!("{} of memory", self.memory)];
+        let host_resources = [format_cpus(self.cpu), format!("{} of memory", self.memory)];
         let parts: Vec<String> = devices.chain(host_resources).collect();
-        write!(f, "{} on {}", list(&parts), self.name)
+        write!(f, "{} on {}", format_list(&parts), self.name)
     }
 }

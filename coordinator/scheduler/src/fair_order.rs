@@ -149,7 +149,12 @@ impl<'q> FairOrder<'q> {
 /// Returns the whole queue ordered by class, then by submission priority, age and key.
 pub(crate) fn by_priority_and_age(queue: &[Demand]) -> Vec<QueueEntry> {
     let keys = queue.iter().enumerate().map(|(index, demand)| {
-        (Reverse((demand.priority, demand.owner_priority)), demand.since_ms, &demand.key, index)
+        (
+            Reverse((demand.priority, demand.owner_priority)),
+            demand.ready_since_ms,
+            &demand.key,
+            index,
+        )
     });
     let mut keys: Vec<_> = keys.collect();
     keys.sort_unstable();

@@ -9,7 +9,7 @@ use crate::constraints::{
     DeviceFilter, HostAttributes, HostMismatch, accepts_mig, describe_versions,
 };
 use crate::explain::{NodeSummary, count_suitable_devices, largest_node};
-use crate::format::{cpus, label, list, share_of};
+use crate::format::{format_cpus, format_label, format_list, format_share};
 use crate::part_feasibility::missing_part;
 use crate::{ClusterSnapshot, Device, Node};
 
@@ -135,26 +135,26 @@ fn describe_request(resources: &Resources) -> String {
         let versions = resources.constraints.as_deref().map(describe_versions).unwrap_or_default();
         let separator = if versions.is_empty() { "" } else { " with " };
         let devices = match (gpu.share, &gpu.mig) {
-            (Some(share), _) => share_of(share, &model),
+            (Some(share), _) => format_share(share, &model),
             (None, Some(profile)) => format!("a MIG instance {profile} of one {model}"),
             (None, None) => format!("{} × {model}", gpu.count),
         };
-        parts.push(format!("{devices}{memory}{separator}{}", list(&versions)));
+        parts.push(format!("{devices}{memory}{separator}{}", format_list(&versions)));
     }
 
     if resources.cpu.get() > 0 {
-        parts.push(cpus(resources.cpu));
+        parts.push(format_cpus(resources.cpu));
     }
     if resources.memory.get() > 0 {
         parts.push(format!("{} of memory", resources.memory));
     }
 
-    let mut text = list(&parts);
+    let mut text = format_list(&parts);
     if let Some(constraints) = resources.constraints.as_deref() {
         text += &constraints.arch.map(|arch| format!(" on {arch}")).unwrap_or_default();
-        let labels: Vec<String> = constraints.labels.iter().map(label).collect();
+        let labels: Vec<String> = constraints.labels.iter().map(format_label).collect();
         if !labels.is_empty() {
-            text += &format!(", labelled {}", list(&labels));
+            text += &format!(", labelled {}", format_list(&labels));
         }
     }
     text
@@ -205,15 +205,15 @@ fn exclusion_reason(
             let missing = constraints
                 .into_iter()
                 .flat_map(|required| host.missing_labels(required))
-                .map(label);
+                .map(format_label);
             (
-                format!("has no label {}", list(&missing.collect::<Vec<_>>())),
+                format!("has no label {}", format_list(&missing.collect::<Vec<_>>())),
                 "list node labels with `runyard nodes ls -o wide`, and change them with `runyard nodes label`",
             )
         }
         Some(HostMismatch::Taint) => {
             let taints = host.untolerated_taints(resources).map(ToString::to_string);
-            let taints = list(&taints.collect::<Vec<_>>());
+            let taints = format_list(&taints.collect::<Vec<_>>());
             (
                 format!("is tainted {taints}"),
                 "to run the stage there, add the taint to its `tolerations`",
@@ -237,7 +237,7 @@ fn exclusion_reason(
                 "update the node's GPU driver, or build for the CUDA version that it supports"
             };
             let unmet: Vec<String> = unmet.iter().map(ToString::to_string).collect();
-            (format!("has {}", list(&unmet)), remedy)
+            (format!("has {}", format_list(&unmet)), remedy)
         }
     }
 }

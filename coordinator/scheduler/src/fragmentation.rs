@@ -58,7 +58,8 @@ pub(crate) struct FreeCapacity {
 
 impl FreeCapacity {
     pub(crate) fn from_node(node: &NodeState<'_>) -> Self {
-        let devices = node.devices.iter().map(|device| (device.kind, device.free())).collect();
+        let devices =
+            node.devices.iter().map(|device| (device.kind, device.free_thousandths())).collect();
         Self { cpu: node.cpu_free, memory: node.memory_free, devices }
     }
 }
@@ -106,7 +107,7 @@ impl TypicalWorkload {
     }
 
     /// Returns the capacity that a typical request could not use, in millionths of a device.
-    pub(crate) fn fragments(&self, free: &FreeCapacity) -> i64 {
+    pub(crate) fn fragmented_capacity(&self, free: &FreeCapacity) -> i64 {
         let total: i64 = free.devices.iter().map(|&(_, part)| i64::from(part)).sum();
         if total == 0 || self.workers == 0 {
             return 0;
@@ -137,9 +138,9 @@ impl TypicalWorkload {
 
 impl DeviceRequest {
     fn from_class(view: &ClusterView<'_>, class: &DemandClass) -> Self {
-        let thousandths = view.kind_examples.iter().enumerate().map(|(kind, device)| {
+        let thousandths = view.device_of_each_kind.iter().enumerate().map(|(kind, device)| {
             let device = DeviceState::new(device, kind);
-            class.suits(&device).then(|| class.part_of(&device))
+            class.suits(&device).then(|| class.thousandths_of(&device))
         });
         Self { count: class.device_count, thousandths: thousandths.collect() }
     }
@@ -147,7 +148,7 @@ impl DeviceRequest {
     fn from_running(view: &ClusterView<'_>, running: &RunningWorkers) -> Self {
         let gpu = &running.resources.gpu;
         let filter = DeviceFilter::new(&running.resources);
-        let kinds = view.kind_examples.iter();
+        let kinds = view.device_of_each_kind.iter();
         let thousandths =
             kinds.map(|device| filter.suits(device).then(|| gpu.thousandths_of(device.memory)));
         Self { count: gpu.count as usize, thousandths: thousandths.collect() }

@@ -11,7 +11,7 @@ pub(crate) enum GpuPart {
     /// Whole devices. A request for one device also accepts any MIG instance.
     Whole,
     /// A MIG instance of one profile. Holds whether each kind is such an instance.
-    Instance(Vec<bool>),
+    MigInstance(Vec<bool>),
     /// A share of a GPU.
     Share {
         share: GpuShare,
@@ -26,7 +26,7 @@ pub(crate) enum GpuPart {
 
 impl GpuPart {
     pub(crate) fn new(gpu: &GpuRequest, is_exclusive: bool, view: &ClusterView<'_>) -> Self {
-        let kinds = view.kind_examples.iter();
+        let kinds = view.device_of_each_kind.iter();
         match gpu.share {
             _ if gpu.count == 0 => Self::Whole,
             Some(share) => {
@@ -36,7 +36,7 @@ impl GpuPart {
                 Self::Share { share, thousandths: sizes.collect(), is_exclusive }
             }
             None if gpu.mig.is_some() => {
-                Self::Instance(kinds.map(|device| provides_part(gpu, device)).collect())
+                Self::MigInstance(kinds.map(|device| provides_part(gpu, device)).collect())
             }
             None => Self::Whole,
         }
@@ -46,16 +46,16 @@ impl GpuPart {
     pub(crate) fn suits(&self, device: &DeviceState<'_>, count: usize) -> bool {
         match self {
             Self::Whole => !device.is_mig_instance || accepts_mig(count),
-            Self::Instance(kinds) => kinds[device.kind],
+            Self::MigInstance(kinds) => kinds[device.kind],
             Self::Share { thousandths, .. } => thousandths[device.kind].is_some(),
         }
     }
 
     /// Returns the request's share if the worker may have neighbours on its device.
-    pub(crate) fn shared(&self) -> Option<GpuShare> {
+    pub(crate) fn non_exclusive_share(&self) -> Option<GpuShare> {
         match self {
             Self::Share { share, is_exclusive: false, .. } => Some(*share),
-            Self::Whole | Self::Instance(_) | Self::Share { .. } => None,
+            Self::Whole | Self::MigInstance(_) | Self::Share { .. } => None,
         }
     }
 
@@ -65,17 +65,17 @@ impl GpuPart {
             Self::Share { thousandths, is_exclusive: false, .. } => {
                 thousandths[device.kind].unwrap_or(WHOLE_GPU)
             }
-            Self::Whole | Self::Instance(_) | Self::Share { .. } => WHOLE_GPU,
+            Self::Whole | Self::MigInstance(_) | Self::Share { .. } => WHOLE_GPU,
         }
     }
 
     /// Returns the fewest thousandths that a worker takes of a device of any kind.
-    pub(crate) fn smallest(&self) -> u32 {
+    pub(crate) fn smallest_thousandths(&self) -> u32 {
         match self {
             Self::Share { thousandths, is_exclusive: false, .. } => {
                 thousandths.iter().flatten().copied().min().unwrap_or(WHOLE_GPU)
             }
-            Self::Whole | Self::Instance(_) | Self::Share { .. } => WHOLE_GPU,
+            Self::Whole | Self::MigInstance(_) | Self::Share { .. } => WHOLE_GPU,
         }
     }
 }

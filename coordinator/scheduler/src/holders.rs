@@ -36,7 +36,7 @@ pub(crate) fn device_holders(
 
 /// Returns the largest free part, in thousandths, of the node's shared devices that suit `class`.
 /// Returns `None` if none of them is shared.
-pub(crate) fn emptiest_shared(
+pub(crate) fn largest_free_share(
     pass: &SchedulingPass<'_>,
     node_index: usize,
     class: &DemandClass,
@@ -44,7 +44,7 @@ pub(crate) fn emptiest_shared(
     let devices = pass.view.nodes[node_index].devices.iter();
     let shared =
         devices.filter(|device| device.holder == DeviceOccupant::Shared && class.suits(device));
-    shared.map(|device| device.free()).max()
+    shared.map(|device| device.free_thousandths()).max()
 }
 
 /// Adds the names that explain `blocker` on the node to `names`, until it is full.
@@ -83,7 +83,7 @@ pub(crate) fn add_holders(
         Some(Blocker::MigProfile) => {
             let instances = node.devices.iter().filter(|device| device.is_mig_instance);
             let profiles = instances.filter_map(|device| {
-                let (model, _) = pass.view.kinds[device.kind];
+                let (model, _) = pass.view.device_kinds[device.kind];
                 mig_profile(model)
             });
             profiles.for_each(|profile| add(&profile));

@@ -41,7 +41,7 @@ mod suggestion;
 mod verify_suggestion;
 mod view;
 
-pub use accounts::shares;
+pub use accounts::account_shares;
 pub use capacity_gain::tasks_unblocked_by;
 pub use cluster::{
     Availability, ClusterSnapshot, DEFAULT_NETWORK, Device, DeviceShare, GpuQuota, Node,

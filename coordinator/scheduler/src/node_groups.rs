@@ -40,12 +40,12 @@ struct NodeShape {
 impl NodeShape {
     /// Returns the shape of `node`, or `None` if it is not open or is reserved.
     fn from_node(node: &NodeState<'_>) -> Option<Self> {
-        if *node.availability != Availability::Open || node.first_hold > 0 {
+        if *node.availability != Availability::Open || node.first_reservation_number > 0 {
             return None;
         }
 
         let mut devices: Vec<_> =
-            node.devices.iter().map(|device| (device.kind, device.free())).collect();
+            node.devices.iter().map(|device| (device.kind, device.free_thousandths())).collect();
         // The order breaks ties between devices, which matters only if their kinds differ.
         if devices.windows(2).all(|pair| pair[0].0 == pair[1].0) {
             devices.sort_unstable();
@@ -111,7 +111,8 @@ impl NodeGroups {
         self.refresh(view);
 
         let smallest_shape = NodeShape {
-            gpu_capacity: class.device_count as u64 * u64::from(class.part.smallest()),
+            gpu_capacity: class.device_count as u64
+                * u64::from(class.gpu_part.smallest_thousandths()),
             cpu: (0, 0),
             memory: (0, 0),
             networks: Vec::new(),
@@ -135,7 +136,8 @@ impl NodeGroups {
 
         let fitting = fitting.into_iter().map(|(first, group)| {
             let free = FreeCapacity::from_node(&view.nodes[first]);
-            let fragments_before = *group.fragments.get_or_init(|| workload.fragments(&free));
+            let fragments_before =
+                *group.fragments.get_or_init(|| workload.fragmented_capacity(&free));
             (
                 cost_from(view, first, class, workload, free, fragments_before),
                 first,

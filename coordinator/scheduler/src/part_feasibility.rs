@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use runyard_types::{ByteSize, GpuRequest, GpuShare, Resources, mig_profile};
 
 use crate::constraints::{DeviceFilter, provides_part};
-use crate::format::list;
+use crate::format::format_list;
 use crate::{ClusterSnapshot, Device};
 
 /// Returns the cause and a remedy if the share or the MIG profile is what no device provides.
@@ -44,7 +44,7 @@ fn missing_profile(
             format!("request a part of a GPU with `gpu: {{ share: SIZE }}`, or {creation_hint}"),
         ),
         available => (
-            format!("no node has a MIG instance {profile}, only {}", list(available)),
+            format!("no node has a MIG instance {profile}, only {}", format_list(available)),
             format!("request a profile that exists, or {creation_hint}"),
         ),
     })

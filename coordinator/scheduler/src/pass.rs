@@ -154,12 +154,12 @@ impl<'a> SchedulingPass<'a> {
         entries.sort_unstable_by_key(|entry| entry.position);
 
         let mut accounts = self.accounts.clone();
-        self.waiting.iter().for_each(|unplaced| accounts.charge(unplaced.demand));
+        self.waiting.iter().for_each(|unplaced| accounts.charge_demand(unplaced.demand));
         let mut order = FairOrder::new(entries.into_iter(), with_quota_reserved, &accounts);
-        while self.waiting.len() < self.options.listed_max
+        while self.waiting.len() < self.options.listed_waiting_max
             && let Some(QueueEntry { demand, .. }) = order.next(&accounts)
         {
-            accounts.charge(demand);
+            accounts.charge_demand(demand);
             self.waiting.extend(by_demand[demand].take());
         }
         self.waiting.extend(by_demand.into_iter().flatten());
@@ -224,7 +224,7 @@ impl<'a> SchedulingPass<'a> {
         let workers = workers.collect();
 
         self.quotas.charge(&self.queue[demand]);
-        self.accounts.charge(demand);
+        self.accounts.charge_demand(demand);
         self.placements.push(Placement { task: self.queue[demand].key.clone(), workers });
     }
 
@@ -234,7 +234,7 @@ impl<'a> SchedulingPass<'a> {
 
     /// Returns the demand for which node `node_index` is reserved, if any.
     pub(crate) fn reserving_demand(&self, node_index: usize) -> Option<&Demand> {
-        let hold_index = self.view.nodes[node_index].first_hold.checked_sub(1)?;
+        let hold_index = self.view.nodes[node_index].first_reservation_number.checked_sub(1)?;
         Some(&self.queue[self.holds.get(hold_index)?.demand])
     }
 
@@ -243,8 +243,8 @@ impl<'a> SchedulingPass<'a> {
     }
 
     pub(crate) fn into_plan(self, waiting: Vec<WaitingDemand>) -> SchedulingPlan {
-        let (reservations, memory) = (self.reservations(), self.memory());
-        SchedulingPlan { placements: self.placements, waiting, reservations, memory }
+        let (reservations, memory) = (self.reservations(), self.queue_memory());
+        SchedulingPlan { placements: self.placements, waiting, reservations, queue_memory: memory }
     }
 }
 

@@ -17,7 +17,7 @@ pub struct SchedulingPlan {
     /// progress.
     pub reservations: Vec<Reservation>,
     /// The input for [`crate::SharingSnapshot::queue_memory`] in the next pass.
-    pub memory: QueueMemory,
+    pub queue_memory: QueueMemory,
 }
 
 /// The placement of all workers of one task.

@@ -70,15 +70,15 @@ pub(crate) fn fits(view: &ClusterView<'_>, node_index: usize, class: &DemandClas
     if node.cpu_free < class.cpu || node.memory_free < class.memory {
         return false;
     }
-    let smallest_part = class.part.smallest();
-    if node.devices.iter().filter(|device| device.free() >= smallest_part).count()
+    let smallest_part = class.gpu_part.smallest_thousandths();
+    if node.devices.iter().filter(|device| device.free_thousandths() >= smallest_part).count()
         < class.device_count
     {
         return false;
     }
 
     let mut is_unblocked = true;
-    let is_reserved = node.first_hold > 0;
+    let is_reserved = node.first_reservation_number > 0;
     for_each_blocker(view, node_index, class, is_reserved, |_| {
         is_unblocked = false;
         false
@@ -133,7 +133,7 @@ pub(crate) fn first_blocker(
 
 /// Returns whether one of the first `holds_ahead` reservations covers the node.
 fn is_reserved_ahead(view: &ClusterView<'_>, node_index: usize, holds_ahead: usize) -> bool {
-    (1..=holds_ahead).contains(&view.nodes[node_index].first_hold)
+    (1..=holds_ahead).contains(&view.nodes[node_index].first_reservation_number)
 }
 
 /// Calls `on_blocker` for each blocker until it returns `false`.
@@ -158,8 +158,8 @@ fn for_each_blocker(
             .then_some(Blocker::BehindNat),
         class.unreachable_nodes.contains(&node_index).then_some(Blocker::GangUnreachable),
         class.nodes_without_mounts.contains(&node_index).then_some(Blocker::Mount),
-        (class.container && !node.has_containers).then_some(Blocker::Container),
-        (class.fork && node.refuses_forks).then_some(Blocker::Fork),
+        (class.needs_container && !node.has_containers).then_some(Blocker::Container),
+        (class.is_fork && node.refuses_forks).then_some(Blocker::Fork),
         (class.needs_new_agent && node.has_old_agent).then_some(Blocker::OldAgent),
         class.host_mismatches[node.host_kind].map(|mismatch| match mismatch {
             HostMismatch::Arch => Blocker::Arch,
@@ -221,11 +221,11 @@ impl DeviceFilterCounts {
         }
 
         for (device_index, device) in node.devices.iter().enumerate() {
-            if !class.models[device.kind] {
+            if !class.accepts_model_by_kind[device.kind] {
                 continue;
             }
             counts.model += 1;
-            if !class.versions[device.kind] {
+            if !class.accepts_versions_by_kind[device.kind] {
                 continue;
             }
             counts.versions += 1;
@@ -233,7 +233,7 @@ impl DeviceFilterCounts {
                 continue;
             }
             counts.memory += 1;
-            if !class.part.suits(device, class.device_count) {
+            if !class.gpu_part.suits(device, class.device_count) {
                 let memory = (!device.is_mig_instance).then_some(device.memory);
                 counts.largest_refused = counts.largest_refused.max(memory);
                 continue;
@@ -246,11 +246,11 @@ impl DeviceFilterCounts {
                 counts.avoided += 1;
                 continue;
             }
-            if device.free() >= class.part_of(device) {
+            if device.free_thousandths() >= class.thousandths_of(device) {
                 counts.free += 1;
             } else if !matches!(device.holder, DeviceOccupant::Withheld(_)) {
                 counts.held += 1;
-                if let Some(share) = class.part.shared() {
+                if let Some(share) = class.gpu_part.non_exclusive_share() {
                     counts.largest_part = counts.largest_part.max(free_part(device, share));
                 }
             }
@@ -270,9 +270,9 @@ impl DeviceFilterCounts {
         } else if self.memory < class.device_count {
             Some(Blocker::DeviceMemory(self.memory))
         } else {
-            Some(match class.part {
+            Some(match class.gpu_part {
                 GpuPart::Whole => Blocker::MigInstances(self.suitable),
-                GpuPart::Instance(_) => Blocker::MigProfile,
+                GpuPart::MigInstance(_) => Blocker::MigProfile,
                 GpuPart::Share { .. } => {
                     self.largest_refused.map_or(Blocker::ShareOfInstance, Blocker::ShareTooLarge)
                 }
@@ -298,7 +298,7 @@ impl DeviceFilterCounts {
 
 /// Returns the free part of `device` in the unit of `request`: thousandths or bytes.
 fn free_part(device: &DeviceState<'_>, request: GpuShare) -> u64 {
-    let free = device.free().min(WHOLE_GPU) as u16;
+    let free = device.free_thousandths().min(WHOLE_GPU) as u16;
     match request {
         GpuShare::Thousandths(_) => u64::from(free),
         GpuShare::Memory(_) => GpuShare::Thousandths(free).memory_of(ByteSize(device.memory)).get(),
@@ -314,7 +314,7 @@ fn devices_with_capacity(
     released: impl Fn(usize) -> u32,
 ) -> impl Iterator<Item = usize> {
     let devices = node.devices.iter().enumerate().filter(move |&(device_index, device)| {
-        device.free_after(released(device_index)) >= class.part_of(device)
+        device.free_after(released(device_index)) >= class.thousandths_of(device)
             && class.suits(device)
             && !class.avoid_devices.contains(&(node_index, device_index))
     });
@@ -340,7 +340,7 @@ pub(crate) fn joins_shared_device(
 ) -> bool {
     let node = &view.nodes[node_index];
     devices_with_capacity(node, node_index, class, |_| 0)
-        .any(|device_index| node.devices[device_index].used > 0)
+        .any(|device_index| node.devices[device_index].used_thousandths > 0)
 }
 
 /// Chooses devices on the node for a worker of `class`. Returns fewer than requested if the worker
@@ -363,8 +363,11 @@ pub(crate) fn choose_devices(
         devices_with_capacity(node, node_index, class, |_| 0).collect();
     device_indexes.sort_by_key(|&device_index| {
         let device = &node.devices[device_index];
-        let remainder =
-            if device.used == 0 { WHOLE_GPU } else { device.free() - class.part_of(device) };
+        let remainder = if device.used_thousandths == 0 {
+            WHOLE_GPU
+        } else {
+            device.free_thousandths() - class.thousandths_of(device)
+        };
         (remainder, device.memory)
     });
     device_indexes.truncate(class.device_count);

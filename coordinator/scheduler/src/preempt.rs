@@ -35,7 +35,7 @@ pub struct PreemptionCost {
 pub struct PreemptibleAttempt {
     pub attempt: AttemptKey,
     /// The priority class. A demand of a higher class may preempt the attempt.
-    pub class: i32,
+    pub priority_class: i32,
     /// The user whose share the attempt counts against.
     pub owner: String,
     pub workers: Vec<WorkerPlacement>,
@@ -45,9 +45,9 @@ pub struct PreemptibleAttempt {
     /// CPU allocated to each worker.
     pub cpu: CpuMilli,
     pub memory: ByteSize,
-    pub loss: PreemptionCost,
+    pub lost_work: PreemptionCost,
     /// What preemption does to the attempt if it is a sweep trial, or else `None`.
-    pub trial: Option<PreemptionBehavior>,
+    pub trial_behavior: Option<PreemptionBehavior>,
     /// The waiting task whose reserved resources the attempt uses.
     pub borrowed_from: Option<TaskKey>,
     /// Whether the task was preempted so recently that only `borrowed_from` may preempt it again.
@@ -59,14 +59,14 @@ impl PreemptibleAttempt {
     pub fn new(attempt: AttemptKey, workers: Vec<WorkerPlacement>) -> Self {
         Self {
             attempt,
-            class: 0,
+            priority_class: 0,
             owner: String::new(),
             workers,
             shares: Vec::new(),
             cpu: CpuMilli(0),
             memory: ByteSize(0),
-            loss: PreemptionCost::default(),
-            trial: None,
+            lost_work: PreemptionCost::default(),
+            trial_behavior: None,
             borrowed_from: None,
             is_protected: false,
         }
@@ -112,7 +112,7 @@ pub fn preempt(
         let is_over_quota = unplaced.is_over_quota || !pass.quotas.has_capacity(demand);
         let may_claim_quota = unplaced.is_over_quota && is_below_share;
         let lacking_quota =
-            may_claim_quota.then(|| pass.quotas.lacking_for_first(demand)).flatten();
+            may_claim_quota.then(|| pass.quotas.shortfall_if_first_waiting(demand)).flatten();
         if priority == i32::MIN || is_over_quota && lacking_quota.is_none() {
             continue;
         }
@@ -144,7 +144,7 @@ pub fn preempt(
             .iter()
             .for_each(|&node_index| _ = pass.view.allocate(node_index, &class, unplaced.demand));
         pass.quotas.charge(demand);
-        pass.accounts.charge(unplaced.demand);
+        pass.accounts.charge_demand(unplaced.demand);
         satisfied.insert(unplaced.demand);
 
         // Earlier preemptions may already have freed enough for this demand too.
@@ -193,7 +193,7 @@ fn reserved_ahead(
             let unrestricted = NodeAccess::Except { needed: [0; 2], requested: [0; 2] };
             match nodes.entry(node.node_index).or_insert(unrestricted) {
                 NodeAccess::Except { needed, requested } if !competes => {
-                    add(needed, node.needed);
+                    add(needed, node.needed_cpu_and_memory);
                     add(requested, [request.cpu.get(), request.memory.get()]);
                 }
                 access => *access = NodeAccess::Closed,

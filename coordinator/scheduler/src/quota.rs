@@ -125,7 +125,7 @@ impl<'a> QuotaTracker<'a> {
 
     /// Returns how many thousandths of its project's quota a demand lacks, if it is the first that
     /// waits for them.
-    pub(crate) fn lacking_for_first(&self, demand: &Demand) -> Option<u64> {
+    pub(crate) fn shortfall_if_first_waiting(&self, demand: &Demand) -> Option<u64> {
         let usage = self.projects.get(&demand.key.project)?;
         if usage.reserved_for != Some(&demand.key) {
             return None;
@@ -159,7 +159,7 @@ impl Demand {
     fn gpu_thousandths_on(&self, device_memory: ByteSize) -> u64 {
         let gpu = &self.resources.gpu;
         // A fork's run takes the whole device.
-        let per_device = if self.fork { WHOLE_GPU } else { gpu.thousandths_of(device_memory) };
+        let per_device = if self.is_fork { WHOLE_GPU } else { gpu.thousandths_of(device_memory) };
         let per_node = u64::from(per_device.min(WHOLE_GPU)) * u64::from(gpu.count);
         per_node.saturating_mul(u64::from(self.nodes.max(1)))
     }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use runyard_types::{Arch, ByteSize, CpuMilli, GpuMilli, GpuShare, NodeName};
 
-use crate::format::{cpus, gpu_amount, gpus, list};
+use crate::format::{format_cpus, format_gpu_thousandths, format_gpus, format_list};
 
 /// Why a demand cannot be placed on some of the nodes. In variants about node resources,
 /// `available` is the largest amount that any of those nodes offers.
@@ -192,7 +192,7 @@ impl fmt::Display for WaitReason {
                 write!(f, "no GPUs, {requested} wanted")
             }
             Self::TooFewDevices { requested, available } => {
-                write!(f, "at most {}, {requested} wanted", gpus(*available))
+                write!(f, "at most {}, {requested} wanted", format_gpus(*available))
             }
             Self::WrongModel { requested, available: 0, .. } => {
                 write!(f, "no {}", requested.join(" or "))
@@ -201,20 +201,25 @@ impl fmt::Display for WaitReason {
                 write!(
                     f,
                     "at most {} of model {}, {count} wanted",
-                    gpus(*available),
+                    format_gpus(*available),
                     requested.join(" or ")
                 )
             }
             Self::Versions { requested, available: 0, .. } => {
-                write!(f, "no GPU with {}", list(requested))
+                write!(f, "no GPU with {}", format_list(requested))
             }
             Self::Versions { requested, count, available } => {
-                write!(f, "at most {} with {}, {count} wanted", gpus(*available), list(requested))
+                write!(
+                    f,
+                    "at most {} with {}, {count} wanted",
+                    format_gpus(*available),
+                    format_list(requested)
+                )
             }
             Self::DeviceMemory { min, max, count, available } => {
                 match available {
                     0 => f.write_str("no GPU with ")?,
-                    available => write!(f, "at most {} with ", gpus(*available))?,
+                    available => write!(f, "at most {} with ", format_gpus(*available))?,
                 }
                 match (min, max) {
                     (Some(min), Some(max)) => write!(f, "{min} to {max}")?,
@@ -228,20 +233,20 @@ impl fmt::Display for WaitReason {
             Self::MigInstances { requested, available } => write!(
                 f,
                 "at most {} besides MIG instances, which cannot be combined, {requested} wanted",
-                gpus(*available)
+                format_gpus(*available)
             ),
             Self::MigProfile { requested, existing } if existing.is_empty() => {
                 write!(f, "no MIG instance {requested}")
             }
             Self::MigProfile { requested, existing } => {
-                write!(f, "no suitable MIG instance {requested} (found {})", list(existing))
+                write!(f, "no suitable MIG instance {requested} (found {})", format_list(existing))
             }
             Self::ShareOfInstance => f.write_str("only MIG instances, which cannot be shared"),
             Self::ShareTooLarge { requested, available } => {
                 write!(f, "GPUs with at most {available} of memory, a share of {requested} wanted")
             }
             Self::Cpu { requested, available } => {
-                write!(f, "at most {}, {requested} wanted", cpus(*available))
+                write!(f, "at most {}, {requested} wanted", format_cpus(*available))
             }
             Self::Memory { requested, available } => {
                 write!(f, "at most {available} of memory, {requested} wanted")
@@ -345,19 +350,19 @@ impl fmt::Display for WaitReason {
                 write!(
                     f,
                     "project quota is {}, {} wanted",
-                    gpu_amount(*limit),
+                    format_gpu_thousandths(*limit),
                     GpuMilli(*requested)
                 )
             }
             Self::Quota { held, limit, .. } if held >= limit => {
-                write!(f, "project quota of {} reached", gpu_amount(*limit))
+                write!(f, "project quota of {} reached", format_gpu_thousandths(*limit))
             }
             Self::Quota { requested, held, limit } => {
                 let (held, requested) = (GpuMilli(*held), GpuMilli(*requested));
                 write!(
                     f,
                     "project uses {held} of its quota of {}, {requested} wanted",
-                    gpu_amount(*limit)
+                    format_gpu_thousandths(*limit)
                 )
             }
             Self::QuotaReserved { task } => {

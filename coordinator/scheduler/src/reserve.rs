@@ -13,13 +13,13 @@ use crate::{ReleaseTime, RunningAllocation, SharingSnapshot};
 /// Chooses nodes for a gang of `class`, least occupied first, among those that pass `is_allowed`
 /// and are blocked only by running work. Returns `None` if the gang would not fit even after all
 /// work has finished.
-pub(crate) fn nodes_for(
+pub(crate) fn least_occupied_gang(
     view: &ClusterView<'_>,
     class: &DemandClass,
     is_allowed: impl Fn(usize) -> bool,
 ) -> Option<Vec<usize>> {
     let mut ranked: Vec<(u64, usize)> = (0..view.nodes.len())
-        .filter(|&node_index| is_allowed(node_index) && is_only_busy(view, node_index, class))
+        .filter(|&node_index| is_allowed(node_index) && fits_when_idle(view, node_index, class))
         .map(|node_index| {
             (shortfall(view, node_index, class, &NodeResources::default()), node_index)
         })
@@ -36,7 +36,7 @@ pub(crate) fn relax_avoidance_if_infeasible(
 ) -> DemandClass {
     let is_infeasible = |class: &DemandClass| {
         let avoids_any = !class.avoid_nodes.is_empty() || !class.avoid_devices.is_empty();
-        avoids_any && nodes_for(view, class, |_| true).is_none()
+        avoids_any && least_occupied_gang(view, class, |_| true).is_none()
     };
 
     if is_infeasible(&class) {
@@ -86,7 +86,7 @@ impl ReservationSearch<'_, '_> {
         };
 
         let mut ranked: Vec<(u64, bool, usize)> = (0..view.nodes.len())
-            .filter(|&node_index| is_allowed(node_index) && is_only_busy(view, node_index, class))
+            .filter(|&node_index| is_allowed(node_index) && fits_when_idle(view, node_index, class))
             .map(rank)
             .collect();
         ranked.sort_unstable();
@@ -110,11 +110,13 @@ impl ReservationSearch<'_, '_> {
         let mut staying = NodeResources::default();
         let workers = workers_on(view, self.sharing, node_index).iter();
         workers
-            .filter(|worker| kinds.contains(&worker.release))
+            .filter(|worker| kinds.contains(&worker.release_time))
             .for_each(|worker| staying.add(worker));
 
         let released_part = |device_index: usize| {
-            node.devices[device_index].used.saturating_sub(staying.thousandths_on(device_index))
+            node.devices[device_index]
+                .used_thousandths
+                .saturating_sub(staying.thousandths_on(device_index))
         };
         node.cpu.saturating_sub(staying.cpu) >= class.cpu
             && node.memory.saturating_sub(staying.memory) >= class.memory
@@ -169,7 +171,11 @@ pub(crate) fn workers_on<'s>(
 }
 
 /// Returns whether a worker of `class` fits on the node, now or once running work has ended.
-pub(crate) fn is_only_busy(view: &ClusterView<'_>, node_index: usize, class: &DemandClass) -> bool {
+pub(crate) fn fits_when_idle(
+    view: &ClusterView<'_>,
+    node_index: usize,
+    class: &DemandClass,
+) -> bool {
     let holds_ahead = 0;
     // Persistent blockers come first.
     first_blocker(view, node_index, class, holds_ahead).is_none_or(|blocker| blocker.is_transient())
@@ -204,7 +210,7 @@ fn shortfall(
 
     // Each device counts with the fraction of the request that is free on it.
     let free_parts = usable_devices(view, node_index, class).map(|(device_index, device)| {
-        let requested = class.part_of(device);
+        let requested = class.thousandths_of(device);
         u64::from(
             device.free_after(released.thousandths_on(device_index)).min(requested) * WHOLE_GPU
                 / requested.max(1),

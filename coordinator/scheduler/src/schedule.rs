@@ -27,11 +27,11 @@ fn list_waiting(pass: &SchedulingPass<'_>, options: &PassOptions) -> Vec<Waiting
     let mut cached_reasons = BTreeMap::<_, Arc<[ReasonCount]>>::new();
     let no_reasons: Arc<[ReasonCount]> = Arc::new([]);
 
-    let listed = pass.waiting.iter().take(options.listed_max);
+    let listed = pass.waiting.iter().take(options.listed_waiting_max);
     let waiting = listed.enumerate().map(|(index, &unplaced)| {
         let demand = &pass.queue[unplaced.demand];
         let project_over_quota = unplaced.is_over_quota.then_some(&demand.key.project);
-        let reasons = if options.reasons {
+        let reasons = if options.computes_wait_reasons {
             cached_reasons
                 .entry((unplaced.class, unplaced.holds_ahead, project_over_quota))
                 .or_insert_with(|| count_reasons(pass, unplaced).into())

@@ -36,7 +36,7 @@ pub(crate) fn cost(
     workload: &TypicalWorkload,
 ) -> i64 {
     let free = FreeCapacity::from_node(&view.nodes[node_index]);
-    let fragments_before = workload.fragments(&free);
+    let fragments_before = workload.fragmented_capacity(&free);
     cost_from(view, node_index, class, workload, free, fragments_before)
 }
 
@@ -56,8 +56,8 @@ pub(crate) fn cost_from(
     for device_index in choose_devices(view, node_index, class) {
         let device = &node.devices[device_index];
         let (_, free_thousandths) = &mut free.devices[device_index];
-        *free_thousandths -= class.part_of(device);
-        if class.is_share() && device.used == 0 {
+        *free_thousandths -= class.thousandths_of(device);
+        if class.is_share() && device.used_thousandths == 0 {
             packing = OPEN_DEVICE_PENALTY;
         }
     }
@@ -78,7 +78,8 @@ pub(crate) fn cost_from(
     let locality = thousandths(cached_here, most_cached) * LOCALITY_WEIGHT / 1_000;
 
     let weight = if most_cached == 0 { FRAGMENT_WEIGHT } else { FRAGMENT_WEIGHT_WITH_INPUTS };
-    packing + weight * (workload.fragments(&free) - fragments_before) / 1_000 + leftover - locality
+    packing + weight * (workload.fragmented_capacity(&free) - fragments_before) / 1_000 + leftover
+        - locality
 }
 
 fn thousandths(part: u64, total: u64) -> i64 {

@@ -18,7 +18,7 @@ pub struct SharingSnapshot {
     /// The workers that hold resources on each node.
     pub workers: BTreeMap<NodeName, Vec<RunningAllocation>>,
     /// The previous pass's [`crate::SchedulingPlan::queue_memory`].
-    pub memory: QueueMemory,
+    pub queue_memory: QueueMemory,
 }
 
 /// An account's use of GPUs and of CPUs.
@@ -44,7 +44,7 @@ pub struct RunningAllocation {
     pub devices: Vec<(usize, u32)>,
     pub cpu: CpuMilli,
     pub memory: ByteSize,
-    pub release: ReleaseTime,
+    pub release_time: ReleaseTime,
     /// The waiting task whose reserved resources the worker uses, and which may preempt it.
     pub borrowed_from: Option<TaskKey>,
 }

@@ -12,7 +12,7 @@ use crate::candidates::first_gang;
 use crate::class::DemandClass;
 use crate::constraints::{DeviceFilter, HostMismatch};
 use crate::count_reasons::largest_gang;
-use crate::format::{cpus, gpus};
+use crate::format::{format_cpus, format_gpus};
 use crate::holders::device_holders;
 use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, blockers};
@@ -67,10 +67,10 @@ impl fmt::Display for SuggestedChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Uncordon { nodes } => write!(f, "uncordon {}", join_names(nodes)),
-            Self::LessCpu { to } => write!(f, "request {} or less", cpus(*to)),
+            Self::LessCpu { to } => write!(f, "request {} or less", format_cpus(*to)),
             Self::LessMemory { to } => write!(f, "request {} bytes of memory or less ({to})", to.0),
             Self::AcceptModels { models } => write!(f, "accept {}", models.join(" or ")),
-            Self::FewerDevices { to } => write!(f, "request {} per node", gpus(*to)),
+            Self::FewerDevices { to } => write!(f, "request {} per node", format_gpus(*to)),
             Self::FewerNodes { to: 1 } => f.write_str("request 1 node"),
             Self::FewerNodes { to } => write!(f, "request {to} nodes"),
             Self::Timeout { to } => {
@@ -222,8 +222,13 @@ impl SuggestionFinder<'_, '_> {
 
     fn suggest_other_device_models(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
-        let any_model = DemandClass { models: vec![true; view.kinds.len()], ..self.class.clone() };
-        if self.class.device_count == 0 || any_model.models == self.class.models {
+        let any_model = DemandClass {
+            accepts_model_by_kind: vec![true; view.device_kinds.len()],
+            ..self.class.clone()
+        };
+        if self.class.device_count == 0
+            || any_model.accepts_model_by_kind == self.class.accepts_model_by_kind
+        {
             return None;
         }
 
@@ -232,9 +237,10 @@ impl SuggestionFinder<'_, '_> {
         let devices = gang.iter().flat_map(|&node_index| &view.nodes[node_index].devices);
         let models: BTreeSet<&str> = devices
             .filter(|device| {
-                device.free() >= any_model.part_of(device) && !self.class.models[device.kind]
+                device.free_thousandths() >= any_model.thousandths_of(device)
+                    && !self.class.accepts_model_by_kind[device.kind]
             })
-            .map(|device| view.kinds[device.kind])
+            .map(|device| view.device_kinds[device.kind])
             .map(|(model, _)| model)
             .collect();
         Some(SuggestedChange::AcceptModels {
@@ -267,15 +273,16 @@ impl SuggestionFinder<'_, '_> {
         let Self { class, pass, .. } = self;
         if class.device_count != 1
             || class.gang_size != 1
-            || class.fork
+            || class.is_fork
             || self.resources.gpu.mig.is_some()
         {
             return Vec::new();
         }
 
         let devices = pass.view.nodes.iter().flat_map(|node| node.devices.iter());
-        let parts =
-            devices.map(DeviceState::free).filter(|free| (SHARE_MIN..WHOLE_GPU).contains(free));
+        let parts = devices
+            .map(DeviceState::free_thousandths)
+            .filter(|free| (SHARE_MIN..WHOLE_GPU).contains(free));
         let parts: BTreeSet<u16> = parts.map(|free| free as u16).collect();
         let fits = |&part: &u16| {
             self.fits_unreserved(&class.with_share(&pass.view, GpuShare::Thousandths(part)))
@@ -306,7 +313,7 @@ impl SuggestionFinder<'_, '_> {
     }
 
     fn suggest_checkpoint(&self) -> Option<SuggestedChange> {
-        (self.demand.interruption == PreemptionBehavior::Restarts && self.would_fit_if_brief())
+        (self.demand.on_preemption == PreemptionBehavior::Restarts && self.would_fit_if_brief())
             .then_some(SuggestedChange::Checkpoint)
     }
 
@@ -348,13 +355,15 @@ impl SuggestionFinder<'_, '_> {
                 (VersionRange::default(), VersionRange::default());
         });
         let filter = DeviceFilter::new(&any_driver);
-        let versions = view.kinds.iter().map(|(_, versions)| filter.accepts_versions(versions));
-        let updated = DemandClass { versions: versions.collect(), ..self.class.clone() };
-        if updated.versions == self.class.versions {
+        let versions =
+            view.device_kinds.iter().map(|(_, versions)| filter.accepts_versions(versions));
+        let updated =
+            DemandClass { accepts_versions_by_kind: versions.collect(), ..self.class.clone() };
+        if updated.accepts_versions_by_kind == self.class.accepts_versions_by_kind {
             return None;
         }
 
-        let gang = reserve::nodes_for(view, &updated, |_| true)?;
+        let gang = reserve::least_occupied_gang(view, &updated, |_| true)?;
         let has_old_driver = |node_index: &usize| {
             let suitable = |device| updated.suits(device) && !self.class.suits(device);
             view.nodes[*node_index].devices.iter().any(suitable)
@@ -366,7 +375,7 @@ impl SuggestionFinder<'_, '_> {
 
     fn suggest_waiting(&self) -> Option<SuggestedChange> {
         let view = &self.pass.view;
-        let gang = reserve::nodes_for(view, self.class, |_| true)?;
+        let gang = reserve::least_occupied_gang(view, self.class, |_| true)?;
         let mut holders = BTreeSet::new();
         for &node_index in &gang {
             let node = &view.nodes[node_index];

@@ -28,8 +28,8 @@ pub(crate) fn starts_after_change(
             let limit = time_limit_ms(*to);
             (demand.time_limit_ms, demand.max_duration_ms) = (Some(limit), Some(limit));
             // 0 means that the task can be interrupted at any time, which a timeout does not change.
-            if demand.expected_ms > 0 {
-                demand.expected_ms = limit;
+            if demand.expected_duration_ms > 0 {
+                demand.expected_duration_ms = limit;
             }
         }
         SuggestedChange::LessCpu { to } => demand.resources.cpu = *to,
@@ -40,7 +40,7 @@ pub(crate) fn starts_after_change(
         SuggestedChange::FewerDevices { to } => demand.resources.gpu.count = *to as u32,
         SuggestedChange::FewerNodes { to } => demand.nodes = *to as u32,
         SuggestedChange::Checkpoint => {
-            (demand.interruption, demand.expected_ms) = (PreemptionBehavior::Resumes, 0);
+            (demand.on_preemption, demand.expected_duration_ms) = (PreemptionBehavior::Resumes, 0);
         }
         SuggestedChange::Share { thousandths } => {
             demand.resources.gpu.share = Some(GpuShare::Thousandths(*thousandths));

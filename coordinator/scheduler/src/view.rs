@@ -19,9 +19,9 @@ pub(crate) struct ClusterView<'a> {
     pub(crate) maintenance_starts: Vec<(usize, u64)>,
     /// The model and versions of each distinct kind of device. `DeviceState::kind` indexes this
     /// list. Devices of one kind also have equal memory, and are all MIG instances or none.
-    pub(crate) kinds: Vec<(&'a str, &'a DeviceVersions)>,
+    pub(crate) device_kinds: Vec<(&'a str, &'a DeviceVersions)>,
     /// One device of each kind, in the order of `device_kinds`.
-    pub(crate) kind_examples: Vec<&'a Device>,
+    pub(crate) device_of_each_kind: Vec<&'a Device>,
     pub(crate) running: &'a [RunningWorkers],
     /// The distinct host attributes. `NodeState::host_kind` indexes this list.
     pub(crate) host_kinds: Vec<HostAttributes<'a>>,
@@ -54,7 +54,7 @@ pub(crate) struct NodeState<'a> {
     /// Whether the node is being or has been freed for a waiting demand by preemption.
     pub(crate) is_promised: bool,
     /// The 1-based number of the first reservation that covers the node, or 0 if there is none.
-    pub(crate) first_hold: usize,
+    pub(crate) first_reservation_number: usize,
     /// Queue indexes of the demands that this pass placed on the node, which hold its CPU and
     /// memory.
     pub(crate) placed_demands: Vec<usize>,
@@ -69,7 +69,7 @@ pub(crate) struct DeviceState<'a> {
     pub(crate) is_mig_instance: bool,
     pub(crate) holder: DeviceOccupant<'a>,
     /// The allocated part in thousandths.
-    pub(crate) used: u32,
+    pub(crate) used_thousandths: u32,
     /// The shares that were allocated before this pass.
     pub(crate) shares: &'a [DeviceShare],
 }
@@ -80,7 +80,7 @@ impl<'a> DeviceState<'a> {
             .shares
             .iter()
             .fold(0_u32, |sum, share| sum.saturating_add(share.thousandths.max(1)));
-        let (holder, used) = match (&device.holder, &device.withheld) {
+        let (holder, used) = match (&device.holder, &device.withheld_reason) {
             (Some(holder), _) => (DeviceOccupant::Worker(holder), WHOLE_GPU),
             (None, Some(reason)) => (DeviceOccupant::Withheld(reason), shared),
             (None, None) if shared > 0 => (DeviceOccupant::Shared, shared),
@@ -92,13 +92,13 @@ impl<'a> DeviceState<'a> {
             memory: device.memory.get(),
             is_mig_instance: device.is_mig_instance(),
             holder,
-            used,
+            used_thousandths: used,
             shares: &device.shares,
         }
     }
 
     /// Returns the thousandths that can be allocated now.
-    pub(crate) fn free(&self) -> u32 {
+    pub(crate) fn free_thousandths(&self) -> u32 {
         self.free_after(0)
     }
 
@@ -106,14 +106,14 @@ impl<'a> DeviceState<'a> {
     pub(crate) fn free_after(&self, released: u32) -> u32 {
         match self.holder {
             DeviceOccupant::Withheld(_) => 0,
-            _ => WHOLE_GPU.saturating_sub(self.used.saturating_sub(released)),
+            _ => WHOLE_GPU.saturating_sub(self.used_thousandths.saturating_sub(released)),
         }
     }
 
     /// Releases the part that one worker holds.
     pub(crate) fn release(&mut self, thousandths: u32) {
-        self.used = self.used.saturating_sub(thousandths);
-        if self.used == 0 && !matches!(self.holder, DeviceOccupant::Withheld(_)) {
+        self.used_thousandths = self.used_thousandths.saturating_sub(thousandths);
+        if self.used_thousandths == 0 && !matches!(self.holder, DeviceOccupant::Withheld(_)) {
             self.holder = DeviceOccupant::Nobody;
         }
     }
@@ -183,7 +183,7 @@ impl<'a> ClusterView<'a> {
                     host_kind: host_kinds.intern(HostAttributes::from_node(node)),
                     allocations: &node.allocations,
                     is_promised: false,
-                    first_hold: 0,
+                    first_reservation_number: 0,
                     placed_demands: Vec::new(),
                     placed_shares: Vec::new(),
                 }
@@ -198,8 +198,12 @@ impl<'a> ClusterView<'a> {
             nodes,
             end_times: nodes_with_time(|node| node.ends_in_ms),
             maintenance_starts: nodes_with_time(|node| node.maintenance_in_ms),
-            kinds: kinds.values.into_iter().map(|(model, versions, _)| (model, versions)).collect(),
-            kind_examples,
+            device_kinds: kinds
+                .values
+                .into_iter()
+                .map(|(model, versions, _)| (model, versions))
+                .collect(),
+            device_of_each_kind: kind_examples,
             running: &cluster.running,
             host_kinds: host_kinds.values,
             networks: networks.values,

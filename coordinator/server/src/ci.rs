@@ -14,7 +14,7 @@ use runyard_types::TaskKey;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::api::runs::submit::{BlobRequirement, check_pinned, validate};
+use crate::api::runs::submit::{BlobRequirement, validate_except_secrets, validate_with_pins};
 use crate::api::{models, runs};
 use crate::context::ServerContext;
 use crate::controllers::sweep::check_earlier_sweeps;
@@ -49,7 +49,8 @@ impl CiHost for ServerHost {
         idempotency: IdempotencyKey,
         git: Git,
     ) -> Result<SubmitRun, Status> {
-        let submission = validate(&self.ctx, request, BlobRequirement::Stored, pins)?;
+        let submission =
+            validate_except_secrets(&self.ctx, request, BlobRequirement::Stored, pins)?;
         let (no_cache, priority) = (false, 0);
         Ok(submission.into_command(idempotency, git, no_cache, priority))
     }
@@ -60,7 +61,7 @@ impl CiHost for ServerHost {
         pins: &BTreeMap<String, PinnedVersion>,
         idempotency: IdempotencyKey,
     ) -> Result<SubmitRun, Status> {
-        let submission = check_pinned(&self.ctx, request, BlobRequirement::Stored, pins)?;
+        let submission = validate_with_pins(&self.ctx, request, BlobRequirement::Stored, pins)?;
         let (no_cache, priority) = (false, 0);
         Ok(submission.into_command(idempotency, Git::default(), no_cache, priority))
     }

@@ -77,7 +77,7 @@ pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &Cance
 async fn wake_after_prefetches(ctx: ControllerContext, stop: CancellationToken) {
     let mut pending = ctx.store.watch_pending();
     while let Some(Ok(())) = stop.run_until_cancelled(pending.changed()).await {
-        ctx.soft_state.notify();
+        ctx.soft_state.wake_controllers();
     }
 }
 
@@ -97,7 +97,7 @@ async fn run(
     stop: CancellationToken,
 ) {
     let mut changes = ctx.replicated.watch();
-    let mut reports = ctx.soft_state.reports.subscribe();
+    let mut reports = ctx.soft_state.report_counter.subscribe();
     loop {
         changes.mark_unchanged();
         reports.mark_unchanged();
@@ -105,7 +105,7 @@ async fn run(
 
         // Protect from garbage collection the blobs that the pass may start to reference, such as a
         // cached result, a gate's record or an archive segment.
-        let guard = ctx.store.guard();
+        let guard = ctx.store.guard_against_collection();
         let pass = tokio::select! {
             // Cancel-safe: the next leader repeats the pass, and a cancelled pass leaves only what
             // a crashed leader would. It awaits proposals, which commit or fail on their own;

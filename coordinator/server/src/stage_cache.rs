@@ -49,7 +49,7 @@ pub(crate) fn entries(
     store: &BlobStore,
     project: &ProjectName,
 ) -> Result<Vec<StageCacheEntry>, StoreError> {
-    let objects = store.list_actions(project)?;
+    let objects = store.list_stage_cache_entries(project)?;
     // The cache also holds other objects, such as a sweep's trials. They refer to no blobs.
     Ok(objects
         .into_iter()
@@ -66,7 +66,7 @@ pub(crate) fn find(
 ) -> Option<StageCacheEntry> {
     // A new leader may not have all entries yet.
     store.check_caught_up().ok()?;
-    let bytes = store.get_action(project, key)?;
+    let bytes = store.get_stage_cache_entry(project, key)?;
     let mut entry: StageCacheEntry = decode("a cached result", &bytes).ok()?;
     let has_all_outputs = entry
         .result
@@ -78,13 +78,13 @@ pub(crate) fn find(
     if has_all_outputs && now.saturating_sub(entry.last_used_ms()) > USE_PRECISION_MS {
         entry.used_ms = Some(now);
         // If this fails, the entry merely expires earlier.
-        let _ = store.put_action(project, key, &encode(&entry));
+        let _ = store.put_stage_cache_entry(project, key, &encode(&entry));
     }
     has_all_outputs.then_some(entry)
 }
 
 /// Makes a cached result count as that of `run`, which has the same code as the run that made it.
-pub(crate) fn adopt(
+pub(crate) fn adopt_for_run(
     store: &BlobStore,
     (state, run): (&State, &Run),
     key: &Digest,
@@ -93,7 +93,7 @@ pub(crate) fn adopt(
     let trust = RunTrust::of(state, run);
     let code = Some(ResultCode::of(run));
     // If this fails, a later commit computes the result again.
-    let _ = store.put_action(
+    let _ = store.put_stage_cache_entry(
         &run.project,
         key,
         &encode(&StageCacheEntry { trust, code, ..entry.clone() }),
@@ -118,7 +118,7 @@ pub(crate) async fn store_results(
     let write_task = blocking(move || {
         for (project, key, entry) in entries {
             // A failure here only costs a later recomputation.
-            let put = || store.put_action(&project, &key, &encode(&entry));
+            let put = || store.put_stage_cache_entry(&project, &key, &encode(&entry));
             if let Err(error) = store.without_waiting(put) {
                 tracing::warn!(attempt = entry.attempt, %error, "failed to cache task result");
             }
@@ -208,7 +208,7 @@ mod tests {
             trust: Default::default(),
             code: None,
         };
-        store.put_action(&project, &key, &encode(&entry)).expect("written");
+        store.put_stage_cache_entry(&project, &key, &encode(&entry)).expect("written");
         let last_used = || entries(&store, &project).expect("listed")[0].last_used_ms();
         assert!(find(&store, &project, &key).is_none());
         assert_eq!(last_used(), 7);

@@ -29,7 +29,7 @@ use runyard_pki::identity::ClusterIdentity;
 use runyard_pki::keyring::EncryptionKeyStore;
 use runyard_replication::ReplicatedState;
 use runyard_support::{error_chain, wall_ms};
-use runyard_transport::limits::{ListenerLimits, server};
+use runyard_transport::limits::{ListenerLimits, server_builder};
 use runyard_transport::task::{self, blocking};
 use runyard_transport::{Audience, TlsListener, listen_with_limits, raise_descriptor_limit};
 use tokio_util::sync::CancellationToken;
@@ -60,7 +60,7 @@ pub async fn start(
 ) -> Result<RunningServer, ServerError> {
     let has_blobs_flag = config.blobs.is_some();
     let (target, reason) = match Box::pin(try_start(config.clone(), shutdown.clone(), None)).await {
-        Err(ServerError::Shared(SharedBlobDirError::Copy { dir, source, .. }))
+        Err(ServerError::SharedBlobDir(SharedBlobDirError::Copy { dir, source, .. }))
             if !has_blobs_flag =>
         {
             (dir, error_chain(&*source))
@@ -128,7 +128,7 @@ async fn try_start(
         counters,
         blob_migration: Arc::new(
             BlobMigration::new(config.dir.clone(), config.peer_listen, stop.clone())
-                .with_store_number(recovered.store_number)
+                .with_store_number(recovered.blob_migration_number)
                 .with_startup_failure(failed_move),
         ),
         repository_access: Arc::new(RepositoryAccess::new(
@@ -163,12 +163,12 @@ async fn try_start(
 
     let stopping = stop.clone();
     let serving = task::spawn("serve", async move {
-        server()
+        server_builder()
             .add_routes(tonic::service::Routes::from(router))
             .serve_with_incoming_shutdown(listener, async move { stopping.cancelled().await })
             .await
     });
-    tracing::info!(%address, group = base.identity.id, "serving");
+    tracing::info!(%address, group = base.identity.cluster_id, "serving");
     Ok(RunningServer { address, peer_address, serving, tracker, stop, shutdown, stop_reason, base })
 }
 
@@ -203,8 +203,8 @@ fn cluster_identity(
     ClusterIdentity {
         authorities: ArcSwap::from_pointee(authorities),
         key_store,
-        id: identity.group.clone(),
-        peer: identity.peer,
+        cluster_id: identity.cluster_id.clone(),
+        peer_id: identity.peer,
         generation,
         addresses: if config.hosts.is_empty() {
             vec![format!("{host}:{}", address.port())]

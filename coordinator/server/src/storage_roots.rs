@@ -20,7 +20,7 @@ use tonic::Status;
 pub(crate) use root::{RootKeeper, StorageRoot};
 pub(crate) use sources::{RootSources, RootsError};
 
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 
 /// Visits the roots of one project. Blocks, and fails if a root may have been left out.
 pub(crate) fn visit_roots(
@@ -40,7 +40,7 @@ pub(crate) async fn expire(
     let retention = replicated.local_view().state.retention.clone();
     if RetainedData::ALL.iter().any(|data| retention.period(project, *data).duration().is_some()) {
         let command = Command::ExpireData(ExpireData { project: project.clone() });
-        replicated.propose(command).await.map_err(status)?;
+        replicated.propose(command).await.map_err(proposal_status)?;
     }
     Ok(())
 }

@@ -131,7 +131,7 @@ impl TestServer {
     /// Returns the authorization context of the test token as a viewer.
     pub(crate) fn pass(&self) -> AuthzContext {
         AuthzContext {
-            token: self.token_id.clone(),
+            token_id: self.token_id.clone(),
             role: Some(Role::Viewer),
             scope: AuthzScope::AllProjects,
         }
@@ -217,8 +217,8 @@ async fn coordinator_in(
             EncryptionKey::generate().expect("random bytes"),
             dir.path().to_owned(),
         ),
-        id: "test".to_owned(),
-        peer: 1,
+        cluster_id: "test".to_owned(),
+        peer_id: 1,
         generation: 1,
         addresses: vec![HOST.to_owned()],
         web_url: format!("https://{HOST}/"),

@@ -17,7 +17,7 @@ use runyard_transport::task;
 use runyard_types::{AttemptKey, ByteSize, Cause, Digest, Outcome, ProjectName, RunName};
 
 /// How long what a client has deleted can be restored.
-pub(crate) const KEEP_DELETED: Duration = Duration::from_secs(7 * 86_400);
+pub(crate) const DELETED_DATA_RETENTION: Duration = Duration::from_secs(7 * 86_400);
 /// How long a handover or a deletion waits for a commit.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long buffering is suspended for a handover. It resumes if the handover fails.
@@ -53,7 +53,7 @@ pub(crate) async fn purge(tracking: &TrackingStore, project: &ProjectName, keep_
 /// background.
 pub(crate) async fn purge_after_run_deletion(tracking: &TrackingStore, project: ProjectName) {
     let tracking = tracking.clone();
-    let purged = async move { purge(&tracking, &project, KEEP_DELETED).await };
+    let purged = async move { purge(&tracking, &project, DELETED_DATA_RETENTION).await };
     drop(tokio::time::timeout(COMMIT_TIMEOUT, task::spawn("tracking-purge", purged)).await);
 }
 
@@ -79,9 +79,9 @@ impl TrackingHost for ReplicatedHost {
         Box::pin(async move {
             self.replicated.propose(command).await.map(drop).map_err(|error| match error {
                 ProposalError::DiskFull { .. } => TrackingError::Refused(error.to_string()),
-                error => {
-                    TrackingError::Unavailable(grpc_status::status(error).message().to_owned())
-                }
+                error => TrackingError::Unavailable(
+                    grpc_status::proposal_status(error).message().to_owned(),
+                ),
             })
         })
     }

@@ -19,7 +19,7 @@ use runyard_web::{DynFleet, DynRuns, HttpRoute, WebContext, WebHost};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::agents::logs::reader::{LogReadPlan, follow};
+use crate::agents::logs::reader::{LogReadPlan, follow_worker_log};
 use crate::api::datasets::DatasetsService;
 use crate::api::fleet::FleetService;
 use crate::api::models::ModelsService;
@@ -102,8 +102,8 @@ impl WebHost for ServerHost {
         from: u64,
         sink: &mpsc::Sender<Result<LogRecord, Status>>,
     ) -> Result<(), Status> {
-        let plan = LogReadPlan { worker, from, since_ms: 0, follow: false };
-        follow(&self.ctx.log_reader_context(), &plan, sink).await.map(drop)
+        let plan = LogReadPlan { worker, from_offset: from, since_ms: 0, follow: false };
+        follow_worker_log(&self.ctx.log_reader_context(), &plan, sink).await.map(drop)
     }
 
     fn is_connected(&self, node: &NodeName) -> bool {

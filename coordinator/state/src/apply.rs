@@ -57,8 +57,8 @@ mod usage;
 mod user;
 mod version;
 
-pub use chain::CHAIN_MAX;
-pub(crate) use concurrency::check_groups;
+pub use chain::PREFETCH_CHAIN_MAX;
+pub(crate) use concurrency::check_concurrency_groups;
 pub(crate) use quota::check_task_count_invariant;
 pub use release::{ReleaseStatus, StageModel};
 pub use secret::SECRETS_MAX;
@@ -102,14 +102,14 @@ impl State {
         for event in &ctx.events {
             self.events.insert_mut(event.number, Arc::clone(event));
             // Does nothing before version 4, which brings triggers and webhooks.
-            self.report_event(event);
+            self.fill_outbox_from_event(event);
         }
 
         while self.events.size() > self.limits.events as usize {
             let Some((oldest, event)) = self.events.first() else { break };
             let oldest = *oldest;
-            if !self.has_archived(event) {
-                self.events_lost = oldest;
+            if !self.is_event_archived(event) {
+                self.newest_lost_event = oldest;
             }
             self.events.remove_mut(&oldest);
             self.events_floor = oldest;
@@ -132,7 +132,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: Command,
     ) -> Result<CommandReply, CommandError> {
-        self.admits(&command)?;
+        self.check_version_allows(&command)?;
         command.apply_to(self, ctx)
     }
 }

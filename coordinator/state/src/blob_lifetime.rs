@@ -154,21 +154,21 @@ impl<'a> RunRetention<'a> {
     }
 
     /// Returns the lifetime of the run's code and `file:` inputs.
-    pub fn code(&self) -> BlobLifetime<'a> {
+    pub fn code_lifetime(&self) -> BlobLifetime<'a> {
         self.with_version_or_retained(self.versions.first().map(|version| version.label.as_str()))
     }
 
     /// Returns the lifetime of a task's inputs. A reference task counts as its evaluation stage.
-    pub(crate) fn inputs(&self, task: &Task) -> BlobLifetime<'a> {
+    pub(crate) fn input_lifetime(&self, task: &Task) -> BlobLifetime<'a> {
         let stage = task.stage.as_ref().or_else(|| stage_of(&task.key));
         self.with_version_or_retained(stage.and_then(|stage| self.upstream.get(stage).copied()))
     }
 
     /// Returns the lifetime of a task's outputs. A sweep has many trials, so a version keeps only the
     /// one that made it. Those that later stages read are kept as their inputs.
-    pub fn outputs(&self, task: &Task) -> BlobLifetime<'a> {
+    pub fn output_lifetime(&self, task: &Task) -> BlobLifetime<'a> {
         if task.trial().is_none() {
-            return self.inputs(task);
+            return self.input_lifetime(task);
         }
         let produced = self.versions.iter().find(|version| version.task == task.key);
         self.with_version_or_retained(produced.map(|version| version.label.as_str()))
@@ -206,7 +206,7 @@ impl State {
     }
 
     /// Explains why the logs and metrics of an attempt are gone, or returns `None` if they are kept.
-    pub fn log_expiry(&self, task: &TaskKey, attempt: &Attempt) -> Option<String> {
+    pub fn log_expiry_reason(&self, task: &TaskKey, attempt: &Attempt) -> Option<String> {
         let run = task.run().and_then(|run| self.run(&task.project, run));
         has_log_expired(&self.retention, &task.project, run.map(|run| &**run), attempt)
             .then(|| self.retention.describe_expiry(&task.project, RetainedData::Logs))

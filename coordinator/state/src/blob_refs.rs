@@ -161,7 +161,7 @@ impl RetentionRules {
         visit: &mut dyn FnMut(BlobRef<'_>),
     ) {
         let retention = self.for_run(run);
-        let lifetime = retention.code();
+        let lifetime = retention.code_lifetime();
         let code = run.code_root.map(|root| (BlobPart::Code, root));
         let files = run.files.iter().map(|(path, root)| (BlobPart::File(path), *root));
         // A finished run that made no version does not keep its pinned inputs, so that removing a
@@ -227,13 +227,14 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
     });
     let substituted_model = task.variant.as_deref().map(|(name, root)| (name, *root));
     for (name, root) in trees.chain(substituted_model).filter(|(_, root)| !is_pinned(root)) {
-        let blob = task_blob(StorageKind::Outputs, root).with_lifetime(retention.inputs(task));
+        let blob =
+            task_blob(StorageKind::Outputs, root).with_lifetime(retention.input_lifetime(task));
         visit(BlobRef { part: BlobPart::Input(name), ..blob });
     }
 
     for (name, output) in &task.result.outputs {
-        let blob =
-            task_blob(StorageKind::Outputs, output.root).with_lifetime(retention.outputs(task));
+        let blob = task_blob(StorageKind::Outputs, output.root)
+            .with_lifetime(retention.output_lifetime(task));
         visit(BlobRef { part: BlobPart::Output(name), ..blob });
     }
 
@@ -245,7 +246,7 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
     }
 
     let lifetime = retention.lifetime_by_retention(RetainedData::Checkpoints);
-    let progress = task.attempts.iter().filter_map(|attempt| attempt.progress.as_ref());
+    let progress = task.attempts.iter().filter_map(|attempt| attempt.checkpoints.as_ref());
     for checkpoint in progress.flat_map(|progress| &progress.saved) {
         for part in checkpoint.parts.values() {
             let blob = task_blob(StorageKind::Checkpoints, part.root).with_lifetime(lifetime);

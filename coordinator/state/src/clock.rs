@@ -22,7 +22,7 @@ pub struct StateClock {
     /// The unadjusted wall time of the newest entry. Goes backwards when a clock that was ahead is
     /// corrected.
     #[serde(rename = "newest", default)]
-    pub newest: TimestampMs,
+    pub unadjusted_wall: TimestampMs,
     /// The elapsed clock: the sum of all entry deltas, used for timeouts, leases and backoff. It
     /// does not advance while there is no leader.
     pub elapsed: DurationMs,
@@ -32,7 +32,7 @@ impl StateClock {
     /// Advances the clock by an entry's timestamp.
     pub(crate) fn advance(&mut self, at: EntryTimestamp) {
         self.wall = if planted(Bug::TimeGoesBack) { at.wall } else { self.wall.max(at.wall) };
-        self.newest = at.wall;
+        self.unadjusted_wall = at.wall;
         self.elapsed = DurationMs(self.elapsed.0.saturating_add(at.delta.0));
     }
 }

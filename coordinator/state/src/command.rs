@@ -111,7 +111,7 @@ commands! {
     LoseAttempt(LoseAttempt) since V1, reserve(true) => state.lose_attempt(ctx, command);
     StopAttempt(StopAttempt) since V1, reserve(true) => state.stop_attempt(ctx, &command);
     FailTask(FailTask) since V1, reserve(true) => state.fail_task(ctx, &command);
-    Seal(SealSegment) since V1, reserve(true) => state.seal(&command);
+    Seal(SealSegment) since V1, reserve(true) => state.seal_segment(&command);
     DecideGate(Box<DecideGate>) since V1, reserve(false) => state.decide_gate(ctx, *command);
     ApproveGate(ApproveGate) since V1, reserve(false) => state.approve_gate(ctx, command);
     SetAlias(SetAlias) since V1, reserve(false) => state.set_alias(ctx, &command);

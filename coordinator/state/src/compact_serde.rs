@@ -39,7 +39,7 @@ pub(crate) mod tasks {
         content_key: Option<Digest>,
     ) -> Task {
         let key = TaskKey { index, ..previous.key.clone() };
-        Task { key, label, values_in: param_values, content_key, ..previous.clone() }
+        Task { key, label, param_values, content_key, ..previous.clone() }
     }
 
     pub(crate) fn serialize<S: Serializer>(
@@ -48,7 +48,7 @@ pub(crate) mod tasks {
     ) -> Result<S::Ok, S::Error> {
         let mut previous = None::<&Task>;
         serializer.collect_seq(tasks.values().map(|task| {
-            let Task { key, label, values_in: param_values, content_key, .. } = &**task;
+            let Task { key, label, param_values, content_key, .. } = &**task;
 
             // Only tasks that have not started are commonly identical, so skip the comparison for
             // the others.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{AttemptKey, NodeName, Parent, TaskKey, WHOLE_GPU, WorkerKey};
 
-use crate::apply::{check_groups, check_task_count_invariant, check_users};
+use crate::apply::{check_concurrency_groups, check_task_count_invariant, check_users};
 use crate::entity::{
     AllocatedResources, Deployment, Revision, RevisionState, StageProgress, TaskState,
     VersionStatus, WorkerPhase,
@@ -30,7 +30,7 @@ pub fn check_invariants(state: &State) -> Vec<StateViolation> {
     check_deployments(state, &mut violations);
     check_aliases(state, &mut violations);
     check_archives(state, &mut violations);
-    check_groups(state, |message| violations.push(StateViolation(message)));
+    check_concurrency_groups(state, |message| violations.push(StateViolation(message)));
     check_sweeps(state, |message| violations.push(StateViolation(message)));
     check_registry(state, |message| violations.push(StateViolation(message)));
     check_users(state, |message| violations.push(StateViolation(message)));
@@ -63,7 +63,7 @@ fn check_allocations(state: &State, violations: &mut Vec<StateViolation>) {
                 for uuid in &worker.devices {
                     let held_thousandths: u32 =
                         allocated.holders(uuid).map(|(_, share)| share).sum();
-                    if held_thousandths + worker.share.unwrap_or(WHOLE_GPU) > WHOLE_GPU {
+                    if held_thousandths + worker.gpu_share.unwrap_or(WHOLE_GPU) > WHOLE_GPU {
                         violations.push(StateViolation(match allocated.holders(uuid).next() {
                             Some((holder, _)) => {
                                 format!("device {uuid} is held by both {holder} and {key}")
@@ -71,12 +71,12 @@ fn check_allocations(state: &State, violations: &mut Vec<StateViolation>) {
                             None => format!("{key} holds more than all of device {uuid}"),
                         }));
                     }
-                    allocated.hold_device(uuid, &key, worker.share);
+                    allocated.hold_device(uuid, &key, worker.gpu_share);
                 }
-                if worker.share.is_some() != task.resources.gpu.share.is_some() {
+                if worker.gpu_share.is_some() != task.resources.gpu.share.is_some() {
                     violations.push(StateViolation(format!(
                         "{key} holds the share {:?}, but requests {:?}",
-                        worker.share, task.resources.gpu.share
+                        worker.gpu_share, task.resources.gpu.share
                     )));
                 }
 
@@ -227,13 +227,13 @@ fn check_tasks(state: &State, violations: &mut Vec<StateViolation>) {
         check_checkpoints(state, task, violations);
     }
 
-    if !queued.iter().copied().eq(state.queued.iter()) {
+    if !queued.iter().copied().eq(state.queued_tasks.iter()) {
         violations.push(StateViolation("the index of queued tasks is wrong".into()));
     }
-    if !active.iter().copied().eq(state.active.iter()) {
+    if !active.iter().copied().eq(state.active_tasks.iter()) {
         violations.push(StateViolation("the index of active tasks is wrong".into()));
     }
-    if !unsettled.iter().eq(state.unsettled.iter()) {
+    if !unsettled.iter().eq(state.unsettled_attempts.iter()) {
         violations.push(StateViolation("the index of unsettled attempts is wrong".into()));
     }
     if open_tasks != state.open_tasks {
@@ -254,7 +254,7 @@ fn check_checkpoints(
     let key = &task.key;
     let mut retained = 0;
     for attempt in &task.attempts {
-        let Some(progress) = &attempt.progress else { continue };
+        let Some(progress) = &attempt.checkpoints else { continue };
         let number = attempt.number;
         let ranks = attempt.workers.len();
         retained += progress.saved.iter().filter(|checkpoint| checkpoint.is_complete).count();
@@ -262,7 +262,7 @@ fn check_checkpoints(
         let has_partial = progress.saved.iter().any(|checkpoint| !checkpoint.is_complete);
         let is_unknown_rank = |rank: &u32| *rank as usize >= ranks;
         if (has_partial && attempt.outcome.is_some())
-            || progress.from.as_ref().is_some_and(|from| from.attempt >= number)
+            || progress.resumed_from.as_ref().is_some_and(|from| from.attempt >= number)
             || progress.saved.iter().any(|checkpoint| {
                 checkpoint.parts.is_empty() || checkpoint.parts.keys().any(is_unknown_rank)
             })
@@ -284,7 +284,7 @@ fn check_checkpoints(
 /// Checks that each replaceable attempt is live, has no stop request and has a worker on a lost
 /// node.
 fn check_replaceable_attempts(state: &State, violations: &mut Vec<StateViolation>) {
-    for key in state.replaceable.keys() {
+    for key in state.replaceable_tasks.keys() {
         let task = state.tasks.get(key).filter(|task| task.state == TaskState::Active);
         let last = task.and_then(|task| task.attempts.last());
         let is_lost = last.is_some_and(|attempt| {
@@ -303,7 +303,8 @@ fn check_replaceable_attempts(state: &State, violations: &mut Vec<StateViolation
 
 /// Checks that only queued tasks have preemption reservations.
 fn check_preemption_reservations(state: &State, violations: &mut Vec<StateViolation>) {
-    for key in state.preemption_reservations.keys().filter(|key| !state.queued.contains(*key)) {
+    for key in state.preemption_reservations.keys().filter(|key| !state.queued_tasks.contains(*key))
+    {
         violations
             .push(StateViolation(format!("{key} has a preemption reservation but is not queued")));
     }
@@ -327,8 +328,8 @@ fn check_runs(state: &State, violations: &mut Vec<StateViolation>) {
     for ((project, name), run) in state.runs.iter() {
         for (stage, progress) in &run.stages {
             let mut actual = StageProgress {
-                auxiliary: progress.auxiliary,
-                took_ms: progress.took_ms.clone(),
+                is_added_by_gate: progress.is_added_by_gate,
+                recent_durations_ms: progress.recent_durations_ms.clone(),
                 ..StageProgress::default()
             };
             for task in state.stage_tasks(project, name, stage) {
@@ -352,7 +353,7 @@ fn check_runs(state: &State, violations: &mut Vec<StateViolation>) {
                 needs.iter().all(|need| run.stages.get(need).is_none_or(StageProgress::is_final));
             let expected = is_ready && actual.waiting > 0;
             let key = (project.clone(), name.clone(), stage.clone());
-            if expected != state.resolvable.contains(&key) {
+            if expected != state.resolvable_stages.contains(&key) {
                 violations.push(StateViolation(format!(
                     "{name}/{stage}: resolvable is {}, expected {expected}",
                     !expected
@@ -421,7 +422,7 @@ fn check_deployments(state: &State, violations: &mut Vec<StateViolation>) {
         }
 
         if deployment.serving.is_some_and(|serving| {
-            serving <= deployment.latch
+            serving <= deployment.highest_rolled_back
                 && deployment.revisions.iter().any(|revision| {
                     revision.number == serving && revision.state == RevisionState::RolledBack
                 })
@@ -444,11 +445,11 @@ fn check_rollback_invariants(
     let name = &deployment.name;
     if let Some(rolled_back) = deployment.rolling_back_from {
         let current = deployment.serving.or(deployment.stopped_for_capacity);
-        if current != Some(rolled_back) || rolled_back > deployment.latch {
+        if current != Some(rolled_back) || rolled_back > deployment.highest_rolled_back {
             violations.push(StateViolation(format!(
                 "{name} is rolling back from revision {rolled_back}, but the current revision is {current:?} and \
                  the latch is {}",
-                deployment.latch
+                deployment.highest_rolled_back
             )));
         }
         return;

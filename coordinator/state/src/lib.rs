@@ -28,7 +28,7 @@ mod version;
 mod version_gates;
 mod wording;
 
-pub use apply::{CHAIN_MAX, ReleaseStatus, SECRETS_MAX, StageModel};
+pub use apply::{PREFETCH_CHAIN_MAX, ReleaseStatus, SECRETS_MAX, StageModel};
 pub use blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
 pub use blob_ref::{BlobKind, BlobOwner, BlobPart, BlobRef, StorageKind};
 pub use clock::{EntryTimestamp, StateClock};
@@ -38,7 +38,7 @@ pub use decay::USAGE_HALF_LIFE;
 pub use error::CommandError;
 pub use event::{Event, EventKind, EventNumber};
 pub use invariants::{StateViolation, check_invariants};
-pub use new_features::{needs_new_agent, stage_uses_new_features};
+pub use new_features::{needs_new_agent, stage_uses_v4_features};
 pub use state::{ApplyResult, CommandReply, RunRef, StageRef, State, StateLimits};
 pub use sweeps::is_trial;
 pub use version::STATE_VERSION;

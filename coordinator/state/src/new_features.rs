@@ -8,7 +8,7 @@ use crate::entity::{RevisionSpec, Task};
 use crate::state::State;
 
 /// Returns whether a stage is in a version 2 file or has a key that release 0.1.0 lacks.
-pub fn stage_uses_new_features(pipeline: &Pipeline, stage: &Stage) -> bool {
+pub fn stage_uses_v4_features(pipeline: &Pipeline, stage: &Stage) -> bool {
     let has_new_python = stage.python.as_ref().is_some_and(|python| {
         !python.no_build_isolation.is_empty()
             || match &python.source {
@@ -42,7 +42,7 @@ pub fn needs_new_agent(state: &State, task: &Task) -> bool {
     let project = &task.key.project;
     match &task.key.parent {
         Parent::Stage { run, .. } => state.run(project, run).is_some_and(|run| {
-            let uses_new_features = |stage| stage_uses_new_features(&run.pipeline, stage);
+            let uses_new_features = |stage| stage_uses_v4_features(&run.pipeline, stage);
             task.stage
                 .as_ref()
                 .and_then(|name| run.pipeline.stage(name.as_str()))
@@ -51,13 +51,13 @@ pub fn needs_new_agent(state: &State, task: &Task) -> bool {
         Parent::Revision { deployment, revision } => state
             .deployment(project, deployment)
             .and_then(|deployment| deployment.revision(*revision))
-            .is_some_and(|revision| revision.spec.uses_new_features()),
+            .is_some_and(|revision| revision.spec.uses_v4_features()),
     }
 }
 
 impl RevisionSpec {
     /// Returns whether the revision comes from a stage for which [`stage_uses_v4_features`] holds.
-    pub fn uses_new_features(&self) -> bool {
+    pub fn uses_v4_features(&self) -> bool {
         self.pipeline_version != 0 || self.resources.gpu.is_partial() || self.has_serving_options()
     }
 

@@ -79,7 +79,7 @@ impl State {
     /// reported its workers.
     fn mark_ready_nodes_unreachable(&mut self) {
         let now = self.clock.elapsed;
-        let has_leases = self.has_leases();
+        let has_leases = self.supports_exclusive_stages();
         let is_ready = |name: &&NodeName| self.nodes[*name].liveness == Liveness::Ready;
         let ready_nodes: Vec<NodeName> = self.nodes.keys().filter(is_ready).cloned().collect();
 
@@ -110,7 +110,7 @@ impl State {
 
     /// Returns the number for a deployment's next revision, skipping any that may have been lost in
     /// a re-bootstrap.
-    pub(crate) fn next_revision(&self, deployment: &Deployment) -> u32 {
+    pub(crate) fn next_revision_number(&self, deployment: &Deployment) -> u32 {
         let floor = if self.skips_forgotten_numbers() { self.revisions_floor } else { 0 };
         deployment.newest_revision_number().max(floor) + 1
     }
@@ -118,11 +118,11 @@ impl State {
     /// Returns the key of the task's next attempt. Skips the numbers of forgotten attempts that a
     /// node still has, because the node would mistake the old worker, log and result for the new
     /// attempt's.
-    pub fn next_attempt(&self, task: &Task) -> AttemptKey {
+    pub fn next_attempt_key(&self, task: &Task) -> AttemptKey {
         let mut next =
             AttemptKey { task: task.key.clone(), number: task.newest_attempt_number() + 1 };
         if self.was_rebootstrapped() {
-            while self.nodes.values().any(|node| node.forgotten.contains(&next)) {
+            while self.nodes.values().any(|node| node.forgotten_attempts.contains(&next)) {
                 next.number += 1;
             }
         }

@@ -25,7 +25,9 @@ fn check_versions(state: &State, violation: &mut impl FnMut(String)) {
             .values()
             .map(|alias| Ancestor::Dataset { name: name.clone(), version: alias.version });
         let sources = dataset.live_versions().flat_map(|version| version.made_from.iter().cloned());
-        for needed in aliased.chain(sources).filter(|ancestor| state.is_removed(project, ancestor))
+        for needed in aliased
+            .chain(sources)
+            .filter(|ancestor| state.is_removed_dataset_version(project, ancestor))
         {
             violation(format!("dataset {name} needs {needed}, which is removed"));
         }
@@ -37,7 +39,8 @@ fn check_versions(state: &State, violation: &mut impl FnMut(String)) {
         }
 
         let sources = model.versions.iter().flat_map(|version| &version.made_from);
-        for needed in sources.filter(|ancestor| state.is_removed(project, ancestor)) {
+        for needed in sources.filter(|ancestor| state.is_removed_dataset_version(project, ancestor))
+        {
             violation(format!("model {name} needs {needed}, which is removed"));
         }
     }
@@ -67,7 +70,7 @@ fn check_runs(state: &State, violation: &mut impl FnMut(String)) {
         for version in run
             .dataset_versions()
             .iter()
-            .filter(|ancestor| state.is_removed(&run.project, ancestor))
+            .filter(|ancestor| state.is_removed_dataset_version(&run.project, ancestor))
         {
             violation(format!("{name} uses {version}, which is removed"));
         }
@@ -81,18 +84,18 @@ fn check_triggers(state: &State, violation: &mut impl FnMut(String)) {
         .runs
         .values()
         .filter(|run| run.resubmits.is_none() && run.policy.no_promote.is_none());
-    let started =
-        first_runs.filter_map(|run| Some((&run.name.pipeline, &**run.policy.firing.as_ref()?)));
+    let started = first_runs
+        .filter_map(|run| Some((&run.name.pipeline, &**run.policy.data_firing.as_ref()?)));
     let pending = state.data_triggers.triggers.values().flat_map(|trigger| {
         trigger.pending.iter().map(|firing| (&trigger.declaration.pipeline, firing))
     });
 
     let mut seen = BTreeSet::new();
     for (pipeline, firing) in started.chain(pending) {
-        if !seen.insert(firing.number) || firing.number > state.data_triggers.firings {
+        if !seen.insert(firing.number) || firing.number > state.data_triggers.last_firing_number {
             violation(format!("firing {} for {firing} is not unique", firing.number));
         }
-        if firing.causes.contains(pipeline) {
+        if firing.causing_pipelines.contains(pipeline) {
             violation(format!("{pipeline} triggers itself through {firing}"));
         }
     }

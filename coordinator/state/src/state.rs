@@ -51,10 +51,10 @@ pub struct StateLimits {
     pub events_kept: u32,
     /// How long an idempotency key is remembered.
     #[serde(rename = "idempotency")]
-    pub idempotency: DurationMs,
+    pub idempotency_key_ttl: DurationMs,
     /// Maximum age of the timestamp in an idempotency key's ULID.
     #[serde(rename = "key_age")]
-    pub key_age: DurationMs,
+    pub idempotency_key_age_max: DurationMs,
 }
 
 impl Default for StateLimits {
@@ -64,8 +64,8 @@ impl Default for StateLimits {
             open_tasks: 200_000,
             events: 100_000,
             events_kept: default_events_kept(),
-            idempotency: DurationMs(7 * 86_400_000),
-            key_age: DurationMs(86_400_000),
+            idempotency_key_ttl: DurationMs(7 * 86_400_000),
+            idempotency_key_age_max: DurationMs(86_400_000),
         }
     }
 }
@@ -176,7 +176,7 @@ pub struct State {
     pub events_floor: EventNumber,
     /// The newest event that was dropped before it was archived, or (0, 0) if none was.
     #[serde(rename = "events_lost", default)]
-    pub events_lost: EventNumber,
+    pub newest_lost_event: EventNumber,
     /// The archive metadata of each project.
     #[serde(default)]
     pub archives: RedBlackTreeMapSync<ProjectName, Arc<Archive>>,
@@ -197,7 +197,7 @@ pub struct State {
     /// The newest timestamp among the forgotten idempotency keys. A key at least this old may
     /// already have been used.
     #[serde(rename = "keys_floor", default)]
-    pub(crate) keys_floor: TimestampMs,
+    pub(crate) idempotency_keys_floor: TimestampMs,
     /// The keys of `submissions`, in order of expiry.
     #[serde(rename = "forgotten_at")]
     pub(crate) submission_expiries: RedBlackTreeSetSync<(DurationMs, String, Uid)>,
@@ -207,27 +207,27 @@ pub struct State {
     pub(crate) answers: RedBlackTreeMapSync<Digest, CachedReply>,
     /// Stages that have waiting tasks and whose dependencies have finished.
     #[serde(rename = "resolvable")]
-    pub resolvable: RedBlackTreeSetSync<StageRef>,
+    pub resolvable_stages: RedBlackTreeSetSync<StageRef>,
     #[serde(rename = "queued", with = "compact_serde::keys")]
-    pub queued: RedBlackTreeSetSync<TaskKey>,
+    pub queued_tasks: RedBlackTreeSetSync<TaskKey>,
     #[serde(rename = "active", with = "compact_serde::keys")]
-    pub active: RedBlackTreeSetSync<TaskKey>,
+    pub active_tasks: RedBlackTreeSetSync<TaskKey>,
     /// Active tasks whose attempt has been on a lost node past its timeout and may be replaced,
     /// each with the reason. The attempt is kept if its node returns first.
     #[serde(rename = "replaceable", default)]
-    pub replaceable: RedBlackTreeMapSync<TaskKey, String>,
+    pub replaceable_tasks: RedBlackTreeMapSync<TaskKey, String>,
     /// Preemption reservations, by the queued task that they are for.
     #[serde(rename = "rooms", default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub preemption_reservations: RedBlackTreeMapSync<TaskKey, PreemptionReservation>,
     /// Attempts that have a worker that is unreleased or whose log is not completely sealed.
     #[serde(rename = "unsettled")]
-    pub unsettled: RedBlackTreeSetSync<AttemptKey>,
+    pub unsettled_attempts: RedBlackTreeSetSync<AttemptKey>,
     pub(crate) open_tasks: u32,
     /// The number of unfinished runs of each project.
     pub(crate) live_runs: RedBlackTreeMapSync<ProjectName, u32>,
     /// The number of unfinished tasks of each project.
     #[serde(rename = "project_tasks", default)]
-    pub(crate) project_tasks: RedBlackTreeMapSync<ProjectName, u32>,
+    pub(crate) open_tasks_by_project: RedBlackTreeMapSync<ProjectName, u32>,
 }
 
 impl Default for State {
@@ -266,24 +266,24 @@ impl Default for State {
             tracking_roots: RedBlackTreeMapSync::new_sync(),
             events: RedBlackTreeMapSync::new_sync(),
             events_floor: (0, 0),
-            events_lost: (0, 0),
+            newest_lost_event: (0, 0),
             archives: RedBlackTreeMapSync::new_sync(),
             run_numbers: RedBlackTreeMapSync::new_sync(),
             run_numbers_floor: 0,
             revisions_floor: 0,
             submissions: RedBlackTreeMapSync::new_sync(),
-            keys_floor: TimestampMs(0),
+            idempotency_keys_floor: TimestampMs(0),
             submission_expiries: RedBlackTreeSetSync::new_sync(),
             answers: RedBlackTreeMapSync::new_sync(),
-            resolvable: RedBlackTreeSetSync::new_sync(),
-            queued: RedBlackTreeSetSync::new_sync(),
-            active: RedBlackTreeSetSync::new_sync(),
-            replaceable: RedBlackTreeMapSync::new_sync(),
+            resolvable_stages: RedBlackTreeSetSync::new_sync(),
+            queued_tasks: RedBlackTreeSetSync::new_sync(),
+            active_tasks: RedBlackTreeSetSync::new_sync(),
+            replaceable_tasks: RedBlackTreeMapSync::new_sync(),
             preemption_reservations: RedBlackTreeMapSync::new_sync(),
-            unsettled: RedBlackTreeSetSync::new_sync(),
+            unsettled_attempts: RedBlackTreeSetSync::new_sync(),
             open_tasks: 0,
             live_runs: RedBlackTreeMapSync::new_sync(),
-            project_tasks: RedBlackTreeMapSync::new_sync(),
+            open_tasks_by_project: RedBlackTreeMapSync::new_sync(),
         }
     }
 }
@@ -406,7 +406,7 @@ impl State {
     }
 
     /// Returns the kind of the task's pipeline stage, or `None` for a replica.
-    pub fn kind_of(&self, key: &TaskKey) -> Option<&StageKind> {
+    pub fn stage_kind_of(&self, key: &TaskKey) -> Option<&StageKind> {
         let run = self.runs.get(&(key.project.clone(), key.run()?.clone()))?;
         let stage = self.tasks.get(key)?.stage.as_ref()?;
         run.pipeline.stage(stage.as_str()).map(|stage| &stage.kind)
@@ -414,7 +414,7 @@ impl State {
 
     /// Returns the deployment name and revision number that a deploy task created.
     pub fn revision_of(&self, task: &Task) -> Option<(&DeploymentName, u32)> {
-        match self.kind_of(&task.key)? {
+        match self.stage_kind_of(&task.key)? {
             StageKind::Deploy(deploy) => Some((&deploy.name, task.revision?)),
             _ => None,
         }
@@ -436,7 +436,7 @@ impl State {
     /// Returns an attempt that must be released before the task's next attempt can be placed. For
     /// an exclusive stage, that is any attempt that might still be running.
     pub fn blocking_attempt<'a>(&self, task: &'a Task) -> Option<&'a Attempt> {
-        if !task.attempts.is_empty() && self.lease_of(&task.key).is_some() {
+        if !task.attempts.is_empty() && self.exclusive_lease_of(&task.key).is_some() {
             return task.attempts.iter().find(|attempt| {
                 attempt
                     .workers

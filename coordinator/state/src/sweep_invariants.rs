@@ -8,7 +8,7 @@ use crate::state::State;
 /// Checks each sweep against its trials.
 pub(crate) fn check_sweeps(state: &State, mut violated: impl FnMut(String)) {
     for task in state.tasks.values() {
-        let is_tuned = state.tune_of(task).is_some();
+        let is_tuned = state.run_and_tune_of(task).is_some();
         let has_role = task.key.index.map_or(task.sweep().is_some(), |_| task.trial().is_some());
         if is_tuned != has_role {
             violated(format!("task {} has the wrong role in its stage", task.key));
@@ -21,7 +21,7 @@ pub(crate) fn check_sweeps(state: &State, mut violated: impl FnMut(String)) {
 
 fn find_fault(state: &State, task: &Task, sweep: &Sweep) -> Option<&'static str> {
     let Parent::Stage { stage, .. } = &task.key.parent else { return None };
-    let (run, tune) = state.tune_of(task)?;
+    let (run, tune) = state.run_and_tune_of(task)?;
 
     // The stage's first task is the sweep task itself.
     let trials = || state.stage_tasks(&run.project, &run.name, stage).skip(1);
@@ -34,7 +34,7 @@ fn find_fault(state: &State, task: &Task, sweep: &Sweep) -> Option<&'static str>
 
     if !trials().filter_map(|trial| trial.key.index).eq(numbers) {
         Some("has lost or doubled a trial")
-    } else if sweep.trials_created > sweep.trials {
+    } else if sweep.trials_created > sweep.trials_max {
         Some("has more trials than its limit")
     } else if open_trials().count() > tune.parallel as usize {
         Some("has more open trials than `parallel`")

@@ -63,8 +63,8 @@ impl Task {
     }
 
     /// Returns a trial's hyperparameter values. Empty for any other task.
-    pub fn point(&self) -> SearchPoint {
-        let values = self.trial().into_iter().flat_map(|_| self.values_in.iter());
+    pub fn search_point(&self) -> SearchPoint {
+        let values = self.trial().into_iter().flat_map(|_| self.param_values.iter());
         values.filter_map(|(name, value)| Some((Name::new(name).ok()?, value.to_owned()))).collect()
     }
 
@@ -84,14 +84,14 @@ impl Task {
 
 impl State {
     /// Returns the run and the settings of a sweep task or a trial.
-    pub fn tune_of(&self, task: &Task) -> Option<(&Arc<Run>, &Tune)> {
+    pub fn run_and_tune_of(&self, task: &Task) -> Option<(&Arc<Run>, &Tune)> {
         let run = self.run(&task.key.project, task.key.run()?)?;
         Some((run, run.pipeline.stage(task.stage.as_ref()?.as_str())?.tune.as_deref()?))
     }
 
     /// Returns the sweep tasks that the leader is executing.
     pub fn running_sweeps(&self) -> impl Iterator<Item = &Arc<Task>> {
-        let unindexed = self.active.iter().filter(|key| key.index.is_none());
+        let unindexed = self.active_tasks.iter().filter(|key| key.index.is_none());
         unindexed.filter_map(|key| self.tasks.get(key)).filter(|task| task.sweep().is_some())
     }
 
@@ -115,16 +115,16 @@ impl State {
 
     /// Returns the number of unfinished trials and confirmation runs of a running sweep.
     pub fn open_trials(&self, sweep_task: &Task) -> u32 {
-        let progress = self.tune_of(sweep_task).zip(sweep_task.stage.as_ref());
+        let progress = self.run_and_tune_of(sweep_task).zip(sweep_task.stage.as_ref());
         let progress = progress.and_then(|((run, _), stage)| run.stages.get(stage));
         // The sweep task itself is one of the stage's open tasks.
-        progress.map_or(0, |progress| progress.open().saturating_sub(1))
+        progress.map_or(0, |progress| progress.open_tasks().saturating_sub(1))
     }
 
     /// Returns how many more trials a running sweep may open now. A sweep without an open trial may
     /// open one whatever the quota, so that a run that was admitted can finish.
     pub fn free_trial_slots(&self, sweep_task: &Task) -> u32 {
-        let Some((run, tune)) = self.tune_of(sweep_task) else { return 0 };
+        let Some((run, tune)) = self.run_and_tune_of(sweep_task) else { return 0 };
         let open = self.open_trials(sweep_task);
         let allowed = self.task_headroom(&run.project).max(u32::from(open == 0));
         tune.parallel.saturating_sub(open).min(allowed)

@@ -6,7 +6,7 @@ use runyard_types::{DurationMs, Launch};
 use crate::command::{Command, SubmitRun, WorkerStep};
 use crate::entity::RunPolicy;
 use crate::error::CommandError;
-use crate::new_features::stage_uses_new_features;
+use crate::new_features::stage_uses_v4_features;
 use crate::state::State;
 use crate::version::{NEWEST, V1, V2, V3, V4, V5};
 use crate::wording::Wording;
@@ -36,16 +36,15 @@ impl Command {
             Self::NodeHello(hello) if !hello.gateway_url.is_empty() => V4,
             Self::ReportWorkers(report) if report.items.iter().any(|(_, step)| is_idle(step)) => V3,
             Self::NodeHello(hello)
-                if hello
-                    .devices
-                    .iter()
-                    .any(|device| device.busy.is_some() || !device.versions.is_unknown()) =>
+                if hello.devices.iter().any(|device| {
+                    device.occupied_by.is_some() || !device.versions.is_unknown()
+                }) =>
             {
                 V3
             }
-            Self::NodeHello(hello) if !hello.containers.is_empty() => V3,
-            Self::NodeHello(hello) if hello.until.is_some() || !hello.taints.is_empty() => V3,
-            Self::NodeHello(hello) if !hello.reach.is_plain() => V3,
+            Self::NodeHello(hello) if !hello.container_runtime.is_empty() => V3,
+            Self::NodeHello(hello) if hello.ends_at.is_some() || !hello.taints.is_empty() => V3,
+            Self::NodeHello(hello) if !hello.reachability.is_plain() => V3,
             Self::ArchiveRuns(archive)
                 if !archive.replicas.is_empty() || archive.base_manifest.is_some() =>
             {
@@ -84,7 +83,7 @@ impl Command {
                 stage_versions.max().unwrap_or(V1)
             }
             Self::FinishAttempt(finish) if finish.result.rank_error.is_some() => V4,
-            Self::FinishAttempt(finish) if !finish.used.is_empty() => V3,
+            Self::FinishAttempt(finish) if !finish.device_usage.is_empty() => V3,
             Self::DecideGate(gate)
                 if gate
                     .promote
@@ -94,7 +93,7 @@ impl Command {
                 V4
             }
             Self::Deploy(deploy)
-                if !deploy.changed_servers.is_empty() || deploy.spec.uses_new_features() =>
+                if !deploy.changed_servers.is_empty() || deploy.spec.uses_v4_features() =>
             {
                 V4
             }
@@ -132,7 +131,7 @@ fn has_v4_evaluation(pipeline: &Pipeline) -> bool {
 }
 
 fn has_v4_stage(pipeline: &Pipeline) -> bool {
-    pipeline.stages.iter().any(|stage| stage_uses_new_features(pipeline, stage))
+    pipeline.stages.iter().any(|stage| stage_uses_v4_features(pipeline, stage))
 }
 
 /// Returns whether the submission pins or registers versions, or changes a data trigger.
@@ -153,7 +152,7 @@ impl State {
     ///
     /// # Errors
     /// Fails if the upgrade must be finalized first.
-    pub fn admits(&self, command: &Command) -> Result<(), CommandError> {
+    pub fn check_version_allows(&self, command: &Command) -> Result<(), CommandError> {
         if command.min_state_version() <= self.version {
             return Ok(());
         }
@@ -304,7 +303,7 @@ impl State {
     }
 
     /// Returns whether exclusive stages are supported.
-    pub(crate) fn has_leases(&self) -> bool {
+    pub(crate) fn supports_exclusive_stages(&self) -> bool {
         self.version >= V3
     }
 
@@ -347,7 +346,7 @@ impl State {
     }
 
     /// Returns whether rollbacks are recorded by model digest, and block that model.
-    pub(crate) fn keeps_rolled_back_out(&self) -> bool {
+    pub(crate) fn blocks_rolled_back_models(&self) -> bool {
         self.version >= V4
     }
 
@@ -357,7 +356,7 @@ impl State {
     }
 
     /// Returns whether versions record what they were made from, and data triggers exist.
-    pub(crate) fn has_registry(&self) -> bool {
+    pub(crate) fn has_provenance_and_data_triggers(&self) -> bool {
         self.version >= V4
     }
 
@@ -372,7 +371,7 @@ impl State {
     }
 
     /// Returns whether all coordinators can read trees that have symbolic links.
-    pub fn supports_links(&self) -> bool {
+    pub fn supports_symlinks(&self) -> bool {
         self.version >= V4
     }
 

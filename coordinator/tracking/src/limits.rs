@@ -55,7 +55,7 @@ pub(crate) fn check_length(field: &str, text: &str, chars_max: usize) -> Result<
     )))
 }
 
-pub(crate) fn check_optional(
+pub(crate) fn check_optional_length(
     field: &str,
     text: &Option<String>,
     chars_max: usize,
@@ -132,8 +132,8 @@ pub(crate) fn check_metric(metric: &LoggedMetric) -> Result<(), TrackingError> {
         )));
     }
 
-    check_optional("dataset name", &metric.dataset_name, NAME_CHARS_MAX)?;
-    check_optional("dataset digest", &metric.dataset_digest, 36)
+    check_optional_length("dataset name", &metric.dataset_name, NAME_CHARS_MAX)?;
+    check_optional_length("dataset digest", &metric.dataset_digest, 36)
 }
 
 pub(crate) fn check_experiment_name(name: &str) -> Result<(), TrackingError> {
@@ -161,7 +161,7 @@ pub(crate) fn check_dataset(input: &DatasetInput) -> Result<(), TrackingError> {
     check_length("name", &input.name, NAME_CHARS_MAX)?;
     check_length("digest", &input.digest, 36)?;
     check_length("source", &input.source, 65_535)?;
-    check_optional("schema", &input.schema, 1_048_575)?;
+    check_optional_length("schema", &input.schema, 1_048_575)?;
     input.tags.iter().try_for_each(|(key, value)| {
         check_length("key", key, 255).and_then(|()| check_length("value", value, 500))
     })
@@ -241,7 +241,7 @@ pub(crate) fn parse_artifact_path(text: &str) -> Result<RelPath, TrackingError> 
         Ok(_) if text.split(['/', '\\']).any(|name| name == "..") => {
             format!("`{}` escapes its directory with `..`", escape_for_message(text))
         }
-        Ok(path) if text.len() > PATH_BYTES_MAX || path.names().count() > PATH_DEPTH_MAX => {
+        Ok(path) if text.len() > PATH_BYTES_MAX || path.components().count() > PATH_DEPTH_MAX => {
             format!("a path can have at most {PATH_BYTES_MAX} bytes and {PATH_DEPTH_MAX} levels")
         }
         Ok(path) => return Ok(path),

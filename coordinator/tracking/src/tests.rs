@@ -134,7 +134,7 @@ impl TestProject {
 
     /// Deletes every chunk that is neither below the committed root nor guarded.
     async fn collect(&self) {
-        let turn = self.blobs.collection_turn().await.expect("no pause");
+        let turn = self.blobs.acquire_collection_permit().await.expect("no pause");
         let (mode, stop) = (CollectionMode::Thorough, CancellationToken::new());
         let mut collection =
             self.blobs.begin_collection(turn, &project(), mode, stop).expect("begun");

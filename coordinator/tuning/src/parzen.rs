@@ -51,11 +51,11 @@ impl AxisKernel {
         match self {
             Self::Normal { mean, sigma, .. } => {
                 let (low, high) = (normal_cdf(-mean / sigma), normal_cdf((1.0 - mean) / sigma));
-                let quantile = low + rng.unit() * (high - low);
+                let quantile = low + rng.uniform() * (high - low);
                 (mean - sigma * SQRT_2 * erfc_inv(2.0 * quantile)).clamp(0.0, 1.0)
             }
-            Self::Category { position, spread, .. } if rng.unit() >= spread => position,
-            Self::Uniform | Self::Category { .. } => rng.unit(),
+            Self::Category { position, spread, .. } if rng.uniform() >= spread => position,
+            Self::Uniform | Self::Category { .. } => rng.uniform(),
         }
     }
 }
@@ -109,7 +109,7 @@ impl ParzenEstimator {
 
     /// Draws a position on every axis, all from one kernel.
     pub(crate) fn sample(&self, rng: &mut TrialRng) -> Vec<f64> {
-        let mut remaining_weight = rng.unit();
+        let mut remaining_weight = rng.uniform();
         let chosen = self.kernels.iter().find(|(weight, _)| {
             remaining_weight -= weight;
             remaining_weight < 0.0

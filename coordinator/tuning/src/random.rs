@@ -17,13 +17,13 @@ impl TrialRng {
     }
 
     /// Draws uniformly from `[0, 1)`.
-    pub(crate) fn unit(&mut self) -> f64 {
+    pub(crate) fn uniform(&mut self) -> f64 {
         (self.0.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
     /// Draws uniformly from `0..count`.
     pub(crate) fn below(&mut self, count: usize) -> usize {
-        (self.unit() * count as f64) as usize
+        (self.uniform() * count as f64) as usize
     }
 
     pub(crate) fn bits(&mut self) -> u32 {

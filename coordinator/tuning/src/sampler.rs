@@ -74,7 +74,7 @@ impl<'a> Sampler<'a> {
     fn random(&self, fixed: &SearchPoint, trial_number: u32, redraw: u32) -> SearchPoint {
         self.space.point(fixed, |axis| {
             let purpose = format!("{} {redraw}", self.tune.parameters[axis].name);
-            TrialRng::new(self.tune.seed, &purpose, trial_number).unit()
+            TrialRng::new(self.tune.seed, &purpose, trial_number).uniform()
         })
     }
 

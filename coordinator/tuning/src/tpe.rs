@@ -10,7 +10,7 @@ use runyard_pipeline::SearchPoint;
 use crate::parzen::{Bandwidth, ParzenEstimator};
 use crate::random::TrialRng;
 use crate::space::{AxisPositions, SearchSpace};
-use crate::trial::{FAILED, Trial, TrialOutcome, ranked};
+use crate::trial::{FAILED_RANK_KEY, Trial, TrialOutcome, ranked};
 
 /// The number of results that are needed before the first estimate.
 const STARTUP_TRIALS: usize = 10;
@@ -31,7 +31,7 @@ pub(crate) fn suggest(
     rng: &mut TrialRng,
 ) -> Option<SearchPoint> {
     let ranked = ranked(trials);
-    let scored_count = ranked.iter().filter(|(_, key)| *key != FAILED).count();
+    let scored_count = ranked.iter().filter(|(_, key)| *key != FAILED_RANK_KEY).count();
     if ranked.len() < STARTUP_TRIALS || scored_count == 0 {
         return None;
     }

@@ -37,14 +37,14 @@ impl TrialOutcome {
             Self::Stopped { rung, loss } if loss.is_finite() => {
                 Some(((u32::MAX - 1).saturating_sub(rung).max(1), loss))
             }
-            Self::Complete { .. } | Self::Stopped { .. } | Self::Failed => Some(FAILED),
+            Self::Complete { .. } | Self::Stopped { .. } | Self::Failed => Some(FAILED_RANK_KEY),
             Self::Running | Self::Abandoned => None,
         }
     }
 }
 
 /// The rank key of a failed trial.
-pub(crate) const FAILED: (u32, f64) = (u32::MAX, 0.0);
+pub(crate) const FAILED_RANK_KEY: (u32, f64) = (u32::MAX, 0.0);
 
 /// Returns the trials that have a result with their rank keys, best first.
 pub(crate) fn ranked(trials: &[Trial]) -> Vec<(&Trial, (u32, f64))> {

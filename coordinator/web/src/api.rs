@@ -20,7 +20,7 @@ use serde::Deserialize;
 use tonic::Status;
 
 use crate::context::WebContext;
-use crate::json::{JsonResult, list, message};
+use crate::json::{JsonResult, list_response, message_response};
 use crate::login::authenticated_request;
 
 /// Maximum number of runs per page.
@@ -60,13 +60,13 @@ pub(crate) struct RunFilter {
 }
 
 pub(crate) async fn latest_view(ctx: &WebContext) -> Result<Arc<StateView>, Status> {
-    ctx.replicated.linearizable_view().await.map_err(grpc_status::status)
+    ctx.replicated.linearizable_view().await.map_err(grpc_status::proposal_status)
 }
 
 pub(crate) async fn status(State(ctx): State<WebContext>, headers: HeaderMap) -> JsonResult {
     let response =
         ctx.host.fleet().status(authenticated_request(&headers, StatusRequest {})?).await?;
-    message("runyard.v1.StatusResponse", response.get_ref())
+    message_response("runyard.v1.StatusResponse", response.get_ref())
 }
 
 pub(crate) async fn runs(
@@ -82,13 +82,13 @@ pub(crate) async fn runs(
     let request =
         authenticated_request(&headers, ListRunsRequest { project, all, limit, page_token })?;
     let response = ctx.host.runs().list(request).await?;
-    list("runyard.v1.ListRunsResponse", response.get_ref())
+    list_response("runyard.v1.ListRunsResponse", response.get_ref())
 }
 
 /// Searches the read model for runs by pipeline or state. Their details come from the replicated
 /// state unless they are archived.
 async fn search(ctx: &WebContext, filter: RunFilter) -> JsonResult {
-    let project = names::project(&filter.project)?;
+    let project = names::parse_project(&filter.project)?;
     let view = latest_view(ctx).await?;
     let limit = if filter.limit == 0 { PAGE_RUNS_MAX } else { filter.limit.min(PAGE_RUNS_MAX) };
     let query = RunQuery {
@@ -114,7 +114,7 @@ async fn search(ctx: &WebContext, filter: RunFilter) -> JsonResult {
         items: items.collect(),
         next_page_token: next_token.unwrap_or_default(),
     };
-    list("runyard.v1.ListRunsResponse", &response)
+    list_response("runyard.v1.ListRunsResponse", &response)
 }
 
 /// Converts a read model error into an API error.
@@ -122,8 +122,8 @@ pub(crate) fn read_model_error(error: ReadModelError) -> ApiError {
     let text = error.to_string();
     ApiError(match error {
         ReadModelError::Compacted { .. } => Status::out_of_range(text),
-        ReadModelError::Cursor(_) => Status::invalid_argument(text),
-        ReadModelError::NotReady | ReadModelError::Full => Status::unavailable(text),
+        ReadModelError::UnknownCursor(_) => Status::invalid_argument(text),
+        ReadModelError::NotReady | ReadModelError::DiskFull => Status::unavailable(text),
         _ => {
             tracing::error!(%error, "read model query failed");
             Status::unavailable(
@@ -140,13 +140,13 @@ pub(crate) async fn run(
     Query(scope): Query<ProjectQuery>,
 ) -> JsonResult {
     let request = authenticated_request(&headers, GetRunRequest { project: scope.project, run })?;
-    message("runyard.v1.Run", ctx.host.runs().get(request).await?.get_ref())
+    message_response("runyard.v1.Run", ctx.host.runs().get(request).await?.get_ref())
 }
 
 pub(crate) async fn nodes(State(ctx): State<WebContext>, headers: HeaderMap) -> JsonResult {
     let response =
         ctx.host.fleet().list_nodes(authenticated_request(&headers, ListNodesRequest {})?).await?;
-    list("runyard.v1.ListNodesResponse", response.get_ref())
+    list_response("runyard.v1.ListNodesResponse", response.get_ref())
 }
 
 pub(crate) async fn node(
@@ -159,7 +159,7 @@ pub(crate) async fn node(
         .fleet()
         .get_node(authenticated_request(&headers, GetNodeRequest { name })?)
         .await?;
-    message("runyard.v1.Node", response.get_ref())
+    message_response("runyard.v1.Node", response.get_ref())
 }
 
 pub(crate) async fn models(
@@ -168,7 +168,10 @@ pub(crate) async fn models(
     Query(scope): Query<ProjectQuery>,
 ) -> JsonResult {
     let request = authenticated_request(&headers, ListModelsRequest { project: scope.project })?;
-    list("runyard.v1.ListModelsResponse", ctx.host.models().list_models(request).await?.get_ref())
+    list_response(
+        "runyard.v1.ListModelsResponse",
+        ctx.host.models().list_models(request).await?.get_ref(),
+    )
 }
 
 pub(crate) async fn model(
@@ -179,7 +182,7 @@ pub(crate) async fn model(
 ) -> JsonResult {
     let request =
         authenticated_request(&headers, GetModelRequest { project, name, selector, before })?;
-    message("runyard.v1.Model", ctx.host.models().get_model(request).await?.get_ref())
+    message_response("runyard.v1.Model", ctx.host.models().get_model(request).await?.get_ref())
 }
 
 pub(crate) async fn datasets(
@@ -188,7 +191,10 @@ pub(crate) async fn datasets(
     Query(scope): Query<ProjectQuery>,
 ) -> JsonResult {
     let request = authenticated_request(&headers, ListDatasetsRequest { project: scope.project })?;
-    list("runyard.v1.ListDatasetsResponse", ctx.host.datasets().list(request).await?.get_ref())
+    list_response(
+        "runyard.v1.ListDatasetsResponse",
+        ctx.host.datasets().list(request).await?.get_ref(),
+    )
 }
 
 pub(crate) async fn dataset(
@@ -201,7 +207,7 @@ pub(crate) async fn dataset(
         &headers,
         GetDatasetRequest { project, name, selector, before, limit: 0 },
     )?;
-    message("runyard.v1.Dataset", ctx.host.datasets().get(request).await?.get_ref())
+    message_response("runyard.v1.Dataset", ctx.host.datasets().get(request).await?.get_ref())
 }
 
 pub(crate) async fn deployments(
@@ -211,7 +217,7 @@ pub(crate) async fn deployments(
 ) -> JsonResult {
     let request =
         authenticated_request(&headers, ListDeploymentsRequest { project: scope.project })?;
-    list(
+    list_response(
         "runyard.v1.ListDeploymentsResponse",
         ctx.host.models().list_deployments(request).await?.get_ref(),
     )
@@ -225,5 +231,8 @@ pub(crate) async fn deployment(
 ) -> JsonResult {
     let request =
         authenticated_request(&headers, GetDeploymentRequest { project: scope.project, name })?;
-    message("runyard.v1.Deployment", ctx.host.models().get_deployment(request).await?.get_ref())
+    message_response(
+        "runyard.v1.Deployment",
+        ctx.host.models().get_deployment(request).await?.get_ref(),
+    )
 }

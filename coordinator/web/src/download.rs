@@ -36,7 +36,8 @@ pub(crate) fn respond(
 ) -> Result<Response, Status> {
     let replicated = ctx.replicated.clone();
     let view = ctx.replicated.local_view();
-    let user = view.state.tokens.get(&authorization.token).map_or("", |token| token.name.as_str());
+    let user =
+        view.state.tokens.get(&authorization.token_id).map_or("", |token| token.name.as_str());
     let permit = ctx.auth.admission.acquire_stream_permit(user)?;
     let content = content.map(move |bytes| {
         let _permit = &permit;

@@ -11,7 +11,7 @@ use runyard_proto::v1;
 use runyard_requests::auth::authentication;
 use runyard_requests::auth::authorization::{self, AuthzContext};
 use runyard_requests::auth::credentials::credentials;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::http_error::{API_VERSION, ApiError};
 use runyard_requests::{event_view, names};
 use runyard_state::EventNumber;
@@ -21,7 +21,7 @@ use tokio_stream::StreamExt as _;
 use tonic::Status;
 
 use crate::context::WebContext;
-use crate::json::{JsonResult, value};
+use crate::json::{JsonResult, message_to_json};
 use crate::login::authenticated_request;
 use crate::{api, sse};
 
@@ -56,7 +56,7 @@ pub(crate) async fn list(
         return newest(ctx, &headers, filter).await;
     }
 
-    let project = names::project(&filter.project)?;
+    let project = names::parse_project(&filter.project)?;
     let from = match filter.from.as_str() {
         "" => (0, 0),
         text => parse_event_number(text)?,
@@ -64,7 +64,7 @@ pub(crate) async fn list(
     let limit = if filter.limit == 0 { PAGE_EVENTS_MAX } else { filter.limit.min(PAGE_EVENTS_MAX) }
         as usize;
 
-    let index = ctx.replicated.linearizable_view().await.map_err(status)?.index;
+    let index = ctx.replicated.linearizable_view().await.map_err(proposal_status)?.index;
     let page = lookup::events(&ctx.history, &project, &filter.subject, from, limit).await;
     let page = page.map_err(api::read_model_error)?;
 
@@ -98,7 +98,7 @@ async fn newest(ctx: WebContext, headers: &HeaderMap, filter: EventFilter) -> Js
 }
 
 fn event_json(event: &v1::Event) -> Result<Value, ApiError> {
-    value("runyard.v1.Event", event)
+    message_to_json("runyard.v1.Event", event)
 }
 
 fn parse_event_number(text: &str) -> Result<EventNumber, Status> {

@@ -76,7 +76,7 @@ fn list_page(
     let Some(root) = location.root else {
         return Ok(location.path.is_empty().then(Default::default));
     };
-    let source = store.source(&location.project);
+    let source = store.chunk_source(&location.project);
     let mut browser = TreeBrowser::new(&source, root);
     let Some(TreeItem::Dir(node)) = browser.find(&location.path)? else { return Ok(None) };
 
@@ -134,7 +134,8 @@ impl FileDownload {
     async fn read(mut self) -> Result<(Bytes, Self), Status> {
         let read = blocking(move || {
             let length = READ_BYTES.min(self.size - self.offset);
-            let bytes = self.reader.read(&self.store.source(&self.project), self.offset, length)?;
+            let bytes =
+                self.reader.read(&self.store.chunk_source(&self.project), self.offset, length)?;
             self.offset += length;
             Ok((Bytes::from(bytes), self))
         });
@@ -151,8 +152,9 @@ pub(crate) async fn find_file(
     let root = root.ok_or_else(|| not_found("file", query))?;
 
     let project_name = project.clone();
-    let find =
-        move |store: &BlobStore| TreeBrowser::new(&store.source(&project_name), root).find(&path);
+    let find = move |store: &BlobStore| {
+        TreeBrowser::new(&store.chunk_source(&project_name), root).find(&path)
+    };
     match read_store(ctx, find).await? {
         Some(TreeItem::File(content)) => Ok((project, content)),
         _ => Err(not_found("file", query)),
@@ -160,7 +162,7 @@ pub(crate) async fn find_file(
 }
 
 async fn locate(ctx: &WebContext, query: &FileQuery) -> Result<TreeLocation, Status> {
-    let project = names::project(&query.project)?;
+    let project = names::parse_project(&query.project)?;
     let path = RelPath::parse(&query.path);
     let path = path.map_err(|error| Status::invalid_argument(error.to_string()))?;
 
@@ -174,19 +176,22 @@ async fn locate(ctx: &WebContext, query: &FileQuery) -> Result<TreeLocation, Sta
             let (task, name) = rest.rsplit_once(':').ok_or_else(invalid)?;
             let view =
                 api::latest_view(&ctx.host.with_archived(&query.project, task).await?).await?;
-            Some(sources::output(&view.state, &project, task, name)?)
+            Some(sources::output_root(&view.state, &project, task, name)?)
         }
         ("model", name) => {
-            Some(sources::model(&api::latest_view(ctx).await?.state, &project, name)?)
+            Some(sources::model_root(&api::latest_view(ctx).await?.state, &project, name)?)
         }
         ("dataset", name) => {
-            Some(sources::dataset(&api::latest_view(ctx).await?.state, &project, name)?)
+            Some(sources::dataset_root(&api::latest_view(ctx).await?.state, &project, name)?)
         }
         ("mlflow", id) => {
             let tracking = ctx.tracking.project(&project);
             let run = ArtifactOwner::Run(id.into());
             let top_directory = "";
-            tracking.artifact_root(&run, top_directory).await.map_err(grpc_status::tracking)?
+            tracking
+                .artifact_root(&run, top_directory)
+                .await
+                .map_err(grpc_status::tracking_status)?
         }
         _ => return Err(invalid()),
     };
@@ -218,7 +223,7 @@ pub(crate) fn store_error_status(error: StoreError) -> Status {
             "{}; download the files with the CLI",
             error_chain(&error)
         )),
-        error => grpc_status::store(error),
+        error => grpc_status::store_status(error),
     }
 }
 

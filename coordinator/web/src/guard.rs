@@ -27,7 +27,7 @@ const HEADERS: [(&str, &str); 7] = [
 ];
 
 /// Adds the security headers to every response, including errors.
-pub(crate) async fn headers(mut response: Response) -> Response {
+pub(crate) async fn add_security_headers(mut response: Response) -> Response {
     for (name, value) in HEADERS {
         let name = HeaderName::from_static(name);
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
@@ -39,7 +39,11 @@ pub(crate) async fn headers(mut response: Response) -> Response {
 ///
 /// Requests with a bearer token are exempt: browsers never add one automatically, so the sender
 /// must know the token.
-pub(crate) async fn check(State(ctx): State<WebContext>, request: Request, next: Next) -> Response {
+pub(crate) async fn reject_cross_site(
+    State(ctx): State<WebContext>,
+    request: Request,
+    next: Next,
+) -> Response {
     if !request.headers().contains_key(AUTHORIZATION)
         && let Err(reason) = check_host_and_origin(
             &ctx.identity.cluster_addresses(&ctx.replicated.local_view().state),
@@ -48,7 +52,7 @@ pub(crate) async fn check(State(ctx): State<WebContext>, request: Request, next:
             request.headers(),
         )
     {
-        return http_error::error(StatusCode::FORBIDDEN, "foreign_request", &reason)
+        return http_error::json_error_response(StatusCode::FORBIDDEN, "foreign_request", &reason)
             .into_response();
     }
     next.run(request).await

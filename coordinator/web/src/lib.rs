@@ -63,7 +63,7 @@ pub fn routes(ctx: &WebContext, services: Router) -> Vec<HttpRoute> {
     let live_tails = Extension(Arc::new(log_lines::LiveTails::default()));
     let handlers: Vec<(_, MethodRouter<WebContext>)> = vec![
         ("/", get(page::file)),
-        ("/{file}", get(page::file).fallback(json::unknown)),
+        ("/{file}", get(page::file).fallback(json::unknown_path)),
         ("/login", post(login::login)),
         ("/logout", post(login::logout)),
         ("/api/v1/status", get(api::status)),
@@ -110,10 +110,11 @@ pub fn router(ctx: &WebContext, routes: Vec<HttpRoute>) -> Router {
         }
     }
 
-    let guarded = guarded.layer(middleware::from_fn_with_state(ctx.clone(), guard::check));
+    let guarded =
+        guarded.layer(middleware::from_fn_with_state(ctx.clone(), guard::reject_cross_site));
     unguarded
         .merge(guarded)
-        .fallback(json::unknown)
+        .fallback(json::unknown_path)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-        .layer(middleware::map_response(guard::headers))
+        .layer(middleware::map_response(guard::add_security_headers))
 }

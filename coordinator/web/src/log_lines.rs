@@ -66,7 +66,7 @@ pub(crate) async fn window(
     let count = checked_count("count", query.count)?;
     let from = query.from;
     read(&ctx, &tails, &target, &query, move |log| {
-        let total = log.total()?;
+        let total = log.line_count()?;
         let from = line_number(from, total);
         Ok(json!({ "total": total, "from": from, "lines": log.window(from, count)? }))
     })
@@ -88,7 +88,8 @@ pub(crate) async fn search(
 
     let text = query.text.clone();
     read(&ctx, &tails, &target, &query, move |log| {
-        let (matches, next_line) = log.search(&text, line_number(from, log.total()?), limit)?;
+        let (matches, next_line) =
+            log.search(&text, line_number(from, log.line_count()?), limit)?;
         Ok(json!({ "matches": matches, "next_from": next_line }))
     })
     .await
@@ -144,10 +145,10 @@ async fn resolve(
     target: &str,
     query: &LogQuery,
 ) -> Result<(WebContext, LogSource), Status> {
-    let project = names::project(&query.project)?;
+    let project = names::parse_project(&query.project)?;
     let ctx = ctx.host.with_archived(&query.project, target).await?;
     let view = api::latest_view(&ctx).await?;
-    let source = sources::log(&view.state, &project, target, query.worker)?;
+    let source = sources::resolve_log(&view.state, &project, target, query.worker)?;
     Ok((ctx, source))
 }
 
@@ -176,13 +177,13 @@ async fn read(
     };
 
     let store = Arc::clone(&ctx.store);
-    let project = names::project(&query.project)?;
+    let project = names::parse_project(&query.project)?;
     let permit = ctx.auth.admission.acquire_processing_permit().await?;
     let value = blocking(move || {
         let _permit = permit;
-        let sealed =
-            segments_from(&store, &project, manifest, 0).map_err(grpc_status::manifest_chain)?;
-        let load = |digest| store.get_blob(&project, &digest).map_err(grpc_status::store);
+        let sealed = segments_from(&store, &project, manifest, 0)
+            .map_err(grpc_status::manifest_chain_status)?;
+        let load = |digest| store.get_blob(&project, &digest).map_err(grpc_status::store_status);
         build_response(&LogIndex::new(&sealed, live_segments, &load))
     });
     let mut value = value.await.map_err(grpc_status::task_failed("read the log"))??;

@@ -72,7 +72,7 @@ pub(crate) async fn login(
 fn redeem(ctx: &WebContext, extensions: &Extensions, code: &str) -> Result<String, Status> {
     let address = admission::client_ip(extensions);
     let no_token_id = "";
-    ctx.auth.auth_failures.check(address, no_token_id)?;
+    ctx.auth.auth_failures.check_not_blocked(address, no_token_id)?;
     let token = ctx.login_codes.redeem(code, Instant::now()).ok_or_else(|| {
         ctx.auth.auth_failures.record_failure(address, no_token_id);
         Status::unauthenticated(

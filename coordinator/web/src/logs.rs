@@ -42,7 +42,7 @@ pub(crate) async fn stream(
     Path(target): Path<String>,
     Query(filter): Query<LogFilter>,
 ) -> Result<Response, ApiError> {
-    let project = names::project(&filter.project)?;
+    let project = names::parse_project(&filter.project)?;
     let last_position =
         headers.get("last-event-id").and_then(|value| value.to_str().ok()).and_then(parse_event_id);
     let is_worker = WorkerKey::parse(&project, &target).is_ok();

@@ -41,7 +41,7 @@ pub(crate) async fn file(request: Request) -> Response {
     let development = from_development_dir(name);
     match development.as_ref().or_else(|| FILES.get(name)) {
         Some(file) => file.respond(request.headers()),
-        None => json::unknown(request).await,
+        None => json::unknown_path(request).await,
     }
 }
 

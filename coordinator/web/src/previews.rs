@@ -39,8 +39,12 @@ pub(crate) async fn table(
     }
 
     let (project, content) = files::find_file(&ctx, &query).await?;
-    let job =
-        TableJob { path: query.path, size: content.size, depth: content.depth, id: content.id };
+    let job = TableJob {
+        path: query.path,
+        size: content.size,
+        list_levels: content.list_levels,
+        id: content.id,
+    };
     run_preview(&ctx, &project, &PreviewJob::Table(job)).await
 }
 
@@ -50,7 +54,7 @@ pub(crate) async fn gate_diff(
     Path(target): Path<String>,
     Query(query): Query<DiffQuery>,
 ) -> Result<Response, ApiError> {
-    let project = names::project(&query.project)?;
+    let project = names::parse_project(&query.project)?;
     let request =
         authenticated_request(&headers, GetGateRequest { project: project.to_string(), target })?;
     let gate = ctx.host.models().get_gate(request).await?.into_inner();

@@ -46,7 +46,7 @@ pub(crate) async fn call(
     request: Request,
 ) -> Result<Response, ApiError> {
     let path = format!("/runyard.v1.{name}");
-    let policy = rpc_policy::find(RPCS, &path).filter(|policy| policy.allows_browser);
+    let policy = rpc_policy::find_policy(RPCS, &path).filter(|policy| policy.allows_browser);
     let method = policy.and_then(|policy| JsonMethod::find(policy.path));
     let method = method.ok_or_else(|| {
         Status::permission_denied(format!(

@@ -19,13 +19,13 @@ pub(crate) enum LogSource {
 }
 
 /// Resolves a task, an attempt or a worker to one log. It defaults to the last attempt and rank 0.
-pub(crate) fn log(
+pub(crate) fn resolve_log(
     state: &State,
     project: &ProjectName,
     target: &str,
     rank: Option<u32>,
 ) -> Result<LogSource, Status> {
-    let resolved = names::target(state, project, target)?;
+    let resolved = names::resolve_target(state, project, target)?;
     let task = only_task(state, &resolved, target)?;
     let (attempt, rank) = match resolved {
         ResolvedTarget::Worker(_, number, worker_rank) => (task.attempt(number), worker_rank),
@@ -49,7 +49,7 @@ pub(crate) fn log(
         return Err(Status::not_found(format!("{key} has no worker {rank}; it has {count}")));
     }
 
-    Ok(match state.log_expiry(&task.key, attempt) {
+    Ok(match state.log_expiry_reason(&task.key, attempt) {
         Some(reason) => {
             LogSource::Missing { reason: format!("the log of {key} has {reason}"), is_final: true }
         }
@@ -58,13 +58,13 @@ pub(crate) fn log(
 }
 
 /// Returns the tree of a task's output.
-pub(crate) fn output(
+pub(crate) fn output_root(
     state: &State,
     project: &ProjectName,
     target: &str,
     name: &str,
 ) -> Result<Digest, Status> {
-    let task = only_task(state, &names::target(state, project, target)?, target)?;
+    let task = only_task(state, &names::resolve_target(state, project, target)?, target)?;
     let output = task.result.outputs.get(name).ok_or_else(|| {
         Status::not_found(format!(
             "{0} has no output `{name}`; `runyard artifacts ls {0}` lists its outputs",
@@ -75,7 +75,7 @@ pub(crate) fn output(
     if let Some(run) = task.key.run().and_then(|run| state.run(project, run))
         && state.is_past_retention(run, RetainedData::Outputs)
         && let BlobLifetime::Expired(_) =
-            RetentionRules::new(state, project).for_run(run).outputs(task)
+            RetentionRules::new(state, project).for_run(run).output_lifetime(task)
     {
         let reason = state.retention.describe_expiry(project, RetainedData::Outputs);
         return Err(Status::not_found(format!("{}:{name} has {reason}", task.key)));
@@ -84,18 +84,29 @@ pub(crate) fn output(
 }
 
 /// Returns the tree of the model version `NAME@NUMBER` or `NAME@ALIAS`.
-pub(crate) fn model(state: &State, project: &ProjectName, text: &str) -> Result<Digest, Status> {
+pub(crate) fn model_root(
+    state: &State,
+    project: &ProjectName,
+    text: &str,
+) -> Result<Digest, Status> {
     let (name, selector) = text.split_once('@').ok_or_else(|| {
         Status::invalid_argument(format!(
             "`{text}` names no version; use NAME@NUMBER or NAME@ALIAS"
         ))
     })?;
-    Ok(names::select_version(names::find_model(state, project, &names::model(name)?)?, selector)?
-        .root)
+    Ok(names::select_version(
+        names::find_model(state, project, &names::parse_model(name)?)?,
+        selector,
+    )?
+    .root)
 }
 
 /// Returns the tree of the dataset version `NAME@NUMBER` or `NAME@ALIAS`.
-pub(crate) fn dataset(state: &State, project: &ProjectName, text: &str) -> Result<Digest, Status> {
+pub(crate) fn dataset_root(
+    state: &State,
+    project: &ProjectName,
+    text: &str,
+) -> Result<Digest, Status> {
     let reference = text.parse::<DatasetRef>();
     let reference = reference.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let version = state.dataset_version(project, &reference);

@@ -7,7 +7,7 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse as _, Response};
 use runyard_replication::ReplicatedState;
 use runyard_requests::auth::authorization::AuthzContext;
-use runyard_requests::auth::revocation::POLL_INTERVAL;
+use runyard_requests::auth::revocation::ACCESS_RECHECK_INTERVAL;
 use runyard_requests::http_error::ApiError;
 use runyard_transport::task;
 use serde_json::json;
@@ -81,7 +81,7 @@ pub fn respond<T: Send + 'static>(
 /// Waits until the caller loses authorization, and returns the error. This works even while the
 /// client is not reading.
 async fn wait_for_revocation(replicated: &ReplicatedState, authorization: &AuthzContext) -> Status {
-    let mut ticks = tokio::time::interval(POLL_INTERVAL);
+    let mut ticks = tokio::time::interval(ACCESS_RECHECK_INTERVAL);
     loop {
         ticks.tick().await;
         if let Err(status) = authorization.authorize(&replicated.local_view().state) {

@@ -273,7 +273,7 @@ async fn serve(store: Arc<BlobStore>) -> Result<RemoteStore, Failure> {
     let service = BlobsServer::new(BlobService::new(store, Arc::new(|_, _, _, _| Ok(()))))
         .max_decoding_message_size(limits::MESSAGE_BYTES_MAX);
     runyard_transport::task::spawn("bench server", async move {
-        let server = limits::server().add_service(service).serve_with_incoming(listener);
+        let server = limits::server_builder().add_service(service).serve_with_incoming(listener);
         server.await.expect("the server runs until the end");
     });
     let trust = TrustAnchor::Ca(ca.certificate().clone());

@@ -40,7 +40,7 @@ impl BlockPool {
 
     /// Converts a filled buffer into `Bytes`. A pooled block returns to the pool when its last
     /// slice is dropped.
-    pub(crate) fn share(&self, bytes: Vec<u8>) -> Bytes {
+    pub(crate) fn freeze(&self, bytes: Vec<u8>) -> Bytes {
         if bytes.capacity() != self.size {
             return bytes.into();
         }
@@ -80,7 +80,7 @@ mod tests {
         let pool = BlockPool::new(4_096, 16);
         let mut block = pool.take(4_000);
         block.extend_from_slice(b"hello world");
-        let bytes = pool.share(block);
+        let bytes = pool.freeze(block);
         let slice = bytes.slice(6..);
         drop(bytes);
         assert_eq!((&slice[..], pool.free()), (&b"world"[..], 0));
@@ -88,10 +88,10 @@ mod tests {
         assert_eq!(pool.free(), 1);
         let again = pool.take(4_096);
         assert!(again.is_empty() && again.capacity() == 4_096 && pool.free() == 0);
-        drop(pool.share(pool.take(10)));
-        drop(pool.share(pool.take(9_000)));
+        drop(pool.freeze(pool.take(10)));
+        drop(pool.freeze(pool.take(9_000)));
         assert_eq!(pool.free(), 0);
-        let many: Vec<Bytes> = (0..40).map(|_| pool.share(pool.take(4_096))).collect();
+        let many: Vec<Bytes> = (0..40).map(|_| pool.freeze(pool.take(4_096))).collect();
         drop(many);
         assert_eq!(pool.free(), 16);
     }

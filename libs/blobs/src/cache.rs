@@ -89,7 +89,7 @@ impl BlobCache {
         cache.load(&objects)?;
 
         let mut state = cache.lock();
-        let evicted = state.shrink(0);
+        let evicted = state.evict_to_fit(0);
         let evicted_files = cache.move_evicted_to_temp(&state, evicted);
         drop(state);
         unlink(evicted_files);
@@ -248,11 +248,11 @@ fn unlink(evicted_files: Vec<PathBuf>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chunk::cut_bytes;
+    use crate::chunk::split_into_chunks;
     use crate::testing::noise;
 
     fn store(cache: &Arc<BlobCache>, seed: u64, len: usize) -> Vec<ChunkRef> {
-        let chunks = cut_bytes(noise(seed, len).into());
+        let chunks = split_into_chunks(noise(seed, len).into());
         let refs: Vec<ChunkRef> = chunks.iter().map(Chunk::reference).collect();
         if let Some(mut writer) = cache.writer(len as u64).expect("writes") {
             chunks.iter().for_each(|chunk| writer.write(&chunk.data).expect("writes"));

@@ -13,12 +13,12 @@ use runyard_types::Digest;
 use crate::blocks::BlockPool;
 
 /// Files up to this size are stored as a single chunk.
-pub const WHOLE_BYTES_MAX: usize = 256 << 10;
+pub const UNSPLIT_FILE_BYTES_MAX: usize = 256 << 10;
 /// Minimum, average and maximum chunk size for larger files, in bytes.
 ///
 /// FastCDC does not search for a boundary within the minimum size. With 48 KiB it skips half of all
 /// bytes; in exchange, a changed file uploads an eighth more than with a 16 KiB minimum.
-pub const CUT_BYTES: [usize; 3] = [48 << 10, 64 << 10, 256 << 10];
+pub const CHUNK_MIN_AVG_MAX_BYTES: [usize; 3] = [48 << 10, 64 << 10, 256 << 10];
 /// The largest chunk that any component accepts. File chunks are much smaller, but a sealed segment
 /// may be a single chunk.
 pub const CHUNK_BYTES_MAX: usize = 16 << 20;
@@ -104,7 +104,7 @@ impl<R: Read> Chunker<R> {
 
     /// Returns the next chunk, or `None` at the end of the stream.
     pub fn next_chunk(&mut self) -> io::Result<Option<Chunk>> {
-        if !self.is_at_eof && self.block.len() - self.position < CUT_BYTES[2] {
+        if !self.is_at_eof && self.block.len() - self.position < CHUNK_MIN_AVG_MAX_BYTES[2] {
             self.refill(BLOCK_BYTES)?;
         }
         let remaining_bytes = self.block.len() - self.position;
@@ -113,7 +113,7 @@ impl<R: Read> Chunker<R> {
         }
 
         let is_single_chunk =
-            self.is_first_chunk && self.is_at_eof && remaining_bytes <= WHOLE_BYTES_MAX;
+            self.is_first_chunk && self.is_at_eof && remaining_bytes <= UNSPLIT_FILE_BYTES_MAX;
         let end =
             if is_single_chunk { self.block.len() } else { self.next_boundary(remaining_bytes) };
         self.is_first_chunk = false;
@@ -123,7 +123,7 @@ impl<R: Read> Chunker<R> {
     }
 
     fn next_boundary(&self, remaining_bytes: usize) -> usize {
-        let [min, average, max] = CUT_BYTES;
+        let [min, average, max] = CHUNK_MIN_AVG_MAX_BYTES;
         let cutter = FastCDC::new(&self.block, min, average, max);
         let (_hash, boundary) = cutter.cut(self.position, remaining_bytes);
         boundary
@@ -140,21 +140,21 @@ impl<R: Read> Chunker<R> {
         self.read_bytes += filled_bytes as u64;
         self.is_at_eof = filled_bytes < free_bytes;
 
-        self.block = self.pool.share(block);
+        self.block = self.pool.freeze(block);
         self.position = 0;
         Ok(())
     }
 }
 
 /// Splits an in-memory buffer into chunks.
-pub fn cut_bytes(data: Bytes) -> Vec<Chunk> {
+pub fn split_into_chunks(data: Bytes) -> Vec<Chunk> {
     if data.is_empty() {
         return Vec::new();
     }
-    if data.len() <= WHOLE_BYTES_MAX {
+    if data.len() <= UNSPLIT_FILE_BYTES_MAX {
         return vec![Chunk::new(data)];
     }
-    let [min, average, max] = CUT_BYTES;
+    let [min, average, max] = CHUNK_MIN_AVG_MAX_BYTES;
     FastCDC::new(&data, min, average, max)
         .map(|cut| Chunk::new(data.slice(cut.offset..cut.offset + cut.length)))
         .collect()
@@ -187,7 +187,7 @@ mod tests {
         ) {
             let data = noise(seed, len);
             let chunks = cut_stream(&data, hint);
-            prop_assert_eq!(&chunks, &cut_bytes(data.clone().into()));
+            prop_assert_eq!(&chunks, &split_into_chunks(data.clone().into()));
             let joined: Vec<u8> = chunks.iter().flat_map(|c| c.data.to_vec()).collect();
             prop_assert_eq!(joined, data);
         }
@@ -205,20 +205,22 @@ mod tests {
         let held = cut(&first);
         assert_eq!(pool.free(), 0, "all of it is held");
         let other = cut(&second);
-        assert_eq!(held, cut_bytes(first.into()));
+        assert_eq!(held, split_into_chunks(first.into()));
         drop(held);
         assert!(pool.free() >= 3, "{} blocks came back", pool.free());
-        assert_eq!(other, cut_bytes(second.clone().into()));
+        assert_eq!(other, split_into_chunks(second.clone().into()));
         drop(other);
-        assert_eq!(cut(&second), cut_bytes(second.into()));
+        assert_eq!(cut(&second), split_into_chunks(second.into()));
     }
 
     #[test]
     fn chunk_sizes_stay_within_limits() {
         let chunks = cut_stream(&noise(7, 20 << 20), 0);
         let (last, others) = chunks.split_last().expect("there are chunks");
-        assert!(others.iter().all(|c| (CUT_BYTES[0]..=CUT_BYTES[2]).contains(&c.data.len())));
-        assert!(last.data.len() <= CUT_BYTES[2]);
+        assert!(others.iter().all(|c| {
+            (CHUNK_MIN_AVG_MAX_BYTES[0]..=CHUNK_MIN_AVG_MAX_BYTES[2]).contains(&c.data.len())
+        }));
+        assert!(last.data.len() <= CHUNK_MIN_AVG_MAX_BYTES[2]);
         let average = (20 << 20) / chunks.len();
         assert!((48 << 10..112 << 10).contains(&average), "average {average}");
     }
@@ -229,12 +231,12 @@ mod tests {
         // KiB ranges.
         let mut data = noise(1, 64 << 20);
         let before: std::collections::BTreeSet<_> =
-            cut_bytes(data.clone().into()).iter().map(|c| c.id).collect();
+            split_into_chunks(data.clone().into()).iter().map(|c| c.id).collect();
         for run in 0..10_u64 {
             let at = (run * 6_700_417) as usize % (data.len() - (64 << 10));
             data[at..at + (64 << 10)].copy_from_slice(&noise(100 + run, 64 << 10));
         }
-        let again: usize = cut_bytes(data.into())
+        let again: usize = split_into_chunks(data.into())
             .iter()
             .filter(|c| !before.contains(&c.id))
             .map(|c| c.data.len())
@@ -246,9 +248,10 @@ mod tests {
     fn prepending_a_byte_keeps_later_chunk_boundaries() {
         let data = noise(3, 8 << 20);
         let before: std::collections::BTreeSet<_> =
-            cut_bytes(data.clone().into()).iter().map(|c| c.id).collect();
+            split_into_chunks(data.clone().into()).iter().map(|c| c.id).collect();
         let shifted: Vec<u8> = [b"x".as_slice(), &data].concat();
-        let fresh = cut_bytes(shifted.into()).iter().filter(|c| !before.contains(&c.id)).count();
+        let fresh =
+            split_into_chunks(shifted.into()).iter().filter(|c| !before.contains(&c.id)).count();
         assert!(fresh <= 4, "{fresh} chunks changed");
     }
 }

@@ -64,7 +64,7 @@ pub enum TransferError {
     },
     /// Another part of the transfer failed; that part's error is the one reported.
     #[error("the transfer was aborted")]
-    Stopped,
+    Aborted,
 }
 
 impl From<BlockingError> for TransferError {
@@ -73,7 +73,7 @@ impl From<BlockingError> for TransferError {
     fn from(error: BlockingError) -> Self {
         match error.0.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            Err(_) => Self::Stopped,
+            Err(_) => Self::Aborted,
         }
     }
 }

@@ -28,8 +28,8 @@ pub use scan::{
 pub use scan_options::{LinkPolicy, ScanOptions};
 pub use stat_cache::{FileStat, StatCache};
 
-pub(crate) use syscalls::{clone_file, start_writeback};
-pub(crate) use vectored_write::{WRITE_BYTES, write_slices};
+pub(crate) use syscalls::{reflink_file, start_writeback};
+pub(crate) use vectored_write::{WRITE_BYTES_MAX, write_slices};
 
 use std::path::PathBuf;
 
@@ -48,19 +48,19 @@ pub enum FileError {
     },
     /// A path traverses a symlink or escapes its root.
     #[error("`{0}` traverses a symbolic link; only files and directories under {1} can be read")]
-    Link(String, PathBuf),
+    ThroughSymlink(String, PathBuf),
     /// An entry is neither a regular file nor a directory.
     #[error(
         "`{path}` is {kind}; an artifact can contain only regular files and directories: remove it or write \
          its content to a file"
     )]
-    Kind { path: String, kind: &'static str },
+    NotRegularFile { path: String, kind: &'static str },
     /// A symlink can be neither kept nor replaced by a copy.
     #[error("`{path}` is a symbolic link to `{target}`, {reason}")]
     BadLink { path: String, target: String, reason: &'static str },
     /// An `exclude` pattern is not valid.
     #[error("the `exclude` pattern `{0}` is not valid: {1}")]
-    Exclude(String, String),
+    BadExcludePattern(String, String),
     /// An entry is a hard link to another user's file.
     #[error("`{0}` is a hard link to another user's file; copy the file instead")]
     HardLink(String),
@@ -78,11 +78,11 @@ pub enum FileError {
     Changed { path: String, change: &'static str },
     /// A checkout would replace `count` entries that it may not.
     #[error("`{first}`{} would be overwritten", if *count > 1 { format!(" and {} more", count - 1) } else { String::new() })]
-    Occupied { first: String, count: u64, has_directory: bool },
+    WouldOverwrite { first: String, count: u64, has_directory: bool },
     /// Another checkout holds the destination's lock.
     #[error("another download is writing to {0}")]
     Locked(PathBuf),
     /// The ignore rules could not be read.
     #[error("cannot apply the ignore rules of {0}: {1}")]
-    Ignore(PathBuf, String),
+    BadIgnoreFile(PathBuf, String),
 }

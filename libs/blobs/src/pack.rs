@@ -22,8 +22,10 @@ pub use id::PackId;
 pub use index::read_index;
 
 pub(crate) use builder::encode_index;
-pub(crate) use entry::{ChunkCompressor, RUN_BYTES, extends_run, unpack};
-pub(crate) use index::{decode_index, read_index_by, verify_pack};
+pub(crate) use entry::{
+    COALESCED_READ_BYTES_MAX, ChunkCompressor, can_coalesce_read, decode_unverified_chunk,
+};
+pub(crate) use index::{decode_index, read_index_via_ranges, verify_pack};
 
 /// Maximum size of a pack, in bytes.
 pub const PACK_BYTES_MAX: u64 = 64 << 20;

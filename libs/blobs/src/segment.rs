@@ -43,13 +43,13 @@ pub struct SegmentRecord {
     pub stderr: bool,
     pub data: Bytes,
     /// Number of bytes dropped directly after `data`, because of a quota or a lost disk.
-    pub cut_bytes: u64,
+    pub dropped_bytes: u64,
 }
 
 impl SegmentRecord {
     /// Returns the offset just past the record.
     pub fn end(&self) -> u64 {
-        self.offset.saturating_add(self.data.len() as u64).saturating_add(self.cut_bytes)
+        self.offset.saturating_add(self.data.len() as u64).saturating_add(self.dropped_bytes)
     }
 }
 

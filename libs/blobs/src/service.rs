@@ -20,7 +20,7 @@ use runyard_proto::v1::{
     PresignChunksResponse, PutChunksRequest, PutChunksResponse, ReadChunksRequest,
     ReadChunksResponse, UploadPackRequest, UploadPackResponse,
 };
-use runyard_transport::retry::busy;
+use runyard_transport::retry::busy_status;
 use runyard_transport::task::{BlockingError, blocking};
 use runyard_transport::{FairLimiter, FairPermit};
 use runyard_types::{Digest, ProjectName};
@@ -38,7 +38,7 @@ use crate::store::{BlobStore, PackStatus, PackUpload, StoreError};
 pub(crate) use direct::are_direct_transfers_on;
 
 /// Maximum bytes of data per streamed message.
-pub const DATA_BYTES: usize = 256 << 10;
+pub const MESSAGE_DATA_BYTES_MAX: usize = 256 << 10;
 /// Maximum concurrent streams. Further requests are shed with a hint to retry.
 const STREAMS_MAX: usize = 256;
 /// Maximum concurrent streams of one project; the share shrinks when several compete. This keeps
@@ -64,10 +64,10 @@ pub type BlobAuthorizer = Arc<
 /// that bypass it.
 #[derive(Debug, Default)]
 pub struct BlobTraffic {
-    pub received: AtomicU64,
-    pub sent: AtomicU64,
+    pub received_bytes: AtomicU64,
+    pub sent_bytes: AtomicU64,
     /// Bytes of the ranges for which download URLs were given out.
-    pub presigned: AtomicU64,
+    pub presigned_bytes: AtomicU64,
     /// Packs that were uploaded to a presigned URL and verified.
     pub direct_uploads_stored: AtomicU64,
     /// Presigned uploads that their clients gave up.
@@ -145,7 +145,7 @@ impl BlobService {
         project: &ProjectName,
     ) -> Result<FairPermit<ProjectName>, Status> {
         self.stream_limiter.try_acquire_for_owner(project.clone()).ok_or_else(|| {
-            busy(format!(
+            busy_status(format!(
                 "project {project} has reached its limit of concurrent blob transfers; try again in a moment"
             ))
         })
@@ -179,7 +179,7 @@ impl BlobService {
         });
 
         let count_received = |data: &Bytes| {
-            self.traffic.received.fetch_add(data.len() as u64, Ordering::Relaxed);
+            self.traffic.received_bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
         };
         count_received(&first.data);
         // If the writer fails, it closes the channel; its error is returned below.
@@ -235,7 +235,7 @@ fn write_pack(
     // The client disconnected or timed out, so this error is never reported. The received data is
     // kept so that the upload can resume.
     let received = upload.status()?.received_bytes;
-    Err(StoreError::Gap { pack, received, offset: size })
+    Err(StoreError::UploadGap { pack, received, offset: size })
 }
 
 #[tonic::async_trait]
@@ -270,7 +270,7 @@ impl Blobs for BlobService {
                 PackStatusResponse { complete, received_bytes, file: String::new(), direct };
             // A client on this machine may write the pack straight into the store's file.
             let wants_local_file = request.beside;
-            if wants_local_file && !store.has_direct_access() && !complete && received_bytes == 0 {
+            if wants_local_file && !store.can_presign_urls() && !complete && received_bytes == 0 {
                 response.file =
                     store.partial_upload_file(&project, pack)?.to_string_lossy().into_owned();
             }
@@ -322,7 +322,7 @@ impl Blobs for BlobService {
 
         let stored = request.chunks.len() as u64;
         let bytes = request.chunks.iter().map(|chunk| chunk.len() as u64).sum();
-        self.traffic.received.fetch_add(bytes, Ordering::Relaxed);
+        self.traffic.received_bytes.fetch_add(bytes, Ordering::Relaxed);
 
         let permit = self.acquire_stream_permit(&project)?;
         let store = self.store.clone();
@@ -383,7 +383,7 @@ impl Blobs for BlobService {
         blocking(move || {
             let mut rest = ids.as_slice();
             'reads: while !rest.is_empty() {
-                let chunks = store.read_run(&project, rest);
+                let chunks = store.read_adjacent_chunks(&project, rest);
                 let (read_ids, remaining_ids) = rest.split_at(chunks.len());
                 for (id, data) in read_ids.iter().zip(chunks) {
                     let is_sent = match data {
@@ -431,7 +431,7 @@ impl ChunkResponseSender {
         let chunk = Bytes::copy_from_slice(id.as_bytes());
         let mut offset = 0;
         while offset < data.len() {
-            let end = (offset + DATA_BYTES).min(data.len());
+            let end = (offset + MESSAGE_DATA_BYTES_MAX).min(data.len());
             let response = ReadChunksResponse {
                 chunk: chunk.clone(),
                 offset: offset as u64,
@@ -441,7 +441,7 @@ impl ChunkResponseSender {
             if !self.send(Ok(response)) {
                 return false;
             }
-            self.traffic.sent.fetch_add((end - offset) as u64, Ordering::Relaxed);
+            self.traffic.sent_bytes.fetch_add((end - offset) as u64, Ordering::Relaxed);
             offset = end;
         }
         true
@@ -499,11 +499,11 @@ fn store_status(error: &StoreError) -> Status {
         StoreError::BadPack { source: Some(_), .. } => Status::invalid_argument(text),
         // The data was corrupted in transit, so a retry may succeed.
         StoreError::BadPack { source: None, .. } => Status::aborted(text),
-        StoreError::Gap { .. } => Status::out_of_range(text),
-        StoreError::ChunkSize(_) | StoreError::ActionSize(..) | StoreError::Tree(_) => {
+        StoreError::UploadGap { .. } => Status::out_of_range(text),
+        StoreError::ChunkSize(_) | StoreError::CacheEntrySize(..) | StoreError::Tree(_) => {
             Status::invalid_argument(text)
         }
-        StoreError::Busy(_) => busy(text),
+        StoreError::TooManyUploads(_) => busy_status(text),
         StoreError::Fenced { .. }
         | StoreError::CatchingUp
         | StoreError::Pending
@@ -537,7 +537,7 @@ fn store_status(error: &StoreError) -> Status {
         | StoreError::Unsuitable { .. }
         | StoreError::InvalidLocation(_)
         | StoreError::Unreadable { .. }
-        | StoreError::Newer { .. } => {
+        | StoreError::NewerFormat { .. } => {
             tracing::error!(error = error as &dyn std::error::Error, "blob store operation failed");
             Status::internal("internal blob store error; see the coordinator's log")
         }

@@ -59,10 +59,10 @@ pub use availability::unless_unavailable;
 pub use backend::StoredFile;
 pub use collect::{
     ChunkSet, ChunkWalk, CollectError, CollectReport, Collection, CollectionGuard, CollectionMode,
-    CollectionPause, CollectionTurn, GracePeriod, PackAudit, PackProblem, RootShape, WalkError,
+    CollectionPause, CollectionPermit, GracePeriod, PackAudit, PackProblem, RootShape, WalkError,
 };
 pub use direct::{DIRECT_URL_TTL, DirectUpload};
-pub use fence::last_term;
+pub use fence::last_writer_term;
 pub use files::StoreFiles;
 pub use format::store_exists;
 pub use import::ImportError;
@@ -152,7 +152,7 @@ pub enum StoreError {
     #[error(
         "blob store file {path} has unsupported format {version}; upgrade runyard to the version that wrote it"
     )]
-    Newer { path: PathBuf, version: u16 },
+    NewerFormat { path: PathBuf, version: u16 },
     /// The project has no such chunk.
     #[error("chunk {0} is not in the store")]
     NotFound(Digest),
@@ -169,16 +169,16 @@ pub enum StoreError {
     },
     /// Uploaded data does not continue from the bytes already received.
     #[error("the upload of pack {pack} must resume at offset {received}, not {offset}")]
-    Gap { pack: PackId, received: u64, offset: u64 },
+    UploadGap { pack: PackId, received: u64, offset: u64 },
     /// A chunk is empty or too large.
     #[error("chunk size must be 1 to {max} bytes, got {0}", max = crate::chunk::CHUNK_BYTES_MAX)]
     ChunkSize(usize),
     /// An action object is too large.
     #[error("action object of {0} bytes exceeds the limit of {1}")]
-    ActionSize(usize, usize),
+    CacheEntrySize(usize, usize),
     /// Too many uploads are in progress.
     #[error("{0} pack uploads are already in progress in this project; try again later")]
-    Busy(usize),
+    TooManyUploads(usize),
     /// A tree is malformed.
     #[error("cannot read the tree")]
     Tree(#[from] TreeError),
@@ -209,7 +209,7 @@ impl StoreError {
         };
         let message = format!("the store has disappeared; {remedy}");
         let source = std::io::Error::new(std::io::ErrorKind::NotFound, message);
-        Self::io("find the blob store in", location.describe(""))(source)
+        Self::io("find the blob store in", location.display_path(""))(source)
     }
 
     pub(crate) fn io(

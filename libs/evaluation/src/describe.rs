@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use runyard_types::{KnownMetric, SetMetric};
 
 use crate::results::{
-    ASSUMED_DISCORDANCE, ColumnDescription, Description, ErrorRows, LEVEL, Origin, POWER,
-    PairDescription, SetMetricDescription, Table, format_first_five_ids, looks_grouped,
+    ASSUMED_DISCORDANCE, ColumnDescription, Description, ErrorRows, Origin, POWER, PairDescription,
+    SIGNIFICANCE_LEVEL, SetMetricDescription, Table, apparent_group_count, format_first_five_ids,
 };
 use crate::set_metrics;
 use crate::stats::{MeanSummary, mcnemar_mde, mean_mde};
@@ -31,7 +31,7 @@ impl Table {
             set_digest: self.set_digest().to_string(),
             metrics,
             set_metrics,
-            slices: self.slice_sizes(),
+            slices: self.slice_value_counts(),
             ignored: self.notes.ignored.clone(),
             notes: self.advice(has_metrics, pair.as_ref()),
             pair,
@@ -52,7 +52,7 @@ impl Table {
         let examples = counted_examples().count();
         let rewards_errors = self.rewards_errors(name);
         let has_value = |example: &usize| {
-            metric.values[*example].is_finite() && !(rewards_errors && self.errors[*example])
+            metric.values[*example].is_finite() && !(rewards_errors && self.has_error_row[*example])
         };
         let finite_examples: Vec<usize> = counted_examples().filter(has_value).collect();
 
@@ -60,7 +60,7 @@ impl Table {
         let detectable = if metric.binary {
             let measured = pair.and_then(|pair| pair.discordance.get(name).copied());
             let discordance = measured.unwrap_or(ASSUMED_DISCORDANCE);
-            mcnemar_mde(finite_examples.len() as u64, discordance, LEVEL, POWER)
+            mcnemar_mde(finite_examples.len() as u64, discordance, SIGNIFICANCE_LEVEL, POWER)
         } else {
             other
                 .filter(|other| other.ids == self.ids)
@@ -70,7 +70,9 @@ impl Table {
                         metric.values.iter().zip(&other.values).map(|(a, b)| a - b).collect();
                     let summary = MeanSummary::of(&differences)?;
                     let is_usable = summary.n >= 2 && summary.sd.is_finite();
-                    is_usable.then(|| mean_mde(summary.se(), summary.n as f64 - 1.0, LEVEL, POWER))
+                    is_usable.then(|| {
+                        mean_mde(summary.se(), summary.n as f64 - 1.0, SIGNIFICANCE_LEVEL, POWER)
+                    })
                 })
         };
 
@@ -88,9 +90,9 @@ impl Table {
     /// such a mean, so it must not be shown either.
     fn rewards_errors(&self, name: &str) -> bool {
         let metric = &self.metrics[name];
-        self.error_rows == ErrorRows::Zero
+        self.error_row_policy == ErrorRows::Zero
             && self
-                .errors
+                .has_error_row
                 .iter()
                 .zip(&metric.values)
                 .any(|(is_error, value)| *is_error && !value.is_nan())
@@ -116,7 +118,7 @@ impl Table {
 
     fn describe_set_metrics(&self) -> BTreeMap<String, SetMetricDescription> {
         let Ok(predictions) = self.predictions() else { return BTreeMap::new() };
-        let has_rows = |example: &usize| !predictions.rows(*example).is_empty();
+        let has_rows = |example: &usize| !predictions.rows_of(*example).is_empty();
         let covered_examples: Vec<usize> =
             (0..self.len()).filter(has_rows).filter(|example| !self.dropped[*example]).collect();
 
@@ -127,7 +129,7 @@ impl Table {
             }
 
             let mut examples = covered_examples.clone();
-            examples.retain(|example| set_metrics::is_complete(&metric, predictions, *example));
+            examples.retain(|example| set_metrics::has_all_inputs(&metric, predictions, *example));
 
             let weights = self.weights_of(&examples);
             let score = set_metrics::score(&metric, predictions, &examples, weights.as_deref());
@@ -136,7 +138,7 @@ impl Table {
             Some((name.to_owned(), SetMetricDescription { value, missing }))
         };
 
-        set_metrics::applicable(predictions).into_iter().filter_map(describe).collect()
+        set_metrics::applicable_names(predictions).into_iter().filter_map(describe).collect()
     }
 
     fn describe_pair(&self, other: &Table) -> PairDescription {
@@ -174,9 +176,9 @@ impl Table {
 
     fn error_row_advice(&self) -> Option<String> {
         let errors = self.notes.error_rows;
-        if self.error_rows == ErrorRows::Drop && errors > 0 {
+        if self.error_row_policy == ErrorRows::Drop && errors > 0 {
             let share = errors as f64 / self.notes.rows as f64;
-            let limit = self.error_rows_max;
+            let limit = self.error_share_max;
             let consequence = if share > limit + 1e-9 {
                 "a gate cannot test these results, because the limit is"
             } else {
@@ -219,7 +221,7 @@ impl Table {
             notes.push("an evaluation set with a single example cannot be tested".to_owned());
         }
         if self.clusters.is_none()
-            && let Some(groups) = looks_grouped(&self.ids)
+            && let Some(groups) = apparent_group_count(&self.ids)
         {
             notes.push(format!(
                 "the ids appear to form {groups} groups; if examples in a group are correlated, add a \

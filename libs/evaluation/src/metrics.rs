@@ -11,7 +11,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::results::{parse_non_finite, parse_value};
+use crate::results::{parse_lenient_json, parse_non_finite};
 
 /// Maximum number of distinct metrics per worker.
 pub const NAMES_MAX: usize = 1_000;
@@ -110,7 +110,7 @@ fn parse_line(number: u64, bytes: &[u8]) -> Line {
 
 fn parse_object(bytes: &[u8]) -> Result<Map<String, Value>, String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "invalid UTF-8")?;
-    match parse_value(text) {
+    match parse_lenient_json(text) {
         Ok(Value::Object(object)) => Ok(object),
         Ok(_) => Err("not a JSON object".into()),
         Err(error) => Err(format!("invalid JSON ({error})")),

@@ -32,7 +32,7 @@ mod table;
 
 pub(crate) use categories::Categories;
 pub(crate) use cell::parse_non_finite;
-pub(crate) use description::{ASSUMED_DISCORDANCE, LEVEL, POWER};
+pub(crate) use description::{ASSUMED_DISCORDANCE, POWER, SIGNIFICANCE_LEVEL};
 pub use description::{ColumnDescription, Description, PairDescription, SetMetricDescription};
 pub use error::ResultsError;
 pub(crate) use error::{
@@ -40,8 +40,8 @@ pub(crate) use error::{
 };
 pub use files::{Results, ResultsPart, parse, parse_parts};
 pub use flat::FlatMetrics;
-pub(crate) use grouping::looks_grouped;
-pub(crate) use json::parse_value;
+pub(crate) use grouping::apparent_group_count;
+pub(crate) use json::parse_lenient_json;
 pub use options::{ErrorRows, Missing, OptionError, ResultsOptions};
 #[cfg(test)]
 pub(crate) use predictions::Labels;

@@ -28,7 +28,7 @@ pub(crate) struct SetScore {
     pub(crate) influence: Vec<f64>,
     /// For a bounded metric, how much one example of average weight changes the value if its
     /// prediction turns from right to wrong, to first order. 0 for RMSE and R².
-    pub(crate) step: f64,
+    pub(crate) step_per_example: f64,
     /// How far the value's expectation may lie above the true value. 0 except for ECE.
     pub(crate) bias: f64,
 }
@@ -44,9 +44,20 @@ pub(crate) enum SetMetricError {
 
 /// Returns whether the example has rows, and all that `metric` needs in each of them. An error row
 /// needs only its ground truth. A column that is absent altogether is left for [`score`] to report.
-pub(crate) fn is_complete(metric: &SetMetric, predictions: &Predictions, example: usize) -> bool {
-    let Predictions { errors, truth, predicted, scores, numbers, .. } = predictions;
-    if example + 1 >= predictions.starts.len() {
+pub(crate) fn has_all_inputs(
+    metric: &SetMetric,
+    predictions: &Predictions,
+    example: usize,
+) -> bool {
+    let Predictions {
+        is_error_row: errors,
+        truth,
+        predicted,
+        scores,
+        numeric_columns: numbers,
+        ..
+    } = predictions;
+    if example + 1 >= predictions.example_starts.len() {
         return false;
     }
 
@@ -71,7 +82,7 @@ pub(crate) fn is_complete(metric: &SetMetric, predictions: &Predictions, example
         _ => predicted.as_ref().is_none_or(|labels| labels.get(row).is_some()),
     };
 
-    let mut rows = predictions.rows(example);
+    let mut rows = predictions.rows_of(example);
     !rows.is_empty() && rows.all(is_row_complete)
 }
 
@@ -84,12 +95,14 @@ pub(crate) fn score(
     examples: &[usize],
     weights: Option<&[f64]>,
 ) -> Result<SetScore, SetMetricError> {
-    if !examples.iter().all(|&example| is_complete(metric, predictions, example)) {
+    if !examples.iter().all(|&example| has_all_inputs(metric, predictions, example)) {
         // The absence of a whole column is the more useful message. Scoring no examples checks only
         // the columns.
         return Err(match score(metric, predictions, &[], None) {
             Err(unsuitable @ SetMetricError::Unsuitable(_)) => unsuitable,
-            _ => unsuitable("some examples lack a ground truth or a prediction; fill them in"),
+            _ => {
+                unsuitable_error("some examples lack a ground truth or a prediction; fill them in")
+            }
         });
     }
 
@@ -107,23 +120,23 @@ pub(crate) fn score(
         SetMetric::Ece => calibration::ece(&rows),
         SetMetric::Rmse => regression::rmse(&rows),
         SetMetric::R2 => regression::r2(&rows),
-        _ => Err(unsuitable("this metric cannot be computed; write it as a results column")),
+        _ => Err(unsuitable_error("this metric cannot be computed; write it as a results column")),
     }?;
 
-    let figures = [score.value, score.step, score.bias];
+    let figures = [score.value, score.step_per_example, score.bias];
     if !figures.iter().chain(&score.influence).all(|figure| figure.is_finite()) {
-        return Err(undefined("some values or weights are infinite, or too large to square"));
+        return Err(undefined_error("some values or weights are infinite, or too large to square"));
     }
     Ok(score)
 }
 
 /// Returns the names of the set metrics that are worth showing for these predictions. One of them
 /// may still be undefined, as an AUC is with one class.
-pub(crate) fn applicable(predictions: &Predictions) -> Vec<&'static str> {
+pub(crate) fn applicable_names(predictions: &Predictions) -> Vec<&'static str> {
     /// With more classes than this and few rows in each, the labels are free text or numbers.
     const FEW_CLASSES: usize = 20;
 
-    let Predictions { classes, errors, multi_label, scores, .. } = predictions;
+    let Predictions { classes, is_error_row: errors, multi_label, scores, .. } = predictions;
     let is_binary = classes::is_binary(predictions);
     let has_errors = errors.contains(&true);
 
@@ -156,10 +169,10 @@ pub(crate) fn applicable(predictions: &Predictions) -> Vec<&'static str> {
     names
 }
 
-fn unsuitable(message: impl Into<String>) -> SetMetricError {
+fn unsuitable_error(message: impl Into<String>) -> SetMetricError {
     SetMetricError::Unsuitable(message.into())
 }
 
-fn undefined(message: impl Into<String>) -> SetMetricError {
+fn undefined_error(message: impl Into<String>) -> SetMetricError {
     SetMetricError::Undefined(message.into())
 }

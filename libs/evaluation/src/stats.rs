@@ -23,7 +23,7 @@ mod weighted_quantile;
 
 pub use bootstrap::{Bootstrap, BootstrapInterval, RatioOfSums, Resamples};
 pub use cluster::ClusteredMean;
-pub(crate) use design::Design;
+pub(crate) use design::SampleDesign;
 pub(crate) use dist::normal_cdf;
 pub use dist::{normal_quantile_upper, student_quantile_upper};
 pub(crate) use effective_share::EffectiveShare;

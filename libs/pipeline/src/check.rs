@@ -49,7 +49,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     let concurrency = draft.concurrency.map(|(concurrency, _span)| concurrency);
 
     Some(Pipeline {
-        version: cx.version,
+        version: cx.file_version,
         name,
         params,
         stages,

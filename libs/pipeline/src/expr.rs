@@ -93,7 +93,7 @@ impl Expr {
     /// Returns whether the expression calls a status function, which replaces the implicit
     /// `success()`.
     pub fn asks_status(&self) -> bool {
-        self.ast.asks_status()
+        self.ast.calls_status_function()
     }
 
     /// Infers the expression's type, using `types` for the types of its names.

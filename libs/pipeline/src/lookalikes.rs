@@ -31,7 +31,7 @@ fn lookalike(c: char) -> Option<(&'static str, &'static str)> {
 
 /// Returns one error for each line whose look-alikes cause some of `diagnostics`, or nothing if
 /// `diagnostics` has other causes. `diagnose` returns the diagnostics of a text.
-pub(crate) fn blame(
+pub(crate) fn find_character_errors(
     file_name: &str,
     source: &str,
     diagnostics: &[Diagnostic],

@@ -39,7 +39,7 @@ pub use param::{Param, ParamType, ParamValue};
 pub use pipeline::Pipeline;
 pub use preparation::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
 pub use remote::{HubRepoKind, RemoteSource, RemoteSourceError};
-pub(crate) use search_space::multiple_range;
+pub(crate) use search_space::step_index_range;
 pub use search_space::{Distribution, SearchPoint, TuneParameter};
 pub use secret::{SecretName, SecretNameError};
 pub use stage::{

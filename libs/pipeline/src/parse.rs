@@ -31,7 +31,8 @@ pub struct Parsed {
 pub fn parse(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
     parse_verbatim(file_name, source).map_err(|diagnostics| {
         let diagnose = |text: &str| parse_verbatim(file_name, text).err().unwrap_or_default();
-        let lookalike_errors = lookalikes::blame(file_name, source, &diagnostics, diagnose);
+        let lookalike_errors =
+            lookalikes::find_character_errors(file_name, source, &diagnostics, diagnose);
         if lookalike_errors.is_empty() { diagnostics } else { lookalike_errors }
     })
 }
@@ -50,7 +51,7 @@ fn parse_verbatim(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnosti
     let pipeline = check::check(&mut cx, draft);
 
     let has_errors = cx.has_errors();
-    let files = std::mem::take(&mut cx.files);
+    let files = std::mem::take(&mut cx.required_files);
     let diagnostics = cx.finish();
     match pipeline {
         Some(pipeline) if !has_errors => Ok(Parsed { pipeline, warnings: diagnostics, files }),

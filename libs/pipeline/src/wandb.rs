@@ -42,7 +42,7 @@ pub struct WandbSweep {
 /// The messages to the user about a conversion: the `gaps` and `notes` of [`WandbSweep`].
 #[derive(Debug, Default)]
 struct ConversionRemarks {
-    gaps: Vec<String>,
+    action_items: Vec<String>,
     notes: Vec<String>,
 }
 
@@ -53,7 +53,8 @@ struct ConversionRemarks {
 pub fn convert_wandb_sweep(file_name: &str, source: &str) -> Result<WandbSweep, Vec<Diagnostic>> {
     convert_verbatim(file_name, source).map_err(|diagnostics| {
         let diagnose = |text: &str| convert_verbatim(file_name, text).err().unwrap_or_default();
-        let lookalike_errors = lookalikes::blame(file_name, source, &diagnostics, diagnose);
+        let lookalike_errors =
+            lookalikes::find_character_errors(file_name, source, &diagnostics, diagnose);
         if lookalike_errors.is_empty() { diagnostics } else { lookalike_errors }
     })
 }
@@ -92,7 +93,9 @@ fn convert(cx: &mut ReadContext<'_>, root: &YamlNode) -> Option<WandbSweep> {
         if LABEL_KEYS.contains(&entry.key.as_str()) {
             remarks.notes.push(format!("`{key}` only labels the sweep in W&B, and is left out"));
         } else {
-            remarks.gaps.push(format!("`{key}` was not carried over: check whether you need it"));
+            remarks
+                .action_items
+                .push(format!("`{key}` was not carried over: check whether you need it"));
         }
     }
 
@@ -102,8 +105,8 @@ fn convert(cx: &mut ReadContext<'_>, root: &YamlNode) -> Option<WandbSweep> {
 
     let mut tune = settings::settings(cx, root_entries, &root.span, &mut remarks);
     let parameters =
-        parameters::respelled(cx.source.text, original_parameters, template.spelling());
-    tune.push(entry("parameters", &original_parameters.span, parameters.value.clone()));
+        parameters::with_value_spelling(cx.source.text, original_parameters, template.spelling());
+    tune.push(new_entry("parameters", &original_parameters.span, parameters.value.clone()));
     let node = YamlNode { span: root.span.clone(), value: YamlValue::Map(tune.clone()) };
     // Only `budget` needs GPUs, and W&B has no such key.
     let has_gpus = false;
@@ -115,7 +118,7 @@ fn convert(cx: &mut ReadContext<'_>, root: &YamlNode) -> Option<WandbSweep> {
     if let Some(stepped) = validated_tune.parameters.iter().find(is_stepped)
         && validated_tune.method == TuneMethod::Grid
     {
-        remarks.gaps.push(format!(
+        remarks.action_items.push(format!(
             "the grid tries each multiple of `q` in the range of `{}`, whereas W&B steps from `min` and \
              omits `max`: list its `values` if that matters",
             stepped.written_name()
@@ -134,7 +137,14 @@ fn convert(cx: &mut ReadContext<'_>, root: &YamlNode) -> Option<WandbSweep> {
     lines.extend(
         flat_parameters.iter().map(|(name, node)| format!("  {}", format_entry(name, node))),
     );
-    Some(WandbSweep { program, run, args, tune: lines, gaps: remarks.gaps, notes: remarks.notes })
+    Some(WandbSweep {
+        program,
+        run,
+        args,
+        tune: lines,
+        gaps: remarks.action_items,
+        notes: remarks.notes,
+    })
 }
 
 /// Returns the value of a key, treating an empty value as absent.
@@ -144,7 +154,7 @@ fn field<'n>(entries: &'n [MapEntry], key: &str) -> Option<&'n YamlNode> {
 }
 
 /// Builds a map entry that diagnostics attribute to `span`.
-fn entry(key: &str, span: &Range<usize>, value: YamlValue) -> MapEntry {
+fn new_entry(key: &str, span: &Range<usize>, value: YamlValue) -> MapEntry {
     let node = YamlNode { span: span.clone(), value };
     MapEntry { key: key.to_owned(), key_span: span.clone(), node }
 }

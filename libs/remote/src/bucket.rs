@@ -8,8 +8,8 @@ use reqwest::{Method, Response};
 use runyard_pipeline::IncludeFilter;
 use runyard_s3::{S3Client, S3Location, S3Settings, connect};
 
-use crate::bucket_listing::{BucketListing, is_version};
-use crate::download::{ContentCheck, FileDownload, REQUESTS_MAX, header, strong_etag};
+use crate::bucket_listing::{BucketListing, is_immutable_version};
+use crate::download::{CONCURRENT_REQUESTS_MAX, ContentCheck, FileDownload, header, strong_etag};
 use crate::error::{RemoteError, RemoteErrorKind, retrying};
 use crate::manifest::{RemoteFile, RemoteManifest};
 
@@ -98,7 +98,8 @@ impl BucketSource {
             return Err(RemoteError::invalid_response(key, "it has no size or no ETag"));
         };
 
-        let version_id = header(&response, "x-amz-version-id").filter(|id| is_version(id));
+        let version_id =
+            header(&response, "x-amz-version-id").filter(|id| is_immutable_version(id));
         Ok(RemoteFile {
             path: key.rsplit('/').next().unwrap_or(key).to_owned(),
             size,
@@ -137,7 +138,7 @@ impl BucketSource {
         if manifest.is_file { self.key.clone() } else { format!("{}{}", self.prefix, file.path) }
     }
 
-    pub(crate) fn download<'a>(
+    pub(crate) fn prepare_download<'a>(
         &'a self,
         manifest: &RemoteManifest,
         file: &'a RemoteFile,
@@ -147,10 +148,10 @@ impl BucketSource {
         let condition = HeaderValue::try_from(format!("\"{etag}\"")).ok();
 
         FileDownload {
-            name: manifest.name_of(&file.path),
+            name: manifest.display_name_of(&file.path),
             size: Some(file.size),
             check: ContentCheck::Etag(etag),
-            has_ranges: true,
+            supports_range_requests: true,
             send: Box::new(move |mut headers| {
                 if let Some(condition) = &condition {
                     headers.insert(IF_MATCH, condition.clone());
@@ -200,11 +201,11 @@ impl BucketSource {
                 Err(error) if error.kind() == RemoteErrorKind::NotFound => "it is missing",
                 Err(error) => return Err(error),
             };
-            Err(RemoteError::changed(&manifest.name_of(&file.path), change))
+            Err(RemoteError::changed(&manifest.display_name_of(&file.path), change))
         };
         stream::iter(0..unconfirmed.len())
             .map(Ok)
-            .try_for_each_concurrent(REQUESTS_MAX, check)
+            .try_for_each_concurrent(CONCURRENT_REQUESTS_MAX, check)
             .await
     }
 }

@@ -65,7 +65,7 @@ impl<'a> BucketListing<'a> {
             let etag = xml::text(entry, "ETag").map(|etag| etag.trim_matches('"').to_owned());
             let etag = etag.filter(|etag| !etag.is_empty());
             let etag = Some(etag.ok_or_else(|| invalid("an object has no ETag"))?);
-            let version_id = xml::text(entry, "VersionId").filter(|id| is_version(id));
+            let version_id = xml::text(entry, "VersionId").filter(|id| is_immutable_version(id));
             files.push(RemoteFile { path, size, version_id, etag, sha256: None });
         }
 
@@ -118,6 +118,6 @@ impl<'a> BucketListing<'a> {
 }
 
 /// An object that was written while versioning was off has the id `null`, and can be overwritten.
-pub(crate) fn is_version(id: &str) -> bool {
+pub(crate) fn is_immutable_version(id: &str) -> bool {
     !matches!(id, "" | "null")
 }

@@ -12,9 +12,9 @@ use tokio::sync::Semaphore;
 
 use crate::bucket::BucketSource;
 use crate::directory::{MOUNT_SCHEME, copy_pinned, path_of, verify_directory};
-use crate::download::{FetchContext, REQUESTS_MAX};
+use crate::download::{CONCURRENT_REQUESTS_MAX, FetchContext};
 use crate::error::{RemoteError, RemoteErrorKind};
-use crate::https::{TOKEN_PREFIX, UrlSource, token_variable};
+use crate::https::{TOKEN_VARIABLE_PREFIX, UrlSource, token_variable};
 use crate::hub::{HUB_VARIABLES, HubSource};
 use crate::manifest::{RemoteFile, RemoteManifest, include_filter};
 
@@ -30,7 +30,9 @@ const S3_VARIABLES: [&str; 7] = [
 
 /// Returns whether [`variables_for`] can return `name` for some source.
 pub fn is_source_variable(name: &str) -> bool {
-    S3_VARIABLES.contains(&name) || HUB_VARIABLES.contains(&name) || name.starts_with(TOKEN_PREFIX)
+    S3_VARIABLES.contains(&name)
+        || HUB_VARIABLES.contains(&name)
+        || name.starts_with(TOKEN_VARIABLE_PREFIX)
 }
 
 /// Returns the variables that configure access to `source` and that a project may supply. Those
@@ -116,8 +118,8 @@ impl RemoteClient {
         dir: &Path,
         progress: impl Fn(u64) + Send + Sync,
     ) -> Result<(), RemoteError> {
-        let requests = Semaphore::new(REQUESTS_MAX);
-        let context = &FetchContext { root: dir, requests, progress: &progress };
+        let requests = Semaphore::new(CONCURRENT_REQUESTS_MAX);
+        let context = &FetchContext { root: dir, request_permits: requests, progress: &progress };
         let fetching: BoxFuture<'_, Result<(), RemoteError>> = Box::pin(async move {
             let files = &selected_files(manifest, include)?;
             let created = tokio::fs::create_dir_all(dir).await;
@@ -128,20 +130,20 @@ impl RemoteClient {
                 let copy = |index: usize| {
                     copy_from_mount(manifest, Path::new(mount), files[index], context)
                 };
-                return indexes.try_for_each_concurrent(REQUESTS_MAX, copy).await;
+                return indexes.try_for_each_concurrent(CONCURRENT_REQUESTS_MAX, copy).await;
             }
 
             let source = &self.open(manifest).await?;
             let save = |index: usize| async move {
                 let file = files[index];
                 let download = match source {
-                    OpenSource::Bucket(source) => source.download(manifest, file),
-                    OpenSource::Url(source) => source.download(file),
-                    OpenSource::Hub(source) => source.download(manifest, file),
+                    OpenSource::Bucket(source) => source.prepare_download(manifest, file),
+                    OpenSource::Url(source) => source.prepare_download(file),
+                    OpenSource::Hub(source) => source.prepare_download(manifest, file),
                 };
                 download.save(&file.path, context).await
             };
-            indexes.try_for_each_concurrent(REQUESTS_MAX, save).await
+            indexes.try_for_each_concurrent(CONCURRENT_REQUESTS_MAX, save).await
         });
         fetching.await
     }
@@ -219,7 +221,7 @@ async fn copy_from_mount(
     context: &FetchContext<'_>,
 ) -> Result<(), RemoteError> {
     let from = path_of(mount, manifest.is_file, file);
-    let name = manifest.name_of(&file.path);
+    let name = manifest.display_name_of(&file.path);
     let (pinned, root) = (file.clone(), context.root.to_owned());
     blocking(move || copy_pinned(&from, &name, &pinned, &root)).propagate_panic().await?;
     (context.progress)(file.size);

@@ -68,9 +68,12 @@ pub fn verify_directory_at(manifest: &RemoteManifest, path: &Path) -> Result<(),
     }
 
     in_parallel(manifest.files.iter(), |file| {
-        read_pinned(&path_of(path, is_file, file), &manifest.name_of(&file.path), file, |_, _| {
-            Ok(())
-        })
+        read_pinned(
+            &path_of(path, is_file, file),
+            &manifest.display_name_of(&file.path),
+            file,
+            |_, _| Ok(()),
+        )
     })
 }
 

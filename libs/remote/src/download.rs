@@ -16,7 +16,7 @@ use crate::error::{RemoteError, RemoteErrorKind, RetryBudget};
 use crate::partial_file::PartialFile;
 
 /// Requests at once, of all files of a fetch.
-pub(crate) const REQUESTS_MAX: usize = 16;
+pub(crate) const CONCURRENT_REQUESTS_MAX: usize = 16;
 /// The size of the ranges in which a large object is fetched.
 const PART_BYTES: u64 = if cfg!(test) { 1 << 20 } else { 32 << 20 };
 /// Bytes that are collected for one write.
@@ -42,14 +42,14 @@ pub(crate) struct FileDownload<'a> {
     pub(crate) size: Option<u64>,
     pub(crate) check: ContentCheck,
     /// Whether the server is known to serve ranges, so that parts can be fetched in parallel.
-    pub(crate) has_ranges: bool,
+    pub(crate) supports_range_requests: bool,
     pub(crate) send: SendRequest<'a>,
 }
 
 /// What all files of a fetch share.
 pub(crate) struct FetchContext<'a> {
     pub(crate) root: &'a Path,
-    pub(crate) requests: Semaphore,
+    pub(crate) request_permits: Semaphore,
     pub(crate) progress: &'a (dyn Fn(u64) + Send + Sync),
 }
 
@@ -86,7 +86,9 @@ impl FileDownload<'_> {
                     ));
                 }
             }
-            (ContentCheck::Etag(_), Some(size)) if self.has_ranges && size > PART_BYTES => {
+            (ContentCheck::Etag(_), Some(size))
+                if self.supports_range_requests && size > PART_BYTES =>
+            {
                 let file = &file;
                 let parts = stream::iter(0..size.div_ceil(PART_BYTES)).map(Ok);
                 let save = |part: u64| async move {
@@ -95,7 +97,7 @@ impl FileDownload<'_> {
                     let range = PendingRange { offset, end, hasher: None };
                     self.save_range(range, file, context).await.map(drop)
                 };
-                parts.try_for_each_concurrent(REQUESTS_MAX / 2, save).await?;
+                parts.try_for_each_concurrent(CONCURRENT_REQUESTS_MAX / 2, save).await?;
             }
             (ContentCheck::Etag(_), end) => {
                 self.save_range(PendingRange { offset: 0, end, hasher: None }, &file, context)
@@ -112,7 +114,7 @@ impl FileDownload<'_> {
         file: &Arc<PartialFile>,
         context: &FetchContext<'_>,
     ) -> Result<Option<Box<Context>>, RemoteError> {
-        let _permit = context.requests.acquire().await;
+        let _permit = context.request_permits.acquire().await;
         let mut budget = RetryBudget::default();
         loop {
             let offset_before = range.offset;
@@ -123,7 +125,7 @@ impl FileDownload<'_> {
             if range.offset > offset_before {
                 budget = RetryBudget::default();
             }
-            budget.wait(error).await?;
+            budget.back_off_or_fail(error).await?;
         }
     }
 

@@ -119,11 +119,11 @@ impl RetryBudget {
     const BACKOFF: Backoff = Backoff::new(Self::FIRST_DELAY, Duration::MAX);
 
     /// Waits before the next attempt, or returns `error` if it is final.
-    pub(crate) async fn wait(&mut self, error: RemoteError) -> Result<(), RemoteError> {
+    pub(crate) async fn back_off_or_fail(&mut self, error: RemoteError) -> Result<(), RemoteError> {
         if !error.is_transient() || self.failures == Self::RETRIES_MAX {
             return Err(error);
         }
-        tokio::time::sleep(Self::BACKOFF.ceiling(self.failures)).await;
+        tokio::time::sleep(Self::BACKOFF.delay_without_jitter(self.failures)).await;
         self.failures += 1;
         Ok(())
     }
@@ -138,7 +138,7 @@ where
     loop {
         match attempt().await {
             Ok(value) => return Ok(value),
-            Err(error) => budget.wait(error).await?,
+            Err(error) => budget.back_off_or_fail(error).await?,
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::error::{RemoteError, RemoteErrorKind, retrying};
 use crate::manifest::{RemoteFile, path_fault};
 use crate::web::WebServer;
 
-pub(crate) const TOKEN_PREFIX: &str = "HTTPS_TOKEN_";
+pub(crate) const TOKEN_VARIABLE_PREFIX: &str = "HTTPS_TOKEN_";
 
 pub(crate) struct UrlSource {
     server: WebServer,
@@ -35,7 +35,7 @@ pub(crate) fn token_variable(url: &Url) -> Option<String> {
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
     let name = host.to_ascii_uppercase().replace('-', "__").replace('.', "_");
-    host.split('.').all(is_label).then(|| format!("{TOKEN_PREFIX}{name}"))
+    host.split('.').all(is_label).then(|| format!("{TOKEN_VARIABLE_PREFIX}{name}"))
 }
 
 impl UrlSource {
@@ -94,7 +94,7 @@ impl UrlSource {
         Ok(RemoteFile { size, sha256: Some(hex::encode(hasher.finish())), ..RemoteFile::default() })
     }
 
-    pub(crate) fn download(&self, file: &RemoteFile) -> FileDownload<'_> {
+    pub(crate) fn prepare_download(&self, file: &RemoteFile) -> FileDownload<'_> {
         let (size, check) = match file.sha256.clone() {
             Some(sha256) => (
                 Some(file.size).filter(|size| *size > 0),
@@ -107,7 +107,7 @@ impl UrlSource {
             name: self.name.clone(),
             size,
             check,
-            has_ranges: false,
+            supports_range_requests: false,
             send: Box::new(move |headers| {
                 Box::pin(self.server.get(self.url.clone(), &self.name, headers))
             }),

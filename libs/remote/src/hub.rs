@@ -13,7 +13,7 @@ use url::Url;
 use crate::download::{ContentCheck, FileDownload, header, read_document};
 use crate::error::{RemoteError, RemoteErrorKind, retrying};
 use crate::manifest::{RemoteFile, RemoteManifest, is_hex};
-use crate::web::{WebServer, follow};
+use crate::web::{WebServer, resolve_server_link};
 
 pub(crate) const HUB_VARIABLES: [&str; 2] = ["HF_TOKEN", "HF_ENDPOINT"];
 const DEFAULT_ENDPOINT: &str = "https://huggingface.co";
@@ -115,14 +115,15 @@ impl HubSource {
     ) -> Result<(T, Option<Url>), RemoteError> {
         let response = self.server.get(url.clone(), source, HeaderMap::new()).await?;
         let next_url = header(&response, "link").and_then(next_link);
-        let next_url = next_url.map(|link| follow(response.url(), link, source)).transpose()?;
+        let next_url =
+            next_url.map(|link| resolve_server_link(response.url(), link, source)).transpose()?;
 
         let document = serde_json::from_str(&read_document(response, source).await?);
         let invalid = |_| RemoteError::invalid_response(source, "it is not the expected JSON");
         Ok((document.map_err(invalid)?, next_url))
     }
 
-    pub(crate) fn download(
+    pub(crate) fn prepare_download(
         &self,
         manifest: &RemoteManifest,
         file: &RemoteFile,
@@ -140,13 +141,13 @@ impl HubSource {
         suffix.extend(file.path.split('/'));
         let prefix: &[&str] = if self.kind == HubRepoKind::Dataset { &["datasets"] } else { &[] };
         let url = self.url(prefix, &suffix);
-        let name = manifest.name_of(&file.path);
+        let name = manifest.display_name_of(&file.path);
 
         FileDownload {
             name: name.clone(),
             size: Some(file.size),
             check,
-            has_ranges: false,
+            supports_range_requests: false,
             send: Box::new(move |headers| {
                 let (url, name) = (url.clone(), name.clone());
                 Box::pin(async move { self.server.get(url, &name, headers).await })

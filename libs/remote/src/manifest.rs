@@ -88,7 +88,7 @@ impl RemoteManifest {
 
     /// Returns a short identifier of the content: a commit, a single file's hash, version or ETag,
     /// or else the manifest's hash.
-    pub fn pin(&self) -> String {
+    pub fn content_id(&self) -> String {
         let file_pin = || {
             if !self.is_file {
                 return None;
@@ -112,7 +112,7 @@ impl RemoteManifest {
     }
 
     /// Returns a file's full name for messages.
-    pub(crate) fn name_of(&self, path: &str) -> String {
+    pub(crate) fn display_name_of(&self, path: &str) -> String {
         let source = self.display_source();
         if self.is_file {
             source.to_owned()

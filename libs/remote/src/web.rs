@@ -71,7 +71,9 @@ impl WebServer {
 
             match (response.status().as_u16(), header(&response, "location")) {
                 (200 | 206, _) => return Ok(response),
-                (301..=303 | 307 | 308, Some(location)) => url = follow(&url, location, name)?,
+                (301..=303 | 307 | 308, Some(location)) => {
+                    url = resolve_server_link(&url, location, name)?
+                }
                 _ => return Err(self.status_error(&response, name)),
             }
         }
@@ -97,7 +99,7 @@ impl WebServer {
 }
 
 /// Resolves a link that a server sent. It must not drop TLS or bring a password.
-pub(crate) fn follow(from: &Url, link: &str, name: &str) -> Result<Url, RemoteError> {
+pub(crate) fn resolve_server_link(from: &Url, link: &str, name: &str) -> Result<Url, RemoteError> {
     let is_safe = |url: &Url| {
         [from.scheme(), "https"].contains(&url.scheme())
             && (url.username(), url.password()) == ("", None)

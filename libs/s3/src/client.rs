@@ -123,7 +123,7 @@ impl S3Client {
 
     /// Explains a failed operation. `operation` is a verb, such as `read`, and `key` is relative to
     /// the bucket.
-    pub fn error(
+    pub fn explain_error(
         &self,
         operation: &str,
         key: impl AsRef<str>,
@@ -169,10 +169,11 @@ impl S3Client {
         *request.headers_mut() = headers;
         if !self.settings().is_anonymous() {
             let credential = self.store.credentials().get_credential().await;
-            let credential = credential.map_err(|error| self.error(operation, key, &error))?;
+            let credential =
+                credential.map_err(|error| self.explain_error(operation, key, &error))?;
             AwsAuthorizer::new(&credential, "s3", &self.settings().region)
                 .try_authorize(&mut request, None)
-                .map_err(|error| self.error(operation, key, &error))?;
+                .map_err(|error| self.explain_error(operation, key, &error))?;
         }
 
         let unreachable = |error| fail(S3ErrorKind::Unreachable, describe_http_error(&error));

@@ -17,4 +17,4 @@ pub use client::{S3Client, connect};
 pub use error::{S3Error, S3ErrorKind};
 pub use http_clients::{HttpClients, describe_http_error, is_loopback};
 pub use location::S3Location;
-pub use settings::{METADATA_SWITCH, S3Settings};
+pub use settings::{METADATA_SERVICE_VAR, S3Settings};

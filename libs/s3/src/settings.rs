@@ -9,7 +9,7 @@ use crate::error::{S3Error, S3ErrorKind};
 
 /// Set this variable to `1` to take credentials from the EC2, ECS or EKS metadata service when no
 /// other variable gives any. Only an operator's own environment may supply it.
-pub const METADATA_SWITCH: &str = "RUNYARD_S3_METADATA_SERVICE";
+pub const METADATA_SERVICE_VAR: &str = "RUNYARD_S3_METADATA_SERVICE";
 const ADDRESSING_VAR: &str = "RUNYARD_S3_ADDRESSING";
 
 #[derive(Clone, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl S3Settings {
         "AWS_CONTAINER_CREDENTIALS_FULL_URI",
         "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
         ADDRESSING_VAR,
-        METADATA_SWITCH,
+        METADATA_SERVICE_VAR,
     ];
 
     /// Reads the settings from this process's environment.
@@ -108,7 +108,7 @@ impl S3Settings {
             S3ErrorKind::InvalidSettings,
             "no S3 credentials are set",
             format!(
-                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or {METADATA_SWITCH}=1 to use \
+                "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or {METADATA_SERVICE_VAR}=1 to use \
                  this machine's role"
             ),
         ))
@@ -230,14 +230,14 @@ fn credential_source(get: &impl Fn(&str) -> Option<String>) -> Result<Credential
         ]);
     }
 
-    match get(METADATA_SWITCH).as_deref() {
+    match get(METADATA_SERVICE_VAR).as_deref() {
         None | Some("0" | "false") => Ok(CredentialSource::Anonymous),
         Some("1" | "true") => provider(&[
             (Key::ContainerCredentialsRelativeUri, "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"),
             (Key::ContainerCredentialsFullUri, "AWS_CONTAINER_CREDENTIALS_FULL_URI"),
             (Key::ContainerAuthorizationTokenFile, "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
         ]),
-        Some(_) => Err(invalid(METADATA_SWITCH, "is invalid", "set it to 1 or 0")),
+        Some(_) => Err(invalid(METADATA_SERVICE_VAR, "is invalid", "set it to 1 or 0")),
     }
 }
 

@@ -90,7 +90,7 @@ async fn read_error(response: String) -> S3Error {
     };
     let path = client.path("x");
     let ((), result) = tokio::join!(serve, client.get(&path));
-    client.error("read", &path, &result.unwrap_err())
+    client.explain_error("read", &path, &result.unwrap_err())
 }
 
 #[tokio::test]

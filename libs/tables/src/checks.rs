@@ -52,13 +52,13 @@ fn check_files(input: &Path, checks: &[DataCheck]) -> Result<CheckReport, String
 
         let columns: BTreeSet<&str> = selected.iter().flat_map(|tally| tally.columns()).collect();
         let table = match TableFormat::of_path(&name) {
-            Some(format) => format.read(&path, ColumnChoice::Named(&columns)),
+            Some(format) => format.read_profile(&path, ColumnChoice::Named(&columns)),
             None => Err(TableError::Malformed(
                 "its compression is not supported; use gzip, or leave it out with `files`".into(),
             )),
         };
 
-        let name = runyard_text::plain(&name.replace(['\n', '\r'], " "));
+        let name = runyard_text::escape_controls(&name.replace(['\n', '\r'], " "));
         match table {
             Ok(table) => selected.into_iter().for_each(|tally| tally.add(&name, &table)),
             Err(error) => {

@@ -28,5 +28,8 @@ pub(crate) fn quoted(text: &str) -> String {
     const CHARS_MAX: usize = 60;
     let start: String = text.chars().take(CHARS_MAX).collect();
     let ellipsis = if start.len() < text.len() { "…" } else { "" };
-    format!("`{}{ellipsis}`", runyard_text::plain(&start.replace(['\n', '\r', '\t'], " ")))
+    format!(
+        "`{}{ellipsis}`",
+        runyard_text::escape_controls(&start.replace(['\n', '\r', '\t'], " "))
+    )
 }

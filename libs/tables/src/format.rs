@@ -39,7 +39,7 @@ impl TableFormat {
         })
     }
 
-    pub(crate) fn read(
+    pub(crate) fn read_profile(
         self,
         path: &Path,
         choice: ColumnChoice<'_>,

@@ -48,7 +48,7 @@ pub struct ColumnSummary {
 /// # Errors
 /// Fails if the file is unreadable or malformed.
 pub fn summarize(path: &Path, format: TableFormat) -> Result<TableSummary, TableError> {
-    let table = format.read(path, ColumnChoice::AllTypes)?;
+    let table = format.read_profile(path, ColumnChoice::AllForTypes)?;
     let columns = table.columns.into_iter();
     let columns = columns.map(|column| ColumnSummary { kind: column.kind(), name: column.name });
     Ok(TableSummary { rows: table.rows, columns: columns.collect() })

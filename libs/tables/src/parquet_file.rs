@@ -23,10 +23,10 @@ pub(crate) fn read(path: &Path, choice: ColumnChoice<'_>) -> Result<TableProfile
     let file = File::open(path)?;
     // The decoders panic on some invalid pages.
     catch_unwind(AssertUnwindSafe(|| read_file(file, choice)))
-        .unwrap_or_else(|_| Err(damaged(ParquetError::General("invalid page".into()))))
+        .unwrap_or_else(|_| Err(damaged_file_error(ParquetError::General("invalid page".into()))))
 }
 
-pub(crate) fn damaged(error: ParquetError) -> TableError {
+pub(crate) fn damaged_file_error(error: ParquetError) -> TableError {
     TableError::Malformed(format!(
         "the Parquet file is damaged or unsupported ({}); write it again with snappy, zstd, gzip or lz4",
         quoted(error.to_string().trim_start_matches("Parquet error: "))
@@ -34,7 +34,7 @@ pub(crate) fn damaged(error: ParquetError) -> TableError {
 }
 
 fn read_file(file: File, choice: ColumnChoice<'_>) -> Result<TableProfile, TableError> {
-    let reader = SerializedFileReader::new(file).map_err(damaged)?;
+    let reader = SerializedFileReader::new(file).map_err(damaged_file_error)?;
     let metadata = reader.metadata().file_metadata();
     let schema = metadata.schema_descr();
     let rows = u64::try_from(metadata.num_rows()).unwrap_or(0);
@@ -48,7 +48,7 @@ fn read_file(file: File, choice: ColumnChoice<'_>) -> Result<TableProfile, Table
         let index = table.add_column(field.name())?;
         let column = &mut table.columns[index];
         let example_value = None;
-        column.types.extend(column_type(field).map(|kind| (kind, example_value)));
+        column.example_by_type.extend(column_type(field).map(|kind| (kind, example_value)));
 
         if matches!(choice, ColumnChoice::Named(names) if names.contains(field.name())) {
             let mut scan = ColumnScan { column, field, leaf: schema.column(leaf), rows: 0 };
@@ -56,10 +56,12 @@ fn read_file(file: File, choice: ColumnChoice<'_>) -> Result<TableProfile, Table
                 let values = reader
                     .get_row_group(group)
                     .and_then(|row_group| row_group.get_column_reader(leaf));
-                values.and_then(|values| scan.read_group(values)).map_err(damaged)?;
+                values.and_then(|values| scan.read_group(values)).map_err(damaged_file_error)?;
             }
             if scan.rows != rows {
-                return Err(damaged(ParquetError::General("its row counts disagree".into())));
+                return Err(damaged_file_error(ParquetError::General(
+                    "its row counts disagree".into(),
+                )));
             }
             scan.round_extremes();
         }
@@ -171,7 +173,7 @@ impl ColumnScan<'_> {
                     Some(number) => self.column.extend_range(number, self.rows),
                     None => {}
                 }
-                self.column.values += 1;
+                self.column.non_null_count += 1;
             }
         }
     }

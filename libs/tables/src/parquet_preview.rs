@@ -11,7 +11,7 @@ use parquet::record::Field;
 use parquet::schema::types::Type;
 
 use crate::error::TableError;
-use crate::parquet_file::damaged;
+use crate::parquet_file::damaged_file_error;
 use crate::table_bytes::TableCursor;
 use crate::table_preview::{CELL_BYTES_MAX, COLUMNS_MAX, ROWS_MAX, TablePreview};
 
@@ -45,7 +45,7 @@ pub(crate) fn read(file: TableCursor) -> Result<TablePreview, TableError> {
     // The decoders panic on some invalid pages.
     catch_unwind(AssertUnwindSafe(|| read_rows(file)))
         .unwrap_or_else(|_| Err(ParquetError::General("invalid page".into())))
-        .map_err(damaged)
+        .map_err(damaged_file_error)
 }
 
 fn read_rows(file: TableCursor) -> Result<TablePreview, ParquetError> {

@@ -13,14 +13,14 @@ const COLUMNS_MAX: usize = 100_000;
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ColumnChoice<'a> {
     /// All columns, but only as far as needed to find their types.
-    AllTypes,
+    AllForTypes,
     Named(&'a BTreeSet<&'a str>),
 }
 
 impl ColumnChoice<'_> {
     pub(crate) fn includes(self, name: &str) -> bool {
         match self {
-            Self::AllTypes => true,
+            Self::AllForTypes => true,
             Self::Named(names) => names.contains(name),
         }
     }
@@ -49,10 +49,10 @@ impl TableProfile {
 pub(crate) struct ColumnProfile {
     pub(crate) name: String,
     /// The number of values that are not null.
-    pub(crate) values: u64,
+    pub(crate) non_null_count: u64,
     /// The types that occur, each with its first value and position. A type that comes from a
     /// Parquet schema has no example.
-    pub(crate) types: BTreeMap<ColumnType, Option<(String, u64)>>,
+    pub(crate) example_by_type: BTreeMap<ColumnType, Option<(String, u64)>>,
     /// The smallest and the largest number, with their positions: a line, or in Parquet a row.
     pub(crate) min: Option<(f64, u64)>,
     pub(crate) max: Option<(f64, u64)>,
@@ -66,8 +66,8 @@ impl ColumnProfile {
         position: u64,
         text: impl FnOnce() -> String,
     ) {
-        self.values += 1;
-        self.types.entry(kind).or_insert_with(|| Some((quoted(&text()), position)));
+        self.non_null_count += 1;
+        self.example_by_type.entry(kind).or_insert_with(|| Some((quoted(&text()), position)));
     }
 
     pub(crate) fn extend_range(&mut self, number: f64, position: u64) {
@@ -81,7 +81,7 @@ impl ColumnProfile {
 
     /// Returns the narrowest type that describes all values.
     pub(crate) fn kind(&self) -> ColumnType {
-        let types: Vec<ColumnType> = self.types.keys().copied().collect();
+        let types: Vec<ColumnType> = self.example_by_type.keys().copied().collect();
         match types.as_slice() {
             [sole_type] => *sole_type,
             [ColumnType::Int, ColumnType::Float] => ColumnType::Float,

@@ -122,7 +122,7 @@ mod tests {
     fn histogram_buckets_are_cumulative() {
         let (mut took, mut all) = (Histogram::default(), PrometheusEncoder::default());
         [0.01, 0.5, 61.0, 1e9].into_iter().for_each(|seconds| took.add(seconds));
-        let mut again = Histogram::short();
+        let mut again = Histogram::for_short_durations();
         again.add(0.002);
         let mut family = all.histogram("a_seconds", "A.");
         family.add_histogram_samples(&[], &took).add_histogram_samples(&[("b", "c")], &again);

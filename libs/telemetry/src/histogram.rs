@@ -27,7 +27,7 @@ impl Default for Histogram {
 
 impl Histogram {
     /// Creates a histogram for operations that usually take less than a second.
-    pub fn short() -> Self {
+    pub fn for_short_durations() -> Self {
         Self { bounds: &SHORT_BOUNDS, ..Self::default() }
     }
 

@@ -11,5 +11,5 @@ pub use markdown::{
     break_links, code_block, disarm_commands, escape_markdown, markdown_facts, markdown_table,
 };
 pub use redraws::{ScreenLine, TailScreen};
-pub use sanitise::{Sanitiser, join_lines, plain, shorten};
+pub use sanitise::{Sanitiser, escape_controls, join_lines, shorten};
 pub use shell::{shell_quote, shell_quote_if_needed};

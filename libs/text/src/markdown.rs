@@ -1,12 +1,12 @@
 //! Keeps untrusted text from forming Markdown, HTML, links or mentions.
 
-use crate::sanitise::{Sanitiser, plain};
+use crate::sanitise::{Sanitiser, escape_controls};
 
 const ZERO_WIDTH_SPACE: char = '\u{200b}';
 
 /// Escapes text for use in a table cell or a sentence.
 pub fn escape_markdown(text: &str) -> String {
-    let chars: Vec<char> = break_links(&plain(text)).chars().collect();
+    let chars: Vec<char> = break_links(&escape_controls(text)).chars().collect();
     let is_letter = |index: usize| chars.get(index).is_some_and(|c| c.is_alphanumeric());
 
     let mut out = String::with_capacity(text.len());

@@ -148,7 +148,7 @@ fn is_unsafe_terminal_char(c: char) -> bool {
 
 /// Makes a name or message safe to print on one line. Control characters are escaped rather than
 /// removed, so nothing is hidden.
-pub fn plain(text: &str) -> String {
+pub fn escape_controls(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
@@ -160,14 +160,14 @@ pub fn plain(text: &str) -> String {
     out
 }
 
-/// Like [`plain`], but separates the lines with semicolons, so that a list stays readable.
+/// Like [`escape_controls`], but separates the lines with semicolons, so that a list stays readable.
 pub fn join_lines(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
         if !out.is_empty() {
             out.push_str(if out.ends_with([':', ';', ',', '.']) { " " } else { "; " });
         }
-        out.push_str(&plain(line));
+        out.push_str(&escape_controls(line));
     }
     out
 }
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn a35_control_characters_in_names_are_shown_escaped() {
-        assert_eq!(plain("a\u{1b}[2Jb\r\n"), "a\\u{1b}[2Jb\\u{d} ");
-        assert_eq!(plain("x\u{202e}y"), "x\\u{202e}y");
+        assert_eq!(escape_controls("a\u{1b}[2Jb\r\n"), "a\\u{1b}[2Jb\\u{d} ");
+        assert_eq!(escape_controls("x\u{202e}y"), "x\\u{202e}y");
     }
 }

@@ -92,7 +92,7 @@ pub struct AgentCertificate {
 pub struct Ca {
     certificate: CertificateDer<'static>,
     /// The certificates of the issuers above this CA, nearest first.
-    issuers: Vec<CertificateDer<'static>>,
+    parent_certificates: Vec<CertificateDer<'static>>,
     pin: CaPin,
     issuer: Issuer<'static, KeyPair>,
 }
@@ -109,7 +109,7 @@ impl Ca {
         let subject = format!("Runyard CA {cluster_name}");
         let sign_error = |source| CaError::Sign { subject: subject.clone(), source };
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(sign_error)?;
-        let mut params = params(&subject, now, CA_LIFETIME);
+        let mut params = certificate_params(&subject, now, CA_LIFETIME);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
 
@@ -128,7 +128,10 @@ impl Ca {
     pub fn from_pem(certificates: &str, key: &[u8]) -> Result<Self, CaError> {
         let mut certificates = pem::certificates(certificates)?.into_iter();
         let ca_certificate = certificates.next().ok_or(PemError::Missing("CERTIFICATE"))?;
-        Ok(Self { issuers: certificates.collect(), ..Self::from_der(&ca_certificate, key)? })
+        Ok(Self {
+            parent_certificates: certificates.collect(),
+            ..Self::from_der(&ca_certificate, key)?
+        })
     }
 
     /// Returns the CA certificate followed by those of its issuers, as PEM.
@@ -145,7 +148,7 @@ impl Ca {
         }
 
         let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(CaError::Unusable)?;
-        Ok(Self { certificate, issuers: Vec::new(), pin, issuer })
+        Ok(Self { certificate, parent_certificates: Vec::new(), pin, issuer })
     }
 
     /// Returns the CA certificate.
@@ -185,7 +188,7 @@ impl Ca {
     /// for browsers) and for the fixed names that Runyard clients request regardless of the address
     /// they dial.
     pub fn issue_server(&self, hosts: &[String], now: SystemTime) -> Result<TlsIdentity, CaError> {
-        let mut params = params("Runyard server", now, SERVER_LIFETIME);
+        let mut params = certificate_params("Runyard server", now, SERVER_LIFETIME);
         let names = [USER_SERVER_NAME, ROAMING_SERVER_NAME, AGENT_SERVER_NAME];
         params.subject_alt_names = names.map(dns_san).into_iter().collect::<Result<_, _>>()?;
         for host in hosts {
@@ -197,7 +200,7 @@ impl Ca {
 
     /// Returns whether clients would accept a server certificate that includes `host`. If name
     /// constraints forbid one name, the whole certificate is rejected.
-    pub fn permits(&self, host: &str, now: SystemTime) -> bool {
+    pub fn permits_host(&self, host: &str, now: SystemTime) -> bool {
         if !self.chain().any(external::has_name_constraints) {
             return true;
         }
@@ -207,13 +210,13 @@ impl Ca {
 
     /// Returns the CA certificate followed by those of its issuers.
     fn chain(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
-        std::iter::once(&self.certificate).chain(&self.issuers)
+        std::iter::once(&self.certificate).chain(&self.parent_certificates)
     }
 
     /// Issues a coordinator's identity for the peer port 7444, which uses mutual TLS.
     pub fn issue_peer(&self, id: u64, now: SystemTime) -> Result<TlsIdentity, CaError> {
         let subject = format!("Runyard peer {id}");
-        let mut params = params(&subject, now, SERVER_LIFETIME);
+        let mut params = certificate_params(&subject, now, SERVER_LIFETIME);
         params.subject_alt_names = vec![dns_san(PEER_SERVER_NAME)?, role_san(&CertRole::Peer(id))?];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
@@ -242,7 +245,7 @@ impl Ca {
     ) -> Result<AgentCertificate, CaError> {
         let key = requested_key(request)?;
         let subject = format!("Runyard agent {node}");
-        let mut params = params(&subject, now, lifetime);
+        let mut params = certificate_params(&subject, now, lifetime);
         params.subject_alt_names = vec![role_san(&CertRole::Agent(node.clone()))?];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
 
@@ -260,7 +263,12 @@ impl Ca {
     fn presented_chain(&self, leaf: CertificateDer<'static>) -> Vec<CertificateDer<'static>> {
         [leaf, self.certificate.clone()]
             .into_iter()
-            .chain(self.issuers.iter().filter(|issuer| !external::is_root(issuer)).cloned())
+            .chain(
+                self.parent_certificates
+                    .iter()
+                    .filter(|issuer| !external::is_root(issuer))
+                    .cloned(),
+            )
             .collect()
     }
 
@@ -298,7 +306,7 @@ fn requested_key(request: &[u8]) -> Result<SubjectPublicKeyInfo, CaError> {
     Ok(key)
 }
 
-fn params(subject: &str, now: SystemTime, lifetime: Duration) -> CertificateParams {
+fn certificate_params(subject: &str, now: SystemTime, lifetime: Duration) -> CertificateParams {
     let epoch = date_time_ymd(1970, 1, 1);
     let mut params = CertificateParams::default();
     params.not_before = epoch + since_epoch(now).saturating_sub(BACKDATE);

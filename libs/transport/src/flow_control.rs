@@ -91,7 +91,7 @@ pub async fn send<T>(
 ///
 /// # Errors
 /// Fails if the writer accepts no more data.
-pub async fn write<T>(
+pub async fn copy_and_acknowledge<T>(
     mut reader: impl AsyncRead + Unpin,
     mut writer: impl AsyncWrite + Unpin,
     ack_sender: &mpsc::Sender<T>,
@@ -163,7 +163,9 @@ mod tests {
             drop(put);
         };
         let writing = async {
-            write(arrived, &mut written, &tell, FlowMessage::Taken).await.expect("written");
+            copy_and_acknowledge(arrived, &mut written, &tell, FlowMessage::Taken)
+                .await
+                .expect("written");
             drop(tell);
         };
         let telling = async {

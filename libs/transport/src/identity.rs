@@ -186,7 +186,7 @@ impl AgentIdentity {
     }
 
     /// Returns the CAs trusted for coordinator certificates. There are two during CA rotation.
-    pub fn authorities(&self) -> &[CertificateDer<'static>] {
+    pub fn trusted_cas(&self) -> &[CertificateDer<'static>] {
         &self.authorities
     }
 
@@ -312,15 +312,15 @@ mod tests {
         let back = AgentIdentity::load(&path).expect("loaded");
         assert_eq!(back.node().as_str(), "gpu-7");
         assert_eq!(back.certificate(), identity.certificate());
-        assert_eq!(back.authorities(), identity.authorities());
+        assert_eq!(back.trusted_cas(), identity.trusted_cas());
         assert_eq!(back.key(), identity.key());
         let next = Ca::create("next", SystemTime::now()).expect("a CA").certificate().clone();
-        let both = vec![identity.authorities()[0].clone(), next];
+        let both = vec![identity.trusted_cas()[0].clone(), next];
         let identity = identity.with_trusted_cas(both.clone()).expect("certificates");
         identity.save(&path).expect("saved");
-        assert_eq!(AgentIdentity::load(&path).expect("loaded").authorities(), both);
+        assert_eq!(AgentIdentity::load(&path).expect("loaded").trusted_cas(), both);
         let identity = identity.with_trusted_cas(Vec::new()).expect("nothing new");
-        assert_eq!(identity.authorities(), both);
+        assert_eq!(identity.trusted_cas(), both);
         identity.with_trusted_cas(vec![vec![1, 2, 3].into()]).expect_err("no certificate");
         fs_err::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("changed");
         assert!(matches!(

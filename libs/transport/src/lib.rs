@@ -53,7 +53,7 @@ use rustls::crypto::CryptoProvider;
 
 /// Returns the ring crypto provider, the only one used. It is passed explicitly so that nothing
 /// depends on a process-wide default being installed.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())).clone()
 }
@@ -62,5 +62,5 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 /// in `main`. Idempotent.
 pub fn install_crypto() {
     // An error means that a provider is already installed, which is fine.
-    let _ = CryptoProvider::install_default((*provider()).clone());
+    let _ = CryptoProvider::install_default((*crypto_provider()).clone());
 }

@@ -137,7 +137,7 @@ impl ListenerLimits {
 ///
 /// The message size limit is set per service: give each one
 /// `.max_decoding_message_size(MESSAGE_BYTES_MAX)`.
-pub fn server() -> Server {
+pub fn server_builder() -> Server {
     Server::builder()
         .accept_http1(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)

@@ -54,7 +54,7 @@ impl RequestKey {
     }
 
     /// Adds the key to a request's metadata.
-    pub fn write(&self, metadata: &mut MetadataMap) {
+    pub fn add_to_metadata(&self, metadata: &mut MetadataMap) {
         let digits = hex::encode(self.0);
         let mut value = MetadataValue::try_from(digits).expect("hexadecimal digits are ASCII");
         // Keeps the key out of logs and the HPACK compression table.
@@ -104,7 +104,7 @@ mod tests {
         let key = RequestKey::generate();
         let mut call = MetadataMap::new();
         assert_eq!(RequestKey::from_metadata(&call, "ada").expect("none is fine"), None);
-        key.write(&mut call);
+        key.add_to_metadata(&mut call);
         let of = |whose: &str| {
             RequestKey::from_metadata(&call, whose).expect("well formed").expect("a key")
         };

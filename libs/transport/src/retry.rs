@@ -18,7 +18,7 @@ const BUSY_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Builds the status for an overloaded server (backpressure). `message` is for users, and
 /// clients retry later.
-pub fn busy(message: impl Into<String>) -> Status {
+pub fn busy_status(message: impl Into<String>) -> Status {
     let mut status = Status::resource_exhausted(message);
     status.metadata_mut().insert(RETRY_AFTER_MS, (BUSY_RETRY_AFTER.as_millis() as u64).into());
     status
@@ -28,7 +28,7 @@ pub fn busy(message: impl Into<String>) -> Status {
 const NOT_EXECUTED_KEY: &str = "runyard-undone";
 
 /// Builds an `Unavailable` status that guarantees that the request had no effect.
-pub fn not_executed(reason: impl Into<String>) -> Status {
+pub fn not_executed_status(reason: impl Into<String>) -> Status {
     let mut status = Status::unavailable(reason);
     status
         .metadata_mut()
@@ -73,20 +73,20 @@ impl Backoff {
     }
 
     /// Returns the delay after attempt number `attempt`, counted from 0, without jitter.
-    pub fn ceiling(&self, attempt: u32) -> Duration {
+    pub fn delay_without_jitter(&self, attempt: u32) -> Duration {
         self.base.saturating_mul(2_u32.saturating_pow(attempt)).min(self.max)
     }
 
     /// Returns the delay after attempt number `attempt`, counted from 0. `jitter` is uniform in
     /// `[0, 1)`.
     pub fn delay(&self, attempt: u32, jitter: f64) -> Duration {
-        self.ceiling(attempt).mul_f64(0.5 + 0.5 * jitter.clamp(0.0, 1.0))
+        self.delay_without_jitter(attempt).mul_f64(0.5 + 0.5 * jitter.clamp(0.0, 1.0))
     }
 
     /// Returns a random delay after attempt number `attempt`, counted from 0. If the server sent a
     /// `retry_after`, the result is at least that plus up to 50% jitter, because all rejected
     /// clients were given the same value.
-    pub fn draw(&self, attempt: u32, retry_after: Option<Duration>) -> Duration {
+    pub fn random_delay(&self, attempt: u32, retry_after: Option<Duration>) -> Duration {
         let jitter = rand::random::<f64>();
         let backoff_delay = self.delay(attempt, jitter);
         retry_after.map_or(backoff_delay, |retry_after| {
@@ -184,7 +184,7 @@ where
         let RetryDecision::Retry { after } = classify(&status) else {
             return Err(status);
         };
-        let delay = backoff.draw(attempt, after);
+        let delay = backoff.random_delay(attempt, after);
         if started_at.elapsed() + delay > backoff.budget {
             return Err(status);
         }
@@ -197,7 +197,7 @@ where
 
 /// Builds a request with a `timeout`, which the client enforces and the server may. For a
 /// stream, the timeout covers only its start.
-pub fn request<T>(message: T, timeout: Duration) -> Request<T> {
+pub fn request_with_timeout<T>(message: T, timeout: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(timeout);
     request
@@ -205,7 +205,7 @@ pub fn request<T>(message: T, timeout: Duration) -> Request<T> {
 
 /// Runs `work` with a `timeout`. On expiry, returns `DeadlineExceeded` with `operation` in the
 /// message.
-pub async fn deadline<T>(
+pub async fn run_with_timeout<T>(
     operation: &str,
     timeout: Duration,
     work: impl Future<Output = Result<T, Status>>,
@@ -283,14 +283,17 @@ mod tests {
         let never_sent = Status::from_error(Box::new(tonic::ConnectError(Box::new(refused))));
         let reset = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
         for (status, wanted) in [
-            (not_executed("nobody leads"), true),
+            (not_executed_status("nobody leads"), true),
             (never_sent, true),
             (Status::unavailable("another leads now"), false),
             (Status::from_error(Box::new(reset)), false),
         ] {
             assert_eq!(is_not_executed(&status), wanted, "{status:?}");
         }
-        assert_eq!(classify(&not_executed("nobody leads")), RetryDecision::Retry { after: None });
+        assert_eq!(
+            classify(&not_executed_status("nobody leads")),
+            RetryDecision::Retry { after: None }
+        );
     }
 
     #[tokio::test]
@@ -345,11 +348,11 @@ mod tests {
 
     #[test]
     fn f23_retries_after_load_shedding_are_jittered() {
-        let shed = busy("too many calls");
+        let shed = busy_status("too many calls");
         let RetryDecision::Retry { after } = classify(&shed) else {
             panic!("it may be tried again")
         };
-        let pauses: Vec<Duration> = (0..64).map(|_| quick(LONG).draw(0, after)).collect();
+        let pauses: Vec<Duration> = (0..64).map(|_| quick(LONG).random_delay(0, after)).collect();
         assert!(
             pauses.iter().all(|pause| (BUSY_RETRY_AFTER..BUSY_RETRY_AFTER * 3 / 2).contains(pause))
         );
@@ -359,7 +362,7 @@ mod tests {
 
     #[tokio::test]
     async fn deadline_error_names_the_operation() {
-        let cut = deadline(
+        let cut = run_with_timeout(
             "listing runs",
             Duration::from_millis(50),
             std::future::pending::<Result<(), _>>(),
@@ -367,6 +370,6 @@ mod tests {
         let status = cut.await.expect_err("cut");
         assert_eq!(status.code(), Code::DeadlineExceeded);
         assert_eq!(status.message(), "listing runs timed out after 0.05 s");
-        assert!(deadline("x", Duration::from_secs(1), async { Ok(()) }).await.is_ok());
+        assert!(run_with_timeout("x", Duration::from_secs(1), async { Ok(()) }).await.is_ok());
     }
 }

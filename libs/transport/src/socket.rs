@@ -14,7 +14,7 @@ const UNSENT_BYTES_MAX: u32 = 32 << 10;
 
 /// Disables Nagle's algorithm, limits unsent data so that pings are not delayed, and enables TCP
 /// keepalive and a timeout to detect dead peers.
-pub(crate) fn prepare(stream: &TcpStream) -> io::Result<()> {
+pub(crate) fn set_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
 
     let socket = SockRef::from(stream);

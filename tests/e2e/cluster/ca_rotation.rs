@@ -49,7 +49,8 @@ fn fooled(group: &HaCluster, ca: &Ca) -> usize {
     let answers = |peer: &Value| {
         let address = peer["name"].as_str().expect("an address").to_owned();
         runtime.block_on(async {
-            let channel = ClusterTarget::peer(&[address], &identity).expect("a target").lazy();
+            let channel =
+                ClusterTarget::for_peer(&[address], &identity).expect("a target").lazy_channel();
             PeerClient::new(channel).certificates(CertificatesRequest {}).await.is_ok()
         })
     };

@@ -112,8 +112,8 @@ impl Clients {
         let _inside = self.runtime.enter();
         let connect = |address: &str| {
             let trust = TrustAnchor::Ca(ca.clone());
-            let target = ClusterTarget::user(&[address.to_owned()], trust).expect("an address");
-            InterceptedService::new(target.lazy(), AuthInterceptor::new(&token))
+            let target = ClusterTarget::for_user(&[address.to_owned()], trust).expect("an address");
+            InterceptedService::new(target.lazy_channel(), AuthInterceptor::new(&token))
         };
         let mut peers = locked(&self.peers);
         let mut before = std::mem::take(&mut *peers);
@@ -349,7 +349,7 @@ fn has_key(call: &Call) -> bool {
 
 fn keyed<T>(message: T, key: RequestKey) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    key.write(request.metadata_mut());
+    key.add_to_metadata(request.metadata_mut());
     request
 }
 

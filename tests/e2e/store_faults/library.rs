@@ -40,7 +40,7 @@ fn check_store(s3: &S3Server, seed: u64) {
     let leader = |term: u64| {
         let scratch = scratch.path().join(term.to_string());
         let store = retry(|| BlobStore::open_at(connect(), term, &scratch));
-        retry(|| store.take_over(term));
+        retry(|| store.take_over_writing(term));
         store
     };
     proxy.set_faults(ProxyFaults { delay_percent: 0, ..ProxyFaults::flaky() });
@@ -53,20 +53,20 @@ fn check_store(s3: &S3Server, seed: u64) {
     let pack = builder.finish();
     retry(|| {
         let upload = old.upload_pack(&project, pack.id, &pack.index, pack.size)?;
-        upload.append(0, &pack.parts.concat()).and_then(|()| upload.finish())
+        upload.append(0, &pack.buffers.concat()).and_then(|()| upload.finish())
     });
     for number in 0..5 {
         let small = Chunk::new(format!("small {number}").into());
         retry(|| old.put_chunks(&project, vec![small.clone()]));
         chunks.push(small);
     }
-    old.put_action(&project, &chunks[0].id, b"an answer").expect("kept locally");
-    retry(|| old.flush_actions());
+    old.put_stage_cache_entry(&project, &chunks[0].id, b"an answer").expect("kept locally");
+    retry(|| old.flush_stage_cache());
 
     let new = leader(2);
-    assert_eq!(new.get_action(&project, &chunks[0].id), Some(b"an answer".to_vec()));
+    assert_eq!(new.get_stage_cache_entry(&project, &chunks[0].id), Some(b"an answer".to_vec()));
     let folder = StoreFiles::folder(scratch.path().join("copy"));
-    retry(|| StoreCopy { from: &connect(), to: &folder, in_use: false }.run(|_| true));
+    retry(|| StoreCopy { from: &connect(), to: &folder, is_source_in_use: false }.run(|_| true));
     let copy = BlobStore::open(scratch.path().join("copy")).expect("a store");
     for chunk in &chunks {
         assert_eq!(retry(|| new.read_chunk(&project, &chunk.id)), chunk.data);

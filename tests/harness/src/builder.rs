@@ -131,7 +131,7 @@ impl ClusterBuilder {
                 Some(folder) => folder.join("cache/runyard/envs"),
                 None => dir.path().join("envs"),
             },
-            log: "info".into(),
+            log_filter: "info".into(),
             env: self.env.clone(),
             coordinator_env: self.coordinator_env.clone(),
             coordinator_flags: self.coordinator_flags.clone(),

@@ -165,7 +165,7 @@ impl Drop for FakeFleet {
 impl FleetConnection {
     fn user(&self) -> ClusterTarget {
         let trust = TrustAnchor::Ca(self.ca.clone().into());
-        ClusterTarget::user(&self.addresses, trust).expect("addresses")
+        ClusterTarget::for_user(&self.addresses, trust).expect("addresses")
     }
 }
 
@@ -197,7 +197,7 @@ async fn enrol(
     let identity = key
         .with_certificate(answer.certificate_der.to_vec().into(), way.ca.clone().into())
         .expect("a certificate for this key");
-    Ok((name, ClusterTarget::agent(&way.addresses, &identity).expect("an agent's")))
+    Ok((name, ClusterTarget::for_agent(&way.addresses, &identity).expect("an agent's")))
 }
 
 /// The state of one simulated agent.
@@ -216,7 +216,7 @@ impl FakeAgentContext {
             let _ = Box::pin(self.session(&mut opened)).await;
             let was_good = opened.is_some_and(|at| at.elapsed() >= GOOD_AFTER);
             failed = if was_good { 0 } else { failed + 1 };
-            sleep(RECONNECT_BACKOFF.draw(failed, None)).await;
+            sleep(RECONNECT_BACKOFF.random_delay(failed, None)).await;
         }
     }
 
@@ -266,7 +266,8 @@ impl FakeAgentContext {
                 let every = Duration::from_millis(welcome.heartbeat_ms);
                 // A failed heartbeat is not retried; the next one follows on schedule.
                 if !self.is_mute.load(Ordering::Relaxed)
-                    && let Ok(answer) = client.heartbeat(retry::request(beat, every)).await
+                    && let Ok(answer) =
+                        client.heartbeat(retry::request_with_timeout(beat, every)).await
                     && !answer.get_ref().known
                 {
                     return Err(Status::aborted("the session is unknown"));

@@ -73,12 +73,12 @@ impl Cluster {
 
     /// Returns the coordinator's data directory.
     pub fn coordinator_dir(&self) -> PathBuf {
-        self.inner.layout().coordinator()
+        self.inner.layout().coordinator_dir()
     }
 
     /// Returns a node's data directory.
     pub fn agent_dir(&self, node: &str) -> PathBuf {
-        self.inner.layout().agent(node)
+        self.inner.layout().agent_dir(node)
     }
 
     /// Returns the PID of a process, if it is running.
@@ -105,7 +105,7 @@ impl Cluster {
 
     /// Kills one of a node's shims with SIGKILL and returns its PID, or `None` if no shim is alive.
     pub fn kill_shim(&self, node: &str) -> Option<i32> {
-        let shim = self.inner.shims(node).first().copied()?;
+        let shim = self.inner.shim_pids(node).first().copied()?;
         // The shim was alive, holding its lock, a moment ago.
         let _ = kill(Pid::from_raw(shim), Signal::SIGKILL);
         Some(shim)
@@ -113,7 +113,7 @@ impl Cluster {
 
     /// Returns the number of live shims on a node.
     pub fn shims(&self, node: &str) -> usize {
-        self.inner.shims(node).len()
+        self.inner.shim_pids(node).len()
     }
 
     /// Runs the CLI in `folder` and waits for it to exit.

@@ -267,7 +267,7 @@ impl SimAgent {
                 memory.sealed.insert(worker.clone(), to);
                 if complete && memory.core.status(&worker).is_some() {
                     memory.closing.remove(&worker);
-                    self.input(CoreInput::Sealed { key: worker }, random, &mut wishes);
+                    self.input(CoreInput::LogSealed { key: worker }, random, &mut wishes);
                 }
             }
         }

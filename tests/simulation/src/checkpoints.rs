@@ -33,6 +33,6 @@ impl FinalCheckpoints {
 
 fn saved(state: &State, key: &AttemptKey) -> Vec<(String, TimestampMs)> {
     let attempt = state.attempt(key).map(|(_, attempt)| attempt);
-    let saved = attempt.and_then(|one| one.progress.as_ref()).map(|progress| &progress.saved);
+    let saved = attempt.and_then(|one| one.checkpoints.as_ref()).map(|progress| &progress.saved);
     saved.into_iter().flatten().map(|one| (one.step.clone(), one.saved_at)).collect()
 }

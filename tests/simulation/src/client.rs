@@ -182,7 +182,7 @@ pub(crate) fn submission_of(text: &str, principal: &str, now: u64, keys: u64) ->
         code_root: None,
         files: BTreeMap::new(),
         git: Default::default(),
-        readers: BTreeMap::new(),
+        param_readers: BTreeMap::new(),
         no_cache: false,
         priority: 0,
         resubmits: None,

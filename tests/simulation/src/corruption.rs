@@ -36,7 +36,7 @@ impl World {
         // harm.
         let end = written.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 512);
         let byte = self.random.below(end.min(written.len()) as u64) as usize;
-        if seat.disk.flip(&file, byte, self.random.below(8) as u8).is_err() {
+        if seat.disk.flip_bit(&file, byte, self.random.below(8) as u8).is_err() {
             return false;
         }
         seat.rot = Some(file);

@@ -39,7 +39,7 @@ impl World {
                 let damaged = RaftInput::SnapshotDamaged { index };
                 self.serve(at, |server, turn| server.step(turn, damaged))?;
             }
-            let lost = RaftInput::SnapshotLost { index };
+            let lost = RaftInput::SnapshotDownloadFailed { index };
             return self.serve(to, |server, turn| server.step(turn, lost));
         };
         self.summary.snapshots += 1;

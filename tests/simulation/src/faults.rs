@@ -69,7 +69,7 @@ impl World {
     /// Leaves the disk with little free space for a while, as if other files filled it.
     fn fill_disk(&mut self, peer: usize) -> bool {
         let disk = &self.seats[peer].disk;
-        disk.set_capacity(Some(disk.used() + self.random.below(300_000)));
+        disk.set_capacity(Some(disk.used_bytes() + self.random.below(300_000)));
         let until = self.random.between(1_000, 60_000);
         self.after(until, SimEvent::Room(peer));
         true

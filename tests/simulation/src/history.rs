@@ -217,7 +217,7 @@ impl AppliedHistory {
                 }
                 EventKind::PeerRemoved { peer, principal } if is_relief(principal) => {
                     let known = state.peers.get(peer).and_then(|peer| peer.replacement.as_ref());
-                    self.relieved.push((*peer, known.and_then(|known| known.by)));
+                    self.relieved.push((*peer, known.and_then(|known| known.new_peer)));
                 }
                 EventKind::AliasMoved { by, .. } if by.starts_with("gate") => summary.promoted += 1,
                 EventKind::AliasMoved { by, .. } if by.starts_with(ADMIN) => {

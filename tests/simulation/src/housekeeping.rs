@@ -174,7 +174,7 @@ fn change_node(state: &State, random: &mut SimRng) -> Option<Command> {
             Command::LabelNode(LabelNode { node, add, remove, principal })
         }
         1 => Command::SetDevices(SetDevices { node, devices: entity.devices.clone() }),
-        2 => Command::SetHealth(SetHealth { node: name("n5"), trouble }),
+        2 => Command::SetHealth(SetHealth { node: name("n5"), health_problem: trouble }),
         _ => {
             let apart = trouble.into_iter().map(|reason| (String::new(), reason)).collect();
             Command::SetApart(SetUnreachableNodes { node: name("n5"), gang_exclusions: apart })

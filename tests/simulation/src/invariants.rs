@@ -78,7 +78,7 @@ pub(crate) fn check_alone(
     node: &NodeName,
     key: &WorkerKey,
 ) -> Result<(), String> {
-    if state.lease_of(&key.attempt.task).is_none() {
+    if state.exclusive_lease_of(&key.attempt.task).is_none() {
         return Ok(());
     }
     for (name, host) in hosts.iter().filter(|(name, _)| !stands(name)) {
@@ -274,8 +274,8 @@ fn check_worker(
     // Until its node reports the worker released, a log that was closed before the worker started
     // may still be reopened by a restarted agent.
     let may_go_on = outcome.is_none() || worker.phase != WorkerPhase::Released;
-    let whole = worker.log.to == bytes || !worker.log.complete || may_go_on;
-    if !cut && (worker.log.to > bytes || !whole) {
+    let whole = worker.log.sealed_to == bytes || !worker.log.complete || may_go_on;
+    if !cut && (worker.log.sealed_to > bytes || !whole) {
         return Err(format!("{key} wrote {bytes} bytes, its log is sealed as {:?}", worker.log));
     }
     Ok(())
@@ -321,7 +321,7 @@ pub(crate) fn unrest(state: &State, hosts: &Hosts) -> Option<String> {
     if let Some(run) = state.runs.values().find(|run| !run.state.is_final()) {
         return Some(format!("run {} is {}: {:?}", run.name, run.state.as_str(), run.stages));
     }
-    if let Some(key) = state.unsettled.first() {
+    if let Some(key) = state.unsettled_attempts.first() {
         return Some(format!("attempt {key} is not settled: {:?}", state.attempt(key)));
     }
     if let Some(node) = state.nodes.values().find(|node| !node.workers.is_empty()) {

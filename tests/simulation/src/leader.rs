@@ -192,7 +192,10 @@ impl SimServer {
             return Ok(());
         }
         let new_pipelines = hello.pipeline_version >= 2;
-        let can = AgentCapabilities { new_pipelines, ..AgentCapabilities::default() };
+        let can = AgentCapabilities {
+            supports_pipeline_v2: new_pipelines,
+            ..AgentCapabilities::default()
+        };
         // The channel is unused: messages go over the simulated network.
         let id = leader.live.open_session(&node, mpsc::channel(1).0, can);
         let known = |report: &WorkerReport| {
@@ -286,7 +289,7 @@ impl SimServer {
         last: bool,
     ) {
         if let Some((_, known)) = self.state().worker(&worker) {
-            let (to, complete) = (known.log.to, last && known.log.complete);
+            let (to, complete) = (known.log.sealed_to, last && known.log.complete);
             turn.out.agents.push((node, ToAgent::Sealed { life, worker, to, complete }));
         }
     }
@@ -303,7 +306,7 @@ impl SimServer {
         self.take_in(turn, node, report.workers)?;
         let view = self.view();
         if let Some(leader) = &self.leader {
-            leader::note_orphans(&leader.live, &view.state, node, &report.orphans);
+            leader::record_orphans(&leader.live, &view.state, node, &report.orphans);
         }
         self.tell_orphans(turn, node)
     }
@@ -329,7 +332,7 @@ impl SimServer {
     ) -> Result<(), FatalError> {
         let view = self.view();
         let Some(leader) = &self.leader else { return Ok(()) };
-        let news = leader::orphans_update(&leader.live, &view.state, node);
+        let news = leader::set_orphans_command(&leader.live, &view.state, node);
         self.propose(turn, news.into_iter().collect(), ProposalContinuation::Nothing)
     }
 
@@ -368,7 +371,7 @@ impl SimServer {
             }
             for worker in leader::closable_lost_logs(&view.state, &mut session.lost) {
                 let Some((_, known)) = view.state.worker(&worker) else { continue };
-                let to = known.log.to;
+                let to = known.log.sealed_to;
                 let (node, channel) = (name.clone(), SealChannel::Log);
                 let seal = SealSegment {
                     node,

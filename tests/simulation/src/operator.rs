@@ -94,7 +94,7 @@ impl World {
             false => commands.extend(unplan(self.history.state())),
         }
         // Clusters at an older state version do not support some of these commands.
-        commands.retain(|command| self.history.state().admits(command).is_ok());
+        commands.retain(|command| self.history.state().check_version_allows(command).is_ok());
         self.serve(leader, |server, turn| {
             server.propose(turn, commands, ProposalContinuation::Nothing)
         })
@@ -181,7 +181,7 @@ fn plan(state: &State, random: &mut SimRng) -> Option<Command> {
             selector: NodeSelector::Node(node),
             from: TimestampMs(state.clock.wall.0 + random.between(1_000, 120_000)),
             duration: DurationMs(random.between(10_000, 300_000)),
-            lead: DurationMs(random.below(60_000)),
+            drain_lead_time: DurationMs(random.below(60_000)),
             reason: String::new(),
             principal,
             every: random.chance(300).then_some(DurationMs(600_000)),
@@ -189,7 +189,7 @@ fn plan(state: &State, random: &mut SimRng) -> Option<Command> {
     }
     let taint: Taint = "dedicated=releases".parse().ok()?;
     let (mut add, mut remove) = (BTreeSet::new(), BTreeSet::new());
-    match state.nodes.get(&node)?.taints.is_empty() {
+    match state.nodes.get(&node)?.operator_taints.is_empty() {
         true if random.chance(200) => _ = add.insert(taint),
         false if random.chance(300) => _ = remove.insert(taint.key().to_owned()),
         _ => return None,
@@ -203,9 +203,9 @@ fn unplan(state: &State) -> impl Iterator<Item = Command> {
     let cancel = move |&number: &u64| {
         Command::CancelMaintenance(CancelMaintenance { number, principal: principal() })
     };
-    let tainted = state.nodes.values().filter(|node| !node.taints.is_empty());
+    let tainted = state.nodes.values().filter(|node| !node.operator_taints.is_empty());
     let free = tainted.map(move |node| {
-        let remove = node.taints.iter().map(|taint| taint.key().to_owned()).collect();
+        let remove = node.operator_taints.iter().map(|taint| taint.key().to_owned()).collect();
         let (node, add) = (node.name.clone(), BTreeSet::new());
         Command::TaintNode(TaintNode { node, add, remove, principal: principal() })
     });

@@ -39,7 +39,7 @@ impl SimServer {
         }
         let gates = view
             .state
-            .active
+            .active_tasks
             .iter()
             .filter_map(|key| decide_gate(&view.state, key, turn))
             .collect();
@@ -129,7 +129,8 @@ impl SimServer {
         let (manifest, end) =
             (Digest::of(&leaving.start_offset().to_le_bytes()), leaving.start_offset() + 1);
         let replicas = vec![leaving.start_offset(); view.state.tasks.size()];
-        turn.out.segment = Some(leaving.command(ArchiveWriteResult { manifest, end, replicas }));
+        turn.out.segment =
+            Some(leaving.command(ArchiveWriteResult { manifest, end, replica_offsets: replicas }));
     }
 
     /// Proposes the archival once its segment is written.
@@ -147,7 +148,7 @@ impl SimServer {
 
 fn resolutions(state: &State, repository: &SimRepository) -> Vec<(TaskKey, Resolution)> {
     let mut items = Vec::new();
-    for (project, name, stage_name) in state.resolvable.iter() {
+    for (project, name, stage_name) in state.resolvable_stages.iter() {
         let Some(run) = state.run(project, name) else { continue };
         if state.hold_on(run).is_some() || run.awaited_approver(stage_name).is_some() {
             continue;
@@ -206,7 +207,7 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
     let run = state.run(&key.project, key.run()?)?;
     let stage = run.stage_of(key)?;
     let StageKind::Gate(gate) = &stage.kind else { return None };
-    if !state.is_undecided(state.tasks.get(key)?) {
+    if !state.needs_verdict(state.tasks.get(key)?) {
         return None;
     }
 

@@ -57,13 +57,13 @@ impl World {
             None if new.is_none() => self.ask_for_token()?,
             // The new coordinator was removed before it became a voter, so the old one stays.
             None => self.end_replacing(),
-            Some(PendingReplacement { by: None, token, .. }) => {
+            Some(PendingReplacement { new_peer: None, token, .. }) => {
                 if self.faults && self.random.chance(200) {
                     return self.ask_for_token();
                 }
                 self.come_with(&token)?;
             }
-            Some(PendingReplacement { by: Some(by), .. }) if !has_entered => {
+            Some(PendingReplacement { new_peer: Some(by), .. }) if !has_entered => {
                 self.let_in(PeerId(by))?;
                 if let Some(replacing) = &mut self.replacing {
                     replacing.has_entered = true;
@@ -89,7 +89,7 @@ impl World {
             && members.len() > 1
             && self.seats.len() < SEATS_MAX
             && state.peers.get(&old.0).is_some_and(|peer| !peer.removed)
-            && state.admits(&Command::ReplacePeer(wish)).is_ok();
+            && state.check_version_allows(&Command::ReplacePeer(wish)).is_ok();
         let replacing =
             PeerReplacement { old, begun_ms: self.now, new: None, has_entered: false, asked: 0 };
         (is_due && is_possible).then_some(replacing)

@@ -68,7 +68,7 @@ fn action(state: &State, now: u64, random: &mut SimRng) -> Option<UserOperation>
         }
         68..71 => {
             let (task, now) = (sweep?.key.clone(), random.chance(500));
-            Command::StopSweep(StopSweep { task, now, principal })
+            Command::StopSweep(StopSweep { task, is_immediate: now, principal })
         }
         71..73 => {
             let run = run?.name.clone();

@@ -85,7 +85,7 @@ impl SetSecretCall {
         let mut value = value_of(&self.admin);
         value.extend(self.is_malformed.then_some(0));
         let place = (ProjectName::default_project(), self.name);
-        let set = leader::set_secret(state, &key(), self.nonce, place, &value, self.admin);
+        let set = leader::set_secret_command(state, &key(), self.nonce, place, &value, self.admin);
         let set =
             set.inspect_err(|refusal| assert_hidden("a refusal", refusal.message().as_bytes()));
         set.ok().map(Command::SetSecret)
@@ -198,7 +198,8 @@ impl SecretHistory {
     pub(crate) fn check_opens(&self, index: u64, state: &State) -> Result<(), String> {
         let mut opened = SecretValues::new();
         for ((project, name), secret) in state.secrets.iter() {
-            let value = runyard_encryption::decrypt_secret(&key(), project, name, &secret.sealed);
+            let value =
+                runyard_encryption::decrypt_secret(&key(), project, name, &secret.ciphertext);
             let value =
                 value.ok_or_else(|| format!("the secret {name} does not open at {index}"))?;
             opened.insert(name.to_string(), value);

@@ -11,7 +11,7 @@ use runyard_consensus::{
     PeerId, ProposeError, RaftConfig, RaftInput, RaftRole, RecoveredPeer, SLOW_DISK_THRESHOLD,
     SnapshotMeta, StartError, StepEffects, init,
 };
-use runyard_leader::release_gang_workers;
+use runyard_leader::gang_release_commands;
 use runyard_proto::agent::Hello;
 use runyard_replication::StateView;
 use runyard_state::{
@@ -299,7 +299,9 @@ impl SimServer {
             turn.out.users.push(UserResponse { user, number, said });
             return Ok(());
         }
-        let Some(command) = command.filter(|command| self.state().admits(command).is_ok()) else {
+        let Some(command) =
+            command.filter(|command| self.state().check_version_allows(command).is_ok())
+        else {
             turn.out.users.push(UserResponse { user, number, said: UserResult::Refused });
             return Ok(());
         };
@@ -421,7 +423,7 @@ impl SimServer {
 
     /// Completes the pending disk write.
     pub(crate) fn write(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
-        let effects = self.peer.write()?;
+        let effects = self.peer.flush_writes()?;
         self.writes_since = None;
         self.carry_out(turn, effects)
     }
@@ -523,7 +525,7 @@ impl SimServer {
                 let view = self.view();
                 let mut commands = Vec::new();
                 if let Some(leader) = &self.leader {
-                    let released = |key| release_gang_workers(&leader.live, &view.state, key);
+                    let released = |key| gang_release_commands(&leader.live, &view.state, key);
                     commands.extend(finished.iter().flat_map(released));
                 }
                 self.propose(turn, commands, ProposalContinuation::Nothing)?;

@@ -95,8 +95,8 @@ pub(crate) fn first_state() -> State {
     state.limits.events = 600;
     state.limits.events_kept = 100;
     // Shorter than the maximum key age, so that retention must depend on the key's own timestamp.
-    state.limits.idempotency = DurationMs(60_000);
-    state.limits.key_age = DurationMs(600_000);
+    state.limits.idempotency_key_ttl = DurationMs(60_000);
+    state.limits.idempotency_key_age_max = DurationMs(600_000);
     state
 }
 

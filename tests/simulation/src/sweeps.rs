@@ -71,11 +71,14 @@ fn check_trials(
     is_extended: bool,
 ) -> Result<(), String> {
     let task = after.tasks.get(key).ok_or("is gone")?;
-    let ((_, tune), sweep) = after.tune_of(task).zip(task.sweep()).ok_or("is no sweep")?;
+    let ((_, tune), sweep) = after.run_and_tune_of(task).zip(task.sweep()).ok_or("is no sweep")?;
     let limit =
-        before.tasks.get(key).and_then(|task| task.sweep()).map_or(tune.trials, |it| it.trials);
-    if sweep.trials != limit && !is_extended {
-        return Err(format!("went from {limit} to {} trials without an extension", sweep.trials));
+        before.tasks.get(key).and_then(|task| task.sweep()).map_or(tune.trials, |it| it.trials_max);
+    if sweep.trials_max != limit && !is_extended {
+        return Err(format!(
+            "went from {limit} to {} trials without an extension",
+            sweep.trials_max
+        ));
     }
     for was in trials(before, key) {
         let (then, now) =
@@ -86,9 +89,13 @@ fn check_trials(
     }
     let searching = trials(after, key).filter(|task| !is_confirmation(task));
     let numbers: Vec<u32> = searching.filter_map(|task| task.key.index).collect();
-    if numbers.len() > sweep.trials as usize || numbers.iter().zip(0..).any(|(is, due)| *is != due)
+    if numbers.len() > sweep.trials_max as usize
+        || numbers.iter().zip(0..).any(|(is, due)| *is != due)
     {
-        return Err(format!("may have {} trials, and has the trials {numbers:?}", sweep.trials));
+        return Err(format!(
+            "may have {} trials, and has the trials {numbers:?}",
+            sweep.trials_max
+        ));
     }
     let open = trials(after, key).filter(|task| !task.state.is_final()).count();
     if open > tune.parallel as usize {
@@ -104,7 +111,7 @@ fn check_trial_result(
     hosts: &Hosts,
     counts: &mut ResearchCounts,
 ) -> Result<(), String> {
-    let Some(((run, tune), inputs)) = state.tune_of(task).zip(TrialInputs::of(task)) else {
+    let Some(((run, tune), inputs)) = state.run_and_tune_of(task).zip(TrialInputs::of(task)) else {
         return Ok(());
     };
     let stage = task.stage.as_ref();
@@ -133,7 +140,9 @@ fn check_trial_result(
 /// Checks that a finished sweep was won by its best completed trial, with the score of its
 /// confirmation runs if it has any, and that it failed only for want of such a trial.
 fn check_winner(state: &State, task: &Task, counts: &mut ResearchCounts) -> Result<(), String> {
-    let Some(((_, tune), sweep)) = state.tune_of(task).zip(task.sweep()) else { return Ok(()) };
+    let Some(((_, tune), sweep)) = state.run_and_tune_of(task).zip(task.sweep()) else {
+        return Ok(());
+    };
     let key = &task.key;
     let loss = |trial: &Task| {
         TrialInputs::of(trial).filter(|_| trial.state == TaskState::Succeeded)?.valid_loss()
@@ -157,7 +166,7 @@ fn check_winner(state: &State, task: &Task, counts: &mut ResearchCounts) -> Resu
     let repeats: Vec<&Task> = trials(state, key).filter(confirms).collect();
     let seeds = repeats.iter().chain([&winner]).filter_map(|trial| Some(trial.trial()?.seed));
     if seeds.collect::<BTreeSet<_>>().len() <= repeats.len()
-        || repeats.iter().any(|trial| trial.values_in != winner.values_in)
+        || repeats.iter().any(|trial| trial.param_values != winner.param_values)
     {
         return Err(format!("sweep {key} was confirmed with other values, or with a used seed"));
     }
@@ -187,7 +196,7 @@ fn check_best_is_used(
     let winner = tasks().find(|task| number.is_some() && task.key.index == number);
     let due = winner.and_then(|winner| {
         Some((
-            winner.values_in.get("x")?,
+            winner.param_values.get("x")?,
             ResolvedSource::Tree(winner.result.outputs.get("model")?.root),
         ))
     });

@@ -21,7 +21,7 @@ pub(crate) struct TrialInputs {
 impl TrialInputs {
     /// Returns the inputs that the state records for a trial.
     pub(crate) fn of(task: &Task) -> Option<Self> {
-        Some(Self { x: task.values_in.get("x")?.parse().ok()?, seed: task.trial()?.seed })
+        Some(Self { x: task.param_values.get("x")?.parse().ok()?, seed: task.trial()?.seed })
     }
 
     pub(crate) fn crashes(self) -> bool {

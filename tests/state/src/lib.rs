@@ -100,7 +100,7 @@ impl StateFixture {
             git_ref: "refs/pull/1/head".into(),
             commit: "c0ffee".into(),
             event: TriggerEvent::PullRequest(pull),
-            context: "runyard/test".into(),
+            status_name: "runyard/test".into(),
             withheld_secrets: Default::default(),
             warnings: Vec::new(),
         }));
@@ -219,10 +219,10 @@ impl StateFixture {
             attempt: attempt.clone(),
             outcome,
             exit: None,
-            decisive: Some(rank),
+            decisive_rank: Some(rank),
             result,
             log_ends: vec![0; nodes.len()],
-            used: Vec::new(),
+            device_usage: Vec::new(),
         })));
         for (node, rank) in nodes.into_iter().zip(0..) {
             let items = vec![(WorkerKey { attempt: attempt.clone(), rank }, WorkerStep::Released)];
@@ -255,7 +255,7 @@ fn hello(name: NodeName, mounts: &[&str], devices: u32) -> Command {
         memory: ByteSize(80 << 30),
         simulated: true,
         unhealthy: None,
-        busy: None,
+        occupied_by: None,
         warning: None,
         versions: Default::default(),
     };
@@ -276,12 +276,12 @@ fn hello(name: NodeName, mounts: &[&str], devices: u32) -> Command {
         gateway_url: String::new(),
         platform: "linux".into(),
         mounts: mounts.iter().map(ToString::to_string).collect(),
-        containers: String::new(),
-        until: None,
-        reach: Default::default(),
+        container_runtime: String::new(),
+        ends_at: None,
+        reachability: Default::default(),
         taints: Default::default(),
         supports_prefetch: true,
-        trouble: None,
+        health_problem: None,
         workers: Vec::new(),
     }))
 }
@@ -302,7 +302,7 @@ pub fn submission(text: &str, key: Uid) -> Command {
         code_root: None,
         files: BTreeMap::new(),
         git: Default::default(),
-        readers: BTreeMap::new(),
+        param_readers: BTreeMap::new(),
         no_cache: false,
         priority: 0,
         resubmits: None,
@@ -363,8 +363,8 @@ impl StateFixture {
             canary_permille: 1_000,
             protocol: Default::default(),
             options: Default::default(),
-            hold: DurationMs::ZERO,
-            drain: DurationMs::ZERO,
+            canary_hold: DurationMs::ZERO,
+            drain_timeout: DurationMs::ZERO,
             keep_warm: DurationMs(600_000),
         };
         self.deploy_spec(spec, by)

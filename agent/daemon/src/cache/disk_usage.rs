@@ -29,7 +29,7 @@ pub(crate) fn largest_disk_users(ctx: &CacheContext) -> String {
         sizes.push(("Python environments".into(), bytes_on_disk(environments)));
     }
     if let Ok(engine) = ctx.stores.containers.engine()
-        && engine.store().and_then(file_system_device) == state_device
+        && engine.image_store().and_then(file_system_device) == state_device
     {
         // Layers shared by several images count for each. The figure is only a hint for pruning.
         let (images, _engine_responds) = ctx.stores.images.list_present(&engine);

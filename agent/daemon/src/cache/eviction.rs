@@ -26,7 +26,7 @@ impl EvictionCandidate {
         let stores = &ctx.stores;
         let removed = match self {
             Self::Environment(key) => {
-                stores.environments.remove(key).map_err(|error| error_chain(&error))
+                stores.environments.remove_if_unused(key).map_err(|error| error_chain(&error))
             }
             Self::Frameworks(name) => frameworks::remove(ctx, name),
             Self::Image(image) => match stores.containers.engine() {
@@ -143,7 +143,7 @@ fn idle_entries(
     }
 
     let engine = ctx.stores.containers.engine().ok();
-    if engine.as_ref().and_then(|engine| engine.store()).is_some_and(includes_store) {
+    if engine.as_ref().and_then(|engine| engine.image_store()).is_some_and(includes_store) {
         let users = ctx.registry.image_users();
         let pulled_images = ctx.stores.images.pullable_images().into_iter();
         let idle = pulled_images.filter(|(image, _)| !users.contains_key(&image.to_string()));

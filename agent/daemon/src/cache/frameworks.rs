@@ -15,7 +15,7 @@ const KIND: &str = "frameworks";
 pub(super) fn list(ctx: &CacheContext, with_sizes: bool) -> Vec<CacheItem> {
     let caches = FrameworkCaches::new(&ctx.paths);
     let item = |FrameworkCache { name, last_used }: FrameworkCache| {
-        let users = ctx.registry.framework_cache_users(FrameworkCaches::project(&name));
+        let users = ctx.registry.framework_cache_users(FrameworkCaches::project_of_entry(&name));
         if !users.is_empty() {
             caches.touch(&name);
         }

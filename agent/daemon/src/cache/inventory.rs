@@ -80,7 +80,7 @@ fn prune_files(ctx: &CacheContext, rule: PruneRule) -> CacheItem {
         kind: "files".to_owned(),
         bytes: usage.bytes,
         count: usage.count,
-        used_ms: usage.used_ms,
+        used_ms: usage.last_used_ms,
         held_by: match usage.pinned_bytes {
             0 => String::new(),
             _ => format!("{held} by workers being prepared"),
@@ -108,7 +108,7 @@ fn prune_environments(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
 
     let items = ctx.stores.environments.list().into_iter().map(item).collect();
     prune_items(items, rule, |key| {
-        ctx.stores.environments.remove(key).map_err(|error| error_chain(&error))
+        ctx.stores.environments.remove_if_unused(key).map_err(|error| error_chain(&error))
     })
 }
 
@@ -124,7 +124,7 @@ fn prune_images(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
         let held_by = match users.get(&name) {
             Some(workers) => workers.join(", "),
             None if engine_responds => String::new(),
-            None => format!("{} (not responding)", engine.name()),
+            None => format!("{} (not responding)", engine.name_and_version()),
         };
         let kind = "image".to_owned();
         CacheItem { kind, name, bytes, count: 1, used_ms, held_by, ..CacheItem::default() }

@@ -42,7 +42,7 @@ pub(crate) struct CheckpointContext {
     /// The agent's directory for the worker.
     pub(crate) worker_dir: PathBuf,
     /// The stage's working directory.
-    pub(crate) work: PathBuf,
+    pub(crate) work_dir: PathBuf,
     pub(crate) paths: AgentPaths,
     pub(crate) outbox: Arc<ReportOutbox>,
     pub(crate) blobs: WorkerBlobs,
@@ -58,7 +58,7 @@ impl CheckpointContext {
     }
 
     /// Waits until the worker will write nothing more. Cancel-safe.
-    pub(super) async fn ended(&self) {
+    pub(super) async fn wait_until_finished(&self) {
         // Cannot fail, since the worker owns the sender.
         let _ = self.worker.finished().wait_for(|finished| *finished).await;
     }

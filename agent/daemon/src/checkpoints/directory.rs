@@ -248,7 +248,7 @@ impl CheckpointDir {
     }
 
     /// Records that a checkpoint cannot be saved in its current form.
-    pub(super) fn refuse(&mut self, checkpoint: &CompletedCheckpoint, reason: &str) {
+    pub(super) fn record_refusal(&mut self, checkpoint: &CompletedCheckpoint, reason: &str) {
         self.skip_checkpoint(checkpoint);
         self.last_refusal =
             Some(format!("checkpoint `{}` was not saved: {reason}", checkpoint.step));
@@ -272,7 +272,7 @@ impl CheckpointDir {
     }
 
     /// Returns the warning to show while the stage runs, if checkpoints are not being saved.
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(super) fn current_warning(&self) -> Option<String> {
         let limit = if self.index.saved.is_empty() {
             FIRST_UNMARKED_TIMEOUT
         } else {
@@ -309,7 +309,7 @@ impl CheckpointDir {
     fn read_renames(&mut self, folder: &Path) {
         if self.renames.is_none() {
             self.may_have_missed_renames = true;
-            self.renames = watch(folder).ok();
+            self.renames = watch_renames(folder).ok();
         }
 
         let Some(inotify) = &self.renames else { return };
@@ -322,7 +322,7 @@ impl CheckpointDir {
                         } else if event.mask.contains(AddWatchFlags::IN_IGNORED) {
                             // The directory itself was removed, and may have been recreated.
                             self.may_have_missed_renames = true;
-                            self.renames = watch(folder).ok();
+                            self.renames = watch_renames(folder).ok();
                             return;
                         } else if let Some(name) =
                             event.name.and_then(|name| name.into_string().ok())
@@ -381,7 +381,7 @@ fn entries(folder: &Path) -> io::Result<BTreeMap<String, Metadata>> {
 }
 
 /// Watches for renames into `folder`.
-pub(super) fn watch(folder: &Path) -> nix::Result<Inotify> {
+pub(super) fn watch_renames(folder: &Path) -> nix::Result<Inotify> {
     let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
     let flags =
         AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_ONLYDIR | AddWatchFlags::IN_DONT_FOLLOW;

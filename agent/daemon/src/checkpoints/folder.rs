@@ -59,11 +59,11 @@ pub(super) async fn restore(
     let destination = folder.to_owned();
     let manifest = stored.manifest;
     let clear = move || store::remove_replaced_files(&destination, &manifest).map(|()| manifest);
-    let manifest = blocking(clear).await.map_err(|_| TransferError::Stopped)??;
+    let manifest = blocking(clear).await.map_err(|_| TransferError::Aborted)??;
     downloader.fetch_tree(&stored.tree, &RelPath::default(), folder).await?;
 
     let folder = folder.to_owned();
     let finish = move || store::restore_metadata(&folder, &manifest).map(|()| manifest);
-    let manifest = blocking(finish).await.map_err(|_| TransferError::Stopped)??;
+    let manifest = blocking(finish).await.map_err(|_| TransferError::Aborted)??;
     Ok(RestoredSnapshot { roots, manifest })
 }

@@ -41,10 +41,11 @@ impl PinnedCheckpoint {
         let listing = root
             .open_subdir(&RelPath::default())
             .and_then(|root| scan_paths(root, std::slice::from_ref(step), ScanLimits::default()));
-        let mut listing = listing.map_err(|error| WorkerFailure::failure(error_chain(&error)))?;
+        let mut listing =
+            listing.map_err(|error| WorkerFailure::user_failure(error_chain(&error)))?;
 
         let folder = root.proc_fd_path();
-        let host_error = |error: std::io::Error| WorkerFailure::error(error.to_string());
+        let host_error = |error: std::io::Error| WorkerFailure::system_error(error.to_string());
         let pinned = Self::empty(worker_dir).map_err(host_error)?;
         for dir in &listing.dirs {
             fs::create_dir_all(pinned.0.join(dir.as_str())).map_err(host_error)?;
@@ -58,13 +59,13 @@ impl PinnedCheckpoint {
             // including a symlink.
             let meta = fs::symlink_metadata(&link).map_err(host_error)?;
             if (meta.dev(), meta.ino()) != (file.stat.dev, file.stat.ino) {
-                return Err(WorkerFailure::failure(format!("`{}` was replaced", file.path)));
+                return Err(WorkerFailure::user_failure(format!("`{}` was replaced", file.path)));
             }
         }
 
         // A new scan would refuse the links if the stage runs as another user than the agent.
         let root = RootDir::open(&pinned.0);
-        listing.root = root.map_err(|error| WorkerFailure::with_cause_chain(&error))?.into();
+        listing.root = root.map_err(|error| WorkerFailure::system_error_from(&error))?.into();
         Ok(Some((pinned, listing)))
     }
 

@@ -13,26 +13,27 @@ use super::folder::{self, FolderWatcher, RestoredSnapshot};
 use super::{CheckpointDir, CheckpointWatcher, saves_folder};
 use crate::fault::WorkerFailure;
 use crate::stage_files::reject_symlink_in_path;
-use crate::worker_blobs::{fetch_failure, parse_root};
+use crate::worker_blobs::{fetch_failure, parse_root_digest};
 
 /// Creates the checkpoint directory and downloads the checkpoint to resume from, if any.
 pub(crate) async fn restore(
     ctx: &CheckpointContext,
     rule: &Checkpoints,
 ) -> Result<(), WorkerFailure> {
-    let invalid =
-        |error: &dyn std::fmt::Display| WorkerFailure::failure(format!("`checkpoint`: {error}"));
+    let invalid = |error: &dyn std::fmt::Display| {
+        WorkerFailure::user_failure(format!("`checkpoint`: {error}"))
+    };
     let path = RelPath::parse(&rule.path).map_err(|error| invalid(&error))?;
     // The error is replaced below, so it needs no input name.
     let input_name = "";
-    if reject_symlink_in_path(input_name, &path, &ctx.work).is_err() {
+    if reject_symlink_in_path(input_name, &path, &ctx.work_dir).is_err() {
         let message = format!(
             "`{path}` passes through a symlink or a `mount:` input; use a different `path`"
         );
         return Err(invalid(&message));
     }
 
-    let folder = ctx.work.join(path.as_str());
+    let folder = ctx.work_dir.join(path.as_str());
     let mut restored = RestoredSnapshot::default();
     // `step` names the checkpoint to resume from, and is empty if there is none.
     if !rule.step.is_empty() {
@@ -46,13 +47,13 @@ pub(crate) async fn restore(
     }
 
     let prepare_error = |error: std::io::Error| {
-        WorkerFailure::error(format!("failed to prepare the checkpoint directory: {error}"))
+        WorkerFailure::system_error(format!("failed to prepare the checkpoint directory: {error}"))
     };
     blocking(move || fs_err::create_dir_all(&folder).map_err(prepare_error)).await??;
     let watcher = if saves_folder(&ctx.spec()) {
         CheckpointWatcher::Folder(Box::new(FolderWatcher::begin(ctx, path, restored)))
     } else {
-        let work = ctx.work.clone();
+        let work = ctx.work_dir.clone();
         let dir = blocking(move || CheckpointDir::begin(&work, path).map_err(prepare_error));
         CheckpointWatcher::Entries(Box::new(dir.await??))
     };
@@ -74,12 +75,13 @@ async fn restore_checkpoint_files(
 ) -> Result<RestoredSnapshot, RestoreFailure> {
     let transfer_failure = |error: &TransferError| RestoreFailure {
         fault: fetch_failure(label, error),
-        is_lost: is_lost(error),
+        is_lost: is_checkpoint_lost(error),
     };
     let local_failure = |fault| RestoreFailure { fault, is_lost: false };
 
     let downloader = ctx.blobs.downloader(label);
-    let roots: Result<Vec<_>, _> = rule.roots.iter().map(|root| parse_root(label, root)).collect();
+    let roots: Result<Vec<_>, _> =
+        rule.roots.iter().map(|root| parse_root_digest(label, root)).collect();
     let roots = roots.map_err(local_failure)?;
     if saves_folder(&ctx.spec()) {
         let restored = Box::pin(folder::restore(&downloader, roots, folder, &ctx.worker_dir)).await;
@@ -103,7 +105,7 @@ async fn restore_checkpoint_files(
 /// another node's agent, so it is validated and cannot escape the directory.
 fn remove_existing_entry(folder: &Path, step: &str) -> Result<(), WorkerFailure> {
     let host_error =
-        |error: &dyn std::fmt::Display| WorkerFailure::error(format!("checkpoint: {error}"));
+        |error: &dyn std::fmt::Display| WorkerFailure::system_error(format!("checkpoint: {error}"));
     let name = RelPath::default().join(step).map_err(|error| host_error(&error))?;
     let existing = folder.join(name.as_str());
     let removed = match existing.symlink_metadata() {
@@ -134,7 +136,7 @@ fn merge_trees(trees: Vec<Tree>) -> Option<Tree> {
 
 /// Returns whether the checkpoint is missing or corrupt in the store. Any other error may be
 /// transient.
-pub(super) fn is_lost(error: &TransferError) -> bool {
+pub(super) fn is_checkpoint_lost(error: &TransferError) -> bool {
     match error {
         TransferError::Corrupt { .. } | TransferError::Tree(_) => true,
         TransferError::Remote { source, .. } => {

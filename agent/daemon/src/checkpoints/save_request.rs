@@ -53,14 +53,14 @@ pub(super) fn is_terminating(worker_dir: &Path) -> bool {
 
 /// Asks a stage that is being preempted or evicted to save a checkpoint, and waits up to `timeout`
 /// for it to exit. A stage that does not handle the signal may only complete a save in progress.
-pub(crate) async fn save_and_exit(ctx: &CheckpointContext, timeout: Duration) {
+pub(crate) async fn request_save_and_exit(ctx: &CheckpointContext, timeout: Duration) {
     // Inspecting a process that is stuck in the kernel can block, which must not prevent the stop.
     let request = tokio::time::timeout(timeout, request_save(ctx, SaveReason::Preemption));
     let Ok(signalled) = request.await else { return };
 
     if signalled > 0 {
         // Cancel-safe: a watched value and a timer.
-        let _ = tokio::time::timeout(timeout, ctx.ended()).await;
+        let _ = tokio::time::timeout(timeout, ctx.wait_until_finished()).await;
     } else if ctx.spec().checkpoints.as_ref().is_some_and(|rule| rule.keep > 0) {
         // Cancel-safe: it only reads.
         let _ = tokio::time::timeout(timeout, wait_for_save_in_progress(ctx)).await;
@@ -71,7 +71,7 @@ async fn wait_for_save_in_progress(ctx: &CheckpointContext) {
     let since_ms = wall_ms();
     while !ctx.is_finished() {
         match &*ctx.worker.watcher().lock().await {
-            Some(CheckpointWatcher::Folder(folder)) if !folder.is_settled(since_ms) => {}
+            Some(CheckpointWatcher::Folder(folder)) if !folder.is_ready_to_stop(since_ms) => {}
             _ => return,
         }
         tokio::time::sleep(SETTLE_POLL_INTERVAL).await;
@@ -93,7 +93,7 @@ pub(crate) async fn checkpoint_before_time_limit(ctx: &CheckpointContext) {
     // Cancel-safe: a timer and a watched value.
     tokio::select! {
         () = tokio::time::sleep(Duration::from_millis(due_ms.saturating_sub(ran_ms))) => {}
-        () = ctx.ended() => return,
+        () = ctx.wait_until_finished() => return,
     }
 
     // An earlier agent process may already have asked.
@@ -108,7 +108,7 @@ async fn request_save(ctx: &CheckpointContext, reason: SaveReason) -> usize {
     let shim = ctx.worker.open_shim(&ctx.paths);
     let worker_dir = ctx.worker_dir.clone();
     let request_task = blocking(move || {
-        let Some(shim) = shim.map_err(|error| WorkerFailure::with_cause_chain(&error))? else {
+        let Some(shim) = shim.map_err(|error| WorkerFailure::system_error_from(&error))? else {
             return Ok(0);
         };
 
@@ -119,14 +119,15 @@ async fn request_save(ctx: &CheckpointContext, reason: SaveReason) -> usize {
         // Write the file before signalling, since the stage may exit immediately.
         let reason_file = worker_dir.join(REASON_FILE);
         fs_err::write(&reason_file, reason_text)
-            .map_err(|error| WorkerFailure::error(error.to_string()))?;
+            .map_err(|error| WorkerFailure::system_error(error.to_string()))?;
         // Ranks that the agent launched look for this file. Other workers lack its directory, and
         // the write fails.
-        let ranks_marker = worker_dir.join(worker_layout::SAVE_REQUESTED);
+        let ranks_marker = worker_dir.join(worker_layout::SAVE_REQUESTED_MARKER);
         let _ = std::fs::write(&ranks_marker, "");
 
-        let signalled =
-            shim.notify(&rule.signal).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        let signalled = shim
+            .signal_if_handled(&rule.signal)
+            .map_err(|error| WorkerFailure::system_error_from(&error))?;
         if signalled == 0 {
             let _ = std::fs::remove_file(&reason_file);
             let _ = std::fs::remove_file(&ranks_marker);

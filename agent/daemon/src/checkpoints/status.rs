@@ -23,7 +23,7 @@ pub(super) fn report(ctx: &CheckpointContext, status: CheckpointStatus) {
 
 /// Returns the warning for a stage that has written no checkpoint, once it has run for long enough.
 /// In a gang, only the first worker is expected to write.
-pub(super) fn nothing_written(ctx: &CheckpointContext) -> Option<String> {
+pub(super) fn nothing_written_warning(ctx: &CheckpointContext) -> Option<String> {
     let spec = ctx.spec();
     let started_ms = ctx.outbox.get(&ctx.key)?.started_ms;
     let ran_ms = wall_ms().saturating_sub(started_ms);
@@ -40,13 +40,13 @@ pub(super) fn nothing_written(ctx: &CheckpointContext) -> Option<String> {
 
 /// Reports the failures of an upload that is being retried.
 #[derive(Debug, Clone)]
-pub(super) struct UploadWarning {
+pub(super) struct UploadFailureReporter {
     outbox: Arc<ReportOutbox>,
     key: WorkerKey,
     step: String,
 }
 
-impl UploadWarning {
+impl UploadFailureReporter {
     pub(super) fn new(ctx: &CheckpointContext, step: &str) -> Self {
         Self { outbox: ctx.outbox.clone(), key: ctx.key.clone(), step: step.to_owned() }
     }

@@ -31,12 +31,12 @@ struct OpenChannels {
 impl OpenChannels {
     fn new(target: &ClusterTarget) -> Self {
         Self {
-            unary: target.lazy(),
+            unary: target.lazy_channel(),
             bulk: target.lazy_for_long_messages(),
-            tracking: target.lazy(),
+            tracking: target.lazy_channel(),
             artifacts: target.lazy_for_long_messages(),
-            exec: target.lazy(),
-            tails: target.lazy(),
+            exec: target.lazy_channel(),
+            tails: target.lazy_channel(),
         }
     }
 }
@@ -69,18 +69,18 @@ impl AgentChannels {
 
     /// Returns the channel for live logs, kept separate because backpressure from a paused reader
     /// fills the connection.
-    pub(crate) fn tails(&self) -> Channel {
+    pub(crate) fn log_tails(&self) -> Channel {
         self.lock().tails.clone()
     }
 
     /// Returns the channel for stages' MLflow requests, kept separate so that they cannot delay the
     /// agent's own.
-    pub(crate) fn tracking(&self) -> Channel {
+    pub(crate) fn mlflow_tracking(&self) -> Channel {
         self.lock().tracking.clone()
     }
 
     /// Returns the channel for stages' MLflow artifacts, which can be large and be read slowly.
-    pub(crate) fn artifacts(&self) -> Channel {
+    pub(crate) fn mlflow_artifacts(&self) -> Channel {
         self.lock().artifacts.clone()
     }
 
@@ -93,7 +93,7 @@ impl AgentChannels {
 
     /// Reopens the channels after a certificate renewal, and notifies the tasks that have their own
     /// connections.
-    pub(crate) fn renew(&self, target: &ClusterTarget) {
+    pub(crate) fn reopen_after_renewal(&self, target: &ClusterTarget) {
         self.reopen(target);
         self.renewed.send_modify(|count| *count += 1);
     }

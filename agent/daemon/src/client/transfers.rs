@@ -54,7 +54,7 @@ impl TransferPool {
     /// # Cancel safety
     /// If this future is dropped, the transfer continues until `cancel` fires. Whatever it has
     /// stored is either complete or invisible.
-    pub(crate) async fn data<T, F, W>(
+    pub(crate) async fn run_data_transfer<T, F, W>(
         &self,
         cancel: &CancellationToken,
         work: W,
@@ -68,7 +68,7 @@ impl TransferPool {
     }
 
     /// Like [`Self::run_data_transfer`], but for a log segment, using the log permits.
-    pub(crate) async fn log<T, F, W>(
+    pub(crate) async fn run_log_transfer<T, F, W>(
         &self,
         cancel: &CancellationToken,
         work: W,
@@ -158,7 +158,7 @@ mod tests {
                         tokio::time::sleep(Duration::from_millis(50)).await;
                         blocking(|| "read").await.expect("no panic")
                     };
-                    transfers.data(&CancellationToken::new(), work).await
+                    transfers.run_data_transfer(&CancellationToken::new(), work).await
                 });
             }
             all.join_all().await
@@ -178,7 +178,8 @@ mod tests {
         let runtime = runtime();
         let transfers = TransferPool::new(runtime.handle().clone());
         let cancel = CancellationToken::new();
-        let error = runtime.block_on(transfers.data(&cancel, work)).expect_err("it panicked");
+        let error =
+            runtime.block_on(transfers.run_data_transfer(&cancel, work)).expect_err("it panicked");
         assert!(error.to_string().contains("index out of range"), "{error}");
     }
 
@@ -188,15 +189,19 @@ mod tests {
         let transfers = TransferPool::new(runtime.handle().clone());
         let all = async {
             let (stop, leave) = (CancellationToken::new(), CancellationToken::new());
-            let held = (0..DATA_MAX).map(|_| transfers.data(&stop, std::future::pending::<()>));
+            let held = (0..DATA_MAX)
+                .map(|_| transfers.run_data_transfer(&stop, std::future::pending::<()>));
             let others = async {
                 while transfers.data.available_permits() > 0 {
                     tokio::task::yield_now().await;
                 }
-                assert_eq!(transfers.log(&stop, || async { "sealed" }).await, Ok("sealed"));
+                assert_eq!(
+                    transfers.run_log_transfer(&stop, || async { "sealed" }).await,
+                    Ok("sealed")
+                );
                 leave.cancel();
                 assert_eq!(
-                    transfers.data(&leave, || async {}).await,
+                    transfers.run_data_transfer(&leave, || async {}).await,
                     Err(TransferInterrupted::Cancelled)
                 );
                 stop.cancel();

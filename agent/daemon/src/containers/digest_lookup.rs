@@ -32,8 +32,8 @@ pub(crate) async fn handle_digest_request(
     let cancel = CancellationToken::new();
     let _cancel_on_exit = cancel.clone().drop_guard();
     let mut lookup = blocking(move || {
-        let image =
-            ImageRef::parse(&name).map_err(|error| WorkerFailure::failure(error.to_string()))?;
+        let image = ImageRef::parse(&name)
+            .map_err(|error| WorkerFailure::user_failure(error.to_string()))?;
         let check_cancelled = |_progress_line: &str| {
             if cancel.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };

@@ -99,7 +99,7 @@ impl ContainerManager {
             }
 
             let entrypoint = engine.image_entrypoint(&image).map_err(|error| pull_failure(&error))?;
-if entrypoint.argv.is_empty() { return Err(WorkerFailure::failure(format!(
+if entrypoint.argv.is_empty() { return Err(WorkerFailure::user_failure(format!(
 "image {image} has no default command; set `run:` to the command that starts the server"
 ))); }
 Ok(entrypoint)

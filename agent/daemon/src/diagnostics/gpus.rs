@@ -82,14 +82,14 @@ fn unreachable_gpus(offered: usize, kernel_count: usize) -> Option<HostCheck> {
 pub(super) async fn self_test_idle(devices: &Arc<DeviceManager>) {
     let is_free = |device: &DeviceInfo| {
         let is_healthy = matches!(device.health, HealthStatus::Ok | HealthStatus::Warned(_));
-        let is_usable = is_healthy || devices.awaits_check(&device.uuid);
+        let is_usable = is_healthy || devices.awaits_self_test(&device.uuid);
         is_usable && !device.simulated && !device.is_mig_enabled && device.held_by.is_none()
     };
     let free = devices.inventory().into_iter().filter(is_free);
     let checks: Vec<_> = free
         .map(|device| {
             let devices = devices.clone();
-            blocking(move || devices.check(&device.uuid))
+            blocking(move || devices.run_self_test(&device.uuid))
         })
         .collect();
 
@@ -105,7 +105,7 @@ pub(super) async fn self_test_idle(devices: &Arc<DeviceManager>) {
 /// Summarizes the latest GPU self-tests. Returns `None` if there are none.
 pub(super) fn self_test_summary(devices: &DeviceManager) -> Option<HostCheck> {
     const NAME: &str = "GPU checks";
-    let (inventory, checks) = (devices.inventory(), devices.checks());
+    let (inventory, checks) = (devices.inventory(), devices.self_test_results());
     let results: Vec<_> =
         inventory.iter().filter_map(|info| Some((info.index, checks.get(&info.uuid)?))).collect();
     let describe = |(index, check): &(u32, &DeviceCheck)| format!("{index}: {}", check.summary);
@@ -192,7 +192,7 @@ fn describe_warning(device: &DeviceInfo) -> Option<String> {
 }
 
 /// Returns the failed check for a driver library that is installed but unusable.
-pub(super) fn unusable_driver(error: &DevicesError) -> HostCheck {
+pub(super) fn unusable_driver_check(error: &DevicesError) -> HostCheck {
     let remedy = "install or reload the driver, and check that `nvidia-smi` works";
     HostCheck::fail(NAME, error_chain(error), remedy)
 }

@@ -34,7 +34,7 @@ const USER_NAMESPACES: [(&str, &str, &str); 3] = [
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the first line that a command prints, or `None` if it is missing, fails or times out.
-pub async fn first_line(program: &str, arguments: &[&str]) -> Option<String> {
+pub async fn first_output_line(program: &str, arguments: &[&str]) -> Option<String> {
     let child = Command::new(program)
         .args(arguments)
         .stdin(Stdio::null())
@@ -48,12 +48,12 @@ pub async fn first_line(program: &str, arguments: &[&str]) -> Option<String> {
 
 /// Checks for the tools that stages with `python:` need.
 pub async fn check_python() -> HostCheck {
-    if let Some(uv) = first_line("uv", &["--version"]).await {
+    if let Some(uv) = first_output_line("uv", &["--version"]).await {
         return HostCheck::ok("python", format!("environments built with {uv}"));
     }
 
     let script = "import sys, venv, ensurepip; print('python', sys.version.split()[0])";
-    match first_line("python3", &["-c", script]).await {
+    match first_output_line("python3", &["-c", script]).await {
         Some(version) => {
             HostCheck::ok("python", format!("environments built with {version} and venv"))
         }
@@ -84,17 +84,17 @@ pub(super) fn isolation_advice(
     read_sysctl: impl Fn(&str) -> Option<String>,
 ) -> String {
     if isolation.pid_namespace
-        && isolation.missing.iter().any(|feature| feature.starts_with("cgroup "))
+        && isolation.missing_features.iter().any(|feature| feature.starts_with("cgroup "))
     {
         let cgroup_advice =
             "delegate a cgroup to the agent, as the units from `install.sh agent` do";
-        return if isolation.root {
+        return if isolation.agent_is_root {
             cgroup_advice.to_owned()
         } else {
             format!("run the agent as root, or {cgroup_advice}")
         };
     }
-    if isolation.root {
+    if isolation.agent_is_root {
         return "start the agent's container with `--privileged`".to_owned();
     }
 
@@ -179,15 +179,15 @@ mod tests {
 
     #[tokio::test]
     async fn first_line_returns_none_for_failed_or_missing_program() {
-        assert_eq!(first_line("sh", &["-c", "echo a; echo b"]).await.as_deref(), Some("a"));
-        assert_eq!(first_line("sh", &["-c", "echo a; exit 1"]).await, None);
-        assert_eq!(first_line("no-such-program", &[]).await, None);
+        assert_eq!(first_output_line("sh", &["-c", "echo a; echo b"]).await.as_deref(), Some("a"));
+        assert_eq!(first_output_line("sh", &["-c", "echo a; exit 1"]).await, None);
+        assert_eq!(first_output_line("no-such-program", &[]).await, None);
     }
 
     #[test]
     fn blocked_namespaces_are_reported_with_command_to_enable_them() {
         let found = |root, pid_namespace, missing: &str| Isolation {
-            root,
+            agent_is_root: root,
             pid_namespace,
             user_namespace: false,
             private_tmp: false,
@@ -195,7 +195,7 @@ mod tests {
             device_limits: false,
             pids_by_namespace: false,
             cgroups: CgroupLayout::default(),
-            missing: vec![missing.into()],
+            missing_features: vec![missing.into()],
         };
         let ubuntu = |name: &str| {
             let value = match name {

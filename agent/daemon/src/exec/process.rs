@@ -12,7 +12,9 @@ use tokio::process::{Child, Command};
 
 use super::terminal::AsyncTerminal;
 use super::{ExecContext, ExecStreams, OutputSource};
-use crate::worker::{WorkerHandle, client_environment, exec_env_dir, worker_container_engine};
+use crate::worker::{
+    WorkerHandle, engine_client_environment, exec_env_dir, worker_container_engine,
+};
 
 /// The signals that users may send. Any other would kill the process that forwards signals rather
 /// than the command.
@@ -39,7 +41,7 @@ pub(super) struct ExecControl {
 
 /// Builds the command that runs `exec` alongside a worker's processes. For a container, also
 /// returns a handle to the processes that it starts there.
-pub(super) fn command(
+pub(super) fn build_command(
     ctx: &ExecContext,
     job: &WorkerHandle,
     worker: &WorkerDir,
@@ -61,7 +63,7 @@ pub(super) fn command(
         worker_container_engine(&ctx.paths, &ctx.containers, job).map_err(|fault| fault.reason)?;
     let shim_spec = worker.spec().map_err(|error| error_chain(&error))?;
     let container_exec = ContainerExec {
-        uid: &job.uid,
+        worker_uid: &job.unique_name,
         agent: &ctx.registry.agent_id,
         fifo_dir: &exec_env_dir(&ctx.paths, job),
         user: if nix::unistd::geteuid().is_root() {
@@ -69,13 +71,13 @@ pub(super) fn command(
         } else {
             None
         },
-        cwd: &job.workspace(&ctx.paths).work(),
+        cwd: &job.workspace(&ctx.paths).work_dir(),
         argv: &exec.argv,
         env: &exec.env,
         has_terminal,
     };
     let (command, container_processes) =
-        engine.exec(&container_exec, client_environment()).map_err(|error| {
+        engine.exec_command(&container_exec, engine_client_environment()).map_err(|error| {
             format!("failed to pass environment variables to the command: {}", error_chain(&error))
         })?;
     Ok((command.into(), Some(container_processes)))

@@ -17,7 +17,7 @@ use crate::worker::WorkerHandle;
 ///
 /// # Errors
 /// Fails if the command cannot be started, or is stopped because it exceeds `timeout`.
-pub(crate) async fn exit_code_of(
+pub(crate) async fn run_for_exit_code(
     ctx: &Arc<ExecContext>,
     job: &Arc<WorkerHandle>,
     argv: Vec<String>,
@@ -48,9 +48,9 @@ pub(super) async fn start_in_worker(
 ) -> Result<ExecStreams, String> {
     let (ctx, job) = (ctx.clone(), job.clone());
     let build = move || {
-        let worker = job.shim(&ctx.paths).map_err(|error| error_chain(&error))?;
+        let worker = job.open_shim_dir(&ctx.paths).map_err(|error| error_chain(&error))?;
         let worker = worker.ok_or("the worker has ended")?;
-        process::command(&ctx, &job, &worker, &Exec { argv, ..Exec::default() })
+        process::build_command(&ctx, &job, &worker, &Exec { argv, ..Exec::default() })
     };
 
     let command = blocking(build).await;

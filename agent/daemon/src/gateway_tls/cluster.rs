@@ -62,7 +62,7 @@ async fn request(
 
     let request = CertifyGatewayRequest { csr_der: csr.into(), host: host.to_owned() };
     let mut rpc = AgentClient::new(client.channels.unary());
-    let issued = rpc.certify_gateway(retry::request(request, RPC_TIMEOUT)).await;
+    let issued = rpc.certify_gateway(retry::request_with_timeout(request, RPC_TIMEOUT)).await;
     let issued = issued.map_err(|status| explain(&status))?.into_inner();
 
     let save = move || {

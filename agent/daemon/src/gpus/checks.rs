@@ -37,7 +37,7 @@ pub(crate) async fn check_idle_devices(devices: Arc<DeviceManager>, interval: Du
 
     loop {
         tick.tick().await;
-        let checks = devices.checks();
+        let checks = devices.self_test_results();
         for listed in devices.inventory() {
             // The previous test took seconds, so a worker may have claimed this device since.
             let inventory = devices.inventory();
@@ -45,7 +45,7 @@ pub(crate) async fn check_idle_devices(devices: Arc<DeviceManager>, interval: Du
                 continue;
             };
             let since_check = checks.get(&info.uuid).map(|last| elapsed_since(last.at.get()));
-            let awaits_check = devices.awaits_check(&info.uuid);
+            let awaits_check = devices.awaits_self_test(&info.uuid);
             if state.is_due(&info, awaits_check, since_check, interval) {
                 check(&devices, &info.uuid).await;
             }
@@ -92,7 +92,7 @@ impl DeviceCheckState {
 
 /// Self-tests the devices that a worker releases, but only if it held them for long, since other
 /// tasks may already be waiting for them.
-pub(crate) async fn check_after_work(
+pub(crate) async fn self_test_released_devices(
     devices: &Arc<DeviceManager>,
     uuids: &[String],
     held_since_ms: u64,
@@ -102,7 +102,7 @@ pub(crate) async fn check_after_work(
         return;
     }
 
-    let checks = devices.checks();
+    let checks = devices.self_test_results();
     let is_due = |uuid: &&String| {
         checks
             .get(*uuid)
@@ -114,7 +114,7 @@ pub(crate) async fn check_after_work(
 async fn check(devices: &Arc<DeviceManager>, uuid: &str) {
     let (devices, uuid) = (devices.clone(), uuid.to_owned());
     // The task fails only by panicking, which is logged.
-    let _ = blocking(move || devices.check(&uuid)).await;
+    let _ = blocking(move || devices.run_self_test(&uuid)).await;
 }
 
 fn elapsed_since(then_ms: u64) -> Duration {

@@ -8,7 +8,7 @@ use runyard_types::ByteSize;
 
 /// Returns the current state of all devices, with their latest readings and self-tests.
 pub(crate) fn inventory(devices: &DeviceManager) -> Vec<v1::Device> {
-    let (samples, checks) = (devices.samples(), devices.checks());
+    let (samples, checks) = (devices.samples(), devices.self_test_results());
     let sample_of = |info: &DeviceInfo| samples.iter().find(|sample| sample.uuid == info.uuid);
     let to_message = |info: &DeviceInfo| v1::Device {
         check: checks.get(&info.uuid).map(check),

@@ -101,7 +101,7 @@ async fn metrics(
         .gauge("runyard_agent_connected", "Whether this agent is connected to a coordinator.")
         .sample(&[], f64::from(u8::from(*ctx.connected.borrow())));
 
-    let phases = ctx.outbox.phases();
+    let phases = ctx.outbox.count_by_phase();
     let mut family = encoder.gauge("runyard_agent_workers", "Workers on this node, by phase.");
     for phase in PHASES {
         let name = phase.as_str_name().trim_start_matches("PHASE_").to_lowercase();

@@ -26,7 +26,7 @@ pub(crate) struct NodePressure {
     /// Why no new work should run here. Empty if there is no pressure.
     pub(crate) reason: String,
     /// The largest consumers of a full disk. Empty until they are known.
-    pub(crate) largest_users: String,
+    pub(crate) largest_disk_users: String,
 }
 
 /// Polls every second and publishes the node's pressure in `latest`. `disk` holds the reason why
@@ -75,11 +75,11 @@ pub(crate) async fn watch_pressure(
         let parts: Vec<String> =
             parts.into_iter().flatten().filter(|part| !part.is_empty()).collect();
         let pressure =
-            NodePressure { reason: parts.join("; "), largest_users: largest_users.clone() };
+            NodePressure { reason: parts.join("; "), largest_disk_users: largest_users.clone() };
         if pressure != *latest.borrow() {
             tracing::warn!(
                 room.trouble = pressure.reason,
-                room.owners = pressure.largest_users,
+                room.owners = pressure.largest_disk_users,
                 "node pressure changed"
             );
             latest.send_replace(pressure);

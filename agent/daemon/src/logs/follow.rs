@@ -45,7 +45,7 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> bo
 
     // Part of an adopted worker's log may already be sealed; resume from there.
     if job.is_adopted() {
-        match upload::sealed_to(ctx, &job.key, Channel::Log).await {
+        match upload::fetch_sealed_offset(ctx, &job.key, Channel::Log).await {
             Ok(offset) => log.move_to(offset),
             Err(SegmentSealError::UnknownWorker) => return false,
             Err(SegmentSealError::OffsetMismatch) => {}
@@ -67,7 +67,7 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> bo
 /// Marks as complete the log of a worker that has no spool on this node.
 pub(crate) async fn close(ctx: &Arc<LogContext>, key: &WorkerKey) {
     loop {
-        let offset = match upload::sealed_to(ctx, key, Channel::Log).await {
+        let offset = match upload::fetch_sealed_offset(ctx, key, Channel::Log).await {
             Ok(offset) => offset,
             Err(SegmentSealError::OffsetMismatch) => 0,
             Err(SegmentSealError::UnknownWorker) => return,
@@ -99,7 +99,7 @@ struct LogShipper {
 impl LogShipper {
     fn move_to(&mut self, offset: u64) {
         self.offset = offset;
-        self.job.set_sealed_to(offset);
+        self.job.set_log_sealed_to(offset);
     }
 
     /// Waits until there is something to seal.
@@ -131,7 +131,7 @@ impl LogShipper {
             let until = until.min(Instant::now() + FALLBACK_POLL_INTERVAL);
             // Cancel-safe: the branches only observe counters and a timer.
             tokio::select! {
-                () = self.job.ended() => return,
+                () = self.job.wait_until_finished() => return,
                 () = wait_for_growth(&mut output) => {}
                 () = tokio::time::sleep_until(until) => {}
             }
@@ -166,7 +166,7 @@ impl LogShipper {
         // The shim recorded an empty log, so there is nothing to read.
         if has_ended
             && self.offset == 0
-            && self.natural_exit_status().is_some_and(|status| status.log_end == 0)
+            && self.natural_exit_status().is_some_and(|status| status.log_end_offset == 0)
         {
             return Ok(true);
         }
@@ -200,7 +200,8 @@ impl LogShipper {
             match sealed {
                 Ok(end) => self.advance(end).await,
                 Err(SegmentSealError::OffsetMismatch) => {
-                    let offset = upload::sealed_to(&self.ctx, &self.job.key, Channel::Log).await?;
+                    let offset =
+                        upload::fetch_sealed_offset(&self.ctx, &self.job.key, Channel::Log).await?;
                     self.move_to(offset);
                     return Err(SegmentSealError::OffsetMismatch);
                 }
@@ -227,7 +228,7 @@ impl LogShipper {
 
     /// Returns the exit status if the worker exited on its own.
     fn natural_exit_status(&self) -> Option<runyard_runtime::ExitStatus> {
-        let status = self.job.status(&self.ctx.paths).ok().flatten()?;
+        let status = self.job.read_exit_status(&self.ctx.paths).ok().flatten()?;
         (status.reason == runyard_runtime::ExitReason::Exit).then_some(status)
     }
 
@@ -237,14 +238,16 @@ impl LogShipper {
         let reader =
             previous_reader.unwrap_or_else(|| SpoolReader::open(&self.spool).read_from(offset));
 
-        let status = match self.job.status(&self.ctx.paths) {
+        let status = match self.job.read_exit_status(&self.ctx.paths) {
             Ok(status) => status,
             // The status holds the log's length; ending the log without it could truncate it.
-            Err(error @ WorkerError::Io(_)) => return Err(WorkerFailure::with_cause_chain(&error)),
+            Err(error @ WorkerError::Io(_)) => {
+                return Err(WorkerFailure::system_error_from(&error));
+            }
             // A corrupt status will not recover, so take the length from the spool itself.
             Err(_) => None,
         };
-        let log_end = status.map(|status| status.log_end);
+        let log_end = status.map(|status| status.log_end_offset);
 
         let (batch, reader) = blocking(move || read(reader, offset, has_ended, log_end)).await??;
         // Drop an idle reader to free its buffer.
@@ -263,7 +266,7 @@ impl LogShipper {
         let pruned = blocking(move || {
             SpoolReader::open(spool)
                 .prune(prune_to)
-                .map_err(|error| WorkerFailure::with_cause_chain(&error))
+                .map_err(|error| WorkerFailure::system_error_from(&error))
         });
         if let Err(fault) = WorkerFailure::flatten(pruned.await) {
             tracing::warn!(worker = %self.job.key, reason = fault.reason, "failed to prune log spool");
@@ -290,17 +293,17 @@ fn read(
         let limit = READ_BYTES.min(SEGMENT_BYTES - bytes);
         let records =
             if has_ended { reader.poll_final(limit, log_end) } else { reader.poll_new(limit) };
-        let records = records.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        let records = records.map_err(|error| WorkerFailure::system_error_from(&error))?;
         if records.is_empty() {
             break;
         }
         for record in records.into_iter().map(to_segment_record) {
             bytes += record.data.len();
-            builder.push(&record).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+            builder.push(&record).map_err(|error| WorkerFailure::system_error_from(&error))?;
         }
     }
 
-    let segment = builder.finish().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+    let segment = builder.finish().map_err(|error| WorkerFailure::system_error_from(&error))?;
     // The end is final only once the writer has gone.
     Ok((ShipBatch { segment, is_last: has_ended && reader.ended() }, reader))
 }
@@ -318,7 +321,7 @@ pub(super) fn to_segment_record(record: runyard_runtime::spool::SpoolRecord) -> 
         at_ms: record.at_ms,
         stderr: record.stream == OutputStream::Stderr,
         data,
-        cut_bytes,
+        dropped_bytes: cut_bytes,
     }
 }
 

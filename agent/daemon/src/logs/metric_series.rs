@@ -50,13 +50,14 @@ async fn ship(
 ) -> Result<(), SegmentSealError> {
     let mut sealed = SeriesPosition::default();
     if may_be_sealed {
-        let offset = upload::sealed_to(ctx, &job.key, Channel::Metrics).await?;
+        let offset = upload::fetch_sealed_offset(ctx, &job.key, Channel::Metrics).await?;
         sealed = SeriesPosition::load(&job.folder(&ctx.paths), offset);
     }
 
     let mut shipper = MetricsShipper::new(ctx, job, sealed);
     loop {
-        let has_ended = tokio::time::timeout(POLL_INTERVAL, job.ended()).await.is_ok();
+        let has_ended =
+            tokio::time::timeout(POLL_INTERVAL, job.wait_until_finished()).await.is_ok();
         let has_read = shipper.read_stage_file().await?;
         let has_merged = shipper.merge(has_ended).await;
         if has_read || has_merged {
@@ -105,7 +106,7 @@ impl MetricsShipper {
 
     /// Reads and queues what is new in `$RUNYARD_METRICS`. Returns whether there was any.
     async fn read_stage_file(&mut self) -> Result<bool, SegmentSealError> {
-        let file = self.job.workspace(&self.ctx.paths).metrics().symlink_metadata();
+        let file = self.job.workspace(&self.ctx.paths).metrics_file().symlink_metadata();
         let size = file.ok().filter(|meta| meta.is_file()).map_or(0, |meta| meta.len());
 
         let previous_end = self.read_to;
@@ -119,7 +120,7 @@ impl MetricsShipper {
                 break;
             };
             self.metrics.push(&bytes);
-            self.queue.push_stage(from, &bytes, wall_ms());
+            self.queue.push_stage_file(from, &bytes, wall_ms());
             self.read_to += bytes.len() as u64;
             let has_metrics = true;
             self.note_queued(has_metrics).await?;
@@ -181,7 +182,7 @@ impl MetricsShipper {
         let end = self.merged.bytes;
         if has_ended {
             let has_more_merged = self.queue.end().merged < end;
-            self.queue.finish_stage(has_more_merged, wall_ms());
+            self.queue.finish_stage_file(has_more_merged, wall_ms());
         }
 
         while self.queue.accepts_merged() && self.queue.end().merged < end {
@@ -189,7 +190,7 @@ impl MetricsShipper {
             let from = self.queue.end().merged;
             let lines = blocking(move || {
                 merged_lines(&folder, from, end)
-                    .map_err(|error| WorkerFailure::with_cause_chain(&error))
+                    .map_err(|error| WorkerFailure::system_error_from(&error))
             });
             let lines = WorkerFailure::flatten(lines.await);
             let Some(lines) = self.or_log(lines) else { break };
@@ -230,7 +231,7 @@ impl MetricsShipper {
         if end.merged > 0 {
             let folder = self.job.folder(&ctx.paths);
             let save =
-                move || end.save(&folder).map_err(|error| WorkerFailure::with_cause_chain(&error));
+                move || end.save(&folder).map_err(|error| WorkerFailure::system_error_from(&error));
             let saved = WorkerFailure::flatten(blocking(save).await);
             self.or_log(saved);
         }

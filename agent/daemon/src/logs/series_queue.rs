@@ -82,7 +82,7 @@ impl SeriesQueue {
     }
 
     /// Takes the next bytes of `$RUNYARD_METRICS`, which start at offset `from` of that file.
-    pub(super) fn push_stage(&mut self, from: u64, bytes: &[u8], at_ms: u64) {
+    pub(super) fn push_stage_file(&mut self, from: u64, bytes: &[u8], at_ms: u64) {
         let sealed = usize::try_from(self.end.stage.saturating_sub(from)).unwrap_or(usize::MAX);
         let (sealed, unsealed) = bytes.split_at(sealed.min(bytes.len()));
         if let Some(last) = sealed.last() {
@@ -98,7 +98,7 @@ impl SeriesQueue {
 
     /// Queues a last line of `$RUNYARD_METRICS` that has no newline. With `has_more`, ends it so that
     /// merged lines can follow.
-    pub(super) fn finish_stage(&mut self, has_more: bool, at_ms: u64) {
+    pub(super) fn finish_stage_file(&mut self, has_more: bool, at_ms: u64) {
         self.queue_stage(self.partial.len(), at_ms);
         if has_more && std::mem::take(&mut self.is_mid_line) {
             self.queue(Bytes::from_static(b"\n"), at_ms);
@@ -135,7 +135,13 @@ impl SeriesQueue {
         if !data.is_empty() {
             let offset = self.end.offset;
             self.end.offset += data.len() as u64;
-            self.records.push(SegmentRecord { offset, at_ms, stderr: false, data, cut_bytes: 0 });
+            self.records.push(SegmentRecord {
+                offset,
+                at_ms,
+                stderr: false,
+                data,
+                dropped_bytes: 0,
+            });
         }
     }
 }
@@ -152,10 +158,10 @@ mod tests {
     #[test]
     fn merged_lines_never_split_a_line_of_the_stage() {
         let mut queue = SeriesQueue::default();
-        queue.push_stage(0, b"one\ntw", 0);
+        queue.push_stage_file(0, b"one\ntw", 0);
         queue.push_merged("A\n".into(), 0);
-        queue.push_stage(6, b"o\nthree", 0);
-        queue.finish_stage(true, 0);
+        queue.push_stage_file(6, b"o\nthree", 0);
+        queue.finish_stage_file(true, 0);
         queue.push_merged("B\n".into(), 0);
         assert_eq!(text(&mut queue), "one\nA\ntwo\nthree\nB\n");
         assert_eq!(queue.end(), SeriesPosition { offset: 18, stage: 13, merged: 4 });
@@ -164,8 +170,8 @@ mod tests {
     #[test]
     fn series_without_merged_lines_is_the_file_of_the_stage() {
         let mut queue = SeriesQueue::default();
-        queue.push_stage(0, b"one\ntwo", 0);
-        queue.finish_stage(false, 0);
+        queue.push_stage_file(0, b"one\ntwo", 0);
+        queue.finish_stage_file(false, 0);
         assert_eq!(text(&mut queue), "one\ntwo");
     }
 
@@ -184,9 +190,9 @@ mod tests {
     #[test]
     fn series_that_an_older_agent_sealed_inside_a_line_completes_that_line_first() {
         let mut queue = SeriesQueue::new(SeriesPosition { offset: 6, stage: 6, merged: 0 });
-        queue.push_stage(0, b"one\ntw", 0);
+        queue.push_stage_file(0, b"one\ntw", 0);
         assert!(!queue.accepts_merged());
-        queue.push_stage(6, b"o\n", 0);
+        queue.push_stage_file(6, b"o\n", 0);
         assert!(queue.accepts_merged());
         assert_eq!((queue.start(), text(&mut queue)), (6, "o\n".to_owned()));
     }

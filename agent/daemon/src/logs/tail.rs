@@ -49,7 +49,7 @@ pub(crate) struct TailContext {
 pub(crate) async fn tail(ctx: &Arc<TailContext>, request: TailRequest) {
     let call = || async {
         let (sender, receiver) = mpsc::channel(PARTS_WAITING_MAX);
-        let mut client = AgentClient::new(ctx.client.channels.tails());
+        let mut client = AgentClient::new(ctx.client.channels.log_tails());
         // Run both to completion. The RPC ends once the feed has ended and all parts have arrived.
         // If the reader ends the RPC, it accepts no more parts, which ends the feed.
         let (response, ()) =
@@ -143,7 +143,7 @@ fn to_log_part(record: SegmentRecord) -> LogPart {
         at_ms: record.at_ms,
         stderr: record.stderr,
         data: record.data,
-        cut_bytes: record.cut_bytes,
+        cut_bytes: record.dropped_bytes,
     }
 }
 
@@ -170,7 +170,10 @@ enum TailAction {
 
 impl LogTailer {
     async fn read(&mut self, paths: &AgentPaths) -> Result<TailBatch, WorkerFailure> {
-        let shim = self.job.shim(paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        let shim = self
+            .job
+            .open_shim_dir(paths)
+            .map_err(|error| WorkerFailure::system_error_from(&error))?;
         let Some(worker) = shim else {
             return Ok(TailBatch { records: Vec::new(), next: TailAction::End });
         };
@@ -181,7 +184,7 @@ impl LogTailer {
 
         // Sealed data may have been pruned from the spool. The client then reads it from the store
         // and requests a new tail for the rest.
-        let sealed_to = self.job.sealed_to();
+        let sealed_to = self.job.log_sealed_to();
         if batch.lost_at.is_some_and(|lost_at| lost_at < sealed_to) {
             return Ok(TailBatch { records: Vec::new(), next: TailAction::End });
         }
@@ -201,15 +204,15 @@ struct TailRead {
 
 fn read(worker: &WorkerDir, mut reader: SpoolReader) -> Result<TailRead, WorkerFailure> {
     let mut records =
-        reader.poll_new(READ_BYTES).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        reader.poll_new(READ_BYTES).map_err(|error| WorkerFailure::system_error_from(&error))?;
     if records.is_empty() && !reader.ended() {
         // Check whether the worker has ended only now, since that costs more than reading the
         // spool.
-        let state = worker.state().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        let state = worker.state().map_err(|error| WorkerFailure::system_error_from(&error))?;
         if matches!(state, WorkerDirState::Released | WorkerDirState::Lost { .. }) {
-            let end = worker.status().ok().flatten().map(|status| status.log_end);
+            let end = worker.status().ok().flatten().map(|status| status.log_end_offset);
             let final_records = reader.poll_final(READ_BYTES, end);
-            records = final_records.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+            records = final_records.map_err(|error| WorkerFailure::system_error_from(&error))?;
         }
     }
 
@@ -242,7 +245,7 @@ fn merge_adjacent(records: impl Iterator<Item = SegmentRecord>) -> Vec<SegmentRe
 
     for record in records.filter(|record| record.end() > record.offset) {
         let extends_last = merged.last().is_some_and(|last| {
-            let has_no_cut = last.cut_bytes == 0 && record.cut_bytes == 0;
+            let has_no_cut = last.dropped_bytes == 0 && record.dropped_bytes == 0;
             let is_same_source = (last.at_ms, last.stderr) == (record.at_ms, record.stderr);
             let end = last.offset + pending_bytes as u64;
             has_no_cut
@@ -271,12 +274,12 @@ mod tests {
 
     fn data(offset: u64, at_ms: u64, stderr: bool, text: &'static str) -> SegmentRecord {
         let data = Bytes::from_static(text.as_bytes());
-        SegmentRecord { offset, at_ms, stderr, data, cut_bytes: 0 }
+        SegmentRecord { offset, at_ms, stderr, data, dropped_bytes: 0 }
     }
 
     #[test]
     fn only_log_records_of_same_millisecond_and_stream_are_merged() {
-        let cut = SegmentRecord { cut_bytes: 5, ..data(13, 8, false, "") };
+        let cut = SegmentRecord { dropped_bytes: 5, ..data(13, 8, false, "") };
         let records = [
             data(0, 7, false, "ab"),
             data(2, 7, false, "cd"),
@@ -308,7 +311,7 @@ mod tests {
             at_ms: 1,
             stderr: false,
             data: half.clone(),
-            cut_bytes: 0,
+            dropped_bytes: 0,
         };
         let merge_adjacent = merge_adjacent((0..5).map(piece));
         let sizes: Vec<usize> = merge_adjacent.iter().map(|one| one.data.len()).collect();

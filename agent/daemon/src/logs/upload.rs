@@ -66,7 +66,7 @@ impl SegmentBuilder {
             None => self.writer.insert(SegmentWriter::new(self.from)?),
         };
         writer.push(record)?;
-        self.cut_bytes += record.cut_bytes;
+        self.cut_bytes += record.dropped_bytes;
         Ok(())
     }
 
@@ -96,7 +96,7 @@ pub(super) async fn upload_and_seal_segment(
         match upload_and_seal_once(ctx, key, channel, segment, is_last).await {
             // The offset was right, so the segment may have been garbage-collected before the seal.
             Err(SegmentSealError::OffsetMismatch)
-                if sealed_to(ctx, key, channel).await? == segment.from => {}
+                if fetch_sealed_offset(ctx, key, channel).await? == segment.from => {}
             sealed => return sealed,
         }
     }
@@ -110,12 +110,12 @@ async fn upload_and_seal_once(
     segment: &LogSegment,
     is_last: bool,
 ) -> Result<u64, SegmentSealError> {
-    let remote = ctx.client.remote(&key.attempt.task.project);
+    let remote = ctx.client.remote_store(&key.attempt.task.project);
     let mut failures = 0;
     let digest = loop {
         let (remote, bytes) = (remote.clone(), segment.bytes.clone());
         let put = move || async move { remote.put_blob(bytes).await };
-        match ctx.client.transfers.log(&ctx.stop, put).await {
+        match ctx.client.transfers.run_log_transfer(&ctx.stop, put).await {
             Ok(Ok(digest)) => break digest,
             Ok(Err(error)) => back_off(key, &mut failures, &to_status(&error)).await,
             Err(error) => {
@@ -153,7 +153,7 @@ pub(super) async fn close(
 }
 
 /// Returns the offset up to which the worker's log or metrics are sealed.
-pub(super) async fn sealed_to(
+pub(super) async fn fetch_sealed_offset(
     ctx: &LogContext,
     key: &WorkerKey,
     channel: Channel,
@@ -181,7 +181,7 @@ async fn seal(
         let client = AgentClient::new(ctx.client.channels.unary());
         let response = retry::retry(RETRY_BACKOFF, || {
             let (mut client, request) = (client.clone(), request.clone());
-            async move { client.seal(retry::request(request, RPC_TIMEOUT)).await }
+            async move { client.seal(retry::request_with_timeout(request, RPC_TIMEOUT)).await }
         });
         let status = match response.await {
             Ok(response) => return Ok(response.into_inner().sealed_to),
@@ -224,7 +224,7 @@ mod tests {
     fn log_segment_reports_dropped_bytes() {
         let record = |offset, cut_bytes| {
             let data = Bytes::from_static(b"line\n");
-            SegmentRecord { offset, at_ms: 1, stderr: false, data, cut_bytes }
+            SegmentRecord { offset, at_ms: 1, stderr: false, data, dropped_bytes: cut_bytes }
         };
         let mut draft = SegmentBuilder::new(0);
         draft.push(&record(0, 7)).expect("a record");

@@ -67,7 +67,7 @@ impl DuplicateFilter {
             return PointVerdict::Keep;
         }
         // The directory ID is 0 for a writer that is not an event file.
-        match (old.writer.directory, new.writer.directory) {
+        match (old.writer.directory_id, new.writer.directory_id) {
             (first @ 1.., second @ 1..) if first != second => PointVerdict::SharedTag,
             _ => PointVerdict::Duplicate,
         }
@@ -93,7 +93,7 @@ impl DuplicateFilter {
     }
 
     /// Remembers a point of `$RUNYARD_METRICS`, which displaces any other of its name and step.
-    pub(super) fn reserve(&mut self, name: &str, step: i64) {
+    pub(super) fn remember_stage_point(&mut self, name: &str, step: i64) {
         let point = AcceptedPoint { writer: PointWriter::default(), at_ms: u64::MAX, bits: 0 };
         self.insert(self.key(name, step), point);
     }
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     fn writer(id: u32, directory: u32, started_ms: u64) -> PointWriter {
-        PointWriter { id, directory, started_ms }
+        PointWriter { id, directory_id: directory, started_ms }
     }
 
     fn verdicts<const N: usize>(points: [(PointWriter, i64, u64, f64); N]) -> [PointVerdict; N] {

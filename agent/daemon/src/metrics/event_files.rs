@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::discovery::{FoundEventFile, SearchLimits, find_event_files, unix_ms};
 use super::event_records::{BatchEnd, read_records};
 use super::event_scalars::{Event, metric_name};
-use super::notes::{MergeFault, MergeNotes, escape_for_message};
+use super::notes::{MergeFault, MergeWarnings, escape_for_message};
 use super::point::{MetricPoint, PointWriter};
 
 /// Maximum number of event files per worker.
@@ -43,7 +43,7 @@ pub(super) fn discover(
     files: &mut Vec<EventFile>,
     workspace: &RootDir,
     started_ms: u64,
-    notes: &mut MergeNotes,
+    notes: &mut MergeWarnings,
 ) {
     let limits =
         SearchLimits { since_ms: started_ms, entries_max: usize::MAX, files_max: FILES_MAX };
@@ -84,7 +84,7 @@ pub(super) struct EventFileRead<'a> {
     pub(super) started_ms: u64,
     /// Whether the stage has ended, so that an incomplete record stays incomplete.
     pub(super) is_final: bool,
-    pub(super) notes: &'a mut MergeNotes,
+    pub(super) notes: &'a mut MergeWarnings,
     pub(super) points: &'a mut Vec<MetricPoint>,
 }
 
@@ -109,7 +109,7 @@ impl EventFile {
             .workspace
             .open_file(&RelPath::parse(&self.path).map_err(io::Error::other)?)
         {
-            Err(FileError::Missing(..) | FileError::Link(..)) => return Ok(false),
+            Err(FileError::Missing(..) | FileError::ThroughSymlink(..)) => return Ok(false),
             other => other.map_err(io::Error::other)?,
         };
         let meta = file.metadata()?;
@@ -158,7 +158,7 @@ impl EventFile {
         let (directory, _) = split(&self.first_path);
         let writer = PointWriter {
             id: crc32c::crc32c(self.first_path.as_bytes()),
-            directory: crc32c::crc32c(directory.as_bytes()),
+            directory_id: crc32c::crc32c(directory.as_bytes()),
             started_ms: self.created_ms.unwrap_or(at_ms),
         };
         let step = event.step;
@@ -166,7 +166,7 @@ impl EventFile {
             let name = metric_name(directory, self.is_nested, tag);
             read.points.push(MetricPoint { name, step, at_ms, value, writer });
         };
-        event.scalars(add).ok()
+        event.for_each_scalar(add).ok()
     }
 
     fn report(&self, end: BatchEnd, damaged_at: Option<u64>, read: &mut EventFileRead<'_>) {

@@ -84,7 +84,10 @@ struct TensorDimension {
 
 impl Event {
     /// Calls `on_scalar` with the tag and value of each scalar.
-    pub(super) fn scalars(self, mut on_scalar: impl FnMut(&str, f64)) -> Result<(), DecodeError> {
+    pub(super) fn for_each_scalar(
+        self,
+        mut on_scalar: impl FnMut(&str, f64),
+    ) -> Result<(), DecodeError> {
         for value in self.summary.into_iter().flat_map(|summary| summary.values) {
             let value = SummaryValue::decode(value)?;
             if let Some(number) = value.scalar() {
@@ -233,7 +236,7 @@ mod tests {
         #[test]
         fn arbitrary_summary_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..60)) {
             let summary = Some(Summary { values: vec![bytes.into()] });
-            let _ = Event { summary, ..Event::default() }.scalars(|_, _| ());
+            let _ = Event { summary, ..Event::default() }.for_each_scalar(|_, _| ());
         }
 
         #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use runyard_evaluation::metrics::{GPU_PREFIX, Line, NAME_BYTES_MAX, NAMES_MAX, is_valid_name};
 use runyard_proto::agent::{RungRule, RungValues, WorkerReport};
 
-use super::notes::{MergeFault, MergeNotes, escape_for_message};
+use super::notes::{MergeFault, MergeWarnings, escape_for_message};
 use super::point::MetricPoint;
 use super::rungs::RungTracker;
 
@@ -34,7 +34,7 @@ struct LatestPoint {
 pub(crate) struct MergedSummary {
     pub(super) values: BTreeMap<String, f64>,
     pub(super) rungs: Option<RungValues>,
-    pub(super) notes: MergeNotes,
+    pub(super) notes: MergeWarnings,
     /// The length of the file of merged points.
     pub(crate) bytes: u64,
     /// The end of that file's last line that is not a GPU sample.
@@ -47,7 +47,7 @@ impl LatestPoints {
     }
 
     /// Returns whether points named `name` can be merged, and otherwise notes why not.
-    pub(super) fn admits(&self, name: &str, notes: &mut MergeNotes) -> bool {
+    pub(super) fn admits_name(&self, name: &str, notes: &mut MergeWarnings) -> bool {
         if self.by_name.contains_key(name) {
             return true;
         }
@@ -93,7 +93,7 @@ impl LatestPoints {
     /// Returns a summary with the last values and the rung values.
     pub(super) fn summary(&self) -> MergedSummary {
         let values = self.by_name.iter().map(|(name, latest)| (name.clone(), latest.point.value));
-        let rungs = self.rungs.as_ref().and_then(RungTracker::reached).cloned();
+        let rungs = self.rungs.as_ref().and_then(RungTracker::reached_values).cloned();
         MergedSummary { values: values.collect(), rungs, ..MergedSummary::default() }
     }
 }
@@ -124,7 +124,7 @@ impl MergedSummary {
 }
 
 /// Returns whether `name` can be added to `count` names of `bytes` bytes, and otherwise notes that.
-fn fits_name_limits(count: usize, bytes: usize, name: &str, notes: &mut MergeNotes) -> bool {
+fn fits_name_limits(count: usize, bytes: usize, name: &str, notes: &mut MergeWarnings) -> bool {
     let fits = count < NAMES_MAX && bytes + name.len() <= ALL_NAMES_BYTES_MAX;
     if !fits {
         notes.add(MergeFault::TooManyNames, || {

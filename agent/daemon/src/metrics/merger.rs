@@ -18,7 +18,7 @@ use super::duplicates::{DuplicateFilter, PointVerdict};
 use super::event_files::{self, EventFile, EventFileRead};
 use super::latest::{LatestPoints, MergedSummary};
 use super::mlflow_inbox::{INBOX_FILE, MlflowInboxReader};
-use super::notes::{MergeFault, MergeNotes, escape_for_message};
+use super::notes::{MergeFault, MergeWarnings, escape_for_message};
 use super::point::MetricPoint;
 use super::stage_file::read_metrics_chunk;
 use crate::state_dir::replace_file;
@@ -46,7 +46,7 @@ struct MergeProgress {
     metric_bytes: u64,
     inbox_offset: u64,
     event_files: Vec<EventFile>,
-    notes: MergeNotes,
+    notes: MergeWarnings,
 }
 
 /// Merges the sources of one worker.
@@ -203,7 +203,9 @@ impl MetricMerger {
         *offset += bytes.len() as u64;
         lines.push(&bytes, |line| {
             let Some(step) = line.step else { return };
-            line.values.iter().for_each(|(name, _)| self.duplicates.reserve(name, step));
+            line.values
+                .iter()
+                .for_each(|(name, _)| self.duplicates.remember_stage_point(name, step));
         });
         !bytes.is_empty()
     }
@@ -211,7 +213,7 @@ impl MetricMerger {
     fn merge(&mut self, points: &mut Vec<MetricPoint>, lines: &mut Vec<u8>) {
         let notes = &mut self.progress.notes;
         for point in points.drain(..) {
-            if !self.latest.admits(&point.name, notes) {
+            if !self.latest.admits_name(&point.name, notes) {
                 continue;
             }
             match self.duplicates.check(&point) {

@@ -100,6 +100,6 @@ impl MlflowInboxReader {
         }
         let id = crc32c::crc32c(record.run.as_bytes());
         let started_ms = *self.started_ms.entry(id).or_insert(record.at_ms);
-        PointWriter { id, directory: 0, started_ms }
+        PointWriter { id, directory_id: 0, started_ms }
     }
 }

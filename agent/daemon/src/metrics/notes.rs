@@ -20,9 +20,9 @@ pub(super) enum MergeFault {
 
 /// One message for each kind of fault that has occurred.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct MergeNotes(BTreeMap<MergeFault, String>);
+pub(super) struct MergeWarnings(BTreeMap<MergeFault, String>);
 
-impl MergeNotes {
+impl MergeWarnings {
     pub(super) fn add(&mut self, fault: MergeFault, message: impl FnOnce() -> String) {
         self.0.entry(fault).or_insert_with(message);
     }

@@ -8,7 +8,7 @@ use serde_json::Value;
 pub(super) struct PointWriter {
     pub(super) id: u32,
     /// Identifies the directory of an event file; 0 for any other writer.
-    pub(super) directory: u32,
+    pub(super) directory_id: u32,
     /// When the file or run was created, in Unix milliseconds; 0 if unknown.
     pub(super) started_ms: u64,
 }

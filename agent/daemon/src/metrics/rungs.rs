@@ -38,7 +38,7 @@ impl RungTracker {
     }
 
     /// Returns the values at the rungs, once the trial has reached one.
-    pub(super) fn reached(&self) -> Option<&RungValues> {
+    pub(super) fn reached_values(&self) -> Option<&RungValues> {
         Some(&self.reached).filter(|reached| !reached.values.is_empty())
     }
 }
@@ -58,7 +58,7 @@ mod tests {
             let values = vec![((*name).to_owned(), *value)];
             rungs.add_line(&Line { step: *step, values, ..Line::default() });
         }
-        rungs.reached().map(|it| it.values.clone().into_iter().collect()).unwrap_or_default()
+        rungs.reached_values().map(|it| it.values.clone().into_iter().collect()).unwrap_or_default()
     }
 
     #[test]

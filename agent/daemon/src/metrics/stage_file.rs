@@ -18,11 +18,12 @@ pub(crate) const SERIES_BYTES_MAX: u64 = 256 << 20;
 /// Reads up to 1 MiB of `$RUNYARD_METRICS` in the workspace `root`, at offset `from`. The stage
 /// controls the file, so it may be missing or not a regular file.
 pub(crate) fn read_metrics_chunk(root: &Path, from: u64) -> Result<Vec<u8>, WorkerFailure> {
-    let mut file = open_stage_file(root, "run/metrics.jsonl").map_err(WorkerFailure::failure)?;
+    let mut file =
+        open_stage_file(root, "run/metrics.jsonl").map_err(WorkerFailure::user_failure)?;
     let mut bytes = Vec::new();
     let read =
         file.seek(SeekFrom::Start(from)).and_then(|_| file.take(1 << 20).read_to_end(&mut bytes));
-    read.map(|_| bytes).map_err(|error| WorkerFailure::error(error.to_string()))
+    read.map(|_| bytes).map_err(|error| WorkerFailure::system_error(error.to_string()))
 }
 
 /// Tracks the latest value of each metric, from input that may be split mid-line.
@@ -51,7 +52,7 @@ impl MetricsTracker {
 
     /// Returns the values at the rungs, once one is reached.
     pub(crate) fn rungs(&self) -> Option<&RungValues> {
-        self.latest.rungs.as_ref()?.reached()
+        self.latest.rungs.as_ref()?.reached_values()
     }
 
     /// Parses the next bytes of the file.

@@ -46,7 +46,7 @@ impl RequestBody {
     }
 
     /// Reads until the end, or until there are more than `limit` bytes.
-    pub(super) async fn read_start(&mut self, limit: usize) -> Result<Bytes, EndpointError> {
+    pub(super) async fn read_prefix(&mut self, limit: usize) -> Result<Bytes, EndpointError> {
         let mut bytes = Vec::new();
         while bytes.len() <= limit
             && let Some(chunk) = self.next().await?

@@ -51,7 +51,7 @@ pub(super) async fn call(
     head: &TrackRequestHead,
     body: &mut RequestBody,
 ) -> Result<CompletedCall, EndpointError> {
-    let request = body.read_start(CALL_BYTES_MAX).await?;
+    let request = body.read_prefix(CALL_BYTES_MAX).await?;
     if !body.has_ended() {
         return Err(EndpointError::BadRequest(format!(
             "the request is larger than {} MiB; log large data as an artifact",
@@ -60,7 +60,8 @@ pub(super) async fn call(
     }
 
     let result = retry::retry(RETRY_BACKOFF, || async {
-        let (head, mut rest) = open(ctx.client.channels.tracking(), head, &request, None).await?;
+        let (head, mut rest) =
+            open(ctx.client.channels.mlflow_tracking(), head, &request, None).await?;
         let mut response = Vec::new();
         while let Some(chunk) = next_chunk(&mut rest).await? {
             response.extend_from_slice(&chunk);
@@ -79,8 +80,8 @@ pub(super) async fn transfer_artifact(
     body: &mut RequestBody,
     permits: [Option<OwnedSemaphorePermit>; 2],
 ) -> Result<Response, EndpointError> {
-    let prefix = body.read_start(CHUNK_BYTES).await?;
-    let channel = || ctx.client.channels.artifacts();
+    let prefix = body.read_prefix(CHUNK_BYTES).await?;
+    let channel = || ctx.client.channels.mlflow_artifacts();
     let (head, rest) = if body.has_ended() {
         retry::retry(RETRY_BACKOFF, || open(channel(), head, &prefix, None)).await?
     } else {

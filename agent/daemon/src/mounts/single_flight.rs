@@ -109,7 +109,7 @@ impl ScanQueues {
 
     /// Returns the result channel for the next scan of `mount`. If none was requested, removes the
     /// queue and returns `None`.
-    pub(super) fn next(&self, mount: &ScanTarget) -> Option<ScanResultSender> {
+    pub(super) fn start_next_scan(&self, mount: &ScanTarget) -> Option<ScanResultSender> {
         self.with_queues(|queues| {
             let queue = queues.get_mut(mount)?;
             let next = queue.next.take();
@@ -149,10 +149,10 @@ mod tests {
         let read = ScanTarget { hashes_content: true, ..data.clone() };
         assert!(queues.join(&read).expect("a place").1.is_some());
 
-        let next = queues.next(&data).expect("two wait");
+        let next = queues.start_next_scan(&data).expect("two wait");
         assert!(second.has_started() && third.has_started());
         assert_eq!(next.receiver_count(), 2);
-        assert!(queues.next(&data).is_none());
+        assert!(queues.start_next_scan(&data).is_none());
         assert!(queues.join(&data).expect("a place").1.is_some(), "the line was over");
     }
 
@@ -164,7 +164,7 @@ mod tests {
         }
         assert!(queues.join(&mount("/data")).is_none());
         assert!(queues.join(&mount("/dead/0")).is_some(), "it is no further one");
-        queues.next(&mount("/dead/1"));
+        queues.start_next_scan(&mount("/dead/1"));
         assert!(queues.join(&mount("/data")).is_some());
     }
 }

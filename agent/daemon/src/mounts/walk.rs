@@ -49,7 +49,7 @@ pub(crate) struct MountFingerprint {
     pub(crate) digest: Digest,
     /// Whether the whole tree is on network file systems, so that other hosts see the same
     /// contents.
-    pub(crate) shared: bool,
+    pub(crate) is_on_network_fs: bool,
 }
 
 /// Progress counters of a walk.
@@ -129,7 +129,7 @@ pub(super) fn fingerprint(
     }
 
     let digest = Digest::from_bytes(*walk.hash.finalize().as_bytes());
-    Ok(MountFingerprint { digest, shared: walk.shared })
+    Ok(MountFingerprint { digest, is_on_network_fs: walk.shared })
 }
 
 struct MountWalker<'a> {

@@ -22,7 +22,7 @@ pub(crate) fn cuda_mismatch(
     let Some(required) = required_cuda(environment) else { return Ok(None) };
 
     let polled = devices.wait_for_first_poll(FIRST_POLL_TIMEOUT);
-    polled.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+    polled.map_err(|error| WorkerFailure::system_error_from(&error))?;
     let mut assigned =
         devices.inventory().into_iter().filter(|device| spec.devices.contains(&device.uuid));
     Ok(assigned

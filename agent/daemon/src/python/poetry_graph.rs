@@ -81,7 +81,7 @@ pub(super) fn markers_from_graph<'p>(
     let with_marker = |((name, _), conditions): (GraphNode, Vec<Condition>)| {
         let markers =
             conditions.into_iter().map(|condition| join(condition.into_iter().collect(), " and "));
-        Some((*by_name.get(&name)?.first()?, any_of(markers.collect())?))
+        Some((*by_name.get(&name)?.first()?, any_of_markers(markers.collect())?))
     };
     Ok(selected.filter_map(with_marker).collect())
 }
@@ -98,7 +98,7 @@ fn follow(
     condition: &Condition,
 ) -> Result<Vec<(GraphNode, Condition)>, String> {
     let text = |key: &str| entry.get(key).and_then(Value::as_str);
-    let Some(marker) = with_extra(text("markers").unwrap_or_default(), extra) else {
+    let Some(marker) = evaluate_extra_terms(text("markers").unwrap_or_default(), extra) else {
         return Ok(Vec::new());
     };
 
@@ -121,7 +121,7 @@ fn follow(
 
 /// Returns a marker that holds if any of `markers` does, or `None` if there are none. An empty
 /// marker always holds.
-pub(super) fn any_of(markers: BTreeSet<String>) -> Option<String> {
+pub(super) fn any_of_markers(markers: BTreeSet<String>) -> Option<String> {
     if markers.contains("") {
         return Some(String::new());
     }
@@ -137,7 +137,7 @@ fn join(markers: Vec<String>, operator: &str) -> String {
 
 /// Evaluates the `extra == "NAME"` terms of a marker, which installers do not accept in a list.
 /// Returns `None` if the marker is then plainly false.
-pub(super) fn with_extra(marker: &str, extra: Option<&str>) -> Option<String> {
+pub(super) fn evaluate_extra_terms(marker: &str, extra: Option<&str>) -> Option<String> {
     let evaluate = |rest: &str| {
         let (operator, value) = rest.split_once(['"', '\''])?;
         let (value, after) = value.split_once(['"', '\''])?;
@@ -180,7 +180,7 @@ fn python_marker(range: &str) -> Option<String> {
     };
 
     let alternatives = range.split('|').filter(|text| !text.is_empty()).map(alternative);
-    any_of(alternatives.collect::<Option<_>>()?)
+    any_of_markers(alternatives.collect::<Option<_>>()?)
 }
 
 fn python_term(operator: &str, version: &str) -> Option<String> {
@@ -226,9 +226,12 @@ mod tests {
 
     #[test]
     fn extra_terms_are_evaluated() {
-        assert_eq!(with_extra("extra == \"a\"", None), None);
-        assert_eq!(with_extra("extra=='My_extra'", Some("my-extra")).as_deref(), Some(""));
-        let mixed = with_extra("os_name == \"extra\" or extra != \"a\"", None);
+        assert_eq!(evaluate_extra_terms("extra == \"a\"", None), None);
+        assert_eq!(
+            evaluate_extra_terms("extra=='My_extra'", Some("my-extra")).as_deref(),
+            Some("")
+        );
+        let mixed = evaluate_extra_terms("os_name == \"extra\" or extra != \"a\"", None);
         assert_eq!(mixed, Some(format!("os_name == \"extra\" or {TRUE}")));
     }
 }

@@ -8,7 +8,7 @@ use runyard_runtime::environment::{
 };
 use toml::{Table, Value};
 
-use super::poetry_graph::{any_of, markers_from_graph, with_extra};
+use super::poetry_graph::{any_of_markers, evaluate_extra_terms, markers_from_graph};
 use super::requirement_lines::{folder_of, resolve_path};
 use super::requirements::{Requirements, RequirementsReader};
 use super::snapshot_reader::{items, lookup, strings, text_of};
@@ -40,12 +40,14 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
         }
     };
 
-    reader.add_source(folder)?;
+    reader.add_source_dir(folder)?;
     for (package, marker) in selected {
         let source = package.get("source").and_then(Value::as_table);
         match source.filter(|source| text_of(source, "type") == Some("directory")) {
-            Some(source) => reader
-                .add_source(&resolve_path(folder, text_of(source, "url").unwrap_or_default())?)?,
+            Some(source) => reader.add_source_dir(&resolve_path(
+                folder,
+                text_of(source, "url").unwrap_or_default(),
+            )?)?,
             None => reader.collected.spec.locked.push(locked_package(&lock, package, &marker)?),
         }
     }
@@ -116,9 +118,9 @@ fn recorded_marker(package: &Table, project: &Table) -> Option<String> {
         let marker =
             markers.and_then(|value| value.as_str().or_else(|| value.get(group)?.as_str()));
         let selected_extra = None;
-        with_extra(marker.unwrap_or_default(), selected_extra)
+        evaluate_extra_terms(marker.unwrap_or_default(), selected_extra)
     };
-    any_of(groups.filter_map(marker_of_group).collect())
+    any_of_markers(groups.filter_map(marker_of_group).collect())
 }
 
 fn locked_package(lock: &Table, package: &Table, marker: &str) -> Result<LockedPackage, String> {

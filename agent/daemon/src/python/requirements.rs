@@ -28,7 +28,7 @@ pub(crate) struct Requirements {
     /// The environment, as far as the files describe it.
     pub(crate) spec: EnvironmentSpec,
     /// Directories that contain packages, relative to the snapshot. `.` is its root.
-    pub(crate) sources: Vec<String>,
+    pub(crate) source_dirs: Vec<String>,
     /// The variables that a conda environment file sets.
     pub(crate) variables: BTreeMap<String, String>,
     /// Describes what the files ask for but `spec` lacks, so that other packages may be installed.
@@ -191,26 +191,26 @@ impl<'a> RequirementsReader<'a> {
         if self.is_new(RequirementsKind::Requirements, format!("{folder}/{extras:?}"))? {
             self.add_dependencies(folder, extras)?;
         }
-        self.add_source(folder)
+        self.add_source_dir(folder)
     }
 
     /// Makes the packages of the project in `folder` importable.
-    pub(super) fn add_source(&mut self, folder: &str) -> Result<(), String> {
+    pub(super) fn add_source_dir(&mut self, folder: &str) -> Result<(), String> {
         let source = resolve_path(folder, "src")?;
-        let source = if self.files.work.join(&source).is_dir() {
+        let source = if self.files.root.join(&source).is_dir() {
             source
         } else {
             resolve_path(folder, ".")?
         };
-        if !self.collected.sources.contains(&source) {
-            self.collected.sources.push(source);
+        if !self.collected.source_dirs.contains(&source) {
+            self.collected.source_dirs.push(source);
         }
         Ok(())
     }
 
     fn add_dependencies(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
         let file = resolve_path(folder, "pyproject.toml")?;
-        let has_file = |name: &str| self.files.work.join(folder).join(name).exists();
+        let has_file = |name: &str| self.files.root.join(folder).join(name).exists();
         if has_file("pyproject.toml") {
             let text = self.files.text(&file)?;
             let project = Project::parse(&text).map_err(|reason| format!("`{file}`: {reason}"))?;

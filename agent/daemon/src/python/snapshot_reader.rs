@@ -14,21 +14,21 @@ const BYTES_MAX: u64 = 16 << 20;
 
 /// Reads files of a snapshot, up to a total size. An error is a message that names the file.
 pub(super) struct SnapshotReader<'a> {
-    pub(super) work: &'a Path,
+    pub(super) root: &'a Path,
     bytes_left: u64,
 }
 
 impl<'a> SnapshotReader<'a> {
     pub(super) fn new(work: &'a Path) -> Self {
-        Self { work, bytes_left: BYTES_MAX }
+        Self { root: work, bytes_left: BYTES_MAX }
     }
 
     pub(super) fn has(&self, path: &str) -> bool {
-        self.work.join(path).exists()
+        self.root.join(path).exists()
     }
 
     pub(super) fn text(&mut self, path: &str) -> Result<String, String> {
-        let bytes = stage_files::read(self.work, path, self.bytes_left)
+        let bytes = stage_files::read(self.root, path, self.bytes_left)
             .map_err(|reason| format!("`{path}`: {reason}"))?;
         self.bytes_left -= bytes.len() as u64;
         decode(&bytes).ok_or_else(|| format!("`{path}` is not UTF-8; save it in that encoding"))
@@ -43,13 +43,13 @@ impl<'a> SnapshotReader<'a> {
     }
 
     /// Returns the directories that a glob such as `libs/*` matches below `base`.
-    pub(super) fn folders(&self, base: &str, glob: &str) -> Vec<String> {
+    pub(super) fn matching_folders(&self, base: &str, glob: &str) -> Vec<String> {
         let mut matched = vec![base.to_owned()];
         for part in glob.split('/').filter(|part| !matches!(*part, "" | ".")) {
             let pattern = PathPatterns::lenient(PatternDialect::Plain, &[part]);
             let children = |folder: &String| -> Vec<String> {
                 let entries =
-                    std::fs::read_dir(self.work.join(folder)).into_iter().flatten().flatten();
+                    std::fs::read_dir(self.root.join(folder)).into_iter().flatten().flatten();
                 let folders =
                     entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
                 let names = folders.filter_map(|entry| entry.file_name().into_string().ok());

@@ -25,7 +25,7 @@ fn requirements_includes_resolve_relative_to_their_file_and_only_once() {
     let read = read(code.path(), "requirements/dev.txt").expect("read");
     assert_eq!(read.spec.requirements, "numpy>=2   --hash=sha256:00\npytest\n");
     assert_eq!(read.spec.constraints, "numpy==2.1\n");
-    assert_eq!(read.sources, [""; 0]);
+    assert_eq!(read.source_dirs, [""; 0]);
 }
 
 #[test]
@@ -42,11 +42,11 @@ fn local_project_requirement_adds_dependencies_and_source_directory() {
     ]);
     let found = read(code.path(), "requirements.txt").expect("read");
     assert_eq!(found.spec.requirements, "numpy\nruff\nseaborn\ngit+https://host/x#egg=x\n");
-    assert_eq!(found.sources, ["src", "libs/tools"]);
+    assert_eq!(found.source_dirs, ["src", "libs/tools"]);
 
     let project = read(code.path(), "pyproject.toml").expect("read");
     assert_eq!(
-        (project.spec.requirements.as_str(), &project.sources[..]),
+        (project.spec.requirements.as_str(), &project.source_dirs[..]),
         ("numpy\n", &["src".into()][..])
     );
 }
@@ -63,7 +63,7 @@ fn local_projects_in_lock_file_add_only_source_directories() {
     let exported = "-e .\n-e ./libs/y\nsix==1.17.0 \\\n    --hash=sha256:00\n";
     let found = uv_lock::read(code.path(), "app/uv.lock", exported).expect("read");
     assert_eq!(locked(&found), ["six==1.17.0     --hash=sha256:00 from "]);
-    assert_eq!(found.sources, ["app/src", "app/libs/y"]);
+    assert_eq!(found.source_dirs, ["app/src", "app/libs/y"]);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn dynamic_setuptools_dependencies_are_read_from_file() {
     ]);
     let found = read(code.path(), "lib/pyproject.toml").expect("read");
     assert_eq!(
-        (found.spec.requirements.as_str(), &found.sources[..]),
+        (found.spec.requirements.as_str(), &found.source_dirs[..]),
         ("pandas\n", &["lib".into()][..])
     );
     let why = read(code.path(), "other/pyproject.toml").expect_err("refused");
@@ -151,14 +151,14 @@ fn uv_sources_are_kept_for_the_selected_extras_and_pinned() {
     let mut found = from_text(code.path(), "-e .[gpu]").expect("read");
     let git_commits =
         [("https://host/apex@main".to_owned(), "c0ffee".to_owned())].into_iter().collect();
-    apply_stage(
+    apply_stage_settings(
         &mut found.spec,
         &Python { git_commits, ..Python::default() },
         &WorkerSpec::default(),
     );
     let expected = "six\nrich\napex[a] @ git+https://host/apex@c0ffee ; os_name == 'posix'\n";
     assert_eq!(found.spec.requirements, expected);
-    assert_eq!(found.sources, ["libs/t", "."]);
+    assert_eq!(found.source_dirs, ["libs/t", "."]);
     assert_eq!(found.spec.no_build_isolation, ["apex"]);
     let uv = found.spec.uv.expect("uv's sources");
     assert_eq!(uv.requirements, ["torch"]);
@@ -266,7 +266,7 @@ fn poetry_locks_of_all_versions_select_the_same_packages() {
             "torch==2+cu126 --hash=sha256:00 from pt",
         ];
         assert_eq!(locked(&found), expected, "{version}");
-        assert_eq!(found.sources, ["."]);
+        assert_eq!(found.source_dirs, ["."]);
     }
 }
 

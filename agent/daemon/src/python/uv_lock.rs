@@ -26,7 +26,7 @@ pub(super) fn read(work: &Path, path: &str, exported: &str) -> Result<Requiremen
         let editable = option_value(&line, "-e", "--editable");
         if let Some((directory, _)) = local_project(editable.unwrap_or(&line), editable.is_some()) {
             // The lock already pins the project's dependencies.
-            reader.add_source(&resolve_path(folder, directory)?)?;
+            reader.add_source_dir(&resolve_path(folder, directory)?)?;
             continue;
         }
 

@@ -46,7 +46,7 @@ impl UvSettings {
             if let Some(workspace) = workspace {
                 let folders = |key: &str| -> Vec<String> {
                     strings(workspace.get(key))
-                        .flat_map(|glob| files.folders(current_dir, glob))
+                        .flat_map(|glob| files.matching_folders(current_dir, glob))
                         .collect()
                 };
                 let (mut members, excluded) = (folders("members"), folders("exclude"));

@@ -20,7 +20,7 @@ pub(super) struct LogSearch {
 impl LogSearch {
     /// Starts after the notices that the shim writes first, which are not the replica's output.
     pub(super) fn open(worker: &WorkerDir) -> Result<Self, String> {
-        let notices = worker.spec().map_err(|error| error_chain(&error))?.notices;
+        let notices = worker.spec().map_err(|error| error_chain(&error))?.log_notices;
         let start: usize = notices.iter().map(|line| "runyard: \n".len() + line.len()).sum();
         Ok(Self {
             reader: SpoolReader::open(worker.path().join("spool")).read_from(start as u64),

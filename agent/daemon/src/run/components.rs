@@ -82,7 +82,7 @@ impl Components {
             registry: self.registry.clone(),
             client: self.client.clone(),
             tasks: self.tasks.clone(),
-            requests: Arc::new(Semaphore::new(mlflow::REQUESTS_MAX)),
+            request_permits: Arc::new(Semaphore::new(mlflow::REQUESTS_MAX)),
         })
     }
 

@@ -39,18 +39,18 @@ impl HostServices {
         // background.
         let containers = ContainerManager::start_probe();
         let mut devices = runyard_devices::DevicesConfig::from_environment(config.node.as_str());
-        devices.simulated = config.simulated_devices;
-        devices.records = Some(paths.devices());
-        if let Some(exe) = &config.exe {
-            devices.exe.clone_from(exe);
+        devices.simulated_count = config.simulated_devices;
+        devices.health_records_file = Some(paths.devices_file());
+        if let Some(exe) = &config.shim_exe {
+            devices.helper_binary.clone_from(exe);
         }
         let devices = DeviceManager::start(&devices)?;
 
-        let launcher = match &config.exe {
+        let launcher = match &config.shim_exe {
             Some(exe) => Launcher::new(exe)?,
             None => Launcher::from_this_binary()?,
         };
-        if let Some(cgroup) = &cgroups.shims
+        if let Some(cgroup) = &cgroups.shim_cgroup
             && let Err(error) = launcher.set_shim_cgroup(cgroup)
         {
             tracing::warn!(%error, cgroup = %cgroup.display(), "failed to set shim cgroup; shims remain in the agent's cgroup");
@@ -62,7 +62,7 @@ impl HostServices {
         let isolation = Isolation::probe_with(&launcher, &probe_dir, cgroups)?;
 
         let users = &config.stage_users;
-        if users.has_accounts() {
+        if users.has_separate_users() {
             grant_stage_user_access(paths, users)
                 .map_err(AgentError::io("grant stage users access to", &paths.root))?;
         }
@@ -73,14 +73,14 @@ impl HostServices {
                 return Err(AgentError::StageUser { user: account.name.clone(), reason, path });
             }
         }
-        if isolation.root && users.default_user.is_none() {
+        if isolation.agent_is_root && users.default_user.is_none() {
             tracing::warn!(
                 "stages run as root; use --stage-user NAME to run them as a separate user"
             );
         }
         let _ = fs_err::remove_dir_all(&probe_dir);
-        if !isolation.missing.is_empty() {
-            tracing::info!(missing = isolation.missing.join("; "), "isolation");
+        if !isolation.missing_features.is_empty() {
+            tracing::info!(missing = isolation.missing_features.join("; "), "isolation");
         }
 
         let (shim_dirs, worker_dirs) = (paths.shim_dirs(), paths.worker_dirs());
@@ -89,7 +89,7 @@ impl HostServices {
                 launcher,
                 shim_pool: WorkerDirPool::open(&shim_dirs)
                     .map_err(AgentError::io("read directory", &shim_dirs))?,
-                workspace_pool: WorkspacePool::open(&worker_dirs, users.has_accounts())
+                workspace_pool: WorkspacePool::open(&worker_dirs, users.has_separate_users())
                     .map_err(AgentError::io("read directory", &worker_dirs))?,
                 isolation,
             },

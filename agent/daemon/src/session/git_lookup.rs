@@ -36,7 +36,7 @@ pub(super) async fn handle(
     let pair = |secret: Secret| (secret.name, String::from_utf8_lossy(&secret.value).into_owned());
     let query = GitRefQuery {
         url: url.to_owned(),
-        name: name.to_owned(),
+        ref_name: name.to_owned(),
         secrets: lookup.secrets.into_iter().map(pair).collect(),
         user,
         // The requirement may come from a fork's pull request.

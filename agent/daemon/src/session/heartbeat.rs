@@ -139,8 +139,9 @@ async fn send(
     };
     let mut client = AgentClient::new(config.channel);
     let sent_ms = wall_ms();
-    let response =
-        client.heartbeat(retry::request(request, config.interval.max(RPC_TIMEOUT_MIN))).await;
+    let response = client
+        .heartbeat(retry::request_with_timeout(request, config.interval.max(RPC_TIMEOUT_MIN)))
+        .await;
 
     if let Ok(response) = &response {
         *ahead_ms = estimate_skew(*ahead_ms, sent_ms, response.get_ref().now_ms, wall_ms());

@@ -63,9 +63,9 @@ impl StaticInventory {
             gateway: gateway.unwrap_or_default(),
             gateway_url: config.gateway_url.as_ref().map(ToString::to_string).unwrap_or_default(),
             platform: self.platform.clone(),
-            containers: ctx.containers.name(),
+            containers: ctx.containers.engine_name(),
             mounts: config.mounts.iter().map(|path| path.display().to_string()).collect(),
-            until_ms: config.until_ms,
+            until_ms: config.available_until_ms,
             taints: config.taints.iter().map(ToString::to_string).collect(),
             interfaces: interfaces()
                 .into_iter()
@@ -79,9 +79,9 @@ fn describe_isolation(ctx: &SessionContext) -> String {
     let isolation = &ctx.host.isolation;
     let mut text = format!("process: {}", isolation.cleanup_guarantee());
 
-    let mut missing = isolation.missing.clone();
+    let mut missing = isolation.missing_features.clone();
     if ctx.config.stage_users.default_user.is_none() {
-        let risk = if isolation.root {
+        let risk = if isolation.agent_is_root {
             "stages run as root and can read this agent's key and undo their isolation (use `agent \
              --stage-user NAME`)"
         } else {

@@ -29,7 +29,7 @@ pub(crate) async fn load_or_join(
     paths: &AgentPaths,
     persisted: &mut PersistedAgentState,
 ) -> Result<JoinedIdentity, AgentError> {
-    let path = paths.identity();
+    let path = paths.identity_file();
     if path.exists() {
         let identity = AgentIdentity::load(&path)?;
         record_ca_pins(persisted, &identity);
@@ -71,7 +71,11 @@ fn check_identity(
             configured: config.node.to_string(),
         });
     }
-    if config.join.as_ref().is_some_and(|token| !persisted.pins.contains(&token.pin.to_string())) {
+    if config
+        .join_token
+        .as_ref()
+        .is_some_and(|token| !persisted.pins.contains(&token.pin.to_string()))
+    {
         return Err(AgentError::OtherCluster(paths.root.clone()));
     }
     Ok(())
@@ -92,12 +96,12 @@ async fn join(
     paths: &AgentPaths,
     persisted: &mut PersistedAgentState,
 ) -> Result<AgentIdentity, AgentError> {
-    let token = config.join.as_ref().ok_or(AgentError::NotJoined)?;
+    let token = config.join_token.as_ref().ok_or(AgentError::NotJoined)?;
     // This handshake verifies the pin and the next one verifies the CA, so the token is sent only
     // to the right cluster.
     let ca = fetch_ca(&config.addresses, token.pin).await?;
     let channel =
-        ClusterTarget::user(&config.addresses, TrustAnchor::Ca(ca.clone()))?.connect().await?;
+        ClusterTarget::for_user(&config.addresses, TrustAnchor::Ca(ca.clone()))?.connect().await?;
 
     // Persist the key, so that the token can be reused even if the response is lost and the agent
     // crashes.
@@ -114,20 +118,20 @@ async fn join(
     // response is lost.
     let response = retry::retry(Backoff::default(), || {
         let (mut enrol, request) = (EnrolClient::new(channel.clone()), request.clone());
-        async move { enrol.join(retry::request(request, JOIN_TIMEOUT)).await }
+        async move { enrol.join(retry::request_with_timeout(request, JOIN_TIMEOUT)).await }
     })
     .await;
     let response = response.map_err(|status| join_error(&status))?;
     let response = response.into_inner();
 
     if response.ca_der.as_ref() != ca.as_ref() {
-        return Err(AgentError::Refused(
+        return Err(AgentError::JoinRefused(
             "the CA in the response differs from the one the coordinator presented".into(),
         ));
     }
     let returned_name = NodeName::new(&response.node).ok();
     if returned_name.as_ref() != Some(&config.node) {
-        return Err(AgentError::Refused(format!(
+        return Err(AgentError::JoinRefused(format!(
             "the coordinator returned a different node name, `{}`",
             response.node
         )));
@@ -143,7 +147,7 @@ fn join_error(status: &Status) -> AgentError {
     let reason = status.message().to_owned();
     match status.code() {
         Code::AlreadyExists => AgentError::NameTaken(reason),
-        _ => AgentError::Refused(reason),
+        _ => AgentError::JoinRefused(reason),
     }
 }
 
@@ -162,7 +166,7 @@ mod tests {
         let taken = join_error(&Status::already_exists("there is a node `gpu-7` already"));
         assert!(matches!(taken, AgentError::NameTaken(_)), "{taken:?}");
         let over = join_error(&Status::permission_denied("the join token was used"));
-        assert!(matches!(over, AgentError::Refused(_)), "{over:?}");
+        assert!(matches!(over, AgentError::JoinRefused(_)), "{over:?}");
     }
 
     #[test]
@@ -184,7 +188,7 @@ mod tests {
         record_ca_pins(&mut memory, &identity);
         let mut config = AgentConfig::new(folder.path().into(), Vec::new(), node);
         for (ca, is_known) in [(&old, true), (&new, true), (&other, false)] {
-            config.join = Some(JoinToken::generate(ca.pin()));
+            config.join_token = Some(JoinToken::generate(ca.pin()));
             let checked = check_identity(&config, &dir.paths, &memory, &identity);
             assert_eq!(checked.is_ok(), is_known, "{checked:?}");
         }

@@ -150,7 +150,7 @@ pub(super) fn renew_now(ctx: &Arc<RenewalContext>, tasks: &TaskSpawner, target: 
 
 /// Loads the identity from disk, as a restart would.
 async fn load_identity(ctx: &RenewalContext) -> Option<AgentIdentity> {
-    let path = ctx.paths.identity();
+    let path = ctx.paths.identity_file();
     let loaded = blocking(move || AgentIdentity::load(&path)).await.ok()?;
     loaded
         .inspect_err(|error| {
@@ -167,9 +167,11 @@ async fn renew_once(
 ) -> Result<AgentIdentity, RenewalError> {
     let unusable = |error: IdentityError| RenewalError::Refused(error_chain(&error));
     let csr_der = identity.signing_request().map_err(unusable)?.into();
-    let request = retry::request(RenewRequest { csr_der }, RPC_TIMEOUT);
-    let response =
-        AgentClient::new(target.lazy()).renew(request).await.map_err(classify_renewal_error)?;
+    let request = retry::request_with_timeout(RenewRequest { csr_der }, RPC_TIMEOUT);
+    let response = AgentClient::new(target.lazy_channel())
+        .renew(request)
+        .await
+        .map_err(classify_renewal_error)?;
     let response = response.into_inner();
 
     let certificate = response.certificate_der.to_vec().into();
@@ -183,14 +185,14 @@ async fn renew_once(
     // A certificate issued while a clock was ahead expires too late, so its replacement may expire
     // earlier.
     let may_expire_earlier =
-        is_not_yet_valid(old) || renewed.authorities() != identity.authorities();
+        is_not_yet_valid(old) || renewed.trusted_cas() != identity.trusted_cas();
     if new.not_after_ms <= old.not_after_ms && !may_expire_earlier {
         return Err(RenewalError::Refused(
             "the new certificate expires no later than the current one; check the coordinator's clock".into(),
         ));
     }
 
-    let (to_save, path) = (renewed.clone(), ctx.paths.identity());
+    let (to_save, path) = (renewed.clone(), ctx.paths.identity_file());
     let saved = blocking(move || to_save.save(&path)).await;
     match saved {
         Ok(saved) => saved.map_err(RenewalError::NotSaved)?,
@@ -203,7 +205,7 @@ async fn renew_once(
     target
         .replace_identity(&renewed)
         .map_err(|error| RenewalError::Refused(error_chain(&error)))?;
-    ctx.client.channels.renew(target);
+    ctx.client.channels.reopen_after_renewal(target);
     tracing::info!(node = %renewed.node(), hours = hours_left(new), "certificate renewed");
     Ok(renewed)
 }

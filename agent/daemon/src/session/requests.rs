@@ -50,7 +50,7 @@ impl RequestHandlers {
     }
 
     /// Runs the host diagnostics, or a node-to-node probe.
-    pub(super) fn check(&self, request: CheckRequest) {
+    pub(super) fn run_diagnostics(&self, request: CheckRequest) {
         let ctx = self.diagnostics.clone();
         let is_probe = request.way.is_some();
         let work = async move { diagnostics::handle_check_request(&ctx, request).await };
@@ -71,7 +71,7 @@ impl RequestHandlers {
     }
 
     /// Finds the digest of a mount or of an image, or the commit of a git requirement.
-    pub(super) fn survey(&self, mut request: SurveyRequest) {
+    pub(super) fn resolve_digest_or_commit(&self, mut request: SurveyRequest) {
         let client = self.client.clone();
         if let Some(lookup) = request.git.take() {
             let users = &self.stage_users;
@@ -112,7 +112,7 @@ impl RequestHandlers {
     }
 
     /// Renews the agent's certificate ahead of schedule.
-    pub(super) fn renew(&self, target: &ClusterTarget) {
+    pub(super) fn renew_certificate(&self, target: &ClusterTarget) {
         renewal::renew_now(&self.renewal, &self.tasks, target);
     }
 }

@@ -30,13 +30,13 @@ fn parse_route(route: &wire::Route) -> Result<Route, String> {
         project: project.clone(),
         deployment,
         // Revisions up to `latch` were rolled back; `serving` is the one to roll back to.
-        latch: route.latch,
-        serving: route.serving,
-        drain_ms: route.drain_ms,
+        rolled_back_through: route.latch,
+        fallback_revision: route.serving,
+        drain_timeout_ms: route.drain_ms,
         requires_key: route.requires_key,
         keys: route.keys.iter().filter_map(parse_key).collect(),
         hosts: route.hosts.clone(),
-        gateways: route.gateways,
+        gateway_count: route.gateways,
     })
 }
 
@@ -69,7 +69,7 @@ fn parse_revision(
         number: message.number,
         weight_permille: message.weight_permille,
         replicas: replicas.collect::<Result<_, String>>()?,
-        ready: ReadinessProbe {
+        readiness_probe: ReadinessProbe {
             path: message.ready_path.clone(),
             timeout_ms: message.ready_within_ms,
             warm_up: message.warm_up.to_vec(),
@@ -83,8 +83,8 @@ fn parse_revision(
         grpc: message.grpc,
         autoscaled: message.autoscaled,
         // Whether the revision is past its start, and whether its rollout is still in progress.
-        started: message.started,
-        on_trial: message.on_trial,
+        is_past_startup: message.started,
+        is_rolling_out: message.on_trial,
         watch_epoch: message.watch_epoch,
         traffic: parse_settings(&message.traffic_json)?,
         watch: parse_settings(&message.watch_json)?,
@@ -105,10 +105,10 @@ pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionR
         errors: report.errors,
         e_value: report.e_value,
         rolled_back: report.rolled_back,
-        reason: report.reason,
+        reason: report.rollback_reason,
         failed: report.failed,
         // The requests that failed before the rollback.
-        affected: report.affected,
+        affected: report.affected_requests,
         concurrency: report.concurrency,
         rejected: report.rejected,
         alarm: report.alarm,

@@ -194,13 +194,15 @@ impl CoordinatorSession {
                 Some(to_agent::Message::Welcome(welcome)) => self.on_welcome(&welcome, channel),
                 Some(to_agent::Message::Desired(set)) => self.apply_desired_set(set).await,
                 Some(to_agent::Message::Tail(request)) => self.handlers.tail(request),
-                Some(to_agent::Message::Check(request)) => self.handlers.check(request),
+                Some(to_agent::Message::Check(request)) => self.handlers.run_diagnostics(request),
                 Some(to_agent::Message::Cache(request)) => self.handlers.cache(request),
                 Some(to_agent::Message::Stacks(request)) => self.handlers.stacks(request),
-                Some(to_agent::Message::Survey(request)) => self.handlers.survey(request),
+                Some(to_agent::Message::Survey(request)) => {
+                    self.handlers.resolve_digest_or_commit(request)
+                }
                 Some(to_agent::Message::Enter(request)) => self.handlers.exec(request),
                 Some(to_agent::Message::Upgrade(order)) => self.handlers.upgrade(order),
-                Some(to_agent::Message::Renew(_)) => self.handlers.renew(&self.target),
+                Some(to_agent::Message::Renew(_)) => self.handlers.renew_certificate(&self.target),
                 // An unknown message from a newer coordinator.
                 None => {}
             }
@@ -247,7 +249,7 @@ impl CoordinatorSession {
         }
         for (key, save_ms) in save_timeouts_ms {
             if let Some(job) = ctx.registry.get(&key) {
-                job.set_save_ms(save_ms);
+                job.set_checkpoint_grace_ms(save_ms);
             }
         }
         if let Some(gateway) = &ctx.gateway {
@@ -281,7 +283,7 @@ impl CoordinatorSession {
             }
             // Repeat the shutdown notice on every tick: the coordinator may fail to apply it, and
             // time is short.
-            let is_leaving = ctx.config.leave.is_cancelled();
+            let is_leaving = ctx.config.drain_and_exit.is_cancelled();
             let has_health_changed =
                 pressure.has_changed().unwrap_or(false) || upgrade.has_changed().unwrap_or(false);
             if is_tick && (is_leaving || has_health_changed) {
@@ -339,9 +341,9 @@ fn health(
 ) -> wire::NodeHealth {
     let pressure = pressure.borrow_and_update().clone();
     let upgrade = upgrade.borrow_and_update().clone();
-    let leaving = ctx.config.leave.is_cancelled();
+    let leaving = ctx.config.drain_and_exit.is_cancelled();
     let problem = if leaving { drain::REASON.to_owned() } else { pressure.reason };
-    wire::NodeHealth { trouble: problem, leaving, upgrade, owners: pressure.largest_users }
+    wire::NodeHealth { trouble: problem, leaving, upgrade, owners: pressure.largest_disk_users }
 }
 
 /// Waits until the inventory has at least one device.

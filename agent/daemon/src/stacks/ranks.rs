@@ -55,7 +55,7 @@ impl<'a> ProcessTree<'a> {
 
     /// Returns the children of a process that waits in `torch.multiprocessing.spawn`.
     pub(super) fn spawned_ranks(&self, parent: &StageProcess, node_rank: u32) -> Vec<Rank<'a>> {
-        let children = self.processes.iter().filter(|child| child.parent == parent.pid);
+        let children = self.processes.iter().filter(|child| child.parent_pid == parent.pid);
         let ranks = children.filter(|child| {
             child.command_line.contains("spawn_main") || child.command_line == parent.command_line
         });
@@ -63,7 +63,11 @@ impl<'a> ProcessTree<'a> {
     }
 
     /// Returns the process of `rank`, and its descendants that belong to no other of the `ranks`.
-    pub(super) fn family(&self, rank: &Rank<'_>, ranks: &[Rank<'_>]) -> Vec<&'a StageProcess> {
+    pub(super) fn processes_of_rank(
+        &self,
+        rank: &Rank<'_>,
+        ranks: &[Rank<'_>],
+    ) -> Vec<&'a StageProcess> {
         let is_member = |process: &&'a StageProcess| {
             let mut upwards = std::iter::once(*process).chain(self.ancestors(process));
             let nearest =
@@ -91,7 +95,7 @@ impl<'a> ProcessTree<'a> {
     }
 
     fn ancestors(&self, process: &'a StageProcess) -> impl Iterator<Item = &'a StageProcess> {
-        let parent = |child: &&'a StageProcess| self.by_pid.get(&child.parent).copied();
+        let parent = |child: &&'a StageProcess| self.by_pid.get(&child.parent_pid).copied();
         // A reused PID could form a cycle.
         std::iter::successors(Some(process), parent).skip(1).take(self.processes.len())
     }
@@ -131,7 +135,7 @@ mod tests {
     fn ranks(rows: &[(i32, &str, Variables)]) -> Vec<(u32, i32)> {
         let all = (1..).zip(rows).map(|(pid, (parent, program, numbers))| StageProcess {
             pid,
-            parent: *parent,
+            parent_pid: *parent,
             program: (*program).to_owned(),
             numeric_variables: numbers.iter().copied().collect(),
             ..StageProcess::default()

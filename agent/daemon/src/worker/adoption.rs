@@ -11,13 +11,13 @@ use runyard_runtime::{WorkerDir, WorkerDirState, WorkerError};
 use runyard_support::error_chain;
 use runyard_types::{ProjectName, WorkerKey};
 
-use super::handle::{AdoptedWorker, open_shim_dir, uid};
+use super::handle::{AdoptedWorker, open_shim_dir, unique_worker_name};
 use super::{WorkerContext, directory, publish, ready_files};
 use crate::state_dir::{AgentPaths, is_non_worker_dir};
 
 /// Scans all worker directories, registers their workers and returns the state of each. A worker
 /// that never started is removed; it is prepared again if it is still wanted.
-pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>> {
+pub(crate) fn adopt_all(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>> {
     let mut recovered = Vec::new();
     for entry in fs_err::read_dir(ctx.paths.worker_dirs())? {
         let path = entry?.path();
@@ -99,7 +99,9 @@ fn parse_key(desired: &wire::DesiredWorker) -> Option<WorkerKey> {
 }
 
 fn is_dir_of_worker(ctx: &WorkerContext, key: &WorkerKey, path: &Path) -> bool {
-    path.file_name().is_some_and(|name| name.to_string_lossy() == uid(&ctx.registry.agent_id, key))
+    path.file_name().is_some_and(|name| {
+        name.to_string_lossy() == unique_worker_name(&ctx.registry.agent_id, key)
+    })
 }
 
 fn adopt(
@@ -108,7 +110,8 @@ fn adopt(
     path: &Path,
     desired: wire::DesiredWorker,
 ) -> Option<RecoveredStep> {
-    let shim = open_shim_dir(&ctx.paths.shim_dirs().join(uid(&ctx.registry.agent_id, key)));
+    let shim =
+        open_shim_dir(&ctx.paths.shim_dirs().join(unique_worker_name(&ctx.registry.agent_id, key)));
     let (worker, state) = match shim
         .and_then(|shim| shim.map(|dir| Ok((dir.state()?, dir))).transpose())
     {
@@ -144,7 +147,7 @@ fn adopt(
 
     let spec = worker.as_ref().and_then(|worker| worker.spec().ok());
     // Pin the environment again: the previous agent's lock ended with its process.
-    let mut read_only_mounts = spec.iter().flat_map(|spec| &spec.read_only);
+    let mut read_only_mounts = spec.iter().flat_map(|spec| &spec.read_only_mounts);
     job.set_environment_pin(
         read_only_mounts.find_map(|(path, _)| ctx.stores.environments.pin(path)),
     );
@@ -165,7 +168,7 @@ fn adopt(
             report.port = port;
         }
         if let Some(saved_report) = &saved_report {
-            publish::merge(report, saved_report.clone());
+            publish::merge_final_report(report, saved_report.clone());
         }
     });
     if let Some(saved_report) = &saved_report {

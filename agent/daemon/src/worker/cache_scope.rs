@@ -16,7 +16,7 @@ use super::{FrameworkCaches, WorkerContext, WorkerHandle};
 use crate::fault::WorkerFailure;
 
 /// Returns whether the worker is a host process with a cache scope.
-pub(super) fn is_scoped(spec: &WorkerSpec) -> bool {
+pub(super) fn is_fork_host_process(spec: &WorkerSpec) -> bool {
     !spec.cache_scope.is_empty() && spec.image.is_empty()
 }
 
@@ -26,7 +26,7 @@ pub(super) fn open(
     job: &WorkerHandle,
 ) -> Result<Option<CacheScope>, WorkerFailure> {
     let spec = job.spec();
-    if !is_scoped(&spec) {
+    if !is_fork_host_process(&spec) {
         return Ok(None);
     }
 
@@ -39,19 +39,19 @@ pub(super) fn open(
         (created, _) => created,
     };
     created.map_err(|error| {
-        WorkerFailure::error(format!("failed to create the stage's home directory: {error}"))
+        WorkerFailure::system_error(format!("failed to create the stage's home directory: {error}"))
     })?;
     Ok(Some(CacheScope { name: spec.cache_scope.clone(), home }))
 }
 
 /// Runs an environment build. For a scoped worker, the shared caches are read-only meanwhile if the
 /// host allows it. Otherwise the worker gets a [`warning`].
-pub(super) fn build<T: Send>(
+pub(super) fn confine_build<T: Send>(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     work: impl FnOnce() -> T + Send,
 ) -> Result<T, WorkerFailure> {
-    if !is_scoped(&job.spec()) || !can_confine_builds(ctx, job) {
+    if !is_fork_host_process(&job.spec()) || !can_confine_builds(ctx, job) {
         return Ok(work());
     }
 
@@ -63,7 +63,7 @@ pub(super) fn build<T: Send>(
     paths.extend(frameworks.folder().canonicalize().ok());
 
     with_read_only_paths(&paths, work).map_err(|error| {
-        WorkerFailure::error(format!("failed to make the shared caches read-only: {error}"))
+        WorkerFailure::system_error(format!("failed to make the shared caches read-only: {error}"))
     })
 }
 
@@ -110,11 +110,11 @@ pub(super) fn warning(
     job: &WorkerHandle,
     status: &ExitStatus,
 ) -> Option<String> {
-    if !is_scoped(&job.spec()) || status.reason == ExitReason::NotStarted {
+    if !is_fork_host_process(&job.spec()) || status.reason == ExitReason::NotStarted {
         return None;
     }
 
-    let had_mounts = status.isolation.split(' ').any(|word| word == "read-only-mounts");
+    let had_mounts = status.isolation_report.split(' ').any(|word| word == "read-only-mounts");
     let cause = match ctx.stage_user(job) {
         None => "stages run as the agent's user",
         Some(_) if had_mounts && can_confine_builds(ctx, job) => return None,

@@ -64,9 +64,9 @@ pub(super) fn command_line(
 
     let waits_for_saves = ranks::waits_for_saves(spec);
     let rank_argv =
-        if waits_for_saves { ranks::waiting_for_saves(argv, save_marker) } else { argv };
+        if waits_for_saves { ranks::wrap_to_wait_for_saves(argv, save_marker) } else { argv };
     let argv = if spec.per_gpu {
-        ranks::per_gpu(spec, rank_argv)
+        ranks::per_gpu_argv(spec, rank_argv)
     } else if !is_torchrun {
         rank_argv
     } else if spec.pipeline_version >= 2 {
@@ -111,9 +111,9 @@ fn interpreted(spec: &WorkerSpec, workspace: &Workspace) -> CommandLine {
 
     let is_python = words.iter().any(|word| file_name(word).starts_with("python"));
     let (wrapper, script) = if is_python {
-        (format!("{IMPORT_FROM_WORK}{INTERPRETER}"), workspace.script().with_extension("py"))
+        (format!("{IMPORT_FROM_WORK}{INTERPRETER}"), workspace.script_file().with_extension("py"))
     } else {
-        (INTERPRETER.to_owned(), workspace.script())
+        (INTERPRETER.to_owned(), workspace.script_file())
     };
     let mut argv = shell_script(&wrapper, words);
     argv.push(script.clone().into());

@@ -41,7 +41,7 @@ pub(super) fn image(spec: &DesiredSpec) -> Result<Option<ImageRef>, WorkerFailur
         "" => Ok(None),
         name => ImageRef::parse(name)
             .map(Some)
-            .map_err(|error| WorkerFailure::failure(error.to_string())),
+            .map_err(|error| WorkerFailure::user_failure(error.to_string())),
     }
 }
 
@@ -71,7 +71,7 @@ pub(super) fn shim_spec(
         tracing::info!(worker = %job.key, user = account.name, "file server denies root access to a mount; running the container as the stage user");
         workspace
             .set_owner(&account.user)
-            .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+            .map_err(|error| WorkerFailure::system_error_from(&error))?;
         add_user_variables(&mut env, &account.name);
     }
 
@@ -81,7 +81,7 @@ pub(super) fn shim_spec(
     };
     let exec_env_mount = BindMount { path: exec_env_dir(&ctx.paths, job), read_only: true };
     fs_err::create_dir_all(&exec_env_mount.path)
-        .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        .map_err(|error| WorkerFailure::system_error_from(&error))?;
     let mounts = prepared.mounts.iter();
     // Symlinks in the workspace point to host paths, so mount each at the same path in the
     // container.
@@ -98,7 +98,7 @@ pub(super) fn shim_spec(
     let memory_bytes = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
     let is_real = |uuid: &&String| !ctx.devices.is_simulated(uuid);
     let needs_kill_cgroup = true;
-    let cgroups = ctx.host.isolation.cgroups.plan(&job.uid, &limits, needs_kill_cgroup);
+    let cgroups = ctx.host.isolation.cgroups.plan(&job.unique_name, &limits, needs_kill_cgroup);
     let network =
         fixed_container_port(&spec).map_or(NetworkMode::Host, |port| NetworkMode::Private {
             port,
@@ -107,9 +107,9 @@ pub(super) fn shim_spec(
                 prepared.port,
             ),
         });
-    let work = workspace.work();
+    let work = workspace.work_dir();
     let container = ContainerSpec {
-        uid: &job.uid,
+        worker_uid: &job.unique_name,
         agent: &ctx.registry.agent_id,
         image,
         argv,
@@ -123,17 +123,17 @@ pub(super) fn shim_spec(
         user: squash_user.map(|account| &account.user),
         memory_bytes: Some(memory_bytes).filter(|bytes| *bytes > 0),
         cpu_milli: cpu_share_milli(&spec),
-        pids: limits.pids.unwrap_or(PIDS_MAX),
+        pids_max: limits.pids.unwrap_or(PIDS_MAX),
         // As much shared memory as a stage without a container gets.
         shm_bytes: host_memory_bytes() / 2,
         cgroups: (&cgroups, &job.folder(&ctx.paths).join("hooks")),
     };
 
     let argv =
-        engine.command(&container).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        engine.command(&container).map_err(|error| WorkerFailure::system_error_from(&error))?;
     Ok(WorkerSpec {
         argv,
-        env: client_environment(),
+        env: engine_client_environment(),
         container_env: env,
         cwd: "/".into(),
         // The engine tracks its containers by host PIDs and mounts, so its client must not be
@@ -180,7 +180,7 @@ pub(crate) fn exec_env_dir(paths: &AgentPaths, job: &WorkerHandle) -> PathBuf {
 }
 
 /// Returns the environment for the engine's client. It contains nothing that a stage could set.
-pub(crate) fn client_environment() -> Vec<(OsString, OsString)> {
+pub(crate) fn engine_client_environment() -> Vec<(OsString, OsString)> {
     const NAMES: [&str; 13] = [
         "PATH",
         "HOME",
@@ -264,11 +264,12 @@ pub(crate) fn worker_container_engine(
     containers: &ContainerManager,
     job: &WorkerHandle,
 ) -> Result<ContainerEngine, WorkerFailure> {
-    let shim = job.shim(paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+    let shim =
+        job.open_shim_dir(paths).map_err(|error| WorkerFailure::system_error_from(&error))?;
     let spec = shim
         .map(|shim| shim.spec())
         .transpose()
-        .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        .map_err(|error| WorkerFailure::system_error_from(&error))?;
     match spec.and_then(|spec| ContainerEngine::from_command(&spec.argv)) {
         Some(engine) => Ok(engine),
         None => containers.engine(),
@@ -293,19 +294,21 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) -> Result<(), WorkerFailure> 
     let engine = worker_container_engine(&ctx.paths, &ctx.stores.containers, job)?;
     // If the query fails, either the container is gone or the engine is down, in which case the
     // removal fails too.
-    if engine.has_daemon() && engine.ran_out_of_memory(&job.uid).unwrap_or(false) {
+    if engine.has_daemon() && engine.ran_out_of_memory(&job.unique_name).unwrap_or(false) {
         let recorded = fs_err::write(job.folder(&ctx.paths).join(worker_layout::OOM_MARKER), "");
         if let Err(error) = recorded {
             tracing::warn!(worker = %job.key, %error, "failed to record OOM kill");
         }
     }
-    engine.remove(&job.uid).map_err(|error| WorkerFailure::with_cause_chain(&error))
+    engine
+        .remove_container(&job.unique_name)
+        .map_err(|error| WorkerFailure::system_error_from(&error))
 }
 
 /// Removes a worker's container, retrying until it is gone. Not needed if podman exited normally,
 /// since it then removes the container itself.
 pub(super) async fn remove_with_retries(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
-    let status = job.status(&ctx.paths).ok().flatten();
+    let status = job.read_exit_status(&ctx.paths).ok().flatten();
     let is_clean = |status: &ExitStatus| {
         status.reason == ExitReason::Exit
             && status.code.is_some_and(|code| !CLIENT_EXIT_CODES.contains(&code))
@@ -403,7 +406,7 @@ mod tests {
 
     #[test]
     fn container_client_environment_excludes_stage_variables() {
-        let all = client_environment();
+        let all = engine_client_environment();
         assert!(all.iter().any(|(name, _)| name == "PATH"));
         assert!(!all.iter().any(|(name, _)| name == "LD_PRELOAD" || name == "RUNYARD_WORKER"));
     }

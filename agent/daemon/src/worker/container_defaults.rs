@@ -14,7 +14,7 @@ cache=${XDG_CACHE_HOME:-$HOME/.cache}
 "#;
 
 /// Wraps a container's command in a script that sets its cache directories and GPU numbers.
-pub(super) fn with_defaults(
+pub(super) fn with_container_defaults(
     argv: Vec<OsString>,
     caches: &[CacheDefault],
     gpus: Option<&GpuNumbers>,
@@ -33,7 +33,7 @@ pub(super) fn with_defaults(
     // NVIDIA's runtime can add every GPU to a container, whatever the agent asked for. Numbers
     // replace the UUIDs in `CUDA_VISIBLE_DEVICES` only if no other GPU's device file is visible.
     if let Some(gpus) = gpus {
-        let files = gpus.other_files.iter().map(|file| shell_quote(&file.to_string_lossy()));
+        let files = gpus.other_gpu_files.iter().map(|file| shell_quote(&file.to_string_lossy()));
         let files = files.collect::<Vec<_>>().join(" ");
         lines.extend(gpus.variables.iter().map(|(name, value)| {
             let value = shell_quote(&value.to_string_lossy());
@@ -61,11 +61,11 @@ mod tests {
             CacheDefault { name: "HF_HOME", default_patterns: r#""$cache"/hf/*"#, variables };
         let gpus = GpuNumbers {
             uuids: Vec::new(),
-            other_files: vec!["/no/such/gpu".into(), other_gpu.into()],
+            other_gpu_files: vec!["/no/such/gpu".into(), other_gpu.into()],
             variables: vec![("CUDA_VISIBLE_DEVICES".into(), "0".into())],
         };
         let show = ["/bin/sh", "-c", r#"printf %s "$HF_HOME|$HF_HUB_CACHE|$CUDA_VISIBLE_DEVICES""#];
-        let argv = with_defaults(show.map(OsString::from).into(), &[cache], Some(&gpus));
+        let argv = with_container_defaults(show.map(OsString::from).into(), &[cache], Some(&gpus));
         let mut command = std::process::Command::new(&argv[0]);
         command.args(&argv[1..]).env_clear().env("HOME", home).env("CUDA_VISIBLE_DEVICES", "GPU-a");
         let output = command.envs(image.iter().copied()).output().expect("it runs");

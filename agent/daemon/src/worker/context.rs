@@ -61,12 +61,12 @@ impl WorkerContext {
         }
     }
 
-    pub(crate) fn checkpoints(&self, job: &Arc<WorkerHandle>) -> Arc<CheckpointContext> {
+    pub(crate) fn checkpoint_context(&self, job: &Arc<WorkerHandle>) -> Arc<CheckpointContext> {
         Arc::new(CheckpointContext {
             key: job.key.clone(),
             worker: job.clone(),
             worker_dir: job.folder(&self.paths),
-            work: job.workspace(&self.paths).work(),
+            work_dir: job.workspace(&self.paths).work_dir(),
             paths: self.paths.clone(),
             outbox: self.outbox.clone(),
             blobs: self.blobs(job),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use runyard_agent_core::CoreInput;
 use runyard_devices::DeviceManager;
 use runyard_devices::health::WorkloadImpact;
-use runyard_runtime::{ExitReason, kill_marked};
+use runyard_runtime::{ExitReason, kill_marked_processes};
 use runyard_transport::task::blocking;
 
 use super::{WorkerContext, WorkerHandle, gpu_share};
@@ -39,7 +39,7 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
     let is_share = job.spec().gpu_share.is_some();
     let started_at = Instant::now();
     refresh(&ctx.devices).await;
-    let status = job.status(&ctx.paths).ok().flatten();
+    let status = job.read_exit_status(&ctx.paths).ok().flatten();
     if status.as_ref().is_none_or(|status| status.code != Some(0))
         && ctx
             .devices
@@ -63,7 +63,7 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
         let is_wedged = started_at.elapsed() >= WEDGED_AFTER;
         let leftovers = uuids.iter().filter_map(|uuid| {
             if is_share {
-                gpu_share::own_processes_left(ctx, job, uuid)
+                gpu_share::describe_own_leftovers(ctx, job, uuid)
             } else {
                 describe_leftovers(&ctx.devices, uuid, is_wedged)
             }
@@ -84,17 +84,17 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
             }
         }
 
-        let unique_name = job.uid.clone();
+        let unique_name = job.unique_name.clone();
         // Kill the processes whose environment names this worker. A failure is retried in the next
         // iteration.
-        let _ = blocking(move || kill_marked(&unique_name)).await;
+        let _ = blocking(move || kill_marked_processes(&unique_name)).await;
         tokio::time::sleep(if is_wedged { WEDGED_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         refresh(&ctx.devices).await;
     }
 
     // Run the self-test now, so that its outcome is reported with the result. A job that ran this
     // long can afford the wait.
-    let Some(interval) = ctx.config.gpu_checks else { return };
+    let Some(interval) = ctx.config.gpu_check_interval else { return };
     // A self-test needs an idle device.
     if is_share && uuids.iter().any(|uuid| ctx.devices.has_other_holder(uuid, &job.key)) {
         return;
@@ -102,8 +102,12 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
 
     let started_ms = ctx.outbox.get(&job.key).map_or(0, |report| report.started_ms);
     let spec = job.spec();
-    let mut self_test =
-        std::pin::pin!(gpus::check_after_work(&ctx.devices, &spec.devices, started_ms, interval));
+    let mut self_test = std::pin::pin!(gpus::self_test_released_devices(
+        &ctx.devices,
+        &spec.devices,
+        started_ms,
+        interval
+    ));
     if tokio::time::timeout(CHECK_TIMEOUT, &mut self_test).await.is_err() {
         ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
         self_test.await;
@@ -116,7 +120,7 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
 /// An invisible process may be one of the worker's that is exiting. If it persists (`is_wedged`),
 /// it belongs to another user whose processes are hidden from the agent.
 fn describe_leftovers(devices: &DeviceManager, uuid: &str, is_wedged: bool) -> Option<String> {
-    let (processes, description) = devices.leftover_processes(uuid)?;
+    let (processes, description) = devices.occupying_processes(uuid)?;
     let is_foreign = |pid: u32| match std::fs::read(format!("/proc/{pid}/environ")) {
         // An exiting process has an empty environment.
         Ok(environ) => !environ.is_empty() && !is_worker_environ(&environ),

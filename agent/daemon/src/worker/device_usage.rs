@@ -78,8 +78,8 @@ pub(super) fn to_wire(
         worker: job.key.to_string(),
         node: node.to_string(),
         device: usage.uuid,
-        time_ms: usage.time.0,
-        unread_ms: usage.unsampled.0,
+        time_ms: usage.held_time.0,
+        unread_ms: usage.unsampled_time.0,
         utilization_ratio: usage.utilization_ratio,
         utilization_parts: usage
             .utilization_buckets
@@ -88,7 +88,7 @@ pub(super) fn to_wire(
             .collect(),
         memory_peak_bytes: usage.memory_peak.map(|bytes| bytes.get()),
         energy_joules: usage.energy_joules,
-        slowed_ms: usage.throttled.map(|throttled| throttled.0),
+        slowed_ms: usage.throttled_time.map(|throttled| throttled.0),
         share_thousandths: job.spec().gpu_share.map(|share| share.thousandths),
     });
     messages.collect()

@@ -41,7 +41,7 @@ pub(super) fn take_pooled_directory(
 /// started.
 pub(super) fn create(folder: &Path, desired: &DesiredWorker) -> Result<Workspace, WorkerFailure> {
     let create_error = |error: std::io::Error| {
-        WorkerFailure::error(format!("failed to create the worker directory: {error}"))
+        WorkerFailure::system_error(format!("failed to create the worker directory: {error}"))
     };
     match fs::create_dir(folder) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
@@ -56,7 +56,7 @@ pub(super) fn create(folder: &Path, desired: &DesiredWorker) -> Result<Workspace
     write_file_hidden_from_stages(&folder.join(SPEC_FILE), &desired.encode_to_vec())
         .map_err(create_error)?;
     Workspace::create(&folder.join(WORKSPACE_DIR))
-        .map_err(|error| WorkerFailure::with_cause_chain(&error))
+        .map_err(|error| WorkerFailure::system_error_from(&error))
 }
 
 /// Reads the desired spec from a worker's directory. Returns `None` if it is not a worker's
@@ -93,12 +93,12 @@ pub(super) fn load_device_usage(folder: &Path) -> WorkerDeviceUsage {
 }
 
 /// Saves the reason for stopping a worker that exceeded its share of GPU memory.
-pub(super) fn save_over_share(folder: &Path, reason: &str) -> std::io::Result<()> {
+pub(super) fn save_over_share_reason(folder: &Path, reason: &str) -> std::io::Result<()> {
     replace_file(&folder.join(OVER_SHARE_FILE), reason.as_bytes())
 }
 
 /// Loads the reason that [`save_over_share_reason`] saved, if any.
-pub(super) fn load_over_share(folder: &Path) -> Option<String> {
+pub(super) fn load_over_share_reason(folder: &Path) -> Option<String> {
     fs::read_to_string(folder.join(OVER_SHARE_FILE)).ok()
 }
 
@@ -142,10 +142,10 @@ pub(crate) async fn clean_up_directories(
 
 /// Deletes a worker's directories, or returns them to the pools if that is safe. Blocks.
 fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
-    let shim = job.shim(&ctx.paths);
+    let shim = job.open_shim_dir(&ctx.paths);
     let folder = job.folder(&ctx.paths);
     // The worker's unique name, under its key in the log.
-    let uid = &job.uid;
+    let uid = &job.unique_name;
     // Reuse directories only if the kernel cleared the worker's PID namespace, so that no process
     // can still hold them open. An adopted worker's are never reused, since its shim may be of
     // another version. Nor are those of a fork's worker.

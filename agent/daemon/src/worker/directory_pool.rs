@@ -246,7 +246,7 @@ mod tests {
         let kept = (0..SPARES_MIN).find_map(|number| {
             let (space, found) = spares.take(&two, b"second").expect("a spare");
             assert_eq!(fs::read(two.join(SPEC_FILE)).expect("read"), b"second");
-            assert_eq!(names(&space.work()), [""; 0]);
+            assert_eq!(names(&space.work_dir()), [""; 0]);
             let same = found == marks;
             fs::rename(&two, dir.path().join(format!("used-{number}"))).expect("renamed");
             same.then_some(())
@@ -305,7 +305,7 @@ mod tests {
         let (used, rest) = (dir.path().join("used"), dir.path().join("one"));
         let (_, marks) = spares.take(&rest, b"x").expect("a spare");
         let (space, other) = spares.take(&used, b"x").expect("a spare");
-        fs::write(space.work().join("x"), "").expect("written");
+        fs::write(space.work_dir().join("x"), "").expect("written");
         assert!(!spares.take_back(&used, other));
         fs::remove_dir_all(&used).expect("removed");
         spares.fill();

@@ -8,7 +8,7 @@ use runyard_proto::agent::{Serve, WorkerSpec};
 use runyard_runtime::environment::private_cache_variables;
 use runyard_runtime::workspace::{GangEnv, StageEnv, Workspace, host_environment};
 
-use super::cache_scope::is_scoped;
+use super::cache_scope::is_fork_host_process;
 use super::prepared::PreparedWorker;
 use super::ranks::process_count;
 use crate::fault::WorkerFailure;
@@ -31,7 +31,7 @@ pub(super) struct NodeEnvContext<'a> {
     pub(super) private_tmp: bool,
     /// Whether the stage runs in a container, with the image's binaries and directories instead of
     /// the host's.
-    pub(super) container: bool,
+    pub(super) is_container: bool,
     /// The name and home of the stage user, if it is not the agent's own.
     pub(super) user: Option<(&'a str, &'a Path)>,
     /// The address at which other nodes reach this one.
@@ -41,7 +41,7 @@ pub(super) struct NodeEnvContext<'a> {
     pub(super) master_addr: &'a str,
     pub(super) master_port: u16,
     /// The operator's settings and the cache directories of the worker's libraries.
-    pub(super) libraries: &'a [(String, String)],
+    pub(super) library_variables: &'a [(String, String)],
     /// The worker's devices in the order of their numbers, if they can be numbered.
     pub(super) numbered_devices: Option<&'a [String]>,
 }
@@ -60,18 +60,18 @@ pub(super) fn variables(
         .iter()
         .map(|(k, v)| (k.clone(), v.clone()))
         .partition(|(k, _)| is_from_contract(k));
-    let stage_env = prepend_python_path(stage_env, &prepared.sources)?;
+    let stage_env = prepend_python_path(stage_env, &prepared.source_dirs)?;
 
     let mut host_env = match node.user {
-        _ if node.container => network_environment(),
+        _ if node.is_container => network_environment(),
         Some((name, home)) => user_environment(name, home),
         None => host_environment().to_vec(),
     };
     // The library variables have the operator's `HF_HOME` if it applies. Later entries replace
     // earlier ones of the same name.
     host_env.retain(|(name, _)| name != "HF_HOME");
-    host_env.extend(node.libraries.iter().map(|(name, value)| (name.into(), value.into())));
-    if is_scoped(spec) {
+    host_env.extend(node.library_variables.iter().map(|(name, value)| (name.into(), value.into())));
+    if is_fork_host_process(spec) {
         host_env.extend(private_cache_variables(&workspace.home()));
     }
 
@@ -86,14 +86,15 @@ pub(super) fn variables(
         venv: prepared.venv.as_deref(),
         gang: Some(gang(spec, prepared, node)),
         fencing_token: Some(spec.fencing_token).filter(|token| *token > 0),
-        declared: stage_env,
-        host: &host_env,
+        declared_variables: stage_env,
+        host_variables: &host_env,
         private_tmp: node.private_tmp,
-        checkpoint: spec.checkpoints.as_ref().map(|rule| workspace.work().join(&rule.path)),
+        checkpoint: spec.checkpoints.as_ref().map(|rule| workspace.work_dir().join(&rule.path)),
         ..StageEnv::default()
     };
-    let mut env =
-        workspace.stage_env(&sources).map_err(|error| WorkerFailure::failure(error.to_string()))?;
+    let mut env = workspace
+        .stage_env(&sources)
+        .map_err(|error| WorkerFailure::user_failure(error.to_string()))?;
 
     let is_set = |env: &[(OsString, OsString)], name: &str| env.iter().any(|(k, _)| k == name);
     let mut add = |name: &str, value: OsString| env.push((name.into(), value));
@@ -116,7 +117,7 @@ pub(super) fn variables(
         }
     }
 
-    if node.container && !spec.env.contains_key("PATH") {
+    if node.is_container && !spec.env.contains_key("PATH") {
         // Use the image's `PATH`.
         env.retain(|(name, _)| name != "PATH");
     }
@@ -179,7 +180,9 @@ fn prepend_python_path(
         .filter(|value| !value.is_empty());
     let paths = sources.iter().cloned().chain(configured.iter().flat_map(std::env::split_paths));
     let joined = std::env::join_paths(paths).map_err(|error| {
-        WorkerFailure::error(format!("cannot add the agent's directory to PYTHONPATH: {error}"))
+        WorkerFailure::system_error(format!(
+            "cannot add the agent's directory to PYTHONPATH: {error}"
+        ))
     })?;
     env.push((PYTHONPATH.to_owned(), joined.to_string_lossy().into_owned()));
     Ok(env)
@@ -328,7 +331,7 @@ mod tests {
         assert_eq!(text(&env, "GLOO_SOCKET_IFNAME"), interface);
         assert_eq!(text(&env, "NCCL_SOCKET_IFNAME"), interface.map(|name| format!("={name}")));
         let libraries = [("NCCL_SOCKET_IFNAME".to_owned(), "ib".to_owned())];
-        let here = NodeEnvContext { libraries: &libraries, ..here };
+        let here = NodeEnvContext { library_variables: &libraries, ..here };
         let env = variables(&gang, &space, &PreparedWorker::default(), &here).expect("fine");
         assert_eq!(text(&env, "NCCL_SOCKET_IFNAME").as_deref(), Some("ib"), "the operator's");
 
@@ -361,8 +364,11 @@ mod tests {
         if let Some(serve) = &mut served.serve {
             serve.port = 8000;
         }
-        let here =
-            NodeEnvContext { address: "127.0.0.1", container: true, ..NodeEnvContext::default() };
+        let here = NodeEnvContext {
+            address: "127.0.0.1",
+            is_container: true,
+            ..NodeEnvContext::default()
+        };
         let env = variables(&served, &space, &prepared, &here).expect("fine");
         let told = ["HOST", "PORT"].map(|name| text(&env, name));
         assert_eq!(told, [Some("0.0.0.0".into()), Some("8000".into())], "a network of its own");
@@ -372,7 +378,7 @@ mod tests {
     fn snapshot_sources_precede_stage_pythonpath() {
         let space = Workspace::open(Path::new("/s"));
         let sources = vec!["/s/work/src".into(), "/s/work".into()];
-        let prepared = PreparedWorker { sources, ..PreparedWorker::default() };
+        let prepared = PreparedWorker { source_dirs: sources, ..PreparedWorker::default() };
         let path = |spec: &WorkerSpec| {
             let env = variables(spec, &space, &prepared, &NodeEnvContext::default()).expect("fine");
             text(&env, "PYTHONPATH")

@@ -52,7 +52,7 @@ impl FrameworkCaches {
     }
 
     /// Returns the project that an entry belongs to.
-    pub(crate) fn project(name: &str) -> &str {
+    pub(crate) fn project_of_entry(name: &str) -> &str {
         name.split('@').next().unwrap_or(name)
     }
 
@@ -106,7 +106,7 @@ impl FrameworkCaches {
         // leaves is listed as an entry that no project uses.
         let evicted = self.dir.join(format!("{EVICTED}{:x}", rand::random::<u64>()));
         let lock = self.lock()?;
-        if is_in_use(Self::project(name)) {
+        if is_in_use(Self::project_of_entry(name)) {
             return Ok(false);
         }
         match fs_err::rename(self.dir.join(name), &evicted) {
@@ -152,6 +152,6 @@ mod tests {
         assert!(caches.remove("vision", |project| project == "audio").expect("removed"));
         let names: Vec<_> = caches.list().into_iter().map(|entry| entry.name).collect();
         assert_eq!(names, ["audio"]);
-        assert_eq!(FrameworkCaches::project("vision@alice"), "vision");
+        assert_eq!(FrameworkCaches::project_of_entry("vision@alice"), "vision");
     }
 }

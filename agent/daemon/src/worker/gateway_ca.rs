@@ -26,13 +26,13 @@ pub(super) fn provide(
         return Ok(None);
     }
 
-    let identity = AgentIdentity::load(&paths.identity())
-        .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
-    let pem: String = identity.authorities().iter().map(certificate_to_pem).collect();
+    let identity = AgentIdentity::load(&paths.identity_file())
+        .map_err(|error| WorkerFailure::system_error_from(&error))?;
+    let pem: String = identity.trusted_cas().iter().map(certificate_to_pem).collect();
 
     let file = job.folder(paths).join(worker_layout::WORKSPACE_DIR).join("gateway-ca.pem");
     fs_err::write(&file, pem)
         .and_then(|()| fs_err::set_permissions(&file, Permissions::from_mode(0o644)))
-        .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        .map_err(|error| WorkerFailure::system_error_from(&error))?;
     Ok(Some((VARIABLE.into(), file.into())))
 }

@@ -32,7 +32,7 @@ pub(crate) struct ShareState {
 
 impl ShareState {
     /// Adds a sample in which the worker used `used` bytes, if that is known, of `limit`.
-    pub(super) fn add(&mut self, used: Option<u64>, limit: u64) {
+    pub(super) fn add_sample(&mut self, used: Option<u64>, limit: u64) {
         if limit > 0
             && let Some(used) = used
         {
@@ -58,9 +58,9 @@ impl ShareState {
 pub(super) struct MemoryAttribution {
     pub(super) pids: Vec<BTreeSet<u32>>,
     /// The bytes that each worker uses, or `None` if that is uncertain.
-    pub(super) used: Option<Vec<u64>>,
+    pub(super) used_bytes: Option<Vec<u64>>,
     /// A process that belongs to none of the workers.
-    pub(super) foreign: Option<u32>,
+    pub(super) foreign_pid: Option<u32>,
 }
 
 /// Attributes `processes` to the workers, whose processes in the previous sample were `previous_pids`.
@@ -91,7 +91,7 @@ pub(super) fn attribute(
             ProcessOwner::Invisible => is_certain = false,
         }
     }
-    MemoryAttribution { pids, used: is_certain.then_some(used), foreign }
+    MemoryAttribution { pids, used_bytes: is_certain.then_some(used), foreign_pid: foreign }
 }
 
 #[cfg(test)]
@@ -121,7 +121,7 @@ mod tests {
     fn memory_is_summed_by_worker_and_foreign_memory_counts_for_none() {
         let found =
             attributed(&[(10, Some(3)), (11, Some(4)), (99, Some(5)), (30, None), (31, Some(70))]);
-        assert_eq!((found.used, found.foreign), (Some(vec![7, 5]), Some(30)));
+        assert_eq!((found.used_bytes, found.foreign_pid), (Some(vec![7, 5]), Some(30)));
         assert_eq!(found.pids, [BTreeSet::from([10, 11]), BTreeSet::from([99])]);
     }
 
@@ -129,7 +129,7 @@ mod tests {
     fn missing_memory_or_an_invisible_process_makes_the_sample_uncertain() {
         for other in [(20, None), (50, Some(1))] {
             let found = attributed(&[(10, Some(70)), other]);
-            assert_eq!((found.used, found.foreign), (None, None));
+            assert_eq!((found.used_bytes, found.foreign_pid), (None, None));
         }
     }
 
@@ -137,7 +137,7 @@ mod tests {
     fn share_is_exceeded_only_by_consecutive_samples_and_never_by_unknown_ones() {
         let after = |samples: &[Option<u64>], limit| {
             let mut state = ShareState::default();
-            samples.iter().for_each(|used| state.add(*used, limit));
+            samples.iter().for_each(|used| state.add_sample(*used, limit));
             (state.is_over_limit(), state.was_unchecked)
         };
         assert_eq!(after(&[Some(41), Some(40), Some(41)], 40), (false, false));

@@ -17,7 +17,7 @@ pub(super) struct GpuNumbers {
     /// The worker's UUIDs, in the order of their numbers.
     pub(super) uuids: Vec<String>,
     /// The device files of all other GPUs.
-    pub(super) other_files: Vec<PathBuf>,
+    pub(super) other_gpu_files: Vec<PathBuf>,
     /// The variables that apply if none of `other_gpu_files` can be opened.
     pub(super) variables: Vec<(OsString, OsString)>,
 }
@@ -55,7 +55,7 @@ pub(super) fn gpu_numbers(
     let variables = variables.into_iter().filter(|(name, _)| !is_set(name));
     Some(GpuNumbers {
         uuids: assigned.iter().map(|gpu| gpu.uuid.clone()).collect(),
-        other_files: all_files,
+        other_gpu_files: all_files,
         variables: variables.map(|(name, value)| (name.into(), value.into())).collect(),
     })
 }
@@ -87,7 +87,7 @@ mod tests {
     fn gpus_are_numbered_in_bus_order_and_all_other_files_must_be_hidden() {
         let found = numbers(|_, _| {}).expect("numbers");
         assert_eq!(found.uuids, ["GPU-2", "GPU-0"]);
-        assert_eq!(found.other_files, [file(1), file(3)]);
+        assert_eq!(found.other_gpu_files, [file(1), file(3)]);
         let expected = [("CUDA_VISIBLE_DEVICES", "0,1"), ("CUDA_DEVICE_ORDER", "PCI_BUS_ID")];
         assert_eq!(found.variables, expected.map(|(name, value)| (name.into(), value.into())));
     }

@@ -8,7 +8,7 @@ mod monitor;
 mod outcome;
 mod variables;
 
-pub(super) use monitor::own_processes_left;
+pub(super) use monitor::describe_own_leftovers;
 pub(crate) use monitor::watch_gpu_shares;
 pub(super) use outcome::{adjust_outcome, unchecked_warning};
 pub(super) use variables::variables;

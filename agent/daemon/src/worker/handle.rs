@@ -31,12 +31,12 @@ const MLFLOW_REQUESTS_MAX: usize = 32;
 pub(crate) struct WorkerHandle {
     pub(crate) key: WorkerKey,
     /// The worker's name on this host, which its directories, cgroups and container have.
-    pub(crate) uid: String,
+    pub(crate) unique_name: String,
     /// Cancels the preparation.
-    pub(crate) cancel: CancellationToken,
+    pub(crate) cancel_prepare: CancellationToken,
     /// Cancelled if the worker is asked to stop after it has ended. Publishing then skips slow
     /// steps that are not part of the result.
-    pub(crate) skip_optional: CancellationToken,
+    pub(crate) skip_optional_steps: CancellationToken,
     pub(crate) events: Arc<WorkerEvents>,
     /// Whether the worker will write nothing more.
     finished: watch::Sender<bool>,
@@ -66,7 +66,7 @@ struct WorkerHandleState {
     /// The offset up to which the log is in the blob store.
     sealed_to: u64,
     /// The part of the stop grace period that is allowed for saving a checkpoint and exiting.
-    save_ms: u64,
+    checkpoint_grace_ms: u64,
     adopted: Option<AdoptedWorker>,
     /// The key of the worker's Python environment, and the pin that protects it from eviction.
     environment: Option<(String, EnvironmentPin)>,
@@ -118,11 +118,11 @@ impl WorkerHandle {
         Self {
             key,
             events,
-            uid,
-            cancel,
+            unique_name: uid,
+            cancel_prepare: cancel,
             // Not a child of the agent's stop token: after a stop, the next agent process collects
             // the result again.
-            skip_optional: CancellationToken::new(),
+            skip_optional_steps: CancellationToken::new(),
             finished: watch::Sender::new(false),
             lease_deadline_ms: watch::Sender::new(0),
             checkpoint_watcher: tokio::sync::Mutex::default(),
@@ -136,7 +136,7 @@ impl WorkerHandle {
                 status: None,
                 durability: OutputDurability::Safe,
                 sealed_to: 0,
-                save_ms: 0,
+                checkpoint_grace_ms: 0,
                 adopted: None,
                 environment: None,
                 fingerprint: None,
@@ -202,7 +202,7 @@ impl WorkerHandle {
     }
 
     /// Reads or changes the observed state of the worker's GPU share.
-    pub(super) fn with_share<T>(&self, f: impl FnOnce(&mut ShareState) -> T) -> T {
+    pub(super) fn with_gpu_share<T>(&self, f: impl FnOnce(&mut ShareState) -> T) -> T {
         self.with_state(|state| f(&mut state.gpu_share))
     }
 
@@ -222,38 +222,41 @@ impl WorkerHandle {
         self.with_state(|state| state.adopted.clone())
     }
 
-    pub(crate) fn set_lost(&self, reason: String) {
+    pub(crate) fn set_shim_lost(&self, reason: String) {
         self.with_state(|state| state.lost = Some(reason));
     }
 
-    pub(crate) fn lost_reason(&self) -> Option<String> {
+    pub(crate) fn shim_lost_reason(&self) -> Option<String> {
         self.with_state(|state| state.lost.clone())
     }
 
-    pub(crate) fn set_sealed_to(&self, offset: u64) {
+    pub(crate) fn set_log_sealed_to(&self, offset: u64) {
         self.with_state(|state| state.sealed_to = offset);
     }
 
-    pub(crate) fn set_save_ms(&self, ms: u64) {
-        self.with_state(|state| state.save_ms = ms);
+    pub(crate) fn set_checkpoint_grace_ms(&self, ms: u64) {
+        self.with_state(|state| state.checkpoint_grace_ms = ms);
     }
 
-    pub(crate) fn save_ms(&self) -> u64 {
-        self.with_state(|state| state.save_ms)
+    pub(crate) fn checkpoint_grace_ms(&self) -> u64 {
+        self.with_state(|state| state.checkpoint_grace_ms)
     }
 
-    pub(crate) fn sealed_to(&self) -> u64 {
+    pub(crate) fn log_sealed_to(&self) -> u64 {
         self.with_state(|state| state.sealed_to)
     }
 
     /// Returns the path of the shim's directory.
     pub(crate) fn shim_path(&self, paths: &AgentPaths) -> PathBuf {
-        paths.shim_dirs().join(&self.uid)
+        paths.shim_dirs().join(&self.unique_name)
     }
 
     /// Opens the shim's directory. Returns `None` only if it certainly does not exist. After a
     /// transient error (out of descriptors, a disk glitch), it may still hold a live shim.
-    pub(crate) fn shim(&self, paths: &AgentPaths) -> Result<Option<WorkerDir>, WorkerError> {
+    pub(crate) fn open_shim_dir(
+        &self,
+        paths: &AgentPaths,
+    ) -> Result<Option<WorkerDir>, WorkerError> {
         open_shim_dir(&self.shim_path(paths))
     }
 
@@ -271,18 +274,21 @@ impl WorkerHandle {
     ///
     /// # Cancel safety
     /// Cancel-safe: it only observes a value.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn wait_until_finished(&self) {
         // Cannot fail, since `self` owns the sender.
         let _ = self.finished.subscribe().wait_for(|finished| *finished).await;
     }
 
     /// Returns the exit status that the shim recorded, or `None` if the worker has not ended or the
     /// shim recorded none.
-    pub(crate) fn status(&self, paths: &AgentPaths) -> Result<Option<ExitStatus>, WorkerError> {
+    pub(crate) fn read_exit_status(
+        &self,
+        paths: &AgentPaths,
+    ) -> Result<Option<ExitStatus>, WorkerError> {
         if let Some(cached) = self.with_state(|state| state.status.clone()) {
             return Ok(Some(cached));
         }
-        let Some(shim) = self.shim(paths)? else { return Ok(None) };
+        let Some(shim) = self.open_shim_dir(paths)? else { return Ok(None) };
         let status = shim.status()?;
         self.with_state(|state| state.status.clone_from(&status));
         Ok(status)
@@ -320,7 +326,7 @@ impl WorkerHandle {
 
     /// Returns the path of the agent's directory for this worker.
     pub(crate) fn folder(&self, paths: &AgentPaths) -> PathBuf {
-        paths.worker_dirs().join(&self.uid)
+        paths.worker_dirs().join(&self.unique_name)
     }
 
     pub(crate) fn workspace(&self, paths: &AgentPaths) -> Workspace {
@@ -338,15 +344,15 @@ impl CheckpointedWorker for WorkerHandle {
     }
 
     fn open_shim(&self, paths: &AgentPaths) -> Result<Option<WorkerDir>, WorkerError> {
-        self.shim(paths)
+        self.open_shim_dir(paths)
     }
 
     fn exit_status(&self, paths: &AgentPaths) -> Result<Option<ExitStatus>, WorkerError> {
-        self.status(paths)
+        self.read_exit_status(paths)
     }
 
     fn is_shim_lost(&self) -> bool {
-        self.lost_reason().is_some()
+        self.shim_lost_reason().is_some()
     }
 
     fn finished(&self) -> watch::Receiver<bool> {
@@ -364,7 +370,7 @@ pub(crate) fn open_shim_dir(path: &Path) -> Result<Option<WorkerDir>, WorkerErro
 }
 
 /// Returns a worker's name on this host, which is human-readable and unique across agents.
-pub(crate) fn uid(agent: &str, key: &WorkerKey) -> String {
+pub(crate) fn unique_worker_name(agent: &str, key: &WorkerKey) -> String {
     let project = &key.attempt.task.project;
     let hash = Digest::of(format!("{agent}/{project}/{key}").as_bytes()).short();
     let sanitize = |c: char| {
@@ -384,14 +390,14 @@ mod tests {
     fn worker_uid_is_unique_per_agent_and_project_and_length_bounded() {
         let project = ProjectName::default_project();
         let key = WorkerKey::parse(&project, "digits-42/train[3].2:0").expect("a key");
-        let name = uid("a", &key);
+        let name = unique_worker_name("a", &key);
         assert!(name.starts_with("digits-42-train-3-.2-0-"), "{name}");
-        assert_ne!(name, uid("b", &key));
+        assert_ne!(name, unique_worker_name("b", &key));
         let other = ProjectName::new("other").expect("a name");
         let same = WorkerKey::parse(&other, "digits-42/train[3].2:0").expect("a key");
-        assert_ne!(name, uid("a", &same));
+        assert_ne!(name, unique_worker_name("a", &same));
         let long = format!("{}-1/{}.1:0", "p".repeat(63), "s".repeat(63));
         let long = WorkerKey::parse(&project, &long).expect("a key");
-        assert!(uid("a", &long).len() <= 128);
+        assert!(unique_worker_name("a", &long).len() <= 128);
     }
 }

@@ -118,7 +118,7 @@ pub(super) fn moved_ref_warning(root: &Path, inputs: &[Input]) -> Option<String>
 
 fn path_in_cache(path: &str) -> Result<RelPath, WorkerFailure> {
     RelPath::parse(&format!("{HUB}/{path}")).map_err(|error| {
-        WorkerFailure::failure(format!(
+        WorkerFailure::user_failure(format!(
             "`{path}` cannot be a path in the Hugging Face cache: {error}"
         ))
     })
@@ -130,7 +130,7 @@ fn create(path: &Path, make: impl FnOnce(&Path) -> io::Result<()>) -> Result<(),
     match parent.map(|()| make(path)) {
         Ok(Err(error)) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
         Ok(Ok(())) => Ok(()),
-        Ok(Err(error)) | Err(error) => Err(WorkerFailure::with_cause_chain(&error)),
+        Ok(Err(error)) | Err(error) => Err(WorkerFailure::system_error_from(&error)),
     }
 }
 

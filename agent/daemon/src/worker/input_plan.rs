@@ -29,7 +29,7 @@ impl PlannedInput {
     /// same extension (`at: data/train.csv`), becomes that file. Any other becomes a directory.
     pub(super) fn new(input: &Input, mut tree: Option<Tree>) -> Result<Self, WorkerFailure> {
         let destination = destination_of(input)?;
-        let (parent, name) = destination.split().unwrap_or_default();
+        let (parent, name) = destination.parent_and_name().unwrap_or_default();
         let extension = |name: &str| Path::new(name).extension().map(|e| e.to_owned());
         let mut folder = if tree.is_some() { destination.clone() } else { parent.clone() };
         let mut renamed_from = None;
@@ -70,6 +70,7 @@ pub(super) fn destination_of(input: &Input) -> Result<RelPath, WorkerFailure> {
 }
 
 fn relative(input: &Input, written: &str) -> Result<RelPath, WorkerFailure> {
-    RelPath::parse(written)
-        .map_err(|error| WorkerFailure::failure(format!("input `{}`: `at`: {error}", input.name)))
+    RelPath::parse(written).map_err(|error| {
+        WorkerFailure::user_failure(format!("input `{}`: `at`: {error}", input.name))
+    })
 }

@@ -13,7 +13,7 @@ use super::{WorkerContext, WorkerHandle, hub_cache};
 use crate::fault::WorkerFailure;
 use crate::mounts::{canonical_allowed_path, has_changed};
 use crate::stage_files::reject_symlink_in_path;
-use crate::worker_blobs::{fetch_failure, parse_root};
+use crate::worker_blobs::{fetch_failure, parse_root_digest};
 use crate::worker_layout;
 
 /// An input of at least this size is reported to the leader, which then prefers this node for it.
@@ -38,8 +38,11 @@ pub(super) async fn plan(
     for input in &spec.inputs {
         let tree = if input.mount.is_empty() {
             let label = format!("input `{}`", input.name);
-            let listed =
-                ctx.blobs(job).downloader(&label).tree(parse_root(&label, &input.root)?).await;
+            let listed = ctx
+                .blobs(job)
+                .downloader(&label)
+                .tree(parse_root_digest(&label, &input.root)?)
+                .await;
             Some(included(listed.map_err(|error| fetch_failure(&label, &error))?, input)?)
         } else {
             reject_output_in_mount(input, &spec.outputs)?;
@@ -57,7 +60,7 @@ fn included(mut tree: Tree, input: &Input) -> Result<Tree, WorkerFailure> {
     }
 
     let invalid =
-        |reason: &str| WorkerFailure::failure(format!("input `{}`: {reason}", input.name));
+        |reason: &str| WorkerFailure::user_failure(format!("input `{}`: {reason}", input.name));
     let filter = IncludeFilter::new(&input.include).map_err(|reason| invalid(&reason))?;
     tree.retain_files(|path| filter.matches(path));
     if tree.files.is_empty() {
@@ -78,12 +81,12 @@ pub(super) async fn place(
     let root = job.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
     // Place outer inputs first, so that an inner one is checked against their symlinks.
     let mut inputs: Vec<_> = spec.inputs.iter().zip(planned).collect();
-    inputs.sort_by_key(|(_, plan)| plan.path.as_ref().map(|path| path.names().count()));
+    inputs.sort_by_key(|(_, plan)| plan.path.as_ref().map(|path| path.components().count()));
 
     for (input, plan) in inputs {
         let path = match (&plan.tree, &plan.path) {
             (Some(tree), Some(destination)) => {
-                fetch(ctx, job, &plan, tree, destination, &workspace.work()).await?
+                fetch(ctx, job, &plan, tree, destination, &workspace.work_dir()).await?
             }
             _ => {
                 let (host, path) = mount(ctx, job, input, workspace).await?;
@@ -94,7 +97,7 @@ pub(super) async fn place(
         };
 
         if let Some(hub) = input.hub.clone() {
-            let (root, files) = (root.clone(), plan.files(&workspace.work()));
+            let (root, files) = (root.clone(), plan.files(&workspace.work_dir()));
             blocking(move || hub_cache::link_snapshot(&root, &hub, &files)).await??;
         }
         if let Some(bytes) =
@@ -108,7 +111,7 @@ pub(super) async fn place(
         let entry = (
             plan.name,
             plan.shared_folder
-                .map_or(path, |shared_folder| workspace.work().join(shared_folder.as_str())),
+                .map_or(path, |shared_folder| workspace.work_dir().join(shared_folder.as_str())),
         );
         if !placed.inputs.contains(&entry) {
             placed.inputs.push(entry);
@@ -130,7 +133,7 @@ async fn check_version_unchanged(
     {
         return Ok(());
     }
-    Err(WorkerFailure::failure(format!(
+    Err(WorkerFailure::user_failure(format!(
         "the data of {} in mount:{} has changed since this run verified it, or is a different \
          directory on this node; start a new run, which names any changed file",
         input.version, input.mount
@@ -177,8 +180,8 @@ async fn mount(
         None
     } else {
         let destination = destination_of(input)?;
-        reject_symlink_in_path(&name, &destination, &workspace.work())?;
-        Some(workspace.work().join(destination.as_str()))
+        reject_symlink_in_path(&name, &destination, &workspace.work_dir())?;
+        Some(workspace.work_dir().join(destination.as_str()))
     };
     if !ctx.host.isolation.read_only_mounts {
         let path = &input.mount;
@@ -195,13 +198,13 @@ async fn mount(
         let canonical = match &user {
             Some(user) => user
                 .with_fs_identity(check)
-                .map_err(|error| WorkerFailure::error(error.to_string()))??,
+                .map_err(|error| WorkerFailure::system_error(error.to_string()))??,
             None => check()?,
         };
         let Some(link) = link else { return Ok((canonical.clone(), canonical)) };
 
         let link_error =
-            |error: std::io::Error| WorkerFailure::error(format!("input `{name}`: {error}"));
+            |error: std::io::Error| WorkerFailure::system_error(format!("input `{name}`: {error}"));
         if let Some(parent) = link.parent() {
             fs_err::create_dir_all(parent).map_err(link_error)?;
         }
@@ -223,7 +226,7 @@ fn reject_output_in_mount(input: &Input, outputs: &[OutputSpec]) -> Result<(), W
         let path = RelPath::parse(&output.path);
         // An invalid path is rejected later, when the outputs are collected.
         if path.is_ok_and(|path| Path::new(path.as_str()).starts_with(destination.as_str())) {
-            return Err(WorkerFailure::failure(format!(
+            return Err(WorkerFailure::user_failure(format!(
                 "output `{}`: `{}` is inside `{}`, where input `{}` provides `mount:{}` read-only; change \
                  one of the two paths",
                 output.name,
@@ -243,7 +246,7 @@ fn check_mount(
     allowed: &[PathBuf],
 ) -> Result<PathBuf, WorkerFailure> {
     canonical_allowed_path(host_path, allowed)
-        .map_err(|reason| WorkerFailure::error(format!("input `{name}`: {reason}")))
+        .map_err(|reason| WorkerFailure::system_error(format!("input `{name}`: {reason}")))
 }
 
 #[cfg(test)]

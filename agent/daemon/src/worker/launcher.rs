@@ -8,10 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use runyard_proto::agent::WorkerSpec;
-use runyard_runtime::LAUNCHER_MARK;
+use runyard_runtime::RANK_LAUNCHER_MARK;
 use runyard_runtime::workspace::Workspace;
 
-use super::ranks::{default_threads, process_count};
+use super::ranks::{default_threads_statement, process_count};
 use super::shell_words::shell_script;
 
 const MODULES: [(&str, &str); 6] = [
@@ -49,13 +49,13 @@ pub(super) fn wrap(
 ) -> Vec<OsString> {
     // Accelerate would give even a single rank only one thread.
     let sets_threads = process_count(spec) > 1 || spec.launcher == "accelerate";
-    let threads = if sets_threads { default_threads(spec) } else { String::new() };
-    let script = format!("{threads}\nexport {LAUNCHER_MARK}{RUN_PROGRAM}");
+    let threads = if sets_threads { default_threads_statement(spec) } else { String::new() };
+    let script = format!("{threads}\nexport {RANK_LAUNCHER_MARK}{RUN_PROGRAM}");
     let arguments: [OsString; 3] =
         [program_directory(workspace).into(), spec.launcher.as_str().into(), save_marker.into()];
     shell_script(&script, arguments.into_iter().chain(rank_argv))
 }
 
 fn program_directory(workspace: &Workspace) -> PathBuf {
-    workspace.script().with_file_name("launcher")
+    workspace.script_file().with_file_name("launcher")
 }

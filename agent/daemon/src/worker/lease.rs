@@ -18,11 +18,11 @@ pub(crate) async fn renew_lease(paths: &AgentPaths, job: &Arc<WorkerHandle>) {
         // Cancel-safe: both branches only observe values.
         tokio::select! {
             changed = deadlines.changed() => if changed.is_err() { return },
-            () = job.ended() => return,
+            () = job.wait_until_finished() => return,
         }
 
         let deadline_ms = *deadlines.borrow_and_update();
-        let shim = match job.shim(paths) {
+        let shim = match job.open_shim_dir(paths) {
             Ok(Some(shim)) => shim,
             Ok(None) => return,
             Err(error) => {
@@ -34,7 +34,7 @@ pub(crate) async fn renew_lease(paths: &AgentPaths, job: &Arc<WorkerHandle>) {
         let renew = move || match shim.set_deadline(deadline_ms) {
             // The shim has exited; the supervising task reports that.
             Err(_) if !shim.is_alive().unwrap_or(true) => Ok(()),
-            result => result.map_err(|error| WorkerFailure::with_cause_chain(&error)),
+            result => result.map_err(|error| WorkerFailure::system_error_from(&error)),
         };
         if let Err(fault) = WorkerFailure::flatten(blocking(renew).await) {
             tracing::warn!(worker = %job.key, reason = fault.reason, "failed to renew lease");

@@ -27,7 +27,7 @@ const NCCL_FILES: [&str; 3] = ["NCCL_TOPO_FILE", "NCCL_GRAPH_FILE", "NCCL_CONF_F
 /// The properties of the node that a worker's setup depends on.
 #[derive(Debug)]
 pub(super) struct LibraryHost<'a> {
-    pub(super) settings: &'a [(String, String)],
+    pub(super) operator_settings: &'a [(String, String)],
     /// The project's stage user; `None` for the agent's own.
     pub(super) stage_user: Option<&'a Account>,
     /// Whether the worker runs as the same user as the project's host processes.
@@ -48,7 +48,7 @@ pub(super) struct LibrarySetup {
     /// Host paths that the worker must see.
     pub(super) mounts: Vec<BindMount>,
     /// The operator's token files, which the worker must not see.
-    pub(super) hidden: Vec<PathBuf>,
+    pub(super) hidden_token_files: Vec<PathBuf>,
     /// Lines for the worker's log.
     pub(super) notices: Vec<String>,
 }
@@ -74,7 +74,7 @@ pub(super) fn library_setup(spec: &WorkerSpec, host: &LibraryHost<'_>) -> Librar
         spec.pipeline_version < 2 && !is_container && !is_fork && host.stage_user.is_none();
 
     let mut caches = Vec::new();
-    for (name, value) in host.settings {
+    for (name, value) in host.operator_settings {
         let is_path = value.starts_with('/');
         if is_cache_directory(name) {
             // `HF_HUB_CACHE` and its like would override the stage's own `HF_HOME`.
@@ -110,7 +110,7 @@ pub(super) fn library_setup(spec: &WorkerSpec, host: &LibraryHost<'_>) -> Librar
         caches.push((HF_TOKEN_PATH.to_owned(), path_text(&host.tmp.join(".huggingface/token"))));
     }
     if !shares_login && !is_container {
-        setup.hidden = token_files(host.settings);
+        setup.hidden_token_files = token_files(host.operator_settings);
     }
 
     if !is_container {
@@ -163,7 +163,7 @@ impl LibrarySetup {
     ) -> Vec<(String, String)> {
         // Files that root writes there would block the stage user, or be setuid root.
         let read_only = !host.is_stage_user;
-        if !path.is_absolute() || (read_only && !is_offline(host.settings)) {
+        if !path.is_absolute() || (read_only && !is_offline(host.operator_settings)) {
             return Vec::new();
         }
 
@@ -173,7 +173,7 @@ impl LibrarySetup {
                 ("HF_HUB_CACHE", path.join("hub")),
                 ("HF_DATASETS_CACHE", path.join("datasets")),
             ];
-            parts.retain(|(part, _)| !host.settings.iter().any(|(set, _)| set == part));
+            parts.retain(|(part, _)| !host.operator_settings.iter().any(|(set, _)| set == part));
             prepare_directory(path, host);
         }
 
@@ -188,7 +188,8 @@ impl LibrarySetup {
 /// Creates a directory as the stage user if it is missing. Returns whether that user can use it:
 /// write it, or read it on a node that downloads nothing.
 fn prepare_directory(path: &Path, host: &LibraryHost<'_>) -> bool {
-    let needed = if is_offline(host.settings) { AccessFlags::R_OK } else { AccessFlags::W_OK };
+    let needed =
+        if is_offline(host.operator_settings) { AccessFlags::R_OK } else { AccessFlags::W_OK };
     let prepare = || {
         fs_err::create_dir_all(path).is_ok()
             && faccessat(AT_FDCWD, path, needed | AccessFlags::X_OK, AtFlags::AT_EACCESS).is_ok()

@@ -39,16 +39,17 @@ pub(super) async fn add_logged_error(
 ) {
     // An OOM kill explains the failure better than anything in the log.
     let exit = report.exit.as_ref().filter(|exit| !exit.oom && is_distributed(&job.spec()));
-    let (Some(exit), Ok(Some(shim))) = (exit, job.shim(paths)) else { return };
+    let (Some(exit), Ok(Some(shim))) = (exit, job.open_shim_dir(paths)) else { return };
 
     let log_end = report.log_end;
     let ended_ms = exit.ended_ms;
     let signal = exit.signal.or(exit.code.map(|code| code.saturating_sub(128)));
     let has_crashed = signal.is_some_and(|signal| CRASH_SIGNALS.contains(&signal));
     let search = blocking(move || {
-        let mut reader = shim.output().read_from(log_end.saturating_sub(TAIL_BYTES_MAX as u64));
+        let mut reader =
+            shim.output_reader().read_from(log_end.saturating_sub(TAIL_BYTES_MAX as u64));
         let records = reader.poll_final(TAIL_BYTES_MAX, Some(log_end));
-        let records = records.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        let records = records.map_err(|error| WorkerFailure::system_error_from(&error))?;
         Ok(parse::find_error(&lines(&records), ended_ms))
     });
     let logged = WorkerFailure::flatten(search.await).ok().flatten();
@@ -56,7 +57,7 @@ pub(super) async fn add_logged_error(
 
     let is_lost_peer = matches!(report.logged_error, Some(LoggedError { is_lost_peer: true, .. }));
     if is_lost_peer && !was_stop_requested && job.spec().nnodes > 1 {
-        job.skip_optional.run_until_cancelled(tokio::time::sleep(LOST_PEER_DELAY)).await;
+        job.skip_optional_steps.run_until_cancelled(tokio::time::sleep(LOST_PEER_DELAY)).await;
     }
 }
 

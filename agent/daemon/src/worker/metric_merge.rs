@@ -54,10 +54,11 @@ async fn merge(
 }
 
 fn open(paths: &AgentPaths, job: &WorkerHandle) -> Result<MetricMerger, WorkerFailure> {
-    let started = job.shim(paths).and_then(|shim| shim.map(|shim| shim.started_ms()).transpose());
-    let started = started.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+    let started =
+        job.open_shim_dir(paths).and_then(|shim| shim.map(|shim| shim.started_ms()).transpose());
+    let started = started.map_err(|error| WorkerFailure::system_error_from(&error))?;
     // Event files older than the worker's start are ignored: all of them if it never started.
     let started_ms = started.flatten().unwrap_or(u64::MAX);
     MetricMerger::open(&job.folder(paths), started_ms, job.spec().rung_rule.as_ref())
-        .map_err(|error| WorkerFailure::with_cause_chain(&error))
+        .map_err(|error| WorkerFailure::system_error_from(&error))
 }

@@ -55,7 +55,7 @@ pub(super) struct MlflowSetup {
 impl MlflowAccess {
     /// Returns a predicate that tests whether `secret` belongs to the worker with a given unique
     /// name. Returns `None` if `secret` is malformed.
-    pub(crate) fn verifier(&self, secret: &str) -> Option<impl Fn(&str) -> bool + use<>> {
+    pub(crate) fn secret_verifier(&self, secret: &str) -> Option<impl Fn(&str) -> bool + use<>> {
         let key = self.key;
         let presented = blake3::Hash::from_hex(secret.strip_prefix('~')?).ok()?;
         // Hashes are compared in constant time.
@@ -191,10 +191,10 @@ mod tests {
     #[test]
     fn secret_is_good_for_one_worker_of_one_agent() {
         let secret = ACCESS.secret("train.1");
-        let is_own = ACCESS.verifier(&secret).expect("well-formed");
+        let is_own = ACCESS.secret_verifier(&secret).expect("well-formed");
         assert!(is_own("train.1") && !is_own("train.2"));
         let other = MlflowAccess { key: [8; 32], ..ACCESS };
-        assert!(!other.verifier(&secret).expect("well-formed")("train.1"));
-        assert!(ACCESS.verifier("").is_none() && ACCESS.verifier("~é").is_none());
+        assert!(!other.secret_verifier(&secret).expect("well-formed")("train.1"));
+        assert!(ACCESS.secret_verifier("").is_none() && ACCESS.secret_verifier("~é").is_none());
     }
 }

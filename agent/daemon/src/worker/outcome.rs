@@ -36,7 +36,7 @@ pub(super) fn writable_mounts_warning(status: &ExitStatus, spec: &WorkerSpec) ->
         return String::new();
     }
 
-    let words = || status.isolation.split_ascii_whitespace();
+    let words = || status.isolation_report.split_ascii_whitespace();
     if mounts.is_empty()
         || status.reason == ExitReason::NotStarted
         || words().any(|token| token == READ_ONLY)
@@ -93,7 +93,7 @@ pub(super) fn adjust_for_device_errors(
     match (outcome, device_error) {
         (
             Outcome::Ended { cause: Cause::Failure, reason },
-            Some((WorkloadImpact::Excused | WorkloadImpact::Stopped, description)),
+            Some((WorkloadImpact::FailureExcused | WorkloadImpact::Stopped, description)),
         ) => Outcome::Ended {
             cause: Cause::Error,
             reason: format!("{description} (the stage ended with: {reason})"),
@@ -142,13 +142,13 @@ fn classify_failure(
     match status.reason {
         ExitReason::Timeout => {
             let limit = format_duration(spec.timeout_ms);
-            return Some(WorkerFailure::failure(format!("timed out after {limit}")));
+            return Some(WorkerFailure::user_failure(format!("timed out after {limit}")));
         }
         // A replica is wanted until the cluster stops it, and then the cluster already knows.
         // Otherwise it was stopped locally, for example at the end of `runyard dev` or of a Slurm
         // job, and must be replaced.
         ExitReason::Stopped if !was_stop_requested || spec.serve.is_some() => {
-            return Some(WorkerFailure::error("stopped locally on its host"));
+            return Some(WorkerFailure::system_error("stopped locally on its host"));
         }
         ExitReason::Stopped => {
             return Some(WorkerFailure {
@@ -156,29 +156,29 @@ fn classify_failure(
                 reason: "stopped on request".into(),
             });
         }
-        ExitReason::Deadline => {
+        ExitReason::LeaseExpired => {
             let text = "lease expired: the node could not reach the cluster in time";
-            return Some(WorkerFailure::error(text));
+            return Some(WorkerFailure::system_error(text));
         }
         ExitReason::NotStarted => return Some(not_started(status, spec)),
         ExitReason::Exit => {}
     }
 
     if let Some(error) = &status.error {
-        return Some(WorkerFailure::error(format!("shim failed: {error}")));
+        return Some(WorkerFailure::system_error(format!("shim failed: {error}")));
     }
     if status.oom() {
-        return Some(WorkerFailure::failure(oom_message(status, spec)));
+        return Some(WorkerFailure::user_failure(oom_message(status, spec)));
     }
     match (status.code, status.signal) {
         (Some(0), _) => None,
-        (Some(code), _) => Some(WorkerFailure::failure(describe_exit_code(code))),
+        (Some(code), _) => Some(WorkerFailure::user_failure(describe_exit_code(code))),
         (None, Some(signal)) => {
-            Some(WorkerFailure::failure(format!("killed by {}", signal_name(signal))))
+            Some(WorkerFailure::user_failure(format!("killed by {}", signal_name(signal))))
         }
-        (None, None) => {
-            Some(WorkerFailure::error("the shim recorded neither an exit status nor a signal"))
-        }
+        (None, None) => Some(WorkerFailure::system_error(
+            "the shim recorded neither an exit status nor a signal",
+        )),
     }
 }
 
@@ -189,12 +189,12 @@ fn not_started(status: &ExitStatus, spec: &WorkerSpec) -> WorkerFailure {
     let is_shell = spec.per_gpu || spec.argv.first().is_none_or(|program| program == SHELL);
     // An exit code means that a process was created but its exec failed.
     match (spec.image.is_empty(), status.code) {
-        (true, Some(_)) if is_shell => WorkerFailure::error(format!(
+        (true, Some(_)) if is_shell => WorkerFailure::system_error(format!(
             "{text}. This is a problem with the host, not the command: run `sudo runyard doctor` on that host"
         )),
         // Either a binary that the user named, or an image without a usable shell.
-        (true, Some(_)) | (false, Some(126 | 127)) => WorkerFailure::failure(text),
-        _ => WorkerFailure::error(text),
+        (true, Some(_)) | (false, Some(126 | 127)) => WorkerFailure::user_failure(text),
+        _ => WorkerFailure::system_error(text),
     }
 }
 
@@ -293,7 +293,7 @@ mod tests {
             ),
             (because(ExitReason::Timeout), Cause::Failure, "timed out after 90m"),
             (because(ExitReason::Stopped), Cause::Cancelled, "stopped on request"),
-            (because(ExitReason::Deadline), Cause::Error, "lease"),
+            (because(ExitReason::LeaseExpired), Cause::Error, "lease"),
             (absent, Cause::Error, "no such file"),
             (ExitStatus::default(), Cause::Error, "neither"),
         ] {
@@ -319,7 +319,7 @@ mod tests {
             Outcome::Ended { cause, reason } => (cause, reason),
             Outcome::Succeeded => panic!("it ended otherwise"),
         };
-        let (cause, reason) = said(failed(), WorkloadImpact::Excused);
+        let (cause, reason) = said(failed(), WorkloadImpact::FailureExcused);
         assert_eq!(
             (cause, reason.as_str()),
             (Cause::Error, "GPU 0: XID (the stage ended with: exit status 1)")
@@ -358,7 +358,7 @@ mod tests {
         let spec = WorkerSpec { inputs: vec![mount("rows")], ..WorkerSpec::default() };
         let said = |words: &str, spec: &WorkerSpec| {
             writable_mounts_warning(
-                &ExitStatus { isolation: words.into(), ..ExitStatus::default() },
+                &ExitStatus { isolation_report: words.into(), ..ExitStatus::default() },
                 spec,
             )
         };

@@ -15,7 +15,7 @@ use super::{WorkerContext, WorkerHandle, container, directory, inputs, python_en
 use crate::checkpoints;
 use crate::containers::PullRequester;
 use crate::fault::WorkerFailure;
-use crate::worker_blobs::{fetch_failure, parse_root};
+use crate::worker_blobs::{fetch_failure, parse_root_digest};
 
 /// Fast path: prepares a worker that needs only a directory, using a pooled one at the cost of one
 /// write and one rename. Returns `None`, having done nothing, if the worker needs more or the pool
@@ -23,10 +23,10 @@ use crate::worker_blobs::{fetch_failure, parse_root};
 pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &WorkerHandle) -> Option<CoreInput> {
     let spec = job.spec();
     let needs_more = spec.python.is_some() || !spec.image.is_empty();
-    if needs_fetching(&spec) || needs_more || job.cancel.is_cancelled() {
+    if needs_fetching(&spec) || needs_more || job.cancel_prepare.is_cancelled() {
         return None;
     }
-    let Ok(None) = job.shim(&ctx.paths) else { return None };
+    let Ok(None) = job.open_shim_dir(&ctx.paths) else { return None };
 
     let (port, listener) = reserve_port(&spec, job.desired().master_port).ok()?;
     let folder = job.folder(&ctx.paths);
@@ -56,7 +56,7 @@ pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     // Only an environment build cannot be dropped; it checks the token itself.
     let prepared = tokio::select! {
         prepared = materialise_workspace(ctx, job) => prepared,
-        () = job.cancel.cancelled() => Err(cancelled),
+        () = job.cancel_prepare.cancelled() => Err(cancelled),
     };
 
     match prepared {
@@ -78,7 +78,8 @@ async fn materialise_workspace(
     let spec = job.spec();
     let folder = job.folder(&ctx.paths);
     let desired = job.desired();
-    let old_shim = job.shim(&ctx.paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+    let old_shim =
+        job.open_shim_dir(&ctx.paths).map_err(|error| WorkerFailure::system_error_from(&error))?;
     let pooled = match old_shim {
         None => directory::take_pooled_directory(&ctx.host.workspace_pool, &folder, &desired),
         Some(_) => None,
@@ -90,7 +91,7 @@ async fn materialise_workspace(
                 // A shim directory without a shim means that an agent died between creating it and
                 // starting the shim.
                 if let Some(shim) = old_shim {
-                    shim.remove().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+                    shim.remove().map_err(|error| WorkerFailure::system_error_from(&error))?;
                 }
                 directory::create(&folder, &desired).map(|workspace| (workspace, None))
             })
@@ -104,9 +105,11 @@ async fn materialise_workspace(
             let (ctx, job, workspace) = (ctx.clone(), job.clone(), workspace.clone());
             move || async move { fetch_all(&ctx, &job, &workspace).await }
         };
-        ctx.client.transfers.data(&job.cancel, fetch).await.map_err(|error| {
-            WorkerFailure::error(format!("failed to fetch the code and inputs: {error}"))
-        })??
+        ctx.client.transfers.run_data_transfer(&job.cancel_prepare, fetch).await.map_err(
+            |error| {
+                WorkerFailure::system_error(format!("failed to fetch the code and inputs: {error}"))
+            },
+        )??
     } else {
         PreparedWorker::default()
     };
@@ -115,18 +118,18 @@ async fn materialise_workspace(
         let environment = python_env::environment(ctx, job, python, &workspace).await?;
         prepared.venv = Some(environment.path);
         prepared.built_environment = environment.built;
-        prepared.sources = environment.sources;
-        prepared.snapshot.notices.extend(environment.notices);
+        prepared.source_dirs = environment.source_dirs;
+        prepared.snapshot_changes.notices.extend(environment.notices);
     }
-    if prepared.snapshot.has_build_files() {
-        let changes = std::mem::take(&mut prepared.snapshot);
-        let work = workspace.work();
+    if prepared.snapshot_changes.has_build_files() {
+        let changes = std::mem::take(&mut prepared.snapshot_changes);
+        let work = workspace.work_dir();
         let remove = move || changes.remove_build_files(&work).map(|()| changes);
-        prepared.snapshot = blocking(remove).await??;
+        prepared.snapshot_changes = blocking(remove).await??;
     }
 
     if let Some(image) = container::image(&spec)? {
-        let (key, cancel) = (job.key.clone(), job.cancel.clone());
+        let (key, cancel) = (job.key.clone(), job.cancel_prepare.clone());
         let requester = PullRequester { key, cancel, outbox: ctx.outbox.clone() };
         let containers = &ctx.stores.containers;
         containers.ensure_image(&ctx.stores.images, &requester, &image).await?;
@@ -157,10 +160,10 @@ async fn fetch_all(
 
     if !spec.code_root.is_empty() {
         let downloader = ctx.blobs(job).downloader("code");
-        let work = workspace.work();
-        let listed = downloader.tree(parse_root("code", &spec.code_root)?).await;
+        let work = workspace.work_dir();
+        let listed = downloader.tree(parse_root_digest("code", &spec.code_root)?).await;
         let mut code = listed.map_err(|error| fetch_failure("code", &error))?;
-        prepared.snapshot = snapshot::select(&mut code, &spec, &planned);
+        prepared.snapshot_changes = snapshot::select(&mut code, &spec, &planned);
         let fetched = downloader.fetch_tree(&code, &RelPath::default(), &work).await;
         fetched.map_err(|error| fetch_failure("code", &error))?;
     }
@@ -176,7 +179,7 @@ async fn fetch_all(
         prepared.model = Some(model);
     }
     if let Some(rule) = &spec.checkpoints {
-        checkpoints::restore(&ctx.checkpoints(job), rule).await?;
+        checkpoints::restore(&ctx.checkpoint_context(job), rule).await?;
     }
     Ok(prepared)
 }
@@ -190,7 +193,7 @@ async fn fetch(
     dest: &std::path::Path,
 ) -> Result<(), WorkerFailure> {
     let downloader = ctx.blobs(job).downloader(label);
-    let root = parse_root(label, root)?;
+    let root = parse_root_digest(label, root)?;
     let fetched = downloader.fetch(root, dest).await;
     fetched.map(drop).map_err(|error| fetch_failure(label, &error))
 }
@@ -210,10 +213,12 @@ fn reserve_port(
         return Ok((port, None));
     }
 
-    let listener = TcpListener::bind(("0.0.0.0", 0))
-        .map_err(|error| WorkerFailure::error(format!("cannot find a free port: {error}")))?;
+    let listener = TcpListener::bind(("0.0.0.0", 0)).map_err(|error| {
+        WorkerFailure::system_error(format!("cannot find a free port: {error}"))
+    })?;
     let port = listener.local_addr().map(|addr| addr.port());
-    let port =
-        port.map_err(|error| WorkerFailure::error(format!("cannot find a free port: {error}")))?;
+    let port = port.map_err(|error| {
+        WorkerFailure::system_error(format!("cannot find a free port: {error}"))
+    })?;
     Ok((port, Some(listener)))
 }

@@ -11,7 +11,7 @@ use super::snapshot::SnapshotChanges;
 /// The results of preparation that a worker is started with.
 #[derive(Debug, Default)]
 pub(crate) struct PreparedWorker {
-    pub(super) snapshot: SnapshotChanges,
+    pub(super) snapshot_changes: SnapshotChanges,
     /// Each input's name and absolute path.
     pub(super) inputs: Vec<(String, PathBuf)>,
     /// Read-only host mounts, as (host path, path that the stage sees).
@@ -20,7 +20,7 @@ pub(crate) struct PreparedWorker {
     /// Protects a built environment from eviction while the worker exists.
     pub(super) built_environment: Option<BuiltEnvironment>,
     /// Code directories from which the stage imports packages as if they were installed.
-    pub(super) sources: Vec<PathBuf>,
+    pub(super) source_dirs: Vec<PathBuf>,
     /// The image's default command, if the stage has none.
     pub(super) entrypoint: Option<ImageEntrypoint>,
     /// The path of the served model.

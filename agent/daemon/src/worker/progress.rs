@@ -31,7 +31,7 @@ pub(crate) async fn watch_progress(ctx: &WorkerContext, job: &Arc<WorkerHandle>)
     let interval = Duration::from_millis(poll_ms);
     let mut read = Box::pin(fingerprint(&ctx.paths, job));
 
-    while tokio::time::timeout(interval, job.ended()).await.is_err() {
+    while tokio::time::timeout(interval, job.wait_until_finished()).await.is_err() {
         // The disk that blocks a rank may block this read too, which then shows no progress.
         let result = tokio::time::timeout(interval, &mut read).await;
         if result.is_ok() {
@@ -87,17 +87,17 @@ async fn fingerprint(paths: &AgentPaths, job: &Arc<WorkerHandle>) -> Option<u64>
         let workspace = job.workspace(&paths);
 
         // The shim also counts output that a full disk has kept out of the spool.
-        let shim = job.shim(&paths).ok().flatten();
+        let shim = job.open_shim_dir(&paths).ok().flatten();
         shim.and_then(|shim| shim.ping().ok()).map(|ping| ping.log_offset).hash(&mut hasher);
         job.merged_metrics.event_bytes_read().hash(&mut hasher);
         job.mlflow_writes.load(Ordering::Relaxed).hash(&mut hasher);
 
-        for file in [workspace.metrics(), workspace.heartbeat()] {
+        for file in [workspace.metrics_file(), workspace.heartbeat_file()] {
             file.symlink_metadata().iter().for_each(|meta| hash_file(meta, &mut hasher));
         }
         let declared =
-            job.spec().checkpoints.as_ref().map(|rule| workspace.work().join(&rule.path));
-        hash_directory(declared.unwrap_or_else(|| workspace.checkpoint()), &mut hasher);
+            job.spec().checkpoints.as_ref().map(|rule| workspace.work_dir().join(&rule.path));
+        hash_directory(declared.unwrap_or_else(|| workspace.checkpoint_dir()), &mut hasher);
         hasher.finish()
     });
     read.await.ok()

@@ -61,14 +61,14 @@ pub(crate) fn try_publish_inline(
     }
 
     mark_unsynced_output(job, &report);
-    ctx.outbox.update_later(&job.key, |current| merge(current, report));
+    ctx.outbox.update_later(&job.key, |current| merge_final_report(current, report));
     Some(CoreInput::Published { key: job.key.clone(), outcome })
 }
 
 /// Marks the worker as unsynced if it left output that is not yet in the store. Its end is then
 /// reported only once that output is durable.
 pub(super) fn mark_unsynced_output(job: &WorkerHandle, report: &WorkerReport) {
-    let all_sealed = report.exit.is_some() && report.log_end <= job.sealed_to();
+    let all_sealed = report.exit.is_some() && report.log_end <= job.log_sealed_to();
     if !all_sealed || report.metrics_end > 0 {
         job.set_unsynced();
     }
@@ -80,8 +80,8 @@ pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, s
     // A worker that is stopped without time for a checkpoint was cancelled. It is never resumed, so
     // its final checkpoints are not saved.
     let mut checkpoint_warning = None;
-    if !stopped || job.save_ms() > 0 {
-        let checkpoint_ctx = ctx.checkpoints(job);
+    if !stopped || job.checkpoint_grace_ms() > 0 {
+        let checkpoint_ctx = ctx.checkpoint_context(job);
         checkpoints::save_checkpoints(&checkpoint_ctx).await;
         checkpoint_warning = checkpoints::final_warning(&checkpoint_ctx).await;
     }
@@ -93,7 +93,7 @@ pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, s
             report.outputs.clear();
             // A worker that was asked to stop is reported as cancelled regardless, so keep the lost
             // shim as a warning.
-            if stopped && let Some(reason) = job.lost_reason() {
+            if stopped && let Some(reason) = job.shim_lost_reason() {
                 report.warning = reason;
             }
             fault.outcome()
@@ -107,12 +107,12 @@ pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, s
         save_report(&ctx.paths, job, &report).await;
     }
     mark_unsynced_output(job, &report);
-    ctx.outbox.update_later(&job.key, |current| merge(current, report));
+    ctx.outbox.update_later(&job.key, |current| merge_final_report(current, report));
     ctx.inbox.send_input(CoreInput::Published { key: job.key.clone(), outcome }).await;
 }
 
 /// Merges the final result into the worker's existing report.
-pub(super) fn merge(current: &mut WorkerReport, result: WorkerReport) {
+pub(super) fn merge_final_report(current: &mut WorkerReport, result: WorkerReport) {
     current.exit = result.exit;
     current.outputs = result.outputs;
     current.metrics = result.metrics;
@@ -179,7 +179,8 @@ async fn collect_result(
 
     let user = ctx.stage_user(job);
     let verification =
-        mounts::verify_unchanged(&ctx.mount_scanner, user, &spec.inputs, &job.skip_optional).await;
+        mounts::verify_unchanged(&ctx.mount_scanner, user, &spec.inputs, &job.skip_optional_steps)
+            .await;
     report.mounts_held = verification.all_unchanged;
     report.mounts_unsure = verification.unverified_inputs;
     if !verification.reason.is_empty() {
@@ -210,14 +211,16 @@ fn determine_outcome(
 ) -> Result<Outcome, WorkerFailure> {
     // Report device usage even if the shim was lost.
     report.used = device_usage::to_wire(&ctx.devices, &ctx.config.node, job);
-    if let Some(reason) = job.lost_reason() {
-        return Err(WorkerFailure::error(format!("shim lost: {reason}")));
+    if let Some(reason) = job.shim_lost_reason() {
+        return Err(WorkerFailure::system_error(format!("shim lost: {reason}")));
     }
 
     // This reads one small file, which is not worth a blocking thread.
-    let status = job.status(&ctx.paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
-    let status =
-        status.ok_or_else(|| WorkerFailure::error("shim lost: no exit status was recorded"))?;
+    let status = job
+        .read_exit_status(&ctx.paths)
+        .map_err(|error| WorkerFailure::system_error_from(&error))?;
+    let status = status
+        .ok_or_else(|| WorkerFailure::system_error("shim lost: no exit status was recorded"))?;
     let status = if spec.image.is_empty() {
         status
     } else {
@@ -229,7 +232,7 @@ fn determine_outcome(
     report.exit = Some(outcome::exit_to_wire(&status));
     report.warning = super::cache_scope::warning(ctx, job, &status)
         .unwrap_or_else(|| outcome::writable_mounts_warning(&status, spec));
-    report.log_end = status.log_end;
+    report.log_end = status.log_end_offset;
     report.started_ms = status.started_ms;
 
     let device_error = ctx.devices.workload_impact(&job.key);
@@ -240,7 +243,8 @@ fn determine_outcome(
     if let Some(warning) = gpu_share::unchecked_warning(job) {
         add_warning(report, warning);
     }
-    if let Some((WorkloadImpact::Excused | WorkloadImpact::Stopped, message)) = &device_error {
+    if let Some((WorkloadImpact::FailureExcused | WorkloadImpact::Stopped, message)) = &device_error
+    {
         match outcome {
             Outcome::Succeeded => {
                 add_warning(report, format!("verify this stage's results: {message}"))
@@ -324,7 +328,7 @@ async fn read_stage_files(
     report.values = contents.values;
     report.summary = contents.summary;
     report.detail = contents.detail;
-    output_error.map_or(Ok(()), |reason| Err(WorkerFailure::failure(reason)))
+    output_error.map_or(Ok(()), |reason| Err(WorkerFailure::user_failure(reason)))
 }
 
 /// Adds the stage's TensorBoard and MLflow metrics to `report`.
@@ -355,7 +359,7 @@ async fn add_merged_metrics(
 /// Returns the sizes of the metrics, summary and output files. Most stages write none of them.
 fn stage_file_sizes(workspace: &Workspace) -> [u64; 3] {
     let size = |path: std::path::PathBuf| path.symlink_metadata().map_or(0, |meta| meta.len());
-    [size(workspace.metrics()), size(workspace.summary()), size(workspace.output())]
+    [size(workspace.metrics_file()), size(workspace.summary_file()), size(workspace.output_file())]
 }
 
 fn read_all_metrics(
@@ -399,7 +403,7 @@ fn has_outputs(paths: &AgentPaths, job: &WorkerHandle, spec: &WorkerSpec) -> boo
 /// Returns whether `$RUNYARD_RESULTS` contains files that should be collected.
 fn wrote_results(spec: &WorkerSpec, workspace: &Workspace) -> bool {
     let has_any =
-        || std::fs::read_dir(workspace.results()).is_ok_and(|mut list| list.next().is_some());
+        || std::fs::read_dir(workspace.results_dir()).is_ok_and(|mut list| list.next().is_some());
     spec.results.is_empty() && (spec.collect_results || spec.collect_outputs) && has_any()
 }
 
@@ -416,8 +420,8 @@ async fn upload_outputs(
     for output in declared {
         let label = format!("output `{}`", output.name);
         let path = RelPath::parse(&output.path)
-            .map_err(|error| WorkerFailure::failure(format!("{label}: `path`: {error}")))?;
-        let work = workspace.work();
+            .map_err(|error| WorkerFailure::user_failure(format!("{label}: `path`: {error}")))?;
+        let work = workspace.work_dir();
         let links = LinkPolicy::keep_if(spec.keep_links);
         let options =
             ScanOptions { links, exclude: output.exclude.clone(), ..ScanOptions::default() };
@@ -455,7 +459,7 @@ async fn upload_results(
         if !wrote_results(spec, workspace) {
             return Ok(None);
         }
-        let folder = workspace.results();
+        let folder = workspace.results_dir();
         let publish = async move |uploader: Uploader| {
             for_results(uploader).publish_dir(&folder, &RelPath::default()).await
         };
@@ -469,9 +473,10 @@ async fn upload_results(
         return Ok(None);
     }
 
-    let (work, patterns) = (workspace.work(), spec.results.clone());
-    let files =
-        blocking(move || result_files::matching(&work, &patterns).map_err(WorkerFailure::failure));
+    let (work, patterns) = (workspace.work_dir(), spec.results.clone());
+    let files = blocking(move || {
+        result_files::matching(&work, &patterns).map_err(WorkerFailure::user_failure)
+    });
     let files = files.await??;
     if files.is_empty() && spec.rank > 0 {
         // In a gang, it is enough that the first worker has results.
@@ -479,12 +484,12 @@ async fn upload_results(
     }
     if files.is_empty() {
         let patterns = spec.results.join("`, `");
-        return Err(WorkerFailure::failure(format!(
+        return Err(WorkerFailure::user_failure(format!(
             "no results: no file in the stage's working directory matches `{patterns}`"
         )));
     }
 
-    let work = workspace.work();
+    let work = workspace.work_dir();
     let publish =
         async move |uploader: Uploader| for_results(uploader).publish_paths(&work, &files).await;
     ctx.blobs(job).retry_until_stored("the results files", publish).await.map(Some)
@@ -506,7 +511,7 @@ async fn save_report(paths: &AgentPaths, job: &WorkerHandle, report: &WorkerRepo
     let (folder, report) = (job.folder(paths), report.clone());
     let saved = blocking(move || {
         directory::save_report(&folder, &report)
-            .map_err(|error| WorkerFailure::error(error.to_string()))
+            .map_err(|error| WorkerFailure::system_error(error.to_string()))
     });
     if let Err(fault) = WorkerFailure::flatten(saved.await) {
         tracing::warn!(worker = %job.key, reason = fault.reason, "failed to save worker result");

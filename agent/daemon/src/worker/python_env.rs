@@ -15,7 +15,7 @@ use runyard_transport::task::blocking;
 use super::{WorkerContext, WorkerHandle, cache_scope, secrets};
 use crate::fault::WorkerFailure;
 use crate::python::{
-    ResolvedPythonEnv, apply_stage, build_failure, cuda_mismatch, host_environment,
+    ResolvedPythonEnv, apply_stage_settings, build_failure, cuda_mismatch, host_environment,
     read_requirements, secret_names,
 };
 
@@ -29,7 +29,7 @@ pub(super) async fn environment(
     python: &Python,
     workspace: &Workspace,
 ) -> Result<ResolvedPythonEnv, WorkerFailure> {
-    let work = workspace.work();
+    let work = workspace.work_dir();
     let mut environment = match python.venv.clone() {
         venv if venv.is_empty() => from_cache(ctx, job, python, work).await?,
         venv => blocking(move || host_environment(&venv, &work)).await??,
@@ -50,7 +50,7 @@ pub(super) async fn environment(
 fn refuse_or_warn(job: &WorkerHandle, problem: String) -> Result<String, WorkerFailure> {
     match job.spec().pipeline_version {
         0 | 1 => Ok(format!("warning: {problem}")),
-        _ => Err(WorkerFailure::failure(problem)),
+        _ => Err(WorkerFailure::user_failure(problem)),
     }
 }
 
@@ -68,7 +68,7 @@ async fn from_cache(
         let environments = agent.stores.environments.clone().with_build_user(build_user);
         let environments = environments.with_scope(cache_scope::open(&agent, &worker)?);
         let mut required = read_requirements(&environments, &python, &code)?;
-        apply_stage(&mut required.spec, &python, &worker.spec());
+        apply_stage_settings(&mut required.spec, &python, &worker.spec());
         Ok((environments, required))
     })
     .await??;
@@ -99,8 +99,13 @@ async fn from_cache(
         }
         // Do not join `.`, which would appear in the paths that Python prints.
         let folder = |source: String| if source == "." { work.clone() } else { work.join(source) };
-        let sources = required.sources.into_iter().map(folder).collect();
-        Ok(ResolvedPythonEnv { path: built.path.clone(), built: Some(built), sources, notices })
+        let sources = required.source_dirs.into_iter().map(folder).collect();
+        Ok(ResolvedPythonEnv {
+            path: built.path.clone(),
+            built: Some(built),
+            source_dirs: sources,
+            notices,
+        })
     })
     .await?
 }
@@ -125,10 +130,14 @@ fn build(
                 report.detail = format!("building the Python environment{colon}{line}");
             });
         }
-        if job.cancel.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        if job.cancel_prepare.is_cancelled() {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     };
 
-    let built = cache_scope::build(ctx, job, || environments.get(spec, progress))?;
+    let built = cache_scope::confine_build(ctx, job, || environments.get_or_build(spec, progress))?;
     let built = built.map_err(|error| build_failure(&error))?;
 
     ctx.outbox.update_later(&job.key, |report| {

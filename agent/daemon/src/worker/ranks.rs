@@ -67,22 +67,25 @@ pub(super) fn waits_for_saves(spec: &WorkerSpec) -> bool {
 }
 
 /// Wraps a rank's command line so that its failure after a checkpoint request spares the others.
-pub(super) fn waiting_for_saves(rank_argv: Vec<OsString>, save_marker: &Path) -> Vec<OsString> {
+pub(super) fn wrap_to_wait_for_saves(
+    rank_argv: Vec<OsString>,
+    save_marker: &Path,
+) -> Vec<OsString> {
     shell_script(WAIT_FOR_SAVES, std::iter::once(OsString::from(save_marker)).chain(rank_argv))
 }
 
 /// Returns the command line that runs `rank_argv` once per device.
-pub(super) fn per_gpu(spec: &WorkerSpec, rank_argv: Vec<OsString>) -> Vec<OsString> {
+pub(super) fn per_gpu_argv(spec: &WorkerSpec, rank_argv: Vec<OsString>) -> Vec<OsString> {
     match process_count(spec) {
         1 => shell_script(PER_GPU, rank_argv),
-        _ => shell_script(&format!("{}{PER_GPU}", default_threads(spec)), rank_argv),
+        _ => shell_script(&format!("{}{PER_GPU}", default_threads_statement(spec)), rank_argv),
     }
 }
 
 /// Returns a shell statement that divides the requested cores among the ranks, each of which would
 /// otherwise start a thread per core of the host. The shell decides, because an image may set the
 /// variable.
-pub(super) fn default_threads(spec: &WorkerSpec) -> String {
+pub(super) fn default_threads_statement(spec: &WorkerSpec) -> String {
     let cpu_milli = spec.resources.as_ref().map_or(0, |resources| resources.cpu_milli);
     let threads = (cpu_milli / 1_000 / u64::from(process_count(spec))).max(1);
     format!(r#"export OMP_NUM_THREADS="${{OMP_NUM_THREADS:-{threads}}}""#)

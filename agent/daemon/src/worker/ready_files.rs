@@ -34,15 +34,15 @@ pub(super) fn remove_stale(
         return Ok(None);
     };
     let relative = RelPath::parse(path)
-        .map_err(|error| WorkerFailure::failure(format!("invalid `ready.file`: {error}")))?;
-    let work = job.workspace(paths).work();
+        .map_err(|error| WorkerFailure::user_failure(format!("invalid `ready.file`: {error}")))?;
+    let work = job.workspace(paths).work_dir();
     if !exists(&work, path) {
         return Ok(None);
     }
 
     RootDir::open(&work)
         .and_then(|root| root.remove_file(&relative))
-        .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        .map_err(|error| WorkerFailure::system_error_from(&error))?;
     Ok(Some(format!(
         "the replica starts without the snapshot's `{path}`, which is its `ready.file`"
     )))
@@ -50,12 +50,12 @@ pub(super) fn remove_stale(
 
 /// Records that the check has passed. It may not pass again, since logs are pruned and files removed.
 pub(crate) fn save_passed(paths: &AgentPaths, job: &WorkerHandle) -> std::io::Result<()> {
-    replace_file(&job.folder(paths).join(PASSED_FILE), job.uid.as_bytes())
+    replace_file(&job.folder(paths).join(PASSED_FILE), job.unique_name.as_bytes())
 }
 
 /// Returns whether [`save_passed`] was called for this worker.
 pub(super) fn has_passed(paths: &AgentPaths, job: &WorkerHandle) -> bool {
     job.spec().ready_check.is_some()
         && std::fs::read_to_string(job.folder(paths).join(PASSED_FILE))
-            .is_ok_and(|recorded| recorded == job.uid)
+            .is_ok_and(|recorded| recorded == job.unique_name)
 }

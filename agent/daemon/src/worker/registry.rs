@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::WorkerHandle;
 use super::framework_caches::uses_framework_cache;
-use super::handle::uid;
+use super::handle::unique_worker_name;
 use super::watcher::WorkerWatcher;
 use crate::error::AgentError;
 use crate::outbox::ReportOutbox;
@@ -58,7 +58,7 @@ impl WorkerRegistry {
             return job.clone();
         }
 
-        let unique_name = uid(&self.agent_id, key);
+        let unique_name = unique_worker_name(&self.agent_id, key);
         let events = self.watcher.subscribe(&unique_name);
         let job = Arc::new(WorkerHandle::new(
             key.clone(),
@@ -72,16 +72,16 @@ impl WorkerRegistry {
     }
 
     /// Returns whether a worker with this unique name is registered.
-    pub(crate) fn contains_uid(&self, unique_name: &str) -> bool {
-        self.lock().values().any(|job| job.uid == unique_name)
+    pub(crate) fn contains_unique_name(&self, unique_name: &str) -> bool {
+        self.lock().values().any(|job| job.unique_name == unique_name)
     }
 
     /// Returns the first worker whose unique name satisfies `predicate`.
-    pub(crate) fn find_by_uid(
+    pub(crate) fn find_by_unique_name(
         &self,
         predicate: impl Fn(&str) -> bool,
     ) -> Option<Arc<WorkerHandle>> {
-        self.lock().values().find(|job| predicate(&job.uid)).cloned()
+        self.lock().values().find(|job| predicate(&job.unique_name)).cloned()
     }
 
     /// Returns whether any worker remains that the cluster has not finished with.
@@ -134,7 +134,7 @@ impl WorkerRegistry {
     pub(crate) fn released(&self, outbox: &ReportOutbox) -> Vec<(WorkerKey, String)> {
         let released = wire::Phase::Released as i32;
         let jobs = self.lock();
-        let workers = jobs.iter().map(|(key, job)| (key.clone(), job.uid.clone()));
+        let workers = jobs.iter().map(|(key, job)| (key.clone(), job.unique_name.clone()));
         let workers: Vec<_> = workers.collect();
         drop(jobs);
 
@@ -146,7 +146,7 @@ impl WorkerRegistry {
     /// Unregisters a worker.
     pub(crate) fn remove(&self, key: &WorkerKey) {
         if let Some(job) = self.lock().remove(key) {
-            self.watcher.forget(&job.uid);
+            self.watcher.forget(&job.unique_name);
         }
     }
 

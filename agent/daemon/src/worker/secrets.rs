@@ -66,7 +66,7 @@ pub(super) async fn fetch(
     };
     let response = retry::retry(RETRY_BACKOFF, || {
         let (mut client, request) = (AgentClient::new(channels.unary()), request.clone());
-        async move { client.secrets(retry::request(request, RPC_TIMEOUT)).await }
+        async move { client.secrets(retry::request_with_timeout(request, RPC_TIMEOUT)).await }
     });
     let response = response.await.map_err(|status| classify_error(&status))?.into_inner();
 
@@ -74,15 +74,15 @@ pub(super) async fn fetch(
     for secret in response.secrets {
         let value = String::from_utf8(secret.value.into());
         let value = value.map_err(|_| {
-            WorkerFailure::failure(format!("secret {} is not valid UTF-8", secret.name))
+            WorkerFailure::user_failure(format!("secret {} is not valid UTF-8", secret.name))
         })?;
         secrets.0.push((secret.name, value));
     }
 
     match names.iter().find(|name| !secrets.0.iter().any(|(received, _)| received == *name)) {
-        Some(name) => {
-            Err(WorkerFailure::error(format!("the coordinator did not return secret {name}")))
-        }
+        Some(name) => Err(WorkerFailure::system_error(format!(
+            "the coordinator did not return secret {name}"
+        ))),
         None => Ok(secrets),
     }
 }
@@ -91,8 +91,8 @@ pub(super) async fn fetch(
 /// is not.
 fn classify_error(status: &Status) -> WorkerFailure {
     match status.code() {
-        Code::FailedPrecondition => WorkerFailure::failure(status.message()),
-        _ => WorkerFailure::error(format!("failed to fetch secrets: {}", status.message())),
+        Code::FailedPrecondition => WorkerFailure::user_failure(status.message()),
+        _ => WorkerFailure::system_error(format!("failed to fetch secrets: {}", status.message())),
     }
 }
 
@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn secret_fetch_distinguishes_missing_secret_from_unreachable_cluster() {
         let gone = classify_error(&Status::failed_precondition("project vision has no secret KEY"));
-        assert_eq!(gone, WorkerFailure::failure("project vision has no secret KEY"));
+        assert_eq!(gone, WorkerFailure::user_failure("project vision has no secret KEY"));
         for code in [Code::Unavailable, Code::DeadlineExceeded, Code::PermissionDenied] {
             assert_eq!(classify_error(&Status::new(code, "x")).cause, runyard_types::Cause::Error);
         }

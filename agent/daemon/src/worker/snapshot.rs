@@ -164,7 +164,7 @@ impl SnapshotChanges {
         for file in &self.build_files {
             if reject_symlink_in_path(input_name, file, work).is_ok() {
                 fs_err::remove_file(work.join(file.as_str()))
-                    .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+                    .map_err(|error| WorkerFailure::system_error_from(&error))?;
             }
         }
 
@@ -216,7 +216,7 @@ fn parents(files: &[RelPath]) -> HashSet<&str> {
 }
 
 fn name(path: &RelPath) -> &str {
-    path.names().last().unwrap_or_default()
+    path.components().last().unwrap_or_default()
 }
 
 fn list_files(files: &[RelPath]) -> String {

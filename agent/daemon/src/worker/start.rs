@@ -15,7 +15,7 @@ use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
 
 use super::command_line::{CommandLine, command_line, direct_argv};
-use super::container_defaults::with_defaults;
+use super::container_defaults::with_container_defaults;
 use super::env_vars::{NodeEnvContext, variables};
 use super::framework_caches::uses_framework_cache;
 use super::gpu_numbers::gpu_numbers;
@@ -72,19 +72,19 @@ fn launch(
     secrets: &WorkerSecrets,
 ) -> Result<(), WorkerFailure> {
     let mut prepared = job.take_prepared().ok_or_else(|| {
-        WorkerFailure::error("the agent lost the worker's prepared state; try again")
+        WorkerFailure::system_error("the agent lost the worker's prepared state; try again")
     })?;
     if !job.spec().devices.is_empty() {
         // The agent may have only just started. The first device poll establishes which devices
         // belong to others and which are real.
         ctx.devices
             .wait_for_first_poll(DRIVER_TIMEOUT)
-            .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+            .map_err(|error| WorkerFailure::system_error_from(&error))?;
     }
 
     // Creates the throwaway home of a fork's worker.
     cache_scope::open(ctx, job)?;
-    prepared.snapshot.notices.extend(ready_files::remove_stale(&ctx.paths, job)?);
+    prepared.snapshot_changes.notices.extend(ready_files::remove_stale(&ctx.paths, job)?);
     let spec = shim_spec(ctx, job, &prepared)?;
     restrict_workspace(ctx, job, spec.user.as_ref())?;
 
@@ -92,7 +92,7 @@ fn launch(
         .host
         .shim_pool
         .create(&spec)
-        .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        .map_err(|error| WorkerFailure::system_error_from(&error))?;
     ctx.registry.watcher.watch(&worker);
     job.set_environment_pin(prepared.built_environment.take().map(|built| (built.key, built.pin)));
 
@@ -100,9 +100,9 @@ fn launch(
     drop(prepared);
     ctx.host.launcher.launch(worker.path(), secrets.pairs()).map_err(|error| match error {
         LaunchError::Refused { reason, .. } => {
-            WorkerFailure::error(format!("the shim refused to start: {reason}"))
+            WorkerFailure::system_error(format!("the shim refused to start: {reason}"))
         }
-        other => WorkerFailure::with_cause_chain(&other),
+        other => WorkerFailure::system_error_from(&other),
     })
 }
 
@@ -116,14 +116,14 @@ fn restrict_workspace(
     match user {
         Some(user) => {
             let workspace = job.workspace(&ctx.paths);
-            workspace.set_owner(user).map_err(|error| WorkerFailure::with_cause_chain(&error))
+            workspace.set_owner(user).map_err(|error| WorkerFailure::system_error_from(&error))
         }
         // Root can still enter, on the host or for a container, inside which other users may use
         // the workspace too.
-        None if ctx.config.stage_users.has_accounts() => {
+        None if ctx.config.stage_users.has_separate_users() => {
             let folder = job.folder(&ctx.paths);
             fs_err::set_permissions(folder, Permissions::from_mode(0o700))
-                .map_err(|error| WorkerFailure::with_cause_chain(&error))
+                .map_err(|error| WorkerFailure::system_error_from(&error))
         }
         None => Ok(()),
     }
@@ -151,13 +151,13 @@ fn shim_spec(
         None
     } else {
         // With no device excluded, these are the device files of all GPUs.
-        gpu_numbers(&spec, &ctx.devices.inventory(), ctx.devices.files_of_others(&[]))
+        gpu_numbers(&spec, &ctx.devices.inventory(), ctx.devices.files_of_other_devices(&[]))
     };
     let node = NodeEnvContext {
-        libraries: &libraries.variables,
+        library_variables: &libraries.variables,
         numbered_devices: gpus.as_ref().map(|gpus| gpus.uuids.as_slice()),
         private_tmp: ctx.host.isolation.private_tmp || image.is_some(),
-        container: image.is_some(),
+        is_container: image.is_some(),
         address: ctx.config.advertised_address(),
         user: account.map(|account| account.name.as_str()).zip(home.as_deref()),
         own_addr: &desired.own_addr,
@@ -166,7 +166,7 @@ fn shim_spec(
     };
     let mut env = variables(&spec, &workspace, prepared, &node)?;
     env.extend(gateway_ca::provide(&ctx.paths, job)?);
-    let mlflow = ctx.mlflow.configure(&job.uid, &spec, operator_mlflow_uri(), &mut env);
+    let mlflow = ctx.mlflow.configure(&job.unique_name, &spec, operator_mlflow_uri(), &mut env);
     // A secret overrides any variable of the same name from the host or from Runyard.
     env.retain(|(name, _)| !spec.secrets.iter().any(|secret| name == secret.as_str()));
 
@@ -195,13 +195,17 @@ fn shim_spec(
         None => {
             let mut shim = host_process_spec(ctx, job, prepared, home, &libraries, limits);
             if let Some(gpus) = gpus {
-                shim.closed_devices = gpus.other_files;
-                shim.env_if_closed = gpus.variables;
+                shim.closed_devices = gpus.other_gpu_files;
+                shim.env_if_devices_closed = gpus.variables;
             }
             WorkerSpec { argv, direct_argv: direct, env, ..shim }
         }
         Some(image) => {
-            let argv = with_defaults(mlflow.wrap(argv), &libraries.image_defaults, gpus.as_ref());
+            let argv = with_container_defaults(
+                mlflow.wrap(argv),
+                &libraries.image_defaults,
+                gpus.as_ref(),
+            );
             let command = container::ContainerCommand {
                 argv,
                 env,
@@ -220,8 +224,9 @@ fn shim_spec(
         }
     };
     let shim = WorkerSpec {
-        uid: job.uid.clone(),
-        notices: [prepared.snapshot.notices.clone(), libraries.notices, mlflow.notices].concat(),
+        uid: job.unique_name.clone(),
+        log_notices: [prepared.snapshot_changes.notices.clone(), libraries.notices, mlflow.notices]
+            .concat(),
         masked_texts: mlflow.masked,
         spool,
         limits,
@@ -232,7 +237,7 @@ fn shim_spec(
     };
     // A spec that the kernel would reject is a user failure, and the error names the offending
     // item.
-    shim.check().map_err(|error| WorkerFailure::failure(error.to_string()))?;
+    shim.check().map_err(|error| WorkerFailure::user_failure(error.to_string()))?;
     Ok(shim)
 }
 
@@ -240,17 +245,17 @@ fn shim_spec(
 fn command(paths: &AgentPaths, job: &WorkerHandle) -> Result<Vec<OsString>, WorkerFailure> {
     let spec = job.spec();
     let folder = job.folder(paths);
-    let host_error = |error: std::io::Error| WorkerFailure::with_cause_chain(&error);
+    let host_error = |error: std::io::Error| WorkerFailure::system_error_from(&error);
     // `preparation` is the definition of a built-in stage.
     if !spec.preparation.is_empty() {
-        let definition = job.workspace(paths).script();
+        let definition = job.workspace(paths).script_file();
         fs_err::write(&definition, &spec.preparation).map_err(host_error)?;
         // The shim is this same binary, whose real path the stage's user may be unable to reach, or
         // an upgrade may have replaced. Inside a wrapper, `/proc/self/exe` would be the wrapper.
         return Ok(vec!["/proc/self/exe".into(), BUILT_IN_STAGE_VERB.into(), definition.into()]);
     }
 
-    let save_marker = folder.join(worker_layout::SAVE_REQUESTED);
+    let save_marker = folder.join(worker_layout::SAVE_REQUESTED_MARKER);
     if ranks::waits_for_saves(&spec) {
         let shared = folder.join(worker_layout::EXEC_ENV_DIR);
         fs_err::create_dir_all(&shared).map_err(host_error)?;
@@ -278,11 +283,13 @@ fn set_up_libraries(
     let project = job.key.attempt.task.project.as_str();
     let open = || FrameworkCaches::new(&ctx.paths).open(project, user);
     let project_cache = uses_framework_cache(&spec).then(open).transpose().map_err(|error| {
-        WorkerFailure::error(format!("failed to open the project's framework cache: {error}"))
+        WorkerFailure::system_error(format!(
+            "failed to open the project's framework cache: {error}"
+        ))
     })?;
 
     let host = LibraryHost {
-        settings: operator_settings(),
+        operator_settings: operator_settings(),
         stage_user,
         is_stage_user: user == stage_user,
         project_cache,
@@ -311,25 +318,26 @@ fn host_process_spec(
     };
 
     let mut read_only = read_only_paths(prepared);
-    if cache_scope::is_scoped(&job.spec()) {
+    if cache_scope::is_fork_host_process(&job.spec()) {
         let shared = cache_scope::shared_paths(ctx, job, prepared.venv.as_deref());
         read_only.extend(shared.into_iter().map(|path| (path.clone(), path)));
     }
     let empty = Path::new("/dev/null");
-    read_only.extend(libraries.hidden.iter().map(|file| (empty.to_owned(), file.clone())));
+    read_only
+        .extend(libraries.hidden_token_files.iter().map(|file| (empty.to_owned(), file.clone())));
 
     let caches = libraries.mounts.iter().map(|mount| mount.path.clone());
     WorkerSpec {
-        cwd: workspace.work(),
+        cwd: workspace.work_dir(),
         isolation: IsolationMode::Auto,
         user: ctx.stage_user(job).map(|account| account.user.clone()),
         tmp: ctx.host.isolation.private_tmp.then(|| workspace.tmp()),
         private_shm: true,
         preserved_paths: visible_paths(&ctx.paths, job, prepared, home.into_iter().chain(caches)),
-        read_only,
-        closed_devices: ctx.devices.files_of_others(&job.spec().devices),
+        read_only_mounts: read_only,
+        closed_devices: ctx.devices.files_of_other_devices(&job.spec().devices),
         cgroups: ctx.host.isolation.cgroups.plan(
-            &job.uid,
+            &job.unique_name,
             &enforced_by_cgroup,
             needs_cgroup_to_kill,
         ),

@@ -19,17 +19,17 @@ const UNANSWERED_STOPS_MAX: u32 = 5;
 /// Asks a worker's shim to stop it, retrying until the shim acknowledges. An unresponsive shim, for
 /// example one whose binary is on a dead file server, is eventually killed.
 pub(crate) async fn stop(ctx: &WorkerContext, job: &Arc<WorkerHandle>, grace_ms: u64) {
-    let checkpoint_ctx = ctx.checkpoints(job);
-    let save_ms = job.save_ms().min(grace_ms);
+    let checkpoint_ctx = ctx.checkpoint_context(job);
+    let save_ms = job.checkpoint_grace_ms().min(grace_ms);
     if save_ms > 0 {
-        checkpoints::save_and_exit(&checkpoint_ctx, Duration::from_millis(save_ms)).await;
+        checkpoints::request_save_and_exit(&checkpoint_ctx, Duration::from_millis(save_ms)).await;
     }
     checkpoints::record_termination(&checkpoint_ctx);
 
     let grace = Duration::from_millis(grace_ms - save_ms);
     let mut unanswered = UnansweredCalls::default();
     loop {
-        let fault = match job.shim(&ctx.paths) {
+        let fault = match job.open_shim_dir(&ctx.paths) {
             Ok(None) => return,
             Ok(Some(worker)) => {
                 let request =
@@ -38,12 +38,12 @@ pub(crate) async fn stop(ctx: &WorkerContext, job: &Arc<WorkerHandle>, grace_ms:
                     Ok((Ok(()), _)) => return,
                     Ok((Err(error), updated)) => {
                         unanswered = updated;
-                        WorkerFailure::with_cause_chain(&error)
+                        WorkerFailure::system_error_from(&error)
                     }
                     Err(error) => error.into(),
                 }
             }
-            Err(error) => WorkerFailure::with_cause_chain(&error),
+            Err(error) => WorkerFailure::system_error_from(&error),
         };
         tracing::warn!(worker = %job.key, reason = fault.reason, "failed to stop worker; retrying");
         tokio::time::sleep(STOP_RETRY_INTERVAL).await;
@@ -78,7 +78,7 @@ impl UnansweredCalls {
             "killed after not responding to a stop request for {seconds} s; check whether the file system \
              that holds its executable is hung"
         );
-        if !worker.kill(&reason)? {
+        if !worker.kill_shim(&reason)? {
             return Err(error);
         }
         tracing::warn!(worker = worker.uid(), seconds, "killed unresponsive shim");

@@ -20,15 +20,15 @@ pub(crate) async fn remove_stray_containers(registry: Arc<WorkerRegistry>, paths
         let (registry, paths) = (registry.clone(), paths.clone());
         let removed = blocking(move || {
             let worker_names = engine
-                .containers_of(&registry.agent_id)
-                .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+                .workers_with_containers(&registry.agent_id)
+                .map_err(|error| WorkerFailure::system_error_from(&error))?;
             for worker_name in worker_names.into_iter().filter(|worker_name| {
-                !registry.contains_uid(worker_name) && !may_be_alive(&paths, worker_name)
+                !registry.contains_unique_name(worker_name) && !may_be_alive(&paths, worker_name)
             }) {
                 tracing::info!(uid = worker_name, "removing stray container");
                 engine
-                    .remove(&worker_name)
-                    .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+                    .remove_container(&worker_name)
+                    .map_err(|error| WorkerFailure::system_error_from(&error))?;
             }
             Ok(())
         });

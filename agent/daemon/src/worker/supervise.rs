@@ -37,7 +37,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
 
     loop {
         state_changes.mark_unchanged();
-        let shim = job.shim(&ctx.paths);
+        let shim = job.open_shim_dir(&ctx.paths);
         let state = shim.and_then(|shim| shim.map(|dir| Ok((dir.state()?, dir))).transpose());
         if needs_watch && let Ok(Some((_, worker))) = &state {
             // An earlier error may have prevented the watch from being added.
@@ -46,7 +46,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
 
         match state {
             Ok(None) => {
-                job.set_lost(
+                job.set_shim_lost(
                     "the worker directory is missing from the node's state directory".into(),
                 );
                 break;
@@ -67,7 +67,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
             Ok(Some((WorkerDirState::Prepared, worker))) if job.is_adopted() => {
                 match worker.remove() {
                     Ok(()) => {
-                        job.set_lost("the agent went down before the worker started".into());
+                        job.set_shim_lost("the agent went down before the worker started".into());
                         break;
                     }
                     Err(error) => {
@@ -81,7 +81,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
                 if matches!(worker.is_dying(), Ok(true))
                     && finished_at.get_or_insert_with(Instant::now).elapsed() >= WEDGED_AFTER
                 {
-                    job.set_lost(worker_lost_reason(&worker));
+                    job.set_shim_lost(worker_lost_reason(&worker));
                     report_wedged(ctx, job, probe.remaining_processes(&worker).await).await;
                 }
             }
@@ -119,7 +119,7 @@ async fn kill_orphaned_processes(
     worker: WorkerDir,
     rebooted: bool,
 ) {
-    job.set_lost(if rebooted {
+    job.set_shim_lost(if rebooted {
         "the host went down while the worker was running".to_owned()
     } else {
         worker_lost_reason(&worker)
@@ -130,7 +130,8 @@ async fn kill_orphaned_processes(
     loop {
         let dir = worker.clone();
         let work = move || {
-            dir.clean_up(CLEANUP_TIMEOUT).map_err(|error| WorkerFailure::with_cause_chain(&error))
+            dir.kill_leftovers(CLEANUP_TIMEOUT)
+                .map_err(|error| WorkerFailure::system_error_from(&error))
         };
         let mut cleanup = blocking(work);
         let leftovers = loop {

@@ -64,7 +64,7 @@ impl SyncBatcher {
             *last_completed = sequence;
             Ok(())
         };
-        blocking(move || syncfs().map_err(|error| WorkerFailure::with_cause_chain(&error))).await?
+        blocking(move || syncfs().map_err(|error| WorkerFailure::system_error_from(&error))).await?
     }
 
     /// Returns once the worker's output is durable. A sync error is only logged and the end is
@@ -75,7 +75,7 @@ impl SyncBatcher {
             let (shim, worker_dir) = (job.shim_path(paths), job.folder(paths));
             let sync = self.sync;
             let sync_each = move || sync_files(sync, &shim, &worker_dir);
-            blocking(move || sync_each().map_err(|error| WorkerFailure::with_cause_chain(&error)))
+            blocking(move || sync_each().map_err(|error| WorkerFailure::system_error_from(&error)))
                 .await?
         };
 

@@ -11,7 +11,7 @@ use runyard_runtime::notify::{WorkerDirWatcher, WorkerNotification};
 use tokio::sync::watch;
 
 use crate::error::AgentError;
-use crate::host::readable;
+use crate::host::register_readable;
 
 /// Change notifications for one worker. The counter values only signal that something changed.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ impl WorkerWatcher {
 
     /// Dispatches notifications until the agent stops.
     pub(crate) async fn run(&self) -> std::io::Result<()> {
-        let ready = readable(self.fd.try_clone()?)?;
+        let ready = register_readable(self.fd.try_clone()?)?;
         loop {
             let mut guard = ready.readable().await?;
             // Clear readiness first, so that events that arrive during the read set it again.
@@ -84,17 +84,17 @@ impl WorkerWatcher {
         let by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
 
         match notice {
-            WorkerNotification::Output(worker_name) => {
+            WorkerNotification::NewOutput(worker_name) => {
                 if let Some(events) = by_name.get(worker_name) {
                     notify(&events.output);
                 }
             }
-            WorkerNotification::State(worker_name) => {
+            WorkerNotification::StateChanged(worker_name) => {
                 if let Some(events) = by_name.get(worker_name) {
                     notify(&events.state);
                 }
             }
-            WorkerNotification::All => by_name.values().for_each(|events| {
+            WorkerNotification::EventsLost => by_name.values().for_each(|events| {
                 notify(&events.output);
                 notify(&events.state);
             }),

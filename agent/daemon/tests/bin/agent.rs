@@ -70,10 +70,10 @@ fn main() {
     let node = node.parse().expect("a node's name");
     let mut config = AgentConfig::new(dir.into(), vec![address.clone()], node);
     config.simulated_devices = devices.parse().ok();
-    config.join = token.parse().ok();
+    config.join_token = token.parse().ok();
     config.mounts = mounts.iter().map(Into::into).collect();
     STATE_DIR.set(dir.into()).expect("once");
-    config.sync = sync;
+    config.sync_file = sync;
     // The real binary copies its whole log to this buffer; the tests need only one line.
     writeln!(config.log.clone(), "{} begins", config.node).expect("it is kept in memory");
     let runtime =

@@ -37,7 +37,7 @@ async fn run_when_free(config: AgentConfig, stop: CancellationToken) -> Result<(
     let end = Instant::now() + crate::common::LONG;
     loop {
         match runyard_daemon::run(config.clone(), stop.clone()).await {
-            Err(AgentError::Locked(_)) if Instant::now() < end => {
+            Err(AgentError::StateDirLocked(_)) if Instant::now() < end => {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             done => return done,
@@ -151,11 +151,12 @@ async fn agent_join_failure_explains_the_reason() {
     let mut wrong = group.token.clone();
     wrong.secret = runyard_transport::token::JoinToken::generate(group.token.pin).secret;
     let error =
-        run(AgentConfig { join: Some(wrong), ..config.clone() }).await.expect_err("refused");
+        run(AgentConfig { join_token: Some(wrong), ..config.clone() }).await.expect_err("refused");
     assert!(error.to_string().contains("unknown or used"), "{error}");
     let other = Group::start().await;
-    let error =
-        run(AgentConfig { join: Some(other.token.clone()), ..config }).await.expect_err("pin");
+    let error = run(AgentConfig { join_token: Some(other.token.clone()), ..config })
+        .await
+        .expect_err("pin");
     assert!(matches!(error, AgentError::Dial(_)), "{error}");
     assert!(!group.state_dir("a").join("identity.pem").exists());
 }

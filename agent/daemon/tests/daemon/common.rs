@@ -57,7 +57,7 @@ impl Group {
         };
         let max = limits::MESSAGE_BYTES_MAX;
         let blobs = BlobService::new(store.clone(), Arc::new(|_, _, _, _| Ok(())));
-        let server = limits::server()
+        let server = limits::server_builder()
             .add_service(EnrolServer::new(fake.clone()).max_decoding_message_size(max))
             .add_service(AgentServer::new(fake).max_decoding_message_size(max))
             .add_service(BlobsServer::new(blobs).max_decoding_message_size(max))
@@ -155,7 +155,7 @@ impl Group {
             for record in Segment::open(blob).expect("a segment").records_from(bytes.len() as u64) {
                 let record = record.expect("a record");
                 assert_eq!(record.offset, bytes.len() as u64, "a gap or an overlap");
-                assert_eq!(record.cut_bytes, 0);
+                assert_eq!(record.dropped_bytes, 0);
                 bytes.extend_from_slice(&record.data);
             }
         }
@@ -168,7 +168,7 @@ impl Group {
         let root = Digest::parse(root).expect("a digest");
         let tree = self.store.tree(&project(), root).expect("it is whole");
         let project = project();
-        let source = self.store.source(&project);
+        let source = self.store.chunk_source(&project);
         let read = |file: &runyard_blobs::TreeFile| {
             let bytes = runyard_blobs::tree::read_file(&source, file, 1 << 30).expect("readable");
             (file.path.to_string(), bytes)

@@ -15,19 +15,24 @@ const POLLS_PER_RETRY: u32 = 5;
 impl DeviceRegistry {
     /// Returns whether a device must still be probed before it is offered.
     pub(super) fn lacks_cuda_probe(&self, info: &DeviceInfo) -> bool {
-        self.cuda_probes.as_ref().is_some_and(|probes| !probes.contains_key(info.physical_uuid()))
+        self.last_cuda_probes
+            .as_ref()
+            .is_some_and(|probes| !probes.contains_key(info.physical_uuid()))
     }
 
     /// Returns the UUIDs of the devices to probe now. One MIG instance stands for its whole device.
     pub(crate) fn due_cuda_probes(&self) -> Vec<String> {
-        let Some(probes) = &self.cuda_probes else { return Vec::new() };
+        let Some(probes) = &self.last_cuda_probes else { return Vec::new() };
         let is_due = |info: &DeviceInfo| {
-            let record = self.records.get(info.physical_uuid());
+            let record = self.health_records.get(info.physical_uuid());
             let symptoms = record.map(HealthRecord::symptoms).unwrap_or_default();
             // A probe of a lost or broken device could hang, and would not make it available.
             let is_broken = symptoms.iter().map(|symptom| symptom.rule()).any(|rule| {
                 rule.action > HealthAction::Warn
-                    && matches!(rule.cleared_by, ClearCondition::Gone | ClearCondition::Reset)
+                    && matches!(
+                        rule.cleared_by,
+                        ClearCondition::NoLongerSeen | ClearCondition::Reset
+                    )
             });
             let is_retry_due = |last_probe: &u32| {
                 symptoms.contains(&Symptom::CudaNotReady)
@@ -52,12 +57,12 @@ impl DeviceRegistry {
         let Some((info, _)) = self.devices.iter().find(|(info, _)| info.uuid == uuid) else {
             return;
         };
-        if let Some(probes) = &mut self.cuda_probes {
+        if let Some(probes) = &mut self.last_cuda_probes {
             probes.insert(info.physical_uuid().to_owned(), self.poll_count);
         }
 
         let CheckOutcome::Done { symptom, .. } = outcome else { return };
-        let record = self.records.entry(info.physical_uuid().to_owned()).or_default();
+        let record = self.health_records.entry(info.physical_uuid().to_owned()).or_default();
         // Recording the symptom again renews its time, so that a worker placed after it was first
         // seen is not blamed for failing either.
         record.clear(&[Symptom::CudaNotReady, Symptom::NoCuda]);
@@ -97,14 +102,14 @@ mod tests {
     #[test]
     fn device_is_withheld_until_probed_and_again_after_driver_reload() {
         let mut registry =
-            DeviceRegistry { cuda_probes: Some(BTreeMap::new()), ..DeviceRegistry::default() };
+            DeviceRegistry { last_cuda_probes: Some(BTreeMap::new()), ..DeviceRegistry::default() };
         let health = |registry: &DeviceRegistry| registry.inventory()[0].health.clone();
         poll(&mut registry, 1_000);
         assert!(matches!(health(&registry), HealthStatus::Busy(_)));
         assert_eq!(registry.due_cuda_probes(), ["a"]);
         registry.record_cuda_probe(
             "a",
-            CheckOutcome::Unknown("no library".into()),
+            CheckOutcome::NotRun("no library".into()),
             TimestampMs(1_000),
         );
         assert_eq!((health(&registry), registry.due_cuda_probes().len()), (HealthStatus::Ok, 0));

@@ -31,7 +31,7 @@ pub(crate) fn run(library: Option<&Path>) -> Result<(), Box<dyn Error>> {
     let copied = cuda.allocate_host(COPIED_BYTES)?;
     let mut work = || {
         cuda.upload(copied, &memory)?;
-        cuda.run(&kernel, &memory, ROUNDS)?;
+        cuda.run_kernel(&kernel, &memory, ROUNDS)?;
         cuda.download(&memory, copied)
     };
     work()?;

@@ -20,13 +20,13 @@ fn printed() -> String {
         let work = match rule.impact {
             WorkloadImpact::Unaffected => "",
             WorkloadImpact::CausedByWorkload => "likely cause",
-            WorkloadImpact::Excused => "excused",
+            WorkloadImpact::FailureExcused => "excused",
             WorkloadImpact::Stopped => "stopped",
         };
         let until = match rule.cleared_by {
-            ClearCondition::Gone => "the cause disappears",
-            ClearCondition::Hour => "an hour without recurrence",
-            ClearCondition::Checked => "a passed self-test",
+            ClearCondition::NoLongerSeen => "the cause disappears",
+            ClearCondition::UnseenForAnHour => "an hour without recurrence",
+            ClearCondition::SelfTestPassed => "a passed self-test",
             ClearCondition::CudaStarts => "CUDA starts",
             ClearCondition::Reset => "a reset",
         };

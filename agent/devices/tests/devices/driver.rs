@@ -76,8 +76,8 @@ impl Host {
         DevicesConfig {
             nvml_library: Some(library()),
             cuda_library: Some(library()),
-            exe: self.exe(),
-            records: Some(self.dir.path().join("devices.json")),
+            helper_binary: self.exe(),
+            health_records_file: Some(self.dir.path().join("devices.json")),
             kernel_log: self.kernel_log(),
             ..DevicesConfig::from_environment("a")
         }
@@ -316,11 +316,11 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         (
             "a row can't be",
             |scene| xid(scene, 64),
-            ("its node is drained", WorkloadImpact::Excused),
+            ("its node is drained", WorkloadImpact::FailureExcused),
         ),
-        ("NVLink", |scene| xid(scene, 74), ("withheld", WorkloadImpact::Excused)),
+        ("NVLink", |scene| xid(scene, 74), ("withheld", WorkloadImpact::FailureExcused)),
         ("off the bus", |scene| xid(scene, 79), ("its node is drained", WorkloadImpact::Stopped)),
-        ("memory, contained", |scene| xid(scene, 94), ("withheld", WorkloadImpact::Excused)),
+        ("memory, contained", |scene| xid(scene, 94), ("withheld", WorkloadImpact::FailureExcused)),
         (
             "memory, uncontained",
             |scene| xid(scene, 95),
@@ -341,7 +341,7 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         (
             "uncorrected errors grow",
             |scene| scene.gpus[0].ecc_errors = Some([0, 2]),
-            ("withheld", WorkloadImpact::Excused),
+            ("withheld", WorkloadImpact::FailureExcused),
         ),
         (
             "a remap is pending",
@@ -351,7 +351,7 @@ fn f37_each_fault_that_can_be_scripted_has_its_outcome() {
         (
             "a remap has failed",
             |scene| rows(scene, RemappedRows { failed: true, ..RemappedRows::default() }),
-            ("its node is drained", WorkloadImpact::Excused),
+            ("its node is drained", WorkloadImpact::FailureExcused),
         ),
         // NVML throttle bits: 0x40 is overheating, and 0x4 is the power cap, which any busy GPU
         // reaches.
@@ -419,7 +419,7 @@ fn f37_vanished_device_stops_its_work_but_driver_reload_does_not() {
     until(&devices, "it is missed", |all| faulty(&all[1]).is_some());
     assert_eq!(
         devices.workload_impact(&worker()).expect("it is hit").0,
-        WorkloadImpact::Excused,
+        WorkloadImpact::FailureExcused,
         "it may come back"
     );
     let is_stopped = || {
@@ -479,14 +479,14 @@ fn device_used_by_foreign_process_is_busy_not_faulty() {
     let me = nix::unistd::User::from_uid(nix::unistd::getuid()).expect("users").expect("me").name;
     assert_eq!(busy(&all[0]), format!("pid {}, {me}", std::process::id()));
     assert!(busy(&all[1]).contains("in use, but the driver lists no process"), "{all:?}");
-    let (left, _) = devices.leftover_processes(&used.uuid).expect("somebody is on it");
+    let (left, _) = devices.occupying_processes(&used.uuid).expect("somebody is on it");
     assert_eq!(left[0].memory_used, Some(ByteSize(9 << 30)));
     // A device held by one of our workers is not reported as busy.
     devices.set_holder(&used.uuid, Some(worker()));
     assert_eq!(devices.inventory()[0].health, HealthStatus::Ok);
     host.play(&DriverScenario::of([FakeGpu::new(0), FakeGpu::new(1)]));
     devices.poll_now();
-    assert_eq!(devices.leftover_processes(&used.uuid), None);
+    assert_eq!(devices.occupying_processes(&used.uuid), None);
 }
 
 #[test]
@@ -554,8 +554,8 @@ fn gpu_failing_self_test_is_withheld_until_passing_check_or_reset() {
     let host = Host::new(&scene);
     let devices = host.open();
     let uuids: Vec<String> = scene.gpus.iter().map(|gpu| gpu.uuid.clone()).collect();
-    uuids.iter().for_each(|uuid| devices.check(uuid));
-    let (all, checks) = (devices.inventory(), devices.checks());
+    uuids.iter().for_each(|uuid| devices.run_self_test(uuid));
+    let (all, checks) = (devices.inventory(), devices.self_test_results());
     let passed: Vec<_> = uuids.iter().map(|uuid| checks[uuid].passed).collect();
     let (well, ill, unknown) = (Some(true), Some(false), None);
     assert_eq!(passed, [well, ill, ill, ill, ill, unknown], "{checks:#?}");
@@ -578,13 +578,13 @@ fn gpu_failing_self_test_is_withheld_until_passing_check_or_reset() {
         "{}",
         said(4)
     );
-    let awaits: Vec<_> = uuids.iter().map(|uuid| devices.awaits_check(uuid)).collect();
+    let awaits: Vec<_> = uuids.iter().map(|uuid| devices.awaits_self_test(uuid)).collect();
     assert_eq!(awaits, [false, false, true, false, false, false]);
 
     // A passing test clears an earlier failure, but wrong results are cleared only by a reset.
     scene.gpus.iter_mut().for_each(|gpu| gpu.compute = ComputeBehavior::Rightly);
     host.play(&scene);
-    uuids.iter().for_each(|uuid| devices.check(uuid));
+    uuids.iter().for_each(|uuid| devices.run_self_test(uuid));
     let ill =
         |all: &[DeviceInfo]| all.iter().filter(|info| info.health != HealthStatus::Ok).count();
     assert_eq!(ill(&devices.inventory()), 1, "{:#?}", devices.inventory());
@@ -604,19 +604,22 @@ fn gpu_self_test_is_preempted_by_worker_and_hang_is_a_symptom() {
     let uuid = devices.inventory()[0].uuid.clone();
     let begun = Instant::now();
     std::thread::scope(|scope| {
-        let checking = scope.spawn(|| devices.check(&uuid));
+        let checking = scope.spawn(|| devices.run_self_test(&uuid));
         std::thread::sleep(Duration::from_millis(200));
         assert!(!checking.is_finished(), "it hangs");
         devices.set_holder(&uuid, Some(worker()));
     });
     assert!(begun.elapsed() < Duration::from_secs(20), "it was waited for");
     assert_eq!(
-        (devices.inventory()[0].health.clone(), devices.checks().len()),
+        (devices.inventory()[0].health.clone(), devices.self_test_results().len()),
         (HealthStatus::Ok, 0)
     );
     // Run the test while the worker holds the device, as happens when a worker finishes.
-    devices.check(&uuid);
+    devices.run_self_test(&uuid);
     let all = devices.inventory();
     assert!(faulty(&all[0]).is_some_and(|why| why.contains("self-test timed out")), "{all:?}");
-    assert_eq!(devices.workload_impact(&worker()).expect("it is hit").0, WorkloadImpact::Excused);
+    assert_eq!(
+        devices.workload_impact(&worker()).expect("it is hit").0,
+        WorkloadImpact::FailureExcused
+    );
 }

@@ -26,7 +26,8 @@ fn devices() -> Option<(DeviceManager, MutexGuard<'static, ()>)> {
         return None;
     }
     let alone = ONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let config = DevicesConfig { exe: HELPER.into(), ..DevicesConfig::from_environment("a") };
+    let config =
+        DevicesConfig { helper_binary: HELPER.into(), ..DevicesConfig::from_environment("a") };
     let devices = DeviceManager::open(&config).expect("opened");
     assert!(!devices.inventory().is_empty(), "there is a driver, and it names no device");
     Some((devices, alone))
@@ -71,8 +72,8 @@ fn real_gpu_inventory_matches_nvidia_smi() {
 fn real_gpu_passes_compute_and_copy_self_test() {
     let Some((devices, _alone)) = devices() else { return };
     for info in devices.inventory().into_iter().filter(is_free) {
-        devices.check(&info.uuid);
-        let check = devices.checks().remove(&info.uuid).expect("it was checked");
+        devices.run_self_test(&info.uuid);
+        let check = devices.self_test_results().remove(&info.uuid).expect("it was checked");
         assert_eq!(check.passed, Some(true), "{info:?}: {check:?}");
         println!("{} {}: copies {:?} a second", info.index, info.model, check.copy_rate);
         assert!(check.copy_rate.is_some_and(|bytes| bytes.get() > 1_000_000_000), "{check:?}");
@@ -196,7 +197,7 @@ fn loaded_real_gpu_matches_nvidia_smi_and_is_free_after_kill() {
     load.kill();
     until("its memory to be free", || {
         let [mib, ..] = ours(&devices, uuid);
-        devices.leftover_processes(uuid).is_none() && mib <= idle_mib.map(|idle| idle + 64.0)
+        devices.occupying_processes(uuid).is_none() && mib <= idle_mib.map(|idle| idle + 64.0)
     });
     // `nvidia-smi` reports whole MiB.
     let [own, other] = [ours(&devices, uuid), theirs(uuid)].map(|[mib, ..]| mib.unwrap_or(0.0));

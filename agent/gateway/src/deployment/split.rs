@@ -8,14 +8,14 @@ use crate::traffic_split::{FULL_WEIGHT, StickyHeader, TrafficSplit};
 
 impl DeploymentState {
     pub(super) fn compute_split(&self) -> TrafficSplit {
-        let fallback_number = self.serving();
+        let fallback_number = self.fallback_revision();
         let routed = self.revisions.values().filter(|entry| !entry.is_draining);
         let challengers = routed.clone().filter(|entry| {
             entry.revision.number != fallback_number
-                && self.is_after_rollbacks(entry.revision.number)
+                && self.is_newer_than_rollbacks(entry.revision.number)
         });
         let healthy = challengers.clone().filter(|entry| {
-            entry.revision.keeps_traffic_share() && !entry.revision.status().failed
+            entry.revision.keeps_traffic_share() && !entry.revision.readiness().failed
         });
         let weighted: Vec<(u32, Arc<Revision>)> = healthy
             .clone()
@@ -27,7 +27,7 @@ impl DeploymentState {
         // the one with the highest weight.
         let is_last_resort = |entry: &RevisionEntry| {
             weighted.is_empty()
-                && (entry.revision.was_ready() || entry.revision.queues_while_starting())
+                && (entry.revision.was_ever_ready() || entry.revision.queues_while_starting())
         };
         let fallback = routed
             .clone()
@@ -42,8 +42,8 @@ impl DeploymentState {
 
         let mut split = TrafficSplit::new(weighted, fallback, total_weight);
         let mut healthy = healthy.map(|entry| &entry.revision);
-        split.on_trial =
-            healthy.clone().filter(|revision| revision.spec().on_trial).cloned().collect();
+        split.rolling_out =
+            healthy.clone().filter(|revision| revision.spec().is_rolling_out).cloned().collect();
         split.shadow = healthy.rfind(|revision| revision.spec().mirror_permille > 0).cloned();
         if let Some(newest) = routed.clone().next_back() {
             split.sticky = StickyHeader::for_revision(&newest.revision.spec());

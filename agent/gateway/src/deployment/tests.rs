@@ -31,13 +31,13 @@ fn route(canary: u32) -> Route {
         project: project.clone(),
         deployment: DeploymentName::new("digits").expect("a name"),
         revisions: vec![revision(1, 1_000 - canary), revision(2, canary)],
-        latch: 0,
-        serving: 1,
-        drain_ms: 0,
+        rolled_back_through: 0,
+        fallback_revision: 1,
+        drain_timeout_ms: 0,
         requires_key: false,
         keys: Vec::new(),
         hosts: Vec::new(),
-        gateways: 1,
+        gateway_count: 1,
     }
 }
 
@@ -46,7 +46,7 @@ fn route(canary: u32) -> Route {
 fn serve(deployment: &Arc<Deployment>, n: u64, fails: impl Fn(u32, u64) -> bool) -> Option<u64> {
     // Independent of the generator that picks revisions, and seeded differently for each
     // deployment.
-    let chance = AtomicRng::new(deployment.shared.rng.next());
+    let chance = AtomicRng::new(deployment.gateway_context.rng.next());
     (0..n).find(|_| {
         let admitted = admit(deployment, RevisionSelection::Weighted { user: None }, None, &[]);
         let attempt = admitted.now_or_never().expect("no wait").expect("a slot");
@@ -61,7 +61,7 @@ fn ready(seed: u64, folder: &std::path::Path, canary: u32) -> Arc<Deployment> {
     for (_, replica) in deployment.update(Some(&route(canary))) {
         replica.set_ready();
     }
-    deployment.readiness_changed();
+    deployment.on_readiness_changed();
     deployment
 }
 
@@ -130,12 +130,12 @@ fn canary_alarm_without_rollback_target_is_logged_once() {
     let folder = tempfile::tempdir().expect("a folder");
     let deployment = deployment(5, folder.path());
     let mut alone = route(1_000);
-    alone.serving = 2;
+    alone.fallback_revision = 2;
     alone.revisions.remove(0);
     for (_, replica) in deployment.update(Some(&alone)) {
         replica.set_ready();
     }
-    deployment.readiness_changed();
+    deployment.on_readiness_changed();
     let warnings = WarningCounter::default();
     tracing::subscriber::with_default(warnings.clone(), || {
         assert_eq!(serve(&deployment, 500, |_, _| true), None);
@@ -143,11 +143,11 @@ fn canary_alarm_without_rollback_target_is_logged_once() {
     assert_eq!(warnings.0.load(Ordering::Relaxed), 1);
     // Once a rollback target exists, the rollback still happens.
     let mut warm = route(1_000);
-    warm.serving = 1;
+    warm.fallback_revision = 1;
     for (_, replica) in deployment.update(Some(&warm)) {
         replica.set_ready();
     }
-    deployment.readiness_changed();
+    deployment.on_readiness_changed();
     assert_eq!(serve(&deployment, 10, |number, _| number == 2), Some(0));
 }
 
@@ -156,9 +156,9 @@ fn rollback_applies_before_persisting_and_is_reported_after() {
     let folder = tempfile::tempdir().expect("a folder");
     let deployment = ready(3, folder.path(), 500);
     serve(&deployment, 10_000, |number, _| number == 2).expect("it is found");
-    assert_eq!(deployment.split().shares.share_of(1), 1.0);
+    assert_eq!(deployment.traffic_split().shares.share_of(1), 1.0);
     assert!(!deployment.reports()[1].rolled_back);
-    deployment.shared.latches.write().expect("room on the disk");
+    deployment.gateway_context.latches.write().expect("room on the disk");
     let report = &deployment.reports()[1];
-    assert!(report.rolled_back && report.affected == report.errors, "{report:?}");
+    assert!(report.rolled_back && report.affected_requests == report.errors, "{report:?}");
 }

@@ -87,7 +87,7 @@ impl BodyDecoder {
         }
 
         let headers = response.headers_mut();
-        if let Some(coding) = headers::items(headers, header::TRANSFER_ENCODING).last() {
+        if let Some(coding) = headers::list_items(headers, header::TRANSFER_ENCODING).last() {
             let is_chunked = coding.eq_ignore_ascii_case(b"chunked");
             headers.remove(header::CONTENT_LENGTH);
             return Ok(if is_chunked { Self::ChunkSize } else { Self::UntilClose });
@@ -95,7 +95,7 @@ impl BodyDecoder {
 
         let mut length = None;
         let mut is_repeated = false;
-        for item in headers::items(headers, header::CONTENT_LENGTH) {
+        for item in headers::list_items(headers, header::CONTENT_LENGTH) {
             let parsed = parse_decimal(item)
                 .filter(|parsed| length.is_none_or(|previous| previous == *parsed));
             let parsed = parsed.ok_or("the response has an invalid content-length")?;

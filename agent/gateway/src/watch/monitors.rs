@@ -85,15 +85,16 @@ impl Watch {
 
     /// Starts observing a request that was drawn with `shares` and is about to be sent. It is
     /// selected for sampling now, so that the selection cannot depend on its duration.
-    pub(crate) fn begin(
+    pub(crate) fn begin_observation(
         &self,
         revision: u32,
         shares: &Arc<TrafficShares>,
         user: Option<u64>,
     ) -> Observation {
-        let ticket = RoutingTicket { revision, shares: Arc::clone(shares), user, mirror: None };
+        let ticket =
+            RoutingTicket { revision, shares: Arc::clone(shares), user_hash: user, mirror: None };
         if !self.samples_responses.load(Ordering::Relaxed) {
-            return Observation { ticket, link: None, sample: None };
+            return Observation { ticket, mirror_link: None, sample: None };
         }
 
         let mut state = self.lock();
@@ -101,51 +102,64 @@ impl Watch {
         let timing = state.admit(SampleKind::Timing, &ticket, is_informative);
         let fields = (!state.field_paths.is_empty())
             .then(|| state.admit(SampleKind::Fields, &ticket, is_informative));
-        Observation { ticket, link: None, sample: state.sample(timing, fields.unwrap_or_default()) }
+        Observation {
+            ticket,
+            mirror_link: None,
+            sample: state.sample(timing, fields.unwrap_or_default()),
+        }
     }
 
     /// Starts observing the copy of a request whose response has not begun. A coin toss decides
     /// whether the copy or the original is compared.
-    pub(crate) fn mirror(&self, original: &mut Observation, shadow: u32) -> Observation {
+    pub(crate) fn begin_copy_observation(
+        &self,
+        original: &mut Observation,
+        shadow: u32,
+    ) -> Observation {
         let is_copy_compared = random().is_multiple_of(2);
-        original.ticket.mirror = Some(MirrorDraw { shadow, is_chosen: !is_copy_compared });
-        let mirror = Some(MirrorDraw { shadow, is_chosen: is_copy_compared });
+        original.ticket.mirror =
+            Some(MirrorDraw { shadow_revision: shadow, is_compared: !is_copy_compared });
+        let mirror = Some(MirrorDraw { shadow_revision: shadow, is_compared: is_copy_compared });
         let ticket = RoutingTicket { revision: shadow, mirror, ..original.ticket.clone() };
         let [link, original_link] = MirrorLink::pair().map(Some);
-        original.link = original_link;
-        let mut copy = Observation { ticket, link, sample: None };
+        original.mirror_link = original_link;
+        let mut copy = Observation { ticket, mirror_link: link, sample: None };
 
         if self.samples_responses.load(Ordering::Relaxed) {
             let compared_sample =
                 if is_copy_compared { &mut copy.sample } else { &mut original.sample };
             let (mut timing, mut fields) = compared_sample
                 .as_ref()
-                .map(|sample| (sample.timing, sample.fields))
+                .map(|sample| (sample.timing_admission, sample.fields_admission))
                 .unwrap_or_default();
             let mut state = self.lock();
             let now_ms = state.now_ms();
             let no_user = None;
-            timing.split =
+            timing.for_split_test =
                 state.sampler.admit_to_split(SampleKind::Timing, no_user, MIRROR_WEIGHT, now_ms);
-            fields.split = !state.field_paths.is_empty();
+            fields.for_split_test = !state.field_paths.is_empty();
             *compared_sample = state.sample(timing, fields);
         }
         copy
     }
 
     /// Records the end of a request. Returns the revisions whose tests have crossed.
-    pub(crate) fn finish(&self, observation: Observation, ending: RequestEnding) -> Vec<u32> {
-        let Observation { mut ticket, link, sample } = observation;
-        let has_client_left = ending == RequestEnding::Abandoned && !ticket.is_copy();
+    pub(crate) fn finish_observation(
+        &self,
+        observation: Observation,
+        ending: RequestEnding,
+    ) -> Vec<u32> {
+        let Observation { mut ticket, mirror_link: link, sample } = observation;
+        let has_client_left = ending == RequestEnding::Abandoned && !ticket.is_mirrored_copy();
         if let (Some(mirror), Some(link)) = (&mut ticket.mirror, link) {
-            mirror.is_chosen &= !has_client_left && link.finish();
+            mirror.is_compared &= !has_client_left && link.finish();
         }
 
         let is_error = ending == RequestEnding::Failed;
         let sample = if is_error { None } else { sample };
         let response = sample.map(|mut sample| {
             let latency = sample.started.elapsed();
-            match &mut sample.reader {
+            match &mut sample.field_reader {
                 Some(reader) if ending == RequestEnding::Complete => reader.parse_buffer(),
                 incomplete => *incomplete = None,
             }
@@ -174,12 +188,17 @@ impl Watch {
         shares: &Arc<TrafficShares>,
         user: Option<u64>,
     ) {
-        let ticket = RoutingTicket { revision, shares: Arc::clone(shares), user, mirror: None };
+        let ticket =
+            RoutingTicket { revision, shares: Arc::clone(shares), user_hash: user, mirror: None };
         let mut state = self.lock();
         let is_error = true;
         let split = state.admit_to_split(SampleKind::Outcome, &ticket, is_error);
         for watched in state.revisions.iter_mut().filter(|watched| watched.number() != revision) {
-            watched.observe_outcome(&ticket, SampleAdmission { split, baseline: false }, is_error);
+            watched.observe_outcome(
+                &ticket,
+                SampleAdmission { for_split_test: split, for_baseline: false },
+                is_error,
+            );
         }
     }
 
@@ -200,7 +219,11 @@ impl Watch {
 
         self.feed_monitors(&mut state, |watched| match watched.monitor.spec().settings.feedback {
             Some(_) => watched.observe_score(ticket, admission, score),
-            None => watched.observe_outcome(ticket, SampleAdmission { split, ..admission }, is_bad),
+            None => watched.observe_outcome(
+                ticket,
+                SampleAdmission { for_split_test: split, ..admission },
+                is_bad,
+            ),
         })
     }
 
@@ -210,7 +233,7 @@ impl Watch {
     }
 
     /// Returns the explanation if a test of the revision has crossed its threshold.
-    pub(crate) fn crossing(&self, revision: u32) -> Option<String> {
+    pub(crate) fn crossing_reason(&self, revision: u32) -> Option<String> {
         self.lock().find(revision)?.monitor.crossing().map(str::to_owned)
     }
 
@@ -232,7 +255,7 @@ impl Watch {
             let (revision, old_revision) = (spec.number, spec.baseline_revision);
             let monitor_spec = MonitorSpec { revision, old_revision, settings: spec.watch.clone() };
             let old = state.find(predecessor(route, spec)).map(|old| &old.monitor);
-            let mut monitor = RevisionMonitor::new(monitor_spec, route.gateways, old);
+            let mut monitor = RevisionMonitor::new(monitor_spec, route.gateway_count, old);
             if let Some(baseline) = self.store.get(&self.key, revision) {
                 monitor.restart(&baseline);
             }
@@ -282,15 +305,16 @@ impl WatchState {
         ticket: &RoutingTicket,
         is_informative: bool,
     ) -> SampleAdmission {
-        let baseline = !ticket.is_copy();
-        if ticket.user.is_none() && kind != SampleKind::Timing {
-            return SampleAdmission { split: true, baseline };
+        let baseline = !ticket.is_mirrored_copy();
+        if ticket.user_hash.is_none() && kind != SampleKind::Timing {
+            return SampleAdmission { for_split_test: true, for_baseline: baseline };
         }
 
         let now_ms = self.now_ms();
         SampleAdmission {
-            split: self.admit_to_split(kind, ticket, is_informative),
-            baseline: baseline && self.sampler.admit_to_baseline(kind, ticket.user, now_ms),
+            for_split_test: self.admit_to_split(kind, ticket, is_informative),
+            for_baseline: baseline
+                && self.sampler.admit_to_baseline(kind, ticket.user_hash, now_ms),
         }
     }
 
@@ -301,7 +325,7 @@ impl WatchState {
         is_informative: bool,
     ) -> bool {
         // Which side of a mirrored request is compared does not depend on its user.
-        let user = if is_informative && ticket.mirror.is_none() { ticket.user } else { None };
+        let user = if is_informative && ticket.mirror.is_none() { ticket.user_hash } else { None };
         let weight = self.revisions.iter().find_map(|watched| watched.split_weight(ticket));
         weight.is_some_and(|weight| {
             let now_ms = self.now_ms();
@@ -318,11 +342,11 @@ impl WatchState {
             let reader =
                 fields.is_used().then(|| FieldReader::new(Arc::clone(&self.field_paths), random()));
             Box::new(ResponseSample {
-                timing,
-                fields,
+                timing_admission: timing,
+                fields_admission: fields,
                 started: Instant::now(),
                 first_byte: None,
-                reader,
+                field_reader: reader,
             })
         })
     }

@@ -24,7 +24,7 @@ pub(crate) struct RoutingTicket {
     pub(super) revision: u32,
     pub(super) shares: Arc<TrafficShares>,
     /// The hash of the sticky header.
-    pub(super) user: Option<u64>,
+    pub(super) user_hash: Option<u64>,
     pub(super) mirror: Option<MirrorDraw>,
 }
 
@@ -32,8 +32,8 @@ pub(crate) struct RoutingTicket {
 /// is then the same experiment as a canary with half of the traffic.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MirrorDraw {
-    pub(super) shadow: u32,
-    pub(super) is_chosen: bool,
+    pub(super) shadow_revision: u32,
+    pub(super) is_compared: bool,
 }
 
 /// Joins a request and its copy. If either is dropped unfinished, because the client left or the
@@ -48,27 +48,27 @@ pub(super) struct MirrorLink {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SampleAdmission {
     /// Comparing two revisions that both get traffic.
-    pub(super) split: bool,
+    pub(super) for_split_test: bool,
     /// Building a baseline, or comparing a revision that serves alone with its baseline.
-    pub(super) baseline: bool,
+    pub(super) for_baseline: bool,
 }
 
 /// A request in flight.
 #[derive(Debug)]
 pub(crate) struct Observation {
     pub(super) ticket: RoutingTicket,
-    pub(super) link: Option<MirrorLink>,
+    pub(super) mirror_link: Option<MirrorLink>,
     /// `None` unless the request's times or fields are sampled.
     pub(super) sample: Option<Box<ResponseSample>>,
 }
 
 #[derive(Debug)]
 pub(super) struct ResponseSample {
-    pub(super) timing: SampleAdmission,
-    pub(super) fields: SampleAdmission,
+    pub(super) timing_admission: SampleAdmission,
+    pub(super) fields_admission: SampleAdmission,
     pub(super) started: Instant,
     pub(super) first_byte: Option<Duration>,
-    pub(super) reader: Option<FieldReader>,
+    pub(super) field_reader: Option<FieldReader>,
 }
 
 impl MirrorLink {
@@ -92,14 +92,14 @@ impl Drop for MirrorLink {
 
 impl SampleAdmission {
     pub(super) fn is_used(self) -> bool {
-        self.split || self.baseline
+        self.for_split_test || self.for_baseline
     }
 }
 
 impl RoutingTicket {
     /// Returns whether this is the copy of a mirrored request.
-    pub(super) fn is_copy(&self) -> bool {
-        self.mirror.is_some_and(|mirror| mirror.shadow == self.revision)
+    pub(super) fn is_mirrored_copy(&self) -> bool {
+        self.mirror.is_some_and(|mirror| mirror.shadow_revision == self.revision)
     }
 }
 
@@ -121,7 +121,8 @@ impl Observation {
         let is_grpc_refusal = || headers.get("grpc-status").is_some_and(|code| code != "0");
         if self.sample.is_some() && (!status.is_success() || is_grpc_refusal()) {
             self.sample = None;
-        } else if let Some(reader) = self.sample.as_mut().and_then(|sample| sample.reader.as_mut())
+        } else if let Some(reader) =
+            self.sample.as_mut().and_then(|sample| sample.field_reader.as_mut())
         {
             reader.record_head(headers);
         }
@@ -135,7 +136,7 @@ impl Observation {
         }
 
         sample.first_byte.get_or_insert_with(|| sample.started.elapsed());
-        if let Some(reader) = &mut sample.reader {
+        if let Some(reader) = &mut sample.field_reader {
             reader.record_data(data);
         }
     }

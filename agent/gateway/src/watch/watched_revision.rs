@@ -38,7 +38,11 @@ pub(super) struct WatchedRevision {
 
 /// Returns the revision with whose errors a revision's are compared, or 0.
 pub(super) fn predecessor(route: &Route, spec: &RouteRevision) -> u32 {
-    if (1..spec.number).contains(&route.serving) { route.serving } else { spec.baseline_revision }
+    if (1..spec.number).contains(&route.fallback_revision) {
+        route.fallback_revision
+    } else {
+        spec.baseline_revision
+    }
 }
 
 impl WatchedRevision {
@@ -63,11 +67,11 @@ impl WatchedRevision {
     }
 
     pub(super) fn update(&mut self, route: &Route, spec: &RouteRevision) {
-        self.is_fallback = route.serving == spec.number;
+        self.is_fallback = route.fallback_revision == spec.number;
         self.is_rolled_out = self.is_fallback || spec.weight_permille >= 1_000;
         self.predecessor = predecessor(route, spec);
 
-        self.monitor.set_gateways(route.gateways);
+        self.monitor.set_gateways(route.gateway_count);
         let errors = EventCount { events: spec.baseline_errors, total: spec.baseline_requests };
         self.monitor.set_reported_errors(errors, spec.traffic.sticky_header.is_some());
 
@@ -117,14 +121,15 @@ impl WatchedRevision {
         sample: &ResponseSample,
         latency: Duration,
     ) {
-        if let Some(role) = self.value_role(ticket, sample.timing) {
+        if let Some(role) = self.value_role(ticket, sample.timing_admission) {
             let first_byte = sample.first_byte.unwrap_or(latency);
             for (key, time) in [(SignalKey::Latency, latency), (SignalKey::FirstByte, first_byte)] {
                 self.monitor.observe(role, key, &WatchValue::Number(time.as_secs_f64() * 1e3));
             }
         }
 
-        if let (Some(role), Some(reader)) = (self.value_role(ticket, sample.fields), &sample.reader)
+        if let (Some(role), Some(reader)) =
+            (self.value_role(ticket, sample.fields_admission), &sample.field_reader)
         {
             if let Some(problem) = reader.problem() {
                 let (count, _) = self.unreadable;
@@ -169,17 +174,19 @@ impl WatchedRevision {
         }
 
         let serves_alone = self.is_rolled_out && ticket.shares.share_of(self.number()) >= 1.0;
-        let weight = if admission.split { self.weight_against(ticket, old_revision) } else { None };
+        let weight =
+            if admission.for_split_test { self.weight_against(ticket, old_revision) } else { None };
         Some(SampleRole {
             is_new,
             weight,
-            for_baseline: admission.baseline && (!is_new || serves_alone),
+            for_baseline: admission.for_baseline && (!is_new || serves_alone),
         })
     }
 
     fn weight_against(&self, ticket: &RoutingTicket, old_revision: u32) -> Option<f64> {
-        if let Some(mirror) = ticket.mirror.filter(|mirror| mirror.shadow == self.number()) {
-            return mirror.is_chosen.then_some(MIRROR_WEIGHT);
+        if let Some(mirror) = ticket.mirror.filter(|mirror| mirror.shadow_revision == self.number())
+        {
+            return mirror.is_compared.then_some(MIRROR_WEIGHT);
         }
 
         let new_share = ticket.shares.share_of(self.number());

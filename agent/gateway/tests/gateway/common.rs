@@ -146,7 +146,7 @@ pub(crate) fn revision(
         number,
         weight_permille,
         replicas: replicas.collect(),
-        ready: ReadinessProbe { path: "/ready".into(), ..ReadinessProbe::default() },
+        readiness_probe: ReadinessProbe { path: "/ready".into(), ..ReadinessProbe::default() },
         ..RouteRevision::default()
     }
 }
@@ -156,13 +156,13 @@ pub(crate) fn route(serving: u32, revisions: Vec<RouteRevision>) -> Route {
         project: ProjectName::default_project(),
         deployment: DeploymentName::new("digits").expect("a name"),
         revisions,
-        latch: 0,
-        serving,
-        drain_ms: 60_000,
+        rolled_back_through: 0,
+        fallback_revision: serving,
+        drain_timeout_ms: 60_000,
         requires_key: false,
         keys: Vec::new(),
         hosts: Vec::new(),
-        gateways: 1,
+        gateway_count: 1,
     }
 }
 

@@ -26,7 +26,7 @@ async fn replica_is_in_use_until_its_last_request_ends_however_it_left() {
 async fn drain_timeout_releases_a_replica_with_a_stuck_request() {
     let (backend, _block) = blocked("never").await;
     let revisions = vec![revision(1, 1_000, &[backend.address])];
-    let env = Env::serving(vec![Route { drain_ms: 100, ..route(1, revisions) }]).await;
+    let env = Env::serving(vec![Route { drain_timeout_ms: 100, ..route(1, revisions) }]).await;
     let _request = env.begin_on(1).await;
     env.until_signalled(|| env.gateway.set_routes(Vec::new()), || !env.uses(&backend)).await;
 }

@@ -94,7 +94,7 @@ async fn health_check_decides_readiness() {
         [(Some(NOT_SERVING), "", "not SERVING"), (None, "Model", "lacks grpc.health.v1")]
     {
         let (env, mut spec) = (Env::start().await, server(health).await);
-        spec.ready.health_service = service.into();
+        spec.readiness_probe.health_service = service.into();
         env.gateway.set_routes(vec![route(1, vec![spec])]);
         env.until(1, detail, |report| report.detail.contains(detail)).await;
         assert_eq!(call(&env, "/Trailers/0", None).await, 14);

@@ -27,7 +27,7 @@ where
 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let mut spec = revision(1, 1_000, &[listener.local_addr().expect("an address")]);
-    spec.ready.checked_by_agent = true;
+    spec.readiness_probe.checked_by_agent = true;
     task::spawn("backend", async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             if read_until(&mut stream, "\r\n\r\n").await.is_some() {

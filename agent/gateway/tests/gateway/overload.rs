@@ -19,7 +19,7 @@ fn narrow(backend: &Backend, queue_timeout_ms: u64) -> RouteRevision {
 }
 
 fn autoscaled(addresses: &[SocketAddr]) -> RouteRevision {
-    RouteRevision { autoscaled: true, started: true, ..revision(2, 1_000, addresses) }
+    RouteRevision { autoscaled: true, is_past_startup: true, ..revision(2, 1_000, addresses) }
 }
 
 #[tokio::test]
@@ -66,10 +66,10 @@ async fn queue_loses_no_request_under_contention() {
 #[tokio::test]
 async fn stuck_canary_passes_its_requests_to_the_stable_revision_and_fails() {
     let (old, (stuck, _block)) = (Backend::saying("old").await, blocked("new").await);
-    let canary = RouteRevision { on_trial: true, ..narrow(&stuck, LONG_MS) };
+    let canary = RouteRevision { is_rolling_out: true, ..narrow(&stuck, LONG_MS) };
     let mut rollout = route(1, vec![revision(1, 0, &[old.address]), canary]);
     let env = Env::serving(vec![rollout.clone()]).await;
-    rollout.revisions[1].ready.timeout_ms = 100;
+    rollout.revisions[1].readiness_probe.timeout_ms = 100;
     env.gateway.set_routes(vec![rollout]);
     let _first = env.begin_on(2).await;
     assert_eq!(env.post("/digits/", "{}").await.body, "old");
@@ -85,7 +85,7 @@ async fn queued_request_follows_a_rollback() {
     let env = Env::serving(vec![rollout.clone()]).await;
     let (_first, queued) = (env.begin_on(2).await, env.begin());
     env.until(2, "queued", |report| report.concurrency == 2).await;
-    rollout.latch = 2;
+    rollout.rolled_back_through = 2;
     env.gateway.set_routes(vec![rollout]);
     assert_eq!(queued.await.expect("no panic").body, "old");
 }
@@ -121,7 +121,7 @@ async fn wait_for_a_start_ends_with_the_client_or_the_readiness_timeout() {
     env.until(2, "holding", |report| report.concurrency == 1).await;
     held.abort();
     env.until(2, "idle", |report| report.concurrency == 0).await;
-    spec.ready.timeout_ms = 50;
+    spec.readiness_probe.timeout_ms = 50;
     env.gateway.set_routes(vec![route(2, vec![spec])]);
     assert_eq!(env.get("/digits/").await.status, 503);
     assert!(!env.report(2).failed);

@@ -18,8 +18,8 @@ async fn a_revision_that_never_gets_ready_gets_no_request_and_is_reported_failed
     .await;
     let env = Env::start().await;
     let mut new = revision(2, 1_000, &[sick.address]);
-    new.ready.path = "/health".into();
-    new.ready.timeout_ms = 400;
+    new.readiness_probe.path = "/health".into();
+    new.readiness_probe.timeout_ms = 400;
     let start = Instant::now();
     env.gateway.set_routes(vec![route(1, vec![revision(1, 0, &[old.address]), new])]);
     env.until_ready(1).await;
@@ -72,7 +72,7 @@ async fn all_replicas_must_be_ready_before_the_first_request() {
     let old = Backend::saying("old").await;
     let env = Env::start().await;
     let mut new = revision(2, 1_000, &[good.address, slow.address]);
-    new.ready.path = "/health".into();
+    new.readiness_probe.path = "/health".into();
     env.gateway.set_routes(vec![route(1, vec![revision(1, 0, &[old.address]), new])]);
     env.until_ready(1).await;
     env.until(2, "probed", |report| report.detail.contains("503")).await;
@@ -107,7 +107,7 @@ async fn warm_up_requests_come_first_and_must_be_answered_as_expected() {
     .await;
     let env = Env::start().await;
     let mut new = revision(1, 1_000, &[backend.address]);
-    new.ready.warm_up =
+    new.readiness_probe.warm_up =
         b"{\"path\":\"/predict\",\"body\":{\"x\":[1]}}\n{\"path\":\"/odd\",\"expect_status\":404}\n".to_vec();
     env.gateway.set_routes(vec![route(1, vec![new])]);
     env.until(1, "refused once", |r| r.ready || r.detail.contains("returned 500, expected 2xx"))
@@ -122,8 +122,8 @@ async fn an_unreadable_warm_up_fails_the_revision_with_its_line() {
     let backend = Backend::saying("new").await;
     let env = Env::start().await;
     let mut new = revision(1, 1_000, &[backend.address]);
-    new.ready.timeout_ms = 100;
-    new.ready.warm_up = b"{\"path\":\"/\"}\nnonsense".to_vec();
+    new.readiness_probe.timeout_ms = 100;
+    new.readiness_probe.warm_up = b"{\"path\":\"/\"}\nnonsense".to_vec();
     env.gateway.set_routes(vec![route(1, vec![new])]);
     let report = env.until(1, "failed", |report| report.failed).await;
     assert!(report.detail.contains("line 2 of the warm-up"), "{}", report.detail);

@@ -39,10 +39,13 @@ async fn a_faulty_canary_is_rolled_back_and_stays_so_after_a_restart() {
         assert!(sent < 1_000, "not noticed after {sent} requests");
     }
     let report = env.until(2, "rolled back", |report| report.rolled_back).await;
-    assert_eq!((report.affected, errors), (4, 4));
-    assert!(report.reason.ends_with("of the traffic, too many to be chance"), "{report:?}");
+    assert_eq!((report.affected_requests, errors), (4, 4));
+    assert!(
+        report.rollback_reason.ends_with("of the traffic, too many to be chance"),
+        "{report:?}"
+    );
     let told = "4 of 4 errors came from revision 2 at 20.0 %";
-    assert!(report.reason.starts_with(told), "{}", report.reason);
+    assert!(report.rollback_reason.starts_with(told), "{}", report.rollback_reason);
     // After the rollback, not a single further request reaches the canary.
     let at_rollback = new.count();
     for _ in 0..50 {
@@ -56,7 +59,7 @@ async fn a_faulty_canary_is_rolled_back_and_stays_so_after_a_restart() {
     gateway.shutdown(crate::common::SOON).await;
     let env = Env::start_in(folder).await;
     let mut behind = canary(old.address, new.address, 200);
-    behind.serving = 2;
+    behind.fallback_revision = 2;
     for route in [canary(old.address, new.address, 1_000), behind] {
         env.gateway.set_routes(vec![route]);
         env.until_ready(1).await;
@@ -67,7 +70,7 @@ async fn a_faulty_canary_is_rolled_back_and_stays_so_after_a_restart() {
     }
     assert_eq!(new.count(), at_rollback);
     let report = env.report(2);
-    assert!(report.rolled_back && report.affected == 4, "{report:?}");
+    assert!(report.rolled_back && report.affected_requests == 4, "{report:?}");
 
     // The next revision is judged independently.
     let next = Backend::saying("next").await;
@@ -98,7 +101,7 @@ async fn revision_with_all_traffic_is_rolled_back_against_baseline_error_rate() 
     }
     let report = env.until(2, "rolled back", |report| report.rolled_back).await;
     let told = "while revision 2 served alone; at most 1.0 %";
-    assert!(report.reason.contains(told), "{}", report.reason);
+    assert!(report.rollback_reason.contains(told), "{}", report.rollback_reason);
 }
 
 #[tokio::test]
@@ -128,12 +131,16 @@ async fn promoted_revision_is_monitored_while_old_one_is_warm() {
         assert!(sent < 1_000, "never rolled back: {:?}", env.report(2));
     }
     let report = env.report(2);
-    assert!(report.reason.contains("while revision 2 served alone"), "{}", report.reason);
-    assert!(report.affected <= 30, "{report:?}");
+    assert!(
+        report.rollback_reason.contains("while revision 2 served alone"),
+        "{}",
+        report.rollback_reason
+    );
+    assert!(report.affected_requests <= 30, "{report:?}");
     // The leader has not seen the rollback or is unreachable, so the latch overrides its stale
     // route.
     let mut behind = canary(old.address, new.address, 1_000);
-    behind.serving = 2;
+    behind.fallback_revision = 2;
     env.gateway.set_routes(vec![behind]);
     for _ in 0..20 {
         assert_eq!(env.get("/digits/").await.body, "old");
@@ -154,7 +161,7 @@ async fn rolled_back_revision_serves_if_previous_one_is_gone() {
     }
     assert_eq!(env.get("/digits/").await.body, "old");
     let mut alone = route(2, vec![revision(2, 1_000, &[new.address])]);
-    alone.latch = 2;
+    alone.rolled_back_through = 2;
     env.gateway.set_routes(vec![alone]);
     old.kill();
     let before = new.count();
@@ -324,8 +331,11 @@ async fn request_dropped_by_canary_is_retried_on_old_revision() {
         assert!(sent < 5_000, "never rolled back: {:?}", env.report(2));
     }
     let report = env.report(2);
-    assert!(broken.load(Ordering::Relaxed) >= 4 && report.errors == report.rescued, "{report:?}");
-    assert_eq!(report.affected, 0);
+    assert!(
+        broken.load(Ordering::Relaxed) >= 4 && report.errors == report.hidden_errors,
+        "{report:?}"
+    );
+    assert_eq!(report.affected_requests, 0);
 }
 
 #[tokio::test]

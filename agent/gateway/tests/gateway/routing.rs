@@ -78,7 +78,7 @@ async fn preview_reaches_only_the_revision_on_trial_and_is_not_watched() {
     let old = Backend::saying("old").await;
     let new = Backend::start(|_, _| async { with_status(503, "new") }).await;
     let routes = |on_trial| {
-        let green = RouteRevision { on_trial, ..revision(2, 0, &[new.address]) };
+        let green = RouteRevision { is_rolling_out: on_trial, ..revision(2, 0, &[new.address]) };
         vec![route(1, vec![revision(1, 1_000, &[old.address]), green])]
     };
     let env = Env::serving(routes(true)).await;
@@ -96,8 +96,9 @@ async fn preview_reaches_only_the_revision_on_trial_and_is_not_watched() {
 #[tokio::test]
 async fn started_revision_checked_by_its_agent_needs_one_listening_replica() {
     let (backend, (_kept, dead)) = (Backend::saying("hello").await, dead_address());
-    let mut spec = RouteRevision { started: true, ..revision(1, 1_000, &[dead, backend.address]) };
-    (spec.ready.path, spec.ready.checked_by_agent) = (String::new(), true);
+    let mut spec =
+        RouteRevision { is_past_startup: true, ..revision(1, 1_000, &[dead, backend.address]) };
+    (spec.readiness_probe.path, spec.readiness_probe.checked_by_agent) = (String::new(), true);
     let env = Env::serving_one(spec).await;
     assert_eq!((backend.count(), env.report(1).ready_replicas), (0, 1));
     assert_eq!(env.get("/digits/").await.body, "hello");

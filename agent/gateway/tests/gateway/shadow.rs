@@ -10,7 +10,7 @@ async fn shadowed_by(shadow: &Backend, mirror_permille: u32) -> Env {
     let old = Backend::showing(&["x-runyard-shadow"]).await;
     let shadow = RouteRevision {
         mirror_permille,
-        on_trial: true,
+        is_rolling_out: true,
         baseline_revision: 1,
         ..revision(2, 0, &[shadow.address])
     };
@@ -66,6 +66,6 @@ async fn failing_shadow_is_rolled_back_without_affecting_a_client() {
     for _ in 0..150 {
         assert_eq!(env.post("/digits/", "{}").await.status, 200);
     }
-    assert_eq!(env.until(2, "rolled back", |report| report.rolled_back).await.affected, 0);
+    assert_eq!(env.until(2, "rolled back", |report| report.rolled_back).await.affected_requests, 0);
     assert!(shadow.count() < 150);
 }

@@ -24,13 +24,13 @@ pub enum CgroupHierarchy {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CgroupLayout {
     /// The kind of hierarchy.
-    pub version: CgroupHierarchy,
+    pub hierarchy: CgroupHierarchy,
     /// The agent's directory for each controller. The key `v2` stands for the unified tree.
     pub writable: BTreeMap<String, PathBuf>,
     /// Controllers that exist but that the agent cannot use, with the reason.
     pub unusable: BTreeMap<String, String>,
     /// The cgroup for shims, if they do not share the agent's. See [`crate::Launcher::set_shim_cgroup`].
-    pub shims: Option<PathBuf>,
+    pub shim_cgroup: Option<PathBuf>,
 }
 
 const CONTROLLERS: [&str; 4] = ["memory", "pids", "cpu", "freezer"];
@@ -60,17 +60,17 @@ impl CgroupLayout {
     fn detect_and_delegate(sibling: Option<&str>) -> Self {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let mut layout = Self::parse(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
-        if layout.version == CgroupHierarchy::V2
+        if layout.hierarchy == CgroupHierarchy::V2
             && let Some(sibling) = sibling
         {
             layout.use_sibling_cgroup(sibling);
         }
         layout.retain_writable_controllers();
 
-        if layout.version == CgroupHierarchy::V2
+        if layout.hierarchy == CgroupHierarchy::V2
             && let Some(dir) = layout.writable.get("v2").cloned()
         {
-            let delegation = match &layout.shims {
+            let delegation = match &layout.shim_cgroup {
                 // The sibling cgroup holds a placeholder process that keeps it alive. That process
                 // must move to the leaf first.
                 Some(leaf) => move_processes_to_leaf(&dir, leaf)
@@ -125,7 +125,7 @@ impl CgroupLayout {
             }
         }
 
-        layout.version = match (layout.writable.is_empty(), v2_dir.is_some()) {
+        layout.hierarchy = match (layout.writable.is_empty(), v2_dir.is_some()) {
             (true, true) => CgroupHierarchy::V2,
             (true, false) => CgroupHierarchy::None,
             (false, true) => CgroupHierarchy::Hybrid,
@@ -139,7 +139,7 @@ impl CgroupLayout {
         let Some(agent_cgroup) = self.writable.remove("v2") else { return };
         let dir = agent_cgroup.with_file_name(name);
         if dir.is_dir() {
-            self.shims = Some(dir.join(SHIMS_LEAF));
+            self.shim_cgroup = Some(dir.join(SHIMS_LEAF));
             self.writable.insert("v2".into(), dir);
         } else {
             // Do not fall back to our own cgroup, or the agent could not be restarted while its
@@ -172,7 +172,7 @@ impl CgroupLayout {
 
     /// Returns whether this controller's limits can be set.
     pub fn can_limit(&self, controller: &str) -> bool {
-        match self.version {
+        match self.hierarchy {
             CgroupHierarchy::V2 => {
                 self.writable.contains_key("v2") && !self.unusable.contains_key(controller)
             }
@@ -209,7 +209,7 @@ impl CgroupLayout {
             limits.cpu_milli.is_some().then(|| (CPU_WEIGHT_ONLY.to_string(), path))
         };
 
-        if self.version == CgroupHierarchy::V2 {
+        if self.hierarchy == CgroupHierarchy::V2 {
             let cgroup = if has_limit || needs_kill_cgroup { dir("v2") } else { weight_only("v2") };
             return cgroup.into_iter().collect();
         }
@@ -338,7 +338,7 @@ mod tests {
     #[test]
     fn hybrid_cgroup_layout_is_parsed_and_planned() {
         let layout = CgroupLayout::parse(HYBRID, MOUNTS);
-        assert_eq!(layout.version, CgroupHierarchy::Hybrid);
+        assert_eq!(layout.hierarchy, CgroupHierarchy::Hybrid);
         let memory = PathBuf::from("/sys/fs/cgroup/memory/a/b");
         assert_eq!(layout.writable["memory"], memory);
         let plan = layout.plan("u", &limits(), true);
@@ -353,7 +353,7 @@ mod tests {
     fn cgroup_v2_plan_uses_one_directory_for_all_controllers() {
         let mounts = "25 23 0:22 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw,nsdelegate\n";
         let layout = CgroupLayout::parse("0::/user.slice/a.service\n", mounts);
-        assert_eq!(layout.version, CgroupHierarchy::V2);
+        assert_eq!(layout.hierarchy, CgroupHierarchy::V2);
         let plan = layout.plan("u", &limits(), true);
         let dir = PathBuf::from("/sys/fs/cgroup/user.slice/a.service/runyard-u");
         assert_eq!(plan, [("v2".to_string(), dir.clone())]);
@@ -378,7 +378,7 @@ mod tests {
         let slice = tempfile::tempdir().expect("a folder");
         let agent_cgroup = slice.path().join("agent.service");
         let layout = || CgroupLayout {
-            version: CgroupHierarchy::V2,
+            hierarchy: CgroupHierarchy::V2,
             writable: [("v2".to_string(), agent_cgroup.clone())].into(),
             ..CgroupLayout::default()
         };
@@ -390,7 +390,7 @@ mod tests {
         std::fs::create_dir(&workers).expect("made");
         let mut with = layout();
         with.use_sibling_cgroup("workers.service");
-        assert_eq!(with.shims, Some(workers.join("runyard-shims")));
+        assert_eq!(with.shim_cgroup, Some(workers.join("runyard-shims")));
         let plan = with.plan("u", &limits(), false);
         assert_eq!(plan, [("v2".to_string(), workers.join("runyard-u"))]);
     }
@@ -400,6 +400,6 @@ mod tests {
         let mounts = "25 23 0:22 /docker/abc /sys/fs/cgroup ro - cgroup2 cgroup2 rw\n";
         let layout = CgroupLayout::parse("0::/docker/abc/x\n", mounts);
         assert_eq!(layout.writable["v2"], PathBuf::from("/sys/fs/cgroup/x"));
-        assert_eq!(CgroupLayout::parse("", "").version, CgroupHierarchy::None);
+        assert_eq!(CgroupLayout::parse("", "").hierarchy, CgroupHierarchy::None);
     }
 }

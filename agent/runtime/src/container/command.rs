@@ -70,7 +70,7 @@ pub struct PublishedPort {
 #[derive(Debug, Clone)]
 pub struct ContainerSpec<'a> {
     /// The worker's unique ID.
-    pub uid: &'a str,
+    pub worker_uid: &'a str,
     /// The agent's name, used as a label by which the agent finds its containers.
     pub agent: &'a str,
     /// The image, pinned by digest.
@@ -97,7 +97,7 @@ pub struct ContainerSpec<'a> {
     /// CPU request in millicores, which sets the container's weight under contention.
     pub cpu_milli: u64,
     /// Limit on processes and threads.
-    pub pids: u64,
+    pub pids_max: u64,
     /// Size of `/dev/shm` in bytes.
     pub shm_bytes: u64,
     /// The worker's cgroups, which the container must enter, and a dedicated directory for the hook
@@ -151,10 +151,10 @@ impl ContainerEngine {
         if !self.has_daemon() {
             argv.add("--rm");
         }
-        argv.add(format!("--name={}", Self::container_name(container.uid)));
+        argv.add(format!("--name={}", Self::container_name(container.worker_uid)));
         argv.add(format!("--label={AGENT_LABEL}={}", container.agent));
         // The name and this variable identify the worker's processes, whatever happens to the rest.
-        argv.add(format!("--env={WORKER_MARKER}={}", container.uid));
+        argv.add(format!("--env={WORKER_MARKER}={}", container.worker_uid));
 
         argv.add("--cap-drop=all");
         for capability in CAPABILITIES {
@@ -185,7 +185,7 @@ impl ContainerEngine {
         }
 
         if self.can_limit {
-            argv.add(format!("--pids-limit={}", container.pids));
+            argv.add(format!("--pids-limit={}", container.pids_max));
             if !self.rootless {
                 // Many hosts do not delegate the CPU controller to users, so a rootless engine
                 // would refuse to start.
@@ -388,7 +388,7 @@ mod tests {
     ) -> Result<Vec<String>, String> {
         let image = ImageRef::parse("busybox").expect("an image");
         let mut container = ContainerSpec {
-            uid: "a-1-b",
+            worker_uid: "a-1-b",
             agent: "me",
             image: &image,
             argv: vec!["/bin/sh".into(), "-c".into(), "echo $A".into()],
@@ -401,7 +401,7 @@ mod tests {
             user: None,
             cpu_milli: 2_500,
             memory_bytes: Some(1 << 20),
-            pids: 99,
+            pids_max: 99,
             shm_bytes: 1 << 30,
             cgroups: (&[], Path::new("/nowhere")),
         };

@@ -244,7 +244,7 @@ impl ContainerEngine {
     /// Returns Docker's CDI directories, which it lists only if CDI is enabled. This is a separate
     /// query because a client before version 25 rejects the field.
     fn docker_cdi_folders(&self) -> Vec<PathBuf> {
-        if !self.is_at_least((25, 0)) {
+        if !self.has_min_version((25, 0)) {
             return Vec::new();
         }
         let format =
@@ -258,17 +258,17 @@ impl ContainerEngine {
     }
 
     /// Returns whether the engine has at least this major and minor version.
-    pub(super) fn is_at_least(&self, version: (u32, u32)) -> bool {
+    pub(super) fn has_min_version(&self, version: (u32, u32)) -> bool {
         major_minor(&self.version) >= version
     }
 
     /// Returns the engine's name and version, such as `podman 4.3.1`.
-    pub fn name(&self) -> String {
+    pub fn name_and_version(&self) -> String {
         format!("{} {}", self.binary_name(), self.version)
     }
 
     /// Returns the directory in which the engine stores images, if known.
-    pub fn store(&self) -> Option<&Path> {
+    pub fn image_store(&self) -> Option<&Path> {
         self.store.as_deref()
     }
 
@@ -293,7 +293,8 @@ impl ContainerEngine {
     /// features and known vulnerabilities.
     pub fn describe(&self) -> String {
         let root = if self.rootless { "rootless" } else { "as root" };
-        let mut text = format!("{}, {root}, cgroup manager {}", self.name(), self.cgroup_manager);
+        let mut text =
+            format!("{}, {root}, cgroup manager {}", self.name_and_version(), self.cgroup_manager);
         for feature in self.missing_features() {
             text.push_str("; without ");
             text.push_str(feature);
@@ -322,7 +323,7 @@ impl ContainerEngine {
 
     /// Removes a worker's container, including its processes and anonymous volumes. A missing
     /// container is not an error. Blocks.
-    pub fn remove(&self, worker_uid: &str) -> Result<(), EngineError> {
+    pub fn remove_container(&self, worker_uid: &str) -> Result<(), EngineError> {
         let name = Self::container_name(worker_uid);
         let removed = match self.kind {
             EngineKind::Podman => {
@@ -366,7 +367,7 @@ impl ContainerEngine {
     }
 
     /// Returns the unique IDs of an agent's workers that have a container, running or not.
-    pub fn containers_of(&self, agent: &str) -> Result<Vec<String>, EngineError> {
+    pub fn workers_with_containers(&self, agent: &str) -> Result<Vec<String>, EngineError> {
         let filter = format!("label={AGENT_LABEL}={agent}");
         let format = format!("{OUTPUT_PREFIX}{{{{.Names}}}}");
         let lines = self.query(["ps", "--all", "--filter", &filter, "--format", &format])?;
@@ -428,8 +429,8 @@ impl ContainerEngine {
             words.join(" ")
         };
         Ok(match outcome {
-            StepOutcome::Status(status, _) if status.success() => Ok(()),
-            StepOutcome::Status(_, output) => {
+            StepOutcome::Exited(status, _) if status.success() => Ok(()),
+            StepOutcome::Exited(_, output) => {
                 Err(EngineError::Failed { command: command(), output })
             }
             StepOutcome::Cancelled => Err(EngineError::TimedOut { command: command() }),

@@ -40,7 +40,7 @@ const GRACE: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Copy)]
 pub struct ContainerExec<'a> {
     /// The worker's unique ID.
-    pub uid: &'a str,
+    pub worker_uid: &'a str,
     /// The name of the worker's agent.
     pub agent: &'a str,
     /// The directory for the named pipes. It must be mounted read-only at the same path in the
@@ -69,7 +69,7 @@ impl ContainerEngine {
     /// Builds a command that runs `exec` in a worker's container, with the stage's environment. It
     /// has the inner command's standard streams and exit code. `client_env` is the complete environment
     /// of the engine's client.
-    pub fn exec(
+    pub fn exec_command(
         &self,
         exec: &ContainerExec<'_>,
         client_env: Vec<(OsString, OsString)>,
@@ -91,7 +91,7 @@ impl ContainerEngine {
         command
             .arg(format!("--env={WORKER_MARKER}="))
             .arg(format!("--env={EXEC_MARKER}={}", session_processes.0));
-        command.arg("--workdir").arg(exec.cwd).arg(Self::container_name(exec.uid));
+        command.arg("--workdir").arg(exec.cwd).arg(Self::container_name(exec.worker_uid));
         command.args(["/bin/sh", "-c", ENTRY_SCRIPT, "sh"]).arg(fifo).args(exec.argv);
         Ok((command, session_processes))
     }
@@ -171,7 +171,7 @@ fn wait_for_fifo_reader(fifo: &Path) -> io::Result<File> {
 /// Returns the stage's variables and the command's own as shell `export` lines.
 fn export_script(exec: &ContainerExec<'_>) -> Vec<u8> {
     let mut text = Vec::new();
-    let stage_environ = stage_environ(exec.uid);
+    let stage_environ = stage_environ(exec.worker_uid);
     let pairs = stage_environ.split(|byte| *byte == 0).filter_map(|pair| {
         let equals = pair.iter().position(|byte| *byte == b'=')?;
         Some((&pair[..equals], &pair[equals + 1..]))
@@ -200,9 +200,8 @@ fn is_variable_name(name: &[u8]) -> bool {
 /// not know it.
 fn stage_environ(worker_uid: &str) -> Vec<u8> {
     let no_cgroups = &[];
-    let pids = processes::leftover_processes(worker_uid, no_cgroups)
-        .into_iter()
-        .map(|process| process.pid);
+    let pids =
+        processes::worker_processes(worker_uid, no_cgroups).into_iter().map(|process| process.pid);
     let mut environs = pids.filter_map(|pid| std::fs::read(format!("/proc/{pid}/environ")).ok());
     let is_stage =
         |environ: &Vec<u8>| environ.split(|b| *b == 0).any(|pair| pair.starts_with(STAGE_VARIABLE));
@@ -223,7 +222,7 @@ mod tests {
             ["/bin/sh", "-c", "printf '%s|' \"$HF_TOKEN\" \"$LD_PRELOAD_\" \"$1\"", "0", "a b"];
         let argv = argv.map(str::to_owned);
         let exec = ContainerExec {
-            uid: "nobody",
+            worker_uid: "nobody",
             agent: "me",
             fifo_dir: doors.path(),
             user: None,
@@ -234,7 +233,7 @@ mod tests {
         };
         let client = vec![("PATH".into(), "/usr/bin:/bin".into())];
         let (command, _) = ContainerEngine::fake_engine(EngineKind::Podman)
-            .exec(&exec, client)
+            .exec_command(&exec, client)
             .expect("a command");
         let words: Vec<_> = command.get_args().map(ToOwned::to_owned).collect();
         let seen = |word: &OsString| word.to_string_lossy().into_owned();

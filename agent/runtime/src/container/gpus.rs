@@ -96,7 +96,7 @@ impl ContainerEngine {
     }
 
     fn cdi_problem(&self, host: &HostDevices, gpus: &[String]) -> Option<HostProblem> {
-        let name = self.name();
+        let name = self.name_and_version();
         let advice = self.cdi_generate_advice();
         let problem_with = |problem: String, remedy: String| Some(HostProblem { problem, remedy });
 
@@ -150,14 +150,14 @@ impl ContainerEngine {
 
     fn has_cdi(&self) -> bool {
         match self.kind {
-            EngineKind::Podman => self.is_at_least((4, 1)),
+            EngineKind::Podman => self.has_min_version((4, 1)),
             EngineKind::Docker => !self.cdi_folders.is_empty(),
         }
     }
 
     /// Returns whether the engine reads CDI 0.7, which NVIDIA's toolkit writes since 1.19.1.
     fn reads_cdi_0_7(&self) -> bool {
-        self.is_at_least(if self.kind == EngineKind::Podman { (5, 1) } else { (26, 1) })
+        self.has_min_version(if self.kind == EngineKind::Podman { (5, 1) } else { (26, 1) })
     }
 
     fn cdi_generate_advice(&self) -> String {

@@ -32,7 +32,7 @@ pub(super) struct HostDevices {
     /// Whether NVIDIA's hook for Docker's `--gpus` is installed.
     pub(super) has_gpu_hook: bool,
     /// The InfiniBand device files that the engine can pass on.
-    pub(super) rdma: Vec<PathBuf>,
+    pub(super) rdma_devices: Vec<PathBuf>,
     /// The InfiniBand device files that the user of a rootless engine may not open.
     pub(super) rdma_denied: Vec<PathBuf>,
     /// This process's limit on locked memory in bytes, or `u64::MAX`.
@@ -55,7 +55,7 @@ impl HostDevices {
         Self {
             cdi_specs: cdi::gpu_specs(&engine.cdi_folders),
             has_gpu_hook: find_on_path(GPU_HOOK).is_some(),
-            rdma,
+            rdma_devices: rdma,
             rdma_denied,
             memlock_bytes: getrlimit(Resource::RLIMIT_MEMLOCK).map_or(0, |(soft, _)| soft),
             can_raise_limits: !engine.rootless

@@ -17,7 +17,9 @@ impl ContainerEngine {
     ) -> Vec<String> {
         let mut options = Vec::new();
         if has_host_network {
-            options.extend(host.rdma.iter().map(|path| format!("--device={}", path.display())));
+            options.extend(
+                host.rdma_devices.iter().map(|path| format!("--device={}", path.display())),
+            );
         }
         if options.is_empty() && !has_gpus {
             return options;
@@ -45,7 +47,7 @@ impl ContainerEngine {
         }
 
         let limit = match self.kind {
-            _ if host.rdma.is_empty() => return None,
+            _ if host.rdma_devices.is_empty() => return None,
             EngineKind::Podman if host.memlock_bytes == u64::MAX => return None,
             EngineKind::Podman => ByteSize(host.memlock_bytes).to_string(),
             EngineKind::Docker if host.can_raise_limits => return None,
@@ -68,7 +70,7 @@ mod tests {
 
     fn host(is_unlimited: bool) -> HostDevices {
         HostDevices {
-            rdma: vec!["/dev/infiniband/uverbs0".into()],
+            rdma_devices: vec!["/dev/infiniband/uverbs0".into()],
             memlock_bytes: if is_unlimited { u64::MAX } else { 65_536 },
             can_raise_limits: is_unlimited,
             ..HostDevices::default()

@@ -29,7 +29,7 @@ pub(super) fn build(
     spec: &EnvironmentSpec,
     plan: &BuildPlan,
 ) -> Result<(), EnvironmentError> {
-    let StepRunner { path, scratch, .. } = *runner;
+    let StepRunner { environment_dir: path, scratch, .. } = *runner;
     let account = runner.host.account();
     for (folder, mode) in [(path, 0o777), (scratch, 0o700)] {
         DirBuilder::new().mode(mode).create(folder).map_err(io_error("create", folder))?;
@@ -57,7 +57,7 @@ pub(super) fn build(
         let root = UnixUser::default();
         set_owner(path, &root)?;
     }
-    runner.masker.scrub(path).map_err(io_error("remove the secrets from", path))?;
+    runner.masker.mask_package_records(path).map_err(io_error("remove the secrets from", path))?;
     let file = path.join(ACTIVATION_FILE);
     replace_file(&file, activation.encode().as_bytes()).map_err(io_error("write", &file))?;
 
@@ -111,8 +111,8 @@ fn install(
         (InterpreterSource::Download { uv, version }, _) => {
             // Inside the environment, the interpreter is read-only and is evicted with it.
             let mut variables = variables.clone();
-            variables.set("UV_PYTHON_INSTALL_DIR", runner.path.join(".python"));
-            let mut create = uv_venv(uv, version.as_ref(), runner.path);
+            variables.set("UV_PYTHON_INSTALL_DIR", runner.environment_dir.join(".python"));
+            let mut create = uv_venv(uv, version.as_ref(), runner.environment_dir);
             runner.run(&mut create, &variables, "venv").map_err(|error| match error {
                 EnvironmentError::Step { tail, .. } => {
                     EnvironmentError::PythonDownload { wanted: version.clone(), tail }
@@ -121,11 +121,19 @@ fn install(
             })?;
         }
         (InterpreterSource::Host(python), Some(uv)) => {
-            runner.run(&mut uv_venv(uv, &python.path, runner.path), &variables, "venv")?;
+            runner.run(
+                &mut uv_venv(uv, &python.path, runner.environment_dir),
+                &variables,
+                "venv",
+            )?;
         }
         (InterpreterSource::Host(python), None) => {
             let mut create = Command::new(&python.path);
-            runner.run(create.args(["-m", "venv"]).arg(runner.path), &variables, "-m venv")?;
+            runner.run(
+                create.args(["-m", "venv"]).arg(runner.environment_dir),
+                &variables,
+                "-m venv",
+            )?;
         }
     }
 

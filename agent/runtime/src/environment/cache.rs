@@ -98,7 +98,7 @@ impl EnvironmentCache {
             return None;
         }
 
-        let lock = self.lock(key, FlockArg::LockSharedNonblock).ok()??;
+        let lock = self.try_lock(key, FlockArg::LockSharedNonblock).ok()??;
         Some((key.to_owned(), EnvironmentPin(lock)))
     }
 
@@ -107,7 +107,7 @@ impl EnvironmentCache {
     ///
     /// Each line of build output is passed to `log`, or periodically an empty line while there is
     /// no output. Returning `Break` from `log` cancels the build.
-    pub fn get(
+    pub fn get_or_build(
         &self,
         spec: &EnvironmentSpec,
         mut log: impl FnMut(&str) -> ControlFlow<()>,
@@ -143,8 +143,15 @@ impl EnvironmentCache {
             let host = &self.host;
             let scratch = &scratch_dir(path);
             let masker = TextMasker::new(host.secrets.as_ref());
-            let mut runner =
-                StepRunner { key, path, scratch, host, masker, lock: &lock, log: &mut log };
+            let mut runner = StepRunner {
+                key,
+                environment_dir: path,
+                scratch,
+                host,
+                masker,
+                lock: &lock,
+                log: &mut log,
+            };
             let result = build(&mut runner, spec, &plan)
                 .and_then(|()| remove_all(scratch).map_err(io_error("remove", scratch)));
             if let Err(error) = result {
@@ -172,7 +179,7 @@ impl EnvironmentCache {
         log: &mut impl FnMut(&str) -> ControlFlow<()>,
     ) -> Result<Flock<File>, EnvironmentError> {
         loop {
-            if let Some(lock) = self.lock(key, mode)? {
+            if let Some(lock) = self.try_lock(key, mode)? {
                 return Ok(lock);
             }
             if log("").is_break() {
@@ -183,7 +190,7 @@ impl EnvironmentCache {
     }
 
     /// Tries to take an environment's lock. Returns `None` if it is held.
-    pub(super) fn lock(
+    pub(super) fn try_lock(
         &self,
         key: &str,
         mode: FlockArg,

@@ -25,8 +25,10 @@ pub(super) fn create(
 
     let mut create = Command::new(micromamba);
     // Copy instead of linking, or a stage could write through a link into the package cache.
-    create.args(["create", "--yes", "--always-copy", "--prefix"]).arg(runner.path);
-    create.arg("--file").arg(runner.write("environment.yml", &environment_file(spec))?);
+    create.args(["create", "--yes", "--always-copy", "--prefix"]).arg(runner.environment_dir);
+    create
+        .arg("--file")
+        .arg(runner.write_scratch_file("environment.yml", &environment_file(spec))?);
     runner.run(&mut create, &variables, "create -f environment.yml")?;
 
     // Activation scripts are run once, here. They see no secret, because the result is stored.
@@ -37,7 +39,7 @@ pub(super) fn create(
 
     let listing = runner.scratch.join("variables");
     let mut print_env = Command::new(micromamba);
-    print_env.args(["run", "--prefix"]).arg(runner.path);
+    print_env.args(["run", "--prefix"]).arg(runner.environment_dir);
     print_env.args(["/bin/sh", "-c", "env -0 >\"$0\""]).arg(&listing);
     let tail = runner.run(&mut print_env, &before, "run env")?;
 

@@ -67,7 +67,7 @@ impl TextMasker {
 
     /// Masks the secrets in the files below `folder` in which installers record a package's URL.
     /// They omit a password there, but not a token in the path or query. Follows no symlink.
-    pub(super) fn scrub(&mut self, folder: &Path) -> io::Result<()> {
+    pub(super) fn mask_package_records(&mut self, folder: &Path) -> io::Result<()> {
         if self.0.is_none() {
             return Ok(());
         }
@@ -77,7 +77,7 @@ impl TextMasker {
             let (path, kind) = (entry.path(), entry.file_type()?);
             let is_record = path.ends_with("direct_url.json") || folder.ends_with("conda-meta");
             if kind.is_dir() {
-                self.scrub(&path)?;
+                self.mask_package_records(&path)?;
             } else if kind.is_file() && is_record {
                 let text = read_text(&path)?;
                 let masked = self.mask(&text);

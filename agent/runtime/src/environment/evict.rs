@@ -9,7 +9,7 @@ use nix::fcntl::FlockArg;
 use super::build::COMPLETE_MARKER;
 use super::cache::remove_environment;
 use super::files::scratch_dir;
-use super::key::is_key;
+use super::key::is_environment_key;
 use super::{EnvironmentCache, EnvironmentError};
 
 /// The result of an eviction pass.
@@ -68,12 +68,15 @@ impl EnvironmentCache {
             CachedEnvironment {
                 bytes: measure(&entry.path()) + measure(&scratch_dir(&entry.path())),
                 last_used: last_used.unwrap_or(SystemTime::UNIX_EPOCH),
-                in_use: !matches!(self.lock(&key, FlockArg::LockExclusiveNonblock), Ok(Some(_))),
+                in_use: !matches!(
+                    self.try_lock(&key, FlockArg::LockExclusiveNonblock),
+                    Ok(Some(_))
+                ),
                 key,
             }
         };
         let is_environment = |entry: &std::fs::DirEntry| {
-            entry.file_name().to_str().is_some_and(is_key) && entry.path().is_dir()
+            entry.file_name().to_str().is_some_and(is_environment_key) && entry.path().is_dir()
         };
 
         let mut environments: Vec<CachedEnvironment> =
@@ -96,7 +99,7 @@ impl EnvironmentCache {
             if summary.remaining_bytes <= limit_bytes {
                 break;
             }
-            match self.remove(&environment.key) {
+            match self.remove_if_unused(&environment.key) {
                 Ok(true) => {
                     summary.remaining_bytes -= environment.bytes;
                     summary.freed_bytes += environment.bytes;
@@ -116,9 +119,9 @@ impl EnvironmentCache {
     }
 
     /// Removes an environment. Returns `false` without removing it if it is in use.
-    pub fn remove(&self, key: &str) -> Result<bool, EnvironmentError> {
+    pub fn remove_if_unused(&self, key: &str) -> Result<bool, EnvironmentError> {
         // If the lock is held, the environment is in use.
-        let Ok(Some(lock)) = self.lock(key, FlockArg::LockExclusiveNonblock) else {
+        let Ok(Some(lock)) = self.try_lock(key, FlockArg::LockExclusiveNonblock) else {
             return Ok(false);
         };
         remove_environment(&self.dir.join(key))?;

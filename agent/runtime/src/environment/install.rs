@@ -218,7 +218,8 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
                 None => command.arg("--no-build-isolation"),
             };
             let path = variables.get("PATH").unwrap_or_default();
-            variables.set("PATH", format!("{}:{path}", runner.path.join("bin").display()));
+            variables
+                .set("PATH", format!("{}:{path}", runner.environment_dir.join("bin").display()));
         }
 
         let secrets = runner.host.secrets.as_ref();
@@ -229,10 +230,10 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
         if !self.spec.constraints.is_empty() {
             let lines: String =
                 self.spec.constraints.lines().map(|line| prepare(line) + "\n").collect();
-            command.arg("-c").arg(runner.write("constraints.txt", &lines)?);
+            command.arg("-c").arg(runner.write_scratch_file("constraints.txt", &lines)?);
         }
         let lines: String = call.requirements.iter().map(|line| prepare(line) + "\n").collect();
-        command.arg("-r").arg(runner.write("requirements.txt", &(header + &lines))?);
+        command.arg("-r").arg(runner.write_scratch_file("requirements.txt", &(header + &lines))?);
 
         if let Some(uv) = &self.spec.uv
             && !call.sourced.is_empty()
@@ -244,7 +245,7 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
                 list.join(", "),
                 uv.tables
             );
-            command.arg("-r").arg(runner.write("pyproject.toml", &project)?);
+            command.arg("-r").arg(runner.write_scratch_file("pyproject.toml", &project)?);
         }
 
         runner.run(command.args(call.flags), &variables, "install -r requirements.txt").map(drop)

@@ -35,7 +35,7 @@ impl BuildConditions {
 
 /// Returns whether a directory name is an environment key. An operator may have configured a cache
 /// directory that also holds other things.
-pub(super) fn is_key(name: &str) -> bool {
+pub(super) fn is_environment_key(name: &str) -> bool {
     name.len() == 32 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
@@ -66,6 +66,6 @@ mod tests {
         });
         let different: std::collections::BTreeSet<_> = keys.iter().collect();
         assert_eq!(different.len(), keys.len());
-        assert!(keys.iter().all(|key| is_key(key)));
+        assert!(keys.iter().all(|key| is_environment_key(key)));
     }
 }

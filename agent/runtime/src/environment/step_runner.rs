@@ -17,7 +17,7 @@ use crate::step::{self, StepOutcome};
 pub(super) struct StepRunner<'a> {
     pub(super) key: &'a str,
     /// The environment's directory.
-    pub(super) path: &'a Path,
+    pub(super) environment_dir: &'a Path,
     /// The commands' working directory, which only the build user can enter.
     pub(super) scratch: &'a Path,
     pub(super) host: &'a BuildHost,
@@ -29,11 +29,15 @@ pub(super) struct StepRunner<'a> {
 impl StepRunner<'_> {
     /// Returns the environment's interpreter.
     pub(super) fn python(&self) -> PathBuf {
-        self.path.join("bin/python")
+        self.environment_dir.join("bin/python")
     }
 
     /// Writes a temporary file and returns its path.
-    pub(super) fn write(&self, name: &str, text: &str) -> Result<PathBuf, EnvironmentError> {
+    pub(super) fn write_scratch_file(
+        &self,
+        name: &str,
+        text: &str,
+    ) -> Result<PathBuf, EnvironmentError> {
         let path = self.scratch.join(name);
         replace_file(&path, text.as_bytes()).map_err(io_error("write", &path))?;
         Ok(path)
@@ -55,7 +59,7 @@ impl StepRunner<'_> {
         let (log, masker) = (&mut self.log, &mut self.masker);
         let outcome = step::run(command, self.lock, &mut |line: &str| log(&masker.mask(line)))?;
         let key = self.key.to_owned();
-        let StepOutcome::Status(status, tail) = outcome else {
+        let StepOutcome::Exited(status, tail) = outcome else {
             return Err(EnvironmentError::Cancelled { key });
         };
 

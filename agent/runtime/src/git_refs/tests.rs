@@ -7,7 +7,7 @@ use super::*;
 fn query(url: &str, name: &str) -> GitRefQuery {
     GitRefQuery {
         url: url.into(),
-        name: name.into(),
+        ref_name: name.into(),
         secrets: Vec::new(),
         user: None,
         is_trusted: true,

@@ -6,13 +6,13 @@
 
 use nix::sys::signal::Signal;
 
-use super::has_signal;
+use super::signal_set_contains;
 
 /// Returns whether a process is a `bash -c` with an `EXIT` trap, whose command sets no trap for
 /// `signal`. `status` is the text of its `/proc/PID/status`.
 pub(super) fn dies_of(pid: i32, status: &str, signal: Signal) -> bool {
     // No script traps the virtual timer's signal by itself, so catching it reveals an `EXIT` trap.
-    if !has_signal(status, "SigCgt:", Signal::SIGVTALRM) {
+    if !signal_set_contains(status, "SigCgt:", Signal::SIGVTALRM) {
         return false;
     }
 

@@ -18,8 +18,10 @@ pub(crate) fn stage_variables<'a>(
         let device = root.join(device.strip_prefix("/").unwrap_or(device));
         statvfs(&device).is_ok_and(|mount| mount.flags().contains(FsFlags::ST_NODEV))
     };
-    let has_overrides = !spec.env_if_closed.is_empty() && spec.closed_devices.iter().all(is_closed);
-    let overrides: &[(OsString, OsString)] = if has_overrides { &spec.env_if_closed } else { &[] };
+    let has_overrides =
+        !spec.env_if_devices_closed.is_empty() && spec.closed_devices.iter().all(is_closed);
+    let overrides: &[(OsString, OsString)] =
+        if has_overrides { &spec.env_if_devices_closed } else { &[] };
 
     let is_unchanged = move |(name, _): &&(OsString, OsString)| {
         overrides.iter().all(|(overridden, _)| overridden != name)

@@ -87,13 +87,13 @@ impl ControlSocket {
 
     /// Returns the milliseconds until [`Self::bind_if_due`] must be called, or `None` once the
     /// socket is listening.
-    pub(super) fn due_in(&self, now_ms: u64) -> Option<u64> {
+    pub(super) fn ms_until_bind(&self, now_ms: u64) -> Option<u64> {
         self.listener.is_none().then(|| self.bind_at_ms.saturating_sub(now_ms))
     }
 
     /// Binds the socket if the delay has passed.
     pub(super) fn bind_if_due(&mut self, now_ms: u64) {
-        if self.due_in(now_ms) == Some(0) {
+        if self.ms_until_bind(now_ms) == Some(0) {
             self.listener = bind().ok();
             self.bind_at_ms = now_ms + BIND_RETRY_MS;
         }

@@ -26,7 +26,7 @@ use super::control::{ControlSocket, ShimCommand};
 use super::mounts;
 use super::namespaces::{NamespaceLevel, ShimSetup};
 use super::stage::StageCommand;
-use super::start::{not_started, write_status};
+use super::start::{not_started_status, write_status};
 use crate::cgroup::{WorkerCgroups, enforces_pid_limit};
 use crate::clock::{boot_id, boottime_ms, utc_ms};
 use crate::processes::{self, WORKER_MARKER};
@@ -125,7 +125,7 @@ impl<'a> ShimLoop<'a> {
             started_ms,
             started_boottime_ms,
             outputs: Vec::new(),
-            isolation_report: setup.missing,
+            isolation_report: setup.missing_features,
             start_error: None,
             main_pid: Pid::from_raw(0),
             main_exit: None,
@@ -162,7 +162,7 @@ impl<'a> ShimLoop<'a> {
             Err(message) => {
                 cgroups.remove();
                 self.spool.finish(utc_ms());
-                return not_started(message, self.started_ms);
+                return not_started_status(message, self.started_ms);
             }
         };
 
@@ -176,7 +176,7 @@ impl<'a> ShimLoop<'a> {
 
             let cpu_weight_in = self.cpu_weight_at.map(|at| at.saturating_sub(now));
             let mut timeouts =
-                [self.control.due_in(now), self.next_deadline_in(now), cpu_weight_in];
+                [self.control.ms_until_bind(now), self.next_deadline_in(now), cpu_weight_in];
             if self.are_all_reaped || (self.main_exit.is_some() && !self.is_in_grace_period()) {
                 let until = *drain_until.get_or_insert(now + DRAIN_MS);
                 let is_drained = now >= until && drain_reads >= DRAIN_READS_MIN;
@@ -236,7 +236,7 @@ impl<'a> ShimLoop<'a> {
             || pipe2(OFlag::O_CLOEXEC).map_err(|error| format!("cannot create a pipe: {error}"));
         let (stdout_reader, stdout) = pipe()?;
         let (stderr_reader, stderr) = pipe()?;
-        for line in &self.spec.notices {
+        for line in &self.spec.log_notices {
             let line = format!("runyard: {line}\n");
             self.spool.write(OutputStream::Stderr, utc_ms(), line.as_bytes());
         }
@@ -335,7 +335,7 @@ impl<'a> ShimLoop<'a> {
     /// a grace period is running.
     fn reap(&mut self) {
         loop {
-            match sys::wait(-1, libc::WNOHANG) {
+            match sys::waitpid(-1, libc::WNOHANG) {
                 Ok(Some((child, status))) if child == self.main_pid => {
                     self.main_exit = Some((status, utc_ms()));
                 }
@@ -445,7 +445,7 @@ impl<'a> ShimLoop<'a> {
     /// down.
     fn kill_container_processes(&self) {
         if self.is_container_client() {
-            processes::kill_marked(&self.spec.uid);
+            processes::kill_marked_processes(&self.spec.uid);
         }
     }
 
@@ -496,7 +496,7 @@ impl<'a> ShimLoop<'a> {
         {
             // If the machine was suspended, the grace period may have expired too.
             let grace_end = at.saturating_add(self.spec.grace_ms);
-            self.stop(ExitReason::Deadline, grace_end.saturating_sub(now));
+            self.stop(ExitReason::LeaseExpired, grace_end.saturating_sub(now));
         }
 
         if is_due(self.kill_at) {
@@ -559,12 +559,12 @@ impl<'a> ShimLoop<'a> {
                 .peak_memory_bytes()
                 .unwrap_or(max_rss_kib.unsigned_abs() * 1024),
             cpu_ms: cpu_ms.unsigned_abs(),
-            log_end: self.spool.offset(),
-            log_dropped: self.spool.dropped(),
+            log_end_offset: self.spool.offset(),
+            log_dropped_bytes: self.spool.dropped_bytes(),
             boot_id: boot_id(),
             started_ms: self.started_ms,
             ended_ms,
-            isolation: self.isolation_report.join(" "),
+            isolation_report: self.isolation_report.join(" "),
         };
 
         // The reserved space makes this succeed on a full disk. If it fails anyway, the agent sees

@@ -111,11 +111,18 @@ pub(crate) fn run_keeper(
                 request.as_ref().filter(|request| request.isolation == isolation && !is_stale)
             {
                 is_served = true;
-                start::run(single_threaded, setup, dir, reply, secrets.as_ref(), &mut buffer);
+                start::run_worker(
+                    single_threaded,
+                    setup,
+                    dir,
+                    reply,
+                    secrets.as_ref(),
+                    &mut buffer,
+                );
             }
         };
 
-        let outcome = namespaces::run(single_threaded, isolation, &mut stack, shim);
+        let outcome = namespaces::run_isolated(single_threaded, isolation, &mut stack, shim);
         // After a shim was killed, the shared memory cannot be trusted.
         let was_killed = outcome.as_ref().is_ok_and(|has_returned| !has_returned);
         namespaces::reap_and_kill_leftovers(was_killed);

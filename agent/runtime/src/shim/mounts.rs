@@ -48,7 +48,7 @@ pub(super) fn set_up(spec: &WorkerSpec, report: &mut Vec<String>) {
 
     // Open these before `/tmp` and `/dev/shm` are covered, because they may be under those
     // directories.
-    let read_only = read_only::open(&spec.read_only, spec.user.as_ref());
+    let read_only = read_only::open(&spec.read_only_mounts, spec.user.as_ref());
     if let Some(tmp) = &spec.tmp {
         report.push(match private_tmp(spec, tmp) {
             Ok(()) => "private-tmp".into(),
@@ -64,7 +64,7 @@ pub(super) fn set_up(spec: &WorkerSpec, report: &mut Vec<String>) {
         });
     }
 
-    if !spec.read_only.is_empty() {
+    if !spec.read_only_mounts.is_empty() {
         report.push(match read_only::mount_all(read_only) {
             Ok(()) => "read-only-mounts".into(),
             Err(error) => format!("no-read-only-mounts:{}", errno_name(&error)),
@@ -84,7 +84,7 @@ fn close_devices(devices: &[PathBuf]) -> io::Result<()> {
     let mut result = Ok(());
     for device in devices {
         let closed = open_path(device)
-            .and_then(|file| bind(&file, device))
+            .and_then(|file| bind_mount(&file, device))
             .and_then(|()| read_only::restrict_mount_tree(device, MsFlags::MS_NODEV));
         match closed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -159,7 +159,7 @@ fn private_tmp(spec: &WorkerSpec, tmp: &Path) -> io::Result<()> {
 fn mount_private_tmp(tmp: &File, covered: &mut Vec<&'static str>) -> io::Result<()> {
     for mount_point in ["/tmp", "/var/tmp"] {
         if Path::new(mount_point).is_dir() {
-            bind(tmp, Path::new(mount_point))?;
+            bind_mount(tmp, Path::new(mount_point))?;
             covered.push(mount_point);
         }
     }
@@ -175,7 +175,7 @@ fn rebind_preserved_paths(preserved: &[(PathBuf, File)]) -> io::Result<()> {
             // Never truncate: if the parent directory is kept too, this is the real file.
             std::fs::OpenOptions::new().append(true).create(true).open(path)?;
         }
-        bind(fd, path)?;
+        bind_mount(fd, path)?;
     }
     Ok(())
 }
@@ -184,7 +184,7 @@ pub(super) fn open_path(path: &Path) -> io::Result<File> {
     std::fs::OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_CLOEXEC).open(path)
 }
 
-pub(super) fn bind(source: &File, target: &Path) -> io::Result<()> {
+pub(super) fn bind_mount(source: &File, target: &Path) -> io::Result<()> {
     let source = PathBuf::from(format!("/proc/self/fd/{}", source.as_raw_fd()));
     let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
     Ok(mount(Some(&source), target, UNUSED, flags, UNUSED)?)

@@ -38,14 +38,14 @@ pub(super) enum NamespaceLevel {
 pub(super) struct ShimSetup {
     pub(super) level: NamespaceLevel,
     /// Why better isolation was unavailable, as words for the exit status: `no-FEATURE:REASON`.
-    pub(super) missing: Vec<String>,
+    pub(super) missing_features: Vec<String>,
     /// The shim's PID in the host's namespace.
     pub(super) pid: u32,
 }
 
 /// Runs `shim` to completion in a new process, at the best isolation level that works. Returns
 /// `false` if that process was killed.
-pub(super) fn run(
+pub(super) fn run_isolated(
     single_threaded: SingleThreaded,
     isolation: IsolationMode,
     stack: &mut [u8],
@@ -62,7 +62,11 @@ pub(super) fn run(
                 match level.prepare_process(uid, gid) {
                     Ok(()) => {
                         missing.extend(level.unshare_ipc_namespace().err());
-                        shim(ShimSetup { level, missing: std::mem::take(&mut missing), pid });
+                        shim(ShimSetup {
+                            level,
+                            missing_features: std::mem::take(&mut missing),
+                            pid,
+                        });
                     }
                     Err(word) => setup_error = Some(word),
                 }
@@ -104,7 +108,7 @@ pub(super) fn reap_and_kill_leftovers(was_killed: bool) {
 /// Reaps exited children. Returns `true` if no child is left.
 fn reap_all() -> bool {
     loop {
-        match sys::wait(-1, libc::WNOHANG) {
+        match sys::waitpid(-1, libc::WNOHANG) {
             Ok(Some(_)) => {}
             Ok(None) => return false,
             Err(_) => return true,

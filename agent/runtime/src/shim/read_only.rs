@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 
-use super::mounts::{bind, open_path};
+use super::mounts::{bind_mount, open_path};
 use crate::spec::UnixUser;
 use crate::sys;
 
@@ -87,7 +87,7 @@ impl ReadOnlyMount {
         let is_folder = host.metadata()?.is_dir();
         let link_target = create_mount_point(&self.mount_point, is_folder)?;
 
-        let mounted = bind(&host, &self.mount_point).and_then(|()| {
+        let mounted = bind_mount(&host, &self.mount_point).and_then(|()| {
             let restricted = restrict_mount_tree(&self.mount_point, MsFlags::MS_RDONLY);
             if restricted.is_err() {
                 // Fall back to the symlink rather than leave a writable mount that looks read-only.
@@ -255,7 +255,7 @@ mod tests {
             std::fs::create_dir(&mount_point).expect("made");
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
             mount(Some("x"), &host.join("sub"), Some("tmpfs"), flags, UNUSED).expect("mounted");
-            bind(&open_path(&host).expect("open"), &mount_point).expect("bound");
+            bind_mount(&open_path(&host).expect("open"), &mount_point).expect("bound");
             remount_each_submount(&mount_point, MsFlags::MS_RDONLY).expect("made read-only");
             refused(mount_point.join("x"));
             refused(mount_point.join("sub/x"));

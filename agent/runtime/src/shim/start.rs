@@ -19,14 +19,14 @@ use crate::status::{ExitReason, ExitStatus};
 use crate::sys::SingleThreaded;
 
 /// Bytes reserved for the status when the worker starts, so that it can be written on a full disk.
-pub(crate) const STATUS_RESERVE: usize = 4096;
+pub(crate) const STATUS_RESERVED_BYTES: usize = 4096;
 
 /// Runs the worker in `dir` to completion, and returns when none of its processes is left.
 ///
 /// Writes one line to `reply`, `ok` or `error WHY`, as soon as the lock is held, the spec is read
 /// and space for the status is reserved. An `error` means that nothing was started and only the
 /// lock file was touched.
-pub(super) fn run(
+pub(super) fn run_worker(
     single_threaded: SingleThreaded,
     setup: ShimSetup,
     dir: &Path,
@@ -41,7 +41,7 @@ pub(super) fn run(
         // Use relative paths from here on, because later mounts may hide the directory's path.
         std::env::set_current_dir(dir)?;
         let spec = read_spec(dir)?;
-        let secrets = secrets.map(StageSecrets::take).transpose()?;
+        let secrets = secrets.map(StageSecrets::read_and_truncate).transpose()?;
         Ok((lock, spec, secrets.unwrap_or_default()))
     });
     let (lock, spec, secrets) = match claimed {
@@ -57,7 +57,7 @@ pub(super) fn run(
         Ok(control) => {
             ShimLoop::new(setup, &spec, secrets, control, started_ms).run(single_threaded, buffer)
         }
-        Err(error) => not_started(format!("{}: {error}", dir.display()), started_ms),
+        Err(error) => not_started_status(format!("{}: {error}", dir.display()), started_ms),
     };
 
     // The event loop has ended and the stage's processes are gone. The status may have been written
@@ -71,7 +71,7 @@ pub(super) fn run(
 }
 
 /// Returns the status of a stage that never ran.
-pub(super) fn not_started(error: String, started_ms: u64) -> ExitStatus {
+pub(super) fn not_started_status(error: String, started_ms: u64) -> ExitStatus {
     ExitStatus {
         reason: ExitReason::NotStarted,
         error: Some(error),
@@ -151,16 +151,16 @@ fn reserve_status() -> io::Result<()> {
     options.write(true).create(true).truncate(false).mode(0o600);
     let mut file = options.open("status.new")?;
     // A reused directory already has the reservation.
-    if file.metadata()?.len() == STATUS_RESERVE as u64 {
+    if file.metadata()?.len() == STATUS_RESERVED_BYTES as u64 {
         return Ok(());
     }
-    file.write_all(&[b' '; STATUS_RESERVE])
+    file.write_all(&[b' '; STATUS_RESERVED_BYTES])
 }
 
 /// Writes the status into the reserved blocks and renames the file into place.
 pub(super) fn write_status(status: &ExitStatus) -> io::Result<()> {
     let mut text = status.encode();
-    if text.len() > STATUS_RESERVE
+    if text.len() > STATUS_RESERVED_BYTES
         && let Some(error) = &status.error
     {
         let truncated: String = error.chars().take(1000).collect();

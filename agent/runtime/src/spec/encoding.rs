@@ -50,18 +50,18 @@ impl WorkerSpec {
         for path in &self.preserved_paths {
             put("keep", path.as_os_str().as_bytes());
         }
-        for (host, mount_point) in &self.read_only {
+        for (host, mount_point) in &self.read_only_mounts {
             let pair = [host.as_os_str().as_bytes(), mount_point.as_os_str().as_bytes()];
             put("readonly", &pair.join(&0));
         }
         for device in &self.closed_devices {
             put("closed", device.as_os_str().as_bytes());
         }
-        for (name, value) in &self.env_if_closed {
+        for (name, value) in &self.env_if_devices_closed {
             put("env.closed", &[name.as_bytes(), value.as_bytes()].join(&b'='));
         }
 
-        for line in &self.notices {
+        for line in &self.log_notices {
             put("notice", line.as_bytes());
         }
         for text in &self.masked_texts {
@@ -150,12 +150,12 @@ impl WorkerSpec {
                 let nul = value.iter().position(|byte| *byte == 0);
                 let nul =
                     nul.ok_or(invalid("missing NUL between the host path and the mount point"))?;
-                self.read_only
+                self.read_only_mounts
                     .push((os_string(&value[..nul]).into(), os_string(&value[nul + 1..]).into()));
             }
             "closed" => self.closed_devices.push(path()),
-            "env.closed" => self.env_if_closed.push(pair().ok_or(invalid("missing `=`"))?),
-            "notice" => self.notices.push(String::from_utf8_lossy(value).into_owned()),
+            "env.closed" => self.env_if_devices_closed.push(pair().ok_or(invalid("missing `=`"))?),
+            "notice" => self.log_notices.push(String::from_utf8_lossy(value).into_owned()),
             "mask" => self.masked_texts.push(String::from_utf8_lossy(value).into_owned()),
             "!user" => {
                 let ids = numbers(name, value)?;

@@ -20,10 +20,10 @@ fn full() -> WorkerSpec {
         tmp: Some("/t".into()),
         private_shm: true,
         preserved_paths: vec!["/tmp/x y".into()],
-        read_only: vec![("/mnt/a b".into(), "/w/data".into()), ("/n".into(), "/n".into())],
+        read_only_mounts: vec![("/mnt/a b".into(), "/w/data".into()), ("/n".into(), "/n".into())],
         closed_devices: vec!["/dev/nvidia1".into(), "/dev/nvidia-caps/nvidia-cap3".into()],
-        env_if_closed: vec![("A".into(), "0,1".into())],
-        notices: vec!["left out `ä`".into()],
+        env_if_devices_closed: vec![("A".into(), "0,1".into())],
+        log_notices: vec!["left out `ä`".into()],
         masked_texts: vec!["~0123".into()],
         user: Some(UnixUser { uid: 7, gid: 8, groups: vec![8, 9] }),
         rlimits: vec![(4, 0, u64::MAX)],
@@ -91,8 +91,8 @@ fn a9_argv_and_env_invalid_for_exec_are_rejected_by_name() {
     refused(|s| s.container_env.push(("A=$(id)".into(), "".into())), "shell");
     refused(|s| s.uid = "../x".into(), "uid");
     refused(|s| s.cwd = "w".into(), "absolute");
-    refused(|s| s.read_only.push(("/a".into(), "data".into())), "readonly");
-    refused(|s| s.read_only.push(("/a\0b".into(), "/w/data".into())), "readonly");
+    refused(|s| s.read_only_mounts.push(("/a".into(), "data".into())), "readonly");
+    refused(|s| s.read_only_mounts.push(("/a\0b".into(), "/w/data".into())), "readonly");
     refused(|s| s.closed_devices.push("nvidia1".into()), "closed");
 }
 

@@ -10,7 +10,7 @@ impl WorkerSpec {
     /// Rejects values that the file format or the kernel cannot handle, such as NUL bytes, `=` in
     /// variable names, an empty command, or a `uid` that is not a valid file name.
     pub fn check(&self) -> Result<(), SpecError> {
-        check_uid(&self.uid)?;
+        check_worker_uid(&self.uid)?;
         self.check_arguments()?;
         self.check_variables()?;
         self.check_exec_size()?;
@@ -37,7 +37,7 @@ impl WorkerSpec {
     }
 
     fn check_variables(&self) -> Result<(), SpecError> {
-        for (name, value) in self.env.iter().chain(&self.env_if_closed) {
+        for (name, value) in self.env.iter().chain(&self.env_if_devices_closed) {
             if name.is_empty() || name.as_bytes().iter().any(|byte| *byte == b'=' || *byte == 0) {
                 return reject("env", format!("{name:?} is not a valid variable name"));
             }
@@ -106,7 +106,7 @@ impl WorkerSpec {
             return reject("cwd", format!("{} is not absolute", self.cwd.display()));
         }
 
-        for (host, mount_point) in &self.read_only {
+        for (host, mount_point) in &self.read_only_mounts {
             check_path("readonly", host)?;
             check_path("readonly", mount_point)?;
         }
@@ -115,7 +115,7 @@ impl WorkerSpec {
 }
 
 /// Checks that a worker's unique ID is usable as a file name and as the value of a variable.
-pub(crate) fn check_uid(uid: &str) -> Result<(), SpecError> {
+pub(crate) fn check_worker_uid(uid: &str) -> Result<(), SpecError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     let is_valid =
         (1..=128).contains(&uid.len()) && uid.bytes().all(is_allowed) && !uid.starts_with('.');

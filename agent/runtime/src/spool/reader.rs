@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::record::{
-    CutReason, OutputStream, ParsedRecord, RecordBody, SpoolRecord, parse, resync,
+    CutReason, OutputStream, ParsedRecord, RecordBody, SpoolRecord, find_intact_record, parse,
 };
 use super::{CUT_FILE, segment_path, segment_start};
 
@@ -316,7 +316,7 @@ impl OpenSegment {
         }
 
         while self.fill()? {}
-        match resync(&self.buffer[..self.filled], self.consumed) {
+        match find_intact_record(&self.buffer[..self.filled], self.consumed) {
             Some(position) => {
                 self.consumed = position;
                 self.next()

@@ -171,7 +171,7 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRecord {
 }
 
 /// Returns the position of the next intact record at or after `from`.
-pub(super) fn resync(bytes: &[u8], from: usize) -> Option<usize> {
+pub(super) fn find_intact_record(bytes: &[u8], from: usize) -> Option<usize> {
     let mut position = from;
     while let Some(distance) = bytes.get(position..)?.windows(4).position(|window| window == MAGIC)
     {
@@ -224,7 +224,7 @@ mod tests {
         let mut bytes = b"xxRYL1RYL1".to_vec();
         let at = bytes.len();
         bytes.extend(sample());
-        assert_eq!(resync(&bytes, 0), Some(at));
-        assert_eq!(resync(&bytes, at + 1), None);
+        assert_eq!(find_intact_record(&bytes, 0), Some(at));
+        assert_eq!(find_intact_record(&bytes, at + 1), None);
     }
 }

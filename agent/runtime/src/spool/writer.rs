@@ -61,7 +61,7 @@ impl SpoolWriter {
     }
 
     /// Returns the number of bytes dropped so far, for any reason.
-    pub fn dropped(&self) -> u64 {
+    pub fn dropped_bytes(&self) -> u64 {
         self.dropped
     }
 

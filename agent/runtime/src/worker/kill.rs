@@ -24,7 +24,7 @@ impl WorkerDir {
     ///
     /// Returns `false` without signalling anything if the worker is not running, or if its shim
     /// cannot be identified with certainty.
-    pub fn kill(&self, reason: &str) -> Result<bool, WorkerError> {
+    pub fn kill_shim(&self, reason: &str) -> Result<bool, WorkerError> {
         // A finished worker already has its result, and its shim is only cleaning up.
         if self.state()? != WorkerDirState::Running {
             return Ok(false);
@@ -67,7 +67,7 @@ impl WorkerDir {
 
     /// Returns the PID of the stage's main process, while it and its shim are alive.
     pub(crate) fn main_pid(&self) -> Result<Option<i32>, WorkerError> {
-        Ok(self.verified_shim_pid()?.and_then(processes::first_child))
+        Ok(self.verified_shim_pid()?.and_then(processes::oldest_child))
     }
 
     /// Returns a handle on the shim, if it is alive.

@@ -16,7 +16,7 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::libc;
 
 use super::{WorkerDir, WorkerError};
-use crate::shim::STATUS_RESERVE;
+use crate::shim::STATUS_RESERVED_BYTES;
 use crate::spec::WorkerSpec;
 
 /// Maximum number of pooled directories. Any further concurrent workers get new ones.
@@ -146,12 +146,12 @@ fn reset_directory(path: &Path, lock: &File) -> io::Result<bool> {
 
     // Overwrite with spaces instead of truncating, because freeing and reallocating a block costs
     // more than keeping it.
-    status.write_all_at(&[b' '; STATUS_RESERVE], 0)?;
-    status.set_len(STATUS_RESERVE as u64)?;
+    status.write_all_at(&[b' '; STATUS_RESERVED_BYTES], 0)?;
+    status.set_len(STATUS_RESERVED_BYTES as u64)?;
     std::fs::rename(path.join("status"), path.join("status.new"))?;
     let len = usize::try_from(lock.metadata()?.len()).unwrap_or(usize::MAX);
-    lock.write_all_at(&vec![b' '; len.min(STATUS_RESERVE)], 0)?;
-    Ok(len <= STATUS_RESERVE)
+    lock.write_all_at(&vec![b' '; len.min(STATUS_RESERVED_BYTES)], 0)?;
+    Ok(len <= STATUS_RESERVED_BYTES)
 }
 
 fn names(folder: &Path) -> io::Result<Vec<String>> {

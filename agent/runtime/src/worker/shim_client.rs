@@ -58,7 +58,7 @@ impl WorkerDir {
     ///
     /// This bypasses the shim, which may be an older version and can only signal the process group.
     /// A stage counts as containerized if its spec has variables for a container.
-    pub fn notify(&self, signal: &str) -> Result<usize, WorkerError> {
+    pub fn signal_if_handled(&self, signal: &str) -> Result<usize, WorkerError> {
         let signal: Signal = format!("SIG{signal}").parse().map_err(io::Error::from)?;
         if !self.spec()?.container_env.is_empty() {
             return Ok(processes::notify_container_processes(self.uid(), signal));

@@ -77,9 +77,9 @@ pub struct StageEnv<'a> {
     /// The checkpoint directory, if the pipeline specifies one.
     pub checkpoint: Option<PathBuf>,
     /// The stage's own `env`.
-    pub declared: Vec<(String, String)>,
+    pub declared_variables: Vec<(String, String)>,
     /// Variables passed on from the host. See [`host_environment`].
-    pub host: &'a [(OsString, OsString)],
+    pub host_variables: &'a [(OsString, OsString)],
     /// Whether the stage has a private `/tmp`. Otherwise `TMPDIR` points to its temporary
     /// directory.
     pub private_tmp: bool,
@@ -88,7 +88,7 @@ pub struct StageEnv<'a> {
 impl Workspace {
     /// Returns the environment of a stage that runs in this workspace, sorted by name.
     pub fn stage_env(&self, stage: &StageEnv<'_>) -> Result<Vec<(OsString, OsString)>, EnvError> {
-        let mut env: BTreeMap<OsString, OsString> = stage.host.iter().cloned().collect();
+        let mut env: BTreeMap<OsString, OsString> = stage.host_variables.iter().cloned().collect();
         let mut set = |name: &str, value: OsString| env.insert(name.into(), value);
 
         set("CI", "true".into());
@@ -96,12 +96,12 @@ impl Workspace {
         set("RUNYARD_STAGE", stage.stage.into());
         set("RUNYARD_TASK", stage.task.into());
         set("RUNYARD_ATTEMPT", stage.attempt.into());
-        set("RUNYARD_RESULTS", self.results().into());
-        set("RUNYARD_METRICS", self.metrics().into());
-        set("RUNYARD_OUTPUT", self.output().into());
-        set("RUNYARD_SUMMARY", self.summary().into());
-        set("RUNYARD_HEARTBEAT", self.heartbeat().into());
-        let checkpoint = stage.checkpoint.clone().unwrap_or_else(|| self.checkpoint());
+        set("RUNYARD_RESULTS", self.results_dir().into());
+        set("RUNYARD_METRICS", self.metrics_file().into());
+        set("RUNYARD_OUTPUT", self.output_file().into());
+        set("RUNYARD_SUMMARY", self.summary_file().into());
+        set("RUNYARD_HEARTBEAT", self.heartbeat_file().into());
+        let checkpoint = stage.checkpoint.clone().unwrap_or_else(|| self.checkpoint_dir());
         set("RUNYARD_CHECKPOINT_DIR", checkpoint.into());
         set("CUDA_VISIBLE_DEVICES", stage.devices.join(",").into());
 
@@ -113,7 +113,9 @@ impl Workspace {
         }
         for (name, value) in stage.gang.iter().flat_map(GangEnv::variables) {
             // An interface that the operator has set for NCCL on the host wins over ours.
-            if name != NCCL_INTERFACE || stage.host.iter().all(|(host_name, _)| host_name != name) {
+            if name != NCCL_INTERFACE
+                || stage.host_variables.iter().all(|(host_name, _)| host_name != name)
+            {
                 set(name, value.into());
             }
         }
@@ -127,7 +129,7 @@ impl Workspace {
         for (name, value) in prefixed_variables("inputs", "RUNYARD_INPUT_", &stage.inputs)? {
             set(&name, value.into());
         }
-        for (name, value) in &stage.declared {
+        for (name, value) in &stage.declared_variables {
             if name.starts_with("RUNYARD_") {
                 return Err(EnvError::Reserved { variable: name.clone() });
             }
@@ -258,7 +260,7 @@ mod tests {
             params: vec![("learning-rate".into(), "0.1".into())],
             inputs: vec![("model".into(), "/w/work/m".into())],
             venv: Some(Path::new("/v")),
-            host: &host,
+            host_variables: &host,
             gang: Some(GangEnv {
                 node_rank: 1,
                 nodes: 2,
@@ -266,7 +268,7 @@ mod tests {
                 local_rank: Some(3),
                 ..GangEnv::default()
             }),
-            declared: vec![("A".into(), "b".into())],
+            declared_variables: vec![("A".into(), "b".into())],
             ..StageEnv::default()
         };
         let env = space.stage_env(&from).expect("an environment");
@@ -290,8 +292,9 @@ mod tests {
             "{error}"
         );
         let declared = vec![("RUNYARD_RUN".to_string(), String::new())];
-        let error =
-            space.stage_env(&StageEnv { declared, ..StageEnv::default() }).expect_err("reserved");
+        let error = space
+            .stage_env(&StageEnv { declared_variables: declared, ..StageEnv::default() })
+            .expect_err("reserved");
         assert!(error.to_string().contains("RUNYARD_RUN"), "{error}");
     }
 }

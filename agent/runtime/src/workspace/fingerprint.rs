@@ -38,14 +38,14 @@ impl Workspace {
         let run = self.root.join("run");
         let paths = [
             self.root.clone(),
-            self.work(),
+            self.work_dir(),
             self.tmp(),
             run,
-            self.results(),
-            self.checkpoint(),
-            self.metrics(),
-            self.output(),
-            self.summary(),
+            self.results_dir(),
+            self.checkpoint_dir(),
+            self.metrics_file(),
+            self.output_file(),
+            self.summary_file(),
         ];
 
         let inodes = paths
@@ -109,48 +109,49 @@ mod tests {
     #[test]
     fn workspace_fingerprint_detects_even_reverted_changes() {
         let touches: [(&str, Touch); 12] = [
-            ("a file in work", |s| std::fs::write(s.work().join("x"), "")),
+            ("a file in work", |s| std::fs::write(s.work_dir().join("x"), "")),
             ("a file made and removed in work", |s| {
-                std::fs::write(s.work().join("x"), "")?;
-                std::fs::remove_file(s.work().join("x"))
+                std::fs::write(s.work_dir().join("x"), "")?;
+                std::fs::remove_file(s.work_dir().join("x"))
             }),
             ("a folder made and removed in /tmp", |s| {
                 std::fs::create_dir(s.tmp().join("x"))?;
                 std::fs::remove_dir(s.tmp().join("x"))
             }),
-            ("a result", |s| std::fs::write(s.results().join("x"), "")),
+            ("a result", |s| std::fs::write(s.results_dir().join("x"), "")),
             ("a checkpoint, removed", |s| {
-                std::fs::write(s.checkpoint().join("x"), "")?;
-                std::fs::remove_file(s.checkpoint().join("x"))
+                std::fs::write(s.checkpoint_dir().join("x"), "")?;
+                std::fs::remove_file(s.checkpoint_dir().join("x"))
             }),
             ("metrics, cut off again", |s| {
-                std::fs::write(s.metrics(), "{}")?;
-                std::fs::write(s.metrics(), "")
+                std::fs::write(s.metrics_file(), "{}")?;
+                std::fs::write(s.metrics_file(), "")
             }),
             ("a summary replaced by another empty file", |s| {
                 std::fs::write(s.root.join("run/new"), "")?;
-                std::fs::rename(s.root.join("run/new"), s.summary())
+                std::fs::rename(s.root.join("run/new"), s.summary_file())
             }),
             ("a mode, and back", |s| {
-                let old = s.work().metadata()?.permissions();
-                std::fs::set_permissions(s.work(), PermissionsExt::from_mode(0o700))?;
-                std::fs::set_permissions(s.work(), old)
+                let old = s.work_dir().metadata()?.permissions();
+                std::fs::set_permissions(s.work_dir(), PermissionsExt::from_mode(0o700))?;
+                std::fs::set_permissions(s.work_dir(), old)
             }),
             ("a time, and back", |s| {
-                let (file, meta) = (std::fs::File::open(s.output())?, s.output().metadata()?);
+                let (file, meta) =
+                    (std::fs::File::open(s.output_file())?, s.output_file().metadata()?);
                 let old = std::fs::FileTimes::new().set_modified(meta.modified()?);
                 file.set_times(std::fs::FileTimes::new().set_modified(UNIX_EPOCH))?;
                 file.set_times(old)
             }),
             ("a second name, removed", |s| {
-                std::fs::hard_link(s.output(), s.work().join("x"))?;
-                std::fs::remove_file(s.work().join("x"))
+                std::fs::hard_link(s.output_file(), s.work_dir().join("x"))?;
+                std::fs::remove_file(s.work_dir().join("x"))
             }),
             ("a link in the place of a folder", |s| {
-                std::fs::remove_dir(s.results())?;
-                std::os::unix::fs::symlink("/", s.results())
+                std::fs::remove_dir(s.results_dir())?;
+                std::os::unix::fs::symlink("/", s.results_dir())
             }),
-            ("something gone", |s| std::fs::remove_file(s.output())),
+            ("something gone", |s| std::fs::remove_file(s.output_file())),
         ];
         for (number, (what, touch)) in touches.into_iter().enumerate() {
             let dir = tempfile::tempdir().expect("a folder");
@@ -176,7 +177,7 @@ mod tests {
         );
         let set = std::process::Command::new("python3")
             .args(["-c", "import os, sys; os.setxattr(sys.argv[1], 'user.x', b'y'); os.removexattr(sys.argv[1], 'user.x')"])
-            .arg(space.work())
+            .arg(space.work_dir())
             .output()
             .expect("python3 runs");
         if !set.status.success() {

@@ -69,8 +69,8 @@ pub(crate) fn ended(worker: &WorkerDir) -> ExitStatus {
 /// Returns all of a worker's records, asserting that there is no gap or overlap up to the end given
 /// in its status.
 pub(crate) fn records(worker: &WorkerDir) -> Vec<SpoolRecord> {
-    let end = worker.status().expect("readable").map(|s| s.log_end);
-    let mut reader = worker.output();
+    let end = worker.status().expect("readable").map(|s| s.log_end_offset);
+    let mut reader = worker.output_reader();
     let mut all = Vec::new();
     while !reader.ended() {
         all.extend(reader.poll_final(1 << 20, end).expect("readable"));
@@ -120,7 +120,7 @@ pub(crate) fn heard<T>(call: impl Fn() -> Result<T, WorkerError>) -> T {
 /// Waits until the worker's output contains `wanted`.
 pub(crate) fn await_output(worker: &WorkerDir, wanted: &str) {
     let mut seen = String::new();
-    let mut reader = worker.output();
+    let mut reader = worker.output_reader();
     until(&format!("{wanted:?} in the output"), || {
         let new = reader.poll_new(1 << 20).expect("readable");
         seen += &String::from_utf8_lossy(&bytes(&new, None));

@@ -64,14 +64,14 @@ fn a_stage_opens_its_own_devices_and_no_others() {
         let visit = yard.launcher.exec_command(&worker, &argv, &BTreeMap::new(), false).output();
         gate.open();
         let status = ended(&worker);
-        if !status.isolation.contains("mount-namespace") {
-            skip(format!("device limits for {who}: {}", status.isolation));
+        if !status.isolation_report.contains("mount-namespace") {
+            skip(format!("device limits for {who}: {}", status.isolation_report));
             continue;
         }
         assert!(
-            status.isolation.split(' ').any(|word| word == "device-limits"),
+            status.isolation_report.split(' ').any(|word| word == "device-limits"),
             "{}",
-            status.isolation
+            status.isolation_report
         );
         assert_eq!(text(&worker), "open\nclosed\nlooked\n", "{who}");
         let visit = visit.expect("it starts");
@@ -88,8 +88,8 @@ fn stage_without_mount_namespace_opens_all_devices_and_probe_reports_it() {
         yard.run(&WorkerSpec { isolation: IsolationMode::None, ..spec(&yard, &files, OPEN) }).0;
     assert_eq!(text(&worker), "open\nopen\n");
     let got = Isolation::probe(&yard.launcher, Path::new("/var/tmp")).expect("probed");
-    let said = got.missing.iter().any(|one| one.starts_with("device limits: "));
-    assert_eq!(said, !got.device_limits, "{:?}", got.missing);
+    let said = got.missing_features.iter().any(|one| one.starts_with("device limits: "));
+    assert_eq!(said, !got.device_limits, "{:?}", got.missing_features);
 }
 
 #[test]
@@ -106,14 +106,15 @@ fn device_numbers_apply_to_stage_and_exec_only_if_all_other_devices_are_closed()
         let gate = Gate::new(&yard);
         let mut spec = yard.script(&format!("echo $GPUS; echo looked; {}", gate.wait()));
         spec.env.push(("GPUS".into(), "GPU-a".into()));
-        spec.env_if_closed = vec![("GPUS".into(), "0".into())];
+        spec.env_if_devices_closed = vec![("GPUS".into(), "0".into())];
         let worker =
             yard.start(&WorkerSpec { isolation, closed_devices: vec![closed.clone()], ..spec });
         await_output(&worker, "looked\n");
         let argv = ["sh", "-c", "echo $GPUS"].map(str::to_owned);
         let visit = yard.launcher.exec_command(&worker, &argv, &BTreeMap::new(), false).output();
         gate.open();
-        let has_limits = ended(&worker).isolation.split(' ').any(|word| word == "device-limits");
+        let has_limits =
+            ended(&worker).isolation_report.split(' ').any(|word| word == "device-limits");
         let expected = if can_close && has_limits { "0\n" } else { "GPU-a\n" };
         assert_eq!(text(&worker), format!("{expected}looked\n"), "{isolation:?}");
         assert_eq!(String::from_utf8_lossy(&visit.expect("it starts").stdout), expected);

@@ -59,10 +59,13 @@ fn reused_shim_directory_leaks_nothing_from_previous_worker() {
         (worker.shim_pid().expect("read"), worker.started_ms().expect("read")),
         (None, None)
     );
-    assert!(worker.output().poll_new(1 << 20).expect("read").is_empty(), "the log of the first");
+    assert!(
+        worker.output_reader().poll_new(1 << 20).expect("read").is_empty(),
+        "the log of the first"
+    );
     yard.launcher.launch(worker.path(), &[]).expect("launched");
     let status = ended(&worker);
-    assert_eq!((status.code, status.log_end), (Some(0), 0));
+    assert_eq!((status.code, status.log_end_offset), (Some(0), 0));
     assert_eq!(records(&worker).len(), 1, "only the end");
     assert!(worker.started_ms().expect("read").is_some());
     // The directory can be reused repeatedly.
@@ -131,7 +134,7 @@ fn f25_directory_of_lost_or_unstarted_shim_is_not_reused() {
     assert!(matches!(spares.recycle(&worker), Err(WorkerError::Alive { .. })), "it runs");
     kill9(worker.shim_pid().expect("readable").expect("a shim"));
     until("the lock to fall", || !worker.is_alive().expect("looked"));
-    assert!(worker.clean_up(crate::common::LONG).expect("cleaned").is_empty());
+    assert!(worker.kill_leftovers(crate::common::LONG).expect("cleaned").is_empty());
     spares.recycle(&worker).expect("removed");
     let unstarted = spares.create(&yard.script("true")).expect("a worker");
     spares.recycle(&unstarted).expect("removed");

@@ -42,7 +42,7 @@ fn environment_is_built_once_shared_pinned_and_evicted() {
     let built: Vec<_> = std::thread::scope(|scope| {
         let one = || {
             let mut said = String::new();
-            let built = cache.get(&spec, |line| {
+            let built = cache.get_or_build(&spec, |line| {
                 said.push_str(line);
                 said.push('\n');
                 ControlFlow::Continue(())
@@ -79,7 +79,7 @@ fn environment_is_built_once_shared_pinned_and_evicted() {
         evicted.remaining_bytes == 0
     });
     assert_eq!(gone, [key]);
-    assert!(!cache.get(&spec, |_| ControlFlow::Continue(())).expect("built again").cached);
+    assert!(!cache.get_or_build(&spec, |_| ControlFlow::Continue(())).expect("built again").cached);
 }
 
 #[test]
@@ -87,7 +87,8 @@ fn failed_environment_build_reports_output_tail_and_cleans_up() {
     let root = tempfile::tempdir().expect("a folder");
     let cache = EnvironmentCache::new(root.path().join("cache"));
     let spec = requirements(root.path(), "no-such-package==9");
-    let error = cache.get(&spec, |_| ControlFlow::Continue(())).expect_err("no such package");
+    let error =
+        cache.get_or_build(&spec, |_| ControlFlow::Continue(())).expect_err("no such package");
     let said = error.to_string();
     assert!(
         said.contains("no-such-package") && said.contains("install -r requirements.txt"),
@@ -134,7 +135,7 @@ fn cancelling_silent_environment_build_kills_its_processes() {
     let (cache, spec) = (EnvironmentCache::new(root.path().join("cache")), slow(root.path()));
     let begun = root.path().join("begun");
     let mut said = String::new();
-    let error = cache.get(&spec, |line| {
+    let error = cache.get_or_build(&spec, |line| {
         said.push_str(line);
         if begun.exists() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
@@ -153,7 +154,8 @@ fn f24_environment_is_not_rebuilt_concurrently_with_killed_agents_build() {
         let dir = Path::new(&dir);
         let text = std::fs::read_to_string(dir.join("requirements")).expect("the spec");
         let spec = EnvironmentSpec { requirements: text, ..EnvironmentSpec::default() };
-        let _ = EnvironmentCache::new(dir.join("cache")).get(&spec, |_| ControlFlow::Continue(()));
+        let _ = EnvironmentCache::new(dir.join("cache"))
+            .get_or_build(&spec, |_| ControlFlow::Continue(()));
         return;
     }
     std::fs::write(root.path().join("requirements"), &spec.requirements).expect("written");
@@ -172,7 +174,7 @@ fn f24_environment_is_not_rebuilt_concurrently_with_killed_agents_build() {
     let made = || half.join("pyvenv.cfg").metadata().and_then(|file| file.modified()).ok();
     let (before, mut waited) = (made(), 0);
     assert!(before.is_some(), "the first build made none");
-    let error = EnvironmentCache::new(cache).get(&spec, |line| {
+    let error = EnvironmentCache::new(cache).get_or_build(&spec, |line| {
         waited += u32::from(line.is_empty());
         if waited >= 5 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
@@ -190,7 +192,7 @@ fn environment_build_does_not_inherit_agent_oom_protection() {
     if let Some(dir) = std::env::var_os("SPARED_BUILDER") {
         let dir = Path::new(&dir);
         let said = || std::fs::read(dir.join("begun")).is_ok_and(|score| !score.is_empty());
-        let _ = EnvironmentCache::new(dir.join("cache")).get(&slow(dir), |_| {
+        let _ = EnvironmentCache::new(dir.join("cache")).get_or_build(&slow(dir), |_| {
             if said() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         return;
@@ -278,7 +280,8 @@ with zipfile.ZipFile(sys.argv[1] + "/yardling-1.0-py3-none-any.whl", "a") as z:
     let shared = EnvironmentCache::new(root.path().join("cache"));
     let scope = CacheScope { name: "p-1".into(), home: home.clone() };
     let spec = requirements(root.path(), "yardling==1.0");
-    let built = shared.clone().with_scope(Some(scope)).get(&spec, |_| ControlFlow::Continue(()));
+    let built =
+        shared.clone().with_scope(Some(scope)).get_or_build(&spec, |_| ControlFlow::Continue(()));
     let key = built.expect("built").key;
     let seen = std::fs::read_to_string(home.join("seen")).expect("the build used this home");
     assert!(seen.contains("PIP_CACHE_DIR") && !seen.contains("CARGO_MANIFEST_DIR"), "{seen}");

@@ -126,7 +126,7 @@ fn f32_unkillable_process_blocks_worker_release() {
         until("the result", || worker.state().expect("a state") != WorkerDirState::Running);
         // The daemon has been sent SIGKILL several times by now, but cannot exit.
         watch_life(&worker, WorkerDirState::Finished, &word);
-        assert!(!worker.kill("wedged").expect("looked"), "its shim still has work");
+        assert!(!worker.kill_shim("wedged").expect("looked"), "its shim still has work");
         freezer.set("THAWED");
         watch_end(&worker, WorkerDirState::Released, &word);
     }
@@ -189,10 +189,10 @@ fn f25_cleanup_waits_for_empty_pid_namespace_after_shim_and_keeper_are_killed() 
     kill9(shim);
     until("the lock to fall", || !worker.is_alive().expect("looked"));
     for _ in 0..20 {
-        let left = worker.clean_up(Duration::from_millis(10)).expect("looked");
+        let left = worker.kill_leftovers(Duration::from_millis(10)).expect("looked");
         assert!(!left.is_empty() && !with_word(&word).is_empty(), "{left:?}");
     }
     freezer.set("THAWED");
-    assert!(worker.clean_up(LONG).expect("cleaned").is_empty());
+    assert!(worker.kill_leftovers(LONG).expect("cleaned").is_empty());
     assert_eq!(with_word(&word), Vec::<u32>::new());
 }

@@ -24,12 +24,12 @@ fn f33_shim_blocked_on_hung_file_server_can_be_killed_cleanly() {
         let worker = yard.start(&spec);
         worker.stop(Duration::ZERO).expect_err("nobody listens");
         assert_eq!(worker.state().expect("a state"), WorkerDirState::Running, "{isolate:?}");
-        assert!(worker.kill("it was deaf").expect("allowed"), "{isolate:?}");
+        assert!(worker.kill_shim("it was deaf").expect("allowed"), "{isolate:?}");
         until("the lock to fall", || !worker.is_alive().expect("looked"));
         assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
         assert_eq!(worker.kill_reason().as_deref(), Some("it was deaf"));
-        assert!(worker.clean_up(LONG).expect("cleaned").is_empty(), "{isolate:?}");
-        assert!(!worker.kill("again").expect("looked"), "it is gone");
+        assert!(worker.kill_leftovers(LONG).expect("cleaned").is_empty(), "{isolate:?}");
+        assert!(!worker.kill_shim("again").expect("looked"), "it is gone");
         assert_eq!(worker.kill_reason().as_deref(), Some("it was deaf"));
         worker.remove().expect("removed");
     }
@@ -39,7 +39,7 @@ fn f33_shim_blocked_on_hung_file_server_can_be_killed_cleanly() {
 fn f30_kill_does_not_signal_reused_pid() {
     let yard = Yard::new();
     let worker = WorkerDir::create(yard.path(), &yard.script("true")).expect("a worker");
-    assert!(!worker.kill("never begun").expect("looked"));
+    assert!(!worker.kill_shim("never begun").expect("looked"));
     let mut foreign = Command::new("sleep").arg("100").spawn().expect("a sleeper");
     let boot = runyard_runtime::clock::boot_id();
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", foreign.id())).expect("it lives");
@@ -50,7 +50,7 @@ fn f30_kill_does_not_signal_reused_pid() {
     for claim in [format!("{boot} 1 1"), format!("11111111-2222 1 {began}"), format!("{boot} 1")] {
         let text = format!("{} {claim}\n", foreign.id());
         std::fs::write(worker.path().join("lock"), text).expect("written");
-        assert!(!worker.kill("deaf").expect("looked"), "{claim}");
+        assert!(!worker.kill_shim("deaf").expect("looked"), "{claim}");
         assert_eq!(worker.kill_reason(), None);
         assert!(foreign.try_wait().expect("looked").is_none(), "a foreign process was killed");
     }
@@ -58,10 +58,10 @@ fn f30_kill_does_not_signal_reused_pid() {
     let text = format!("{} {boot} 1 {began}\n", foreign.id());
     std::fs::write(worker.path().join("lock"), text).expect("written");
     drop(lock);
-    assert!(!worker.kill("deaf").expect("looked"));
+    assert!(!worker.kill_shim("deaf").expect("looked"));
     assert!(foreign.try_wait().expect("looked").is_none(), "it was killed after its end");
     let _lock = hold(&worker);
-    assert!(worker.kill("deaf").expect("allowed"));
+    assert!(worker.kill_shim("deaf").expect("allowed"));
     assert!(!foreign.wait().expect("reaped").success());
     assert_eq!(worker.kill_reason().as_deref(), Some("deaf"));
 }

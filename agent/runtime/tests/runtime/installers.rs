@@ -111,7 +111,7 @@ fn get(cache: &EnvironmentCache, spec: &EnvironmentSpec) -> Result<BuiltEnvironm
         assert!(!line.contains(PASSWORD), "{line}");
         ControlFlow::Continue(())
     };
-    cache.get(spec, log).map_err(|error| error.to_string())
+    cache.get_or_build(spec, log).map_err(|error| error.to_string())
 }
 
 fn installed(built: &BuiltEnvironment, modules: &str) -> String {

@@ -14,9 +14,9 @@ fn isolation_probe_matches_worker_isolation() {
     let got = Isolation::probe(&yard.launcher, yard.path()).expect("probed");
     eprintln!("{got:?}\n{}", got.cleanup_guarantee());
     let (_, status) = yard.run(&yard.script("true"));
-    let has = status.isolation.split(' ').any(|w| w == "pid-namespace");
-    assert_eq!(got.pid_namespace, has, "{}", status.isolation);
-    assert!(got.pid_namespace || !got.missing.is_empty(), "nothing got and nothing said");
+    let has = status.isolation_report.split(' ').any(|w| w == "pid-namespace");
+    assert_eq!(got.pid_namespace, has, "{}", status.isolation_report);
+    assert!(got.pid_namespace || !got.missing_features.is_empty(), "nothing got and nothing said");
     let leftovers = std::fs::read_dir(yard.path()).expect("listed").flatten();
     let leftovers: Vec<_> = leftovers
         .map(|e| e.file_name())
@@ -37,10 +37,10 @@ fn a_stage_sees_only_its_own_processes_and_tmp() {
         std::fs::write(yard.path().join("source"), "").expect("written");
         (spec.isolation, spec.tmp, spec.private_shm) = (isolate, Some(tmp.clone()), true);
         let (worker, status) = yard.run(&spec);
-        if !status.isolation.contains("private-tmp private-shm")
-            || status.isolation.contains("no-private")
+        if !status.isolation_report.contains("private-tmp private-shm")
+            || status.isolation_report.contains("no-private")
         {
-            skip(format!("namespaces at {isolate:?}: {}", status.isolation));
+            skip(format!("namespaces at {isolate:?}: {}", status.isolation_report));
             continue;
         }
         let seen = text(&worker);
@@ -76,8 +76,10 @@ fn file_kept_with_its_directory_in_private_tmp_retains_content() {
     spec.tmp = Some(tmp);
     spec.preserved_paths = vec![host.path().into(), input.clone()];
     let (worker, status) = yard.run(&spec);
-    if !status.isolation.contains("private-tmp") || status.isolation.contains("no-private-tmp") {
-        return skip(format!("a file that is kept: {}", status.isolation));
+    if !status.isolation_report.contains("private-tmp")
+        || status.isolation_report.contains("no-private-tmp")
+    {
+        return skip(format!("a file that is kept: {}", status.isolation_report));
     }
     assert_eq!(text(&worker), "a,b\n");
     assert_eq!(std::fs::read_to_string(&input).expect("is there"), "a,b\n");
@@ -99,11 +101,11 @@ fn private_tmp_setup_is_all_or_nothing() {
         (spec.preserved_paths, spec.cwd) = (vec![host.path().into()], "/".into());
         let (worker, status) = yard.run(&spec);
         std::fs::remove_dir_all(&tmp).expect("removed");
-        if !status.isolation.contains("mount-namespace") {
-            skip(format!("a mount that fails at {isolate:?}: {}", status.isolation));
+        if !status.isolation_report.contains("mount-namespace") {
+            skip(format!("a mount that fails at {isolate:?}: {}", status.isolation_report));
             continue;
         }
-        assert!(status.isolation.contains("no-private-tmp:"), "{}", status.isolation);
+        assert!(status.isolation_report.contains("no-private-tmp:"), "{}", status.isolation_report);
         assert_eq!(status.code, Some(0), "half of it was left: {}", text(&worker));
     }
 }
@@ -124,7 +126,11 @@ fn f31_oom_kill_is_reported_with_peak_memory() {
     assert_eq!(status.signal, Some(9), "{status:?}");
     let peak = status.peak_memory_bytes;
     assert!((60 << 20..=64 << 20).contains(&peak), "peak {peak}");
-    assert!(status.isolation.split(' ').any(|w| w == "memory"), "{}", status.isolation);
+    assert!(
+        status.isolation_report.split(' ').any(|w| w == "memory"),
+        "{}",
+        status.isolation_report
+    );
     assert_eq!(text(&worker), "up\n");
     assert!(neighbour.is_alive().expect("looked"), "the neighbour died");
     for (_, dir) in &spec.cgroups {
@@ -158,7 +164,11 @@ fn cpu_bound_stages_share_cpu_in_proportion_to_requests() {
     let (most, least) = (spin(1, 4_000, memory), spin(2, 1_000, None));
     let used = [&most, &least].map(|(worker, _)| {
         let status = ended(worker);
-        assert!(status.isolation.split(' ').any(|w| w == "cpu"), "{}", status.isolation);
+        assert!(
+            status.isolation_report.split(' ').any(|w| w == "cpu"),
+            "{}",
+            status.isolation_report
+        );
         status.cpu_ms
     });
     assert!(2 * used[0] > 3 * used[1], "{used:?} ms, where four cores and one were asked for");
@@ -217,7 +227,7 @@ fn f31_a_fork_bomb_stays_within_its_pid_namespace_and_no_cgroup_is_made() {
         (spec.isolation, spec.limits.pids) = (isolate, Some(limit));
         if !got.pids_by_namespace {
             let status = yard.run(&yard.script("true")).1;
-            skip(format!("a limit by namespace: {}", status.isolation));
+            skip(format!("a limit by namespace: {}", status.isolation_report));
             continue;
         }
         let worker = yard.start(&spec);
@@ -227,7 +237,11 @@ fn f31_a_fork_bomb_stays_within_its_pid_namespace_and_no_cgroup_is_made() {
         assert!((limit - 10..=limit + 1).contains(&alive), "{alive} processes, {limit} allowed");
         heard(|| worker.stop(std::time::Duration::ZERO));
         let status = ended(&worker);
-        assert!(status.isolation.split(' ').any(|w| w == "pids"), "{}", status.isolation);
+        assert!(
+            status.isolation_report.split(' ').any(|w| w == "pids"),
+            "{}",
+            status.isolation_report
+        );
     }
     let now = std::fs::read_to_string("/proc/sys/kernel/pid_max").expect("read");
     assert_eq!(now, host, "the host's own limit was changed");
@@ -251,7 +265,7 @@ fn f25_sysv_ipc_objects_are_removed_with_killed_stage() {
     for isolate in [IsolationMode::Auto, IsolationMode::User] {
         let mut spec = yard.script("true");
         spec.isolation = isolate;
-        let words = yard.run(&spec).1.isolation;
+        let words = yard.run(&spec).1.isolation_report;
         if !words.contains("pid-namespace") || words.contains("no-ipc-namespace") {
             skip(format!("an IPC namespace at {isolate:?}: {words}"));
             continue;

@@ -61,7 +61,7 @@ fn reused_keeper_runs_each_worker_in_clean_state() {
         gate.open();
         let is = ended(&second);
         assert_eq!((was.code, is.code), (Some(3), Some(3)), "{isolate:?}");
-        assert_eq!(was.isolation, is.isolation);
+        assert_eq!(was.isolation_report, is.isolation_report);
         let lines = |worker: &WorkerDir| {
             let text = text(worker);
             let (first, rest) = text.split_once('\n').expect("lines");

@@ -32,7 +32,7 @@ fn output_burst_is_flushed_without_further_writes() {
     let worker = yard.start(&yard.script("echo one; echo two; echo three; exec sleep 1000"));
     // After a burst of writes, all output arrives without a further write to flush it.
     until("three lines", || {
-        let mut reader = worker.output();
+        let mut reader = worker.output_reader();
         let all = reader.poll_new(1 << 20).expect("readable");
         bytes(&all, None) == b"one\ntwo\nthree\n"
     });
@@ -60,5 +60,5 @@ fn output_pending_at_stage_exit_is_kept_on_slow_disk() {
     // Longer than the shim's drain timeout.
     std::thread::sleep(Duration::from_secs(3));
     disk.read_to_end(&mut bytes).expect("the rest");
-    assert_eq!(ended(&worker).log_end, BYTES + 1);
+    assert_eq!(ended(&worker).log_end_offset, BYTES + 1);
 }

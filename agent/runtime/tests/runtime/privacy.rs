@@ -85,7 +85,7 @@ fn a29_shim_is_unreadable_by_same_user_processes_even_before_secrets() {
         }
         drop(held);
         if from.next().expect("a line").expect("read") == "ok" {
-            let words = ended(&worker).isolation;
+            let words = ended(&worker).isolation_report;
             // Being non-dumpable must not cost the shim any isolation feature.
             let has = |word| words.split(' ').any(|one| one == word);
             assert_eq!(has("user-namespace"), has("private-tmp") && has("private-shm"), "{words}");

@@ -23,18 +23,18 @@ impl Host {
         std::fs::write(data.join("x"), "host\n").expect("written");
         std::fs::write(&file, "1,2\n").expect("written");
         let space = Workspace::create(&root.join("space")).expect("made");
-        std::os::unix::fs::symlink(&data, space.work().join("data")).expect("linked");
+        std::os::unix::fs::symlink(&data, space.work_dir().join("data")).expect("linked");
         Self { space, data, file }
     }
 
     fn spec(&self, yard: &Yard, isolate: IsolationMode, script: &str) -> WorkerSpec {
-        let place = self.space.work().join("data");
+        let place = self.space.work_dir().join("data");
         WorkerSpec {
-            cwd: self.space.work(),
+            cwd: self.space.work_dir(),
             isolation: isolate,
             // Keep the symlink's target visible, as an agent does.
             preserved_paths: vec![self.data.clone()],
-            read_only: vec![(self.data.clone(), place)],
+            read_only_mounts: vec![(self.data.clone(), place)],
             ..yard.script(script)
         }
     }
@@ -100,16 +100,17 @@ fn a_stage_reads_a_mount_and_changes_nothing_in_it() {
         // opened beforehand.
         spec.preserved_paths = vec![changes, host.file.clone()];
         // Mount a file both at a new mount point and over its own host path.
-        let own = host.space.work().join("one.csv");
-        spec.read_only.extend([(host.file.clone(), own), (host.file.clone(), host.file.clone())]);
+        let own = host.space.work_dir().join("one.csv");
+        spec.read_only_mounts
+            .extend([(host.file.clone(), own), (host.file.clone(), host.file.clone())]);
         spec.tmp = private.then(|| host.space.tmp());
         spec.private_shm = private;
         let (worker, status) = yard.run(&spec);
-        if !status.isolation.contains("mount-namespace") {
-            skip(format!("read-only mounts at {isolate:?}: {}", status.isolation));
+        if !status.isolation_report.contains("mount-namespace") {
+            skip(format!("read-only mounts at {isolate:?}: {}", status.isolation_report));
             continue;
         }
-        assert!(has(&status.isolation), "{}", status.isolation);
+        assert!(has(&status.isolation_report), "{}", status.isolation_report);
         let seen = text(&worker);
         let lines: Vec<&str> = seen.lines().filter(|line| !line.contains("Read-only")).collect();
         let expected = ["host", "1,2", "1,2", "tried 11", "no", "out"];
@@ -117,8 +118,8 @@ fn a_stage_reads_a_mount_and_changes_nothing_in_it() {
         host.is_intact();
         // From outside, the mount point is an empty directory, so nothing in the mount is collected
         // or removed.
-        assert_eq!(names(&host.space.work()), ["data", "one.csv", "own"]);
-        assert_eq!(names(&host.space.work().join("data")), [""; 0]);
+        assert_eq!(names(&host.space.work_dir()), ["data", "one.csv", "own"]);
+        assert_eq!(names(&host.space.work_dir().join("data")), [""; 0]);
         host.space.remove().expect("removed");
         host.is_intact();
     }
@@ -165,11 +166,11 @@ fn nested_mounts_are_read_only_too() {
         );
         spec.tmp = Some(host.space.tmp());
         let (worker, status) = yard.run(&spec);
-        if !status.isolation.contains("mount-namespace") {
-            skip(format!("a mount below a mount at {isolate:?}: {}", status.isolation));
+        if !status.isolation_report.contains("mount-namespace") {
+            skip(format!("a mount below a mount at {isolate:?}: {}", status.isolation_report));
             continue;
         }
-        assert!(has(&status.isolation), "{}", status.isolation);
+        assert!(has(&status.isolation_report), "{}", status.isolation_report);
         let seen = text(&worker);
         assert!(seen.starts_with("deep\n") && seen.contains("Read-only file system"), "{seen}");
         assert!(seen.contains(" ro,nosuid,nodev,noexec"), "{seen}");
@@ -196,12 +197,12 @@ fn f25_workspace_removal_after_killed_shim_keeps_mounted_host_files() {
         kill9(worker.shim_pid().expect("readable").expect("a shim"));
         until("the lock to fall", || !worker.is_alive().expect("looked"));
         assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
-        let left = worker.clean_up(LONG).expect("cleaned");
+        let left = worker.kill_leftovers(LONG).expect("cleaned");
         assert!(left.is_empty(), "leaked {left:?}");
         worker.remove().expect("removed");
         host.space.remove().expect("removed");
         host.is_intact();
-        assert!(!is_mounted(&host.space.work()), "a mount is left on the host");
+        assert!(!is_mounted(&host.space.work_dir()), "a mount is left on the host");
     }
 }
 
@@ -216,9 +217,9 @@ fn mount_without_namespaces_stays_a_symlink_and_is_not_reported_read_only() {
     let host = Host::new(&yard, "host");
     let worker = yard.start(&host.spec(&yard, IsolationMode::None, "cat data/x"));
     let status = ended(&worker);
-    assert!(!status.isolation.contains("read-only-mounts"), "{}", status.isolation);
+    assert!(!status.isolation_report.contains("read-only-mounts"), "{}", status.isolation_report);
     assert_eq!(text(&worker), "host\n");
-    let link = std::fs::read_link(host.space.work().join("data")).expect("the link");
+    let link = std::fs::read_link(host.space.work_dir().join("data")).expect("the link");
     assert_eq!(link, host.data);
     host.space.remove().expect("removed");
     host.is_intact();
@@ -230,7 +231,7 @@ fn isolation_probe_matches_worker_read_only_mounts() {
     let host = Host::new(&yard, "host");
     let got = Isolation::probe(&yard.launcher, yard.path()).expect("probed");
     let (_, status) = yard.run(&host.spec(&yard, IsolationMode::Auto, "true"));
-    assert_eq!(got.read_only_mounts, has(&status.isolation), "{}", status.isolation);
-    let said = got.missing.iter().any(|one| one.starts_with("read-only mounts: "));
-    assert_eq!(said, !got.read_only_mounts, "{:?}", got.missing);
+    assert_eq!(got.read_only_mounts, has(&status.isolation_report), "{}", status.isolation_report);
+    let said = got.missing_features.iter().any(|one| one.starts_with("read-only mounts: "));
+    assert_eq!(said, !got.read_only_mounts, "{:?}", got.missing_features);
 }

@@ -54,19 +54,19 @@ fn f24_agent_reads_worker_directory_of_older_shim() {
         oom_kills: 1,
         peak_memory_bytes: 2_048,
         cpu_ms: 30,
-        log_end: 311,
-        log_dropped: 300,
+        log_end_offset: 311,
+        log_dropped_bytes: 300,
         boot_id: "e1f0".into(),
         started_ms: 1_766_500_000_100,
         ended_ms: 1_766_500_000_200,
-        isolation: "pid-namespace no-read-only-mounts:EPERM".into(),
+        isolation_report: "pid-namespace no-read-only-mounts:EPERM".into(),
     };
     assert_eq!(worker.status().expect("readable"), Some(status.clone()));
     assert_eq!(status.encode(), STATUS, "an agent of old reads what a shim writes now");
     for (text, reason) in [
         ("exit", ExitReason::Exit),
         ("stopped", ExitReason::Stopped),
-        ("deadline", ExitReason::Deadline),
+        ("deadline", ExitReason::LeaseExpired),
         ("not-started", ExitReason::NotStarted),
     ] {
         let text = STATUS.replace("timeout", text).replace("signal 9", "exit 3");

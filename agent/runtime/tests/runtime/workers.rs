@@ -23,7 +23,7 @@ fn worker_gets_environment_and_reports_exit_code_and_streams() {
     let all = records(&worker);
     assert_eq!(bytes(&all, Some(OutputStream::Stdout)), b"out b c\n");
     assert_eq!(bytes(&all, Some(OutputStream::Stderr)), b"err\n");
-    assert_eq!(status.log_end, 12);
+    assert_eq!(status.log_end_offset, 12);
     worker.remove().expect("removed");
     assert!(!worker.path().exists());
 }
@@ -121,14 +121,14 @@ fn notices() {
     for isolation in [IsolationMode::Auto, IsolationMode::User, IsolationMode::None] {
         let worker = yard.start(&WorkerSpec { isolation, ..yard.script(script) });
         await_output(&worker, "ready\n");
-        assert_eq!(worker.notify("USR2").expect("a signal"), 0, "nobody handles that");
-        assert_eq!(worker.notify("USR1").expect("a signal"), 1, "{isolation:?}");
+        assert_eq!(worker.signal_if_handled("USR2").expect("a signal"), 0, "nobody handles that");
+        assert_eq!(worker.signal_if_handled("USR1").expect("a signal"), 1, "{isolation:?}");
         let status = ended(&worker);
         assert_eq!((status.code, status.reason), (Some(0), ExitReason::Exit), "{isolation:?}");
         assert_eq!(text(&worker), "ready\nsaved\nleft 3\n", "{isolation:?}");
-        assert_eq!(worker.notify("USR1").expect("a signal"), 0, "it has ended");
+        assert_eq!(worker.signal_if_handled("USR1").expect("a signal"), 0, "it has ended");
     }
-    assert!(yard.start(&yard.script("exit 0")).notify("NOTHING").is_err());
+    assert!(yard.start(&yard.script("exit 0")).signal_if_handled("NOTHING").is_err());
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn a_later_deadline_replaces_an_earlier_one(yard: &Yard, script: &str) {
         for told in told {
             told.expect("heard");
         }
-        assert_eq!(ended(&worker).reason, ExitReason::Deadline);
+        assert_eq!(ended(&worker).reason, ExitReason::LeaseExpired);
         assert!(now() >= later, "the first deadline still held");
         return;
     }
@@ -218,7 +218,7 @@ fn f22_deadline_expired_while_shim_was_paused_cannot_be_extended() {
     // The shim reads this request as soon as it resumes.
     let _ = worker.set_deadline(now() + 3_600_000);
     signal(nix::sys::signal::Signal::SIGCONT);
-    assert_eq!(ended(&worker).reason, ExitReason::Deadline);
+    assert_eq!(ended(&worker).reason, ExitReason::LeaseExpired);
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn time_limits_are_enforced_without_timerfd() {
     assert_eq!((status.reason, status.signal), (ExitReason::Timeout, Some(9)));
     let worker = yard.start(&yard.script("sleep 100"));
     heard(|| worker.set_deadline(runyard_runtime::clock::boottime_ms() + 100));
-    assert_eq!(ended(&worker).reason, ExitReason::Deadline);
+    assert_eq!(ended(&worker).reason, ExitReason::LeaseExpired);
     let worker = yard.start(&yard.script("trap '' TERM; echo up; while :; do sleep 0.05; done"));
     await_output(&worker, "up");
     heard(|| worker.stop(Duration::from_millis(100)));
@@ -341,7 +341,7 @@ fn f25_killing_shim_kills_all_stage_processes() {
         kill9(worker.shim_pid().expect("readable").expect("a shim"));
         until("the lock to fall", || !worker.is_alive().expect("looked"));
         assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
-        let left = worker.clean_up(LONG).expect("cleaned");
+        let left = worker.kill_leftovers(LONG).expect("cleaned");
         assert!(left.is_empty(), "{isolate:?}: leaked {left:?}");
         assert!(worker.status().expect("readable").is_none(), "a lost shim never succeeds");
     }
@@ -354,7 +354,7 @@ fn f25_killing_shim_without_namespaces_kills_process_with_cleared_environment() 
     spec.isolation = IsolationMode::None;
     let worker = yard.start(&spec);
     await_output(&worker, "\n");
-    let hidden = bytes(&worker.output().poll_new(100).expect("readable"), None);
+    let hidden = bytes(&worker.output_reader().poll_new(100).expect("readable"), None);
     let hidden = String::from_utf8(hidden).expect("a number").trim().to_string();
     let is_there = || std::path::Path::new("/proc").join(&hidden).exists();
     assert!(is_there(), "{hidden}");
@@ -395,7 +395,7 @@ fn f30_liveness_uses_lock_file_so_reused_pid_is_not_killed() {
     let boot = runyard_runtime::clock::boot_id();
     std::fs::write(&lock, format!("{} {boot} 1\n", foreign.id())).expect("written");
     assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: false });
-    assert!(worker.clean_up(LONG).expect("cleaned").is_empty());
+    assert!(worker.kill_leftovers(LONG).expect("cleaned").is_empty());
     assert!(foreign.try_wait().expect("looked").is_none(), "a foreign process was signalled");
     std::fs::write(&lock, format!("{} 11111111-2222 1\n", foreign.id())).expect("written");
     assert_eq!(worker.state().expect("a state"), WorkerDirState::Lost { rebooted: true });
@@ -439,7 +439,7 @@ fn f34_log_over_quota_keeps_head_and_tail_and_marks_gap() {
     spec.spool = SpoolLimits { segment_bytes: 16_384, head_bytes: 20_000, tail_bytes: 30_000 };
     let (worker, status) = yard.run(&spec);
     let full: String = (0..60_000).map(|i| format!("line {i}\n")).collect();
-    assert_eq!(status.log_end, full.len() as u64);
+    assert_eq!(status.log_end_offset, full.len() as u64);
     let mut kept = 0;
     for r in records(&worker) {
         let (at, end) = (r.offset as usize, r.end() as usize);
@@ -449,16 +449,16 @@ fn f34_log_over_quota_keeps_head_and_tail_and_marks_gap() {
                 kept += data.len() as u64;
             }
             RecordBody::Cut { len, reason } => {
-                assert_eq!((*len, *reason), (status.log_dropped, CutReason::Quota));
+                assert_eq!((*len, *reason), (status.log_dropped_bytes, CutReason::Quota));
                 assert!(at >= 20_000 && end <= full.len() - 30_000, "cut {at}..{end}");
             }
             RecordBody::End => {}
         }
     }
-    assert_eq!(kept + status.log_dropped, status.log_end);
+    assert_eq!(kept + status.log_dropped_bytes, status.log_end_offset);
     // The bound is loose because a delayed shim reads everything in the pipe at once, and records
     // are never split.
-    assert!(status.log_dropped > 100_000, "{status:?}");
+    assert!(status.log_dropped_bytes > 100_000, "{status:?}");
 }
 
 #[test]
@@ -478,13 +478,13 @@ fn f34_full_disk_does_not_stop_stage_or_lose_exit_status() {
     let worker = WorkerDir::create(&disk, &spec).expect("a worker");
     yard.launcher.launch(worker.path(), &[]).expect("launched");
     let status = ended(&worker);
-    assert_eq!((status.code, status.log_end), (Some(8), 5_000_004));
+    assert_eq!((status.code, status.log_end_offset), (Some(8), 5_000_004));
     // At most the disk's capacity, minus other files, can hold output.
-    assert!(status.log_dropped > 5_000_004 - (1 << 20), "{status:?}");
+    assert!(status.log_dropped_bytes > 5_000_004 - (1 << 20), "{status:?}");
     let all = records(&worker);
     let cut: u64 =
         all.iter().map(|r| if let RecordBody::Cut { len, .. } = r.body { len } else { 0 }).sum();
-    assert_eq!(cut, status.log_dropped, "the cut is not what was dropped");
+    assert_eq!(cut, status.log_dropped_bytes, "the cut is not what was dropped");
     nix::mount::umount2(&disk, nix::mount::MntFlags::MNT_DETACH).expect("unmounted");
 }
 

@@ -23,7 +23,7 @@ fn setup() -> ConnectionFixture {
     let paths = CliPaths {
         config: dir.path().join("user"),
         cache: dir.path().join("cache"),
-        local: Some(dir.path().join("local")),
+        local_config: Some(dir.path().join("local")),
     };
     let contexts = ContextStore::at(&paths.config);
     let context = |name: &str| contexts.path(&Name::new(name).expect("a name"));

@@ -47,7 +47,7 @@ pub(super) async fn dial_with_retry(
 
 async fn try_dial(connection: &ConnectionConfig) -> Result<DialedChannel, DialError> {
     let target =
-        ClusterTarget::user(&connection.addresses, TrustAnchor::Any(connection.ca.clone()))?;
+        ClusterTarget::for_user(&connection.addresses, TrustAnchor::AnyOf(connection.ca.clone()))?;
     Ok((target.connect().await?, target))
 }
 
@@ -56,7 +56,7 @@ async fn try_dial(connection: &ConnectionConfig) -> Result<DialedChannel, DialEr
 fn is_transient(connection: &ConnectionConfig, error: &DialError) -> bool {
     match error {
         DialError::Timeout { .. } | DialError::Tls { .. } | DialError::Http(_) => true,
-        DialError::Connect { .. } => !(connection.is_stopped && is_local_cluster(connection)),
+        DialError::Connect { .. } => !(connection.is_stopped_dev && is_local_cluster(connection)),
         DialError::AllFailed { errors } => {
             errors.iter().all(|error| is_transient(connection, error))
         }

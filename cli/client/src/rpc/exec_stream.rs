@@ -86,13 +86,13 @@ impl Client {
 }
 
 impl ExecStream {
-    pub fn control(&self) -> ExecControlSender {
+    pub fn control_sender(&self) -> ExecControlSender {
         ExecControlSender(self.requests.clone())
     }
 
     /// Copies bytes in both directions until the stream ends, and returns the exit code. Dropping
     /// the future ends the remote command or connection.
-    pub async fn serve(
+    pub async fn copy_until_exit(
         self,
         input: impl AsyncRead + Unpin,
         stdout: impl AsyncWrite + Unpin,
@@ -149,14 +149,24 @@ impl ExecStream {
             tokio::try_join!(
                 receive_output,
                 async {
-                    flow_control::write(buffered_stdout, stdout, &requests, acknowledge)
-                        .await
-                        .map_err(write_error)
+                    flow_control::copy_and_acknowledge(
+                        buffered_stdout,
+                        stdout,
+                        &requests,
+                        acknowledge,
+                    )
+                    .await
+                    .map_err(write_error)
                 },
                 async {
-                    flow_control::write(buffered_stderr, stderr, &requests, acknowledge)
-                        .await
-                        .map_err(write_error)
+                    flow_control::copy_and_acknowledge(
+                        buffered_stderr,
+                        stderr,
+                        &requests,
+                        acknowledge,
+                    )
+                    .await
+                    .map_err(write_error)
                 },
             )
         };

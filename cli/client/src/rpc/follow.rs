@@ -150,7 +150,7 @@ impl WaitReasonPoll {
             return false;
         }
 
-        self.due_at = Some(now + WAIT_REASON_BACKOFF.ceiling(self.requests_sent));
+        self.due_at = Some(now + WAIT_REASON_BACKOFF.delay_without_jitter(self.requests_sent));
         self.requests_sent += 1;
         true
     }
@@ -182,7 +182,7 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
     let mut wait_reason_poll = WaitReasonPoll::default();
 
     loop {
-        let current = client.run(run).await?;
+        let current = client.get_run(run).await?;
         let has_finished = is_finished(&current.state);
         let is_waiting = is_run_waiting(&current);
         if last_sent.as_ref() != Some(&current) {

@@ -41,7 +41,7 @@ impl RunTarget {
     }
 
     /// Returns whether the task with `key` is inside this target or contains it.
-    pub fn covers(&self, key: &str) -> bool {
+    pub fn overlaps_task(&self, key: &str) -> bool {
         let target_key = self.key();
         key == target_key
             || key
@@ -68,7 +68,7 @@ impl Client {
         let rest = match split_label(rest) {
             None => rest.to_owned(),
             Some((stage, label, tail)) => {
-                let index = task_index(&self.run(&run).await?, stage, label)?;
+                let index = task_index(&self.get_run(&run).await?, stage, label)?;
                 format!("{stage}[{index}]{tail}")
             }
         };
@@ -178,12 +178,13 @@ mod tests {
 
     #[test]
     fn run_target_covers_its_tasks_but_not_names_with_same_prefix() {
-        assert!(target("").covers("digits-42/train[3]"));
-        assert!(target("train").covers("digits-42/train[3]"));
-        assert!(target("train[3].2").covers("digits-42/train[3]"));
-        assert!(!target("train").covers("digits-42/train2"));
+        assert!(target("").overlaps_task("digits-42/train[3]"));
+        assert!(target("train").overlaps_task("digits-42/train[3]"));
+        assert!(target("train[3].2").overlaps_task("digits-42/train[3]"));
+        assert!(!target("train").overlaps_task("digits-42/train2"));
         assert!(
-            !RunTarget { run: "digits-4".into(), subpath: String::new() }.covers("digits-42/train")
+            !RunTarget { run: "digits-4".into(), subpath: String::new() }
+                .overlaps_task("digits-42/train")
         );
     }
 

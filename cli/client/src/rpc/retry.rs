@@ -38,7 +38,7 @@ impl Client {
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let client = self.with_idempotency_key();
-        repeat(RetrySchedule::default(), || call(client.clone())).await
+        retry_on_schedule(RetrySchedule::default(), || call(client.clone())).await
     }
 
     /// Like [`Self::write`], for a request that can take the coordinator minutes.
@@ -50,7 +50,7 @@ impl Client {
         let client = self.with_idempotency_key();
         let schedule =
             RetrySchedule { attempt_timeout: SLOW_ATTEMPT_TIMEOUT, ..RetrySchedule::default() };
-        repeat(schedule, || call(client.clone())).await
+        retry_on_schedule(schedule, || call(client.clone())).await
     }
 
     fn with_idempotency_key(&self) -> Self {
@@ -64,7 +64,7 @@ where
     C: FnMut() -> F,
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    repeat(RetrySchedule::default(), call).await
+    retry_on_schedule(RetrySchedule::default(), call).await
 }
 
 /// Sends a request that is not idempotent. Retries only if the error shows that it was not
@@ -74,11 +74,11 @@ where
     C: FnMut() -> F,
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    repeat(RetrySchedule::if_not_executed(), call).await
+    retry_on_schedule(RetrySchedule::if_not_executed(), call).await
 }
 
 /// Sends a request once, with a timeout and no retry. Used to probe the current state.
-pub async fn once<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T> {
+pub async fn request_once<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T> {
     let deadline = AttemptDeadline::after(ATTEMPT_TIMEOUT);
     Ok(Attempt { response: pin!(call), deadline }.await?)
 }
@@ -89,11 +89,14 @@ where
     C: FnMut() -> F,
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    repeat(RetrySchedule::with_budget(budget), call).await
+    retry_on_schedule(RetrySchedule::with_budget(budget), call).await
 }
 
 /// Repeats `call` until it succeeds or `schedule` gives up.
-pub(super) async fn repeat<T, F, C>(mut schedule: RetrySchedule, mut call: C) -> Result<T>
+pub(super) async fn retry_on_schedule<T, F, C>(
+    mut schedule: RetrySchedule,
+    mut call: C,
+) -> Result<T>
 where
     C: FnMut() -> F,
     F: Future<Output = Result<Response<T>, Status>>,
@@ -126,7 +129,7 @@ pub(super) fn retry_pause(retries: u32, last_error: Option<&Status>) -> Sleep {
         Some(RetryDecision::Retry { after }) => after,
         Some(RetryDecision::Final) | None => None,
     };
-    sleep(RETRY_POLICY.draw(retries, retry_after))
+    sleep(RETRY_POLICY.random_delay(retries, retry_after))
 }
 
 /// Decides whether and when one request is retried.
@@ -221,7 +224,7 @@ mod tests {
             ..RetrySchedule::default()
         };
         let mut attempts = 0;
-        let response = repeat(schedule, || {
+        let response = retry_on_schedule(schedule, || {
             attempts += 1;
             async move {
                 if attempts == 1 {

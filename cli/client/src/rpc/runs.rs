@@ -27,7 +27,7 @@ impl Client {
     }
 
     /// Fetches a run by name.
-    pub async fn run(&self, name: &str) -> Result<v1::Run> {
+    pub async fn get_run(&self, name: &str) -> Result<v1::Run> {
         self.read(|client| {
             let mut runs = client.runs();
             let request = v1::GetRunRequest { project: client.project, run: name.to_owned() };
@@ -89,7 +89,7 @@ impl Client {
     }
 
     /// Waits until a run has finished. Fails with `Pending` if `timeout` elapses first.
-    pub async fn wait(&self, run: &str, timeout: Option<Duration>) -> Result<v1::Run> {
+    pub async fn wait_for_run(&self, run: &str, timeout: Option<Duration>) -> Result<v1::Run> {
         let until_finished = async {
             let mut updates = self.follow_state(run);
             while let Some(update) = updates.next().await {
@@ -99,7 +99,7 @@ impl Client {
                     return Ok(*run);
                 }
             }
-            self.run(run).await
+            self.get_run(run).await
         };
 
         let Some(timeout) = timeout else { return until_finished.await };
@@ -128,9 +128,9 @@ impl Client {
                     })
                     .find(|stage| stage.kind == "gate" && stage.state == "failed");
                 match gate {
-                    Some(stage) => {
-                        gate_exit(&self.gate(&format!("{}/{}", run.name, stage.name)).await?)
-                    }
+                    Some(stage) => gate_exit_outcome(
+                        &self.get_gate(&format!("{}/{}", run.name, stage.name)).await?,
+                    ),
                     None => ExitOutcome::of(CliErrorKind::Failed),
                 }
             }
@@ -139,7 +139,7 @@ impl Client {
     }
 
     /// Fetches a gate.
-    pub async fn gate(&self, target: &str) -> Result<v1::GateView> {
+    pub async fn get_gate(&self, target: &str) -> Result<v1::GateView> {
         self.read(|client| {
             let mut models = client.models();
             let request = v1::GetGateRequest { project: client.project, target: target.to_owned() };
@@ -150,7 +150,7 @@ impl Client {
 }
 
 /// Returns the exit code for a gate's decision and verdict. `cannot_test` counts as rejected.
-pub fn gate_exit(gate: &v1::GateView) -> ExitOutcome {
+pub fn gate_exit_outcome(gate: &v1::GateView) -> ExitOutcome {
     match (gate.decision.as_str(), gate.verdict.as_str()) {
         ("waiting", _) => ExitOutcome::of(CliErrorKind::Pending),
         ("refused", _) => ExitOutcome::of(CliErrorKind::GateRejected),

@@ -13,8 +13,8 @@ use runyard_proto::v1;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use super::retry::{RetrySchedule, repeat};
-use super::{Client, once};
+use super::retry::{RetrySchedule, retry_on_schedule};
+use super::{Client, request_once};
 
 /// How long a command waits for a leader before it accepts stale data. Several times the length of
 /// an election.
@@ -87,10 +87,11 @@ impl Client {
     {
         let mut phase = ReadPhase::first(self);
         loop {
-            let error = match repeat(phase.schedule(), || call(phase.client.clone())).await {
-                Ok(message) => return Ok(message),
-                Err(error) => error,
-            };
+            let error =
+                match retry_on_schedule(phase.schedule(), || call(phase.client.clone())).await {
+                    Ok(message) => return Ok(message),
+                    Err(error) => error,
+                };
             phase.advance(error).await?;
         }
     }
@@ -102,7 +103,7 @@ impl Client {
             .stale_reads
             .as_ref()
             .is_some_and(|stale_reads| stale_reads.is_active.load(Ordering::Relaxed));
-        if is_stale { self.clone().accepting_stale() } else { self.clone() }
+        if is_stale { self.clone().accepting_stale_reads() } else { self.clone() }
     }
 
     /// Activates stale reads if the cluster has no leader. The timeout alone could also mean that
@@ -110,9 +111,9 @@ impl Client {
     async fn activate_if_leaderless(&self) {
         let Some(stale_reads) = &self.stale_reads else { return };
 
-        let mut fleet = self.clone().accepting_stale().fleet();
+        let mut fleet = self.clone().accepting_stale_reads().fleet();
         // A coordinator that cannot report its status cannot serve other stale reads either.
-        let Ok(status) = once(fleet.status(v1::StatusRequest {})).await else { return };
+        let Ok(status) = request_once(fleet.status(v1::StatusRequest {})).await else { return };
         if status.age_ms > 0 && status.peers.iter().all(|peer| peer.role != "leader") {
             stale_reads.is_active.store(true, Ordering::Relaxed);
             stale_reads.printer.set_staleness("the cluster has no leader: ", status.age_ms);

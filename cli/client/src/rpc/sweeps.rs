@@ -7,7 +7,7 @@ use super::{Client, RunTarget};
 
 impl Client {
     /// Fetches a sweep with its trials.
-    pub async fn sweep(&self, target: &RunTarget) -> Result<v1::Sweep> {
+    pub async fn get_sweep(&self, target: &RunTarget) -> Result<v1::Sweep> {
         self.read(|client| {
             let mut sweeps = client.sweeps();
             let (run, stage) = (target.run.clone(), target.subpath.clone());

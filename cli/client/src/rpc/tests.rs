@@ -5,7 +5,7 @@ use std::time::Duration;
 use runyard_errors::{CliErrorKind, ExitOutcome};
 use runyard_fake_coordinator::{FakeCoordinator, FakeScript};
 use runyard_output::PrinterOptions;
-use runyard_transport::retry::not_executed;
+use runyard_transport::retry::not_executed_status;
 use runyard_transport::task;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, Status};
@@ -26,7 +26,7 @@ async fn tls_connection(fake: &FakeCoordinator, token: &UserToken) -> Connection
         origin: "a test".into(),
         context: None,
         is_dev: false,
-        is_stopped: false,
+        is_stopped_dev: false,
     }
 }
 
@@ -76,7 +76,8 @@ async fn f17_retries_of_a_write_share_one_idempotency_key() {
 
 #[tokio::test]
 async fn non_idempotent_request_is_retried_only_if_not_executed() {
-    let failures = [not_executed("nobody leads"), Status::unavailable("its leader was lost")];
+    let failures =
+        [not_executed_status("nobody leads"), Status::unavailable("its leader was lost")];
     let fake = FakeCoordinator::start(FakeScript {
         submit_failures: failures.into(),
         ..FakeScript::default()
@@ -185,7 +186,7 @@ async fn wait_timeout_is_pending_and_run_states_map_to_exit_codes() {
     })
     .await;
     let limit = Some(Duration::from_millis(200));
-    let error = client_of(&fake).wait("d-1", limit).await.expect_err("is not over");
+    let error = client_of(&fake).wait_for_run("d-1", limit).await.expect_err("is not over");
     assert_eq!(error.kind, CliErrorKind::Pending);
     for (state, code) in
         [("succeeded", 0), ("failed", 1), ("error", 1), ("cancelled", 2), ("running", 8)]
@@ -201,7 +202,7 @@ async fn wait_timeout_is_pending_and_run_states_map_to_exit_codes() {
 fn gates_have_exit_codes_of_their_own() {
     let gate = |verdict: &str, decision: &str| {
         let (verdict, decision) = (verdict.into(), decision.into());
-        gate_exit(&v1::GateView { verdict, decision, ..Default::default() }).0
+        gate_exit_outcome(&v1::GateView { verdict, decision, ..Default::default() }).0
     };
     assert_eq!(gate("pass", "promoted"), 0);
     assert_eq!(gate("fail", "rejected"), 7);

@@ -52,7 +52,7 @@ impl Client {
     ) -> Result<UploadedTree> {
         let folder = canonical_folder(folder)?;
         let (bar, uploader) =
-            self.uploader("uploading", "code", &folder, "code", paths, progress)?;
+            self.uploader_with_bar("uploading", "code", &folder, "code", paths, progress)?;
         let upload_result = uploader.snapshot_code(&folder).await;
         bar.finish();
         let published = upload_result.map_err(|error| {
@@ -60,7 +60,7 @@ impl Client {
         })?;
 
         for skipped in &published.skipped {
-            progress.line(&format!(
+            progress.print_line(&format!(
                 "excluded from the code snapshot: {} ({})",
                 skipped.path, skipped.reason
             ));
@@ -82,11 +82,12 @@ impl Client {
         if let Ok(link_target) = fs_err::canonicalize(&input_path)
             && link_target != input_path
         {
-            progress.line(&format!("● file:{path} is a symlink to {}", link_target.display()));
+            progress
+                .print_line(&format!("● file:{path} is a symlink to {}", link_target.display()));
         }
 
         let (bar, uploader) =
-            self.uploader("uploading", "input", &folder, path, paths, progress)?;
+            self.uploader_with_bar("uploading", "input", &folder, path, paths, progress)?;
         let upload_result = uploader.publish_user_path(&input_path).await;
         bar.finish();
         let published = upload_result
@@ -106,7 +107,7 @@ impl Client {
             .context(CliErrorKind::NotFound, || format!("file `{}` not found", file.display()))?;
 
         let (bar, uploader) =
-            client.uploader("uploading", "program", &file, "", paths, progress)?;
+            client.uploader_with_bar("uploading", "program", &file, "", paths, progress)?;
         let upload_result = uploader.publish_user_path(&file).await;
         bar.finish();
         let published = upload_result.map_err(|error| {
@@ -123,7 +124,7 @@ impl Client {
         replace: bool,
         progress: &Progress,
     ) -> Result<()> {
-        let root = parse_root(root)?;
+        let root = parse_root_digest(root)?;
         let name = destination.file_name().unwrap_or_default().to_string_lossy();
         let partial_dir =
             destination.with_file_name(format!(".{name}.{}.part", std::process::id()));
@@ -161,8 +162,10 @@ impl Client {
         let remote = &self.remote_store()?;
         let failure_message = format!("failed to download {description}");
         let to_cli_error = |error| transfer_error(error, &failure_message);
-        let tree =
-            Downloader::new(remote.clone()).tree(parse_root(root)?).await.map_err(to_cli_error)?;
+        let tree = Downloader::new(remote.clone())
+            .tree(parse_root_digest(root)?)
+            .await
+            .map_err(to_cli_error)?;
         if tree.bytes() > bytes_max {
             let limit = runyard_output::bytes(bytes_max);
             return Err(CliError::failed(format!(
@@ -186,7 +189,7 @@ impl Client {
     }
 
     /// Creates an uploader and its progress bar. `kind`, `folder` and `input_name` select its stat cache.
-    pub(super) fn uploader(
+    pub(super) fn uploader_with_bar(
         &self,
         progress_label: &'static str,
         kind: &str,
@@ -300,7 +303,7 @@ fn move_download_into_place(partial_dir: &Path, destination: &Path, replace: boo
     })
 }
 
-pub(super) fn parse_root(root: &str) -> Result<Digest> {
+pub(super) fn parse_root_digest(root: &str) -> Result<Digest> {
     Digest::parse(root).context(CliErrorKind::Internal, || {
         format!("the coordinator returned an invalid digest: `{root}`")
     })

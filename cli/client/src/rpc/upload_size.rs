@@ -41,7 +41,8 @@ impl Client {
     ) -> Result<MeasuredTree> {
         let folder = canonical_folder(folder)?;
         let (label, kind, input_name) = ("reading", "code", "code");
-        let (bar, uploader) = self.uploader(label, kind, &folder, input_name, paths, progress)?;
+        let (bar, uploader) =
+            self.uploader_with_bar(label, kind, &folder, input_name, paths, progress)?;
         let measured = uploader.measure_code(&folder).await;
         bar.finish();
         measured.map_err(|error| {
@@ -59,7 +60,8 @@ impl Client {
     ) -> Result<MeasuredTree> {
         let folder = canonical_folder(folder)?;
         let input_path = checked_input_path(&folder, path)?;
-        let (bar, uploader) = self.uploader("reading", "input", &folder, path, paths, progress)?;
+        let (bar, uploader) =
+            self.uploader_with_bar("reading", "input", &folder, path, paths, progress)?;
         let measured = uploader.measure_user_path(&input_path).await;
         bar.finish();
         measured.map_err(|error| transfer_error(error, &format!("failed to read `file:{path}`")))

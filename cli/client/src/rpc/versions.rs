@@ -10,7 +10,7 @@ use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{Progress, bytes, count};
 
 use super::Client;
-use super::upload::{bar_updater, parse_root, stat_cache_file, transfer_error};
+use super::upload::{bar_updater, parse_root_digest, stat_cache_file, transfer_error};
 use crate::paths::CliPaths;
 
 /// Part of the key of a data directory's stat cache, which lets its uploads and downloads skip
@@ -30,7 +30,7 @@ impl Client {
     ///
     /// # Panics
     /// Panics outside a multi-threaded runtime.
-    pub async fn upload_unchanging(
+    pub async fn upload_rejecting_changes(
         &self,
         scan: &(dyn Fn() -> Result<FileListing, FileError> + Sync),
         path: Option<&Path>,
@@ -48,7 +48,7 @@ impl Client {
             .with_progress(bar_updater(&bar));
         if let Some(path) = path {
             let files = count(listing.files.len() as u64, "file");
-            progress.line(&format!("● reading {files}, {}", bytes(listing.bytes())));
+            progress.print_line(&format!("● reading {files}, {}", bytes(listing.bytes())));
             uploader = uploader.with_stat_cache(paths.data_stat_cache(path));
         }
 
@@ -61,7 +61,7 @@ impl Client {
 
     /// Fetches the listing of a tree.
     pub async fn tree_listing(&self, root: &str) -> Result<Tree> {
-        let listing = Downloader::new(self.remote_store()?).tree(parse_root(root)?).await;
+        let listing = Downloader::new(self.remote_store()?).tree(parse_root_digest(root)?).await;
         listing.map_err(|error| data_transfer_error(error, "failed to list the version's files"))
     }
 
@@ -74,7 +74,7 @@ impl Client {
     ) -> Result<()> {
         let mut dirs = std::collections::BTreeSet::<RelPath>::new();
         for file in files {
-            let parent = |path: &RelPath| path.split().map(|(parent, _)| parent);
+            let parent = |path: &RelPath| path.parent_and_name().map(|(parent, _)| parent);
             dirs.extend(std::iter::successors(parent(&file.path), parent));
         }
 
@@ -89,7 +89,7 @@ impl Client {
     ///
     /// # Panics
     /// Panics outside a multi-threaded runtime.
-    pub async fn stage_checkout(
+    pub async fn download_to_staging(
         &self,
         checkout: &Checkout,
         failure_message: &str,
@@ -147,16 +147,16 @@ pub fn data_transfer_error(error: TransferError, failure_message: &str) -> CliEr
         TransferError::File(FileError::Missing(..)) => {
             (Conflict, "another program has removed it; repeat the command")
         }
-        TransferError::File(FileError::Occupied { has_directory: true, .. }) => (
+        TransferError::File(FileError::WouldOverwrite { has_directory: true, .. }) => (
             Conflict,
             "a directory is in the place of a file; use --force with --delete to replace it, or another --into",
         ),
-        TransferError::File(FileError::Occupied { .. }) => {
+        TransferError::File(FileError::WouldOverwrite { .. }) => {
             (Conflict, "nothing was changed; use --force to overwrite, or another --into")
         }
         TransferError::File(FileError::Locked(_)) => (Conflict, "wait for it to finish"),
         TransferError::File(
-            FileError::Kind { .. } | FileError::BadLink { .. } | FileError::HardLink(_),
+            FileError::NotRegularFile { .. } | FileError::BadLink { .. } | FileError::HardLink(_),
         ) => (Usage, "replace it with a copy, or leave it out with --exclude"),
         TransferError::File(_) | TransferError::Tree(_) => {
             return CliError::usage(failure_message).because(error);

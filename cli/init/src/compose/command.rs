@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::options::ScriptOption;
-use crate::paths::is_relative;
+use crate::paths::is_plain_relative;
 use crate::python::PyValue;
 use crate::repository::Script;
 
@@ -64,7 +64,7 @@ fn format_default(value: &PyValue) -> String {
         PyValue::Bool(value) => value.to_string(),
         PyValue::Int(value) => value.to_string(),
         PyValue::Float(value) => format!("{value:?}"),
-        PyValue::Text(text) if is_relative(text) => text.clone(),
+        PyValue::Text(text) if is_plain_relative(text) => text.clone(),
         _ => "\"\"".into(),
     }
 }

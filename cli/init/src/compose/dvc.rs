@@ -121,7 +121,7 @@ fn render(
             format!(
                 "stages read parameters from {}, so `-p` cannot change those: edit the file, which reruns \
                  every stage",
-                yaml::comment(file)
+                yaml::comment_text(file)
             )
         })
         .collect();
@@ -130,7 +130,7 @@ fn render(
     }
 
     let imported = enabled_stages().map(|stage| stage.name.clone()).collect();
-    (GeneratedPipeline { text, notes, gaps, imported }, stage_offsets)
+    (GeneratedPipeline { text, notes, gaps, imported_stages: imported }, stage_offsets)
 }
 
 /// Maximum number of problems that are listed one by one.

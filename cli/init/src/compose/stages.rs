@@ -33,7 +33,7 @@ pub(super) struct PipelineComposer<'a> {
     pub(super) pipeline_gaps: Vec<PipelineGap>,
     pub(super) stage_gaps: Vec<PipelineGap>,
     /// The name of the stage that is being written.
-    stage: &'static str,
+    current_stage: &'static str,
     code: CodeIndex,
     /// Whether the gate was written, and not commented out.
     has_gate: bool,
@@ -61,7 +61,7 @@ const DEFAULT_MODEL_DIR: &str = "out";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ResultsFormat {
     /// One row per example.
-    Examples,
+    PerExample,
     /// Flat metrics only.
     Flat,
     Nothing,
@@ -75,7 +75,7 @@ impl<'a> PipelineComposer<'a> {
         Self {
             pipeline_gaps: Vec::new(),
             stage_gaps: Vec::new(),
-            stage: "",
+            current_stage: "",
             code: CodeIndex::new(root, &repository.files, &scripts, &data),
             has_gate: false,
             repository,
@@ -112,7 +112,7 @@ impl<'a> PipelineComposer<'a> {
     /// Writes all stages.
     pub(super) fn write_stages(&mut self) {
         let repository = self.repository;
-        repository.ambiguities.iter().for_each(|message| self.add_pipeline_gap(message));
+        repository.ambiguities.iter().for_each(|message| self.add_pipeline_todo(message));
         let Some(train) = &repository.train else { return self.write_placeholder() };
 
         if let Some(prepare) = &repository.prepare {
@@ -132,7 +132,7 @@ impl<'a> PipelineComposer<'a> {
         match (&repository.serve, &self.model_folder) {
             (Some(serve), Some(_)) => self.write_serve(serve),
             (Some(serve), None) => {
-                self.add_pipeline_gap(&format!(
+                self.add_pipeline_todo(&format!(
                     "no stage was generated for {}: it needs the model",
                     serve.path
                 ));
@@ -141,7 +141,7 @@ impl<'a> PipelineComposer<'a> {
         }
 
         for (folder, files) in &repository.partly_tracked_folders {
-            self.add_pipeline_gap(&format!(
+            self.add_pipeline_todo(&format!(
                 "{files} files in {folder} are not used as inputs because git tracks other files there: \
                  move them to their own directory"
             ));
@@ -154,27 +154,27 @@ impl<'a> PipelineComposer<'a> {
     }
 
     /// Records a gap of the current stage, and writes it as a comment indented by `indent` spaces.
-    fn add_gap(&mut self, indent: usize, message: &str) {
-        let gap = PipelineGap::new(Some(self.stage), message);
-        self.text.push_str(&gap.comment(indent));
+    fn add_todo(&mut self, indent: usize, message: &str) {
+        let gap = PipelineGap::new(Some(self.current_stage), message);
+        self.text.push_str(&gap.todo_comment(indent));
         self.stage_gaps.push(gap);
     }
 
-    fn add_pipeline_gap(&mut self, message: &str) {
+    fn add_pipeline_todo(&mut self, message: &str) {
         self.pipeline_gaps.push(PipelineGap::new(None, message));
     }
 
     /// Writes `code:` for a stage that runs `script`, if that saves any reruns.
-    fn write_code(&mut self, script: &Script, command: &str) {
+    fn write_code_patterns(&mut self, script: &Script, command: &str) {
         if let Some(patterns) = self.code.patterns(&BTreeSet::from([script.path.clone()]), command)
         {
-            self.write_line(&format!("    {}", yaml::code(&patterns)));
+            self.write_line(&format!("    {}", yaml::code_line(&patterns)));
         }
     }
 
     fn write_placeholder(&mut self) {
         if self.repository.ambiguities.is_empty() {
-            self.add_pipeline_gap(
+            self.add_pipeline_todo(
                 "no training script was found: there is no train.py, and no command or make target named \
                  `train`; put your command in the stage `todo` and declare its outputs",
             );
@@ -191,7 +191,7 @@ impl<'a> PipelineComposer<'a> {
 
     /// Writes a `prepare` stage for missing data that `script` generates.
     fn write_prepare(&mut self, script: &Script) {
-        self.stage = "prepare";
+        self.current_stage = "prepare";
         let written_paths = self.written_paths(script);
         let mut names = BTreeSet::new();
         for missing in &self.repository.missing_data {
@@ -222,9 +222,9 @@ impl<'a> PipelineComposer<'a> {
         let mut line = self.build_command(script, WRITES_NO_MODEL);
         // Classified as for training, an option such as `--model-dir` counts as an output too.
         for option in
-            script.options.iter().filter(|option| role(option, WRITES_MODEL) == OptionRole::Out)
+            script.options.iter().filter(|option| role(option, WRITES_MODEL) == OptionRole::Output)
         {
-            if option.has_documented_value
+            if option.is_default_from_invocation
                 && let Some(PyValue::Text(path)) = &option.default
             {
                 line.pass_option(script, option, path);
@@ -235,7 +235,7 @@ impl<'a> PipelineComposer<'a> {
         let outputs: Vec<String> = self
             .prepared_outputs
             .iter()
-            .map(|(name, path)| format!("{name}: {{ path: {} }}", yaml::text(path)))
+            .map(|(name, path)| format!("{name}: {{ path: {} }}", yaml::string(path)))
             .collect();
         self.write_line(
             "  # Generates the missing data. Runs again only when its code, inputs or parameters change.",
@@ -246,16 +246,16 @@ impl<'a> PipelineComposer<'a> {
         let prepared_outputs = std::mem::take(&mut self.prepared_outputs);
         self.write_inputs(script);
         self.prepared_outputs = prepared_outputs;
-        self.write_code(script, &command);
+        self.write_code_patterns(script, &command);
         self.write_line(&format!("    outputs: {{ {} }}\n", outputs.join(", ")));
     }
 
     /// Writes the evaluation and the gate commented out, because they would fail while the model's
     /// location is unknown.
     fn write_commented_eval(&mut self, script: &Script) {
-        self.stage = "eval";
+        self.current_stage = "eval";
         self.write_line("");
-        self.add_gap(
+        self.add_todo(
             STAGE_INDENT,
             &format!(
                 "{} needs the model: declare its path under `outputs:` of `train`, check how the command \
@@ -285,7 +285,7 @@ fn last_component(path: &str) -> &str {
 }
 
 /// Guesses whether a path names a file, by a dot in its last component.
-fn is_file(path: &str) -> bool {
+fn looks_like_file(path: &str) -> bool {
     last_component(path).contains('.')
 }
 

@@ -38,7 +38,7 @@ pub(super) fn block(
     }
 
     let branch =
-        yaml::text(&escape_pattern(repository.default_branch.as_deref().unwrap_or("main")));
+        yaml::string(&escape_pattern(repository.default_branch.as_deref().unwrap_or("main")));
     let (explanation, prefix) = if obstacles.is_empty() {
         (String::new(), "")
     } else {
@@ -54,7 +54,7 @@ pub(super) fn block(
 /// Formats names for a one-line comment.
 fn format_names<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     let names: Vec<_> =
-        names.into_iter().map(|name| format!("`{}`", yaml::comment(name))).collect();
+        names.into_iter().map(|name| format!("`{}`", yaml::comment_text(name))).collect();
     names.join(", ")
 }
 

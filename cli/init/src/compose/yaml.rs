@@ -9,7 +9,7 @@ use crate::python::PyValue;
 
 /// Formats a string as YAML: plain if that is safe, otherwise as a JSON string, which is valid
 /// YAML.
-pub(super) fn text(value: &str) -> String {
+pub(super) fn string(value: &str) -> String {
     let starts_with_letter = value.bytes().next().is_some_and(|b| b.is_ascii_alphabetic());
     let has_only_plain_chars =
         value.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./".contains(&b));
@@ -31,7 +31,7 @@ pub(super) fn scalar(value: &PyValue) -> Option<String> {
         PyValue::Bool(value) => value.to_string(),
         PyValue::Int(value) => value.to_string(),
         PyValue::Float(value) => format!("{value:?}"),
-        PyValue::Text(value) => text(value),
+        PyValue::Text(value) => string(value),
         PyValue::None | PyValue::List(_) | PyValue::Code(_) => return None,
     })
 }
@@ -73,7 +73,7 @@ pub(super) fn params(options: &[ScriptOption]) -> String {
         };
         block.push_str(&format!(
             "  {}: {{ {} }}{required_comment}\n",
-            text(&option.name),
+            string(&option.name),
             fields.join(", ")
         ));
     }
@@ -87,7 +87,7 @@ fn typed_scalar(value: &PyValue, kind: OptionType) -> Option<String> {
         (OptionType::Int, PyValue::Int(_)) | (OptionType::Bool, PyValue::Bool(_)) => scalar(value),
         (OptionType::Float, PyValue::Int(number)) => Some(format!("{number}.0")),
         (OptionType::Float, PyValue::Float(_)) => scalar(value),
-        (OptionType::Text, PyValue::Text(value)) => Some(text(value)),
+        (OptionType::Text, PyValue::Text(value)) => Some(string(value)),
         (OptionType::Text, PyValue::Int(_) | PyValue::Float(_) | PyValue::Bool(_)) => {
             Some(serde_json::Value::from(scalar(value)?).to_string())
         }
@@ -123,7 +123,7 @@ pub(super) fn identifier(text: &str, fallback: &str) -> String {
 
 /// Returns `name`, with a number if `taken_names` has a name with the same environment variable, and
 /// records the result in `taken_names`.
-pub(super) fn unique(name: &str, taken_names: &mut BTreeSet<String>) -> String {
+pub(super) fn claim_unique_name(name: &str, taken_names: &mut BTreeSet<String>) -> String {
     let numbered = (2..).map(|number| format!("{name}-{number}"));
     let mut names = std::iter::once(name.to_owned()).chain(numbered);
     names.find(|name| taken_names.insert(variable_suffix(name))).unwrap_or_default()
@@ -131,7 +131,7 @@ pub(super) fn unique(name: &str, taken_names: &mut BTreeSet<String>) -> String {
 
 /// Derives a name from a path, and makes it unique with [`claim_unique_name`].
 pub(super) fn allocate_unique_name(path: &str, taken_names: &mut BTreeSet<String>) -> String {
-    unique(&name_from_path(path), taken_names)
+    claim_unique_name(&name_from_path(path), taken_names)
 }
 
 /// Formats a command as a YAML string: plain if possible, otherwise double-quoted.
@@ -147,12 +147,12 @@ pub(super) fn command(command: &str) -> String {
 }
 
 /// Formats `code:`, with a reminder that the list must stay complete.
-pub(super) fn code(patterns: &[String]) -> String {
-    let patterns: Vec<String> = patterns.iter().map(|pattern| text(pattern)).collect();
+pub(super) fn code_line(patterns: &[String]) -> String {
+    let patterns: Vec<String> = patterns.iter().map(|pattern| string(pattern)).collect();
     format!("code: [{}]   # add new files that the stage uses", patterns.join(", "))
 }
 
 /// Replaces control characters so that `text` fits in a one-line comment.
-pub(super) fn comment(text: &str) -> String {
+pub(super) fn comment_text(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '?' } else { c }).collect()
 }

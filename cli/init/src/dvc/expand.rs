@@ -45,7 +45,7 @@ pub(super) fn stages(
     let read_iteration = |(key, has_key, item): Iteration| {
         let scope = scope.with_item(has_key.then_some(key.as_str()), item);
         let mut stage = DvcStage::read(&format!("{name}@{key}"), body, folder, &scope)?;
-        stage.fixed_keys.extend(loop_items.keys.iter().cloned());
+        stage.fixed_variable_keys.extend(loop_items.keys.iter().cloned());
         Ok(stage)
     };
     iterations.into_iter().map(read_iteration).collect()
@@ -104,7 +104,7 @@ fn foreach_iterations(items: DvcValue) -> Result<Vec<Iteration>, String> {
             Ok(entries.into_iter().map(|(key, item)| (key, true, item)).collect())
         }
         DvcValue::List(items) => {
-            let names: Option<Vec<String>> = items.iter().map(DvcValue::scalar_or_none).collect();
+            let names: Option<Vec<String>> = items.iter().map(DvcValue::python_text).collect();
             let names = names.unwrap_or_else(|| (0..items.len()).map(|i| i.to_string()).collect());
             Ok(names.into_iter().zip(items).map(|(name, item)| (name, false, item)).collect())
         }
@@ -130,7 +130,7 @@ fn matrix_iterations(axes: &DvcValue, max_stages: usize) -> Result<Option<Vec<It
         for point in &points {
             for (index, value) in values.iter().enumerate() {
                 let (mut names, mut item) = point.clone();
-                names.push(value.scalar_or_none().unwrap_or_else(|| format!("{axis}{index}")));
+                names.push(value.python_text().unwrap_or_else(|| format!("{axis}{index}")));
                 item.push((axis.clone(), value.clone()));
                 extended.push((names, item));
             }

@@ -1,6 +1,6 @@
 //! Reads one stage of `dvc.yaml`.
 
-use super::resolve;
+use super::resolve_path;
 use super::template::{CommandPart, TEXT_BYTES_MAX, VariableScope};
 use super::value::DvcValue;
 
@@ -31,7 +31,7 @@ pub(crate) struct DvcStage {
     pub(crate) name: String,
     pub(crate) description: Option<String>,
     /// The working directory; empty for the repository's root.
-    pub(crate) folder: String,
+    pub(crate) working_dir: String,
     pub(crate) commands: Vec<Vec<CommandPart>>,
     pub(crate) dependencies: Vec<String>,
     /// The paths of `outs`, `metrics` and `plots`.
@@ -39,10 +39,10 @@ pub(crate) struct DvcStage {
     /// The entries of `params`, as a file and a dotted key. An empty key is the whole file.
     pub(crate) file_params: Vec<(String, String)>,
     /// The keys of the variables that determine paths or loops, which a run cannot change.
-    pub(crate) fixed_keys: Vec<String>,
+    pub(crate) fixed_variable_keys: Vec<String>,
     pub(crate) always_changed: bool,
     /// What has no equivalent in Runyard, each with a remedy.
-    pub(crate) untranslated: Vec<String>,
+    pub(crate) unsupported_notes: Vec<String>,
 }
 
 impl DvcStage {
@@ -63,19 +63,19 @@ impl DvcStage {
             DvcValue::Null => String::new(),
             wdir => stage.interpolate_fixed(scope, wdir, "wdir")?,
         };
-        stage.folder = resolve(folder, &wdir)
+        stage.working_dir = resolve_path(folder, &wdir)
             .ok_or_else(|| format!("its `wdir`, `{wdir}`, is outside the repository"))?;
 
         let mut scope = scope.clone();
         let is_global = false;
-        scope.load_vars(&stage.folder, definition.field("vars"), is_global)?;
+        scope.load_vars(&stage.working_dir, definition.field("vars"), is_global)?;
         stage.read_commands(&scope, definition)?;
 
         for entry in list_field(definition, "deps")? {
             let path = stage.interpolate_fixed(&scope, entry, "deps")?;
-            match resolve(&stage.folder, &path) {
+            match resolve_path(&stage.working_dir, &path) {
                 Some(path) => stage.dependencies.push(path),
-                None => stage.untranslated.push(format!(
+                None => stage.unsupported_notes.push(format!(
                     "the dependency `{path}` is outside the repository, so a change to it does not rerun \
                      the stage: declare it as a `mount:`, `s3://` or `https://` input, or set `cache: false`"
                 )),
@@ -91,7 +91,7 @@ impl DvcStage {
         }
 
         if stage.read_bool(&scope, definition.field("frozen"), "frozen")? {
-            stage.untranslated.push(
+            stage.unsupported_notes.push(
                 "the stage is frozen in DVC, but Runyard runs it: to keep its outputs, delete it and \
                  declare them as `file:` inputs of the later stages"
                     .into(),
@@ -154,15 +154,15 @@ impl DvcStage {
         for (path, options) in outputs {
             let path = self.interpolate_fixed(scope, &path, key)?;
             if self.read_bool(scope, options.field("persist"), "persist")? {
-                self.untranslated.push(format!(
+                self.unsupported_notes.push(format!(
                     "DVC keeps `{path}` between runs, but a stage starts without its earlier outputs: to \
                      resume after an interruption, declare `checkpoint:`"
                 ));
             }
-            match resolve(&self.folder, &path).filter(|path| !path.is_empty()) {
+            match resolve_path(&self.working_dir, &path).filter(|path| !path.is_empty()) {
                 Some(path) if self.outputs.len() < ENTRIES_MAX => self.outputs.push(path),
                 Some(_) => return Err(format!("it has more than {ENTRIES_MAX} outputs")),
-                None => self.untranslated.push(format!(
+                None => self.unsupported_notes.push(format!(
                     "the output `{path}` is not inside the repository, so it is not collected: write it to \
                      the working directory, or set `cache: false`"
                 )),
@@ -194,7 +194,8 @@ impl DvcStage {
 
         for (file, key) in file_keys {
             let outside_error = || format!("`{file}` in `params` is outside the repository");
-            self.file_params.push((resolve(&self.folder, &file).ok_or_else(outside_error)?, key));
+            self.file_params
+                .push((resolve_path(&self.working_dir, &file).ok_or_else(outside_error)?, key));
         }
         Ok(())
     }
@@ -228,7 +229,9 @@ impl DvcStage {
                 CommandPart::Variable(variable) if variable.value == DvcValue::Null => {
                     return Err(format!("`${{{}}}` in `{key}` is null", variable.key));
                 }
-                CommandPart::Variable(variable) => self.fixed_keys.push(variable.key.clone()),
+                CommandPart::Variable(variable) => {
+                    self.fixed_variable_keys.push(variable.key.clone())
+                }
                 CommandPart::Text(_) => {}
             }
         }

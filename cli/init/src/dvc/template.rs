@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::rc::Rc;
 
-use super::resolve;
+use super::resolve_path;
 use super::value::{self, DvcValue};
 use crate::repository::quote_path_for_shell;
 
@@ -20,7 +20,7 @@ pub(crate) struct DvcVariable {
     /// The file that defines it; `None` if `dvc.yaml` itself does.
     pub(crate) file: Option<String>,
     /// Whether it has this value in every stage, unlike `item` and a stage's own `vars`.
-    pub(crate) shared: bool,
+    pub(crate) is_global: bool,
     pub(crate) value: DvcValue,
 }
 
@@ -36,7 +36,7 @@ impl CommandPart {
     pub(crate) fn literal(&self) -> String {
         match self {
             Self::Text(text) => text.clone(),
-            Self::Variable(variable) => variable.value.scalar_or_none().unwrap_or_default(),
+            Self::Variable(variable) => variable.value.python_text().unwrap_or_default(),
         }
     }
 }
@@ -65,7 +65,7 @@ impl FlagStyle {
 struct VariableSource {
     values: Rc<DvcValue>,
     file: Option<String>,
-    shared: bool,
+    is_global: bool,
 }
 
 /// The variables that a template can use. DVC merges its sources and rejects a redefinition, so at
@@ -98,7 +98,7 @@ impl<'a> VariableScope<'a> {
             |name: &str| keys.is_none_or(|keys| keys.split(',').any(|key| key.trim() == name));
         let entries = document.as_map(path)?.iter().filter(|(name, _)| is_selected(name));
         let values = Rc::new(DvcValue::Map(entries.cloned().collect()));
-        self.sources.push(VariableSource { values, file: Some(path.to_owned()), shared: true });
+        self.sources.push(VariableSource { values, file: Some(path.to_owned()), is_global: true });
         Ok(())
     }
 
@@ -120,13 +120,13 @@ impl<'a> VariableScope<'a> {
                     .split_once(':')
                     .map_or((text.as_str(), None), |(file, keys)| (file, Some(keys)));
                 let outside_error = || format!("`{text}` in `vars` is outside the repository");
-                self.load_file(&resolve(folder, file).ok_or_else(outside_error)?, keys)?;
+                self.load_file(&resolve_path(folder, file).ok_or_else(outside_error)?, keys)?;
             } else {
                 entry.as_map("an entry of `vars`")?;
                 self.sources.push(VariableSource {
                     values: Rc::new(entry.clone()),
                     file: None,
-                    shared: is_global,
+                    is_global,
                 });
             }
         }
@@ -136,12 +136,8 @@ impl<'a> VariableScope<'a> {
     /// Looks up a dotted key. Maps from several sources are merged.
     fn lookup(&self, key: &str) -> Result<DvcVariable, String> {
         let find = |values: &DvcValue| key.split('.').try_fold(values, DvcValue::get).cloned();
-        let variable = |value, file, is_global| DvcVariable {
-            key: key.to_owned(),
-            file,
-            shared: is_global,
-            value,
-        };
+        let variable =
+            |value, file, is_global| DvcVariable { key: key.to_owned(), file, is_global, value };
         if let Some(value) = find(&self.iteration) {
             return Ok(variable(value, None, false));
         }
@@ -150,12 +146,12 @@ impl<'a> VariableScope<'a> {
         for source in &self.sources {
             let Some(value) = find(&source.values) else { continue };
             match &mut merged {
-                None => merged = Some(variable(value, source.file.clone(), source.shared)),
+                None => merged = Some(variable(value, source.file.clone(), source.is_global)),
                 Some(first) if first.file.is_some() && first.file == source.file => {}
                 Some(first) => {
                     merge(&mut first.value, value)
                         .ok_or_else(|| format!("`${{{key}}}` is defined twice"))?;
-                    first.shared = false;
+                    first.is_global = false;
                 }
             }
         }
@@ -219,7 +215,7 @@ impl<'a> VariableScope<'a> {
         let shell_word = |value: &DvcValue| match value {
             DvcValue::Bool(value) => Some(if *value { "True" } else { "False" }.to_owned()),
             DvcValue::Text(text) if text.is_empty() => Some("''".to_owned()),
-            value => Some(quote_path_for_shell(&value.scalar_or_none()?).into_owned()),
+            value => Some(quote_path_for_shell(&value.python_text()?).into_owned()),
         };
         let mut push_text = |text: String| parts.push(CommandPart::Text(text));
 
@@ -229,7 +225,7 @@ impl<'a> VariableScope<'a> {
                     let child = DvcVariable {
                         key: format!("{}.{key}", variable.key),
                         file: variable.file.clone(),
-                        shared: variable.shared,
+                        is_global: variable.is_global,
                         value: value.clone(),
                     };
                     self.push_flags(
@@ -251,7 +247,7 @@ impl<'a> VariableScope<'a> {
                     push_text(format!(" {}", shell_word(item).ok_or_else(nested_list_error)?));
                 }
             }
-            value if shell_word(value) == value.scalar_or_none() => {
+            value if shell_word(value) == value.python_text() => {
                 push_text(format!(" --{name} "));
                 parts.push(CommandPart::Variable(variable.clone()));
             }

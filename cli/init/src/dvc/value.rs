@@ -121,7 +121,7 @@ impl DvcValue {
     }
 
     /// Like `scalar`, but `Null` becomes the text `None`, as Python prints it.
-    pub(super) fn scalar_or_none(&self) -> Option<String> {
+    pub(super) fn python_text(&self) -> Option<String> {
         if *self == Self::Null { Some("None".into()) } else { self.scalar() }
     }
 }
@@ -184,7 +184,7 @@ impl<'de> Visitor<'de> for DvcValueVisitor {
         let mut entries = Vec::new();
         while let Some((key, value)) = access.next_entry::<DvcValue, DvcValue>()? {
             let not_scalar = || <A::Error as de::Error>::custom("a key is a list or a map");
-            entries.push((key.scalar_or_none().ok_or_else(not_scalar)?, value));
+            entries.push((key.python_text().ok_or_else(not_scalar)?, value));
         }
         Ok(DvcValue::Map(entries))
     }

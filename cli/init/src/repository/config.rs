@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::files::{RepositoryFiles, folder_of, join_path};
 use super::script::{Script, read_text};
-use crate::paths::is_relative;
+use crate::paths::is_plain_relative;
 use crate::python::{PyValue, calls};
 
 /// The paths found in configuration files.
@@ -120,7 +120,7 @@ fn collect_paths(text: &str, files: &RepositoryFiles, configured: &mut Configure
         let value = value.trim_start_matches("./").trim_end_matches('/');
         let is_keyword =
             ["null", "none", "true", "false", "."].contains(&&*value.to_ascii_lowercase());
-        if !is_relative(value) || is_keyword || value.parse::<f64>().is_ok() {
+        if !is_plain_relative(value) || is_keyword || value.parse::<f64>().is_ok() {
             continue;
         }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::config::MODEL_EXTENSIONS;
 use super::files::folder_of;
 use super::{DataPath, MissingData, Repository};
-use crate::paths::is_relative;
+use crate::paths::is_plain_relative;
 use crate::python::PyValue;
 use crate::role::{OptionRole, WRITES_NO_MODEL, is_path_option, role};
 
@@ -105,7 +105,7 @@ fn inspect_data_path(root: &Path, path: String, repository: &Repository) -> Opti
     let is_fetched = path.starts_with("artifacts/") && root.join(&path).join(".gitignore").exists();
     let belongs_to_runyard = is_fetched || path.split('/').any(|part| part == ".runyard");
     let is_excluded = belongs_to_runyard || name.starts_with('.') || NON_DATA_NAMES.contains(&name);
-    if !is_relative(&path) || is_excluded || is_output {
+    if !is_plain_relative(&path) || is_excluded || is_output {
         return None;
     }
 
@@ -162,7 +162,7 @@ pub(super) fn find_missing(root: &Path, repository: &Repository) -> Vec<MissingD
             let is_model_file = path
                 .rsplit_once('.')
                 .is_some_and(|(_, extension)| MODEL_EXTENSIONS.contains(&extension));
-            if is_relative(path)
+            if is_plain_relative(path)
                 && is_data
                 && (!is_model_file || is_in_data_dir(path))
                 && !root.join(path).exists()

@@ -8,13 +8,13 @@ use super::files::{RepositoryFiles, folder_of};
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Environment {
     /// The file that lists the dependencies. If `None`, stages use the host's Python.
-    pub(crate) file: Option<String>,
+    pub(crate) dependency_file: Option<String>,
     /// Repository directories on the stages' module search path. `""` is the root.
     sources: Vec<String>,
     /// Whether the dependencies include a GPU library.
     pub(crate) uses_gpu: bool,
     /// How to convert a dependency file that is not supported.
-    pub(crate) note: Option<String>,
+    pub(crate) conversion_advice: Option<String>,
 }
 
 const REQUIREMENTS_FILES: &[&str] = &[
@@ -41,7 +41,7 @@ impl Environment {
     #[cfg(test)]
     pub(super) fn new(file: &str, sources: &[&str]) -> Self {
         let sources = sources.iter().map(|source| (*source).to_owned()).collect();
-        Self { file: Some(file.into()), sources, ..Self::default() }
+        Self { dependency_file: Some(file.into()), sources, ..Self::default() }
     }
 
     pub(super) fn read(root: &Path, files: &RepositoryFiles) -> Self {
@@ -57,10 +57,10 @@ impl Environment {
                 text.lines().any(|line| matches!(line.trim(), "-e ." | "." | "--editable ."));
             let sources = if installs_project { vec![source_dir.to_owned()] } else { Vec::new() };
             return Self {
-                file: Some((*requirements_file).into()),
+                dependency_file: Some((*requirements_file).into()),
                 sources,
                 uses_gpu: has_gpu_package(&text),
-                note: None,
+                conversion_advice: None,
             };
         }
 
@@ -68,7 +68,7 @@ impl Environment {
         if let Some(lock) = ["uv.lock", "poetry.lock"].into_iter().find(exists_with_pyproject) {
             // Without a source directory, commands set `PYTHONPATH` themselves where they need it.
             return Self {
-                file: Some(lock.into()),
+                dependency_file: Some(lock.into()),
                 uses_gpu: has_gpu_package(&pyproject),
                 ..Self::default()
             };
@@ -78,7 +78,7 @@ impl Environment {
             ["environment.yml", "environment.yaml"].into_iter().find(|name| files.has(name))
         {
             return Self {
-                file: Some(conda.into()),
+                dependency_file: Some(conda.into()),
                 uses_gpu: has_gpu_package(&read_file(conda)),
                 ..Self::default()
             };
@@ -87,10 +87,10 @@ impl Environment {
         if is_project {
             let file = Some("pyproject.toml".into());
             return Self {
-                file,
+                dependency_file: file,
                 sources: vec![source_dir.into()],
                 uses_gpu: has_gpu_package(&pyproject),
-                note: None,
+                conversion_advice: None,
             };
         }
 
@@ -106,13 +106,17 @@ impl Environment {
             return Self::default();
         };
         let note = Some(format!("the dependencies in {name} cannot be installed from it: {note}"));
-        Self { uses_gpu: has_gpu_package(&read_file(name)), note, ..Self::default() }
+        Self {
+            uses_gpu: has_gpu_package(&read_file(name)),
+            conversion_advice: note,
+            ..Self::default()
+        }
     }
 
     /// Returns the interpreter's name. An environment has `python`, but a host may have only
     /// `python3`.
     pub(super) fn interpreter(&self) -> &'static str {
-        if self.file.is_some() { "python" } else { "python3" }
+        if self.dependency_file.is_some() { "python" } else { "python3" }
     }
 
     pub(super) fn is_on_module_path(&self, source: &str) -> bool {
@@ -171,22 +175,23 @@ mod tests {
     fn installable_dependency_file_is_chosen() {
         let project = ("pyproject.toml", "[project]\nname='x'\ndependencies = [\"torch>=2\"]\n");
         let both = read(&[project, ("requirements.txt", "-e .\n"), ("src/x/a.py", "")]);
-        assert_eq!(both.file.as_deref(), Some("requirements.txt"));
+        assert_eq!(both.dependency_file.as_deref(), Some("requirements.txt"));
         assert!(both.is_on_module_path("src") && !both.uses_gpu);
         let alone = read(&[project]);
         assert!(
-            alone.file.as_deref() == Some("pyproject.toml")
+            alone.dependency_file.as_deref() == Some("pyproject.toml")
                 && alone.uses_gpu
                 && alone.is_on_module_path("")
         );
         let tools = read(&[("pyproject.toml", "[tool.ruff]\n")]);
-        assert!(tools.file.is_none() && tools.note.is_none());
+        assert!(tools.dependency_file.is_none() && tools.conversion_advice.is_none());
         let poetry = read(&[("pyproject.toml", "[tool.poetry]\nname='x'\n")]);
         assert!(
-            poetry.file.is_none() && poetry.note.is_some_and(|note| note.contains("poetry lock"))
+            poetry.dependency_file.is_none()
+                && poetry.conversion_advice.is_some_and(|note| note.contains("poetry lock"))
         );
         for file in ["poetry.lock", "uv.lock", "environment.yml", "environment.yaml"] {
-            assert_eq!(read(&[project, (file, "")]).file.as_deref(), Some(file));
+            assert_eq!(read(&[project, (file, "")]).dependency_file.as_deref(), Some(file));
         }
         assert!(read(&[("environment.yml", "dependencies:\n  - pytorch=2.*\n")]).uses_gpu);
     }

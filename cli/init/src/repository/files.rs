@@ -25,7 +25,11 @@ impl RepositoryFiles {
         let skipped = listing.skipped.iter().filter(|skipped| skipped.reason.contains("link"));
         Self {
             skipped_links: skipped.map(|skipped| skipped.path.clone()).collect(),
-            symlink_copies: listing.copies.iter().map(|copy| copy.path.to_string()).collect(),
+            symlink_copies: listing
+                .symlink_copies
+                .iter()
+                .map(|copy| copy.path.to_string())
+                .collect(),
             paths: listing.files.iter().map(|file| file.path.to_string()).collect(),
         }
     }

@@ -9,7 +9,7 @@ use super::files::{RepositoryFiles, folder_of, join_path};
 use super::find::ScriptFinder;
 use crate::argv::positional_options;
 use crate::options::{OptionType, ScriptOption};
-use crate::paths::is_relative;
+use crate::paths::is_plain_relative;
 use crate::python::{PyCall, PyValue, calls, constants, evaluate_path, strings};
 use crate::role::is_output_option_name;
 use crate::saving::trainer_output_dir;
@@ -94,7 +94,8 @@ impl Script {
         let documented_args = if is_example { &[] } else { documented_args };
 
         let output_arguments = passthrough_args.windows(2).filter(|pair| {
-            pair[0].strip_prefix("--").is_some_and(is_output_option_name) && is_relative(&pair[1])
+            pair[0].strip_prefix("--").is_some_and(is_output_option_name)
+                && is_plain_relative(&pair[1])
         });
         let indirect_writes = output_arguments.map(|pair| pair[1].clone()).collect();
         let mut script = Self {
@@ -110,7 +111,7 @@ impl Script {
 
         // Values from a documented invocation do not appear in the script's source, so add them.
         script.literals.extend(script.options.iter().filter_map(|option| match &option.default {
-            Some(PyValue::Text(text)) if option.has_documented_value => Some(text.clone()),
+            Some(PyValue::Text(text)) if option.is_default_from_invocation => Some(text.clone()),
             _ => None,
         }));
         for module in &modules {
@@ -130,7 +131,7 @@ impl Script {
     }
 
     /// Returns whether a string literal names `path` or something under it.
-    pub(crate) fn mentions(&self, path: &str) -> bool {
+    pub(crate) fn mentions_path(&self, path: &str) -> bool {
         self.literals
             .iter()
             .any(|text| is_within(text.trim_start_matches("./").trim_end_matches('/'), path))
@@ -140,11 +141,11 @@ impl Script {
     /// tracked parent directory.
     pub(crate) fn references_data_path(&self, path: &str) -> bool {
         let folder = folder_of(path);
-        self.mentions(path) || folder.contains('/') && self.mentions(folder)
+        self.mentions_path(path) || folder.contains('/') && self.mentions_path(folder)
     }
 
     /// Returns whether the script's source contains `word`.
-    pub(crate) fn contains(&self, word: &str) -> bool {
+    pub(crate) fn source_contains(&self, word: &str) -> bool {
         self.text.contains(word)
     }
 }
@@ -196,7 +197,7 @@ fn apply_arguments(options: &mut [ScriptOption], documented_args: &[String]) -> 
             {
                 option.default = Some(literal);
                 option.required = false;
-                option.has_documented_value = true;
+                option.is_default_from_invocation = true;
             }
         }
     }
@@ -308,7 +309,7 @@ fn paths_written(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<S
             _ => argument.and_then(|argument| evaluate_path(argument, path_constants)),
         };
         if let Some(path) = written
-            && is_relative(&path)
+            && is_plain_relative(&path)
             && !paths.contains(&path)
         {
             paths.push(path);
@@ -373,8 +374,12 @@ pd.read_csv(Path("data") / "x.csv")
     fn script_path_matching_uses_whole_components_and_relative_paths() {
         let literals = BTreeSet::from(["./data/a.csv".to_owned()]);
         let script = Script { literals, ..Script::default() };
-        assert!(script.mentions("data") && !script.mentions("dat"));
-        assert!(!is_relative("../x") && !is_relative("/x") && is_relative("a/b-c.csv"));
+        assert!(script.mentions_path("data") && !script.mentions_path("dat"));
+        assert!(
+            !is_plain_relative("../x")
+                && !is_plain_relative("/x")
+                && is_plain_relative("a/b-c.csv")
+        );
     }
 
     #[test]
@@ -386,7 +391,7 @@ pd.read_csv(Path("data") / "x.csv")
         assert!(apply_arguments(&mut options, &given).is_empty());
         let told: Vec<_> = options
             .iter()
-            .filter(|o| o.has_documented_value)
+            .filter(|o| o.is_default_from_invocation)
             .map(|o| (o.name.as_str(), o.required))
             .collect();
         assert_eq!(told, [("data", false), ("config", false)]);

@@ -173,7 +173,7 @@ fn checkpoint_directories_of_frameworks_are_found() {
     ] {
         let advice =
             checkpoint_advice("t.py", text, &[("out".into(), "given".into())]).expect(text);
-        assert_eq!((advice.folder.as_deref(), advice.gap.is_none()), (folder, resumes), "{text}");
+        assert_eq!((advice.folder.as_deref(), advice.todo.is_none()), (folder, resumes), "{text}");
     }
     for text in
         ["torch.save(net.state_dict(), 'o/n.pt')", "TrainingArguments('r', save_strategy='no')"]

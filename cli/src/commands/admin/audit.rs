@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{Cell, Column, RenderOptions, Table, json_of, plain};
+use runyard_output::{Cell, Column, RenderOptions, Table, escape_controls, json_of};
 use runyard_proto::v1;
 
 use super::user::explicit_project_flag;
@@ -114,20 +114,21 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.warn(&format!(
                 "audit log entries from coordinator {} are missing: {}",
                 entry.peer,
-                plain(&entry.message)
+                escape_controls(&entry.message)
             ));
         } else if structured_list.is_structured() {
-            env.printer
-                .write_stdout(structured_list.item(&json_of("AuditEntry", &entry)?)?.as_bytes())?;
+            env.printer.write_stdout(
+                structured_list.format_item(&json_of("AuditEntry", &entry)?)?.as_bytes(),
+            )?;
         } else {
             rows.push(entry);
         }
     }
 
     if structured_list.is_structured() {
-        env.printer.write_stdout(structured_list.end().as_bytes())?;
+        env.printer.write_stdout(structured_list.closing_text().as_bytes())?;
     } else {
-        env.printer.show(&IndexedList { index: 0, items: rows })?;
+        env.printer.show(&IndexedList { raft_index: 0, items: rows })?;
     }
     Ok(ExitOutcome::OK)
 }
@@ -145,17 +146,17 @@ impl ListItem for v1::AuditEntry {
             Column::new("USER"),
             Column::new("FROM"),
             Column::new("CALL"),
-            Column::wide_if(
+            Column::wide_only_if(
                 "PROJECT",
                 items.iter().all(|entry| matches!(entry.project.as_str(), "" | "default")),
             ),
             Column::new("ABOUT"),
             Column::new("RESULT"),
-            Column::wide_if("TIMES", items.iter().all(|entry| entry.times < 2)),
-            Column::wide("TOKEN"),
-            Column::wide("REQUEST"),
-            Column::wide("COORDINATOR"),
-            Column::wide("MESSAGE"),
+            Column::wide_only_if("TIMES", items.iter().all(|entry| entry.times < 2)),
+            Column::wide_only("TOKEN"),
+            Column::wide_only("REQUEST"),
+            Column::wide_only("COORDINATOR"),
+            Column::wide_only("MESSAGE"),
         ];
         let mut table = Table::new(columns, "No audit log entries.");
         for entry in items {

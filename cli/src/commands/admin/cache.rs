@@ -5,7 +5,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use runyard_client::{Client, CommandContext, retry};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, bytes, json_of, plain};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, bytes, escape_controls, json_of,
+};
 use runyard_proto::v1;
 use runyard_types::ByteSize;
 use serde_json::{Value, json};
@@ -93,7 +95,8 @@ fn removal_failures<'a>(
 ) -> impl Iterator<Item = String> + 'a {
     let failed_items = items.iter().filter(|item| !item.trouble.is_empty());
     failed_items.map(move |item| {
-        let (kind, name, reason) = (&item.kind, plain(&item.name), plain(&item.trouble));
+        let (kind, name, reason) =
+            (&item.kind, escape_controls(&item.name), escape_controls(&item.trouble));
         format!("failed to remove {kind} {name} from {node}: {reason}")
     })
 }
@@ -156,7 +159,7 @@ impl Printable for NodeCacheList {
             Column::new("NAME"),
             Column::new("SIZE"),
             Column::new("USED"),
-            Column::wide_if("PRUNED", !self.is_pruned),
+            Column::wide_only_if("PRUNED", !self.is_pruned),
             Column::new("NEEDED BY"),
         ];
 
@@ -168,19 +171,19 @@ impl Printable for NodeCacheList {
         for (node, item) in node_items {
             let name = match item.kind.as_str() {
                 "files" => format!("{} of code, inputs and models", item.count),
-                _ => plain(&item.name),
+                _ => escape_controls(&item.name),
             };
             table.row([
                 Cell::new(node),
                 Cell::new(&item.kind),
                 Cell::new(name),
-                Cell::with_raw(bytes(item.bytes), item.bytes.to_string()),
+                Cell::with_csv(bytes(item.bytes), item.bytes.to_string()),
                 Cell::age(options, item.used_ms),
-                Cell::with_raw(
+                Cell::with_csv(
                     if item.pruned_bytes == 0 { String::new() } else { bytes(item.pruned_bytes) },
                     item.pruned_bytes.to_string(),
                 ),
-                Cell::new(plain(&item.held_by)),
+                Cell::new(escape_controls(&item.held_by)),
             ]);
         }
         table

@@ -55,7 +55,7 @@ struct RotateArgs {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
         CertCommand::Ls => {
-            let certificates = list(env, &env.read_only_client().await?).await?;
+            let certificates = list_certificates(env, &env.read_only_client().await?).await?;
             env.printer.show(&certificates)?;
         }
         CertCommand::Ca => {
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 }
 
 /// Fetches all certificates. Warns on stderr about coordinators that could not report theirs.
-async fn list(env: &CommandContext, client: &Client) -> Result<CertificateList> {
+async fn list_certificates(env: &CommandContext, client: &Client) -> Result<CertificateList> {
     let response = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.list_certificates(v1::ListCertificatesRequest {}).await }
@@ -132,7 +132,7 @@ async fn renew(env: &CommandContext, rotate: RotateArgs) -> Result<()> {
         wait_for_cert_renewal(&client, name, old_expiry_ms, deadline).await?;
     }
 
-    let mut renewed = list(env, &client).await?;
+    let mut renewed = list_certificates(env, &client).await?;
     renewed.items.retain(|cert| {
         coordinators.contains(&cert.peer) || (cert.kind == "node" && nodes.contains(&cert.name))
     });
@@ -227,7 +227,7 @@ impl Printable for CertificateList {
             Column::new("KIND"),
             Column::new("NAME"),
             Column::untruncated("UNTIL"),
-            Column::wide_if("AUTHORITY", has_single_ca),
+            Column::wide_only_if("AUTHORITY", has_single_ca),
             Column::new("FINGERPRINT"),
         ];
 
@@ -238,7 +238,7 @@ impl Printable for CertificateList {
                 Cell::new(&cert.kind),
                 Cell::new(&cert.name),
                 Cell::time(options, cert.until_ms),
-                Cell::with_raw(shorten(&cert.authority), &cert.authority),
+                Cell::with_csv(shorten(&cert.authority), &cert.authority),
                 // Never drop the full fingerprint: `login --pin` needs all of it.
                 Cell::new(&cert.fingerprint).with_short_form(Cell::new(shorten(&cert.fingerprint))),
             ]);

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, Tone, bytes, cpus, plain};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, Tone, bytes, cpus, escape_controls,
+};
 use runyard_proto::v1;
 use runyard_types::Taint;
 use serde_json::Value;
@@ -225,7 +227,7 @@ async fn list(client: &Client) -> Result<IndexedList<v1::Node>> {
         async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
     });
     let response = read.await?;
-    Ok(IndexedList { index: response.index, items: response.items })
+    Ok(IndexedList { raft_index: response.index, items: response.items })
 }
 
 /// Fetches a node by name.
@@ -291,7 +293,7 @@ fn missing_key_error(
     let has_key =
         |key: &String| entries.iter().any(|entry| entry.split('=').next() == Some(key.as_str()));
     let missing = keys.iter().find(|key| !has_key(key))?;
-    let error = CliError::not_found(format!("{name} has no {kind} `{}`", plain(missing)));
+    let error = CliError::not_found(format!("{name} has no {kind} `{}`", escape_controls(missing)));
     Some(match entries {
         [] => error.help("it has none"),
         entries => error.help(format!("it has {}", entries.join(", "))),
@@ -375,10 +377,11 @@ async fn drain(
 /// an operator stops them.
 fn awaited_worker_lines(node: &v1::Node) -> Vec<String> {
     let workers = node.awaited.iter();
-    let workers =
-        workers.map(|worker| format!("waiting for {}: {}", plain(&worker.key), plain(&worker.why)));
+    let workers = workers.map(|worker| {
+        format!("waiting for {}: {}", escape_controls(&worker.key), escape_controls(&worker.why))
+    });
     let orphans = node.orphans.iter().map(|key| {
-        let (name, key) = (plain(&node.name), plain(key));
+        let (name, key) = (escape_controls(&node.name), escape_controls(key));
         format!(
             "waiting for orphaned worker {key}; stop it with `runyard nodes stop-orphan {name} {key}`"
         )
@@ -415,13 +418,13 @@ impl Printable for NodeList {
             Column::new("HEALTH"),
             Column::new("GPUS"),
             Column::new("CPUS"),
-            Column::wide_if("MEMORY", is_narrow),
+            Column::wide_only_if("MEMORY", is_narrow),
             Column::new("WORKERS"),
-            Column::wide("SEEN"),
-            Column::wide_if("VERSION", has_single_version),
-            Column::wide("ADDRESS"),
-            Column::wide("GATEWAY"),
-            Column::wide("LABELS"),
+            Column::wide_only("SEEN"),
+            Column::wide_only_if("VERSION", has_single_version),
+            Column::wide_only("ADDRESS"),
+            Column::wide_only("GATEWAY"),
+            Column::wide_only("LABELS"),
         ];
 
         let mut table = Table::new(
@@ -452,11 +455,11 @@ impl Printable for NodeList {
                 },
                 Cell::new(allocated_gpus_by_model(&node.devices))
                     .with_short_form(Cell::new(allocated_devices(&node.devices))),
-                Cell::with_raw(
+                Cell::with_csv(
                     format!("{}/{}", cpus(node.cpu_milli_used), cpus(node.cpu_milli)),
                     format!("{}/{}", node.cpu_milli_used, node.cpu_milli),
                 ),
-                Cell::with_raw(
+                Cell::with_csv(
                     format!("{} / {}", bytes(node.memory_bytes_used), bytes(node.memory_bytes)),
                     format!("{}/{}", node.memory_bytes_used, node.memory_bytes),
                 ),

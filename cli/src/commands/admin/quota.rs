@@ -84,7 +84,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 async move { fleet.list_quotas(v1::ListQuotasRequest {}).await }
             });
             let response = read.await?;
-            IndexedList { index: response.index, items: response.items }
+            IndexedList { raft_index: response.index, items: response.items }
         }
         QuotaCommand::Set { project, runs, tasks, gpus, stored, weight } => {
             if project.is_empty() {
@@ -119,7 +119,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 return Err(CliError::usage(message)
                     .help("upgrade the coordinators and run `runyard cluster finalize`"));
             }
-            IndexedList { index: 0, items: vec![quota] }
+            IndexedList { raft_index: 0, items: vec![quota] }
         }
     };
 
@@ -172,7 +172,7 @@ impl ListItem for v1::Quota {
             let used = quota.stored_bytes_used;
             let stored = match quota.stored_bytes {
                 Some(limit) if used >= limit => {
-                    Cell::with_raw(format!("{} (full)", bytes(used)), used).with_tone(Tone::Bad)
+                    Cell::with_csv(format!("{} (full)", bytes(used)), used).with_tone(Tone::Bad)
                 }
                 _ => Cell::bytes(used),
             };

@@ -56,7 +56,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 })
                 .await?;
 
-            env.printer.show(&IndexedList { index: 0, items: vec![secret] })?;
+            env.printer.show(&IndexedList { raft_index: 0, items: vec![secret] })?;
             if runyard_remote::is_source_variable(&name) {
                 env.printer.note("remote inputs use this secret without any `secrets:` entry");
             }
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 async move { fleet.list_secrets(v1::ListSecretsRequest { project }).await }
             });
             let response = read.await?;
-            env.printer.show(&IndexedList { index: response.index, items: response.items })?;
+            env.printer.show(&IndexedList { raft_index: response.index, items: response.items })?;
         }
         SecretsCommand::Rm { name } => {
             env.confirm(&format!("remove secret {name} from project {}?", env.project))?;

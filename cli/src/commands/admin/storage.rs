@@ -39,7 +39,7 @@ enum StorageCommand {
 /// Runs a `runyard storage` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     // Only `--project` filters: a configured default project must not hide the rest of the store.
-    let (flags, ..) = env.settings();
+    let (flags, ..) = env.flags_and_config();
     let project_filter = flags.project.clone().unwrap_or_default();
     match args.verb {
         StorageCommand::Du => usage::run(project_filter, env).await,

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, count, json_of, plain, time};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, count, escape_controls, json_of, time,
+};
 use runyard_proto::v1;
 use runyard_transport::token::{JoinToken, UserToken};
 use runyard_types::{Price, Taint};
@@ -138,8 +140,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         TokenCommand::Ls => {
             let response = list(&client, explicit_project_flag(env)).await?;
-            env.printer
-                .show(&TokenList(IndexedList { index: response.index, items: response.items }))?;
+            env.printer.show(&TokenList(IndexedList {
+                raft_index: response.index,
+                items: response.items,
+            }))?;
         }
         TokenCommand::Revoke { id } => {
             let tokens = list(&client, explicit_project_flag(env)).await?.items;
@@ -204,7 +208,7 @@ async fn create(
         runyard_errors::CliErrorKind::NotFound if kind == TokenKindArg::User => {
             error.help(format!(
                 "create the user with `runyard user set {} --role submitter --project NAME`",
-                plain(&request.name)
+                escape_controls(&request.name)
             ))
         }
         _ => error,
@@ -302,7 +306,7 @@ impl Printable for TokenList {
             Column::new("KIND"),
             Column::new("NAME"),
             Column::new("STATE"),
-            Column::wide_if("AGE", options.width.is_some_and(|width| width < 100)),
+            Column::wide_only_if("AGE", options.width.is_some_and(|width| width < 100)),
             Column::untruncated("EXPIRES"),
             Column::new("OPENS"),
         ];

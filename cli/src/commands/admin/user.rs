@@ -74,7 +74,7 @@ impl RoleArg {
 /// Returns the value of `--project`, or an empty string. A project set by a directory's settings or
 /// the environment is ignored, so that it never determines where a role is granted.
 pub(super) fn explicit_project_flag(env: &CommandContext) -> String {
-    let (flags, ..) = env.settings();
+    let (flags, ..) = env.flags_and_config();
     flags.project.clone().unwrap_or_default()
 }
 
@@ -98,7 +98,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 async move { fleet.list_users(v1::ListUsersRequest { project }).await }
             });
             let response = read.await?;
-            env.printer.show(&IndexedList { index: response.index, items: response.items })?;
+            env.printer.show(&IndexedList { raft_index: response.index, items: response.items })?;
         }
         UserCommand::Set { name, role, all_projects, disable, enable } => {
             if role.is_some() && all_projects != project.is_empty() {
@@ -123,7 +123,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
             let next_command = format!("runyard token create user {}", user.name);
             let has_access = !user.disabled && !user.grants.is_empty();
-            env.printer.show(&IndexedList { index: 0, items: vec![user] })?;
+            env.printer.show(&IndexedList { raft_index: 0, items: vec![user] })?;
             if has_access {
                 env.printer.suggest_command(&next_command);
             }

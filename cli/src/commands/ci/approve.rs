@@ -3,7 +3,7 @@
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
-use runyard_output::{json_of, plain};
+use runyard_output::{escape_controls, json_of};
 use runyard_proto::v1;
 
 use super::stage_decision::StageDecision;
@@ -23,7 +23,7 @@ pub(crate) struct Args {
 /// Runs `runyard approve`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    let target = client.resolve_target(&stdin::name(&args.run)?).await?;
+    let target = client.resolve_target(&stdin::expand_dash(&args.run)?).await?;
     if let Some(reason) = &args.reason {
         return StageDecision::Approve.send(env, &client, &target, reason).await;
     }
@@ -43,8 +43,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let response = response.await?;
     env.printer.show_if_structured(&json_of("ApproveRunResponse", &response)?)?;
 
-    let run = plain(&response.run);
-    let commit = plain(&response.commit.chars().take(8).collect::<String>());
+    let run = escape_controls(&response.run);
+    let commit = escape_controls(&response.commit.chars().take(8).collect::<String>());
     if response.approved == "gates" {
         env.printer.note(&format!("approved the changed gates of {run} (commit {commit})"));
         return Ok(ExitOutcome::OK);
@@ -55,7 +55,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.note(&format!(
             "the pull request also changes gates ({}); its status stays pending until you review \
              them and repeat `runyard approve {run}`",
-            plain(&response.pending_gates.join(", "))
+            escape_controls(&response.pending_gates.join(", "))
         ));
     }
     env.printer.suggest_command(&format!("runyard watch {run}"));

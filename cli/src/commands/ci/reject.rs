@@ -20,6 +20,6 @@ pub(crate) struct Args {
 /// Runs `runyard reject`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    let target = client.resolve_target(&stdin::name(&args.run)?).await?;
+    let target = client.resolve_target(&stdin::expand_dash(&args.run)?).await?;
     StageDecision::Reject.send(env, &client, &target, &args.reason).await
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, retry};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
-use runyard_output::plain;
+use runyard_output::escape_controls;
 use runyard_proto::v1;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -97,7 +97,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         ReposCommand::Ls => list(env).await,
         ReposCommand::Get { name, limit } => {
             let repository = get(&env.client().await?, &name).await?;
-            env.printer.show(&RepositoryView { repository: &repository, limit })
+            env.printer.show(&RepositoryView { repository: &repository, decision_limit: limit })
         }
         ReposCommand::Poll { name } => return poll(env, &name).await,
         ReposCommand::Pause { name } => set_paused(env, &name, true).await,
@@ -107,7 +107,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     // An error may quote the git server.
     result.map(|()| ExitOutcome::OK).map_err(|error| {
-        let message = plain(error.message());
+        let message = escape_controls(error.message());
         error.with_message(message)
     })
 }
@@ -133,20 +133,23 @@ async fn add(
         async move { repositories.add_repository(request).await }
     });
     let repository = added.await?;
-    env.printer.note(&format!("added repository {}", plain(&name)));
+    env.printer.note(&format!("added repository {}", escape_controls(&name)));
 
     let repository = wait_for_poll(&client, env, repository).await?;
-    env.printer.show(&RepositoryView { repository: &repository, limit: DECISIONS_SHOWN })?;
+    env.printer
+        .show(&RepositoryView { repository: &repository, decision_limit: DECISIONS_SHOWN })?;
     if let Some(warning) = working_copy_warning(&repository) {
-        env.printer.warn(&plain(&warning));
+        env.printer.warn(&escape_controls(&warning));
     }
 
     env.printer.note(&format!("\n{}", webhook_advice(&repository)));
     match repository.decisions.iter().find(|decision| !decision.run.is_empty()) {
-        Some(decision) => {
-            env.printer.suggest_command(&format!("runyard watch {}", plain(&decision.run)))
+        Some(decision) => env
+            .printer
+            .suggest_command(&format!("runyard watch {}", escape_controls(&decision.run))),
+        None => {
+            env.printer.suggest_command(&format!("runyard repos get {}", escape_controls(&name)))
         }
-        None => env.printer.suggest_command(&format!("runyard repos get {}", plain(&name))),
     }
     Ok(())
 }
@@ -180,7 +183,7 @@ fn webhook_advice(repository: &v1::Repository) -> String {
         format!(
             "store one with `runyard secrets set WEBHOOK_SECRET`, then run `runyard repos set {} \
              --webhook-secret WEBHOOK_SECRET`",
-            plain(&repository.name)
+            escape_controls(&repository.name)
         )
     });
     advice
@@ -208,9 +211,9 @@ async fn set(
     });
     let repository = changed.await?;
 
-    env.printer.note(&format!("changed repository {}", plain(&name)));
+    env.printer.note(&format!("changed repository {}", escape_controls(&name)));
     let repository = wait_for_poll(&client, env, repository).await?;
-    env.printer.show(&RepositoryView { repository: &repository, limit: DECISIONS_SHOWN })
+    env.printer.show(&RepositoryView { repository: &repository, decision_limit: DECISIONS_SHOWN })
 }
 
 async fn list(env: &CommandContext) -> Result<()> {
@@ -222,9 +225,9 @@ async fn list(env: &CommandContext) -> Result<()> {
     let response = response.await?;
 
     let failing = response.items.iter().find(|repository| !repository.problems.is_empty());
-    let next_command =
-        failing.map(|repository| format!("runyard repos get {}", plain(&repository.name)));
-    env.printer.show(&IndexedList { index: response.index, items: response.items })?;
+    let next_command = failing
+        .map(|repository| format!("runyard repos get {}", escape_controls(&repository.name)));
+    env.printer.show(&IndexedList { raft_index: response.index, items: response.items })?;
     if let Some(next_command) = next_command
         && !env.printer.is_machine_readable()
     {
@@ -246,7 +249,8 @@ async fn poll(env: &CommandContext, name: &str) -> Result<ExitOutcome> {
     let polled =
         retry(|| async { client.repositories().poll_repository(request(&client, name)).await });
     let repository = wait_for_poll(&client, env, polled.await?).await?;
-    env.printer.show(&RepositoryView { repository: &repository, limit: DECISIONS_SHOWN })?;
+    env.printer
+        .show(&RepositoryView { repository: &repository, decision_limit: DECISIONS_SHOWN })?;
 
     Ok(if repository.polling {
         ExitOutcome::of(CliErrorKind::Pending)
@@ -270,7 +274,7 @@ async fn wait_for_poll(
 
     while repository.polling {
         if Instant::now() >= deadline {
-            let name = plain(&repository.name);
+            let name = escape_controls(&repository.name);
             env.printer
                 .warn(&format!("the poll continues; `runyard repos get {name}` shows its result"));
             break;
@@ -290,7 +294,7 @@ async fn set_paused(env: &CommandContext, name: &str, paused: bool) -> Result<()
     });
     let repository = changed.await?;
 
-    let name = plain(name);
+    let name = escape_controls(name);
     env.printer.note(&if paused {
         format!("paused repository {name}; it starts no runs until `runyard repos resume {name}`")
     } else {
@@ -310,6 +314,6 @@ async fn remove(env: &CommandContext, name: &str) -> Result<()> {
         _ => error,
     })?;
 
-    env.printer.note(&format!("removed repository {}", plain(name)));
+    env.printer.note(&format!("removed repository {}", escape_controls(name)));
     env.printer.show_if_structured(&json!({ "name": name, "removed": true }))
 }

@@ -2,7 +2,7 @@
 
 use runyard_client::{Client, CommandContext, RunTarget};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
-use runyard_output::{json_of, plain, stages_awaiting_approval};
+use runyard_output::{escape_controls, json_of, stages_awaiting_approval};
 use runyard_proto::v1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ impl StageDecision {
         target: &RunTarget,
         reason: &str,
     ) -> Result<ExitOutcome> {
-        let stage = self.select_stage(&client.run(&target.run).await?, target)?;
+        let stage = self.select_stage(&client.get_run(&target.run).await?, target)?;
         let approve = self == Self::Approve;
         let approval = client.write(|client| {
             let mut runs = client.runs();
@@ -36,13 +36,13 @@ impl StageDecision {
         let approval = approval.await?;
 
         env.printer.show_if_structured(&json_of("StageApproval", &approval)?)?;
-        env.printer.note(&plain(&format!("{} {}/{stage}", approval.state, target.run)));
+        env.printer.note(&escape_controls(&format!("{} {}/{stage}", approval.state, target.run)));
         if approve {
             // Objections are the release policy's reasons for requiring this approval.
             for objection in &approval.objections {
-                env.printer.note(&format!("overruled: {}", plain(objection)));
+                env.printer.note(&format!("overruled: {}", escape_controls(objection)));
             }
-            env.printer.suggest_command(&format!("runyard watch {}", plain(&target.run)));
+            env.printer.suggest_command(&format!("runyard watch {}", escape_controls(&target.run)));
         }
         Ok(ExitOutcome::OK)
     }

@@ -36,7 +36,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 async move { datasets.list_triggers(request).await }
             });
             let v1::ListDataTriggersResponse { index, items } = response.await?;
-            env.printer.show(&IndexedList { index, items })?;
+            env.printer.show(&IndexedList { raft_index: index, items })?;
         }
         TriggersCommand::Rm { pipeline } => {
             let client = env.client().await?;

@@ -3,7 +3,7 @@
 use runyard_blobs::PublishedTree;
 use runyard_client::CommandContext;
 use runyard_errors::Result;
-use runyard_output::{bytes, count, plain};
+use runyard_output::{bytes, count, escape_controls};
 use serde_json::{Value, json};
 
 /// A version that was added, or that already had the content.
@@ -14,7 +14,7 @@ pub(crate) struct AddedVersion<'v> {
     pub(crate) files: u64,
     pub(crate) bytes: u64,
     /// Where the data stays if only its manifest is stored (`--in-place`); otherwise empty.
-    pub(crate) in_place: &'v str,
+    pub(crate) in_place_location: &'v str,
     pub(crate) upload: &'v PublishedTree,
 }
 
@@ -24,14 +24,14 @@ impl AddedVersion<'_> {
     pub(crate) fn print(&self, env: &CommandContext, mut document: Value) -> Result<()> {
         let reference = format!("{}@{}", self.name, self.number);
         let size = format!("{}, {}", count(self.files, "file"), bytes(self.bytes));
-        let new_bytes = if self.in_place.is_empty() { self.upload.new_bytes } else { 0 };
-        env.printer.note(&match (self.existed, self.in_place) {
+        let new_bytes = if self.in_place_location.is_empty() { self.upload.new_bytes } else { 0 };
+        env.printer.note(&match (self.existed, self.in_place_location) {
             (true, _) => {
                 format!("✓ {reference} already has this content ({size}); no version was added")
             }
             (false, "") => format!("✓ added {reference}: {size}, {} new", bytes(new_bytes)),
             (false, location) => {
-                format!("✓ added {reference}: {size}, in place at {}", plain(location))
+                format!("✓ added {reference}: {size}, in place at {}", escape_controls(location))
             }
         });
 

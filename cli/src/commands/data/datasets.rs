@@ -83,7 +83,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     }
                 });
             let v1::ListDatasetsResponse { index, items } = response.await?;
-            env.printer.show(&IndexedList { index, items })?;
+            env.printer.show(&IndexedList { raft_index: index, items })?;
         }
         DatasetsCommand::Get { name } => {
             env.printer.show(&get(&env.read_only_client().await?, &name).await?)?
@@ -91,9 +91,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         DatasetsCommand::Pull { name, flags } => {
             let client = env.read_only_client().await?;
             let v1::DatasetVersion { version, root, in_place, .. } =
-                &resolve(&client, &name).await?;
-            let version =
-                PulledVersion { name: name.name.as_str(), number: *version, root, in_place };
+                &resolve_version(&client, &name).await?;
+            let version = PulledVersion {
+                name: name.name.as_str(),
+                number: *version,
+                root,
+                in_place_location: in_place,
+            };
             pull(&client, env, version, flags).await?;
         }
         DatasetsCommand::Diff(args) => diff::run(args, env).await?,
@@ -149,7 +153,7 @@ pub(crate) async fn get(client: &Client, text: &str) -> Result<DatasetView> {
     Ok(DatasetView { dataset, is_one_version })
 }
 
-async fn resolve(client: &Client, reference: &DatasetRef) -> Result<v1::DatasetVersion> {
+async fn resolve_version(client: &Client, reference: &DatasetRef) -> Result<v1::DatasetVersion> {
     let mut dataset =
         fetch_page(client, reference.name.as_str(), &reference.at.to_string(), 0).await?;
     let missing =
@@ -165,7 +169,9 @@ async fn set_alias(env: &CommandContext, text: &str, target: Option<String>) -> 
 
     let client = env.client().await?;
     let version = match target {
-        Some(target) => Some(resolve(&client, &parse(&format!("{name}@{target}"))?).await?.version),
+        Some(target) => {
+            Some(resolve_version(&client, &parse(&format!("{name}@{target}"))?).await?.version)
+        }
         None => None,
     };
 

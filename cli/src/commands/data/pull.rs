@@ -7,14 +7,14 @@ use runyard_blobs::files::{Checkout, CheckoutOptions, FileError};
 use runyard_blobs::{RelPath, Tree, TreeFile};
 use runyard_client::{Client, CommandContext, data_transfer_error};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
-use runyard_output::{Progress, bytes, count, plain};
+use runyard_output::{Progress, bytes, count, escape_controls};
 use runyard_pipeline::IncludeFilter;
 use runyard_remote::RemoteManifest;
 use runyard_types::Digest;
 use serde_json::json;
 use tokio::task::block_in_place;
 
-use super::remote::{fetch, read_manifest};
+use super::remote::{fetch_remote_files, read_manifest};
 
 /// The flags of `datasets pull` and `models pull`.
 #[derive(Debug, clap::Args)]
@@ -39,7 +39,7 @@ pub(crate) struct PulledVersion<'v> {
     pub(crate) number: u64,
     pub(crate) root: &'v str,
     /// The bucket or mount that holds the data if only its manifest is stored; otherwise empty.
-    pub(crate) in_place: &'v str,
+    pub(crate) in_place_location: &'v str,
 }
 
 /// Downloads `version`, and prints the result.
@@ -51,7 +51,7 @@ pub(crate) async fn pull(
 ) -> Result<()> {
     let reference = format!("{}@{}", version.name, version.number);
     let filter = IncludeFilter::new(&args.include).map_err(CliError::usage)?;
-    let (mut tree, manifest) = match version.in_place {
+    let (mut tree, manifest) = match version.in_place_location {
         "" => (client.tree_listing(version.root).await?, None),
         location => {
             let manifest = read_manifest(client, version.root, location).await?;
@@ -66,7 +66,7 @@ pub(crate) async fn pull(
         }
     }
 
-    let destination = plain(&args.into.to_string_lossy());
+    let destination = escape_controls(&args.into.to_string_lossy());
     let failure_message = format!("failed to pull {reference} into `{destination}`");
     let transfer_error = |error: FileError| data_transfer_error(error.into(), &failure_message);
     let stat_cache =
@@ -85,14 +85,17 @@ pub(crate) async fn pull(
 
     let progress = Progress::new(&env.printer);
     let downloaded = match manifest {
-        None => client.stage_checkout(&checkout, &failure_message, &progress).await?,
+        None => client.download_to_staging(&checkout, &failure_message, &progress).await?,
         Some(mut manifest) => {
             let pending = block_in_place(|| checkout.prepare()).map_err(transfer_error)?;
             let needed: BTreeSet<&str> =
                 pending.unstaged.iter().map(|file| file.path.as_str()).collect();
             manifest.files.retain(|file| needed.contains(file.path.as_str()));
-            progress.line(&format!("● copying from {}", plain(version.in_place)));
-            fetch(&manifest, &checkout.staging_path(), &progress).await?;
+            progress.print_line(&format!(
+                "● copying from {}",
+                escape_controls(version.in_place_location)
+            ));
+            fetch_remote_files(&manifest, &checkout.staging_path(), &progress).await?;
             manifest.total_bytes()
         }
     };
@@ -141,7 +144,7 @@ pub(crate) async fn pull(
 }
 
 fn describe_extra(extra: &[PathBuf], reference: &str) -> Option<String> {
-    let first = plain(&extra.first().map(|path| Path::to_string_lossy(path))?);
+    let first = escape_controls(&extra.first().map(|path| Path::to_string_lossy(path))?);
     Some(format!(
         "{} that {reference} does not have, such as `{first}`",
         count(extra.len() as u64, "file")
@@ -154,8 +157,9 @@ fn listing_of(manifest: &RemoteManifest) -> Result<Tree> {
     for file in &manifest.files {
         let path = RelPath::parse(&file.path)
             .context(CliErrorKind::Failed, || "invalid manifest".into())?;
-        let parent =
-            |path: &RelPath| path.split().map(|(parent, _)| parent).filter(|dir| !dir.is_empty());
+        let parent = |path: &RelPath| {
+            path.parent_and_name().map(|(parent, _)| parent).filter(|dir| !dir.is_empty())
+        };
         dirs.extend(std::iter::successors(parent(&path), parent));
         files.push(TreeFile { path, executable: false, size: file.size, chunks: Vec::new() });
     }

@@ -29,7 +29,7 @@ pub(super) fn remote_error(error: &RemoteError) -> CliError {
 }
 
 /// Writes the files of `manifest` below `dir`.
-pub(super) async fn fetch(
+pub(super) async fn fetch_remote_files(
     manifest: &RemoteManifest,
     dir: &Path,
     progress: &Progress,

@@ -8,12 +8,12 @@ use runyard_blobs::files::{
 use runyard_blobs::{PublishedTree, RelPath};
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
-use runyard_output::{Progress, bytes, count, plain};
+use runyard_output::{Progress, bytes, count, escape_controls};
 use runyard_pipeline::RemoteSource;
 use runyard_remote::{RemoteManifest, pin_directory};
 use runyard_types::Digest;
 
-use super::remote::{fetch, remote_client, remote_error, temporary_dir};
+use super::remote::{fetch_remote_files, remote_client, remote_error, temporary_dir};
 
 /// The state of other tools, which is not data and may hold credentials.
 const DEFAULT_EXCLUDES: [&str; 4] = [".git", ".dvc/", ".runyard/", "/.cache/huggingface/"];
@@ -125,12 +125,13 @@ impl DataSource {
                 prepare_download(manifest, &env.paths.cache.join("downloads"), progress).await
             }
             Self::InPlaceBucket(source) => {
-                progress.line(&format!("● listing {}", plain(&source.to_string())));
+                progress.print_line(&format!("● listing {}", escape_controls(&source.to_string())));
                 let pinned = remote_client().pin(&source, /* include */ &[]).await;
                 prepare_in_place(pinned.map_err(|error| remote_error(&error))?)
             }
             Self::InPlaceMount(path) => {
-                progress.line(&format!("● hashing {}", plain(&path.to_string_lossy())));
+                progress
+                    .print_line(&format!("● hashing {}", escape_controls(&path.to_string_lossy())));
                 let pinned = tokio::task::block_in_place(|| pin_directory(&path));
                 prepare_in_place(pinned.map_err(|error| remote_error(&error))?)
             }
@@ -174,11 +175,11 @@ async fn prepare_download(
     });
     let (file_count, size) =
         (count(manifest.files.len() as u64, "file"), bytes(manifest.total_bytes()));
-    progress.line(&plain(&format!(
+    progress.print_line(&escape_controls(&format!(
         "● downloading {file_count}, {size}, from {origin} into {}",
         path.display()
     )));
-    fetch(&manifest, &path, progress).await?;
+    fetch_remote_files(&manifest, &path, progress).await?;
     Ok(PreparedData { origin, path, files: PreparedFiles::Downloaded(files) })
 }
 
@@ -202,7 +203,7 @@ fn prepare_in_place(manifest: RemoteManifest) -> Result<PreparedData> {
 
 impl PreparedData {
     /// Uploads the files, and passes their tree's root to `register`.
-    pub(crate) async fn add<T>(
+    pub(crate) async fn upload_and_register<T>(
         &self,
         client: &Client,
         env: &CommandContext,
@@ -221,13 +222,14 @@ impl PreparedData {
 
         let (mut uploads, mut new_bytes, mut uploaded_bytes) = (0, 0, 0);
         loop {
-            let (tree, excluded) =
-                client.upload_unchanging(&scan, canonical_path, &env.paths, progress).await?;
+            let (tree, excluded) = client
+                .upload_rejecting_changes(&scan, canonical_path, &env.paths, progress)
+                .await?;
             uploads += 1;
             new_bytes += tree.new_bytes;
             uploaded_bytes += tree.uploaded_bytes;
             if uploads == 1 && excluded.count > 0 {
-                env.printer.note(&plain(&describe_excluded(&excluded)));
+                env.printer.note(&escape_controls(&describe_excluded(&excluded)));
             }
 
             match register(tree.root.to_string()).await {

@@ -30,7 +30,7 @@ use super::allocator::start_jemalloc_background_thread;
 use super::hardening::keep_memory_private;
 use super::logging::start_daemon_logging;
 use super::sd_notify::ServiceNotifier;
-use super::server::state_dir;
+use super::server::default_state_dir;
 use super::signals;
 use crate::commands::value_parsers::{parse_duration, parse_size};
 
@@ -67,7 +67,7 @@ impl AgentDirArgs {
     fn resolve(self) -> Result<PathBuf> {
         match self.dir {
             Some(dir) => Ok(dir),
-            None => state_dir("agent"),
+            None => default_state_dir("agent"),
         }
     }
 }
@@ -190,7 +190,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         Some(AgentCommand::Upgrade(args)) => return upgrade::run(args, env).await,
         None => args.run_args,
     };
-    let (global, _) = env.settings();
+    let (global, _) = env.flags_and_config();
     if run_args.supervise {
         start_daemon_logging(global.verbose, global.color, /* log buffer */ None);
         keep_memory_private();
@@ -207,7 +207,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let reexec_request = ReexecRequest::on_signal(stop.clone())?;
     let drain = supervise::drain_on_signal()?;
     let accepts_upgrades = !run_args.no_upgrades;
-    let mut config = AgentConfig { log, leave: drain, ..build_config(run_args)? };
+    let mut config = AgentConfig { log, drain_and_exit: drain, ..build_config(run_args)? };
     config.upgrades =
         accepts_upgrades.then(|| remote_upgrade::spawn_upgrader(config.state_dir.clone()));
 
@@ -234,7 +234,7 @@ async fn report_phases(
 ) {
     while phases.changed().await.is_ok() {
         let phase = *phases.borrow_and_update();
-        notifier.ready(match phase {
+        notifier.notify_ready(match phase {
             AgentPhase::Starting => continue,
             AgentPhase::Disconnected => "no coordinator is reachable; workers keep running",
             AgentPhase::Connected => "connected",
@@ -249,7 +249,7 @@ async fn report_phases(
 /// several, prefers a running agent, then this user's own.
 pub(super) fn find_local_agent_dir() -> Option<PathBuf> {
     let env_dir = std::env::var_os("RUNYARD_AGENT_DIR").filter(|dir| !dir.is_empty());
-    let default_dirs = || [Some(SYSTEM_AGENT_DIR.into()), state_dir("agent").ok()];
+    let default_dirs = || [Some(SYSTEM_AGENT_DIR.into()), default_state_dir("agent").ok()];
     let candidates = env_dir.map_or_else(default_dirs, |dir| [Some(dir.into()), None]);
     let is_running = |dir: &PathBuf| {
         AgentProcessInfo::read(dir).ok().flatten().is_some_and(|agent| agent.process.is_alive())
@@ -289,7 +289,7 @@ fn build_config(args: AgentRunArgs) -> Result<AgentConfig> {
     }
 
     let mut config = AgentConfig::new(dir, addresses, node);
-    config.join = join;
+    config.join_token = join;
     config.simulated_devices = args.simulate_gpus;
     config.cpu = args.cpus;
     config.memory = args.memory;
@@ -297,10 +297,10 @@ fn build_config(args: AgentRunArgs) -> Result<AgentConfig> {
     config.taints = args.taints;
     config.networks = args.networks;
     config.address = args.advertise;
-    config.until_ms = args.until.map_or(0, |seconds| seconds.saturating_mul(1_000));
+    config.available_until_ms = args.until.map_or(0, |seconds| seconds.saturating_mul(1_000));
     args.gateway.apply(&mut config)?;
     config.metrics = args.metrics;
-    config.gpu_checks = args.gpu_checks.0;
+    config.gpu_check_interval = args.gpu_checks.0;
     config.mounts = args.mounts;
     config.cache_bytes = args.cache.get();
     config.cache_age = args.cache_age.0;
@@ -418,7 +418,7 @@ fn host_name() -> Result<String> {
 
 fn agent_error(error: AgentError) -> CliError {
     let (kind, help) = match &error {
-        AgentError::Locked(_) => {
+        AgentError::StateDirLocked(_) => {
             (CliErrorKind::Conflict, "use --dir DIR to choose another directory")
         }
         AgentError::Io { .. } => (
@@ -429,7 +429,7 @@ fn agent_error(error: AgentError) -> CliError {
             CliErrorKind::Auth,
             "an admin can create a join token with `runyard token create agent`",
         ),
-        AgentError::Refused(_) => (
+        AgentError::JoinRefused(_) => (
             CliErrorKind::Auth,
             "join tokens are single-use and short-lived; create a new one with `runyard token create agent`",
         ),

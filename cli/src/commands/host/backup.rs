@@ -27,7 +27,7 @@ pub(crate) fn list_dir(dir: &Path) -> Result<(PathBuf, Vec<v1::BackupFile>)> {
 }
 
 /// Prints a backup's summary. The fields of `extra_fields` are added to structured output.
-fn show(summary: &BackupSummary, extra_fields: Value, env: &CommandContext) -> Result<()> {
+fn show_summary(summary: &BackupSummary, extra_fields: Value, env: &CommandContext) -> Result<()> {
     if env.printer.is_structured_format() {
         let mut value = json!(summary);
         if let (Some(fields), Value::Object(extra_fields)) = (value.as_object_mut(), extra_fields) {
@@ -42,9 +42,9 @@ fn summary_text(summary: &BackupSummary) -> String {
     let BackupSummary { store, .. } = summary;
     let sharing = if store.shared { "shared by the cluster" } else { "local to the coordinator" };
     let lines = [
-        ("cluster", format!("{}, generation {}", summary.group, summary.generation)),
+        ("cluster", format!("{}, generation {}", summary.cluster_id, summary.generation)),
         ("saved", format!("{} by coordinator {}", time(summary.saved_ms), summary.peer)),
-        ("up to", format!("entry {}", summary.index)),
+        ("up to", format!("entry {}", summary.log_index)),
         (
             "holds",
             [
@@ -60,12 +60,12 @@ fn summary_text(summary: &BackupSummary) -> String {
             "needs",
             format!(
                 "{} to blobs in {} ({sharing})",
-                count(store.references, "reference"),
+                count(store.blob_references, "reference"),
                 store.dir
             ),
         ),
         ("version", format!("{}, state version {}", summary.version, summary.state_version)),
-        ("sealing key", summary.key.clone()),
+        ("sealing key", summary.sealing_key_id.clone()),
     ];
     lines.iter().map(|(name, value)| format!("{name:<13}{value}\n")).collect()
 }

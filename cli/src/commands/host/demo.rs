@@ -18,7 +18,7 @@ use std::time::Duration;
 use runyard_client::{CommandContext, retry};
 use runyard_devcluster::{COORDINATOR, Cluster, ClusterOptions};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Table, count, number, plain};
+use runyard_output::{Cell, Column, Table, count, escape_controls, number};
 use runyard_proto::v1;
 use tokio_util::sync::CancellationToken;
 
@@ -149,7 +149,7 @@ fn cluster_options(dir: &Path, env: &CommandContext) -> Result<ClusterOptions> {
             /* mounts */ &[],
         ),
         environments: env.paths.cache.join("envs"),
-        log: std::env::var("RUNYARD_LOG").unwrap_or_else(|_| "info".into()),
+        log_filter: std::env::var("RUNYARD_LOG").unwrap_or_else(|_| "info".into()),
         env: Default::default(),
     })
 }
@@ -167,7 +167,7 @@ async fn run_steps(
          build\nand serve a classifier for handwritten digits. The processes, training, statistics and \
          HTTP\nrequests are real. Only the GPUs are simulated, and they are labelled as such.")?;
 
-    let pipeline_file = files::write(dir)?;
+    let pipeline_file = files::write_example(dir)?;
     let repository = DemoRepository::create(pipeline_file.parent().unwrap_or(dir)).await;
     narrator.say(match repository {
         Some(_) => "Each run starts with a `git push` to a local repository.",
@@ -191,11 +191,11 @@ async fn run_steps(
     let predictor = PredictionClient::new(gateway, MODEL, files::prediction_request()?)?;
     let demo = DemoContext {
         env,
-        handle: handle.clone(),
+        cluster: handle.clone(),
         client,
         narrator: narrator.clone(),
         predictor,
-        file: pipeline_file,
+        pipeline_file,
         repository,
     };
 
@@ -247,7 +247,7 @@ async fn describe_cluster(
             "ready",
             &format!(
                 "agent {} (pid {}): {} CPU{}, {}",
-                plain(&node.name),
+                escape_controls(&node.name),
                 pid.unwrap_or_default(),
                 number(node.cpu_milli as f64 / 1_000.0),
                 if node.cpu_milli == 1_000 { "" } else { "s" },
@@ -260,7 +260,7 @@ async fn describe_cluster(
 
 /// Returns a one-time link to the web UI, and how to get another.
 async fn login_hint(demo: &DemoContext<'_>, dir: &Path) -> Result<String> {
-    let credentials = demo.handle.with(|cluster| cluster.layout().credentials()).await?;
+    let credentials = demo.cluster.with(|cluster| cluster.layout().credentials_file()).await?;
     write_folder_config(dir, &credentials, demo.env)?;
     let link = LoginLink::create(&demo.client, /* route */ None).await?;
     Ok(format!(
@@ -288,22 +288,22 @@ async fn print_summary(
             Cell::new(&summary.result),
         ]);
     }
-    narrator.raw(&table.render(&demo.env.printer.render_options()))?;
+    narrator.print_verbatim(&table.render(&demo.env.printer.render_options()))?;
 
     narrator.heading("Where the live model came from: `runyard why digits@champion`")?;
     let lineage =
-        demo.handle.try_with(|cluster| cluster.run_cli(&["why", "digits@champion"])).await?;
-    narrator.raw(&lineage)?;
+        demo.cluster.try_with(|cluster| cluster.run_cli(&["why", "digits@champion"])).await?;
+    narrator.print_verbatim(&lineage)?;
 
     narrator.heading("Next")?;
-    narrator.raw(&format!(
+    narrator.print_verbatim(&format!(
         "  web UI             {web_ui}\n  \
          runyard dev        start a local cluster for your own pipelines\n  \
          runyard init       generate a runyard.yaml for your repository\n  \
          runyard run        run that pipeline\n  \
          runyard repos add  connect your repository, so that pushes start runs\n"
     ))?;
-    narrator.raw(&format!(
+    narrator.print_verbatim(&format!(
         "\n{}\n",
         narrator.dim(&format!("The demo took {:.0} s.", narrator.elapsed_seconds()))
     ))

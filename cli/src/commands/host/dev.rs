@@ -10,7 +10,7 @@ use std::time::Duration;
 use runyard_client::{Client, CommandContext, is_finished, retry};
 use runyard_devcluster::{AgentOptions, Cluster, ClusterOptions, SupervisorEvent};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
-use runyard_output::plain;
+use runyard_output::escape_controls;
 use runyard_proto::v1;
 use tokio_util::sync::CancellationToken;
 
@@ -95,7 +95,7 @@ async fn supervise(
             () = stop.cancelled() => return Ok(()),
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        for event in handle.with(Cluster::watch).await? {
+        for event in handle.with(Cluster::restart_crashed).await? {
             env.printer.warn(&match event {
                 SupervisorEvent::Died { name, exit_status: cause, pause: delay } => {
                     format!("✗ {name} died ({cause}); restarting in {} ms", delay.as_millis())
@@ -144,11 +144,11 @@ async fn cancel_runs(client: &Client, env: &CommandContext) -> Result<()> {
             async move { runs.cancel(request).await }
         });
         cancelled.await?;
-        env.printer.note(&format!("{}: cancelled", plain(&run.name)));
+        env.printer.note(&format!("{}: cancelled", escape_controls(&run.name)));
     }
 
     for run in runs {
-        client.wait(&run.name, /* timeout */ None).await?;
+        client.wait_for_run(&run.name, /* timeout */ None).await?;
     }
     Ok(())
 }
@@ -179,7 +179,7 @@ async fn describe_cluster(
     for node in nodes {
         text.push_str(&format!(
             "node         {}: {} CPU{}, {}, {}\n",
-            plain(&node.name),
+            escape_controls(&node.name),
             runyard_output::number(node.cpu_milli as f64 / 1_000.0),
             if node.cpu_milli == 1_000 { "" } else { "s" },
             runyard_output::bytes(node.memory_bytes),
@@ -239,7 +239,7 @@ fn cluster_options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> 
         listen: local_address(args.port, 7443, has_saved_ports),
         agents,
         environments: env.paths.cache.join("envs"),
-        log: std::env::var("RUNYARD_LOG").unwrap_or_else(|_| "info".into()),
+        log_filter: std::env::var("RUNYARD_LOG").unwrap_or_else(|_| "info".into()),
         env: Default::default(),
     })
 }

@@ -23,7 +23,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let recovery = runyard_server::prepare_recovery(&dir).map_err(backup_error)?;
     env.printer.warn(&data_loss_warning(&recovery.report, env.printer.render_options().now_ms));
 
-    let (flags, _) = env.settings();
+    let (flags, _) = env.flags_and_config();
     let can_ask = std::io::stdin().is_terminal() && env.printer.stderr_tty;
     if !flags.yes && !can_ask {
         return Err(CliError::usage(
@@ -40,9 +40,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         "group": recovered.cluster_id,
         "peer": recovered.peer,
         "generation": recovered.generation,
-        "committed_index": recovered.committed,
+        "committed_index": recovered.commit_index,
         "last_index": recovered.last_index,
-        "newest_ms": recovered.newest_ms,
+        "newest_ms": recovered.last_entry_ms,
         "given_up": recovered.removed_peers.iter().map(|(id, _)| id).collect::<Vec<_>>(),
         "dir": dir,
     }))?;
@@ -55,7 +55,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 /// Describes how far this coordinator's log goes, and therefore what recovery may lose.
 fn data_loss_warning(report: &RecoveryReport, now_ms: u64) -> String {
-    let RecoveryReport { committed, last_index, newest_ms, .. } = report;
+    let RecoveryReport { commit_index: committed, last_index, last_entry_ms: newest_ms, .. } =
+        report;
     let other_peers: String =
         report.removed_peers.iter().map(|(id, address)| format!("  {id}  {address}\n")).collect();
     format!(

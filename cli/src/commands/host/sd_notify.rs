@@ -44,7 +44,7 @@ impl ServiceNotifier {
     }
 
     /// Reports that the daemon is ready. `status` is one line of text for operators.
-    pub(crate) fn ready(&self, status: &str) {
+    pub(crate) fn notify_ready(&self, status: &str) {
         notify(self.socket.as_ref(), &format!("READY=1\nSTATUS={status}"));
     }
 
@@ -102,7 +102,7 @@ mod tests {
                 socket: Some(connect(&address).expect("there")),
                 watchdog_timeout: None,
             };
-            manager.ready("serving");
+            manager.notify_ready("serving");
             let mut text = [0; 64];
             let length = listener.recv(&mut text).expect("told");
             assert_eq!(&text[..length], b"READY=1\nSTATUS=serving", "{}", address.display());

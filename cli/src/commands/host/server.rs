@@ -103,7 +103,7 @@ fn parse_timeout(text: &str) -> std::result::Result<DurationMs, String> {
 
 /// Runs `runyard server`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let (global, _) = env.settings();
+    let (global, _) = env.flags_and_config();
     start_daemon_logging(global.verbose, global.color, /* log buffer */ None);
     match args.verb {
         Some(ServerCommand::Init { dir, external_ca }) => {
@@ -118,13 +118,13 @@ impl ServerDirArgs {
     pub(super) fn resolve(self) -> Result<PathBuf> {
         match self.dir {
             Some(dir) => Ok(dir),
-            None => state_dir("server"),
+            None => default_state_dir("server"),
         }
     }
 }
 
 /// Returns the default state directory, `$XDG_STATE_HOME/runyard/COMPONENT`.
-pub(super) fn state_dir(component: &str) -> Result<PathBuf> {
+pub(super) fn default_state_dir(component: &str) -> Result<PathBuf> {
     let absolute =
         |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     absolute("XDG_STATE_HOME")
@@ -144,9 +144,9 @@ fn init(dir: &Path, external_ca: Option<&ExternalCa>, env: &CommandContext) -> R
     if env.printer.is_structured_format() {
         let value = serde_json::json!({
             "group": cluster.cluster_id,
-            "pin": cluster.pin,
-            "admin_token_file": cluster.admin_file,
-            "sealing_key_file": cluster.sealing_file,
+            "pin": cluster.ca_pin,
+            "admin_token_file": cluster.admin_token_file,
+            "sealing_key_file": cluster.sealing_key_file,
             "dir": dir.to_string(),
             "ca_pem": cluster.ca_pem,
         });
@@ -159,17 +159,17 @@ fn init(dir: &Path, external_ca: Option<&ExternalCa>, env: &CommandContext) -> R
             "cluster      {}\ndirectory    {dir}\npin          {}\nadmin token  {} (mode 0600; keep it \
              safe)\nsealing key  {} (mode 0600; keep a copy elsewhere: it decrypts backups)\n",
             cluster.cluster_id,
-            cluster.pin,
-            cluster.admin_file.display(),
-            cluster.sealing_file.display()
+            cluster.ca_pin,
+            cluster.admin_token_file.display(),
+            cluster.sealing_key_file.display()
         )
         .as_bytes(),
     )?;
     env.printer.suggest_command(&format!("runyard server --dir {dir}"));
     env.printer.suggest_command(&format!(
         "runyard login HOST:7443 --pin {} < {}",
-        cluster.pin,
-        cluster.admin_file.display()
+        cluster.ca_pin,
+        cluster.admin_token_file.display()
     ));
     Ok(ExitOutcome::OK)
 }
@@ -227,7 +227,7 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
     notifier.start_watchdog_pings();
     let server = runyard_server::start(config, stop).await.map_err(server_error)?;
     write_address_file(&dir, &server)?;
-    notifier.ready(&format!("serving on {}", server.address));
+    notifier.notify_ready(&format!("serving on {}", server.address));
     env.printer.note(&format!("serving on {}; web UI at {}", server.address, server.web_ui_url()));
 
     let shutdown = server.wait().await.map_err(server_error);

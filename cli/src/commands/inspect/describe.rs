@@ -8,11 +8,13 @@ mod serving;
 mod sweep;
 mod trigger;
 
-pub(crate) use model_version::{ModelVersionView, outdated_field, pending_mark, version_cell};
+pub(crate) use model_version::{
+    ModelVersionView, outdated_field, pending_alias_suffix, version_cell,
+};
 pub(crate) use node::NodeView;
 pub(crate) use run_view::{RunView, short_commit};
 pub(crate) use serving::{DeploymentView, ModelView, describe_failed_rollout};
-pub(crate) use sweep::listed_tasks;
+pub(crate) use sweep::task_rows;
 pub(crate) use trigger::{short_ref, trigger_facts};
 
 use runyard_client::{Client, CommandContext};
@@ -38,18 +40,18 @@ pub(crate) struct Args {
 /// Runs `runyard describe`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.read_only_client().await?;
-    let name = stdin::name(&args.name)?;
+    let name = stdin::expand_dash(&args.name)?;
 
     // Each part has its key in structured output; a part with an empty key is the top level.
     let mut parts: Vec<(&str, Box<dyn Printable>)> = Vec::new();
     let run_lookup = async {
         let target = client.resolve_target(&name).await?;
-        let run = client.run(&target.run).await?;
+        let run = client.get_run(&target.run).await?;
         Ok::<_, CliError>((target, run))
     };
     let subject = match run_lookup.await {
         Ok((target, run)) => {
-            parts.push(("", Box::new(RunView::part(run, &target)?)));
+            parts.push(("", Box::new(RunView::for_target(run, &target)?)));
             target.key()
         }
         Err(_) if name.starts_with("dataset://") => {
@@ -72,7 +74,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
 
     if args.events {
-        let events = super::events::collect(&client, &subject, /* limit */ 200).await?;
+        let events = super::events::fetch_about(&client, &subject, /* limit */ 200).await?;
         parts.push(("events", Box::new(super::events::EventList(events))));
     }
 
@@ -140,7 +142,7 @@ pub(crate) fn format_fields(pairs: &[(&str, String)]) -> String {
     let width = non_empty().map(|(key, _)| key.len()).max().unwrap_or(0) + 2;
     non_empty()
         .map(|(key, value)| {
-            format!("{:width$}{}\n", format!("{key}:"), runyard_output::plain(value))
+            format!("{:width$}{}\n", format!("{key}:"), runyard_output::escape_controls(value))
         })
         .collect()
 }

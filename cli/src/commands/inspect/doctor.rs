@@ -4,9 +4,11 @@
 mod checks;
 mod node;
 
-use runyard_client::{CommandContext, once};
+use runyard_client::{CommandContext, request_once};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, glyph, plain, wrap_text};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, escape_controls, glyph, wrap_text,
+};
 use runyard_proto::v1::{self, HostCheck};
 use serde_json::Value;
 
@@ -27,7 +29,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         Some(name) => {
             let client = env.client().await?;
             let node = crate::commands::admin::nodes::get(&client, name).await?;
-            let status = once(client.fleet().status(v1::StatusRequest {})).await?;
+            let status = request_once(client.fleet().status(v1::StatusRequest {})).await?;
             let mut checks = node::coordinator_checks(
                 &node,
                 &status.version,
@@ -39,7 +41,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
 
     let has_failure = checks.iter().any(|check| check.state == "fail");
-    env.printer.show(&HostCheckList(IndexedList { index: 0, items: checks }))?;
+    env.printer.show(&HostCheckList(IndexedList { raft_index: 0, items: checks }))?;
     Ok(if has_failure { ExitOutcome::of(CliErrorKind::Failed) } else { ExitOutcome::OK })
 }
 
@@ -84,11 +86,11 @@ impl Printable for HostCheckList {
 
         let mut out = String::new();
         for check in &self.0.items {
-            let finding = wrap_text(&plain(&check.found), text_width).join(&line_break);
+            let finding = wrap_text(&escape_controls(&check.found), text_width).join(&line_break);
             out.push_str(&format!("{} {:width$}  {finding}\n", glyph(&check.state), check.name));
             if !check.remedy.is_empty() {
-                let remedy =
-                    wrap_text(&plain(&check.remedy), text_width).join(&format!("{line_break}  "));
+                let remedy = wrap_text(&escape_controls(&check.remedy), text_width)
+                    .join(&format!("{line_break}  "));
                 out.push_str(&format!("  {:width$}  → {remedy}\n", ""));
             }
         }

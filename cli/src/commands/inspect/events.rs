@@ -3,7 +3,8 @@
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, StreamingList, Table, join_lines, json_of, plain, time,
+    Cell, Column, Printable, RenderOptions, StreamingList, Table, escape_controls, join_lines,
+    json_of, time,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
@@ -52,7 +53,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             ExitOutcome::of(CliErrorKind::Interrupted)
         }
     };
-    env.printer.write_stdout(items.end().as_bytes())?;
+    env.printer.write_stdout(items.closing_text().as_bytes())?;
     Ok(exit)
 }
 
@@ -84,7 +85,7 @@ async fn follow(
             (request.from_index, request.from_n) = (event.index, event.n + 1);
 
             let text = if items.is_structured() {
-                items.item(&json_of("Event", &event)?)?
+                items.format_item(&json_of("Event", &event)?)?
             } else {
                 format_line(&event)
             };
@@ -103,14 +104,18 @@ fn format_line(event: &v1::Event) -> String {
     format!(
         "{}  {}  {}  {}\n",
         time(event.at_ms),
-        plain(&event.kind),
-        plain(&event.subject),
+        escape_controls(&event.kind),
+        escape_controls(&event.subject),
         join_lines(&event.message)
     )
 }
 
 /// Fetches at most `limit` events about `subject`.
-pub(super) async fn collect(client: &Client, subject: &str, limit: u32) -> Result<Vec<v1::Event>> {
+pub(super) async fn fetch_about(
+    client: &Client,
+    subject: &str,
+    limit: u32,
+) -> Result<Vec<v1::Event>> {
     read(client, v1::EventsRequest { subject: subject.to_owned(), limit, ..Default::default() })
         .await
 }
@@ -144,12 +149,12 @@ impl Printable for EventList {
 
     fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
-            Column::wide("INDEX"),
+            Column::wide_only("INDEX"),
             Column::new("AGE"),
             Column::new("KIND"),
             Column::new("SUBJECT"),
             Column::new("MESSAGE"),
-            Column::wide("TIME"),
+            Column::wide_only("TIME"),
         ];
         let mut table = Table::new(columns, "No events.");
         for event in &self.0 {

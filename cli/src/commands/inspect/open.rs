@@ -6,7 +6,7 @@ use std::time::Duration;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{count, plain};
+use runyard_output::{count, escape_controls};
 use runyard_proto::v1;
 use serde_json::json;
 
@@ -49,7 +49,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// Returns the web UI's route for a run or a part of it.
 async fn route(client: &Client, name: &str) -> Result<String> {
     let target = client.resolve_target(name).await?;
-    let run = client.run(&target.run).await?.name;
+    let run = client.get_run(&target.run).await?.name;
     Ok(match target.subpath.as_str() {
         "" => format!("/runs/{run}"),
         _ => format!("/runs/{run}?tab=logs&task={}", percent_encoded(&target.key())),
@@ -78,7 +78,7 @@ impl LoginLink {
         // the leader has just answered.
         let page = match client.addresses().as_slice() {
             [address] => format!("https://{address}/"),
-            _ => format!("https://{}", plain(page.trim_start_matches("https://"))),
+            _ => format!("https://{}", escape_controls(page.trim_start_matches("https://"))),
         };
         Ok(Self { url: url(&page, &client.project, &code, route), page, ttl_ms })
     }

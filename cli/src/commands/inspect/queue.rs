@@ -3,7 +3,8 @@
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, count, escape_markdown, json_of, percent, plain,
+    Cell, Column, Printable, RenderOptions, Table, count, escape_controls, escape_markdown,
+    json_of, percent,
 };
 use runyard_proto::v1;
 use runyard_types::{CpuMilli, DurationMs, GpuMilli};
@@ -39,7 +40,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 }
 
 /// Formats a time in hours. A short time does not round to nothing.
-pub(super) fn hours(ms: u64) -> String {
+pub(super) fn format_hours(ms: u64) -> String {
     match ms {
         0 => "0".to_owned(),
         1..36_000 => "<0.01".to_owned(),
@@ -68,10 +69,10 @@ impl Printable for QueueView {
         let columns = [
             Column::untruncated("POSITION"),
             Column::new("TASK"),
-            Column::wide_if("TASKS", items.iter().all(|item| item.tasks == 1)),
+            Column::wide_only_if("TASKS", items.iter().all(|item| item.tasks == 1)),
             Column::new("PROJECT"),
             Column::new("USER"),
-            Column::wide_if(
+            Column::wide_only_if(
                 "PRIORITY",
                 items.iter().all(|item| item.hidden || item.priority == "normal"),
             ),
@@ -83,8 +84,8 @@ impl Printable for QueueView {
         let mut table = Table::new(columns, EMPTY_MESSAGE);
         for item in items {
             let position = match (item.position, item.last_position) {
-                (0, _) => Cell::with_raw("-", ""),
-                (first, last) if last > first => Cell::with_raw(format!("{first}-{last}"), first),
+                (0, _) => Cell::with_csv("-", ""),
+                (first, last) if last > first => Cell::with_csv(format!("{first}-{last}"), first),
                 (first, _) => Cell::new(first),
             };
             table.row([
@@ -103,7 +104,7 @@ impl Printable for QueueView {
     }
 
     fn text(&self, options: &RenderOptions) -> Option<String> {
-        self.sections(options, |table| table.render(options), plain)
+        self.sections(options, |table| table.render(options), escape_controls)
     }
 
     fn markdown(&self, options: &RenderOptions) -> Option<String> {
@@ -158,7 +159,8 @@ impl QueueView {
         };
         let mut add_row = |project: &str, user: &str, weight: String, share: v1::ResourceShare| {
             let amount = |amount: f64| Cell::new((amount * 100.0).round() / 100.0);
-            let recent = format!("{} ({})", hours(share.recent_ms), percent(share.recent_fraction));
+            let recent =
+                format!("{} ({})", format_hours(share.recent_ms), percent(share.recent_fraction));
             table.row([
                 Cell::new(project),
                 Cell::new(user),

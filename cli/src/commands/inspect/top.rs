@@ -37,11 +37,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let note = match &refresh_error {
             None => "q to quit".to_owned(),
             // After a failed refresh, keep showing the last snapshot.
-            Some(message) => format!("as of {} ago: {message}", age(options.now_ms, fleet.read_ms)),
+            Some(message) => {
+                format!("as of {} ago: {message}", age(options.now_ms, fleet.read_at_ms))
+            }
         };
-        screen.draw(&fleet.screen(&options, rows.into(), &note))?;
+        screen.draw(&fleet.render_screen(&options, rows.into(), &note))?;
 
-        if !screen.wait(REFRESH_INTERVAL).await {
+        if !screen.wait_for_redraw(REFRESH_INTERVAL).await {
             return Ok(ExitOutcome::OK);
         }
 

@@ -2,11 +2,13 @@
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, minute, percent};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, json_of, percent, time_to_minute,
+};
 use runyard_proto::v1;
 use serde_json::Value;
 
-use super::queue::{OTHER_PROJECTS, hours};
+use super::queue::{OTHER_PROJECTS, format_hours};
 use crate::commands::runs::logs::parse_past_time;
 
 /// Arguments of `runyard usage`.
@@ -66,11 +68,11 @@ fn period_start(text: &str, now_ms: u64) -> Result<u64> {
 }
 
 fn describe_period(response: &v1::UsageResponse, recorded_since_ms: u64) -> String {
-    let (from, to) = (minute(response.since_ms), minute(response.until_ms));
+    let (from, to) = (time_to_minute(response.since_ms), time_to_minute(response.until_ms));
     if response.since_ms == recorded_since_ms {
         format!("From {from}, when the records begin, to {to}.")
     } else {
-        format!("From {from} to {to}. The records begin at {}.", minute(recorded_since_ms))
+        format!("From {from} to {to}. The records begin at {}.", time_to_minute(recorded_since_ms))
     }
 }
 
@@ -97,13 +99,13 @@ impl UsageView {
         }
 
         let ratio_cell = |ratio: Option<f64>| match ratio {
-            _ if item.gpu_ms == 0 => Cell::with_raw("-", ""),
-            Some(ratio) => Cell::with_raw(percent(ratio), ratio),
-            None => Cell::with_raw("unknown", ""),
+            _ if item.gpu_ms == 0 => Cell::with_csv("-", ""),
+            Some(ratio) => Cell::with_csv(percent(ratio), ratio),
+            None => Cell::with_csv("unknown", ""),
         };
         // The fraction of the GPU time for which utilization was sampled.
         let measured = (item.measured_gpu_ms as f64 / item.gpu_ms.max(1) as f64).min(1.0);
-        let hours_cell = |ms| Cell::with_raw(hours(ms), ms as f64 / 3_600_000.0);
+        let hours_cell = |ms| Cell::with_csv(format_hours(ms), ms as f64 / 3_600_000.0);
         cells.extend([
             hours_cell(item.gpu_ms),
             ratio_cell(item.utilization),

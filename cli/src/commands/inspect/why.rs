@@ -8,15 +8,15 @@ use std::time::Duration;
 use runyard_client::{Client, CommandContext, RunTarget, is_run_name};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, bytes, count, cpus, glyph, json_of, plain,
-    wrap_text,
+    Cell, Column, Printable, RenderOptions, Table, bytes, count, cpus, escape_controls, glyph,
+    json_of, wrap_text,
 };
 use runyard_proto::v1;
 use runyard_types::GpuMilli;
 use serde_json::{Value, json};
 
 use crate::commands::runs::logs::TailFilter;
-use crate::commands::runs::run::failure_logs::first_error;
+use crate::commands::runs::run::failure_logs::describe_first_rank_error;
 use crate::commands::stdin;
 
 /// Arguments of `runyard why`.
@@ -30,7 +30,7 @@ pub(crate) struct Args {
 /// Runs `runyard why`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.read_only_client().await?;
-    let name = stdin::name(&args.target)?;
+    let name = stdin::expand_dash(&args.target)?;
     if let Some((model, selector)) = name.split_once('@')
         && !model.is_empty()
         && !selector.contains('/')
@@ -70,7 +70,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         ));
     }
     if let Some(next_command) = next_command {
-        env.printer.suggest_command(&plain(&next_command));
+        env.printer.suggest_command(&escape_controls(&next_command));
     }
     Ok(ExitOutcome::OK)
 }
@@ -122,7 +122,7 @@ async fn waiting_tasks(client: &Client, target: &RunTarget) -> Result<Vec<WhyQue
     if target.subpath.contains('[') || !is_run_name(&target.run) {
         return Ok(target_only());
     }
-    let queries = group_waiting_tasks(&client.run(&target.run).await?, target);
+    let queries = group_waiting_tasks(&client.get_run(&target.run).await?, target);
     Ok(if queries.is_empty() { target_only() } else { queries })
 }
 
@@ -131,7 +131,7 @@ async fn waiting_tasks(client: &Client, target: &RunTarget) -> Result<Vec<WhyQue
 fn group_waiting_tasks(run: &v1::Run, target: &RunTarget) -> Vec<WhyQuery> {
     let mut groups: Vec<(_, WhyQuery)> = Vec::new();
     for stage in &run.stages {
-        for task in stage.tasks.iter().filter(|task| target.covers(&task.key)) {
+        for task in stage.tasks.iter().filter(|task| target.overlaps_task(&task.key)) {
             let workers = match task.state.as_str() {
                 "queued" => None,
                 "unknown" | "starting" => task.attempts.last().map(|attempt| &attempt.workers),
@@ -226,7 +226,7 @@ fn columns() -> [Column; 5] {
         Column::new("REASON"),
         Column::new("E.G."),
         Column::new("HELD BY"),
-        Column::wide("TASK"),
+        Column::wide_only("TASK"),
     ]
 }
 
@@ -235,7 +235,7 @@ impl TaskExplanation {
         let response = &self.response;
         for reason in &response.reasons {
             table.row([
-                Cell::with_raw(format!("{}/{}", reason.nodes, response.nodes_total), reason.nodes),
+                Cell::with_csv(format!("{}/{}", reason.nodes, response.nodes_total), reason.nodes),
                 Cell::new(&reason.reason),
                 Cell::new(reason.examples.join(", ")),
                 Cell::new(reason.holders.join(", ")),
@@ -250,24 +250,28 @@ impl TaskExplanation {
             0 => String::new(),
             similar_tasks => format!(" and {similar_tasks} more"),
         };
-        let task = plain(&response.task);
+        let task = escape_controls(&response.task);
         let mut out = format!(
             "{} {task}{similar_suffix}: {}\n",
             glyph(&response.state),
-            plain(&response.state)
+            escape_controls(&response.state)
         );
         let text_width = options.width.map_or(usize::MAX, |width| usize::from(width).max(40) - 2);
-        for line in response.sentence.lines().flat_map(|line| wrap_text(&plain(line), text_width)) {
+        for line in
+            response.sentence.lines().flat_map(|line| wrap_text(&escape_controls(line), text_width))
+        {
             out.push_str(&format!("  {line}\n"));
         }
 
-        if let Some((heading, lines)) = response.first_failure.as_ref().and_then(first_error) {
+        if let Some((heading, lines)) =
+            response.first_failure.as_ref().and_then(describe_first_rank_error)
+        {
             out.push_str(&format!("  {heading}:\n"));
             out.extend(lines.iter().map(|line| format!("  │ {line}\n")));
         } else if !self.last_lines.is_empty() {
-            out.push_str(&format!("  last log lines of {}:\n", plain(&response.log)));
+            out.push_str(&format!("  last log lines of {}:\n", escape_controls(&response.log)));
             for line in &self.last_lines {
-                out.push_str(&format!("  │ {}\n", plain(line)));
+                out.push_str(&format!("  │ {}\n", escape_controls(line)));
             }
         }
 
@@ -282,7 +286,7 @@ impl TaskExplanation {
             out.push_str(&format!("\nqueue position: {}\n", response.position));
         }
         for holder in &response.holders {
-            out.push_str(&format!("{}\n", plain(&describe_holder(holder))));
+            out.push_str(&format!("{}\n", escape_controls(&describe_holder(holder))));
         }
         if response.holders_omitted > 0 {
             out.push_str(&format!(
@@ -291,7 +295,10 @@ impl TaskExplanation {
             ));
         }
         if !response.cheapest_change.is_empty() {
-            out.push_str(&format!("smallest fix: {}\n", plain(&response.cheapest_change)));
+            out.push_str(&format!(
+                "smallest fix: {}\n",
+                escape_controls(&response.cheapest_change)
+            ));
         }
         out.extend(response.hang.iter().map(|diagnosis| hang::describe(diagnosis, text_width)));
         out

@@ -29,9 +29,9 @@ async fn opening_note(env: &CommandContext, name: &str) -> Result<String> {
 
     let client = env.client().await?;
     let target = client.resolve_target(name).await?;
-    let run = client.run(&target.run).await?;
+    let run = client.get_run(&target.run).await?;
     let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
-    let mut selected = tasks.filter(|task| target.covers(&task.key)).peekable();
+    let mut selected = tasks.filter(|task| target.overlaps_task(&task.key)).peekable();
     if selected.peek().is_some() && selected.all(|task| has_ended(&task.state)) {
         let key = target.key();
         return Ok(format!("{key} is no longer running; `runyard logs {key}` prints its full log"));
@@ -43,16 +43,16 @@ async fn opening_note(env: &CommandContext, name: &str) -> Result<String> {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let WorkerTargetArgs { target, rank } = args.selector;
     env.printer.note(&opening_note(env, &target).await?);
-    let exit = logs::run(logs::Args::from_now(target.clone(), rank), env).await?;
+    let exit = logs::run(logs::Args::for_attach(target.clone(), rank), env).await?;
     if exit != ExitOutcome::OK {
         return Ok(exit);
     }
 
     let client = env.client().await?;
     let target = client.resolve_target(&target).await?;
-    let mut run = client.run(&target.run).await?;
+    let mut run = client.get_run(&target.run).await?;
     for stage in &mut run.stages {
-        stage.tasks.retain(|task| target.covers(&task.key));
+        stage.tasks.retain(|task| target.overlaps_task(&task.key));
         if target.subpath.contains('[') {
             // A single trial has its own status, whatever becomes of its sweep.
             stage.sweep = None;

@@ -90,7 +90,7 @@ async fn download(
     path: &str,
     to: &Path,
 ) -> Result<(PathBuf, Option<String>)> {
-    let (folder, name) = location::split(path);
+    let (folder, name) = location::split_parent_and_name(path);
     let destination = if to.is_dir() && name != "." { to.join(name) } else { to.to_owned() };
     if destination.is_dir() {
         return Err(CliError::new(
@@ -102,7 +102,7 @@ async fn download(
 
     let (blocking_end, async_end) = pipe()?;
     let (target, top_name) = (destination.clone(), name.to_owned());
-    let unpacking = blocking(move || UnpackedArchive::read(blocking_end, &top_name, &target));
+    let unpacking = blocking(move || UnpackedArchive::unpack(blocking_end, &top_name, &target));
     let argv = ["tar", "-C", folder, "-cf", "-", "--", name].map(str::to_owned).to_vec();
     let outcome = remote_command::run_piped(client, selector, argv, empty(), async_end).await;
 
@@ -147,7 +147,7 @@ async fn upload(
     let name = name.ok_or_else(|| CliError::usage("cannot copy the root directory"))?;
 
     let (blocking_end, async_end) = pipe()?;
-    let packing = blocking(move || archive::write(blocking_end, &from));
+    let packing = blocking(move || archive::pack(blocking_end, &from));
     let path = if path.is_empty() { "." } else { path };
     let argv = ["/bin/sh", "-c", EXTRACT_SCRIPT, "cp", path, &name].map(str::to_owned).to_vec();
     let outcome = remote_command::run_piped(client, selector, argv, async_end, sink()).await;
@@ -168,12 +168,12 @@ mod tests {
         let log = blocking_end.path().join("log");
         fs_err::write(&log, "a line\n").expect("written");
         let mut archive = Vec::new();
-        archive::write(&mut archive, &log).expect("packed");
+        archive::pack(&mut archive, &log).expect("packed");
         let copy = blocking_end.path().join("copy");
         let came = |archive: &[u8], code| {
             let stderr = "tar: log: file changed as we read it".to_owned();
             let outcome = ExecOutcome { code, stderr, description: "tar in a-1/b.1".to_owned() };
-            check_download(UnpackedArchive::read(archive, "x", &copy), Ok(outcome))
+            check_download(UnpackedArchive::unpack(archive, "x", &copy), Ok(outcome))
         };
         let (unpacked, warning) = came(&archive, 1).expect("it is whole");
         unpacked.move_to(&copy).expect("placed");

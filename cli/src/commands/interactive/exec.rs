@@ -39,7 +39,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 
     let client = env.client().await?;
-    let streams = StdioOptions { input: interactive, terminal: tty };
+    let streams = StdioOptions { forwards_stdin: interactive, has_terminal: tty };
     remote_command::run(&client, &selector, command, parse_variables(&assignments)?, streams).await
 }
 

@@ -78,7 +78,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let (_input_writer, idle_input) = duplex(1);
     tokio::select! {
         // Dropping this future closes the stream.
-        result = keepalive.serve(idle_input, sink(), sink()) => {
+        result = keepalive.copy_until_exit(idle_input, sink(), sink()) => {
             result?;
             Err(CliError::failed(format!("{worker} has exited"))
                 .help(format!("`runyard logs {worker}` shows its output")))
@@ -119,7 +119,7 @@ async fn forward(client: &Client, worker: &str, port: u16, stream: TcpStream) ->
     let _ = stream.set_nodelay(true);
     let tunnel = client.open_exec_stream(worker, /* rank */ None, What::Port(port.into())).await?;
     let (reader, writer) = stream.into_split();
-    tunnel.serve(reader, writer, sink()).await.map(drop)
+    tunnel.copy_until_exit(reader, writer, sink()).await.map(drop)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use runyard_client::{Client, ExecControlSender, ExecStream};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext, ExitOutcome, Result};
-use runyard_output::plain;
+use runyard_output::escape_controls;
 use runyard_proto::v1::{Exec, TerminalSize, errand::What, worker_input::Part};
 use rustix::termios::tcgetwinsize;
 use tokio::fs::File;
@@ -35,9 +35,9 @@ pub(crate) struct WorkerTargetArgs {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct StdioOptions {
     /// Whether stdin is forwarded to the command.
-    pub(crate) input: bool,
+    pub(crate) forwards_stdin: bool,
     /// Whether the command gets a pseudo-terminal that mirrors the local terminal.
-    pub(crate) terminal: bool,
+    pub(crate) has_terminal: bool,
 }
 
 /// Runs a command in a worker and returns the command's exit code.
@@ -48,8 +48,8 @@ pub(crate) async fn run(
     mut env: BTreeMap<String, String>,
     streams: StdioOptions,
 ) -> Result<ExitOutcome> {
-    let terminal = streams.terminal.then(terminal_size);
-    if streams.terminal
+    let terminal = streams.has_terminal.then(terminal_size);
+    if streams.has_terminal
         && let Ok(kind) = std::env::var("TERM")
     {
         env.entry("TERM".to_owned()).or_insert(kind);
@@ -57,14 +57,17 @@ pub(crate) async fn run(
 
     let exec = Exec { argv, env, terminal };
     let stream = client.open_exec_stream(&selector.target, selector.rank, What::Exec(exec)).await?;
-    let control = stream.control();
-    let _raw_mode =
-        if streams.terminal && streams.input { Some(RawModeGuard::set()?) } else { None };
+    let control = stream.control_sender();
+    let _raw_mode = if streams.has_terminal && streams.forwards_stdin {
+        Some(RawModeGuard::set()?)
+    } else {
+        None
+    };
 
     let code = tokio::select! {
         // Dropping this future terminates the command.
-        code = connect_stdio(stream, streams.input) => code?,
-        () = forward_signals(&control, streams.terminal) => return Ok(ExitOutcome::of(CliErrorKind::Interrupted)),
+        code = connect_stdio(stream, streams.forwards_stdin) => code?,
+        () = forward_signals(&control, streams.has_terminal) => return Ok(ExitOutcome::of(CliErrorKind::Interrupted)),
     };
     Ok(ExitOutcome(u8::try_from(code).unwrap_or(u8::MAX)))
 }
@@ -107,14 +110,20 @@ pub(crate) async fn run_piped(
 
     let description = format!("{program} in {}", stream.worker);
     let mut stderr = Vec::new();
-    let code = stream.serve(input, output, &mut stderr).await?;
-    Ok(ExecOutcome { code, stderr: plain(String::from_utf8_lossy(&stderr).trim()), description })
+    let code = stream.copy_until_exit(input, output, &mut stderr).await?;
+    Ok(ExecOutcome {
+        code,
+        stderr: escape_controls(String::from_utf8_lossy(&stderr).trim()),
+        description,
+    })
 }
 
 async fn connect_stdio(stream: ExecStream, has_input: bool) -> Result<u32> {
     let input: Box<dyn AsyncRead + Unpin> =
         if has_input { Box::new(duplicate(std::io::stdin())?) } else { Box::new(empty()) };
-    stream.serve(input, duplicate(std::io::stdout())?, duplicate(std::io::stderr())?).await
+    stream
+        .copy_until_exit(input, duplicate(std::io::stdout())?, duplicate(std::io::stderr())?)
+        .await
 }
 
 /// Duplicates one of this process's standard streams, bypassing the shared buffers of `std::io`.

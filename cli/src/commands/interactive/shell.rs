@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, is_finished};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
-use runyard_output::{Progress, plain};
+use runyard_output::{Progress, escape_controls};
 use runyard_proto::v1;
 
 use super::remote_command::{self, StdioOptions, WorkerTargetArgs};
@@ -64,12 +64,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 
     let source = RunSourceArgs::for_adhoc_script("shell", args.resources, idle_script(args.idle)?);
-    let file = source.load(env)?;
+    let file = source.load_pipeline(env)?;
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
     let request = prepare_submission(&client, env, &progress, &file, &source).await?;
     let run = client.submit(request).await?.run;
-    progress.line(&format!("● {} submitted", plain(&run)));
+    progress.print_line(&format!("● {} submitted", escape_controls(&run)));
 
     let waited = wait_until_running(&client, &progress, &run).await;
     progress.clear();
@@ -99,14 +99,14 @@ async fn wait_until_running(client: &Client, progress: &Progress, run: &str) -> 
     };
     let current = tokio::select! {
         // Cancel-safe: watching is read-only, and the caller cancels the run.
-        current = watch::follow(client, progress, run, is_running) => current?,
+        current = watch::follow_progress(client, progress, run, is_running) => current?,
         _ = tokio::signal::ctrl_c() => return Err(CliError::new(CliErrorKind::Interrupted, "interrupted")),
     };
 
     if is_finished(&current.state) {
         return Err(CliError::failed(format!(
             "{run} finished ({}) before the shell could be opened",
-            plain(&current.state)
+            escape_controls(&current.state)
         ))
         .help(format!("run `runyard why {run}` for details")));
     }
@@ -114,7 +114,8 @@ async fn wait_until_running(client: &Client, progress: &Progress, run: &str) -> 
 }
 
 async fn open_shell(client: &Client, selector: &WorkerTargetArgs) -> Result<ExitOutcome> {
-    let streams = StdioOptions { input: true, terminal: remote_command::is_stdin_terminal() };
+    let streams =
+        StdioOptions { forwards_stdin: true, has_terminal: remote_command::is_stdin_terminal() };
     let shell = ["/bin/sh", "-c", SHELL_SCRIPT].map(str::to_owned).to_vec();
     remote_command::run(client, selector, shell, BTreeMap::new(), streams).await
 }

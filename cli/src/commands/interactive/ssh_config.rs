@@ -80,7 +80,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             "failed to read the SSH key for this connection; run `runyard ssh-config` again".into()
         })?;
         let argv = ["/bin/sh", "-c", SSHD_SCRIPT, "ssh", key.trim()].map(str::to_owned).to_vec();
-        let streams = StdioOptions { input: true, terminal: false };
+        let streams = StdioOptions { forwards_stdin: true, has_terminal: false };
         return remote_command::run(&client, &args.selector, argv, BTreeMap::new(), streams).await;
     }
 
@@ -108,7 +108,7 @@ async fn worker_and_user(client: &Client, selector: &WorkerTargetArgs) -> Result
     let stream = client.open_exec_stream(&selector.target, selector.rank, What::Exec(exec)).await?;
     let worker = stream.worker.clone();
     let mut stdout = Vec::new();
-    let code = stream.serve(empty(), &mut stdout, sink()).await?;
+    let code = stream.copy_until_exit(empty(), &mut stdout, sink()).await?;
 
     let stdout = String::from_utf8_lossy(&stdout);
     let (user, entry) = stdout.split_once('\n').unwrap_or_default();
@@ -193,7 +193,7 @@ fn proxy_command(env: &CommandContext, key: &Path, worker: &str) -> Result<Strin
     let mut words = ["sh", "-c", r#"cd "$0" && exec "$@""#].map(str::to_owned).to_vec();
     words.extend([text(&cwd), text(&program), "--project".to_owned(), env.project.clone()]);
 
-    let (global, _) = env.settings();
+    let (global, _) = env.flags_and_config();
     let files = [("--ca", &global.ca), ("--token-file", &global.token_file)];
     let files = files.map(|(flag, file)| (flag, file.as_deref().map(text)));
     let names = [("--address", global.address.clone()), ("--context", global.context.clone())];

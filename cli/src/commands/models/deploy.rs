@@ -6,7 +6,7 @@ mod unserved_alias;
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{Cell, Column, RenderOptions, Table, plain};
+use runyard_output::{Cell, Column, RenderOptions, Table, escape_controls};
 use runyard_proto::v1;
 use serde_json::json;
 
@@ -68,7 +68,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             if !env.printer.is_machine_readable()
                 && let Some(note) = unserved_alias::describe(&client, &view.0).await
             {
-                env.printer.note(&format!("\n{}", plain(&note)));
+                env.printer.note(&format!("\n{}", escape_controls(&note)));
             }
         }
         DeployCommand::Promote { target, full } => {
@@ -106,7 +106,7 @@ pub(crate) async fn list(client: &Client) -> Result<IndexedList<v1::Deployment>>
             async move { models.list_deployments(request).await }
         })
         .await?;
-    Ok(IndexedList { index: response.index, items: response.items })
+    Ok(IndexedList { raft_index: response.index, items: response.items })
 }
 
 /// Fetches a deployment by name.

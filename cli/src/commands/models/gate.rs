@@ -3,11 +3,11 @@
 mod diff;
 mod diff_view;
 
-use runyard_client::{Client, CommandContext, gate_exit};
+use runyard_client::{Client, CommandContext, gate_exit_outcome};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, escape_markdown, glyph, json_of, plain,
-    wrap_with_indent,
+    Cell, Column, Printable, RenderOptions, Table, escape_controls, escape_markdown, glyph,
+    json_of, wrap_with_indent,
 };
 use runyard_proto::v1;
 use serde_json::Value;
@@ -56,8 +56,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     match args.verb {
         GateCommand::Show { name } => {
             let target = client.resolve_target(&name).await?.key();
-            let gate = client.gate(&target).await?;
-            let exit = gate_exit(&gate);
+            let gate = client.get_gate(&target).await?;
+            let exit = gate_exit_outcome(&gate);
             env.printer.show(&GateOutput(gate))?;
             Ok(exit)
         }
@@ -93,9 +93,13 @@ async fn decide(
     });
     let gate = decided.await?;
 
-    env.printer.note(&format!("{}: {}", plain(&gate.task), plain(&gate.decision)));
+    env.printer.note(&format!(
+        "{}: {}",
+        escape_controls(&gate.task),
+        escape_controls(&gate.decision)
+    ));
     if !gate.not_promoted.is_empty() {
-        env.printer.warn(&format!("not promoted: {}", plain(&gate.not_promoted)));
+        env.printer.warn(&format!("not promoted: {}", escape_controls(&gate.not_promoted)));
     }
     if env.printer.is_structured_format() {
         env.printer.show(&GateOutput(gate))?;
@@ -139,7 +143,7 @@ impl Printable for GateOutput {
             Column::new("DECISION"),
             Column::new("APPROVER"),
             Column::new("REASON"),
-            Column::wide("RECORD"),
+            Column::wide_only("RECORD"),
         ];
 
         let mut table = Table::new(columns, "");
@@ -161,9 +165,14 @@ impl Printable for GateOutput {
     fn text(&self, options: &RenderOptions) -> Option<String> {
         let gate = &self.0;
         let decision = if gate.decision.is_empty() { "undecided" } else { gate.decision.as_str() };
-        let mut out = format!("{} {}: {}", glyph(decision), plain(&gate.task), plain(decision));
+        let mut out = format!(
+            "{} {}: {}",
+            glyph(decision),
+            escape_controls(&gate.task),
+            escape_controls(decision)
+        );
         if !gate.approver.is_empty() {
-            out.push_str(&format!(" by {}", plain(&gate.approver)));
+            out.push_str(&format!(" by {}", escape_controls(&gate.approver)));
         }
 
         // Avoid repeating the reason: the report of a rejecting gate already starts with it.
@@ -171,29 +180,35 @@ impl Printable for GateOutput {
         // Without an approver, the reason is the gate's summary of its checks, one per line.
         let is_summary = gate.approver.is_empty() && !gate.verdict.is_empty();
         if !reason.is_empty() && !is_summary {
-            out.push_str(&format!(" ({})", plain(reason)));
+            out.push_str(&format!(" ({})", escape_controls(reason)));
         }
         out = wrap_with_indent(&out, options.width);
         if is_summary {
             for line in reason.lines() {
-                out.push_str(&wrap_with_indent(&format!("  {}", plain(line)), options.width));
+                out.push_str(&wrap_with_indent(
+                    &format!("  {}", escape_controls(line)),
+                    options.width,
+                ));
             }
         }
 
         if let Some(cause) = self.skipped_promotion().filter(|cause| !gate.reason.contains(cause)) {
             out.push_str(&wrap_with_indent(
-                &format!("promotion skipped: {}", plain(cause)),
+                &format!("promotion skipped: {}", escape_controls(cause)),
                 options.width,
             ));
         }
         for (label, text) in self.policy_notes().filter(|(_, text)| !gate.reason.contains(text)) {
-            out.push_str(&wrap_with_indent(&format!("{label}: {}", plain(text)), options.width));
+            out.push_str(&wrap_with_indent(
+                &format!("{label}: {}", escape_controls(text)),
+                options.width,
+            ));
         }
         if !gate.text.is_empty() {
             out.push('\n');
-            gate.text
-                .lines()
-                .for_each(|line| out.push_str(&wrap_with_indent(&plain(line), options.width)));
+            gate.text.lines().for_each(|line| {
+                out.push_str(&wrap_with_indent(&escape_controls(line), options.width))
+            });
         }
         Some(out)
     }

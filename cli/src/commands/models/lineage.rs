@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, plain};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, escape_controls, json_of};
 use runyard_proto::v1::{self, LineageNode};
 use serde_json::Value;
 
@@ -146,7 +146,7 @@ fn draw<'a>(text: &mut String, root: &'a LineageNode, branches: &Branches<'a>) {
     let (mut drawn, mut roots) = (BTreeSet::new(), VecDeque::from([root]));
     while let Some(tree_root) = roots.pop_front() {
         if tree_root.id != root.id {
-            let _ = writeln!(text, "{}, continued", plain(&tree_root.id));
+            let _ = writeln!(text, "{}, continued", escape_controls(&tree_root.id));
         }
         let mut stack = child_entries(tree_root, String::new(), 1);
         while let Some((node, indent, is_last, depth)) = stack.pop() {
@@ -155,7 +155,7 @@ fn draw<'a>(text: &mut String, root: &'a LineageNode, branches: &Branches<'a>) {
             let has_branches =
                 branches.get(node.id.as_str()).is_some_and(|children| !children.is_empty());
             let node_text = if !drawn.insert(&node.id) {
-                format!("{}  (see above)", plain(&node.id))
+                format!("{}  (see above)", escape_controls(&node.id))
             } else if has_branches && depth == DEPTH_MAX {
                 roots.push_back(node);
                 format!("{}  (continued below)", label(node))
@@ -189,7 +189,7 @@ fn label(node: &LineageNode) -> String {
             format!("inputs not recorded: see `runyard why {}@{}`", node.name, node.version)
         }),
     );
-    plain(format!("{}  {}", node.id, facts.join(", ")).trim_end())
+    escape_controls(format!("{}  {}", node.id, facts.join(", ")).trim_end())
 }
 
 #[cfg(test)]
@@ -207,7 +207,7 @@ mod tests {
             [(&root, vec![&left, &right]), (&left, vec![&shared]), (&right, vec![&shared])];
         let mut text = String::new();
         draw(&mut text, &root, &branches.map(|(node, all)| (node.id.as_str(), all)).into());
-        let right = plain(&right.id);
+        let right = escape_controls(&right.id);
         assert_eq!(text, format!("├─ left\n│  └─ shared\n└─ {right}\n   └─ shared  (see above)\n"));
         assert!(!text.contains('\u{1b}'));
     }

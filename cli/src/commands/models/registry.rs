@@ -10,7 +10,7 @@ use runyard_proto::v1;
 
 use super::{deploy, releases};
 use crate::commands::data::pull::{PullArgs, PulledVersion, pull};
-use crate::commands::inspect::describe::{ModelVersionView, ModelView, pending_mark};
+use crate::commands::inspect::describe::{ModelVersionView, ModelView, pending_alias_suffix};
 use crate::commands::list::{IndexedList, ListItem};
 
 /// Arguments of `runyard models`.
@@ -73,7 +73,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let client = env.read_only_client().await?;
             let model = get_version(&client, &name).await?;
             let v1::ModelVersion { version, root, .. } = &model.versions[0];
-            let version = PulledVersion { name: &model.name, number: *version, root, in_place: "" };
+            let version =
+                PulledVersion { name: &model.name, number: *version, root, in_place_location: "" };
             pull(&client, env, version, flags).await?;
         }
         ModelsCommand::Update(args) => versions::update(args, env).await?,
@@ -142,7 +143,7 @@ async fn list(client: &Client) -> Result<IndexedList<v1::Model>> {
             async move { models.list_models(request).await }
         })
         .await?;
-    Ok(IndexedList { index: response.index, items: response.items })
+    Ok(IndexedList { raft_index: response.index, items: response.items })
 }
 
 /// Fetches `NAME` with all its versions, or `NAME@VERSION` with that one.
@@ -167,7 +168,7 @@ pub(crate) async fn fetch_view(client: &Client, text: &str) -> Result<Box<dyn Pr
 
 /// Fetches a model with exactly the one version that `reference` selects.
 async fn get_version(client: &Client, reference: &ModelRef) -> Result<v1::Model> {
-    let (name, selector) = (reference.name.as_str(), selector(reference));
+    let (name, selector) = (reference.name.as_str(), version_selector(reference));
     let mut model = fetch_page(client, name, &selector, 0).await?;
 
     // A coordinator of release 0.1.0 ignores the selector.
@@ -183,7 +184,7 @@ async fn get_version(client: &Client, reference: &ModelRef) -> Result<v1::Model>
     Ok(model)
 }
 
-fn selector(reference: &ModelRef) -> String {
+fn version_selector(reference: &ModelRef) -> String {
     match &reference.at {
         ModelAt::Version(number) => number.to_string(),
         ModelAt::Alias(alias) => alias.to_string(),
@@ -241,7 +242,9 @@ impl ListItem for v1::Model {
             let aliases: Vec<String> = model
                 .aliases
                 .iter()
-                .map(|alias| format!("{}={}{}", alias.name, alias.version, pending_mark(alias)))
+                .map(|alias| {
+                    format!("{}={}{}", alias.name, alias.version, pending_alias_suffix(alias))
+                })
                 .collect();
             let raw_aliases =
                 model.aliases.iter().map(|alias| format!("{}={}", alias.name, alias.version));
@@ -250,7 +253,7 @@ impl ListItem for v1::Model {
                 // A coordinator of release 0.1.0 sends all versions and no total.
                 Cell::new(model.versions_total.max(model.versions.len() as u64)),
                 Cell::new(latest.map(|version| version.version.to_string()).unwrap_or_default()),
-                Cell::with_raw(aliases.join(" "), Vec::from_iter(raw_aliases).join(" ")),
+                Cell::with_csv(aliases.join(" "), Vec::from_iter(raw_aliases).join(" ")),
                 Cell::age(options, latest.map_or(0, |version| version.created_ms)),
             ]);
         }

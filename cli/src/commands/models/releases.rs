@@ -80,9 +80,9 @@ impl Printable for ReleaseHistory {
             Column::new("APPROVER"),
             Column::untruncated("OUTCOME"),
             Column::new("REASON"),
-            Column::wide("ALIAS"),
-            Column::wide("REVISIONS"),
-            Column::wide("ROOT"),
+            Column::wide_only("ALIAS"),
+            Column::wide_only("REVISIONS"),
+            Column::wide_only("ROOT"),
         ];
         let empty =
             "No releases yet; a gate's `promote`, a deploy stage or a moved alias makes one.";
@@ -93,7 +93,7 @@ impl Printable for ReleaseHistory {
                 Cell::age(options, release.created_ms),
                 Cell::new(model_label(release)),
                 Cell::new(if release.run.is_empty() { &release.principal } else { &release.run }),
-                Cell::with_raw(format!("{:.8}", release.commit), &release.commit),
+                Cell::with_csv(format!("{:.8}", release.commit), &release.commit),
                 Cell::new(release.datasets.join(",")),
                 Cell::new(&release.verdict),
                 Cell::new(release.approvers.join(",")),

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, Progress, RenderOptions, Table, json_of, plain};
+use runyard_output::{
+    Cell, Column, Printable, Progress, RenderOptions, Table, escape_controls, json_of,
+};
 use runyard_proto::v1;
 use serde_json::Value;
 
 use crate::commands::runs::run::{AttachOutcome, follow_until_detached};
-use crate::commands::runs::watch::follow;
+use crate::commands::runs::watch::follow_progress;
 use crate::commands::value_parsers::parse_duration;
 
 /// Arguments of `runyard reproduce`.
@@ -49,7 +51,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     let progress = Progress::new(&env.printer);
     let never_stop_early = |_: &v1::Run| Ok(false);
-    let watching = follow(&client, &progress, &run, never_stop_early);
+    let watching = follow_progress(&client, &progress, &run, never_stop_early);
     if let AttachOutcome::Detached(exit) =
         follow_until_detached(env, &progress, &run, args.timeout, watching).await?
     {
@@ -85,14 +87,14 @@ async fn start(client: &Client, env: &CommandContext, args: &Args) -> Result<Str
     let started = started.await?;
 
     let v1::ReproduceResponse { run, version, original_run, stages } = &started;
-    env.printer.note(&plain(&format!(
+    env.printer.note(&escape_controls(&format!(
         "{run} repeats {} of {original_run}, which made {version}",
         stages.join(", ")
     )));
     if args.detach && env.printer.is_structured_format() {
         env.printer.show_if_structured(&json_of("ReproduceResponse", &started)?)?;
     } else if args.detach {
-        env.printer.write_stdout(format!("{}\n", plain(run)).as_bytes())?;
+        env.printer.write_stdout(format!("{}\n", escape_controls(run)).as_bytes())?;
     }
     Ok(started.run)
 }
@@ -140,10 +142,14 @@ impl Printable for ReportView<'_> {
             // All digits, because the values may differ only in the last.
             let [before, after] = [metric.original, metric.value]
                 .map(|value| value.map_or("none".to_owned(), |value| value.to_string()));
-            let _ = writeln!(text, "metric {} was {before} and is {after}", plain(&metric.name));
+            let _ = writeln!(
+                text,
+                "metric {} was {before} and is {after}",
+                escape_controls(&metric.name)
+            );
         }
         for change in &self.0.changed_inputs {
-            let _ = writeln!(text, "{}", plain(change));
+            let _ = writeln!(text, "{}", escape_controls(change));
         }
         Some(text)
     }

@@ -8,7 +8,9 @@ use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Res
 use runyard_evaluation::results::{
     self, Description, FlatMetrics, Results, ResultsOptions, Table as Rows,
 };
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, count, number, plain};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, count, escape_controls, number,
+};
 use serde_json::{Value, json};
 
 use crate::commands::inspect::describe::format_fields;
@@ -54,7 +56,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         Results::Rows(rows) => rows,
         Results::Flat(flat) => {
             env.printer.show(&FlatMetricsView(flat.clone()))?;
-            flat.warnings.iter().for_each(|warning| env.printer.warn(&plain(warning)));
+            flat.warnings.iter().for_each(|warning| env.printer.warn(&escape_controls(warning)));
             env.printer.note("no per-example rows: only absolute checks are possible, without confidence intervals");
             return Ok(ExitOutcome::OK);
         }
@@ -155,7 +157,7 @@ impl Printable for FlatMetricsView {
     fn table(&self, _options: &RenderOptions) -> Table {
         let mut table = Table::new([Column::new("METRIC"), Column::new("VALUE")], "No metrics.");
         for (name, value) in &self.0.values {
-            table.row([Cell::new(name), Cell::with_raw(number(*value), value)]);
+            table.row([Cell::new(name), Cell::with_csv(number(*value), value)]);
         }
         for name in &self.0.not_finite {
             table.row([Cell::new(name), Cell::new("NaN or infinite")]);
@@ -260,7 +262,7 @@ impl Printable for ResultsCheckView {
             ("set", description.set_digest.chars().take(12).collect()),
         ]);
         let notes: String =
-            description.notes.iter().map(|note| format!("\n{}", plain(note))).collect();
+            description.notes.iter().map(|note| format!("\n{}", escape_controls(note))).collect();
         Some(format!("{header}\n{}{notes}\n", self.table(options).render(options)))
     }
 }

@@ -2,7 +2,7 @@
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::plain;
+use runyard_output::escape_controls;
 use runyard_proto::v1;
 
 use crate::commands::inspect::describe::DeploymentView;
@@ -37,7 +37,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     });
     let deployment = rolled_back.await?;
 
-    env.printer.note(&plain(&describe_rollback(&before, &deployment)));
+    env.printer.note(&escape_controls(&describe_rollback(&before, &deployment)));
     if env.printer.is_structured_format() {
         env.printer.show(&DeploymentView(deployment))?;
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use runyard_client::{CommandContext, files};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_init::PipelineGap;
-use runyard_output::{OutputFormat, count, plain};
+use runyard_output::{OutputFormat, count, escape_controls};
 use runyard_pipeline::WandbSweep;
 
 use super::pipeline_file::{DEFAULT_NAME, DiagnosticFormat, print_errors};
@@ -104,10 +104,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             .map(|link| format!(", a symlink to {link}"))
             .unwrap_or_default();
         let size = runyard_output::bytes(data.bytes);
-        env.printer.note(&plain(&format!("  found data {} ({size}{link})", data.path)));
+        env.printer.note(&escape_controls(&format!("  found data {} ({size}{link})", data.path)));
     }
     for note in &generated.notes {
-        env.printer.note(&plain(&format!("  note: {note}")));
+        env.printer.note(&escape_controls(&format!("  note: {note}")));
     }
 
     if is_complete {
@@ -119,7 +119,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     env.printer.warn(&format!("warning: {gaps} to fill in, marked `TODO` in {DEFAULT_NAME}:"));
     for gap in &generated.gaps {
         let stage = gap.stage.as_ref().map(|stage| format!("{stage}: ")).unwrap_or_default();
-        env.printer.warn(&plain(&format!("  - {stage}{}", gap.message)));
+        env.printer.warn(&escape_controls(&format!("  - {stage}{}", gap.message)));
     }
     env.printer.suggest_command("fill in the gaps, then: runyard validate && runyard run");
     Ok(if args.strict { ExitOutcome::of(CliErrorKind::Usage) } else { ExitOutcome::OK })

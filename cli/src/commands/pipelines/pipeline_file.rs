@@ -12,7 +12,7 @@ use runyard_client::{CommandContext, files};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_pipeline::{Diagnostic, Label, Parsed, Pipeline, Severity};
 
-pub(crate) use diagnostics::{DiagnosticFormat, json_list};
+pub(crate) use diagnostics::{DiagnosticFormat, diagnostics_json};
 
 /// Default name of the pipeline file.
 pub(crate) const DEFAULT_NAME: &str = "runyard.yaml";
@@ -86,7 +86,7 @@ impl PipelineFile {
     ///
     /// # Errors
     /// Fails if any missing file has error severity.
-    pub(crate) fn report(
+    pub(crate) fn report_findings(
         &self,
         env: &CommandContext,
         format: DiagnosticFormat,

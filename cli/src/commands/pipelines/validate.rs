@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
-use runyard_output::{OutputFormat, count, plain};
+use runyard_output::{OutputFormat, count, escape_controls};
 use runyard_pipeline::{Diagnostic, Severity};
 
 use super::pipeline_file::{self, DiagnosticFormat, PipelineFile};
@@ -63,7 +63,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         // The version warnings get their own field, because programs take an empty `items` to mean
         // a clean file.
         _ if format == DiagnosticFormat::Json && !version_1_warnings.is_empty() => {
-            let mut document = pipeline_file::json_list(&findings);
+            let mut document = pipeline_file::diagnostics_json(&findings);
             document["version_warnings"] = serde_json::json!(version_1_warnings);
             env.printer.write_stdout(format!("{document:#}\n").as_bytes())?;
             file.reject_missing_files(&findings)?;
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         _ => {
             findings.extend(version_1_warnings);
             findings.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
-            file.report(env, format, &findings)?;
+            file.report_findings(env, format, &findings)?;
         }
     }
 
@@ -81,7 +81,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         snapshot_warnings(&file, no_stage_filter, &file.command_line("validate --upgrade"));
     advisories.extend(ungated_deploy_warnings(&file.pipeline, no_stage_filter));
     for warning in &advisories {
-        env.printer.warn(&format!("warning: {}", plain(warning)));
+        env.printer.warn(&format!("warning: {}", escape_controls(warning)));
     }
 
     if strict_warnings > 0 {
@@ -108,17 +108,17 @@ fn write_and_report(
     upgrade.write(file)?;
     match format {
         DiagnosticFormat::Json => {
-            let mut document = pipeline_file::json_list(warnings);
-            document["upgrade"] = upgrade.json(file);
+            let mut document = pipeline_file::diagnostics_json(warnings);
+            document["upgrade"] = upgrade.report_json(file);
             env.printer.write_stdout(format!("{document:#}\n").as_bytes())
         }
         DiagnosticFormat::Human => {
-            file.report(env, format, warnings)?;
-            env.printer.write_stdout(upgrade.text(file).as_bytes())
+            file.report_findings(env, format, warnings)?;
+            env.printer.write_stdout(upgrade.report_text(file).as_bytes())
         }
         DiagnosticFormat::Github | DiagnosticFormat::Sarif => {
-            env.printer.note(upgrade.text(file).trim_end());
-            file.report(env, format, warnings)
+            env.printer.note(upgrade.report_text(file).trim_end());
+            file.report_findings(env, format, warnings)
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use runyard_client::{Client, CommandContext, RunTarget};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, Progress, RenderOptions, Table, bytes, count, json_of, plain,
+    Cell, Column, Printable, Progress, RenderOptions, Table, bytes, count, escape_controls, json_of,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
@@ -61,7 +61,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
             let expiry = expiry_message(&items);
             env.printer.show(&ArtifactList(items))?;
-            expiry.iter().for_each(|message| env.printer.warn(&plain(message)));
+            expiry.iter().for_each(|message| env.printer.warn(&escape_controls(message)));
         }
         ArtifactsCommand::Get { target, outputs: mut names, into, force } => {
             let (name, output) = split_output(&target);
@@ -82,7 +82,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             for (item, destination) in chosen.iter().zip(destinations) {
                 let root = &item.output.root;
                 client.fetch_tree(root, &destination, force, &progress).await?;
-                progress.line(&format!(
+                progress.print_line(&format!(
                     "✓ {} ({}, {})",
                     destination.display(),
                     bytes(item.output.bytes),
@@ -125,10 +125,10 @@ struct ArtifactEntry {
 }
 
 async fn list_outputs(client: &Client, target: &RunTarget) -> Result<Vec<ArtifactEntry>> {
-    let run = client.run(&target.run).await?;
+    let run = client.get_run(&target.run).await?;
     let mut items = Vec::new();
     for task in run.stages.into_iter().flat_map(|stage| stage.tasks) {
-        if !target.covers(&task.key) {
+        if !target.overlaps_task(&task.key) {
             continue;
         }
         for output in task.outputs {
@@ -260,8 +260,11 @@ impl Printable for ArtifactList {
             Column::new("TYPE"),
             Column::new("SIZE"),
             Column::new("FILES"),
-            Column::wide("ROOT"),
-            Column::wide_if("EXPIRED", self.0.iter().all(|item| item.output.expired.is_none())),
+            Column::wide_only("ROOT"),
+            Column::wide_only_if(
+                "EXPIRED",
+                self.0.iter().all(|item| item.output.expired.is_none()),
+            ),
         ];
 
         let mut table = Table::new(columns, "No outputs.");

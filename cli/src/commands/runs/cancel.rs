@@ -22,7 +22,7 @@ pub(crate) struct Args {
 /// Runs `runyard cancel`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    let names = stdin::names(&args.runs)?;
+    let names = stdin::expand_dashes(&args.runs)?;
     let cancel = async |run: &str| {
         let response = client
             .write(|client| {

@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
-use runyard_output::{plain, shorten};
+use runyard_output::{escape_controls, shorten};
 use runyard_proto::v1;
 
-use self::comparison::{RunComparison, is_named};
+use self::comparison::{RunComparison, curve_matches_name};
 use crate::commands::stdin;
 
 /// Arguments of `runyard compare`.
@@ -35,7 +35,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let client = env.client().await?;
     let printer = &env.printer;
     let mut targets = Vec::new();
-    for name in stdin::names(&args.targets)? {
+    for name in stdin::expand_dashes(&args.targets)? {
         let is_mlflow_id = name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
         targets.push(if is_mlflow_id { name } else { client.resolve_target(&name).await?.key() });
     }
@@ -55,7 +55,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let mut response = read.await?;
 
     let notes: BTreeSet<&String> = response.items.iter().flat_map(|item| &item.notes).collect();
-    notes.into_iter().for_each(|note| printer.warn(&format!("note: {}", plain(note))));
+    notes.into_iter().for_each(|note| printer.warn(&format!("note: {}", escape_controls(note))));
     keep_named_metrics(&mut response, &args.metrics)?;
     printer.show(&RunComparison { response, has_chosen_metrics: !args.metrics.is_empty() })?;
     Ok(ExitOutcome::OK)
@@ -71,7 +71,9 @@ fn keep_named_metrics(response: &mut v1::CompareRunsResponse, names: &[String]) 
     }
 
     let curves = || response.items.iter().flat_map(|item| &item.curves);
-    if let Some(name) = names.iter().find(|name| !curves().any(|curve| is_named(curve, name))) {
+    if let Some(name) =
+        names.iter().find(|name| !curves().any(|curve| curve_matches_name(curve, name)))
+    {
         let available: BTreeSet<&str> = curves().map(|curve| curve.name.as_str()).collect();
         let mut available = Vec::from_iter(available);
         // Names that contain the requested one sort first, and then by edit distance.
@@ -82,14 +84,15 @@ fn keep_named_metrics(response: &mut v1::CompareRunsResponse, names: &[String]) 
         let help = if available.is_empty() {
             "they have reported no metrics".to_owned()
         } else {
-            format!("the nearest names are {}", plain(&available.join(", ")))
+            format!("the nearest names are {}", escape_controls(&available.join(", ")))
         };
-        let message = format!("none of these runs has the metric `{}`", shorten(&plain(name), 200));
+        let message =
+            format!("none of these runs has the metric `{}`", shorten(&escape_controls(name), 200));
         return Err(CliError::not_found(message).help(help));
     }
 
     for item in &mut response.items {
-        item.curves.retain(|curve| names.iter().any(|name| is_named(curve, name)));
+        item.curves.retain(|curve| names.iter().any(|name| curve_matches_name(curve, name)));
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ pub(crate) use tail::TailFilter;
 
 use runyard_client::{Client, CommandContext, RunTarget, RunUpdate, is_run_waiting};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
-use runyard_output::{StreamingList, glyph, json_of, plain};
+use runyard_output::{StreamingList, escape_controls, glyph, json_of};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 
@@ -68,7 +68,7 @@ const ATTACH_TAIL_LINES: u64 = 10;
 
 impl Args {
     /// Returns the arguments that show a target's last lines and then follow its output.
-    pub(crate) fn from_now(target: String, worker: Option<u32>) -> Self {
+    pub(crate) fn for_attach(target: String, worker: Option<u32>) -> Self {
         Self {
             target,
             system: false,
@@ -90,7 +90,7 @@ impl Args {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     // With an explicit `--follow`, wait for a leader rather than fall back to a stale read.
     let client = if args.follow { env.client().await? } else { env.read_only_client().await? };
-    let name = stdin::name(&args.target)?;
+    let name = stdin::expand_dash(&args.target)?;
     // Neither a deployment's replica nor a node belongs to a run.
     let target = match name.split_once('@') {
         _ if args.system => None,
@@ -126,11 +126,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         ..Default::default()
     };
 
-    let mut formatter =
-        LogFormatter::new(&env.printer).timestamps(args.timestamps).containing(args.grep.clone());
+    let mut formatter = LogFormatter::new(&env.printer)
+        .timestamps(args.timestamps)
+        .only_lines_containing(args.grep.clone());
     let mut waiting_run = None;
     if let Some(target) = &target {
-        let run = client.run(&target.run).await?;
+        let run = client.get_run(&target.run).await?;
         check_target_has_log(&run, target)?;
         waiting_run = (follow && is_run_waiting(&run)).then(|| target.run.clone());
         let is_target = |stage: &&v1::Stage| Some(stage.name.as_str()) == target.stage();
@@ -139,7 +140,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             && stage.state == "waiting"
             && !stage.needs.is_empty()
         {
-            let (name, needs) = (plain(&stage.name), plain(&stage.needs.join(", ")));
+            let (name, needs) =
+                (escape_controls(&stage.name), escape_controls(&stage.needs.join(", ")));
             env.printer.note(&format!("{} {name} is waiting for {needs}", glyph(&stage.state)));
         }
         // Settle the prefixes before the first line, so that all lines have the same layout.
@@ -156,7 +158,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         // Cancel-safe: reading logs changes nothing.
         _ = tokio::signal::ctrl_c() => ExitOutcome::of(CliErrorKind::Interrupted),
     };
-    env.printer.write_stdout(items.end().as_bytes())?;
+    env.printer.write_stdout(items.closing_text().as_bytes())?;
     Ok(exit)
 }
 
@@ -264,7 +266,7 @@ fn print_record(
         formatter.always_prefix();
     }
     if items.is_structured() {
-        env.printer.write_stdout(items.item(&json_of("LogRecord", record)?)?.as_bytes())
+        env.printer.write_stdout(items.format_item(&json_of("LogRecord", record)?)?.as_bytes())
     } else {
         env.printer.write_stdout(&formatter.push(record))
     }
@@ -272,12 +274,12 @@ fn print_record(
 
 /// Returns the number of the attempt before the latest one.
 async fn previous_attempt(client: &Client, target: &RunTarget) -> Result<u32> {
-    let run = client.run(&target.run).await?;
+    let run = client.get_run(&target.run).await?;
     let attempts = run
         .stages
         .iter()
         .flat_map(|stage| &stage.tasks)
-        .filter(|task| target.covers(&task.key))
+        .filter(|task| target.overlaps_task(&task.key))
         .map(|task| task.attempts.len())
         .max()
         .unwrap_or(0);

@@ -7,7 +7,7 @@ mod utilization;
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, OutputFormat, Printable, RenderOptions, Table, json_of, number, plain,
+    Cell, Column, OutputFormat, Printable, RenderOptions, Table, escape_controls, json_of, number,
 };
 use runyard_proto::v1;
 use serde_json::Value;
@@ -90,7 +90,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let view = MetricsView { response, csv };
             env.printer.show(&view)?;
             for note in &view.response.notes {
-                env.printer.note(&format!("note: {}", plain(note)));
+                env.printer.note(&format!("note: {}", escape_controls(note)));
             }
         }
 
@@ -179,7 +179,7 @@ impl Printable for MetricsView {
             Column::new("TREND"),
             Column::new("MIN"),
             Column::new("MAX"),
-            Column::wide("POINTS"),
+            Column::wide_only("POINTS"),
         ];
 
         let mut table = Table::new(columns, empty_message);
@@ -230,7 +230,7 @@ impl Printable for DeviceMetricsView {
         let columns = [
             Column::new("NODE"),
             Column::new("GPU"),
-            Column::wide("AT MS"),
+            Column::wide_only("AT MS"),
             Column::new("BUSY"),
             Column::new("MEMORY"),
             Column::new("TEMP"),
@@ -253,7 +253,7 @@ impl Printable for DeviceMetricsView {
                         1 => text,
                         _ => format!("{} {text}", sparkline::line(&values)),
                     };
-                    Cell::with_raw(
+                    Cell::with_csv(
                         text,
                         pick(sample).map(|value| value.to_string()).unwrap_or_default(),
                     )

@@ -4,7 +4,7 @@
 use runyard_client::{CommandContext, retry};
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, Progress, RenderOptions, Table, bytes, json_of, plain,
+    Cell, Column, Printable, Progress, RenderOptions, Table, bytes, escape_controls, json_of,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ pub(crate) struct Args {
 
 /// Runs `runyard plan`. Code and inputs are hashed locally; nothing is uploaded.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let file = args.source.load(env)?;
+    let file = args.source.load_pipeline(env)?;
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
     let (request, estimate) = prepare_plan(&client, env, &progress, &file, &args.source).await?;
@@ -33,7 +33,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     .await?;
 
     for warning in file.unprinted_warnings(&plan.warnings) {
-        env.printer.warn(&format!("warning: {}", plain(warning)));
+        env.printer.warn(&format!("warning: {}", escape_controls(warning)));
     }
     env.printer.show(&PlanView { response: plan, estimate })?;
     env.printer.suggest_command(&file.command_line("run"));
@@ -63,7 +63,7 @@ impl Printable for PlanView {
             out.push_str("\nversions:\n");
         }
         for (source, version) in &self.response.pinned {
-            out.push_str(&format!("  {}: {version}\n", plain(source)));
+            out.push_str(&format!("  {}: {version}\n", escape_controls(source)));
         }
 
         let upload_bytes: u64 = self.estimate.parts.iter().map(|(_, _, missing)| missing).sum();
@@ -80,7 +80,7 @@ impl Printable for PlanView {
             } else {
                 format!("{} of {}", bytes(*missing), bytes(*total))
             };
-            out.push_str(&format!("  {}: {part}\n", plain(name)));
+            out.push_str(&format!("  {}: {part}\n", escape_controls(name)));
         }
         Some(out)
     }
@@ -97,7 +97,7 @@ impl Printable for PlanView {
             Column::new("DOES"),
             Column::new("WHY"),
             Column::new("NODE"),
-            Column::wide("PLACEMENT"),
+            Column::wide_only("PLACEMENT"),
         ];
 
         let mut table = Table::new(columns, "The pipeline has no stages.");

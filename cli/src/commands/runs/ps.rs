@@ -7,7 +7,7 @@ use std::time::Duration;
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, describe_sweep_progress, plain,
+    Cell, Column, Printable, RenderOptions, Table, describe_sweep_progress, escape_controls,
     stages_awaiting_approval,
 };
 use runyard_proto::v1;
@@ -52,16 +52,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     loop {
         let suggestion = if args.search.is_given() {
-            let results = args.search.find(&client, args.all, args.limit).await?;
+            let results = args.search.find_runs(&client, args.all, args.limit).await?;
             show(&results)?;
             for note in &results.response.notes {
-                env.printer.warn(&format!("note: {}", plain(note)));
+                env.printer.warn(&format!("note: {}", escape_controls(note)));
             }
             None
         } else {
             let (index, items) = client.list_runs(args.all, args.limit).await?;
             let suggestion = next_command(&items);
-            show(&RunList { list: IndexedList { index, items }, all: args.all })?;
+            show(&RunList { list: IndexedList { raft_index: index, items }, all: args.all })?;
             suggestion
         };
 
@@ -124,9 +124,9 @@ fn run_table<'a>(
         Column::new("TOOK"),
         Column::new("COMMIT"),
         Column::new("REASON"),
-        Column::wide("BRANCH"),
-        Column::wide("BY"),
-        Column::wide("UID"),
+        Column::wide_only("BRANCH"),
+        Column::wide_only("BY"),
+        Column::wide_only("UID"),
     ];
 
     let mut table = Table::new(columns, empty_message);

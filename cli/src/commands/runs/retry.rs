@@ -18,7 +18,7 @@ pub(crate) struct Args {
 /// Runs `runyard retry`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    let target = client.resolve_target(&stdin::name(&args.target)?).await?;
+    let target = client.resolve_target(&stdin::expand_dash(&args.target)?).await?;
     let request = v1::RetryRequest {
         project: client.project.clone(),
         run: target.run.clone(),
@@ -29,14 +29,18 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         async move { runs.retry(request).await }
     });
     let response = retried.await?;
-    response.warnings.iter().for_each(|warning| env.printer.warn(&runyard_output::plain(warning)));
+    response
+        .warnings
+        .iter()
+        .for_each(|warning| env.printer.warn(&runyard_output::escape_controls(warning)));
 
     // Older coordinators do not return the run's name.
     let run = if response.run.is_empty() { target.run.clone() } else { response.run };
     env.printer.show_if_structured(&json!({ "run": run, "tasks": response.tasks }))?;
     if run != target.run {
         if !env.printer.is_structured_format() {
-            env.printer.write_stdout(format!("{}\n", runyard_output::plain(&run)).as_bytes())?;
+            env.printer
+                .write_stdout(format!("{}\n", runyard_output::escape_controls(&run)).as_bytes())?;
         }
         let archived = &target.run;
         env.printer.note(&format!("{archived} is archived and read-only, so it was resubmitted as {run}; tasks that succeeded are \
@@ -47,7 +51,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     if !env.printer.is_structured_format() {
         for task in &response.tasks {
-            env.printer.write_stdout(format!("{}\n", runyard_output::plain(task)).as_bytes())?;
+            env.printer
+                .write_stdout(format!("{}\n", runyard_output::escape_controls(task)).as_bytes())?;
         }
     }
     if response.tasks.is_empty() {

@@ -19,7 +19,7 @@ pub(crate) struct Args {
 
 /// Runs `runyard rm`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let names = stdin::names(&args.runs)?;
+    let names = stdin::expand_dashes(&args.runs)?;
     let description = match names.as_slice() {
         [name] => name.clone(),
         several => count(several.len() as u64, "run"),

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, RunTarget, is_finished};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
-use runyard_output::{Progress, final_stage_summary, json_of, plain};
+use runyard_output::{Progress, escape_controls, final_stage_summary, json_of};
 use runyard_proto::v1;
 use ulid::Ulid;
 
@@ -74,7 +74,7 @@ fn parse_idempotency_key(text: &str) -> Result<Ulid, String> {
 
 /// Runs `runyard run`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let file = args.source.load(env)?;
+    let file = args.source.load_pipeline(env)?;
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
     let submitting = submit(&client, env, &progress, &file, &args);
@@ -149,9 +149,9 @@ async fn submit(
     })?;
 
     for warning in file.unprinted_warnings(&response.warnings) {
-        env.printer.warn(&format!("warning: {}", plain(warning)));
+        env.printer.warn(&format!("warning: {}", escape_controls(warning)));
     }
-    progress.line(&format!("● {} submitted", plain(&response.run)));
+    progress.print_line(&format!("● {} submitted", escape_controls(&response.run)));
     Ok(response)
 }
 
@@ -184,11 +184,11 @@ async fn finish(
             summary.insert_str(0, &final_stage_summary(&run, env.printer.stderr_width));
         }
         for warning in &run.alias_warnings {
-            env.printer.warn(&format!("warning: {}", plain(warning)));
+            env.printer.warn(&format!("warning: {}", escape_controls(warning)));
         }
         env.printer.note(&summary);
         for command in suggested_commands(&run) {
-            env.printer.suggest_command(&plain(&command));
+            env.printer.suggest_command(&escape_controls(&command));
         }
     }
 

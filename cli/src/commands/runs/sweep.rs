@@ -4,7 +4,7 @@ mod view;
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{OutputFormat, count, describe_sweep_progress, json_of, plain};
+use runyard_output::{OutputFormat, count, describe_sweep_progress, escape_controls, json_of};
 pub(crate) use view::SweepView;
 
 use crate::commands::stdin;
@@ -93,8 +93,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 async fn show(args: ShowArgs, env: &CommandContext) -> Result<()> {
     let client = env.read_only_client().await?;
-    let target = client.resolve_target(&stdin::name(&args.target)?).await?;
-    let sweep = client.sweep(&target).await?;
+    let target = client.resolve_target(&stdin::expand_dash(&args.target)?).await?;
+    let sweep = client.get_sweep(&target).await?;
 
     let is_for_people = match &env.printer.format {
         None => !env.printer.quiet,
@@ -104,7 +104,7 @@ async fn show(args: ShowArgs, env: &CommandContext) -> Result<()> {
     let limit = args.limit.or((is_for_people && !args.all).then_some(TRIALS_SHOWN));
 
     let has_failures = sweep.progress.as_ref().is_some_and(|progress| progress.failed > 0);
-    let name = plain(&sweep.name);
+    let name = escape_controls(&sweep.name);
     env.printer.show(&SweepView::new(sweep, limit))?;
     if has_failures && !env.printer.is_machine_readable() {
         env.printer.suggest_command(&format!("runyard logs {name} --failed"));
@@ -114,12 +114,12 @@ async fn show(args: ShowArgs, env: &CommandContext) -> Result<()> {
 
 async fn extend(args: ExtendArgs, env: &CommandContext) -> Result<()> {
     let client = env.client().await?;
-    let target = client.resolve_target(&stdin::name(&args.target)?).await?;
+    let target = client.resolve_target(&stdin::expand_dash(&args.target)?).await?;
     let (trials, gpu_ms) = (args.trials.unwrap_or(0), args.gpu_ms.unwrap_or(0));
     let response = client.extend_sweep(&target, trials, gpu_ms).await?;
     env.printer.show_if_structured(&json_of("ExtendSweepResponse", &response)?)?;
 
-    let name = plain(&response.sweep);
+    let name = escape_controls(&response.sweep);
     let progress = response.progress.unwrap_or_default();
     let summary = describe_sweep_progress(&progress);
     let budget = progress.gpu_ms_budget.map(|ms| format!("; budget {}", view::gpu_hours(ms)));
@@ -131,11 +131,11 @@ async fn extend(args: ExtendArgs, env: &CommandContext) -> Result<()> {
 
 async fn stop(args: StopArgs, env: &CommandContext) -> Result<()> {
     let client = env.client().await?;
-    let target = client.resolve_target(&stdin::name(&args.target)?).await?;
+    let target = client.resolve_target(&stdin::expand_dash(&args.target)?).await?;
     let response = client.stop_sweep(&target, args.now).await?;
     env.printer.show_if_structured(&json_of("StopSweepResponse", &response)?)?;
 
-    let name = plain(&response.sweep);
+    let name = escape_controls(&response.sweep);
     let progress = response.progress.unwrap_or_default();
     env.printer.note(&format!("stopped {name}: {}", describe_sweep_progress(&progress)));
     if progress.running > 0 && !args.now {

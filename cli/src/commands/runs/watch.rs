@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, RunTarget, RunUpdate, is_finished};
 use runyard_errors::{CliError, ExitOutcome, Result};
-use runyard_output::{Progress, glyph, plain};
+use runyard_output::{Progress, escape_controls, glyph};
 use runyard_proto::v1;
 
 use super::run::{AttachOutcome, follow_until_detached};
@@ -81,7 +81,7 @@ pub(crate) fn has_ended(state: &str) -> bool {
 /// Runs `runyard watch`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    let target = client.resolve_target(&stdin::name(&args.run)?).await?;
+    let target = client.resolve_target(&stdin::expand_dash(&args.run)?).await?;
     let run = target.run.clone();
     let progress = Progress::new(&env.printer);
     if let Some(target_state) = &args.wait_for {
@@ -94,7 +94,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 
     let never_stop_early = |_: &v1::Run| Ok(false);
-    let watching = follow(&client, &progress, &run, never_stop_early);
+    let watching = follow_progress(&client, &progress, &run, never_stop_early);
     let finished_run =
         match follow_until_detached(env, &progress, &run, args.timeout, watching).await? {
             AttachOutcome::Completed(run) => *run,
@@ -123,7 +123,7 @@ pub(super) async fn wait_for_state(
         let state = state_of(current, target)?;
         Ok(has_reached(state, target_state) || has_ended(state))
     };
-    let waiting = follow(client, progress, &target.run, should_stop);
+    let waiting = follow_progress(client, progress, &target.run, should_stop);
     let latest = match follow_until_detached(env, progress, &target.run, timeout, waiting).await? {
         AttachOutcome::Completed(run) => *run,
         AttachOutcome::Detached(exit) => return Ok(exit),
@@ -132,7 +132,7 @@ pub(super) async fn wait_for_state(
     let (key, state) = (target.key(), state_of(&latest, target)?);
     env.printer.show_if_structured(&serde_json::json!({ "name": key, "state": state }))?;
     if has_reached(state, target_state) {
-        env.printer.note(&format!("{} {key} is {}", glyph(state), plain(state)));
+        env.printer.note(&format!("{} {key} is {}", glyph(state), escape_controls(state)));
         Ok(ExitOutcome::OK)
     } else {
         Err(CliError::failed(format!(
@@ -143,7 +143,7 @@ pub(super) async fn wait_for_state(
 }
 
 /// Shows the progress of a run's stages until the run finishes or `should_stop` returns `true`.
-pub(crate) async fn follow(
+pub(crate) async fn follow_progress(
     client: &Client,
     progress: &Progress,
     run: &str,
@@ -163,7 +163,7 @@ pub(crate) async fn follow(
             RunUpdate::Log(_) => {}
         }
     }
-    client.run(run).await
+    client.get_run(run).await
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ fn connection_settings(env: &CommandContext) -> Vec<EffectiveSetting> {
         }
     };
 
-    let (global, config) = env.settings();
+    let (global, config) = env.flags_and_config();
     let is_explicit_cluster = global.address.is_some()
         || var("RUNYARD_ADDRESS").is_some()
         || global.context.is_some()
@@ -71,10 +71,10 @@ fn connection_settings(env: &CommandContext) -> Vec<EffectiveSetting> {
 }
 
 fn settings(env: &CommandContext) -> Result<Vec<EffectiveSetting>> {
-    let (global, _) = env.settings();
+    let (global, _) = env.flags_and_config();
     let user_file = env.paths.config.join("config.toml");
     let user = CliConfig::read(&user_file)?;
-    let local_file = env.paths.local.as_ref().map(|local| local.join("config.toml"));
+    let local_file = env.paths.local_config.as_ref().map(|local| local.join("config.toml"));
     let local = match &local_file {
         Some(file) => CliConfig::read(file)?,
         None => CliConfig::default(),

@@ -49,7 +49,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.note(&format!("switched to context `{name}`"));
             env.printer
                 .show_if_structured(&json!({ "context": name.to_string(), "current": true }))?;
-            if env.paths.local.is_some() {
+            if env.paths.local_config.is_some() {
                 env.printer.note("(./.runyard/config.toml takes precedence in this directory)");
             }
         }
@@ -88,7 +88,7 @@ impl Printable for ContextList {
 
         for row in &self.0 {
             table.row([
-                Cell::with_raw(if row.is_current { "*" } else { "" }, row.is_current),
+                Cell::with_csv(if row.is_current { "*" } else { "" }, row.is_current),
                 Cell::new(&row.name),
                 Cell::new(row.addresses.join(", ")),
             ]);

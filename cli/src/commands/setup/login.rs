@@ -5,11 +5,11 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use runyard_client::{
-    Client, CommandContext, ConnectionConfig, read_ca, read_token, retry, split_addresses,
+    Client, CommandContext, ConnectionConfig, parse_user_token, read_ca, retry, split_addresses,
     updated_addresses, updated_authorities,
 };
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
-use runyard_output::plain;
+use runyard_output::escape_controls;
 use runyard_proto::v1;
 use runyard_transport::token::UserToken;
 use runyard_transport::{CaPin, ContextStore, CredentialsFile};
@@ -64,7 +64,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         origin: "the command line".into(),
         context: None,
         is_dev: false,
-        is_stopped: false,
+        is_stopped_dev: false,
     };
     let client = Client::connect(&connection, &env.project).await?;
     let status = retry(|| {
@@ -79,12 +79,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     contexts.save(&name, &CredentialsFile { addresses, ca, token: Some(token) })?;
     contexts.set_current(&name)?;
 
-    env.printer
-        .note(&format!("logged in as {}; switched to context `{name}`", plain(&status.principal)));
+    env.printer.note(&format!(
+        "logged in as {}; switched to context `{name}`",
+        escape_controls(&status.principal)
+    ));
     env.printer.show_if_structured(&serde_json::json!({
         "context": name.to_string(), "principal": status.principal,
     }))?;
-    if env.paths.local.is_some() {
+    if env.paths.local_config.is_some() {
         env.printer.note("(./.runyard/config.toml takes precedence in this directory)");
     }
     env.printer.suggest_command("runyard nodes ls");
@@ -97,5 +99,6 @@ fn obtain_token(env: &CommandContext) -> Result<UserToken> {
         _ if std::io::stdin().is_terminal() => stdin::prompt_hidden(env, "the token")?,
         _ => stdin::text()?,
     };
-    read_token(&text).map_err(|error| error.help("user tokens have the form runyard_ID_SECRET"))
+    parse_user_token(&text)
+        .map_err(|error| error.help("user tokens have the form runyard_ID_SECRET"))
 }

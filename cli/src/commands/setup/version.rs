@@ -1,6 +1,6 @@
 //! `runyard version`: shows the client's and the coordinator's versions.
 
-use runyard_client::{Client, CommandContext, once};
+use runyard_client::{Client, CommandContext, request_once};
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of};
 use runyard_proto::v1;
@@ -26,7 +26,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let status = async {
             // No retries: printing a version should not wait for a coordinator.
             let client = Client::connect(&connection, &env.project).await?;
-            once(client.fleet().status(v1::StatusRequest {})).await
+            request_once(client.fleet().status(v1::StatusRequest {})).await
         };
         match status.await {
             Ok(status) => view.coordinator = Some(status),
@@ -72,8 +72,8 @@ impl Printable for VersionView {
             Column::new("VERSION"),
             Column::new("COMMIT"),
             Column::new("BUILD"),
-            Column::wide("STATE VERSION"),
-            Column::wide("GROUP"),
+            Column::wide_only("STATE VERSION"),
+            Column::wide_only("GROUP"),
         ];
 
         let mut table = Table::new(columns, "");

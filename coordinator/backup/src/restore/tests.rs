@@ -24,8 +24,8 @@ struct TwoPeerCluster {
 }
 
 fn start(dir: &Path) -> LockstepPeer<RaftStateMachine> {
-    let (identity, _) = directory::load(dir).expect("a group");
-    let group = ClusterId(directory::cluster_id_number(&identity.group));
+    let (identity, _) = directory::load_identity_and_ca(dir).expect("a group");
+    let group = ClusterId(directory::cluster_id_number(&identity.cluster_id));
     let settings = RaftConfig::new(directory::raft_dir(dir), group, PeerId(identity.peer));
     LockstepPeer::start(settings, Arc::new(OsDisk), RaftStateMachine::new(PublishedState::new()))
         .expect("it starts")
@@ -40,17 +40,17 @@ impl TwoPeerCluster {
         let mut two = Self { root, peers: Vec::new() };
         for peer in [1, 2] {
             let dir = two.dir(peer);
-            init::prepare(&dir).expect("made");
+            init::create_data_dir(&dir).expect("made");
             let entry = init::PeerBootstrap {
                 cluster_id: &group,
                 peer,
                 generation: 1,
-                founders: &[1, 2],
+                initial_voters: &[1, 2],
                 ca_pem: runyard_transport::certificate_to_pem(ca.certificate()),
                 ca_key: ca.key_der(),
                 first_token: None,
                 sealing_key: &sealing_key,
-                authorities: None,
+                ca_bundle: None,
                 state: None,
             };
             init::bootstrap_peer(&dir, &entry).expect("founded");

@@ -109,7 +109,7 @@ fn section(report: &CheckReport, detail: Detail) -> String {
         }
     };
 
-    let heading = format!("## {icon} {}: {state}", escape(&check.context));
+    let heading = format!("## {icon} {}: {state}", escape(&check.status_name));
     let length_note =
         (detail < Detail::Full).then(|| "Details are left out for length.".to_owned());
     let paragraphs = [heading, facts.join(" · ")].into_iter().chain(body).chain(length_note);
@@ -156,7 +156,8 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
         }
         HoldReason::Behind(earlier) => format!("It starts after {earlier} has finished."),
     }));
-    paragraphs.extend(run.cancelled.as_ref().map(|reason| format!("It was {}", escape(reason))));
+    paragraphs
+        .extend(run.cancel_reason.as_ref().map(|reason| format!("It was {}", escape(reason))));
 
     for StageSummary { name, sweep, .. } in &run.stages {
         if let Some(winner) = sweep.as_ref().and_then(|sweep| sweep.winner.as_ref()) {
@@ -182,7 +183,7 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
     }));
 
     for task in &run.failures {
-        paragraphs.push(format!("**{}** {}", escape(&task.name), escape(&task.ending())));
+        paragraphs.push(format!("**{}** {}", escape(&task.name), escape(&task.describe_ending())));
         if detail == Detail::Full && !task.log.is_empty() {
             paragraphs.push(code_block("text", &task.log));
         }

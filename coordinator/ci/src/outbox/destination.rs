@@ -99,7 +99,7 @@ impl Destination {
     }
 
     /// Returns the item to send now. The caller must pass its outcome to [`Self::finish_delivery`].
-    pub(super) fn start(
+    pub(super) fn start_delivery(
         &mut self,
         ctx: &CiContext,
         state: &State,
@@ -114,7 +114,7 @@ impl Destination {
             self.queue.reset();
         }
         if let DestinationId::Repository(key) = &self.id {
-            let requested = ctx.repositories.status(key).requested;
+            let requested = ctx.repositories.status(key).polls_requested;
             if std::mem::replace(&mut self.polls_requested, requested) != requested {
                 self.queue.retry_now();
             }
@@ -131,7 +131,7 @@ impl Destination {
     }
 
     /// Records the outcome of a delivery, and logs and shows a new problem.
-    pub(super) fn finish(
+    pub(super) fn finish_delivery(
         &mut self,
         ctx: &CiContext,
         delivery: &Delivery,

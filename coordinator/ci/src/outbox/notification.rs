@@ -2,12 +2,12 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use runyard_forge::{escape_slack, send_signed, send_slack};
+use runyard_forge::{escape_slack, send_signed_webhook, send_slack};
 use runyard_history::stage_approval::describe_candidate;
 use runyard_pipeline::{NotifyFormat, NotifyOn};
 use runyard_state::entity::{OutboxKey, OutboxMessage};
 use runyard_state::{Event, EventKind, State};
-use runyard_text::{break_links, plain, shorten};
+use runyard_text::{break_links, escape_controls, shorten};
 use runyard_types::{Digest, ProjectName, RunName, encode};
 use serde_json::{Value, json};
 
@@ -44,10 +44,11 @@ pub(super) async fn send(
         NotifyFormat::Json { signing_key } => {
             let signing_key = secret(signing_key)?;
             // Event numbers repeat across clusters and after a restore, hence the other parts.
-            let id = format!("msg_{}", Digest::of(&encode(&(&ctx.identity.id, key, event.at))));
+            let id =
+                format!("msg_{}", Digest::of(&encode(&(&ctx.identity.cluster_id, key, event.at))));
             let now_s = runyard_support::wall_ms() / 1_000;
             let body = json_body(&id, *occasion, event, &link);
-            send_signed(&url, signing_key.as_bytes(), &id, now_s, &body).await?;
+            send_signed_webhook(&url, signing_key.as_bytes(), &id, now_s, &body).await?;
         }
     }
     Ok(())
@@ -76,7 +77,7 @@ fn configured_ui_url(state: &State, project: &ProjectName, run: Option<&RunName>
     let mut links = run_repository
         .into_iter()
         .chain(project_repositories)
-        .map(|repository| &repository.settings.link);
+        .map(|repository| &repository.settings.web_ui_url);
     links.find(|link| !link.is_empty()).cloned().unwrap_or_default()
 }
 
@@ -92,7 +93,7 @@ fn slack_text(occasion: NotifyOn, event: &Event, link: &str) -> String {
     };
 
     // Slack-compatible services turn a bare `@channel` into a mention.
-    let escape = |text: &str| escape_slack(&break_links(&plain(text)));
+    let escape = |text: &str| escape_slack(&break_links(&escape_controls(text)));
     let message = shorten(&event.kind.message(), MESSAGE_CHARS_MAX);
     let message = match event.kind {
         // One line per check. Other messages may quote a program's output, which stays on one line.

@@ -236,5 +236,5 @@ impl DeliveryQueue {
 
 /// Returns the delay after `failures` failures: 1 s, doubling up to the cap.
 fn backoff_ms(failures: u32) -> u64 {
-    BACKOFF.ceiling(failures.saturating_sub(1)).as_millis() as u64
+    BACKOFF.delay_without_jitter(failures.saturating_sub(1)).as_millis() as u64
 }

@@ -39,7 +39,7 @@ pub(super) struct RunSummary {
     pub(super) state: RunState,
     pub(super) hold: Option<HoldReason>,
     /// Who cancelled the run, and why.
-    pub(super) cancelled: Option<String>,
+    pub(super) cancel_reason: Option<String>,
     pub(super) changed_gates: Vec<StageName>,
     pub(super) withheld_secrets: Vec<String>,
     pub(super) warnings: Vec<String>,
@@ -126,7 +126,7 @@ impl RunSummary {
                 .or_else(|| {
                     run.stages_awaiting_approval().next().cloned().map(HoldReason::StageApproval)
                 }),
-            cancelled: run.cancelled.clone(),
+            cancel_reason: run.cancelled.clone(),
             changed_gates: pull.map(|pull| pull.changed_gates.clone()).unwrap_or_default(),
             withheld_secrets: withheld.map(ToString::to_string).collect(),
             warnings: trigger_warnings.chain(alias_warnings).cloned().collect(),
@@ -249,7 +249,7 @@ impl FailedTask {
     fn new(stage: &StageName, task: &Task) -> Self {
         let attempt = task.attempts.last();
         let error =
-            attempt.and_then(|attempt| attempt.decisive).and(task.result.rank_error.as_ref());
+            attempt.and_then(|attempt| attempt.decisive_rank).and(task.result.rank_error.as_ref());
         let mut workers = attempt.into_iter().flat_map(|attempt| &attempt.workers);
 
         Self {
@@ -260,14 +260,14 @@ impl FailedTask {
             },
             state: task.state,
             reason: task.reason.clone(),
-            rank: attempt.map(|attempt| attempt.decisive.unwrap_or(0)),
+            rank: attempt.map(|attempt| attempt.decisive_rank.unwrap_or(0)),
             is_log_complete: workers.all(|worker| worker.log.complete),
             log: error.map(|error| error.lines.join("\n")).unwrap_or_default(),
         }
     }
 
     /// Returns how the task ended, as the words that follow its name.
-    pub(super) fn ending(&self) -> String {
+    pub(super) fn describe_ending(&self) -> String {
         let verb = if self.state == TaskState::Failed { "failed" } else { "ended in an error" };
         if self.reason.is_empty() { verb.to_owned() } else { format!("{verb}: {}", self.reason) }
     }

@@ -102,7 +102,7 @@ async fn load_report(
     let mut report = CheckReport { check: check.clone(), run: None };
     let Some(name) = check.run() else { return Ok((ctx.clone(), report)) };
     let project = &repository.project;
-    let links = PageLinks::new(&repository.settings.link, &ctx.identity.web_url, project);
+    let links = PageLinks::new(&repository.settings.web_ui_url, &ctx.identity.web_url, project);
     let ctx = ctx.host.with_archived(project.as_str(), &name.to_string()).await;
     let ctx = ctx.map_err(|error| {
         transient_problem(format!("failed to read run {name}: {}", error.message()))

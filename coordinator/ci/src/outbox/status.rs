@@ -2,7 +2,7 @@
 
 use runyard_forge::{CommitStatus, StatusState};
 use runyard_state::entity::{CheckOutcome, GateDecision, GateVerdict, RunState};
-use runyard_text::plain;
+use runyard_text::escape_controls;
 
 use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary};
 
@@ -19,9 +19,9 @@ pub(super) fn render(report: &CheckReport) -> CommitStatus {
     };
 
     CommitStatus {
-        context: report.check.context.clone(),
+        context: report.check.status_name.clone(),
         state,
-        description: plain(&description),
+        description: escape_controls(&description),
         link: report.run.as_ref().map(|run| run.link.clone()),
     }
 }
@@ -32,7 +32,8 @@ fn first_line(text: &str) -> String {
 
 fn run_status(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState, String) {
     let name = &run.name;
-    let failure = run.failures.first().map(|task| format!("{} {}", task.name, task.ending()));
+    let failure =
+        run.failures.first().map(|task| format!("{} {}", task.name, task.describe_ending()));
     match run.state {
         RunState::Queued | RunState::Running => (StatusState::Pending, describe_unfinished(run)),
         RunState::Succeeded if !run.changed_gates.is_empty() && !are_gate_changes_approved => {
@@ -52,9 +53,10 @@ fn run_status(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState
         RunState::Error => {
             (StatusState::Error, failure.unwrap_or(format!("{name} ended in an error")))
         }
-        RunState::Cancelled => {
-            (StatusState::Error, run.cancelled.clone().unwrap_or(format!("{name} was cancelled")))
-        }
+        RunState::Cancelled => (
+            StatusState::Error,
+            run.cancel_reason.clone().unwrap_or(format!("{name} was cancelled")),
+        ),
     }
 }
 

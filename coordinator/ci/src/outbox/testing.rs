@@ -11,7 +11,7 @@ use super::run_summary::{CheckReport, FailedTask, GateSummary, RunSummary, Stage
 
 pub(super) fn without_run(outcome: CheckOutcome) -> CheckReport {
     let (file, context) = ("runyard.yaml".to_owned(), "runyard/digits".to_owned());
-    let check = CommitCheck { file, context, commit: "0123456789".repeat(4), outcome };
+    let check = CommitCheck { file, status_name: context, commit: "0123456789".repeat(4), outcome };
     CheckReport { check, run: None }
 }
 
@@ -28,7 +28,7 @@ pub(super) fn with_run(state: RunState, change: impl FnOnce(&mut RunSummary)) ->
         link: "https://ci.example/#/runs/digits-3".to_owned(),
         state,
         hold: None,
-        cancelled: None,
+        cancel_reason: None,
         changed_gates: Vec::new(),
         withheld_secrets: Vec::new(),
         warnings: Vec::new(),

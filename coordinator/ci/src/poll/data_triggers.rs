@@ -9,25 +9,26 @@ use runyard_state::entity::{
 use runyard_state::{Command, RefuseFiring, SetRepositoryTriggers};
 use runyard_support::truncate_with_ellipsis;
 
-use super::files::{PipelineFile, PipelineFiles, status_contexts};
+use super::files::{PipelineFile, PipelineFiles, commit_status_names};
 use super::pass::{Failure, Poll, TEXT_BYTES_MAX, reason_of};
 use super::submit::RunRequest;
 use crate::repositories::problem::Problem;
 
 impl Poll<'_> {
     pub(super) async fn handle_data_triggers(&mut self) -> Result<(), Problem> {
-        self.flush().await?;
-        let files = self.default_files().await?;
+        self.flush_updates().await?;
+        let files = self.default_branch_files().await?;
         // There are no files if the default branch's head is unknown. Keep its triggers in that case.
         if files.is_empty() {
             return Ok(());
         }
         self.record_declarations(&files).await?;
 
-        let status_names = status_contexts(&self.repository.settings.files, &[&files], " (data)");
+        let status_names =
+            commit_status_names(&self.repository.settings.files, &[&files], " (data)");
         let pending: Vec<(String, Vec<DataFiring>)> = {
             let view = self.ctx.replicated.local_view();
-            let triggers = view.state.repository_triggers(&self.key);
+            let triggers = view.state.repository_triggers(&self.repository_key);
             triggers
                 .map(|(path, trigger)| (path.clone(), trigger.pending.iter().cloned().collect()))
                 .collect()
@@ -52,7 +53,7 @@ impl Poll<'_> {
     async fn record_declarations(&self, files: &PipelineFiles) -> Result<(), Problem> {
         let recorded: BTreeMap<String, TriggerDeclaration> = {
             let view = self.ctx.replicated.local_view();
-            let triggers = view.state.repository_triggers(&self.key);
+            let triggers = view.state.repository_triggers(&self.repository_key);
             triggers.map(|(path, trigger)| (path.clone(), trigger.declaration.clone())).collect()
         };
         let declared = files.iter().filter_map(|(path, file)| {
@@ -68,7 +69,7 @@ impl Poll<'_> {
         let files: BTreeMap<_, _> = declared.collect();
 
         if files != recorded {
-            let command = SetRepositoryTriggers { repository: self.key.clone(), files };
+            let command = SetRepositoryTriggers { repository: self.repository_key.clone(), files };
             self.ctx.replicated.propose(Command::SetRepositoryTriggers(command)).await?;
         }
         Ok(())
@@ -85,7 +86,7 @@ impl Poll<'_> {
         let head_unavailable =
             || Problem::transient("the head of the default branch is no longer available");
         let (git_ref, head) = self.recorded_default_head().ok_or_else(head_unavailable)?;
-        let commit = self.commit(&git_ref, &head).await?.ok_or_else(head_unavailable)?;
+        let commit = self.fetch_commit(&git_ref, &head).await?.ok_or_else(head_unavailable)?;
 
         let trigger = RunTrigger {
             repository: self.repository.name.clone(),
@@ -93,7 +94,7 @@ impl Poll<'_> {
             git_ref: git_ref.clone(),
             commit: head,
             event: TriggerEvent::Data(firing.clone()),
-            context: status_name.to_owned(),
+            status_name: status_name.to_owned(),
             withheld_secrets: BTreeSet::new(),
             warnings: Vec::new(),
         };

@@ -74,7 +74,7 @@ impl PipelineFile {
 
 /// Returns the name of each file's commit status: `runyard/NAME` and `suffix`. The name is that of
 /// the pipeline in the first of `sources` where the file is valid, or else the file's path.
-pub(super) fn status_contexts(
+pub(super) fn commit_status_names(
     paths: &[String],
     sources: &[&PipelineFiles],
     suffix: &str,
@@ -97,7 +97,7 @@ impl Poll<'_> {
     /// Reads the pipeline files of a commit that is in the mirror.
     pub(super) async fn files_at(&self, commit: &str) -> Result<Arc<PipelineFiles>, Problem> {
         let paths = &self.repository.settings.files;
-        if let Some((head, files)) = &self.cache.default_files
+        if let Some((head, files)) = &self.cache.default_branch_files
             && head == commit
             && files.len() == paths.len()
             && paths.iter().all(|path| files.contains_key(path))
@@ -127,23 +127,26 @@ impl Poll<'_> {
 
     /// Returns the pipeline files at the recorded head of the default branch, or none if there is
     /// no such head or a force push has removed it from the server.
-    pub(super) async fn default_files(&mut self) -> Result<Arc<PipelineFiles>, Problem> {
+    pub(super) async fn default_branch_files(&mut self) -> Result<Arc<PipelineFiles>, Problem> {
         let Some((git_ref, head)) = self.recorded_default_head() else { return Ok(Arc::default()) };
-        let is_cached =
-            self.cache.default_files.as_ref().is_some_and(|(cached_head, _)| *cached_head == head);
-        if !is_cached && self.commit(&git_ref, &head).await?.is_none() {
+        let is_cached = self
+            .cache
+            .default_branch_files
+            .as_ref()
+            .is_some_and(|(cached_head, _)| *cached_head == head);
+        if !is_cached && self.fetch_commit(&git_ref, &head).await?.is_none() {
             return Ok(Arc::default());
         }
 
         let files = self.files_at(&head).await?;
-        self.cache.default_files = Some((head, Arc::clone(&files)));
+        self.cache.default_branch_files = Some((head, Arc::clone(&files)));
         Ok(files)
     }
 
     /// Reserves the secrets that the default branch's `notify:` names, so that no stage can get them,
     /// even before a run has used them.
     pub(super) async fn reserve_notify_secrets(&mut self) -> Result<(), Problem> {
-        let files = self.default_files().await?;
+        let files = self.default_branch_files().await?;
         let view = self.ctx.replicated.local_view();
         let webhooks =
             files.values().filter_map(PipelineFile::pipeline).flat_map(|pipeline| &pipeline.notify);

@@ -31,7 +31,7 @@ pub(super) const ALL_FILES: &str = "";
 #[derive(Debug, Default)]
 pub(super) struct PollCache {
     /// A head of the default branch, and its pipeline files.
-    pub(super) default_files: Option<(String, Arc<PipelineFiles>)>,
+    pub(super) default_branch_files: Option<(String, Arc<PipelineFiles>)>,
     /// IDs of `/runyard run` comments whose authors have no write access.
     pub(super) refused_comments: BTreeSet<u64>,
     /// When the next schedule fires, in Unix milliseconds.
@@ -83,12 +83,12 @@ impl From<NoRun> for Failure {
 /// A poll in progress.
 pub(super) struct Poll<'a> {
     pub(super) ctx: &'a CiContext,
-    pub(super) key: RepositoryRef,
+    pub(super) repository_key: RepositoryRef,
     /// The repository as of the last time that findings were recorded.
     pub(super) repository: Arc<Repository>,
     pub(super) mirror: Mirror,
     pub(super) cache: &'a mut PollCache,
-    pub(super) transfers: &'a Semaphore,
+    pub(super) transfer_permits: &'a Semaphore,
     updates: Vec<PollUpdate>,
     update_bytes: usize,
     problems: Vec<Problem>,
@@ -113,11 +113,11 @@ impl<'a> Poll<'a> {
 
         let mut poll = Self {
             ctx,
-            key,
+            repository_key: key,
             repository,
             mirror,
             cache,
-            transfers,
+            transfer_permits: transfers,
             updates: Vec::new(),
             update_bytes: 0,
             problems: Vec::new(),
@@ -141,7 +141,7 @@ impl<'a> Poll<'a> {
         let result = poll.handle_data_triggers().await;
         poll.keep_problem(result);
 
-        let result = poll.flush().await;
+        let result = poll.flush_updates().await;
         poll.keep_problem(result);
         poll.problems
     }
@@ -160,21 +160,24 @@ impl<'a> Poll<'a> {
     pub(super) async fn record(&mut self, update: PollUpdate) -> Result<(), Problem> {
         self.update_bytes += encode(&update).len();
         self.updates.push(update);
-        if self.update_bytes >= UPDATE_BYTES_MAX { self.flush().await } else { Ok(()) }
+        if self.update_bytes >= UPDATE_BYTES_MAX { self.flush_updates().await } else { Ok(()) }
     }
 
     /// Records the findings so far in the replicated state.
-    pub(super) async fn flush(&mut self) -> Result<(), Problem> {
+    pub(super) async fn flush_updates(&mut self) -> Result<(), Problem> {
         if !self.updates.is_empty() {
             // They stay on failure, so that no later finding is recorded without them.
-            let command =
-                RecordPoll { repository: self.key.clone(), updates: self.updates.clone() };
+            let command = RecordPoll {
+                repository: self.repository_key.clone(),
+                updates: self.updates.clone(),
+            };
             self.ctx.replicated.propose(Command::RecordPoll(command)).await?;
             self.updates = Vec::new();
             self.update_bytes = 0;
         }
 
-        if let Some(current) = self.ctx.replicated.local_view().state.ci.repositories.get(&self.key)
+        if let Some(current) =
+            self.ctx.replicated.local_view().state.ci.repositories.get(&self.repository_key)
         {
             self.repository = Arc::clone(current);
         }
@@ -204,13 +207,17 @@ impl<'a> Poll<'a> {
 
     /// Fetches those of the (ref, commit) pairs that the mirror lacks.
     pub(super) async fn fetch(&self, refs: &[(String, String)]) -> Result<(), GitError> {
-        let _permit = self.transfers.acquire().await;
+        let _permit = self.transfer_permits.acquire().await;
         self.mirror.fetch(refs).await
     }
 
     /// Returns a commit of `git_ref`, fetching it if needed. `None` if the ref has moved on, or does
     /// not point to a commit.
-    pub(super) async fn commit(&self, git_ref: &str, id: &str) -> Result<Option<Commit>, GitError> {
+    pub(super) async fn fetch_commit(
+        &self,
+        git_ref: &str,
+        id: &str,
+    ) -> Result<Option<Commit>, GitError> {
         if let Some(commit) = self.mirror.commit(id).await? {
             return Ok(Some(commit));
         }
@@ -219,7 +226,7 @@ impl<'a> Poll<'a> {
     }
 
     /// Returns the paths that `head` changes since it branched from `base`, if they are related.
-    pub(super) async fn paths_since(
+    pub(super) async fn changed_paths_since(
         &self,
         base: &str,
         head: &str,
@@ -237,9 +244,9 @@ impl<'a> Poll<'a> {
         Some((git_ref, head))
     }
 
-    pub(super) fn is_release(&self, git_ref: &str) -> bool {
+    pub(super) fn is_release_ref(&self, git_ref: &str) -> bool {
         let Repository { settings, default_branch, .. } = &*self.repository;
-        is_release_ref(&settings.release, default_branch.as_deref(), git_ref)
+        is_release_ref(&settings.release_refs, default_branch.as_deref(), git_ref)
     }
 
     /// Returns the principal for which the repository's runs act.

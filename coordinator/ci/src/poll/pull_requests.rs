@@ -14,7 +14,7 @@ use runyard_state::entity::{
 };
 use runyard_types::{Digest, StageName, encode};
 
-use super::files::{PipelineFile, status_contexts};
+use super::files::{PipelineFile, commit_status_names};
 use super::pass::{ALL_FILES, CommitName, Failure, Poll, reason_of, short_id};
 use super::run_requests::{COMMENTS_UNREAD, RunComments};
 use super::submit::RunRequest;
@@ -32,8 +32,8 @@ struct FetchedPull<'a> {
 fn seen_record(pull: &PullRequest, last_comment: u64) -> PullRequestSeen {
     let labels: BTreeSet<&String> = pull.labels.iter().collect();
     PullRequestSeen {
-        head: pull.head.clone(),
-        base: pull.base.clone(),
+        head: pull.head_commit.clone(),
+        base: pull.target_branch.clone(),
         draft: pull.draft,
         labels: (!labels.is_empty()).then(|| Digest::of(&encode(&labels))),
         last_comment,
@@ -46,10 +46,14 @@ impl Poll<'_> {
         remote: &RemoteRefs,
     ) -> Result<(), Problem> {
         let (access, settings) = (&self.ctx.repository_access, &self.repository.settings);
-        let forge = access.forge(&self.ctx.replicated.local_view().state, &self.key, settings)?;
+        let forge = access.forge(
+            &self.ctx.replicated.local_view().state,
+            &self.repository_key,
+            settings,
+        )?;
         let Some(forge) = forge else { return Ok(()) };
 
-        let open = forge.open_pull_requests().await?;
+        let open = forge.list_open_pull_requests().await?;
         // The first poll only records the pull requests that are already open.
         if !self.repository.knows_pull_requests {
             for pull in &open {
@@ -57,7 +61,7 @@ impl Poll<'_> {
                               commit starts a run";
                 self.record_no_run(
                     &pull.head_ref,
-                    CommitName::unfetched(&pull.head),
+                    CommitName::unfetched(&pull.head_commit),
                     ALL_FILES,
                     reason,
                 )
@@ -113,7 +117,7 @@ impl Poll<'_> {
         let recorded = self.repository.pull_requests.get(&pull.number).cloned().unwrap_or_default();
         let mut comments = RunComments::new(forge, pull, &recorded.seen);
         // An interrupted poll may have started a run for a head that has since been replaced.
-        let is_current = recorded.checks.values().all(|check| check.commit == pull.head);
+        let is_current = recorded.checks.values().all(|check| check.commit == pull.head_commit);
         if is_current && seen_record(pull, recorded.seen.last_comment) == recorded.seen {
             self.approve_by_comment(&mut comments, &recorded).await?;
             let mut outcomes = recorded.checks.values().map(|check| &check.outcome);
@@ -124,16 +128,17 @@ impl Poll<'_> {
             }
         }
 
-        let base_ref = format!("refs/heads/{}", pull.base);
+        let base_ref = format!("refs/heads/{}", pull.target_branch);
         // The forge may be ahead of the refs that were listed. The next poll catches up.
         let Some(base_commit) = remote.refs.get(&base_ref) else { return Ok(()) };
         // Anyone who can push can create a base branch with a weaker gate, so a pull request into
         // another branch must not set the status that the default branch requires.
-        let is_default = remote.default_branch.as_ref() == Some(&pull.base);
-        let suffix = if is_default { String::new() } else { format!(" (into {})", pull.base) };
+        let is_default = remote.default_branch.as_ref() == Some(&pull.target_branch);
+        let suffix =
+            if is_default { String::new() } else { format!(" (into {})", pull.target_branch) };
 
-        let base = self.commit(&base_ref, base_commit).await?;
-        let head = match self.commit(&pull.head_ref, &pull.head).await {
+        let base = self.fetch_commit(&base_ref, base_commit).await?;
+        let head = match self.fetch_commit(&pull.head_ref, &pull.head_commit).await {
             Err(error) if error.is_permanent() => {
                 let reason = format!("{error}; {}", error.remedy());
                 return self.refuse(pull, base_commit, &suffix, &reason).await;
@@ -143,7 +148,7 @@ impl Poll<'_> {
         let (Some(_), Some(head)) = (base, head) else {
             let error = format!(
                 "commit {} of pull request #{} is not available yet",
-                short_id(&pull.head),
+                short_id(&pull.head_commit),
                 pull.number
             );
             return Err(Problem::transient(error));
@@ -153,18 +158,19 @@ impl Poll<'_> {
         let files = self.files_at(&head.id).await?;
         let mut triggers =
             base_files.values().filter_map(|file| file.pipeline()?.triggers.pull_request.as_ref());
-        let requested_by =
-            if pull.fork.is_some() || triggers.any(|trigger| trigger.start == Start::Comment) {
-                comments.requested_by(self.cache).await?
-            } else {
-                None
-            };
+        let requested_by = if pull.fork_owner.is_some()
+            || triggers.any(|trigger| trigger.start == Start::Comment)
+        {
+            comments.requested_by(self.cache).await?
+        } else {
+            None
+        };
         let requested_by = requested_by.as_deref();
         let fetched = FetchedPull { pull, head: &head, base_commit, requested_by };
 
         let paths = self.repository.settings.files.clone();
         let mut checks = Vec::new();
-        for (path, context) in status_contexts(&paths, &[&base_files, &files], &suffix) {
+        for (path, context) in commit_status_names(&paths, &[&base_files, &files], &suffix) {
             let [base, file] = [&base_files, &files]
                 .map(|files| files.get(&path).unwrap_or(&PipelineFile::Missing));
             let no_run = match self.start_pull_request(&fetched, &path, &context, base, file).await
@@ -188,7 +194,12 @@ impl Poll<'_> {
             }
             self.record_no_run(&pull.head_ref, (&head).into(), &path, reason_of(&no_run)).await?;
             if let NoRun::Reported(outcome) = no_run {
-                checks.push(CommitCheck { file: path, context, commit: head.id.clone(), outcome });
+                checks.push(CommitCheck {
+                    file: path,
+                    status_name: context,
+                    commit: head.id.clone(),
+                    outcome,
+                });
             }
         }
 
@@ -209,11 +220,11 @@ impl Poll<'_> {
         reason: &str,
     ) -> Result<(), Problem> {
         let files = self.files_at(base_commit).await?;
-        let contexts = status_contexts(&self.repository.settings.files, &[&files], suffix);
+        let contexts = commit_status_names(&self.repository.settings.files, &[&files], suffix);
         let checks = contexts.into_iter().map(|(file, context)| CommitCheck {
             file,
-            context,
-            commit: pull.head.clone(),
+            status_name: context,
+            commit: pull.head_commit.clone(),
             outcome: CheckOutcome::Failed(reason.to_owned()),
         });
         let update = PollUpdate::PullRequest {
@@ -222,8 +233,13 @@ impl Poll<'_> {
             checks: checks.collect(),
         };
 
-        self.record_no_run(&pull.head_ref, CommitName::unfetched(&pull.head), ALL_FILES, reason)
-            .await?;
+        self.record_no_run(
+            &pull.head_ref,
+            CommitName::unfetched(&pull.head_commit),
+            ALL_FILES,
+            reason,
+        )
+        .await?;
         self.cancel_outdated_runs(pull).await?;
         self.record(update).await
     }
@@ -234,10 +250,10 @@ impl Poll<'_> {
         let mut runs = self.unfinished_runs_of(pull.number);
         runs.retain(|run| {
             let mut groups = run.policy.groups.iter();
-            run.git.commit != pull.head
+            run.git.commit != pull.head_commit
                 && groups.any(|group| matches!(group.name, GroupName::PullRequest { .. }))
         });
-        self.cancel(&runs, &format!("replaced by commit {}", short_id(&pull.head))).await
+        self.cancel(&runs, &format!("replaced by commit {}", short_id(&pull.head_commit))).await
     }
 
     /// Starts the run of one file, or returns why there is none. The triggers are those of `base`.
@@ -250,14 +266,15 @@ impl Poll<'_> {
         file: &PipelineFile,
     ) -> Result<(), Failure> {
         let FetchedPull { pull, head, base_commit, requested_by } = *fetched;
-        let is_fork = pull.fork.is_some();
+        let is_fork = pull.fork_owner.is_some();
         let mut origin = PullRequestOrigin {
             number: pull.number,
-            base: pull.base.clone(),
+            base: pull.target_branch.clone(),
             fork: is_fork,
             ..Default::default()
         };
-        let key = TriggerEvent::PullRequest(origin.clone()).key(path, &pull.head_ref, &head.id);
+        let key =
+            TriggerEvent::PullRequest(origin.clone()).dedup_key(path, &pull.head_ref, &head.id);
         if let Some(run) = self.repository.started.get(&key).cloned() {
             return Err(NoRun::Reported(CheckOutcome::Run { run, gate_approver: None }).into());
         }
@@ -281,16 +298,17 @@ impl Poll<'_> {
         let paths = if on_pull.paths.is_empty() {
             None
         } else {
-            self.paths_since(base_commit, &head.id).await?
+            self.changed_paths_since(base_commit, &head.id).await?
         };
         let facts = PullRequestFacts {
-            base: &pull.base,
+            base: &pull.target_branch,
             fork: is_fork,
             draft: pull.draft,
             labels: &pull.labels,
             requested_by,
         };
-        let change = Change { message: &head.message, paths: paths.as_deref(), file: path };
+        let change =
+            Change { message: &head.message, paths: paths.as_deref(), pipeline_file: path };
         origin.approval = decide_pull_request(on_pull, facts, change)?;
         let file = file.valid(path).map_err(Failure::invalid)?;
         origin.changed_gates = changed_gates(&file.parsed.pipeline, base.pipeline());
@@ -301,14 +319,14 @@ impl Poll<'_> {
             git_ref: pull.head_ref.clone(),
             commit: head.id.clone(),
             event: TriggerEvent::PullRequest(origin),
-            context: context.to_owned(),
+            status_name: context.to_owned(),
             withheld_secrets: BTreeSet::new(),
             warnings: Vec::new(),
         };
         // No branch of the repository can have a colon in its name.
-        let branch = match &pull.fork {
-            Some(owner) => format!("{owner}:{}", pull.branch),
-            None => pull.branch.clone(),
+        let branch = match &pull.fork_owner {
+            Some(owner) => format!("{owner}:{}", pull.source_branch),
+            None => pull.source_branch.clone(),
         };
         let params = &on_pull.params;
         let trusted_commit = is_fork.then_some(base_commit);

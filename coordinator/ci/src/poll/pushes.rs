@@ -7,7 +7,7 @@ use runyard_leader::triggers::{Change, NoRun, decide_push};
 use runyard_state::PollUpdate;
 use runyard_state::entity::{CommitCheck, RunTrigger, TriggerEvent};
 
-use super::files::{PipelineFile, status_contexts};
+use super::files::{PipelineFile, commit_status_names};
 use super::pass::{ALL_FILES, CommitName, Failure, Poll, reason_of, short_id};
 use super::submit::RunRequest;
 use crate::repositories::problem::Problem;
@@ -48,7 +48,7 @@ impl Poll<'_> {
             }
             self.record(PollUpdate::KnowsRefs).await?;
         }
-        self.flush().await?;
+        self.flush_updates().await?;
         self.handle_deleted_refs(remote).await?;
 
         let mut moved = self.fetch_moved_refs(remote).await?;
@@ -71,10 +71,10 @@ impl Poll<'_> {
             let result = self.handle_push(&Push { git_ref, commit, baseline }).await;
             self.keep_problem(result);
             if Some(git_ref) == default_ref.as_ref() {
-                self.flush().await?;
+                self.flush_updates().await?;
             }
         }
-        self.flush().await
+        self.flush_updates().await
     }
 
     async fn record_head(&mut self, git_ref: &str, commit: Option<&String>) -> Result<(), Problem> {
@@ -92,7 +92,7 @@ impl Poll<'_> {
         }
 
         let runs = self.unfinished_runs(|run, trigger| {
-            deleted.contains(&trigger.git_ref) && run.policy.release().is_none()
+            deleted.contains(&trigger.git_ref) && run.policy.release_trigger().is_none()
         });
         self.cancel(&runs, "its branch or tag was deleted").await?;
 
@@ -114,7 +114,7 @@ impl Poll<'_> {
         let moved = remote.refs.iter().filter(|(git_ref, id)| heads.get(*git_ref) != Some(id));
         let mut to_fetch: Vec<(String, String)> =
             moved.map(|(git_ref, id)| (git_ref.clone(), id.clone())).collect();
-        to_fetch.sort_by_key(|(git_ref, _)| !self.is_release(git_ref));
+        to_fetch.sort_by_key(|(git_ref, _)| !self.is_release_ref(git_ref));
         if to_fetch.len() > 1 {
             // On failure each ref is fetched on its own, so that one cannot block the others.
             let _ = self.fetch(&to_fetch).await;
@@ -123,7 +123,7 @@ impl Poll<'_> {
         let mut commits = Vec::new();
         let mut failures = 0;
         for (git_ref, id) in to_fetch {
-            let reason = match self.commit(&git_ref, &id).await.map_err(Failure::from) {
+            let reason = match self.fetch_commit(&git_ref, &id).await.map_err(Failure::from) {
                 Ok(Some(commit)) => {
                     commits.push((git_ref, commit));
                     continue;
@@ -155,7 +155,7 @@ impl Poll<'_> {
         self.explain_earlier_commits(push).await?;
 
         let files = self.files_at(&commit.id).await?;
-        let default_files = self.default_files().await?;
+        let default_files = self.default_branch_files().await?;
         let paths = self.repository.settings.files.clone();
         // A commit can be the head of several refs, whose statuses must not overwrite each other.
         let suffix = match (git_ref.strip_prefix("refs/heads/"), &self.repository.default_branch) {
@@ -163,7 +163,7 @@ impl Poll<'_> {
             (Some(branch), _) => format!(" (push to {branch})"),
             (None, _) => format!(" (tag {})", git_ref.trim_start_matches("refs/tags/")),
         };
-        let contexts = status_contexts(&paths, &[&files, &default_files], &suffix);
+        let contexts = commit_status_names(&paths, &[&files, &default_files], &suffix);
 
         for (path, context) in contexts {
             let trigger = RunTrigger {
@@ -172,7 +172,7 @@ impl Poll<'_> {
                 git_ref: git_ref.to_owned(),
                 commit: commit.id.clone(),
                 event: TriggerEvent::Push,
-                context: context.clone(),
+                status_name: context.clone(),
                 withheld_secrets: BTreeSet::new(),
                 warnings: Vec::new(),
             };
@@ -186,7 +186,12 @@ impl Poll<'_> {
 
             self.record_no_run(git_ref, commit.into(), &path, reason_of(&no_run)).await?;
             if let NoRun::Reported(outcome) = no_run {
-                let check = CommitCheck { file: path, context, commit: commit.id.clone(), outcome };
+                let check = CommitCheck {
+                    file: path,
+                    status_name: context,
+                    commit: commit.id.clone(),
+                    outcome,
+                };
                 self.record(PollUpdate::Status(check)).await?;
             }
         }
@@ -215,7 +220,7 @@ impl Poll<'_> {
         file: &PipelineFile,
         default_file: Option<&PipelineFile>,
     ) -> Result<(), Failure> {
-        if let Some(run) = self.repository.started.get(&trigger.key()) {
+        if let Some(run) = self.repository.started.get(&trigger.dedup_key()) {
             return Err(Failure::ignored(format!("the commit has already started {run}")));
         }
 
@@ -223,7 +228,7 @@ impl Poll<'_> {
             // The file cannot say whether it applies to this ref, so the default branch does.
             let on_push = default_file.and_then(|file| file.pipeline()?.triggers.push.as_ref());
             let applies = on_push.is_some_and(|on_push| on_push.matches_ref(push.git_ref));
-            if applies || self.is_release(push.git_ref) {
+            if applies || self.is_release_ref(push.git_ref) {
                 Failure::invalid(reason)
             } else {
                 Failure::ignored(reason)
@@ -238,11 +243,16 @@ impl Poll<'_> {
             Some(Baseline::Previous(previous)) if self.mirror.commit(previous).await?.is_some() => {
                 Some(self.mirror.changed_paths(previous, head).await?)
             }
-            Some(Baseline::DefaultBranch(default)) => self.paths_since(default, head).await?,
+            Some(Baseline::DefaultBranch(default)) => {
+                self.changed_paths_since(default, head).await?
+            }
             Some(Baseline::Previous(_)) | None => None,
         };
-        let change =
-            Change { message: &push.commit.message, paths: paths.as_deref(), file: &trigger.file };
+        let change = Change {
+            message: &push.commit.message,
+            paths: paths.as_deref(),
+            pipeline_file: &trigger.file,
+        };
         decide_push(on_push, push.git_ref, change)?;
 
         let branch = push.git_ref.strip_prefix("refs/heads/").unwrap_or_default().to_owned();

@@ -31,7 +31,7 @@ pub(super) struct RunComments<'a> {
 
 impl<'a> RunComments<'a> {
     pub(super) fn new(forge: &'a Forge, pull: &'a PullRequest, seen: &PullRequestSeen) -> Self {
-        let is_new_head = seen.head != pull.head;
+        let is_new_head = seen.head != pull.head_commit;
         Self { forge, pull, is_new_head, cursor: seen.last_comment, request: None }
     }
 
@@ -62,7 +62,7 @@ impl<'a> RunComments<'a> {
         let comments = self.forge.comments(self.pull.number).await?;
         // Treat the existing comments as older than the head if none were read before, or for a fork's
         // new head: it may have been pushed just after a reviewer commented on the previous commit.
-        if self.is_new_head && self.pull.fork.is_some() || self.cursor == COMMENTS_UNREAD {
+        if self.is_new_head && self.pull.fork_owner.is_some() || self.cursor == COMMENTS_UNREAD {
             self.cursor = comments.iter().map(|comment| comment.id).max().unwrap_or(0);
         }
 
@@ -73,7 +73,7 @@ impl<'a> RunComments<'a> {
         let requests = comments.into_iter().rev().filter(|comment| {
             let is_newer_than_head = comment.id > self.cursor;
             !cache.refused_comments.contains(&comment.id)
-                && requests_run(&comment.body, &self.pull.head, is_newer_than_head)
+                && requests_run(&comment.body, &self.pull.head_commit, is_newer_than_head)
         });
         for comment in requests.take(LOOKUPS_MAX).collect::<Vec<_>>() {
             if self.forge.author_can_write(&comment).await? {

@@ -3,28 +3,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_leader::triggers::{Firing, firing, schedule_name};
+use runyard_leader::triggers::{Firing, latest_firing, schedule_name};
 use runyard_pipeline::Schedule;
 use runyard_state::PollUpdate;
 use runyard_state::entity::{RunTrigger, TriggerEvent};
 use runyard_support::{format_utc_minute, wall_ms};
 use runyard_types::TimestampMs;
 
-use super::files::{PipelineFile, ValidFile, status_contexts};
+use super::files::{PipelineFile, ValidFile, commit_status_names};
 use super::pass::{Failure, Poll, reason_of};
 use super::submit::RunRequest;
 use crate::repositories::problem::Problem;
 
 impl Poll<'_> {
     pub(super) async fn handle_schedules(&mut self) -> Result<(), Problem> {
-        self.flush().await?;
-        let files = self.default_files().await?;
+        self.flush_updates().await?;
+        let files = self.default_branch_files().await?;
         let recorded = self.repository.schedules.clone();
         let paths = self.repository.settings.files.clone();
 
         let now_ms = wall_ms();
         let mut handled = BTreeMap::new();
-        for (path, status_name) in status_contexts(&paths, &[&files], " (schedule)") {
+        for (path, status_name) in commit_status_names(&paths, &[&files], " (schedule)") {
             let Some(PipelineFile::Valid(file)) = files.get(&path) else {
                 // Keep the times of a missing or invalid file's schedules, so that their firings count
                 // as missed when the file is valid again.
@@ -39,7 +39,7 @@ impl Poll<'_> {
             for schedule in &file.parsed.pipeline.triggers.schedule {
                 let key = (path.clone(), schedule_name(schedule));
                 let mut handled_until = recorded.get(&key).copied().unwrap_or(TimestampMs(now_ms));
-                if let Some(firing) = firing(schedule, handled_until.0, now_ms) {
+                if let Some(firing) = latest_firing(schedule, handled_until.0, now_ms) {
                     match self.fire(&path, &status_name, file, schedule, firing).await {
                         Ok(()) => handled_until = TimestampMs(now_ms),
                         Err(problem) => self.keep_problem(Err(problem)),
@@ -67,7 +67,7 @@ impl Poll<'_> {
         let head_unavailable =
             || Problem::transient("the head of the default branch is no longer available");
         let (git_ref, head) = self.recorded_default_head().ok_or_else(head_unavailable)?;
-        let commit = self.commit(&git_ref, &head).await?.ok_or_else(head_unavailable)?;
+        let commit = self.fetch_commit(&git_ref, &head).await?.ok_or_else(head_unavailable)?;
 
         let (Firing::Due(at_ms) | Firing::Missed(at_ms)) = firing;
         let fired_at = TimestampMs(at_ms);
@@ -77,7 +77,7 @@ impl Poll<'_> {
             git_ref: git_ref.clone(),
             commit: head,
             event: TriggerEvent::Schedule { schedule: schedule_name(schedule), firing: fired_at },
-            context: status_name.to_owned(),
+            status_name: status_name.to_owned(),
             withheld_secrets: BTreeSet::new(),
             warnings: Vec::new(),
         };

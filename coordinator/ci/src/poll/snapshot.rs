@@ -72,12 +72,14 @@ pub(super) fn store(
         }
 
         let (tree, listing) = import(scan_user_path(&input_path, ScanLimits::default()))?;
-        warnings.extend(listing.gap_warnings(&format!("`file:{name}`"), FileOrigin::Commit));
+        warnings.extend(
+            listing.missing_content_warnings(&format!("`file:{name}`"), FileOrigin::Commit),
+        );
         files.insert(name.clone(), tree);
     }
 
     let (code_root, code) = import(scan_checkout(&folder, ScanLimits::default()))?;
-    warnings.extend(code.gap_warnings("the code snapshot", FileOrigin::Commit));
+    warnings.extend(code.missing_content_warnings("the code snapshot", FileOrigin::Commit));
     let paths = code.tree_paths();
     let paths: Vec<&str> = paths.iter().map(RelPath::as_str).collect();
     let upgrade_command = "runyard validate --upgrade";

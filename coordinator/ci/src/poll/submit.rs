@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_git::Commit;
-use runyard_leader::run_policy::{check_not_reserved, concurrency_groups, may_get_secret};
+use runyard_leader::run_policy::{check_secret_not_reserved, concurrency_groups, may_get_secret};
 use runyard_leader::triggers::NoRun;
 use runyard_proto::v1;
 use runyard_replication::ProposalError;
@@ -39,12 +39,12 @@ impl Poll<'_> {
     /// Submits the run. The state refuses a second one for the same trigger.
     pub(super) async fn submit(&mut self, request: RunRequest<'_>) -> Result<(), Failure> {
         // Record the decisions on earlier commits first, so that the history stays in order.
-        self.flush().await?;
+        self.flush_updates().await?;
 
         let trigger = &request.trigger;
         let no_promote = match trigger.event {
             TriggerEvent::PullRequest(_) => Some("the run is for a pull request".to_owned()),
-            _ if self.is_release(&trigger.git_ref) => None,
+            _ if self.is_release_ref(&trigger.git_ref) => None,
             _ => Some(format!("{} is not a release ref", trigger.git_ref)),
         };
         if no_promote.is_none() {
@@ -52,7 +52,7 @@ impl Poll<'_> {
         }
 
         // Protects the commit's files from garbage collection until the run refers to them.
-        let _guard = self.ctx.store.guard();
+        let _guard = self.ctx.store.guard_against_collection();
         let (mut command, warnings) = self.build(&request).await?;
         let firing = trigger.event.firing().cloned().map(Box::new);
         command.data_trigger = firing.is_some().then(|| {
@@ -65,7 +65,7 @@ impl Poll<'_> {
         // A run that may not release takes `notify:` and `concurrency:` from the default branch. Any
         // branch could otherwise call the webhook URLs in secrets, or hold up other runs.
         if no_promote.is_some() {
-            let files = self.default_files().await?;
+            let files = self.default_branch_files().await?;
             let default_pipeline = files.get(&trigger.file).and_then(|file| file.pipeline());
             command.pipeline.notify =
                 default_pipeline.map(|pipeline| pipeline.notify.clone()).unwrap_or_default();
@@ -74,13 +74,14 @@ impl Poll<'_> {
         }
 
         let trigger = Some(Box::new(RunTrigger { warnings, ..request.trigger }));
-        command.policy = RunPolicy { trigger, no_promote, firing, ..RunPolicy::default() };
+        command.policy =
+            RunPolicy { trigger, no_promote, data_firing: firing, ..RunPolicy::default() };
         limit_secrets(&self.ctx.replicated.local_view().state, &mut command)?;
         command.policy.groups = concurrency_groups(&command).map_err(Failure::invalid)?;
 
         let is_pull_request = command.policy.pull_request().is_some();
         match self.ctx.replicated.propose(Command::SubmitRun(Box::new(command))).await {
-            Ok(_) => Ok(self.flush().await?),
+            Ok(_) => Ok(self.flush_updates().await?),
             // Another run of the concurrency group is unfinished, and the file has `if-running: skip`.
             // The skip must not pass a pull request's required check.
             Err(ProposalError::Refused(CommandError::Conflict { what: conflict })) => {
@@ -102,13 +103,13 @@ impl Poll<'_> {
     /// Starts no run for an ancestor of the commit of the newest release run, as after a force push that
     /// rewinds a branch. The release policy would skip its release, but only after the training.
     async fn check_not_older(&self, trigger: &RunTrigger) -> Result<(), Failure> {
-        let newest = self.repository.releases.get(&trigger.release_line());
+        let newest = self.repository.newest_release_runs.get(&trigger.release_line());
         let Some((run, newer)) = newest.filter(|(_, commit)| *commit != trigger.commit) else {
             return Ok(());
         };
 
         // Try to fetch the newer commit: a new leader's mirror may lack it, and so may the git server.
-        let _ = self.commit(&trigger.git_ref, newer).await;
+        let _ = self.fetch_commit(&trigger.git_ref, newer).await;
         if self.mirror.merge_base(newer, &trigger.commit).await?.as_ref() != Some(&trigger.commit) {
             return Ok(());
         }
@@ -127,7 +128,7 @@ impl Poll<'_> {
         storage_quota::check_storage_quota(&self.ctx.replicated, &self.ctx.store, &project)
             .map_err(|status| Problem::transient(status.message()))?;
 
-        let _permit = self.transfers.acquire().await;
+        let _permit = self.transfer_permits.acquire().await;
         let checkout = self.mirror.checkout(&commit.id, request.trusted_commit).await?;
         let git = v1::Git {
             commit: commit.id.clone(),
@@ -148,7 +149,7 @@ impl Poll<'_> {
         let idempotency = IdempotencyKey {
             principal: self.principal(),
             key: Uid(ulid::Ulid::generate()),
-            request: trigger.key(),
+            request: trigger.dedup_key(),
         };
         let ctx = self.ctx.clone();
         let path = trigger.file.clone();
@@ -196,7 +197,7 @@ fn limit_secrets(state: &State, command: &mut SubmitRun) -> Result<(), Failure> 
     let mut withheld = Vec::new();
     for stage in &mut pipeline.stages {
         for secret in std::mem::take(&mut stage.secrets) {
-            check_not_reserved(state, project, &secret)
+            check_secret_not_reserved(state, project, &secret)
                 .map_err(|reason| Failure::invalid(format!("stage {}: {reason}", stage.name)))?;
             if may_get_secret(state, project, policy, &secret) {
                 stage.secrets.insert(secret);

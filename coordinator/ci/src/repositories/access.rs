@@ -52,7 +52,7 @@ impl RepositoryAccess {
 
         let key = self.identity.encryption_key_for_state(state);
         let key = key.map_err(|error| Problem::transient(error_chain(&error)))?;
-        let value = decrypt_secret(&key, project, name, &secret.sealed)
+        let value = decrypt_secret(&key, project, name, &secret.ciphertext)
             .ok_or_else(|| problem(format!("failed to decrypt secret {name}")))?;
         Ok(String::from_utf8_lossy(&value).trim().to_owned())
     }

@@ -19,9 +19,9 @@ pub struct RepositoryStatus {
     /// Why the last status or comment was not delivered.
     pub delivery_problem: Option<Problem>,
     /// How many polls have been requested.
-    pub requested: u64,
+    pub polls_requested: u64,
     /// How many requests had been made when the last finished poll began.
-    pub served: u64,
+    pub poll_requests_served: u64,
 }
 
 /// The status of all repositories.
@@ -38,7 +38,7 @@ impl RepositoryMonitor {
     }
 
     /// Returns the channel of a repository, which must exist in the state.
-    pub fn channel(&self, key: &RepositoryRef) -> Arc<watch::Sender<RepositoryStatus>> {
+    pub fn status_channel(&self, key: &RepositoryRef) -> Arc<watch::Sender<RepositoryStatus>> {
         Arc::clone(self.lock().entry(key.clone()).or_default())
     }
 
@@ -50,9 +50,9 @@ impl RepositoryMonitor {
     /// share the next one.
     pub fn request_poll(&self, key: &RepositoryRef) -> u64 {
         let mut number = 0;
-        self.channel(key).send_modify(|status| {
-            status.requested += 1;
-            number = status.requested;
+        self.status_channel(key).send_modify(|status| {
+            status.polls_requested += 1;
+            number = status.polls_requested;
         });
         number
     }
@@ -60,14 +60,14 @@ impl RepositoryMonitor {
     /// Asks for a poll and waits until it has ended, or the repository has been removed. A paused
     /// repository is not polled, so the caller needs a timeout.
     pub async fn poll_now(&self, key: &RepositoryRef) {
-        let mut statuses = self.channel(key).subscribe();
+        let mut statuses = self.status_channel(key).subscribe();
         let number = self.request_poll(key);
         // An error means that the repository was removed.
-        let _ = statuses.wait_for(|status| status.served >= number).await;
+        let _ = statuses.wait_for(|status| status.poll_requests_served >= number).await;
     }
 
     pub(crate) fn set_delivery_problem(&self, key: &RepositoryRef, problem: Option<Problem>) {
-        self.channel(key).send_modify(|status| status.delivery_problem = problem);
+        self.status_channel(key).send_modify(|status| status.delivery_problem = problem);
     }
 
     /// Drops the status of a removed repository.

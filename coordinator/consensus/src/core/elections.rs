@@ -57,7 +57,7 @@ impl ElectionTimer {
 
     /// Returns an exclusive upper bound on the timeout, for `max_election_tick`. raft-rs rejects
     /// timeouts at or above it.
-    pub(super) fn limit(base_ticks: usize) -> usize {
+    pub(super) fn timeout_limit(base_ticks: usize) -> usize {
         1 + base_ticks.max(1) * (1 + TIMEOUT_FACTOR_MAX + (1 << DOUBLINGS_MAX))
             + SLACK_TICKS
             + TURN_TICKS * TURN_MAX

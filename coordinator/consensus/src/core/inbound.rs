@@ -32,7 +32,7 @@ impl RaftCore {
         match message.get_msg_type() {
             // Backpressure: drop the append, and the leader resends it. Even the response to an
             // empty append would have to wait for the disk.
-            MessageType::MsgAppend if self.is_full() => {}
+            MessageType::MsgAppend if self.is_backlog_full() => {}
             MessageType::MsgTimeoutNow if !self.may_campaign() => {}
             MessageType::MsgSnapshot => self.handle_snapshot_offer(message, out),
             MessageType::MsgHeartbeat => self.handle_heartbeat_replicated_index(message),
@@ -59,7 +59,7 @@ impl RaftCore {
     /// once the file has been downloaded.
     fn handle_snapshot_offer(&mut self, message: Message, out: &mut RaftOutputs) {
         match tail::parse_snapshot_meta(message.get_snapshot()) {
-            Some(meta) if meta.index > self.raw.raft.raft_log.committed => {
+            Some(meta) if meta.index > self.raw_node.raft.raft_log.committed => {
                 let from = PeerId(message.from);
                 let previous = self.pending_offer.take();
                 let (is_same_snapshot, is_same_leader) =
@@ -99,7 +99,7 @@ impl RaftCore {
     pub(super) fn step_raft(&mut self, message: Message) {
         // The only errors are a response from an unknown peer and a local-only message type.
         // Dropping either is harmless.
-        if let Err(error) = self.raw.step(message) {
+        if let Err(error) = self.raw_node.step(message) {
             tracing::debug!(%error, "raft message dropped");
         }
     }
@@ -118,7 +118,7 @@ impl RaftCore {
         let is_eligible = |id: u64| self.successor.is_none_or(|successor| successor == id);
         // A repeated request restarts the target's election, which on a slow disk would then never
         // finish.
-        let is_in_progress = requested_term == self.raw.raft.term
+        let is_in_progress = requested_term == self.raw_node.raft.term
             && self.ticks < requested_at + TRANSFER_TICKS
             && is_eligible(self.last_transfer_target);
         if !self.is_leader() {
@@ -131,20 +131,20 @@ impl RaftCore {
         let local_id = self.config.peer.0;
         let voters = self.members.voters.iter().filter(|id| **id != local_id && is_eligible(**id));
         let target = voters
-            .filter_map(|id| Some((*id, self.raw.raft.prs().get(*id)?)))
+            .filter_map(|id| Some((*id, self.raw_node.raft.prs().get(*id)?)))
             .filter(|(_, progress)| progress.recent_active)
             .max_by_key(|(id, progress)| {
                 let was_last_target =
-                    requested_term == self.raw.raft.term && *id == self.last_transfer_target;
+                    requested_term == self.raw_node.raft.term && *id == self.last_transfer_target;
                 // Prefer a peer that was not just tried, then the longest log, then the lowest ID.
                 (!was_last_target, progress.matched, std::cmp::Reverse(*id))
             });
 
         if let Some((id, _)) = target {
-            self.last_transfer = (self.raw.raft.term, self.ticks);
+            self.last_transfer = (self.raw_node.raft.term, self.ticks);
             self.last_transfer_target = id;
             self.transfer_deadline = 0;
-            self.raw.transfer_leader(id);
+            self.raw_node.transfer_leader(id);
         }
     }
 }

@@ -133,7 +133,7 @@ pub enum RaftInput {
         index: u64,
     },
     /// A snapshot download failed. The leader will offer a snapshot again.
-    SnapshotLost {
+    SnapshotDownloadFailed {
         /// The snapshot's index.
         index: u64,
     },
@@ -345,7 +345,7 @@ pub struct CoreStatus {
     /// Index of the last locally durable entry.
     pub last_durable: u64,
     /// Number of pending proposals.
-    pub proposals: usize,
+    pub pending_proposals: usize,
     /// The latest membership that this peer knows to be committed.
     pub members: Arc<Members>,
 }

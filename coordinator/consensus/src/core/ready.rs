@@ -12,7 +12,7 @@ use crate::{log::WalItem, members::Members};
 
 impl RaftCore {
     pub(super) fn process_ready(&mut self, out: &mut RaftOutputs) {
-        let mut ready = self.raw.ready();
+        let mut ready = self.raw_node.ready();
         for message in ready.take_messages() {
             match message.get_msg_type() {
                 MessageType::MsgAppend if self.is_duplicate_probe(&message) => {}
@@ -40,8 +40,8 @@ impl RaftCore {
         if !ready.snapshot().is_empty() {
             // `tail::to_raft_snapshot` encoded the metadata, which was validated with the offer.
             if let Some(mut meta) = tail::parse_snapshot_meta(ready.snapshot()) {
-                meta.received = true;
-                self.raw.mut_store().restore(&meta);
+                meta.is_from_peer = true;
+                self.raw_node.mut_store().restore(&meta);
                 self.members = Arc::new(meta.members.clone());
                 self.dispatched_index = meta.index;
                 self.restoring_index = Some(meta.index);
@@ -52,16 +52,16 @@ impl RaftCore {
 
         let entries = ready.take_entries();
         let mut bytes: u64 = entries.iter().map(entry_memory_bytes).sum();
-        self.raw.mut_store().append(&entries);
+        self.raw_node.mut_store().append(&entries);
         items.extend(entries.into_iter().map(WalItem::Entry));
 
         // A new commit index alone does not justify a write, because it is relearned after a
         // restart.
         if !items.is_empty() && std::mem::take(&mut self.commit_unwritten) {
-            items.push(WalItem::Commit(self.raw.raft.raft_log.committed));
+            items.push(WalItem::Commit(self.raw_node.raft.raft_log.committed));
         }
         if !items.is_empty() {
-            self.write(items, out);
+            self.issue_wal_write(items, out);
         }
 
         self.dispatch_committed(ready.take_committed_entries(), out);
@@ -72,13 +72,13 @@ impl RaftCore {
         if self.last_synced_write < self.last_write {
             messages.retain_mut(|message| !self.send_without_waiting_for_disk(message, out));
         }
-        self.raw.advance_append_async(ready);
+        self.raw_node.advance_append_async(ready);
 
         bytes += (messages.len() * size_of::<Message>()) as u64;
         let (written_term, _vote) = self.vote_written;
         self.hold_until_synced(UnsyncedWrite {
-            write: self.last_write,
-            ready: number,
+            write_number: self.last_write,
+            ready_number: number,
             term: written_term,
             bytes,
             messages,
@@ -89,7 +89,7 @@ impl RaftCore {
 
     /// Returns whether `message` duplicates a probe whose response may still be on its way.
     fn is_duplicate_probe(&mut self, message: &Message) -> bool {
-        let progress = self.raw.raft.prs().get(message.to);
+        let progress = self.raw_node.raft.prs().get(message.to);
         let is_probe = progress.is_some_and(|progress| progress.state == ProgressState::Probe);
         is_probe && self.probes.is_in_flight(message, self.ticks)
     }
@@ -99,8 +99,8 @@ impl RaftCore {
     fn hold_until_synced(&mut self, next: UnsyncedWrite) {
         self.unsynced_bytes += next.bytes;
         match self.unsynced.back_mut() {
-            Some(last) if last.write == next.write && next.restore.is_none() => {
-                last.ready = next.ready;
+            Some(last) if last.write_number == next.write_number && next.restore.is_none() => {
+                last.ready_number = next.ready_number;
                 last.bytes += next.bytes;
                 last.messages.extend(next.messages);
             }
@@ -125,7 +125,7 @@ impl RaftCore {
         true
     }
 
-    pub(super) fn write(&mut self, items: Vec<WalItem>, out: &mut RaftOutputs) {
+    pub(super) fn issue_wal_write(&mut self, items: Vec<WalItem>, out: &mut RaftOutputs) {
         self.last_write += 1;
         out.writes.push(LogWrite { number: self.last_write, items });
     }
@@ -139,11 +139,15 @@ impl RaftCore {
     /// them.
     fn release_synced(&mut self, out: &mut RaftOutputs) {
         let mut restore = None;
-        while self.unsynced.front().is_some_and(|first| first.write <= self.last_synced_write) {
+        while self
+            .unsynced
+            .front()
+            .is_some_and(|first| first.write_number <= self.last_synced_write)
+        {
             if let Some(first) = self.unsynced.pop_front() {
                 self.unsynced_bytes -= first.bytes;
                 self.durable_term = first.term;
-                self.raw.on_persist_ready(first.ready);
+                self.raw_node.on_persist_ready(first.ready_number);
                 restore = first.restore.or(restore);
                 for message in &first.messages {
                     out.send(message);
@@ -163,8 +167,8 @@ impl RaftCore {
             let proposal = self.proposals.take_committed(entry.index, entry.term);
             let bytes = entry.data.len() as u64;
             self.dispatched_index = entry.index;
-            self.backlog_bytes += bytes;
-            self.backlog.push_back((entry.index, bytes));
+            self.apply_backlog_bytes += bytes;
+            self.apply_backlog.push_back((entry.index, bytes));
 
             let body = match entry.entry_type {
                 EntryType::EntryNormal if entry.data.is_empty() => EntryPayload::NoOp,
@@ -173,7 +177,7 @@ impl RaftCore {
                     self.change_members(&entry);
                     // Persist the commit index, so that a restarted peer does not revert to an
                     // older membership.
-                    self.write(vec![WalItem::Commit(entry.index)], out);
+                    self.issue_wal_write(vec![WalItem::Commit(entry.index)], out);
                     EntryPayload::Members(Members::clone(&self.members))
                 }
             };
@@ -191,12 +195,16 @@ impl RaftCore {
             EntryType::EntryConfChange => {
                 let mut change = ConfChange::default();
                 let parsed = change.merge_from_bytes(&entry.data);
-                parsed.map_err(raft::Error::from).and_then(|()| self.raw.apply_conf_change(&change))
+                parsed
+                    .map_err(raft::Error::from)
+                    .and_then(|()| self.raw_node.apply_conf_change(&change))
             }
             EntryType::EntryNormal | EntryType::EntryConfChangeV2 => {
                 let mut change = ConfChangeV2::default();
                 let parsed = change.merge_from_bytes(&entry.data);
-                parsed.map_err(raft::Error::from).and_then(|()| self.raw.apply_conf_change(&change))
+                parsed
+                    .map_err(raft::Error::from)
+                    .and_then(|()| self.raw_node.apply_conf_change(&change))
             }
         };
 
@@ -207,8 +215,8 @@ impl RaftCore {
                 // This peer was elected with its own removal or demotion already in the log. Step
                 // down, because raft-rs expects to find the leader among the members.
                 if self.is_leader() && !self.members.has_vote(self.config.peer) {
-                    let term = self.raw.raft.term;
-                    self.raw.raft.become_follower(term, raft::INVALID_ID);
+                    let term = self.raw_node.raft.term;
+                    self.raw_node.raft.become_follower(term, raft::INVALID_ID);
                 }
             }
             // Every peer rejects the change in the same way, so the cluster stays consistent.
@@ -220,8 +228,8 @@ impl RaftCore {
 
     /// Returns whether to stop accepting entries (backpressure), so that those waiting to be synced
     /// or applied do not exhaust memory.
-    pub(super) fn is_full(&self) -> bool {
-        self.backlog_bytes + self.unsynced_bytes > self.config.max_backlog_bytes
+    pub(super) fn is_backlog_full(&self) -> bool {
+        self.apply_backlog_bytes + self.unsynced_bytes > self.config.max_backlog_bytes
     }
 
     pub(super) fn handle_applied(&mut self, index: u64) {
@@ -230,13 +238,13 @@ impl RaftCore {
         }
 
         self.applied = index;
-        while self.backlog.front().is_some_and(|(entry_index, _)| *entry_index <= index) {
-            if let Some((_, bytes)) = self.backlog.pop_front() {
-                self.backlog_bytes -= bytes;
+        while self.apply_backlog.front().is_some_and(|(entry_index, _)| *entry_index <= index) {
+            if let Some((_, bytes)) = self.apply_backlog.pop_front() {
+                self.apply_backlog_bytes -= bytes;
             }
         }
 
-        self.raw.advance_apply_to(index);
+        self.raw_node.advance_apply_to(index);
         self.restoring_index =
             self.restoring_index.filter(|snapshot_index| *snapshot_index > index);
         self.evict_replicated_entries();
@@ -508,7 +516,10 @@ mod tests {
         let (mut core, out) = receiving();
         let write = out.writes.last().expect("it is written");
         assert!(
-            write.items.iter().any(|item| matches!(item, WalItem::Snapshot(meta) if meta.received))
+            write
+                .items
+                .iter()
+                .any(|item| matches!(item, WalItem::Snapshot(meta) if meta.is_from_peer))
         );
         assert!(out.apply.is_empty(), "its name is not durable yet");
         assert_eq!(core.status().applied, 1);

@@ -13,7 +13,7 @@ impl RaftCore {
     /// Returns the highest index that every member has.
     fn replicated_index(&self) -> u64 {
         if self.is_leader() {
-            self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0)
+            self.raw_node.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0)
         } else {
             self.replicated_index
         }
@@ -28,8 +28,8 @@ impl RaftCore {
     pub(super) fn handle_heartbeat_replicated_index(&mut self, mut heartbeat: Message) {
         let replicated_index = std::mem::take(&mut heartbeat.index);
         // Sanity check: an index that all members have must be in this peer's log too.
-        let is_plausible = heartbeat.term >= self.raw.raft.term
-            && replicated_index <= self.raw.raft.raft_log.last_index();
+        let is_plausible = heartbeat.term >= self.raw_node.raft.term
+            && replicated_index <= self.raw_node.raft.raft_log.last_index();
 
         self.step_raft(heartbeat);
         if is_plausible && replicated_index > self.replicated_index {
@@ -42,7 +42,7 @@ impl RaftCore {
     /// yet to be read.
     pub(super) fn evict_replicated_entries(&mut self) {
         let replicated_index = self.replicated_index().min(self.applied);
-        self.raw.mut_store().drop_entries_through(replicated_index);
+        self.raw_node.mut_store().drop_entries_through(replicated_index);
     }
 }
 
@@ -117,8 +117,9 @@ mod tests {
 
         /// Returns the number of entries that each peer holds in memory.
         fn kept(&self) -> Vec<u64> {
-            let store =
-                |core: &RaftCore| (core.raw.store().last_index(), core.raw.store().first_index());
+            let store = |core: &RaftCore| {
+                (core.raw_node.store().last_index(), core.raw_node.store().first_index())
+            };
             let count = |(last, first)| match (last, first) {
                 (Ok(last), Ok(first)) => last + 1 - first,
                 errors => panic!("{errors:?}"),

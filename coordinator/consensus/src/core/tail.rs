@@ -87,7 +87,7 @@ impl LogTail {
 
     /// Marks the snapshot at `index` as unreadable. Returns whether it was the one offered to other
     /// peers. If so, none is offered until there is a new one.
-    pub(super) fn snapshot_damaged(&mut self, index: u64) -> bool {
+    pub(super) fn forget_damaged_snapshot(&mut self, index: u64) -> bool {
         self.snapshot.take_if(|current| current.index == index).is_some()
     }
 
@@ -190,6 +190,6 @@ pub(super) fn parse_snapshot_meta(snapshot: &Snapshot) -> Option<SnapshotMeta> {
         && meta.members == members
         && meta.members.is_valid_membership();
 
-    meta.received = true;
+    meta.is_from_peer = true;
     is_consistent.then_some(meta)
 }

@@ -110,7 +110,7 @@ impl FuzzRng {
     }
 
     fn message(&mut self, core: &RaftCore) -> Message {
-        let (raft, log) = (&core.raw.raft, &core.raw.raft.raft_log);
+        let (raft, log) = (&core.raw_node.raft, &core.raw_node.raft.raft_log);
         let known = if self.one_in(2) { log.last_index() } else { log.committed };
         let index = self.near(known);
         let mut message = Message {

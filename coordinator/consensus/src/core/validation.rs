@@ -21,7 +21,7 @@ impl RaftCore {
     ///
     /// Returns the reason that the message is invalid.
     pub(super) fn validate_message(&self, message: &Message) -> Result<(), &'static str> {
-        let raft = &self.raw.raft;
+        let raft = &self.raw_node.raft;
         let kind = message.get_msg_type();
 
         let numbers = [
@@ -73,7 +73,7 @@ impl RaftCore {
             MessageType::MsgRequestVoteResponse => {
                 let is_candidate = raft.state == StateRole::Candidate;
                 require(
-                    message.reject || !is_candidate || self.is_durable(),
+                    message.reject || !is_candidate || self.is_log_durable(),
                     "no vote was requested",
                 )
             }
@@ -99,7 +99,7 @@ impl RaftCore {
     /// Returns whether a snapshot is consistent with the local committed log: at the commit index
     /// itself, the terms must match.
     pub(super) fn is_snapshot_consistent_with_log(&self, meta: &SnapshotMeta) -> bool {
-        let log = &self.raw.raft.raft_log;
+        let log = &self.raw_node.raft.raft_log;
         meta.index != log.committed || log.match_term(meta.index, meta.term)
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, path::Path, sync::Arc};
 use super::{
     RecoveredWal, WalItem, WalWriter,
     scan::{self, ScannedSegment, SegmentEnd},
-    sector::SECTOR,
+    sector::SECTOR_BYTES,
     segment::{self, SegmentHeader, SegmentHeaderError},
     writer::SegmentInUse,
 };
@@ -40,7 +40,7 @@ pub(crate) fn create(
         let path = path.to_owned();
         move |source| StartError::Io { operation, path, source }
     };
-    segment::make_reserve(disk, dir, segment_bytes).map_err(io_error("making", dir))?;
+    segment::create_reserve_segment(disk, dir, segment_bytes).map_err(io_error("making", dir))?;
 
     let temp = dir.join(FIRST_SEGMENT_TEMP);
     let path = dir.join(segment::file_name(1));
@@ -52,12 +52,13 @@ pub(crate) fn create(
         previous_crc: 0,
         first_record: 1,
     };
-    let (record, _crc) = super::record::pack(items, header.first_record, header.previous_crc);
+    let (record, _crc) =
+        super::record::encode_record(items, header.first_record, header.previous_crc);
 
     let file = disk.create(&temp).map_err(io_error("making", &temp))?;
     file.preallocate(segment_bytes).map_err(io_error("making", &temp))?;
     file.write_at(0, &header.encode()).map_err(io_error("writing", &temp))?;
-    file.write_at(SECTOR as u64, &record).map_err(io_error("writing", &temp))?;
+    file.write_at(SECTOR_BYTES as u64, &record).map_err(io_error("writing", &temp))?;
     file.sync().map_err(io_error("syncing", &temp))?;
 
     disk.rename(&temp, &path).map_err(io_error("naming", &path))?;
@@ -66,7 +67,7 @@ pub(crate) fn create(
 
 /// Returns the sequence numbers of the segments in `dir`, in ascending order. Empty if there is no
 /// WAL.
-pub(crate) fn sequences(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StartError> {
+pub(crate) fn segment_sequences(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StartError> {
     let names = match disk.list(dir) {
         Ok(names) => names,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -87,7 +88,7 @@ pub(crate) fn open(
     dir: &Path,
     segment_bytes: u64,
 ) -> Result<OpenedLog, StartError> {
-    let sequences = sequences(disk.as_ref(), dir)?;
+    let sequences = segment_sequences(disk.as_ref(), dir)?;
     let Some((&last_sequence, _)) = sequences.split_last() else {
         return Err(StartError::Empty { dir: dir.to_owned() });
     };
@@ -171,10 +172,10 @@ fn load_segment(disk: &dyn Disk, path: &Path) -> Result<LoadedSegment, StartErro
     let file = disk.open(path).map_err(io_error)?;
     let bytes = disk::read_all(file.as_ref()).map_err(io_error)?;
 
-    let first_sector = &bytes[..bytes.len().min(SECTOR)];
+    let first_sector = &bytes[..bytes.len().min(SECTOR_BYTES)];
     let header = SegmentHeader::decode(first_sector).map_err(|error| match error {
         SegmentHeaderError::Damaged(reason) => StartError::corrupt(path, 0, reason),
-        SegmentHeaderError::Newer(version) => StartError::NewerFormat {
+        SegmentHeaderError::NewerFormat(version) => StartError::NewerFormat {
             file: path.to_owned(),
             found: version,
             supported: segment::FORMAT,
@@ -241,7 +242,7 @@ fn resync_last_record(
 }
 
 /// Reads a segment's header and items without repairing anything.
-pub(crate) fn peek(
+pub(crate) fn peek_segment(
     disk: &dyn Disk,
     path: &Path,
 ) -> Result<(SegmentHeader, Vec<WalItem>), StartError> {

@@ -130,7 +130,7 @@ impl WalItem {
 }
 
 /// Size of a record header: length, sequence number, record checksum and header checksum.
-pub(crate) const RECORD_HEADER: usize = 4 + 8 + 4 + 4;
+pub(crate) const RECORD_HEADER_BYTES: usize = 4 + 8 + 4 + 4;
 
 /// The decoded header of a record.
 #[derive(Debug, Clone, Copy)]
@@ -150,12 +150,12 @@ impl RecordHeader {
         let crc = reader.u32().ok()?;
         let header_crc = reader.u32().ok()?;
 
-        let expected = crc32c::crc32c(&payload[..RECORD_HEADER - 4]);
+        let expected = crc32c::crc32c(&payload[..RECORD_HEADER_BYTES - 4]);
         (header_crc == expected).then_some(Self { length, sequence, crc })
     }
 
     pub(crate) fn sectors(&self) -> usize {
-        sector::sectors_for(RECORD_HEADER + self.length)
+        sector::sectors_for(RECORD_HEADER_BYTES + self.length)
     }
 }
 
@@ -165,27 +165,27 @@ pub(crate) fn rolling_crc(previous: u32, sequence: u64, body: &[u8]) -> u32 {
 }
 
 /// Encodes `items` as one record. Returns its sectors and its checksum.
-pub(crate) fn pack(items: &[WalItem], sequence: u64, previous_crc: u32) -> (Vec<u8>, u32) {
-    let mut payload = vec![0; RECORD_HEADER];
+pub(crate) fn encode_record(items: &[WalItem], sequence: u64, previous_crc: u32) -> (Vec<u8>, u32) {
+    let mut payload = vec![0; RECORD_HEADER_BYTES];
     for item in items {
         item.encode(&mut payload);
     }
-    let crc = rolling_crc(previous_crc, sequence, &payload[RECORD_HEADER..]);
+    let crc = rolling_crc(previous_crc, sequence, &payload[RECORD_HEADER_BYTES..]);
 
-    let mut header = Vec::with_capacity(RECORD_HEADER);
-    let length = payload.len() - RECORD_HEADER;
+    let mut header = Vec::with_capacity(RECORD_HEADER_BYTES);
+    let length = payload.len() - RECORD_HEADER_BYTES;
     put_u32(&mut header, u32::try_from(length).expect("a record fits into a segment"));
     put_u64(&mut header, sequence);
     put_u32(&mut header, crc);
     let header_crc = crc32c::crc32c(&header);
     put_u32(&mut header, header_crc);
 
-    payload[..RECORD_HEADER].copy_from_slice(&header);
+    payload[..RECORD_HEADER_BYTES].copy_from_slice(&header);
     (sector::pack_record(&payload), crc)
 }
 
 /// Decodes the items of a record whose checksum has been verified.
-pub(crate) fn items(body: &[u8]) -> Result<Vec<WalItem>, MalformedRecord> {
+pub(crate) fn decode_items(body: &[u8]) -> Result<Vec<WalItem>, MalformedRecord> {
     let mut reader = FieldReader::new(body);
     let mut items = Vec::new();
     while !reader.is_empty() {
@@ -220,7 +220,7 @@ mod tests {
                 bytes: 10,
                 digest: [3; 32],
                 members: Members::with_only_voters(vec![1]),
-                received: true,
+                is_from_peer: true,
             }),
         ];
         let mut bytes = Vec::new();
@@ -229,8 +229,8 @@ mod tests {
             item.encode(&mut bytes);
             assert!(bytes.len() - before <= item.size_max(), "{item:?}");
         }
-        assert_eq!(items(&bytes).expect("well formed"), all);
-        assert!(items(&bytes[..bytes.len() - 1]).is_err());
-        assert!(items(&[99]).is_err());
+        assert_eq!(decode_items(&bytes).expect("well formed"), all);
+        assert!(decode_items(&bytes[..bytes.len() - 1]).is_err());
+        assert!(decode_items(&[99]).is_err());
     }
 }

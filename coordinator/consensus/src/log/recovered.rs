@@ -15,7 +15,7 @@ pub(crate) const GENESIS_TERM: u64 = 1;
 /// segments can be deleted.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct WalMetadata {
-    pub(crate) genesis: Option<Members>,
+    pub(crate) initial_members: Option<Members>,
     /// Number of times that this peer has started.
     pub(crate) incarnation: u64,
     /// Raised by every restore or recovery of the cluster.
@@ -34,7 +34,7 @@ impl WalMetadata {
     pub(crate) fn apply(&mut self, item: &WalItem) {
         match item {
             WalItem::Genesis(members) => {
-                self.genesis = Some(members.clone());
+                self.initial_members = Some(members.clone());
                 self.term = self.term.max(GENESIS_TERM);
                 self.commit = self.commit.max(GENESIS_INDEX);
             }
@@ -60,7 +60,8 @@ impl WalMetadata {
 
     /// Returns the WAL items that reproduce this metadata.
     pub(crate) fn items(&self) -> Vec<WalItem> {
-        let mut items: Vec<WalItem> = self.genesis.iter().cloned().map(WalItem::Genesis).collect();
+        let mut items: Vec<WalItem> =
+            self.initial_members.iter().cloned().map(WalItem::Genesis).collect();
         items.push(WalItem::Started { incarnation: self.incarnation });
         items.push(WalItem::Generation(self.generation));
         items.push(WalItem::Vote { term: self.term, vote: self.vote });
@@ -96,7 +97,9 @@ impl RecoveredWal {
         // log only at its first occurrence. The reset also discards entries from another term that
         // went beyond the snapshot.
         let reset_index = match &item {
-            WalItem::Snapshot(meta) if meta.received && !self.metadata.snapshots.contains(meta) => {
+            WalItem::Snapshot(meta)
+                if meta.is_from_peer && !self.metadata.snapshots.contains(meta) =>
+            {
                 Some(meta.index)
             }
             _ => None,
@@ -228,7 +231,7 @@ mod tests {
             index,
             term,
             members,
-            received: true,
+            is_from_peer: true,
             ..SnapshotMeta::default()
         })
     }

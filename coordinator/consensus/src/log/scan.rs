@@ -1,8 +1,8 @@
 //! Reads the records of one segment, and distinguishes a torn write at its end from corruption.
 
 use super::{
-    record::{self, RECORD_HEADER, RecordHeader, WalItem},
-    sector::{self, PAYLOAD, SECTOR, SectorMarker},
+    record::{self, RECORD_HEADER_BYTES, RecordHeader, WalItem},
+    sector::{self, SECTOR_BYTES, SECTOR_PAYLOAD_BYTES, SectorMarker},
 };
 
 /// What follows the last complete record in a segment.
@@ -43,14 +43,14 @@ pub(crate) fn scan(
 ) -> Result<ScannedSegment, Corruption> {
     let mut scanned = ScannedSegment {
         items: Vec::new(),
-        end: SECTOR,
+        end: SECTOR_BYTES,
         last_record_offset: None,
         tail: SegmentEnd::Clean,
         crc,
         next_record,
     };
 
-    while let Some(first_sector) = segment.get(scanned.end..scanned.end + SECTOR) {
+    while let Some(first_sector) = segment.get(scanned.end..scanned.end + SECTOR_BYTES) {
         let corrupt = |reason| Err(Corruption { offset: scanned.end, reason });
         match SectorMarker::from_sector(first_sector) {
             SectorMarker::Unwritten => break,
@@ -63,10 +63,10 @@ pub(crate) fn scan(
 
         // The first sector was fully written, so a bad header is corruption. Its length must not be
         // used to decide which sectors belong to the record.
-        let Some(header) = RecordHeader::decode(&first_sector[..PAYLOAD]) else {
+        let Some(header) = RecordHeader::decode(&first_sector[..SECTOR_PAYLOAD_BYTES]) else {
             return corrupt("record header checksum mismatch");
         };
-        let Some(sectors) = segment.get(scanned.end..scanned.end + header.sectors() * SECTOR)
+        let Some(sectors) = segment.get(scanned.end..scanned.end + header.sectors() * SECTOR_BYTES)
         else {
             return corrupt("a record extends past the end of its segment");
         };
@@ -75,17 +75,17 @@ pub(crate) fn scan(
         }
 
         let payload = sector::unpack(sectors);
-        let body = &payload[RECORD_HEADER..RECORD_HEADER + header.length];
+        let body = &payload[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + header.length];
         if header.sequence != scanned.next_record {
             return corrupt("unexpected record sequence number");
         }
         if record::rolling_crc(scanned.crc, header.sequence, body) != header.crc {
             return corrupt("record checksum mismatch");
         }
-        if !sector::is_zero(&payload[RECORD_HEADER + header.length..]) {
+        if !sector::is_zero(&payload[RECORD_HEADER_BYTES + header.length..]) {
             return corrupt("invalid padding after a record");
         }
-        let Ok(items) = record::items(body) else {
+        let Ok(items) = record::decode_items(body) else {
             return corrupt("this version cannot decode the record");
         };
 
@@ -104,12 +104,12 @@ pub(crate) fn scan(
 /// Returns whether all sectors of a record were written.
 fn is_complete(sectors: &[u8], offset: usize) -> Result<bool, Corruption> {
     let mut is_complete = true;
-    for (number, sector) in sectors.chunks_exact(SECTOR).enumerate().skip(1) {
+    for (number, sector) in sectors.chunks_exact(SECTOR_BYTES).enumerate().skip(1) {
         match SectorMarker::from_sector(sector) {
             SectorMarker::Continued => {}
             SectorMarker::Unwritten => is_complete = false,
             SectorMarker::First | SectorMarker::Header | SectorMarker::Unknown => {
-                let offset = offset + number * SECTOR;
+                let offset = offset + number * SECTOR_BYTES;
                 return Err(Corruption { offset, reason: "invalid sector inside a record" });
             }
         }
@@ -121,8 +121,8 @@ fn is_complete(sectors: &[u8], offset: usize) -> Result<bool, Corruption> {
 /// so the start of a later record here means that a synced sector was lost.
 fn classify_tail(segment: &[u8], end: usize) -> Result<SegmentEnd, Corruption> {
     let mut written_end = None;
-    for (number, sector) in segment[end..].chunks(SECTOR).enumerate() {
-        let offset = end + number * SECTOR;
+    for (number, sector) in segment[end..].chunks(SECTOR_BYTES).enumerate() {
+        let offset = end + number * SECTOR_BYTES;
         match SectorMarker::from_sector(sector) {
             SectorMarker::First if offset == end => {}
             SectorMarker::Continued | SectorMarker::Unwritten if offset != end => {}
@@ -150,24 +150,24 @@ mod tests {
     use super::*;
 
     fn segment(records: &[usize]) -> (Vec<u8>, Vec<usize>) {
-        let mut bytes = vec![0; SECTOR];
+        let mut bytes = vec![0; SECTOR_BYTES];
         let (mut crc, mut starts) = (7, Vec::new());
         for (number, entries) in records.iter().enumerate() {
             let items: Vec<WalItem> =
                 (0..*entries).map(|n| WalItem::Vote { term: n as u64 + 1, vote: 3 }).collect();
-            let (sectors, next) = record::pack(&items, number as u64 + 5, crc);
+            let (sectors, next) = record::encode_record(&items, number as u64 + 5, crc);
             starts.push(bytes.len());
             bytes.extend_from_slice(&sectors);
             crc = next;
         }
-        bytes.resize(bytes.len() + 8 * SECTOR, 0);
+        bytes.resize(bytes.len() + 8 * SECTOR_BYTES, 0);
         (bytes, starts)
     }
 
     #[test]
     fn f2_record_truncated_at_any_byte_is_torn_and_earlier_records_survive() {
         let (whole, starts) = segment(&[3, 100, 90]);
-        let end = whole.len() - 8 * SECTOR;
+        let end = whole.len() - 8 * SECTOR_BYTES;
         for cut in starts[2]..end {
             let mut torn = whole.clone();
             torn[cut..].fill(0);
@@ -183,12 +183,12 @@ mod tests {
     #[test]
     fn f2_every_subset_of_the_last_records_sectors() {
         let (whole, starts) = segment(&[3, 130]);
-        let sectors = (whole.len() - 8 * SECTOR - starts[1]) / SECTOR;
+        let sectors = (whole.len() - 8 * SECTOR_BYTES - starts[1]) / SECTOR_BYTES;
         assert!((4..=8).contains(&sectors), "{sectors}");
         for kept in 0..1_u32 << sectors {
             let mut torn = whole.clone();
             for sector in (0..sectors).filter(|sector| kept >> sector & 1 == 0) {
-                torn[starts[1] + sector * SECTOR..][..SECTOR].fill(0);
+                torn[starts[1] + sector * SECTOR_BYTES..][..SECTOR_BYTES].fill(0);
             }
             let found = scan(&torn, 7, 5).unwrap_or_else(|rot| panic!("kept {kept:b}: {rot:?}"));
             let all = kept + 1 == 1 << sectors;
@@ -201,9 +201,9 @@ mod tests {
     #[test]
     fn f5_lost_sector_in_non_final_record_is_corruption() {
         let (whole, starts) = segment(&[3, 100, 90]);
-        for lost in (starts[1]..starts[2]).step_by(SECTOR) {
+        for lost in (starts[1]..starts[2]).step_by(SECTOR_BYTES) {
             let mut rotten = whole.clone();
-            rotten[lost..lost + SECTOR].fill(0);
+            rotten[lost..lost + SECTOR_BYTES].fill(0);
             assert!(scan(&rotten, 7, 5).is_err(), "sector at {lost}");
         }
     }

@@ -4,9 +4,9 @@
 //! values differ from each other and from zero in at least four bits.
 
 /// The unit that a disk writes atomically.
-pub(crate) const SECTOR: usize = 512;
+pub(crate) const SECTOR_BYTES: usize = 512;
 /// Payload bytes per sector.
-pub(crate) const PAYLOAD: usize = SECTOR - 1;
+pub(crate) const SECTOR_PAYLOAD_BYTES: usize = SECTOR_BYTES - 1;
 
 const HEADER: u8 = 0xc3;
 const FIRST: u8 = 0xa5;
@@ -41,7 +41,7 @@ impl SectorMarker {
 
 /// Returns the number of sectors needed for `payload` bytes.
 pub(crate) fn sectors_for(payload: usize) -> usize {
-    payload.div_ceil(PAYLOAD)
+    payload.div_ceil(SECTOR_PAYLOAD_BYTES)
 }
 
 /// Encodes a segment header as one sector. `payload` must fit.
@@ -55,10 +55,10 @@ pub(crate) fn pack_record(payload: &[u8]) -> Vec<u8> {
 }
 
 fn pack(payload: &[u8], first_marker: u8) -> Vec<u8> {
-    let mut sectors = Vec::with_capacity(sectors_for(payload.len()) * SECTOR);
-    for (number, piece) in payload.chunks(PAYLOAD).enumerate() {
+    let mut sectors = Vec::with_capacity(sectors_for(payload.len()) * SECTOR_BYTES);
+    for (number, piece) in payload.chunks(SECTOR_PAYLOAD_BYTES).enumerate() {
         sectors.extend_from_slice(piece);
-        sectors.resize(number * SECTOR + PAYLOAD, 0);
+        sectors.resize(number * SECTOR_BYTES + SECTOR_PAYLOAD_BYTES, 0);
         sectors.push(if number == 0 { first_marker } else { CONTINUED });
     }
     sectors
@@ -67,14 +67,14 @@ fn pack(payload: &[u8], first_marker: u8) -> Vec<u8> {
 /// Returns whether `bytes` is all zeros. Most of a WAL is unwritten and all of it is checked at
 /// every start, so this works in blocks, which is 20 times faster than checking byte by byte.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
-    bytes.chunks(SECTOR).all(|block| block.iter().fold(0, |bits, byte| bits | byte) == 0)
+    bytes.chunks(SECTOR_BYTES).all(|block| block.iter().fold(0, |bits, byte| bits | byte) == 0)
 }
 
 /// Returns the payload of `sectors`, including padding.
 pub(crate) fn unpack(sectors: &[u8]) -> Vec<u8> {
     let mut payload = Vec::with_capacity(sectors.len());
-    for sector in sectors.chunks_exact(SECTOR) {
-        payload.extend_from_slice(&sector[..PAYLOAD]);
+    for sector in sectors.chunks_exact(SECTOR_BYTES) {
+        payload.extend_from_slice(&sector[..SECTOR_PAYLOAD_BYTES]);
     }
     payload
 }
@@ -88,11 +88,11 @@ mod tests {
         for length in [1, 510, 511, 512, 1022, 1023, 5000] {
             let payload: Vec<u8> = (0..length).map(|n| (n % 251) as u8).collect();
             let sectors = pack_record(&payload);
-            assert_eq!(sectors.len(), sectors_for(length) * SECTOR);
+            assert_eq!(sectors.len(), sectors_for(length) * SECTOR_BYTES);
             let back = unpack(&sectors);
             assert_eq!(&back[..length], &payload[..]);
             assert!(is_zero(&back[length..]), "padding is zero");
-            for (number, sector) in sectors.chunks(SECTOR).enumerate() {
+            for (number, sector) in sectors.chunks(SECTOR_BYTES).enumerate() {
                 let expected =
                     if number == 0 { SectorMarker::First } else { SectorMarker::Continued };
                 assert_eq!(SectorMarker::from_sector(sector), expected);
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn is_zero_detects_any_set_bit() {
-        let mut bytes = vec![0; 2 * SECTOR + 7];
+        let mut bytes = vec![0; 2 * SECTOR_BYTES + 7];
         assert!(is_zero(&bytes) && is_zero(&[]));
         for at in 0..bytes.len() {
             bytes[at] = 1 << (at % 8);

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::sector::{self, SECTOR, SectorMarker};
+use super::sector::{self, SECTOR_BYTES, SectorMarker};
 use crate::{
     codec::{FieldReader, MalformedRecord, put_u32, put_u64},
     disk::Disk,
@@ -37,7 +37,7 @@ pub(crate) struct SegmentHeader {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SegmentHeaderError {
     Damaged(&'static str),
-    Newer(u32),
+    NewerFormat(u32),
 }
 
 impl SegmentHeader {
@@ -58,7 +58,7 @@ impl SegmentHeader {
 
     pub(crate) fn decode(first_sector: &[u8]) -> Result<Self, SegmentHeaderError> {
         let damaged = SegmentHeaderError::Damaged;
-        if first_sector.len() != SECTOR
+        if first_sector.len() != SECTOR_BYTES
             || SectorMarker::from_sector(first_sector) != SectorMarker::Header
         {
             return Err(damaged("the first sector is not a segment header"));
@@ -91,7 +91,7 @@ impl SegmentHeader {
             return Err(damaged("header checksum mismatch"));
         }
         if format != FORMAT {
-            return Err(SegmentHeaderError::Newer(format));
+            return Err(SegmentHeaderError::NewerFormat(format));
         }
         Ok(header)
     }
@@ -118,7 +118,7 @@ pub(crate) fn reserve_path(dir: &Path) -> PathBuf {
 
 /// Preallocates the zero-filled segment that the WAL uses next. If preallocation fails, nothing is
 /// left behind. `StorageFull` can be retried once space is free.
-pub(crate) fn make_reserve(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<()> {
+pub(crate) fn create_reserve_segment(disk: &dyn Disk, dir: &Path, bytes: u64) -> io::Result<()> {
     let temp = dir.join(RESERVE_TEMP);
     let file = disk.create(&temp)?;
     if let Err(error) = file.preallocate(bytes) {

@@ -6,8 +6,8 @@ use runyard_planted::{Bug, planted};
 
 use super::{
     WalItem, WalMetadata,
-    record::{self, RECORD_HEADER},
-    sector::{PAYLOAD, SECTOR, sectors_for},
+    record::{self, RECORD_HEADER_BYTES},
+    sector::{SECTOR_BYTES, SECTOR_PAYLOAD_BYTES, sectors_for},
     segment::{self, SegmentHeader},
 };
 use crate::{
@@ -101,10 +101,10 @@ impl WalWriter {
 
     fn append_record(&mut self, items: &[WalItem]) -> Result<(), AppendError> {
         let size: usize = items.iter().map(WalItem::size_max).sum();
-        let record_bytes = (sectors_for(RECORD_HEADER + size) * SECTOR) as u64;
+        let record_bytes = (sectors_for(RECORD_HEADER_BYTES + size) * SECTOR_BYTES) as u64;
 
         // The segment may be empty if power failed between its creation and its first record.
-        let is_segment_empty = self.write_offset == SECTOR as u64;
+        let is_segment_empty = self.write_offset == SECTOR_BYTES as u64;
         let mut with_metadata = Vec::new();
         let items = if !is_segment_empty && self.write_offset + record_bytes <= self.file_bytes {
             items
@@ -117,7 +117,7 @@ impl WalWriter {
             &with_metadata
         };
 
-        let (bytes, crc) = record::pack(items, self.next_record, self.crc);
+        let (bytes, crc) = record::encode_record(items, self.next_record, self.crc);
         if self.write_offset + bytes.len() as u64 > self.file_bytes {
             let reason = format!(
                 "a record of {} bytes does not fit in a segment of {} bytes",
@@ -177,7 +177,7 @@ impl WalWriter {
 
         self.file = file;
         self.file_bytes = bytes;
-        self.write_offset = SECTOR as u64;
+        self.write_offset = SECTOR_BYTES as u64;
         self.has_reserve = false;
         self.segments.push_back(SegmentInUse { sequence, last_index: 0 });
         Ok(())
@@ -215,9 +215,10 @@ impl WalWriter {
 
     /// Allocates the reserve segment if there is none. Returns `false` if there is not enough free
     /// space.
-    pub(crate) fn ensure_reserve(&mut self) -> Result<bool, FatalError> {
+    pub(crate) fn ensure_reserve_segment(&mut self) -> Result<bool, FatalError> {
         if !self.has_reserve {
-            match segment::make_reserve(self.disk.as_ref(), &self.dir, self.segment_bytes) {
+            match segment::create_reserve_segment(self.disk.as_ref(), &self.dir, self.segment_bytes)
+            {
                 Ok(()) => self.has_reserve = true,
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
                 Err(error) => {
@@ -249,14 +250,14 @@ fn batch_len(items: &[WalItem], target: usize) -> usize {
 }
 
 /// Returns the WAL space that an entry of `data_bytes` bytes takes in a record of its own.
-pub(crate) fn entry_cost(data_bytes: usize) -> u64 {
-    (sectors_for(RECORD_HEADER + record::ENTRY_OVERHEAD + data_bytes) * SECTOR) as u64
+pub(crate) fn entry_wal_bytes(data_bytes: usize) -> u64 {
+    (sectors_for(RECORD_HEADER_BYTES + record::ENTRY_OVERHEAD + data_bytes) * SECTOR_BYTES) as u64
 }
 
 /// Returns the largest entry size guaranteed to fit in a new segment after the repeated metadata.
-pub(crate) fn entry_max(segment_bytes: u64) -> u64 {
-    let sectors = segment_bytes / SECTOR as u64;
-    (sectors.saturating_sub(1) * PAYLOAD as u64).saturating_sub(METADATA_BYTES_MAX)
+pub(crate) fn entry_bytes_limit(segment_bytes: u64) -> u64 {
+    let sectors = segment_bytes / SECTOR_BYTES as u64;
+    (sectors.saturating_sub(1) * SECTOR_PAYLOAD_BYTES as u64).saturating_sub(METADATA_BYTES_MAX)
 }
 
 /// Upper bound on a segment's repeated metadata plus the overhead of one record and one entry.

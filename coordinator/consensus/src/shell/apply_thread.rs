@@ -48,7 +48,7 @@ const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct ApplyThread<S: StateMachine> {
     pub(super) applier: Applier<S>,
     pub(super) inbox: Inbox<ApplyMessage<S::Reply>>,
-    pub(super) raft: DriverHandle<S::Reply>,
+    pub(super) driver: DriverHandle<S::Reply>,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) config: RaftConfig,
     pub(super) reads: BTreeMap<u64, PendingRead>,
@@ -70,7 +70,7 @@ impl<S: StateMachine> ApplyThread<S> {
             // a long batch.
             if queue.is_empty() || self.inbox.has_items() {
                 let deadline = if queue.is_empty() { self.snapshot_retry_at } else { None };
-                let Some(messages) = self.inbox.take(deadline) else { break };
+                let Some(messages) = self.inbox.wait_and_take_all(deadline) else { break };
                 for message in messages {
                     self.handle_message(message, &mut queue)?;
                 }
@@ -102,7 +102,7 @@ impl<S: StateMachine> ApplyThread<S> {
                 match result? {
                     Some(meta) => {
                         self.applier.record_snapshot_size(meta.bytes);
-                        self.raft.enqueue(DriverMessage::Input(RaftInput::SnapshotSaved(meta)));
+                        self.driver.enqueue(DriverMessage::Input(RaftInput::SnapshotSaved(meta)));
                     }
                     None => {
                         self.applier.record_snapshot_save_failure();
@@ -153,7 +153,8 @@ impl<S: StateMachine> ApplyThread<S> {
             return Err(fatal);
         }
         if applied > applied_before {
-            self.raft.submit([DriverMessage::Input(RaftInput::Applied { index: applied })]);
+            self.driver
+                .enqueue_and_run([DriverMessage::Input(RaftInput::Applied { index: applied })]);
         }
 
         let may_save = self.snapshot_retry_at.is_none_or(|at| Instant::now() >= at);
@@ -172,7 +173,7 @@ impl<S: StateMachine> ApplyThread<S> {
         if self.snapshot_thread.is_some() {
             return;
         }
-        let Some(capture) = self.applier.capture() else { return };
+        let Some(capture) = self.applier.capture_snapshot() else { return };
 
         let disk = self.disk.clone();
         let dir = self.config.dir.clone();

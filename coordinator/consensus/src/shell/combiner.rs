@@ -88,7 +88,7 @@ impl<W: CombinerWorker> Combiner<W> {
     ///
     /// After the combiner is closed, items are dropped, which completes any requests waiting on
     /// them.
-    pub(super) fn submit<const N: usize>(&self, items: [W::Item; N]) {
+    pub(super) fn enqueue_and_run<const N: usize>(&self, items: [W::Item; N]) {
         let Some(mut state) = self.push_items(items) else { return };
         for _ in 0..ROUNDS_MAX {
             if state.items.is_empty() {
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn combiner_runs_work_inline_on_caller_or_defers_to_serving_thread() {
         let (served, (tell, told)) = (CombinerFixture::new(), channel());
-        served.combiner.submit([telling(&tell)]);
+        served.combiner.enqueue_and_run([telling(&tell)]);
         assert_eq!(told.try_recv(), Ok(thread::current().id()));
         served.combiner.enqueue(telling(&tell));
         assert_eq!(told.recv_timeout(PATIENCE), Ok(served.thread.thread().id()));
@@ -311,12 +311,12 @@ mod tests {
                 assert!(combiner.is_current_thread_in_round());
                 tell.send(thread::current().id()).expect("it is waited for");
                 if times > 1 {
-                    combiner.clone().submit([again(combiner, tell, times - 1)]);
+                    combiner.clone().enqueue_and_run([again(combiner, tell, times - 1)]);
                 }
             })
         }
         let (served, (tell, told)) = (CombinerFixture::new(), channel());
-        served.combiner.submit([again(served.combiner.clone(), tell, 10)]);
+        served.combiner.enqueue_and_run([again(served.combiner.clone(), tell, 10)]);
         assert!(!served.combiner.is_current_thread_in_round());
         let by = || told.recv_timeout(PATIENCE).expect("it goes on");
         let own = (0..10).filter(|_| by() == thread::current().id()).count();
@@ -330,7 +330,7 @@ mod tests {
         let at = |after| -> Job { Box::new(move || Some(Instant::now() + after)) };
         served.combiner.enqueue(at(10 * PATIENCE));
         until(&served.combiner, |state| state.wake_at.is_some());
-        served.combiner.submit([at(Duration::from_millis(20))]);
+        served.combiner.enqueue_and_run([at(Duration::from_millis(20))]);
         served.empty_rounds.recv_timeout(PATIENCE).expect("a round by the clock");
         assert_eq!(served.end(), Ok(()));
     }
@@ -341,7 +341,7 @@ mod tests {
         served.combiner.enqueue(Box::new(|| Some(Instant::now() + 10 * PATIENCE)));
         until(&served.combiner, |state| state.wake_at.is_some());
         let combiner = served.combiner.clone();
-        served.combiner.submit([job(move || {
+        served.combiner.enqueue_and_run([job(move || {
             combiner.close();
             // Wait until the serving thread has woken up and gone back to sleep.
             until(&combiner, |state| state.wake_at.is_none());
@@ -364,7 +364,7 @@ mod tests {
                         if number % 7 == caller {
                             combiner.enqueue(job)
                         } else {
-                            combiner.submit([job])
+                            combiner.enqueue_and_run([job])
                         }
                     }
                 });
@@ -385,11 +385,11 @@ mod tests {
     fn combiner_panic_stops_serving_thread_not_caller_and_drops_waiters() {
         let (served, (tell, told)) = (CombinerFixture::new(), channel());
         let (combiner, waits) = (served.combiner.clone(), telling(&tell));
-        served.combiner.submit([job(move || {
-            combiner.submit([waits]);
+        served.combiner.enqueue_and_run([job(move || {
+            combiner.enqueue_and_run([waits]);
             panic!("for the test");
         })]);
-        served.combiner.submit([telling(&tell)]);
+        served.combiner.enqueue_and_run([telling(&tell)]);
         drop(tell);
         assert!(told.recv().is_err(), "both are dropped");
         assert_eq!(served.thread.join().expect("no panic leaves a round"), Err(WorkerPanicked));

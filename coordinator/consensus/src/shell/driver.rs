@@ -25,7 +25,7 @@ use crate::{
     disk_admission::{self, DiskAdmission, DiskState, SLOW_DISK_THRESHOLD},
     error::ProposeError,
     ids::PeerId,
-    log::{WalCapacity, WalItem, writer::entry_cost},
+    log::{WalCapacity, WalItem, writer::entry_wal_bytes},
     snapshot_transfer::SnapshotDownload,
 };
 
@@ -37,7 +37,7 @@ pub(super) enum DriverMessage<R> {
         term: Option<u64>,
         pending: PendingProposal<R>,
     },
-    Change {
+    ChangeMembership {
         change: MembershipChange,
         pending: PendingChange,
     },
@@ -69,8 +69,8 @@ pub(super) type DriverHandle<R> = Combiner<RaftDriver<R>>;
 pub(super) struct RaftDriver<R: Send + 'static> {
     pub(super) core: RaftCore,
     pub(super) handle: DriverHandle<R>,
-    pub(super) log: Inbox<LogThreadMessage>,
-    pub(super) apply: Inbox<ApplyMessage<R>>,
+    pub(super) log_inbox: Inbox<LogThreadMessage>,
+    pub(super) apply_inbox: Inbox<ApplyMessage<R>>,
     pub(super) shared_status: SharedStatus,
     pub(super) config: RaftConfig,
     pub(super) disk: Arc<dyn Disk>,
@@ -223,7 +223,7 @@ impl<R: Send + 'static> RaftDriver<R> {
                 self.state.deferred_proposals.push_back((data, term, pending));
                 self.admit_deferred(inputs);
             }
-            DriverMessage::Change { change, pending } => {
+            DriverMessage::ChangeMembership { change, pending } => {
                 let id = self.allocate_id();
                 self.state.membership_changes.insert(id, pending);
                 inputs.push(RaftInput::ChangeMembership { id, change });
@@ -266,7 +266,7 @@ impl<R: Send + 'static> RaftDriver<R> {
                 _ if self.state.is_wal_blocked => pending.complete(Err(ProposeError::DiskFull)),
                 DiskAdmission::No => pending.complete(Err(ProposeError::DiskFull)),
                 DiskAdmission::Yes => {
-                    self.state.admitted_bytes += entry_cost(data.len());
+                    self.state.admitted_bytes += entry_wal_bytes(data.len());
                     let id = self.allocate_id();
                     self.state.proposals.insert(id, pending);
                     inputs.push(RaftInput::Propose { id, data });
@@ -296,7 +296,7 @@ impl<R: Send + 'static> RaftDriver<R> {
         if !items.is_empty() {
             let batch =
                 items.into_iter().map(|item| self.pair_with_pending_proposal(item)).collect();
-            self.apply.push(ApplyMessage::Batch(batch));
+            self.apply_inbox.push(ApplyMessage::Batch(batch));
         }
     }
 
@@ -320,7 +320,7 @@ impl<R: Send + 'static> RaftDriver<R> {
             let bytes = write.items.iter().map(wal_bytes).sum();
             self.state.unsynced_writes.push_back((write.number, bytes, Instant::now()));
             self.state.queued_bytes += bytes;
-            self.log.push(LogThreadMessage::Write(write));
+            self.log_inbox.push(LogThreadMessage::Write(write));
         }
         self.send_to_applier(apply);
 
@@ -335,7 +335,7 @@ impl<R: Send + 'static> RaftDriver<R> {
                 }
                 RaftResponse::ReadAt { id, index } => {
                     if let Some(pending) = self.state.reads.remove(&id) {
-                        self.apply.push(ApplyMessage::Read { id, index, pending });
+                        self.apply_inbox.push(ApplyMessage::Read { id, index, pending });
                     }
                 }
                 RaftResponse::ReadRefused { id, error } => {
@@ -359,7 +359,7 @@ impl<R: Send + 'static> RaftDriver<R> {
         }
 
         if outputs.snapshot_wanted || outputs.snapshot_damaged {
-            self.apply.push(ApplyMessage::SnapshotNow { force: outputs.snapshot_damaged });
+            self.apply_inbox.push(ApplyMessage::SnapshotNow { force: outputs.snapshot_damaged });
         }
     }
 
@@ -410,7 +410,7 @@ impl<R: Send + 'static> RaftDriver<R> {
 /// Returns the maximum WAL space that an item takes, in bytes.
 fn wal_bytes(item: &WalItem) -> u64 {
     match item {
-        WalItem::Entry(entry) => entry_cost(entry.data.len() + entry.context.len()),
+        WalItem::Entry(entry) => entry_wal_bytes(entry.data.len() + entry.context.len()),
         _ => item.size_max() as u64,
     }
 }

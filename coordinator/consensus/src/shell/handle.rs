@@ -39,9 +39,9 @@ use crate::{
 /// A handle to a running peer. Dropping it calls [`shutdown`](Self::shutdown).
 #[derive(Debug)]
 pub struct RaftHandle<R: Send + 'static> {
-    raft: DriverHandle<R>,
-    log: Inbox<LogThreadMessage>,
-    apply: Inbox<ApplyMessage<R>>,
+    driver: DriverHandle<R>,
+    log_inbox: Inbox<LogThreadMessage>,
+    apply_inbox: Inbox<ApplyMessage<R>>,
     shared_status: SharedStatus,
     inflight: Arc<InflightLimiter>,
     max_proposals: usize,
@@ -153,8 +153,8 @@ pub fn start<S: StateMachine>(
     let driver = RaftDriver {
         core,
         handle: raft.clone(),
-        log: log_inbox.clone(),
-        apply: apply_inbox.clone(),
+        log_inbox: log_inbox.clone(),
+        apply_inbox: apply_inbox.clone(),
         shared_status: shared_status.clone(),
         config: config.clone(),
         disk: disk.clone(),
@@ -167,7 +167,7 @@ pub fn start<S: StateMachine>(
     let apply = ApplyThread {
         applier,
         inbox: apply_inbox.clone(),
-        raft: raft.clone(),
+        driver: raft.clone(),
         disk: disk.clone(),
         config: config.clone(),
         reads: BTreeMap::new(),
@@ -177,9 +177,9 @@ pub fn start<S: StateMachine>(
     };
 
     let handle = RaftHandle {
-        raft: raft.clone(),
-        log: log_inbox,
-        apply: apply_inbox,
+        driver: raft.clone(),
+        log_inbox,
+        apply_inbox,
         shared_status,
         inflight: Arc::default(),
         max_proposals: config.max_proposals,
@@ -232,7 +232,9 @@ impl<R: Send + 'static> RaftHandle<R> {
             callback,
         );
         match admission {
-            Ok(pending) => self.raft.submit([DriverMessage::Propose { data, term, pending }]),
+            Ok(pending) => {
+                self.driver.enqueue_and_run([DriverMessage::Propose { data, term, pending }])
+            }
             Err(callback) => callback(Err(ProposeError::Busy)),
         }
     }
@@ -241,7 +243,7 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// reflects every write acknowledged before this call.
     pub fn read_index(&self, callback: ReadCallback) {
         // Queue the read, so that concurrent reads share one ReadIndex request.
-        self.raft.enqueue(DriverMessage::Read { pending: PendingRead::new(callback) });
+        self.driver.enqueue(DriverMessage::Read { pending: PendingRead::new(callback) });
     }
 
     /// Adds or removes one peer. `callback` receives the new membership once the change is
@@ -250,38 +252,41 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// Only the leader can change the membership, one change at a time. [`ProposeError::Busy`]
     /// means that another change is in progress, or so recent that some peers may not know of it.
     pub fn change_members(&self, change: MembershipChange, callback: ChangeCallback) {
-        self.raft.enqueue(DriverMessage::Change { change, pending: PendingChange::new(callback) });
+        self.driver.enqueue(DriverMessage::ChangeMembership {
+            change,
+            pending: PendingChange::new(callback),
+        });
     }
 
     /// Transfers leadership, if this peer is the leader and another can take over.
     pub fn transfer_leadership(&self) {
-        self.raft.enqueue(DriverMessage::Input(RaftInput::TransferLeadership));
+        self.driver.enqueue(DriverMessage::Input(RaftInput::TransferLeadership));
     }
 
     /// Transfers leadership to `peer`, if this peer is the leader. `peer` must be an active voter
     /// and catch up within a second.
     pub fn transfer_leadership_to(&self, peer: PeerId) {
-        self.raft.enqueue(DriverMessage::Input(RaftInput::TransferLeadershipTo(peer)));
+        self.driver.enqueue(DriverMessage::Input(RaftInput::TransferLeadershipTo(peer)));
     }
 
     /// Sets whether this peer abstains from leadership. An abstaining peer neither campaigns nor
     /// accepts a transfer. A current leader remains leader until it calls `transfer_leadership`.
     pub fn set_abstaining(&self, is_abstaining: bool) {
-        self.raft.enqueue(DriverMessage::Input(RaftInput::Abstain(is_abstaining)));
+        self.driver.enqueue(DriverMessage::Input(RaftInput::Abstain(is_abstaining)));
     }
 
     /// Sets whether this peer, as leader, allows a cluster of two voters, which tolerates no
     /// failure. Otherwise a second voter is promoted only together with a third, and removing one
     /// of three voters leaves only the leader voting.
     pub fn allow_two_voters(&self, allows: bool) {
-        self.raft.enqueue(DriverMessage::Input(RaftInput::AllowTwoVoters(allows)));
+        self.driver.enqueue(DriverMessage::Input(RaftInput::AllowTwoVoters(allows)));
     }
 
     /// Returns the sender through which the transport delivers messages from other peers.
     pub fn input_sender(&self) -> RaftInputSender {
-        let raft = self.raft.clone();
+        let raft = self.driver.clone();
         RaftInputSender(Arc::new(move |input| match input {
-            RaftInput::Message(_) => raft.submit([DriverMessage::Input(input)]),
+            RaftInput::Message(_) => raft.enqueue_and_run([DriverMessage::Input(input)]),
             _ => raft.enqueue(DriverMessage::Input(input)),
         }))
     }
@@ -295,7 +300,7 @@ impl<R: Send + 'static> RaftHandle<R> {
         SnapshotFile::open(self.disk.as_ref(), &self.dir, meta).inspect_err(|error| {
             tracing::warn!(dir = %self.dir.display(), %error, "failed to open snapshot for transfer");
             let input = RaftInput::SnapshotDamaged { index: meta.index };
-            self.raft.enqueue(DriverMessage::Input(input));
+            self.driver.enqueue(DriverMessage::Input(input));
         })
     }
 
@@ -317,7 +322,7 @@ impl<R: Send + 'static> RaftHandle<R> {
 
     /// Requests a snapshot. None is taken if nothing was applied since the last one.
     pub fn snapshot_now(&self) {
-        self.apply.push(ApplyMessage::SnapshotNow { force: false });
+        self.apply_inbox.push(ApplyMessage::SnapshotNow { force: false });
     }
 
     /// Shuts down gracefully. Writes already passed to the WAL are completed, and pending requests
@@ -326,9 +331,9 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// The directory is unlocked when this returns. If one of this peer's own callbacks drops the
     /// last reference to it, the directory is unlocked only after that callback finishes.
     pub fn shutdown(&self) {
-        self.raft.close();
-        self.log.close();
-        self.apply.close();
+        self.driver.close();
+        self.log_inbox.close();
+        self.apply_inbox.close();
 
         let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(PeerThreads { raft, writers, lock }) = threads.take() else { return };
@@ -336,7 +341,7 @@ impl<R: Send + 'static> RaftHandle<R> {
         // Never join the current thread: a callback that drops the last reference runs on one of
         // these threads or inside a step.
         let current_id = thread::current().id();
-        let raft = if self.raft.is_current_thread_in_round() { None } else { raft };
+        let raft = if self.driver.is_current_thread_in_round() { None } else { raft };
         for thread in
             raft.into_iter().chain(writers).filter(|thread| thread.thread().id() != current_id)
         {
@@ -351,9 +356,9 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// Returns the fatal-error callback for this peer's threads. It calls `hook` on the first error
     /// only, then stops the whole peer.
     fn fatal_callback(&self, hook: &FatalHook) -> FatalCallback {
-        let raft = self.raft.clone();
-        let log = self.log.clone();
-        let apply = self.apply.clone();
+        let raft = self.driver.clone();
+        let log = self.log_inbox.clone();
+        let apply = self.apply_inbox.clone();
         let shared_status = self.shared_status.clone();
         let hook = hook.clone();
         let is_first_error = Mutex::new(true);

@@ -53,7 +53,7 @@ impl<T> Inbox<T> {
 
     /// Waits for items and takes them all. Returns an empty queue at the deadline, and `None` once
     /// closed and drained.
-    pub(super) fn take(&self, deadline: Option<Instant>) -> Option<VecDeque<T>> {
+    pub(super) fn wait_and_take_all(&self, deadline: Option<Instant>) -> Option<VecDeque<T>> {
         let mut queue = self.queue();
         loop {
             if !queue.items.is_empty() {

@@ -30,7 +30,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct LogThread<R: Send + 'static> {
     pub(super) log: WalWriter,
     pub(super) inbox: Inbox<LogThreadMessage>,
-    pub(super) raft: DriverHandle<R>,
+    pub(super) driver: DriverHandle<R>,
     /// Items that are not written yet. They stay here while the WAL has no space.
     pub(super) held_items: VecDeque<WalItem>,
     /// Number of the last write whose items are in `held_items`.
@@ -52,7 +52,7 @@ impl<R: Send + 'static> LogThread<R> {
         Self {
             log,
             inbox,
-            raft,
+            driver: raft,
             held_items: VecDeque::new(),
             last_held_write: 0,
             reserve_thread: None,
@@ -65,7 +65,7 @@ impl<R: Send + 'static> LogThread<R> {
     /// Runs until the inbox is closed and everything that fits on disk is written.
     pub(super) fn run(mut self) -> Result<(), FatalError> {
         self.start_reserve_allocation();
-        while let Some(messages) = self.inbox.take(self.retry_at) {
+        while let Some(messages) = self.inbox.wait_and_take_all(self.retry_at) {
             if self.retry_at.is_some_and(|at| Instant::now() >= at) {
                 self.retry_at = None;
                 self.start_reserve_allocation();
@@ -100,7 +100,7 @@ impl<R: Send + 'static> LogThread<R> {
                     self.held_items.clear();
                     let synced =
                         DriverMessage::Input(RaftInput::Synced { write: self.last_held_write });
-                    self.raft.submit([self.capacity_message(), synced]);
+                    self.driver.enqueue_and_run([self.capacity_message(), synced]);
                 }
                 Err(AppendError::Fatal(fatal)) => return Err(fatal),
                 Err(AppendError::NoSpace { written }) => {
@@ -131,12 +131,12 @@ impl<R: Send + 'static> LogThread<R> {
             self.log.disk.as_ref(),
             &self.log.dir,
             snapshots,
-            snapshot::PruneMode::Older,
+            snapshot::PruneMode::UnrecordedAndOlder,
         )
         .map_err(|e| FatalError::new("tidying", &self.log.dir, e))?;
 
         if let Some(newest) = snapshots.last() {
-            self.raft.enqueue(DriverMessage::SnapshotRecorded { index: newest.index });
+            self.driver.enqueue(DriverMessage::SnapshotRecorded { index: newest.index });
         }
         Ok(())
     }
@@ -151,7 +151,7 @@ impl<R: Send + 'static> LogThread<R> {
         let dir = self.log.dir.clone();
         let bytes = self.log.segment_bytes;
         let inbox = self.inbox.clone();
-        let allocate = move || log::make_reserve(disk.as_ref(), &dir, bytes);
+        let allocate = move || log::create_reserve_segment(disk.as_ref(), &dir, bytes);
         let on_done = move |result: Result<io::Result<()>, HelperPanicked>| {
             let result = result.unwrap_or_else(|panicked| Err(io::Error::other(panicked)));
             inbox.push(LogThreadMessage::ReserveAllocated(result));
@@ -188,7 +188,7 @@ impl<R: Send + 'static> LogThread<R> {
     }
 
     fn report_disk_space(&self) {
-        self.raft.enqueue(self.capacity_message());
+        self.driver.enqueue(self.capacity_message());
     }
 
     fn capacity_message(&self) -> DriverMessage<R> {

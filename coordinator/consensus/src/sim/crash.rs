@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::file_system::{PendingWrite, SimFile, SimFileSystem, write_into};
-use crate::log::sector::SECTOR;
+use crate::log::sector::SECTOR_BYTES;
 
 /// What survives a simulated power failure. Unsynced writes are ordered by when they were made,
 /// across all files.
@@ -27,7 +27,7 @@ pub(super) fn split_at_sectors(write: &PendingWrite) -> impl Iterator<Item = (us
     std::iter::from_fn(move || {
         let rest = write.bytes.get(position..).filter(|rest| !rest.is_empty())?;
         let offset = write.offset + position;
-        let count = (SECTOR - offset % SECTOR).min(rest.len());
+        let count = (SECTOR_BYTES - offset % SECTOR_BYTES).min(rest.len());
         position += count;
         Some((offset, &rest[..count]))
     })

@@ -100,7 +100,7 @@ impl SimFileSystem {
         }
     }
 
-    pub(super) fn id(&self, path: &Path) -> io::Result<u64> {
+    pub(super) fn file_id(&self, path: &Path) -> io::Result<u64> {
         self.names.get(path).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
@@ -134,13 +134,13 @@ impl SimFileSystem {
         }
     }
 
-    pub(super) fn used(&self) -> u64 {
+    pub(super) fn used_bytes(&self) -> u64 {
         self.names.values().map(|id| self.files[id].current.len() as u64).sum()
     }
 
     pub(super) fn write(&mut self, id: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
-        let used = self.used();
+        let used = self.used_bytes();
         let order = self.next_write;
         let file = self.files.get_mut(&id).ok_or(io::ErrorKind::NotFound)?;
         let growth = (offset + bytes.len()).saturating_sub(file.current.len()) as u64;

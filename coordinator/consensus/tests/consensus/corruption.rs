@@ -42,7 +42,7 @@ fn f5_a_thousand_flipped_bits_are_refused_or_harmless_never_a_silent_loss() {
         }
         let (byte, bit) = (numbers.below(*size as u64) as usize, numbers.below(8) as u8);
         let rotten = disk.crash(&CrashMode::KeepAll);
-        rotten.flip(path, byte, bit).expect("the byte is there");
+        rotten.flip_bit(path, byte, bit).expect("the byte is there");
         let before = rotten.bytes(path).expect("the file is there");
         let what = format!("round {round}: {} byte {byte} bit {bit}", path.display());
         match start(&rotten) {
@@ -83,7 +83,7 @@ fn f5_any_bit_flip_in_last_synced_record_is_detected() {
     let start_of_last = end - 512;
     for bit in 0..512 * 8 {
         let rotten = disk.crash(&CrashMode::KeepAll);
-        rotten.flip(&segment, start_of_last + bit / 8, (bit % 8) as u8).expect("there");
+        rotten.flip_bit(&segment, start_of_last + bit / 8, (bit % 8) as u8).expect("there");
         let error = start(&rotten).err().unwrap_or_else(|| panic!("bit {bit} went unnoticed"));
         assert!(matches!(error, StartError::Corrupt { .. }), "bit {bit}: {error}");
     }
@@ -95,7 +95,7 @@ fn f5_start_fails_when_both_snapshots_are_corrupt() {
     let snapshots = named(&disk, ".snap");
     assert_eq!(snapshots.len(), 2);
     for path in &snapshots {
-        disk.flip(path, 300, 1).expect("there");
+        disk.flip_bit(path, 300, 1).expect("there");
     }
     let error = start(&disk).expect_err("nothing to begin from");
     assert!(matches!(&error, StartError::Corrupt { file, .. } if *file == snapshots[1]), "{error}");
@@ -246,7 +246,7 @@ fn f8_full_disk_uses_reserve_then_goes_read_only_then_recovers() {
     let no_snapshots = || RaftConfig { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
     let mut peer = start_with(&disk, no_snapshots()).expect("started");
     assert_eq!(peer.disk_state(), DiskState::Ready);
-    disk.set_capacity(Some(disk.used() + 1_000));
+    disk.set_capacity(Some(disk.used_bytes() + 1_000));
 
     let mut seen = vec![DiskState::Ready];
     let mut acked = 0;
@@ -285,7 +285,7 @@ fn f8_snapshots_reclaim_disk_space_automatically() {
     found(&disk).expect("founded");
     let mut peer = start(&disk).expect("started");
     // Enough space for two moderate snapshots and a few segments, but not for the whole history.
-    disk.set_capacity(Some(disk.used() + 5 * (32 << 10)));
+    disk.set_capacity(Some(disk.used_bytes() + 5 * (32 << 10)));
     let entries = 400;
     for number in 0..entries {
         let mut small = entry(number);

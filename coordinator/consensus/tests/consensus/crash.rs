@@ -173,7 +173,7 @@ fn f3_the_last_segments_name_is_durable_even_if_nothing_syncs_the_directory_afte
     let mut peer = start_with(&disk, settings()).expect("started");
     // Without space for another reserve, the segment rotation is the last directory change. No
     // later directory sync can then hide a missing sync in the rotation.
-    disk.set_capacity(Some(disk.used()));
+    disk.set_capacity(Some(disk.used_bytes()));
     let mut acked = 0;
     loop {
         let effects = propose(&mut peer, acked..acked + 1).expect("a full disk is no error");

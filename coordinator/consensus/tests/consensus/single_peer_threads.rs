@@ -312,7 +312,7 @@ fn f8_full_disk_goes_from_reserve_to_read_only_and_recovers_without_restart() {
     let (handle, _) = run(config, Arc::new(disk.clone())).expect("started");
     assert!(handle.wait_ready(PATIENCE));
     await_reserve(&disk);
-    disk.set_capacity(Some(disk.used()));
+    disk.set_capacity(Some(disk.used_bytes()));
     let second = dir().join("0000000000000002.log");
     let (mut acked, mut in_reserve) = (0, false);
     loop {

@@ -105,15 +105,15 @@ impl Forge {
 
     fn comments_path(&self, number: u64) -> String {
         match self.api.kind {
-            ForgeKind::GitLab => format!("{}/merge_requests/{number}/notes", self.repository),
-            _ => format!("{}/issues/{number}/comments", self.repository),
+            ForgeKind::GitLab => format!("{}/merge_requests/{number}/notes", self.repository_path),
+            _ => format!("{}/issues/{number}/comments", self.repository_path),
         }
     }
 
     fn comment_path(&self, number: u64, id: u64) -> String {
         match self.api.kind {
             ForgeKind::GitLab => format!("{}/{id}", self.comments_path(number)),
-            _ => format!("{}/issues/comments/{id}", self.repository),
+            _ => format!("{}/issues/comments/{id}", self.repository_path),
         }
     }
 }

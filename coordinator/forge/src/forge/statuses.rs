@@ -31,7 +31,7 @@ impl Forge {
         };
         let result = match kind {
             ForgeKind::GitLab => post.send_to_gitlab().await,
-            ForgeKind::GitHub | ForgeKind::Gitea => post.send(&self.repository, None).await,
+            ForgeKind::GitHub | ForgeKind::Gitea => post.send(&self.repository_path, None).await,
         };
 
         match result {
@@ -57,16 +57,16 @@ impl StatusPost<'_> {
     /// GitLab files a status under a pipeline of one branch, and a merge request shows only the
     /// pipeline of its source branch in its source project.
     async fn send_to_gitlab(&self) -> Result<(), ForgeError> {
-        let Forge { api, repository, .. } = self.forge;
+        let Forge { api, repository_path: repository, .. } = self.forge;
         let path = format!("{repository}/repository/commits/{}/merge_requests", self.commit);
         let mut merge_requests: Vec<MergeRequestJson> =
             api.get(&self.operation, &format!("{path}?per_page=100")).await?;
-        merge_requests.sort_by_key(|request| !request.is_open_at(self.commit));
+        merge_requests.sort_by_key(|request| !request.is_open_with_head(self.commit));
 
         // The project itself comes first, so that a fork cannot divert the status of its commits.
         let branch_request = merge_requests
             .iter()
-            .find(|request| !request.is_fork() && request.is_open_at(self.commit));
+            .find(|request| !request.is_fork() && request.is_open_with_head(self.commit));
         let branch = branch_request.map(|request| request.source_branch.as_str());
         let result = self.send(repository, branch).await;
         if !result.as_ref().is_err_and(is_missing_commit) {

@@ -17,7 +17,7 @@ fn client_of(kind: ForgeKind, server: &WebhookReceiver) -> Forge {
 async fn outage_and_expired_token_are_not_permanent() {
     for Fixture { kind, mock, forge, head, token } in Fixture::both() {
         mock.set_down(true);
-        let outage = forge.open_pull_requests().await.unwrap_err();
+        let outage = forge.list_open_pull_requests().await.unwrap_err();
         let expected = format!("{kind} answered 503 Service Unavailable");
         assert_eq!(
             outage.to_string(),
@@ -38,7 +38,7 @@ async fn rate_limit_pauses_every_client_of_the_token() {
     for fixture in Fixture::both() {
         fixture.mock.rate_limit_next(1, 600);
         for forge in [&fixture.forge, &fixture.new_client()] {
-            let error = forge.open_pull_requests().await.unwrap_err();
+            let error = forge.list_open_pull_requests().await.unwrap_err();
             assert!((500..=600).contains(&error.retry_after().unwrap().as_secs()), "{error:?}");
             assert!(!error.is_permanent());
         }
@@ -57,7 +57,7 @@ async fn clients_of_one_github_token_share_80_writes_a_minute() {
     assert!(error.retry_after().is_some(), "{error:?}");
     assert!(fixture.write_count() >= 80);
     assert!(fixture.mock.requests().iter().all(|request| request.status == 201));
-    fixture.forge.open_pull_requests().await.unwrap();
+    fixture.forge.list_open_pull_requests().await.unwrap();
 }
 
 #[tokio::test]
@@ -65,9 +65,9 @@ async fn redirect_or_link_to_another_origin_is_not_followed() {
     let (server, other) = (WebhookReceiver::start(), WebhookReceiver::start());
     let forge = client_of(ForgeKind::GitHub, &server);
     server.respond_with(307, &[("location", &other.url())], "");
-    assert!(forge.open_pull_requests().await.unwrap_err().to_string().contains("307"));
+    assert!(forge.list_open_pull_requests().await.unwrap_err().to_string().contains("307"));
     server.respond_with(200, &[("link", &format!("<{}>; rel=\"next\"", other.url()))], "[]");
-    assert!(forge.open_pull_requests().await.unwrap_err().to_string().contains("too long"));
+    assert!(forge.list_open_pull_requests().await.unwrap_err().to_string().contains("too long"));
     assert!(other.requests().is_empty());
 }
 
@@ -75,7 +75,7 @@ async fn redirect_or_link_to_another_origin_is_not_followed() {
 async fn redirect_within_the_origin_is_followed_three_times() {
     let server = WebhookReceiver::start();
     server.respond_with(301, &[("location", "/renamed")], "");
-    client_of(ForgeKind::Gitea, &server).open_pull_requests().await.unwrap_err();
+    client_of(ForgeKind::Gitea, &server).list_open_pull_requests().await.unwrap_err();
     let requests = server.requests();
     assert_eq!((requests.len(), requests[3].path.as_str()), (4, "/renamed"));
     assert_eq!(requests[3].header("authorization"), Some("token secret-token"));
@@ -88,7 +88,7 @@ async fn error_is_short_and_omits_a_token_that_the_server_repeats() {
     let long = format!("bad {TOKEN}\n").repeat(1000);
     for (status, body) in [(401, long.clone()), (200, format!("{long:?}"))] {
         server.respond_with(status, &[], &body);
-        let error = forge.open_pull_requests().await.unwrap_err();
+        let error = forge.list_open_pull_requests().await.unwrap_err();
         let text = format!("{error:?} {forge:?}");
         assert!(!text.contains(TOKEN) && text.contains("bad") && text.len() < 800, "{text}");
     }
@@ -98,7 +98,7 @@ async fn error_is_short_and_omits_a_token_that_the_server_repeats() {
 async fn oversized_response_is_refused() {
     let server = WebhookReceiver::start();
     server.respond_with(200, &[], &" ".repeat(33 << 20));
-    let error = client_of(ForgeKind::GitHub, &server).open_pull_requests().await.unwrap_err();
+    let error = client_of(ForgeKind::GitHub, &server).list_open_pull_requests().await.unwrap_err();
     assert!(error.to_string().contains("larger than 32 MiB"), "{error}");
 }
 
@@ -107,7 +107,7 @@ async fn loopback_needs_no_certificates_and_bypasses_the_proxy() {
     const CHILD: &str = "RUNYARD_TEST_FORGE_API";
     if let Ok(api) = std::env::var(CHILD) {
         let forge = Forge::new(ForgeKind::Gitea, &api, "git@example.invalid:a/b", None).unwrap();
-        assert_eq!(forge.open_pull_requests().await.unwrap(), []);
+        assert_eq!(forge.list_open_pull_requests().await.unwrap(), []);
         return;
     }
     let (server, proxy) = (WebhookReceiver::start(), WebhookReceiver::start());

@@ -8,7 +8,7 @@ mod statuses;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use runyard_forge::{CommitStatus, Forge, ForgeKind, StatusState, default_api};
+use runyard_forge::{CommitStatus, Forge, ForgeKind, StatusState, default_api_url};
 use runyard_test_forge::{MockForge, MockKind, MockPullRequest};
 use runyard_testkit::skip_without;
 
@@ -61,7 +61,7 @@ impl Fixture {
 
 fn client(kind: ForgeKind, mock: &MockForge, token: &str) -> Forge {
     let url = mock.clone_url();
-    Forge::new(kind, &default_api(kind, &url).unwrap(), &url, Some(&format!("user:{token}\n")))
+    Forge::new(kind, &default_api_url(kind, &url).unwrap(), &url, Some(&format!("user:{token}\n")))
         .unwrap()
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use runyard_forge::{escape_slack, send_signed, send_slack, verify_webhook};
+use runyard_forge::{escape_slack, send_signed_webhook, send_slack, verify_webhook};
 use runyard_test_forge::WebhookReceiver;
 use serde_json::json;
 
@@ -18,7 +18,9 @@ async fn slack_message_carries_escaped_text() {
 #[tokio::test]
 async fn signed_notification_verifies_with_its_key() {
     let receiver = WebhookReceiver::start();
-    send_signed(&receiver.url(), b"key", "msg_1", 1234, &json!({ "run": 7 })).await.unwrap();
+    send_signed_webhook(&receiver.url(), b"key", "msg_1", 1234, &json!({ "run": 7 }))
+        .await
+        .unwrap();
     let request = &receiver.deliveries()[0];
     assert_eq!(request.header("webhook-id"), Some("msg_1"));
     assert_eq!(request.header("webhook-timestamp"), Some("1234"));
@@ -40,7 +42,7 @@ async fn errors_omit_the_url_and_redirects_are_not_followed() {
     // The receiver does not speak TLS, so the first of these fails to connect.
     for url in [url.replace("http:", "https:"), url.replace("http:", "ftp:"), "secret-path".into()]
     {
-        errors.push(send_signed(&url, b"key", "id", 0, &json!({})).await.unwrap_err());
+        errors.push(send_signed_webhook(&url, b"key", "id", 0, &json!({})).await.unwrap_err());
     }
     for error in errors {
         let text = format!("{error} {error:?}");

@@ -10,24 +10,24 @@ use crate::Fixture;
 #[tokio::test]
 async fn list_follows_pushes_edits_and_closing() {
     for Fixture { kind, mock, forge, .. } in Fixture::both() {
-        assert!(!forge.open_pull_requests().await.unwrap()[0].draft);
+        assert!(!forge.list_open_pull_requests().await.unwrap()[0].draft);
         mock.update_pull_request(1, |pull| (pull.draft, pull.labels) = (true, vec!["gpu".into()]));
         let prefix = if kind == ForgeKind::GitHub { "pull" } else { "merge-requests" };
         let expected = PullRequest {
             number: 1,
             title: "Merge tune".into(),
             author: "developer".into(),
-            head: mock.add_empty_commit("refs/heads/tune"),
+            head_commit: mock.add_empty_commit("refs/heads/tune"),
             head_ref: format!("refs/{prefix}/1/head"),
-            branch: "tune".into(),
-            base: "main".into(),
-            fork: None,
+            source_branch: "tune".into(),
+            target_branch: "main".into(),
+            fork_owner: None,
             draft: true,
             labels: vec!["gpu".into()],
         };
-        assert_eq!(forge.open_pull_requests().await.unwrap(), [expected]);
+        assert_eq!(forge.list_open_pull_requests().await.unwrap(), [expected]);
         mock.close_pull_request(1);
-        assert_eq!(forge.open_pull_requests().await.unwrap(), []);
+        assert_eq!(forge.list_open_pull_requests().await.unwrap(), []);
     }
 }
 
@@ -37,7 +37,7 @@ async fn pull_request_from_a_deleted_fork_is_still_a_fork() {
         let (number, _) = fixture.open_fork();
         for is_deleted in [false, true] {
             fixture.mock.update_pull_request(number, |pull| pull.is_fork_deleted = is_deleted);
-            assert!(fixture.forge.open_pull_requests().await.unwrap()[1].fork.is_some());
+            assert!(fixture.forge.list_open_pull_requests().await.unwrap()[1].fork_owner.is_some());
         }
     }
 }
@@ -48,10 +48,10 @@ async fn new_page_after_an_unchanged_full_page_is_found() {
         for _ in 1..100 {
             mock.open_pull_request(MockPullRequest::new("tune"));
         }
-        assert_eq!(forge.open_pull_requests().await.unwrap().len(), 100);
+        assert_eq!(forge.list_open_pull_requests().await.unwrap().len(), 100);
         let seen = mock.requests().len();
         mock.open_pull_request(MockPullRequest::new("tune"));
-        let all = forge.open_pull_requests().await.unwrap();
+        let all = forge.list_open_pull_requests().await.unwrap();
         assert!(all.iter().map(|pull| pull.number).eq(1..=101));
         let statuses: Vec<_> = mock.requests()[seen..].iter().map(|one| one.status).collect();
         assert_eq!(statuses, [304, 200, 304]);
@@ -73,7 +73,7 @@ async fn mock_serves_git_with_the_token_and_moves_the_head_ref() {
             output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
         };
         let url = |token| mock.clone_url().replace("://", &format!("://user:{token}@"));
-        let head_ref = fixture.forge.open_pull_requests().await.unwrap().remove(1).head_ref;
+        let head_ref = fixture.forge.list_open_pull_requests().await.unwrap().remove(1).head_ref;
         git(&["init", "--bare"]).unwrap();
         assert_eq!(git(&["ls-remote", &url("wrong")]), None);
         let url = url(&fixture.token);

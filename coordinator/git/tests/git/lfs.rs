@@ -34,7 +34,10 @@ async fn lfs_files_of_local_repository_and_submodule_equal_clone() {
     let commit = top.commit_submodule("sub", "../sub.git", &commit_lfs(&sub, "c.bin", "inner"));
     let checkout = check_out(&dir.mirror(&top.url(), None), &commit).await.expect("checks out");
     assert_eq!(read(&checkout, "a b.bin") + &read(&checkout, "sub/c.bin"), "a b.bininner");
-    assert_eq!(checkout.lfs_pointers(), ["data/excluded.bin", "untracked.txt"].map(Path::new));
+    assert_eq!(
+        checkout.skipped_lfs_pointers(),
+        ["data/excluded.bin", "untracked.txt"].map(Path::new)
+    );
     dir.assert_equals_clone(&checkout, &top, &["-c", "filter.lfs.process=git-lfs filter-process"]);
 }
 

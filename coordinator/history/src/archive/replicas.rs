@@ -53,7 +53,7 @@ pub(crate) fn archive_offsets(
 ) -> Vec<u64> {
     let deployment = state.deployment(project, name);
     let revision = deployment.and_then(|deployment| deployment.revision(*number));
-    let archived_replicas = revision.into_iter().flat_map(|revision| &revision.archived);
+    let archived_replicas = revision.into_iter().flat_map(|revision| &revision.archived_replicas);
     let replica_offsets = archived_replicas.map(|(_, offset)| *offset);
 
     let live_replicas = state.replicas(project, name, *number);

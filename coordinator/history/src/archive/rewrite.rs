@@ -8,7 +8,7 @@ use runyard_types::{Digest, ProjectName, RunName, encode};
 
 use super::format::{ArchiveError, ArchiveManifest};
 use super::read::{CLOCK_SKEW_MAX_MS, decode_record};
-use super::write::{publish, read_manifest};
+use super::write::{publish_to_peers, read_manifest};
 
 /// Durably writes a copy of the archive without the deleted runs and their events, and returns the
 /// digest of its manifest. The remaining records keep their offsets. The copy has no effect until
@@ -45,7 +45,7 @@ pub fn rewrite(
         );
     }
 
-    publish(store, project);
+    publish_to_peers(store, project);
     Ok(newest_digest)
 }
 
@@ -64,7 +64,7 @@ fn remove_deleted_runs(
         let mut record = record?;
         if decode_record(&record)?.is_some_and(|record| record.run().is_some_and(&is_deleted)) {
             // An empty record of the same logical length keeps the later offsets.
-            record.cut_bytes += record.data.len() as u64;
+            record.dropped_bytes += record.data.len() as u64;
             record.data = Bytes::new();
             is_changed = true;
         }

@@ -53,20 +53,20 @@ pub fn append(
             at_ms,
             stderr: false,
             data: data.into(),
-            cut_bytes: 0,
+            dropped_bytes: 0,
         })?;
     }
 
     let end = writer.end();
     log.seal(segment_start, writer)?;
     let manifest = store.put_blob(project, encode(&log.manifest))?;
-    publish(store, project);
-    Ok(ArchiveWriteResult { manifest, end, replicas: replica_offsets })
+    publish_to_peers(store, project);
+    Ok(ArchiveWriteResult { manifest, end, replica_offsets })
 }
 
 /// Makes the archive's current contents visible to the other coordinators, which also list archived
 /// runs and serve them when there is no leader.
-pub(super) fn publish(store: &BlobStore, project: &ProjectName) {
+pub(super) fn publish_to_peers(store: &BlobStore, project: &ProjectName) {
     if store.is_shared()
         && let Err(error) = store.flush_journal(project)
     {

@@ -49,7 +49,7 @@ impl SummaryCache {
         stream: &MetricStream,
     ) -> Result<StreamSummary, CurveError> {
         let worker = &stream.worker;
-        let is_cut = stream.cut.is_some();
+        let is_cut = stream.resume_cut.is_some();
         let key = format!("{FORMAT} {} {worker} {is_cut}", worker.attempt.task.project);
         let key = Digest::of(key.as_bytes());
         let path = self.dir.join(hex::encode(key.as_bytes()));

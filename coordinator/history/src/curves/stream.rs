@@ -33,14 +33,14 @@ impl ResumeCut {
     fn keeps(&self, name: &str, step: Option<i64>, at_ms: u64) -> bool {
         match step {
             // GPU metrics also cover the work that was lost after the checkpoint.
-            _ if is_gpu(name) => true,
+            _ if is_gpu_metric(name) => true,
             Some(step) => self.steps.get(name).is_none_or(|resume_step| step < *resume_step),
             None => at_ms <= self.until_ms,
         }
     }
 }
 
-pub(super) fn is_gpu(name: &str) -> bool {
+pub(super) fn is_gpu_metric(name: &str) -> bool {
     name.starts_with(GPU_PREFIX)
 }
 
@@ -51,7 +51,7 @@ pub(super) struct MetricStream {
     pub(super) manifest: Digest,
     pub(super) bytes: u64,
     pub(super) is_complete: bool,
-    pub(super) cut: Option<ResumeCut>,
+    pub(super) resume_cut: Option<ResumeCut>,
 }
 
 impl MetricStream {
@@ -68,7 +68,7 @@ impl MetricStream {
         let mut visit_line = |line: Line, read_ms: u64| {
             let at_ms = line.at_ms.unwrap_or(read_ms);
             for (name, value) in &line.values {
-                if self.cut.as_ref().is_none_or(|cut| cut.keeps(name, line.step, at_ms)) {
+                if self.resume_cut.as_ref().is_none_or(|cut| cut.keeps(name, line.step, at_ms)) {
                     visit_point(name, line.step, at_ms, *value);
                 }
             }

@@ -11,7 +11,7 @@ use runyard_types::{Digest, decode, encode};
 use serde::{Deserialize, Serialize};
 
 use super::sample::{CurvePoint, CurveSample};
-use super::stream::{CurveError, MetricStream, is_gpu};
+use super::stream::{CurveError, MetricStream, is_gpu_metric};
 
 /// Maximum number of points kept of one series, of which at least a quarter is in use.
 const SERIES_POINTS_MAX: usize = 4_096;
@@ -45,7 +45,7 @@ impl StreamSummary {
         store: &BlobStore,
         stream: &MetricStream,
     ) -> Result<bool, CurveError> {
-        let cut = stream.cut.as_ref().map(|cut| Digest::of(&encode(cut)));
+        let cut = stream.resume_cut.as_ref().map(|cut| Digest::of(&encode(cut)));
         let stream_version = Some((stream.manifest, stream.is_complete));
         if (self.cut, self.read) == (cut, stream_version) {
             return Ok(false);
@@ -75,7 +75,7 @@ impl StreamSummary {
             return series.push(step, at_ms, value, capacity);
         }
 
-        let is_full = if is_gpu(name) {
+        let is_full = if is_gpu_metric(name) {
             self.gpu_names >= GPU_NAMES_MAX
         } else {
             self.series.len() - self.gpu_names >= METRIC_NAMES_MAX
@@ -84,7 +84,7 @@ impl StreamSummary {
             return;
         }
 
-        self.gpu_names += usize::from(is_gpu(name));
+        self.gpu_names += usize::from(is_gpu_metric(name));
         self.series.entry(name.to_owned()).or_default().push(step, at_ms, value, capacity);
         let capacity = self.capacity();
         self.series.values_mut().for_each(|series| series.shrink_to(capacity));

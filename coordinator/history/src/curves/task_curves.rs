@@ -12,7 +12,7 @@ use runyard_types::{AttemptKey, WorkerKey};
 
 use super::cache::SummaryCache;
 use super::sample::CurveSample;
-use super::stream::{CurveError, MetricStream, ResumeCut, is_gpu};
+use super::stream::{CurveError, MetricStream, ResumeCut, is_gpu_metric};
 
 /// A point's time is when the agent read it, which it does once a second. A point that was written
 /// just before a checkpoint may therefore have a time up to this much later.
@@ -47,7 +47,7 @@ pub struct TaskCurves {
     /// By names such as `gpu0/utilization`, or `rank1/gpu0/utilization` for a gang's other workers.
     pub gpus: BTreeMap<String, Curve>,
     /// Why the series of an attempt are missing. It completes a sentence "the metrics have …".
-    pub expiry: Option<String>,
+    pub expiry_reason: Option<String>,
     /// Oldest attempt first.
     streams: Vec<MetricStream>,
 }
@@ -74,10 +74,10 @@ impl CurveReader<'_> {
         let mut cut = None::<ResumeCut>;
         for attempt in attempts_newest_first(task, selection) {
             let mut streams = streams(task, attempt, selection, cut.as_ref());
-            if let Some(reason) = state.log_expiry(&task.key, attempt)
+            if let Some(reason) = state.log_expiry_reason(&task.key, attempt)
                 && !streams.is_empty()
             {
-                curves.expiry = Some(reason);
+                curves.expiry_reason = Some(reason);
                 streams.clear();
             }
 
@@ -86,8 +86,8 @@ impl CurveReader<'_> {
             for stream in streams {
                 let mut series = self.cache.summary(self.store, &stream)?.series;
                 // As for the task's last values, the lowest rank that reports a metric counts.
-                series.retain(|name, _| is_gpu(name) || reported_names.insert(name.clone()));
-                for (name, sample) in series.iter().filter(|(name, _)| !is_gpu(name)) {
+                series.retain(|name, _| is_gpu_metric(name) || reported_names.insert(name.clone()));
+                for (name, sample) in series.iter().filter(|(name, _)| !is_gpu_metric(name)) {
                     if let Some(lowest) = sample.lowest_step() {
                         let step = resume_steps.entry(name.clone()).or_insert(lowest);
                         *step = lowest.min(*step);
@@ -96,7 +96,8 @@ impl CurveReader<'_> {
                 series_by_stream.push((stream, series));
             }
 
-            let checkpoint = attempt.progress.as_ref().and_then(|progress| progress.from.as_ref());
+            let checkpoint =
+                attempt.checkpoints.as_ref().and_then(|progress| progress.resumed_from.as_ref());
             let until_ms = checkpoint
                 .map_or(0, |checkpoint| checkpoint.saved_at.0.saturating_add(READ_DELAY_MS));
             cut = Some(ResumeCut { steps: resume_steps, until_ms });
@@ -194,7 +195,7 @@ fn attempts_newest_first(
     };
 
     std::iter::successors(newest, move |attempt| {
-        let checkpoint = attempt.progress.as_ref()?.from.as_ref()?;
+        let checkpoint = attempt.checkpoints.as_ref()?.resumed_from.as_ref()?;
         task.attempt(checkpoint.attempt)
             .filter(|earlier| includes_earlier && earlier.number < attempt.number)
     })
@@ -215,9 +216,9 @@ fn streams(
             Some(MetricStream {
                 worker: WorkerKey { attempt: key.clone(), rank },
                 manifest: worker.metrics.manifest?,
-                bytes: worker.metrics.to,
+                bytes: worker.metrics.sealed_to,
                 is_complete: worker.metrics.complete,
-                cut: cut.cloned(),
+                resume_cut: cut.cloned(),
             })
         })
         .collect()

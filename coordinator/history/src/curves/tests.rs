@@ -45,9 +45,12 @@ impl CurveFixture {
         attempt.number += 1;
         attempt.placed_at.0 += 1;
         attempt.workers.iter_mut().for_each(|worker| worker.metrics = SealProgress::default());
-        attempt.progress = from.map(|(attempt, ms)| {
+        attempt.checkpoints = from.map(|(attempt, ms)| {
             let from = CheckpointRef { attempt, step: "c".into(), saved_at: TimestampMs(ms) };
-            Box::new(CheckpointProgress { from: Some(from), ..CheckpointProgress::default() })
+            Box::new(CheckpointProgress {
+                resumed_from: Some(from),
+                ..CheckpointProgress::default()
+            })
         });
         self.task.attempts.push(attempt);
     }
@@ -63,9 +66,9 @@ impl CurveFixture {
             let bytes = self.store.get_blob(&project, &digest).expect("stored");
             SegmentManifest::decode(&bytes).expect("a manifest")
         });
-        let mut writer = SegmentWriter::new(sealed.to).expect("a writer");
-        let (offset, data) = (sealed.to, text.as_bytes().to_vec().into());
-        let record = SegmentRecord { offset, at_ms, stderr: false, data, cut_bytes: 0 };
+        let mut writer = SegmentWriter::new(sealed.sealed_to).expect("a writer");
+        let (offset, data) = (sealed.sealed_to, text.as_bytes().to_vec().into());
+        let record = SegmentRecord { offset, at_ms, stderr: false, data, dropped_bytes: 0 };
         writer.push(&record).expect("a record");
         let (to, lines) = (writer.end(), writer.lines());
         let segment = writer.finish().expect("a segment");
@@ -73,7 +76,7 @@ impl CurveFixture {
         let segment = SegmentRef { from: offset, to, digest, lines, last_at_ms: at_ms };
         manifest.push(segment, false).expect("it follows");
         let manifest = Some(self.store.put_blob(&project, manifest.encode()).expect("stored"));
-        *self.sealed(rank) = SealProgress { to, manifest, complete: false };
+        *self.sealed(rank) = SealProgress { sealed_to: to, manifest, complete: false };
     }
 
     fn reader(&self) -> CurveReader<'_> {
@@ -155,7 +158,7 @@ fn expired_start_of_a_curve_is_reported() {
     fixture.retry(Some((1, 10)));
     fixture.seal(0, 20, &stepped(3..=3, 2.0));
     assert_eq!(fixture.loss(), [(3, 2.0)]);
-    assert!(fixture.read(AttemptSelection::Latest).expiry.is_some());
+    assert!(fixture.read(AttemptSelection::Latest).expiry_reason.is_some());
 }
 
 #[test]

@@ -60,8 +60,10 @@ impl ArchiveImporter<'_> {
 
         for (project, archive) in self.state.archives.iter() {
             let read_offset = self.gaps.read_offsets.get(project);
-            let from =
-                read_offset.or_else(|| self.meta.archived.get(project)).copied().unwrap_or(0);
+            let from = read_offset
+                .or_else(|| self.meta.archive_offsets.get(project))
+                .copied()
+                .unwrap_or(0);
             if from < archive.end && !self.gaps.damaged_manifests.contains(project) {
                 record_archive_error(
                     &mut first_error,
@@ -92,7 +94,7 @@ impl ArchiveImporter<'_> {
         self.gaps.read_offsets.retain(|project, read_offset| {
             let has_gap = projects_with_gaps.contains(project);
             if !has_gap {
-                meta.archived.insert(project.clone(), *read_offset);
+                meta.archive_offsets.insert(project.clone(), *read_offset);
             }
             has_gap
         });
@@ -196,7 +198,7 @@ impl ArchiveImporter<'_> {
         }
 
         if let Some(offset) = progress_to_persist {
-            batch.meta.archived.insert(project.clone(), offset);
+            batch.meta.archive_offsets.insert(project.clone(), offset);
         }
         **meta = batch.write()?;
         Ok(())

@@ -15,7 +15,7 @@ pub enum ReadModelError {
     #[error("events up to {}.{} are no longer retained; list again and resume from there", floor.0, floor.1)]
     Compacted { floor: EventNumber },
     #[error("cannot continue the list from run `{0}`: run not found; restart the list")]
-    Cursor(String),
+    UnknownCursor(String),
     #[error("failed to access the read model's files")]
     Sled(#[source] sled::Error),
     /// The latest batch could not be written because the disk is full. Existing rows are intact.
@@ -23,7 +23,7 @@ pub enum ReadModelError {
         "the coordinator's WAL disk is full, so lists and searches cannot be updated; free some disk space \
          and they resume automatically"
     )]
-    Full,
+    DiskFull,
     #[error(transparent)]
     Decode(#[from] DecodeError),
     #[error("failed to compress or decompress an event page")]
@@ -45,8 +45,8 @@ impl ReadModelError {
         match self {
             Self::NotReady
             | Self::Compacted { .. }
-            | Self::Cursor(_)
-            | Self::Full
+            | Self::UnknownCursor(_)
+            | Self::DiskFull
             | Self::Archive(_) => false,
             Self::Sled(_)
             | Self::Decode(_)
@@ -61,7 +61,9 @@ impl From<sled::Error> for ReadModelError {
     fn from(error: sled::Error) -> Self {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         match &error {
-            sled::Error::Io(io) if matches!(io.kind(), StorageFull | QuotaExceeded) => Self::Full,
+            sled::Error::Io(io) if matches!(io.kind(), StorageFull | QuotaExceeded) => {
+                Self::DiskFull
+            }
             _ => Self::Sled(error),
         }
     }

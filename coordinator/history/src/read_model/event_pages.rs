@@ -46,7 +46,7 @@ impl<'a> EventPages<'a> {
 
     /// Inserts an event. Does nothing if it is already present.
     pub(super) fn insert(&mut self, event: &Arc<Event>) -> Result<(), ReadModelError> {
-        let prefix = keys::events(event.project.as_ref());
+        let prefix = keys::events_prefix(event.project.as_ref());
         let key = keys::with_event_number(prefix.clone(), event.number);
 
         if let Some(page) = self.page_of(&prefix, &key)? {
@@ -77,11 +77,11 @@ impl<'a> EventPages<'a> {
         project: &ProjectName,
         runs: &BTreeSet<RunName>,
     ) -> Result<(), ReadModelError> {
-        let prefix = keys::events(Some(project));
+        let prefix = keys::events_prefix(Some(project));
         let hashes: BTreeSet<SubjectHash> =
             runs.iter().map(|run| subject_hash(&run.to_string())).collect();
 
-        for row in self.db.scan_prefix(keys::subjects(Some(project))) {
+        for row in self.db.scan_prefix(keys::subjects_prefix(Some(project))) {
             let (key, subjects) = row?;
             if !contains_hash(&subjects, |hash| hashes.contains(hash)) {
                 continue;
@@ -147,7 +147,7 @@ impl<'a> EventPages<'a> {
 
         let mut added_pages = 0;
         for (key, page) in self.loaded_pages.into_iter().filter(|(_, page)| page.is_changed) {
-            let subjects_key = keys::subjects(page.project.as_ref());
+            let subjects_key = keys::subjects_prefix(page.project.as_ref());
             let subjects_key = keys::with_event_number(subjects_key, keys::event_number(&key)?);
             added_pages += i64::from(!page.events.is_empty()) - i64::from(page.is_stored);
             if page.events.is_empty() {
@@ -173,10 +173,10 @@ pub(super) fn pages_about<'a>(
     impl DoubleEndedIterator<Item = Result<Vec<Arc<Event>>, ReadModelError>> + 'a,
     ReadModelError,
 > {
-    let page_prefix = keys::events(project);
+    let page_prefix = keys::events_prefix(project);
     let scan_prefix = match subject {
         "" => page_prefix.clone(),
-        _ => keys::subjects(project),
+        _ => keys::subjects_prefix(project),
     };
     let wanted_hash = subject_hash(subject);
 

@@ -25,12 +25,12 @@ pub(super) const RUNS: [u8; 2] = [LAYOUT, b'r'];
 pub(super) const NAMES: [u8; 2] = [LAYOUT, b'n'];
 
 /// Returns the key prefix of a project's event pages. Cluster-wide events have no project.
-pub(super) fn events(project: Option<&ProjectName>) -> Vec<u8> {
+pub(super) fn events_prefix(project: Option<&ProjectName>) -> Vec<u8> {
     project_prefix(EVENTS, project.map(ProjectName::as_str).unwrap_or_default())
 }
 
 /// Returns the key prefix of the subject hashes of a project's event pages.
-pub(super) fn subjects(project: Option<&ProjectName>) -> Vec<u8> {
+pub(super) fn subjects_prefix(project: Option<&ProjectName>) -> Vec<u8> {
     project_prefix(SUBJECTS, project.map(ProjectName::as_str).unwrap_or_default())
 }
 
@@ -58,18 +58,18 @@ pub(super) fn creation_time_and_uid(key: &[u8]) -> Option<(u64, Uid)> {
 }
 
 /// Returns the key prefix of a project's runs.
-pub(super) fn runs(project: &ProjectName) -> Vec<u8> {
+pub(super) fn runs_prefix(project: &ProjectName) -> Vec<u8> {
     project_prefix(RUNS, project.as_str())
 }
 
 pub(super) fn run(project: &ProjectName, created_ms: u64, uid: Uid) -> Vec<u8> {
-    let mut key = runs(project);
+    let mut key = runs_prefix(project);
     key.extend_from_slice(&created_ms.to_be_bytes());
     key.extend_from_slice(&uid.0.0.to_be_bytes());
     key
 }
 
-pub(super) fn name(project: &ProjectName, run: &str) -> Vec<u8> {
+pub(super) fn run_name(project: &ProjectName, run: &str) -> Vec<u8> {
     let mut key = project_prefix(NAMES, project.as_str());
     key.extend_from_slice(run.as_bytes());
     key
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn read_model_keys_sort_by_number_and_round_trip() {
         let project = ProjectName::default_project();
-        let prefix = events(Some(&project));
+        let prefix = events_prefix(Some(&project));
         let numbers = [(0, 0), (1, 2), (1, 300), (256, 0), (u64::MAX, u32::MAX)];
         let keys: Vec<_> = numbers.map(|n| with_event_number(prefix.clone(), n)).to_vec();
         assert!(keys.is_sorted(), "{keys:?}");
@@ -103,6 +103,6 @@ mod tests {
     fn project_key_prefix_does_not_match_longer_project_name() {
         let (short, long) =
             (ProjectName::new("a").expect("a name"), ProjectName::new("ab").expect("a name"));
-        assert!(!runs(&long).starts_with(&runs(&short)));
+        assert!(!runs_prefix(&long).starts_with(&runs_prefix(&short)));
     }
 }

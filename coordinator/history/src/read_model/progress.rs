@@ -12,16 +12,16 @@ use serde::{Deserialize, Serialize};
 pub(super) struct ReadModelMeta {
     /// The cluster ID and generation that the events came from.
     #[serde(rename = "source")]
-    pub(crate) source: (String, u64),
+    pub(crate) cluster_and_generation: (String, u64),
     /// The first event that is not indexed yet.
     #[serde(rename = "next")]
-    pub(super) next: EventNumber,
+    pub(super) next_event: EventNumber,
     /// Events up to and including this one are missing, because the state had already dropped them.
     #[serde(rename = "floor")]
-    pub(super) floor: EventNumber,
+    pub(super) last_dropped_event: EventNumber,
     /// The offset up to which each project's archive has been imported.
     #[serde(default, rename = "archived")]
-    pub(super) archived: BTreeMap<ProjectName, u64>,
+    pub(super) archive_offsets: BTreeMap<ProjectName, u64>,
     /// Number of event pages, each of which also has a subject row. The row counts are used to
     /// detect lost rows.
     pub(super) pages: u64,

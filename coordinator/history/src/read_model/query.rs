@@ -54,12 +54,12 @@ pub(super) fn events(
 ) -> Result<EventQueryResult, ReadModelError> {
     let meta = meta(db)?;
     // Event number (0, 0) asks for the oldest events that are still stored.
-    if from != (0, 0) && from <= meta.floor {
-        return Err(ReadModelError::Compacted { floor: meta.floor });
+    if from != (0, 0) && from <= meta.last_dropped_event {
+        return Err(ReadModelError::Compacted { floor: meta.last_dropped_event });
     }
 
     let mut items = Vec::new();
-    let mut next = meta.next;
+    let mut next = meta.next_event;
     for project in [Some(project), None] {
         let mut scanned_count = 0;
         let earlier_items = items.len();
@@ -90,12 +90,12 @@ pub(super) fn runs(
     project: &ProjectName,
     query: &RunQuery,
 ) -> Result<(Vec<RunRow>, Option<String>), ReadModelError> {
-    let start = keys::runs(project);
+    let start = keys::runs_prefix(project);
     let mut end = start.clone();
     end.extend_from_slice(&AFTER_ALL_RUNS);
     if !query.before.is_empty() {
-        let key = db.get(keys::name(project, &query.before))?;
-        end = key.ok_or_else(|| ReadModelError::Cursor(query.before.clone()))?.to_vec();
+        let key = db.get(keys::run_name(project, &query.before))?;
+        end = key.ok_or_else(|| ReadModelError::UnknownCursor(query.before.clone()))?.to_vec();
     }
 
     let mut items: Vec<RunRow> = Vec::new();
@@ -151,7 +151,7 @@ pub(super) fn archived_runs(
 ) -> Result<Vec<RunRow>, ReadModelError> {
     // Fails if the read model is not ready.
     meta(db)?;
-    let start = keys::runs(project);
+    let start = keys::runs_prefix(project);
     let end = match before {
         Some((created_ms, uid)) => keys::run(project, created_ms, uid),
         None => [start.as_slice(), &AFTER_ALL_RUNS].concat(),
@@ -176,7 +176,7 @@ pub(super) fn visit_archived_runs(
     project: &ProjectName,
     mut visit: impl FnMut(SearchRow) -> ControlFlow<()>,
 ) -> Result<(), ReadModelError> {
-    for row in db.scan_prefix(keys::runs(project)).rev() {
+    for row in db.scan_prefix(keys::runs_prefix(project)).rev() {
         let (_, value) = row?;
         let row: RunRow = decode("a run in the read model", &value)?;
         if row.into_search_row().is_some_and(|row| visit(row).is_break()) {
@@ -192,7 +192,7 @@ pub(super) fn archive_position(
     project: &ProjectName,
     run: &str,
 ) -> Result<Option<(u64, u64)>, ReadModelError> {
-    let Some(key) = db.get(keys::name(project, run))? else { return Ok(None) };
+    let Some(key) = db.get(keys::run_name(project, run))? else { return Ok(None) };
     let Some(bytes) = db.get(&key)? else { return Ok(None) };
     let row: RunRow = decode("a run in the read model", &bytes)?;
     Ok(row.archived.map(|archived| (archived.offset, row.created_ms)))
@@ -205,7 +205,7 @@ pub(super) fn runs_by_uid(
     prefix: &str,
 ) -> Result<Vec<String>, ReadModelError> {
     let mut names = Vec::new();
-    for row in db.scan_prefix(keys::runs(project)) {
+    for row in db.scan_prefix(keys::runs_prefix(project)) {
         let (key, value) = row?;
         if keys::creation_time_and_uid(&key)
             .is_some_and(|(_, uid)| uid.to_string().starts_with(prefix))

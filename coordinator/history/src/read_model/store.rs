@@ -101,7 +101,7 @@ impl ReadModel {
         self.with_writer(|writer| {
             if self.is_full.load(Ordering::Relaxed) {
                 if !has_free_space(&self.dir) {
-                    return Err(ReadModelError::Full);
+                    return Err(ReadModelError::DiskFull);
                 }
                 tracing::info!(
                     "disk space is available again; resuming updates to lists and searches"
@@ -136,7 +136,10 @@ impl ReadModel {
                     tracing::warn!("read model is ahead of the state; rebuilding it");
                     *self.readers.write().unwrap_or_else(PoisonError::into_inner) = None;
                     db.clear()?;
-                    meta = ReadModelMeta { source: source.clone(), ..ReadModelMeta::default() };
+                    meta = ReadModelMeta {
+                        cluster_and_generation: source.clone(),
+                        ..ReadModelMeta::default()
+                    };
                     writer.gaps = ArchiveGaps::default();
                 }
 
@@ -151,7 +154,7 @@ impl ReadModel {
                 };
 
                 while !write::index_next_batch(&db, &mut meta, state)? {}
-                let (next_index, _) = meta.next;
+                let (next_index, _) = meta.next_event;
                 if next_index.abs_diff(writer.flushed_index) >= FLUSH_ENTRIES {
                     db.flush()?;
                     writer.flushed_index = next_index;
@@ -185,7 +188,7 @@ impl ReadModel {
                     "failed to read archive; its contents cannot be looked up for now"
                 );
             }
-            ReadModelError::Full => {
+            ReadModelError::DiskFull => {
                 if !self.is_full.swap(true, Ordering::Relaxed) {
                     tracing::warn!(
                         dir = %self.dir.display(),
@@ -288,7 +291,7 @@ let quarantine_dir = quarantine_path(&self.dir);
 
     /// Returns the offset up to which a project's archive is indexed without a gap.
     pub fn archive_indexed_to(&self, project: &ProjectName) -> Result<u64, ReadModelError> {
-        self.read(|db| Ok(query::meta(db)?.archived.get(project).copied().unwrap_or(0)))
+        self.read(|db| Ok(query::meta(db)?.archive_offsets.get(project).copied().unwrap_or(0)))
     }
 
     /// Returns a run's archive offset and creation time, or `None` if it is not indexed as archived
@@ -328,7 +331,7 @@ let quarantine_dir = quarantine_path(&self.dir);
 
     fn not_ready(&self) -> ReadModelError {
         if self.is_full.load(Ordering::Relaxed) {
-            ReadModelError::Full
+            ReadModelError::DiskFull
         } else {
             ReadModelError::NotReady
         }
@@ -395,7 +398,8 @@ fn catch_panic<T>(f: impl FnOnce() -> Result<T, ReadModelError>) -> Result<T, Re
 /// Checks the row counts against those that the last batch recorded, and returns the progress. An
 /// empty or outdated database starts from scratch.
 fn check_rows(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, ReadModelError> {
-    let empty_meta = ReadModelMeta { source: source.clone(), ..ReadModelMeta::default() };
+    let empty_meta =
+        ReadModelMeta { cluster_and_generation: source.clone(), ..ReadModelMeta::default() };
     let Some((first_key, _)) = db.first()? else { return Ok(empty_meta) };
     let damaged = |message: String| Err(ReadModelError::Damaged(message));
     let Some(_) = db.get(META)? else {
@@ -408,7 +412,7 @@ fn check_rows(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, Re
     };
 
     let meta = query::meta(db)?;
-    if meta.source != *source {
+    if meta.cluster_and_generation != *source {
         tracing::warn!("read model belongs to a different cluster history; rebuilding it");
         db.clear()?;
         return Ok(empty_meta);
@@ -434,7 +438,7 @@ fn check_rows(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, Re
 /// Returns whether the read model has events that the state has not applied yet.
 fn is_ahead(meta: &ReadModelMeta, state: &State) -> bool {
     let (index, position) = state.events.last().map_or(state.events_floor, |(last, _)| *last);
-    meta.next > (index, position + 1)
+    meta.next_event > (index, position + 1)
 }
 
 fn quarantine_path(dir: &Path) -> PathBuf {

@@ -79,7 +79,7 @@ impl ReadModelFixture {
             code_root: None,
             files: BTreeMap::new(),
             git: GitInfo::default(),
-            readers: BTreeMap::new(),
+            param_readers: BTreeMap::new(),
             no_cache: false,
             priority: 0,
             resubmits: None,
@@ -117,7 +117,7 @@ impl ReadModelFixture {
     pub(super) fn archive(&mut self) -> Vec<RunName> {
         let (project, state) = (self.project.clone(), self.state.clone());
         let over: Vec<_> = state.runs.values().filter(|run| state.is_run_archivable(run)).collect();
-        let events = state.events.values().filter(|event| !state.has_archived(event));
+        let events = state.events.values().filter(|event| !state.is_event_archived(event));
         let parts = over.iter().flat_map(|run| {
             let tasks = state.tasks_of(run).map(|task| ArchiveRecord::Task(task.clone()));
             std::iter::once(ArchiveRecord::Run((*run).clone())).chain(tasks)

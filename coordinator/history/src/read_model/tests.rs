@@ -114,7 +114,7 @@ fn pagination_has_no_gaps_or_duplicates() {
     let wanted: Vec<_> = whole.2.iter().filter(|row| row.pipeline == "digits").cloned().collect();
     assert_eq!(joined, wanted);
     query.before = "digits-999".to_owned();
-    assert!(matches!(model.runs(&world.project, &query), Err(ReadModelError::Cursor(_))));
+    assert!(matches!(model.runs(&world.project, &query), Err(ReadModelError::UnknownCursor(_))));
 }
 
 #[test]
@@ -308,7 +308,7 @@ fn f10_lost_read_model_rows_are_detected_and_corrupt_copies_are_bounded() {
         drop(db);
         let model = ReadModel::open(&dir);
         // Once space is available again, queries must no longer report a full disk.
-        model.handle_catch_up_error(&ReadModelError::Full);
+        model.handle_catch_up_error(&ReadModelError::DiskFull);
         let found = world.catch_up(&model).expect_err("a row is missing");
         assert!(found.to_string().contains("event pages, expected"), "{found}");
         assert!(
@@ -340,7 +340,7 @@ fn f8_read_model_treats_full_disk_as_transient_not_corruption() {
     // Simulate an exhausted quota: the disk reports free space but rejects writes.
     fs_err::create_dir(dir.join(".room")).expect("made");
     let full = world.catch_up(&model).expect_err("nothing can be written");
-    assert!(matches!(full, ReadModelError::Full), "{full}");
+    assert!(matches!(full, ReadModelError::DiskFull), "{full}");
     assert_eq!(answers(&model, &world), before, "it answers still");
     fs_err::remove_dir(dir.join(".room")).expect("removed");
     world.history(5);

@@ -23,12 +23,12 @@ pub(super) fn index_next_batch(
     meta: &mut ReadModelMeta,
     state: &State,
 ) -> Result<bool, ReadModelError> {
-    if is_behind(meta.next, state.events_floor) {
+    if is_behind(meta.next_event, state.events_floor) {
         return skip_dropped_events(db, meta, state).map(|()| false);
     }
 
     let events: Vec<_> =
-        state.events.range(meta.next..).take(BATCH_EVENTS).map(|(_, event)| event).collect();
+        state.events.range(meta.next_event..).take(BATCH_EVENTS).map(|(_, event)| event).collect();
     let Some(last) = events.last() else { return Ok(true) };
 
     let mut batch = ReadModelBatch::new(db, meta.clone());
@@ -56,7 +56,7 @@ pub(super) fn index_next_batch(
         }
     }
 
-    batch.meta.next = next_event_number(last.number);
+    batch.meta.next_event = next_event_number(last.number);
     let is_batch_full = events.len() == BATCH_EVENTS;
     *meta = batch.write()?;
     Ok(!is_batch_full)
@@ -80,10 +80,10 @@ fn skip_dropped_events(
 ) -> Result<(), ReadModelError> {
     // Dropped events are in the archive, and thus already imported, unless the state had to discard
     // them unarchived.
-    let is_lost = state.events_lost != (0, 0) && meta.next <= state.events_lost;
-    if is_lost && meta.next > (0, 0) {
+    let is_lost = state.newest_lost_event != (0, 0) && meta.next_event <= state.newest_lost_event;
+    if is_lost && meta.next_event > (0, 0) {
         tracing::warn!(
-            from = ?meta.next, to = ?state.events_lost,
+            from = ?meta.next_event, to = ?state.newest_lost_event,
             "events were dropped from the state before the read model indexed them"
         );
     }
@@ -100,9 +100,9 @@ fn skip_dropped_events(
 
     let mut batch = ReadModelBatch::new(db, meta.clone());
     if is_lost {
-        batch.meta.floor = state.events_lost;
+        batch.meta.last_dropped_event = state.newest_lost_event;
     }
-    batch.meta.next = next_event_number(state.events_floor);
+    batch.meta.next_event = next_event_number(state.events_floor);
     *meta = batch.write()?;
     Ok(())
 }
@@ -155,7 +155,7 @@ impl<'a> ReadModelBatch<'a> {
         run: &RunName,
     ) -> Result<(), ReadModelError> {
         self.remove_archived_run_events(project, run);
-        let name_key = keys::name(project, &run.to_string());
+        let name_key = keys::run_name(project, &run.to_string());
         if let Some(key) = self.db.get(&name_key)? {
             self.rows.remove(name_key);
             self.rows.remove(key);
@@ -175,7 +175,7 @@ impl<'a> ReadModelBatch<'a> {
         row: &RunRow,
         key: Vec<u8>,
     ) -> Result<(), ReadModelError> {
-        let name_key = keys::name(project, &row.name);
+        let name_key = keys::run_name(project, &row.name);
         if self.db.get(&name_key)?.is_none() {
             self.meta.runs += 1;
             self.rows.insert(name_key, key.as_slice());
@@ -195,7 +195,9 @@ impl<'a> ReadModelBatch<'a> {
         run: &RunName,
         events: &[&Arc<Event>],
     ) -> Result<(), ReadModelError> {
-        let Some(key) = self.db.get(keys::name(project, &run.to_string()))? else { return Ok(()) };
+        let Some(key) = self.db.get(keys::run_name(project, &run.to_string()))? else {
+            return Ok(());
+        };
         let Some(bytes) = self.db.get(&key)? else { return Ok(()) };
         let mut row: RunRow = decode("a run in the read model", &bytes)?;
 

@@ -35,7 +35,7 @@ fn metric_of_several_stages_is_listed_per_stage_except_for_the_champions() {
         report(task, "loss", value);
     }
     report(&mut tasks[1], "recall:cat", 0.5);
-    run.stages.values_mut().next_back().expect("a stage").auxiliary = true;
+    run.stages.values_mut().next_back().expect("a stage").is_added_by_gate = true;
     let values = values(&run, &tasks);
     assert_eq!(listed(&values), ["lr=0.5", "a:loss=1", "b:loss=2", "recall:cat=0.5"]);
     assert_eq!(values.metrics.get("loss"), [&1.0, &2.0]);
@@ -67,7 +67,7 @@ fn sweep_is_represented_by_its_best_trial() {
         let mut trial = tasks[0].clone();
         trial.key.index = Some(number);
         trial.sweep_role = Some(Box::new(SweepRole::Trial(Trial::default())));
-        trial.values_in = [("lr", number.to_string())].into_iter().collect();
+        trial.param_values = [("lr", number.to_string())].into_iter().collect();
         report(&mut trial, "acc", f64::from(number % 300));
         tasks.push(trial);
     }

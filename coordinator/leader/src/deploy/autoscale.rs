@@ -5,13 +5,13 @@ use runyard_state::entity::{Deployment, Revision, RevisionState, Task, TaskState
 use runyard_state::{Command, RevisionUpdate, State};
 use runyard_types::DurationMs;
 
-use super::commands::update;
+use super::commands::update_command;
 use super::readiness::gateway_reports;
 use crate::routes;
 use crate::soft_state::LeaderSoftState;
 
 /// Returns the command that scales a revision, if it needs another number of replicas.
-pub(super) fn scale(
+pub(super) fn scale_command(
     soft_state: &LeaderSoftState,
     now: DurationMs,
     state: &State,
@@ -34,7 +34,7 @@ pub(super) fn scale(
 
     let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
     let replicas = soft_state.with_serving_memory(|memory| {
-        memory.peak_need(key, current, needed, now, rule.scale_down_after)
+        memory.record_need_and_get_peak(key, current, needed, now, rule.scale_down_after)
     });
     // Leave free capacity to a rollout that has yet to get its first replicas.
     let yields_to_rollout = deployment
@@ -48,8 +48,9 @@ pub(super) fn scale(
             revision.wants_replica(task)
                 && matches!(task.state, TaskState::Cancelled | TaskState::Succeeded)
         });
-    (replicas != current || must_restart)
-        .then(|| update(deployment, revision, RevisionUpdate::Scale { replicas, concurrency }))
+    (replicas != current || must_restart).then(|| {
+        update_command(deployment, revision, RevisionUpdate::Scale { replicas, concurrency })
+    })
 }
 
 /// Returns whether a rollout should wait for the replicas that its next step needs. It has waited

@@ -15,12 +15,12 @@ use runyard_state::{Command, EventKind, RevisionOutcome, RevisionStep, RevisionU
 use runyard_types::{DeploymentName, DurationMs, Parent, ProjectName, Resources, TaskKey};
 
 use super::autoscale::{expected_concurrency, is_serving_unplaced, unplaced_replicas};
-use super::commands::{advance, report, update};
+use super::commands::{advance_command, report_command, update_command};
 use super::rollout::can_retire_warm_revision;
 use crate::old_agents::mark_old_agents;
 use crate::scheduling::demands::{demand, ready_demands};
 use crate::scheduling::placement::{cluster_snapshot, without_allocations, without_attempts};
-use crate::scheduling::sharing::add_sharing;
+use crate::scheduling::sharing::add_sharing_snapshot;
 use crate::soft_state::LeaderSoftState;
 
 /// How long a warm revision is protected from eviction after it was replaced. Most bad models show
@@ -38,7 +38,7 @@ const NEEDS_BOTH_REVISIONS: &str = "not enough capacity for two revisions, which
 
 /// Returns a command that frees capacity for queued work, if there is one. `now` is on the elapsed
 /// clock.
-pub(super) fn free_capacity(
+pub(super) fn free_capacity_command(
     soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
@@ -54,7 +54,7 @@ pub(super) fn free_capacity(
     let mut fleet =
         without_attempts(state, cluster_snapshot(state), |_, attempt| attempt.stop.is_some());
     mark_old_agents(soft_state, &mut fleet);
-    add_sharing(soft_state, state, now, &mut fleet);
+    add_sharing_snapshot(soft_state, state, now, &mut fleet);
     evict_warm_revision(soft_state, state, now, &fleet, &queue)
         .or_else(|| make_capacity_for_rollout(soft_state, state, now, &fleet, &queue))
 }
@@ -73,7 +73,7 @@ fn evict_warm_revision(
         warm.map(move |revision| (deployment, revision))
     });
     let mut warm: Vec<(&Arc<Deployment>, &Revision)> = warm.collect();
-    warm.sort_by_key(|(_, revision)| revision.since);
+    warm.sort_by_key(|(_, revision)| revision.state_since);
     warm.retain(|(deployment, revision)| {
         can_retire_warm_revision(soft_state, state, deployment, revision)
     });
@@ -83,7 +83,7 @@ fn evict_warm_revision(
         let fleet_after = without_attempts(state, fleet.clone(), |task, _| {
             is_replica_of(task, deployment, revision.number)
         });
-        let is_protected = now.0.saturating_sub(revision.since.0) < WARM_PROTECTION.0;
+        let is_protected = now.0.saturating_sub(revision.state_since.0) < WARM_PROTECTION.0;
         let next_revision = deployment.rolling_revision().map(|rolling| rolling.number);
         let task =
             tasks_unblocked_by(fleet, &fleet_after, queue, &options).into_iter().find(|task| {
@@ -101,7 +101,7 @@ fn evict_warm_revision(
             "evicted to free capacity for {beneficiary}; `runyard rollback {}` can restart it",
             deployment.name
         );
-        Some(advance(deployment, revision.number, RevisionStep::Retire, reason))
+        Some(advance_command(deployment, revision.number, RevisionStep::Retire, reason))
     })
 }
 
@@ -127,7 +127,7 @@ fn make_capacity_for_rollout(
         }
 
         let demands_of = |revision: &Revision| replica_demands(deployment, revision);
-        let is_within_grace = now.0.saturating_sub(rolling.since.0) < OUTAGE_GRACE.0;
+        let is_within_grace = now.0.saturating_sub(rolling.state_since.0) < OUTAGE_GRACE.0;
         let mut empty_fleet = if is_within_grace {
             expected_empty_fleet(state, now)
         } else {
@@ -143,15 +143,16 @@ fn make_capacity_for_rollout(
         if needs_both_revisions(&rolling.spec.options.steps) {
             let failed = RevisionOutcome::Failed { reason: NEEDS_BOTH_REVISIONS.to_owned() };
             let (requests, errors) = (0, 0);
-            return Some(report(deployment, rolling.number, failed, requests, errors));
+            return Some(report_command(deployment, rolling.number, failed, requests, errors));
         }
 
         let fleet_after = without_attempts(state, fleet.clone(), |task, _| {
             is_replica_of(task, deployment, serving.number)
         });
         // Stopping the serving revision is useless if other work also holds the capacity.
-        all_fit(&fleet_after, &waiting)
-            .then(|| advance(deployment, rolling.number, RevisionStep::MakeRoom, String::new()))
+        all_fit(&fleet_after, &waiting).then(|| {
+            advance_command(deployment, rolling.number, RevisionStep::MakeRoom, String::new())
+        })
     })
 }
 
@@ -176,8 +177,9 @@ fn scale_down_serving(
     let replicas = *counts.get(counts.partition_point(fits_beside).checked_sub(1)?)?;
 
     let concurrency = expected_concurrency(soft_state, state, deployment, serving);
-    (!all_fit(fleet, waiting))
-        .then(|| update(deployment, serving, RevisionUpdate::Scale { replicas, concurrency }))
+    (!all_fit(fleet, waiting)).then(|| {
+        update_command(deployment, serving, RevisionUpdate::Scale { replicas, concurrency })
+    })
 }
 
 /// Returns a warning for the submitter if the fleet cannot fit two revisions of the deployment.
@@ -273,7 +275,7 @@ fn replica_demands(deployment: &Deployment, revision: &Revision) -> Vec<Demand> 
         spec.image.is_some(),
         spec.replicas,
     );
-    let needs_new_agent = spec.uses_new_features();
+    let needs_new_agent = spec.uses_v4_features();
     demands.into_iter().map(|demand| Demand { needs_new_agent, ..demand }).collect()
 }
 
@@ -291,13 +293,13 @@ fn identical_demands(
             parent: parent.clone(),
             index: Some(index),
         };
-        Demand { container, ..Demand::new(key, resources.clone()) }
+        Demand { needs_container: container, ..Demand::new(key, resources.clone()) }
     };
     (0..replicas).map(replica_demand).collect()
 }
 
 fn all_fit(fleet: &ClusterSnapshot, demands: &[Demand]) -> bool {
-    let options = PassOptions { reasons: false, ..PassOptions::default() };
+    let options = PassOptions { computes_wait_reasons: false, ..PassOptions::default() };
     schedule(fleet, demands, &options).waiting.is_empty()
 }
 
@@ -314,7 +316,7 @@ fn expected_empty_fleet(state: &State, now: DurationMs) -> ClusterSnapshot {
         }
 
         entry.availability = Availability::Open;
-        entry.devices.iter_mut().for_each(|device| device.withheld = None);
+        entry.devices.iter_mut().for_each(|device| device.withheld_reason = None);
     }
     fleet
 }
@@ -358,7 +360,7 @@ mod tests {
 
     /// Returns the revision, step and reason of what `free_capacity_command` returns now.
     fn made(env: &StateFixture) -> Option<(u32, RevisionStep, String)> {
-        match free_capacity(&LeaderSoftState::new(), &env.state, env.state.clock.elapsed)? {
+        match free_capacity_command(&LeaderSoftState::new(), &env.state, env.state.clock.elapsed)? {
             Command::AdvanceRevision(step) => Some((step.revision, step.to, step.reason)),
             other => panic!("{other:?}"),
         }

@@ -6,7 +6,7 @@ use runyard_state::{
     UpdateRevision,
 };
 
-pub(super) fn advance(
+pub(super) fn advance_command(
     deployment: &Deployment,
     revision: u32,
     to: RevisionStep,
@@ -16,7 +16,7 @@ pub(super) fn advance(
     Command::AdvanceRevision(AdvanceRevision { project, deployment, revision, to, reason })
 }
 
-pub(super) fn report(
+pub(super) fn report_command(
     deployment: &Deployment,
     revision: u32,
     outcome: RevisionOutcome,
@@ -34,7 +34,7 @@ pub(super) fn report(
     })
 }
 
-pub(super) fn update(
+pub(super) fn update_command(
     deployment: &Deployment,
     revision: &Revision,
     update: RevisionUpdate,

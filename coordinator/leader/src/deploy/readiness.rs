@@ -6,7 +6,7 @@ use runyard_state::{Command, RevisionUpdate, State};
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{AttemptKey, DurationMs, WorkerKey};
 
-use super::commands::update;
+use super::commands::update_command;
 use crate::routes::{self, running_attempt};
 use crate::soft_state::LeaderSoftState;
 
@@ -16,7 +16,7 @@ const UNCHECKED_UPTIME: DurationMs = DurationMs(5_000);
 const DETAIL_BYTES_MAX: usize = 500;
 
 /// Returns the commands that record newly passed checks.
-pub(super) fn passed_checks(
+pub(super) fn passed_check_commands(
     soft_state: &LeaderSoftState,
     state: &State,
     deployment: &Deployment,
@@ -28,7 +28,7 @@ pub(super) fn passed_checks(
         })
         .map(|(task, attempt)| {
             let replica = task.key.index.unwrap_or(0);
-            update(
+            update_command(
                 deployment,
                 revision,
                 RevisionUpdate::ReplicaReady { replica, attempt: attempt.number },
@@ -104,7 +104,7 @@ pub(super) fn workers_are_ready(
 ) -> bool {
     state.replicas(&deployment.project, &deployment.name, revision.number).all(|task| {
         running_attempt(task).is_some_and(|attempt| match revision.spec.options.ready_check {
-            Some(_) => revision.has_passed_check(task),
+            Some(_) => revision.has_passed_ready_check(task),
             None => uptime(now, state, attempt) >= UNCHECKED_UPTIME,
         })
     })
@@ -117,7 +117,7 @@ fn unchecked_replicas<'a>(
 ) -> impl Iterator<Item = (&'a Task, &'a Attempt)> {
     state
         .replicas(&deployment.project, &deployment.name, revision.number)
-        .filter(|task| !revision.has_passed_check(task))
+        .filter(|task| !revision.has_passed_ready_check(task))
         .filter_map(|task| Some((&**task, running_attempt(task)?)))
 }
 

@@ -6,7 +6,7 @@ use runyard_state::{Command, RevisionOutcome, RevisionStep, RevisionUpdate, Stat
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, DurationMs, Protocol};
 
-use super::commands::{advance, report, update};
+use super::commands::{advance_command, report_command, update_command};
 use super::{autoscale, readiness};
 use crate::routes;
 use crate::soft_state::LeaderSoftState;
@@ -30,7 +30,7 @@ pub(super) fn next_command(
         deployment.name.clone(),
         revision.number,
     ));
-    let elapsed_ms = now.saturating_sub(revision.since.0);
+    let elapsed_ms = now.saturating_sub(revision.state_since.0);
     let now = DurationMs(now);
     let observed =
         ObservedRevision { soft_state, state, deployment, revision, reports, now, elapsed_ms };
@@ -125,7 +125,11 @@ impl ObservedRevision<'_> {
         if revision.spec.options.steps.is_empty() {
             return Some(self.advance(RevisionStep::Serving));
         }
-        Some(update(deployment, revision, RevisionUpdate::FinishStep { step: progress.step }))
+        Some(update_command(
+            deployment,
+            revision,
+            RevisionUpdate::FinishStep { step: progress.step },
+        ))
     }
 
     /// Returns why a revision that is rolling out cannot go on.
@@ -169,7 +173,9 @@ impl ObservedRevision<'_> {
         let number = self.revision.number;
         // A bad revision with no warm replacement keeps serving until another one is ready. Its
         // rollback is already recorded, so ignore repeated reports.
-        if number <= self.deployment.latch && self.deployment.successor(number).is_none() {
+        if number <= self.deployment.highest_rolled_back
+            && self.deployment.rollback_successor(number).is_none()
+        {
             return None;
         }
 
@@ -197,7 +203,7 @@ impl ObservedRevision<'_> {
                 RevisionUpdate::RaiseAlarm { epoch, reason: self.reported_alarm()?, affected }
             }
         };
-        Some(update(self.deployment, self.revision, change))
+        Some(update_command(self.deployment, self.revision, change))
     }
 
     fn reported_alarm(&self) -> Option<String> {
@@ -228,13 +234,13 @@ impl ObservedRevision<'_> {
     }
 
     fn advance(&self, to: RevisionStep) -> Command {
-        advance(self.deployment, self.revision.number, to, String::new())
+        advance_command(self.deployment, self.revision.number, to, String::new())
     }
 
     fn report(&self, outcome: RevisionOutcome) -> Command {
         let requests = self.sum(|report| report.requests);
         let errors = self.sum(|report| report.errors);
-        report(self.deployment, self.revision.number, outcome, requests, errors)
+        report_command(self.deployment, self.revision.number, outcome, requests, errors)
     }
 }
 

@@ -42,21 +42,21 @@ fn revision(number: u32, state: RevisionState, requests: u64, errors: u64) -> Re
         canary_permille: 200,
         protocol: Default::default(),
         options: Default::default(),
-        hold: DurationMs(5_000),
-        drain: DurationMs(10_000),
+        canary_hold: DurationMs(5_000),
+        drain_timeout: DurationMs(10_000),
         keep_warm: DurationMs(KEEP_WARM_MS),
     };
     Revision {
         number,
         spec,
         state,
-        since: DurationMs::ZERO,
+        state_since: DurationMs::ZERO,
         created_at: TimestampMs(0),
         task: None,
         requests,
         errors,
         reason: String::new(),
-        archived: Vec::new(),
+        archived_replicas: Vec::new(),
         progress: Default::default(),
         release: None,
     }
@@ -69,11 +69,11 @@ fn deployment(latch: u32, revisions: Vec<Revision>) -> Deployment {
         name: "digits".parse().expect("a name"),
         serving: serving.map(|revision| revision.number),
         revisions,
-        latch,
-        removed: 0,
+        highest_rolled_back: latch,
+        removed_up_to: 0,
         stopped_for_capacity: None,
         rolling_back_from: None,
-        keys: None,
+        api_keys: None,
         last_alarm_run: None,
         approval: None,
         follow_request: None,
@@ -109,12 +109,12 @@ fn state(deployment: &Deployment) -> State {
         gateway_url: String::new(),
         platform: "linux".into(),
         mounts: Vec::new(),
-        containers: String::new(),
-        until: None,
-        reach: Default::default(),
+        container_runtime: String::new(),
+        ends_at: None,
+        reachability: Default::default(),
         taints: Default::default(),
         supports_prefetch: false,
-        trouble: None,
+        health_problem: None,
         workers: Vec::new(),
     };
     let commands = [
@@ -229,7 +229,7 @@ fn rollback_to_retired_revision_is_recorded_once() {
     say(&live, &deployment, RevisionReport { rolled_back: true, ..said(2) });
     let reported = due(&live, &deployment, 2);
     assert!(matches!(reported, Some(Command::ReportRevision(_))), "{reported:?}");
-    deployment.latch = 2;
+    deployment.highest_rolled_back = 2;
     assert!(due(&live, &deployment, 2).is_none(), "another one is being started");
 }
 

@@ -69,7 +69,7 @@ pub(super) fn diagnose(
         summary: truncate_with_ellipsis(&summary, TEXT_BYTES_MAX),
         stacks: stored_groups(&groups),
         note: truncate_with_ellipsis(&missing_stacks(evidence).unwrap_or_default(), TEXT_BYTES_MAX),
-        avoid: if affects_every_node { BTreeSet::new() } else { avoid },
+        nodes_to_avoid: if affects_every_node { BTreeSet::new() } else { avoid },
     }
 }
 

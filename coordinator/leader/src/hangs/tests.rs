@@ -29,7 +29,7 @@ fn evidence(stacks: &[&str]) -> HangEvidence {
 fn assert_finding(evidence: &HangEvidence, words: &str, avoid: &[u32]) {
     let found = diagnosis::diagnose(DurationMs(5_000), evidence, &[]);
     assert!(found.summary.contains(words), "{found:?}");
-    assert_eq!(found.avoid, avoid.iter().copied().map(node).collect());
+    assert_eq!(found.nodes_to_avoid, avoid.iter().copied().map(node).collect());
 }
 
 #[test]
@@ -108,7 +108,12 @@ fn reported(attempt: &AttemptKey, last: Progress) -> LeaderSoftState {
 }
 
 fn conclusion(env: &StateFixture, attempt: &AttemptKey, last: Progress) -> Option<Command> {
-    conclude(&reported(attempt, last), &env.state, attempt, &evidence(&[REDUCE, LOAD, REDUCE]))
+    record_hang_command(
+        &reported(attempt, last),
+        &env.state,
+        attempt,
+        &evidence(&[REDUCE, LOAD, REDUCE]),
+    )
 }
 
 #[test]
@@ -118,8 +123,8 @@ fn hang_needs_every_worker_stalled_and_only_progress_clears_it() {
     assert_eq!(conclusion(&env, &key, Progress::Unspecified), None);
     env.ok(conclusion(&env, &key, Progress::Stalled).expect("a hang"));
     assert_eq!(conclusion(&env, &key, Progress::Stalled), None);
-    assert_eq!(clear_resumed(&reported(&key, Progress::Unspecified), &env.state), []);
-    env.ok(clear_resumed(&reported(&key, Progress::Advancing), &env.state).remove(0));
+    assert_eq!(clear_hang_commands(&reported(&key, Progress::Unspecified), &env.state), []);
+    env.ok(clear_hang_commands(&reported(&key, Progress::Advancing), &env.state).remove(0));
     assert!(conclusion(&env, &key, Progress::Stalled).is_some());
     env.ok(Command::SetLiveness(SetLiveness { node: node(0), liveness: Liveness::Unreachable }));
     assert_eq!(conclusion(&env, &key, Progress::Stalled), None);

@@ -6,7 +6,7 @@ use runyard_pipeline::{Preparation, PreparationStep, RemoteSource, SecretName, S
 use runyard_state::State;
 use runyard_state::entity::{Run, Task};
 
-use crate::run_policy::{check_not_reserved, may_get_secret};
+use crate::run_policy::{check_secret_not_reserved, may_get_secret};
 
 /// The entry of a built-in task's `env` that lists its secrets. They are chosen when the task is
 /// resolved, so that a retry finds a secret that was set after the failure.
@@ -33,7 +33,7 @@ pub(super) fn credentials_env(
     let is_granted = |name: &String| {
         SecretName::new(name).is_ok_and(|name| {
             state.secrets.contains_key(&(run.project.clone(), name.clone()))
-                && check_not_reserved(state, &run.project, &name).is_ok()
+                && check_secret_not_reserved(state, &run.project, &name).is_ok()
                 && may_get_secret(state, &run.project, &run.policy, &name)
         })
     };

@@ -153,7 +153,14 @@ fn resolve_inputs(
     let resolved = named_sources.into_iter().filter_map(|(name, source)| {
         let name = name.to_owned();
         let from = input.source.to_string();
-        Some(ResolvedInput { name, from, source: source?, at: None, folder: None, arch: None })
+        Some(ResolvedInput {
+            name,
+            declared_source: from,
+            source: source?,
+            workspace_path: None,
+            matrix_dir: None,
+            arch: None,
+        })
     });
     let resolved: Vec<_> = resolved.collect();
     if resolved.is_empty() {

@@ -116,7 +116,7 @@ fn pipelines_share_one_fetch_but_not_with_a_fork() {
 
     let TaskReadiness::Runs(inputs) = consumer(&env, "one-1/a") else { panic!("it runs") };
     assert_eq!(inputs[0].source, ResolvedSource::Tree(Digest::of(b"files")));
-    assert_eq!(inputs[0].from, "s3://bucket/rows/");
+    assert_eq!(inputs[0].declared_source, "s3://bucket/rows/");
 }
 
 #[test]
@@ -126,7 +126,13 @@ fn fork_gets_no_credentials_and_no_result_that_was_read_with_them() {
         let (project, name) =
             (ProjectName::default_project(), SecretName::new(name).expect("a name"));
         let (sealed, principal) = (Ciphertext(vec![0; 64]), "ann".to_owned());
-        env.ok(Command::SetSecret(SetSecret { project, name, sealed, key: 0, principal }));
+        env.ok(Command::SetSecret(SetSecret {
+            project,
+            name,
+            ciphertext: sealed,
+            key_number: 0,
+            principal,
+        }));
     }
     for run in ["p-1", "p-2"] {
         submit(&mut env, "p", "  a: { run: x, inputs: { data: SOURCE } }\n");

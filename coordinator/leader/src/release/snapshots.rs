@@ -43,7 +43,7 @@ impl CodeSnapshots for BlobStore {
     fn reader<'a>(&'a self, project: &'a ProjectName, root: Digest) -> SnapshotReader<'a> {
         let tree = self.tree(project, root).ok();
         Box::new(move |path| {
-            let source = self.source(project);
+            let source = self.chunk_source(project);
             let path = RelPath::parse(path).ok()?;
             let bytes = tree.as_ref()?.read(&source, &path, SOURCE_BYTES_MAX).ok()??;
             // A script in a legacy encoding still has its imports in ASCII.

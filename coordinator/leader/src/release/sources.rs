@@ -123,7 +123,7 @@ pub fn changed_servers(
                 || code_fingerprint(run.code_root)? != code_fingerprint(old_spec.code_root)?,
         )
     };
-    let rollbacks = state.open_rollbacks(&run.project, root);
+    let rollbacks = state.blocking_rollbacks(&run.project, root);
     rollbacks
         .filter(|rollback| is_changed(rollback) == Some(true))
         .map(ModelRollback::revision_ref)
@@ -145,7 +145,7 @@ impl SourceReader<'_> {
         reference: &ModelRef,
         gate: Option<&Stage>,
     ) -> Option<ReleaseSources> {
-        let stages = self.run.release_stages(reference, gate).into_iter();
+        let stages = self.run.release_deploy_stages(reference, gate).into_iter();
         let servers =
             stages.map(|(stage, deploy)| Some((deploy.name.clone(), self.server(stage, deploy)?)));
         Some(ReleaseSources { model, servers: servers.collect::<Option<_>>()? })
@@ -262,7 +262,11 @@ fn add_inputs(sources: &mut SourceSet, run: &Run, stage: &Stage, task: &Task) {
 
     for input in &task.inputs {
         if matches!(input.source, ResolvedSource::Image(_) | ResolvedSource::Git { .. }) {
-            sources.add(Resolved, format!("the version of {}", input.from), &input.source);
+            sources.add(
+                Resolved,
+                format!("the version of {}", input.declared_source),
+                &input.source,
+            );
         }
     }
 }

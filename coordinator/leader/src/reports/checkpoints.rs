@@ -81,7 +81,7 @@ pub(super) fn ingest_checkpoints(
 /// the pipeline file, the state does so by name.
 fn leader_pairs_parts(state: &State, key: &AttemptKey, attempt: &Attempt) -> bool {
     let run = key.task.run().and_then(|run| state.run(&key.task.project, run));
-    state.checkpoint_parts(&key.task, attempt) > 1
+    state.checkpoint_part_count(&key.task, attempt) > 1
         && run.is_some_and(|run| run.pipeline.version >= 2)
 }
 
@@ -165,7 +165,7 @@ pub(crate) fn has_new_checkpoint_info(
     }
 
     // Paired checkpoints are named and timed by the first worker.
-    let last = attempt.progress.as_ref().and_then(|progress| progress.last.as_ref());
+    let last = attempt.checkpoints.as_ref().and_then(|progress| progress.newest_complete.as_ref());
     let newest_ms = report.checkpoints.last().map(|saved| saved.saved_ms);
     key.rank == 0 && newest_ms > last.map(|last| last.saved_at.0)
 }
@@ -178,9 +178,9 @@ fn has_resume_checkpoint(
     state: &State,
     key: &AttemptKey,
 ) -> Result<bool, StoreError> {
-    let checkpoint = state
-        .attempt(key)
-        .and_then(|(task, attempt)| task.checkpoint(attempt.progress.as_ref()?.from.as_ref()?));
+    let checkpoint = state.attempt(key).and_then(|(task, attempt)| {
+        task.checkpoint(attempt.checkpoints.as_ref()?.resumed_from.as_ref()?)
+    });
     let Some(checkpoint) = checkpoint else { return Ok(false) };
 
     for part in checkpoint.parts.values() {
@@ -194,7 +194,8 @@ fn has_resume_checkpoint(
 }
 
 fn is_resume_checkpoint_lost(attempt: &Attempt, report: &WorkerReport) -> bool {
-    let resumes = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());
+    let resumes =
+        attempt.checkpoints.as_ref().is_some_and(|progress| progress.resumed_from.is_some());
     !report.lost_checkpoint.is_empty() && resumes && attempt.stop.is_none()
 }
 
@@ -213,10 +214,10 @@ fn is_unrecorded(
     if check_name(&saved.step).is_err() {
         return false;
     }
-    let Some(progress) = &attempt.progress else { return true };
+    let Some(progress) = &attempt.checkpoints else { return true };
 
     let mut same_step = progress.saved.iter().filter(|checkpoint| checkpoint.step == saved.step);
-    if state.checkpoint_parts(&key.attempt.task, attempt) > 1 {
+    if state.checkpoint_part_count(&key.attempt.task, attempt) > 1 {
         if let Some(recorded) = same_step.next() {
             return !recorded.parts.contains_key(&key.rank);
         }
@@ -253,7 +254,7 @@ pub fn checkpoint_warning(
         return Some(size_limits::truncate_reason(&status.warning));
     }
 
-    if state.checkpoint_parts(&key.task, attempt) < 2 {
+    if state.checkpoint_part_count(&key.task, attempt) < 2 {
         return None;
     }
     if leader_pairs_parts(state, key, attempt) {
@@ -261,7 +262,7 @@ pub fn checkpoint_warning(
             .map(|warning| size_limits::truncate_reason(&warning));
     }
 
-    let progress = attempt.progress.as_ref()?;
+    let progress = attempt.checkpoints.as_ref()?;
     let differs_from_recorded = |rank: u32, saved: &SavedCheckpoint| {
         let recorded = progress.saved.iter().find(|checkpoint| checkpoint.step == saved.step);
         recorded.is_some_and(|checkpoint| {
@@ -279,7 +280,7 @@ pub fn checkpoint_warning(
         ));
     }
 
-    if progress.last.is_some() {
+    if progress.newest_complete.is_some() {
         return None;
     }
     incomplete_checkpoints_warning(attempt, reports)

@@ -82,15 +82,15 @@ pub fn node_hello(
         } else {
             String::new()
         },
-        reach: reachability,
+        reachability,
         platform: inventory.platform,
         mounts: inventory.mounts,
-        containers: if state.supports_container_stages() {
+        container_runtime: if state.supports_container_stages() {
             size_limits::truncate_reason(&inventory.containers)
         } else {
             String::new()
         },
-        until: (inventory.until_ms > 0 && state.supports_node_end_times())
+        ends_at: (inventory.until_ms > 0 && state.supports_node_end_times())
             .then_some(TimestampMs(inventory.until_ms)),
         // Drop malformed taints, which no toleration could match. The agent has already validated
         // them.
@@ -100,7 +100,7 @@ pub fn node_hello(
             Default::default()
         },
         supports_prefetch: hello.chains,
-        trouble: hello.health.as_ref().and_then(unhealthy_reason),
+        health_problem: hello.health.as_ref().and_then(unhealthy_reason),
         workers,
     })
 }
@@ -126,7 +126,7 @@ fn reachability(
     let is_local = |address: IpAddr| interfaces.iter().any(|(_, local)| *local == address);
 
     let bound_networks =
-        state.nodes.get(node).map_or(&[][..], |node| node.binding.networks.as_slice());
+        state.nodes.get(node).map_or(&[][..], |node| node.join_binding.networks.as_slice());
     let mut networks = BTreeMap::new();
     for (name, address) in &interfaces {
         if inventory.networks.iter().chain(bound_networks).any(|network| network == name) {
@@ -199,7 +199,7 @@ pub(crate) fn task_result(report: &wire::WorkerReport) -> Result<TaskResult, Sta
         summary: report.summary.clone(),
         warning: size_limits::truncate_reason(&report.warning),
         rank_error: None,
-        mounts_unsure: report.mounts_unsure.iter().cloned().collect(),
+        unverified_mounts: report.mounts_unsure.iter().cloned().collect(),
         rungs: report.rungs.as_ref().map(|rungs| {
             let values = rungs.values.iter().take(RUNGS_MAX).map(|(step, value)| (*step, *value));
             let metric = size_limits::truncate_reason(&rungs.metric);

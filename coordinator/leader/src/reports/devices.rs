@@ -31,7 +31,7 @@ pub fn node_devices(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
             memory: ByteSize(device.memory_bytes),
             simulated: device.simulated,
             unhealthy,
-            busy,
+            occupied_by: busy,
             warning: Some(&device.sign)
                 .filter(|warning| !warning.is_empty() && state.records_device_updates())
                 .map(|warning| size_limits::truncate_reason(warning)),
@@ -76,7 +76,7 @@ pub(super) fn device_usage(state: &State, reports: &[WorkerReport]) -> Vec<Devic
         time: DurationMs(usage.time_ms),
         unsampled: DurationMs(usage.unread_ms),
         busy_permille: usage.utilization_ratio.map(|ratio| scaled(ratio, 1_000.0) as u16),
-        parts_percent: usage
+        busy_percent_by_interval: usage
             .utilization_parts
             .iter()
             .take(TIME_SLICES_MAX)

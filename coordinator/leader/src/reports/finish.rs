@@ -130,7 +130,7 @@ pub(super) fn finish(
         attempt: key.attempt.clone(),
         outcome,
         exit: decisive.exit.as_ref().map(|exit| convert::exit_report(exit, decisive.log_end)),
-        decisive: final_reports
+        decisive_rank: final_reports
             .iter()
             .position(|report| report.key == decisive.key)
             .map(|rank| rank as u32),
@@ -140,7 +140,7 @@ pub(super) fn finish(
             .zip(&attempt.workers)
             .map(|(report, worker)| log_end(report, worker))
             .collect(),
-        used: devices::device_usage(state, &final_reports),
+        device_usage: devices::device_usage(state, &final_reports),
     })))
 }
 
@@ -176,7 +176,7 @@ fn merge_results(reports: &[WorkerReport]) -> Result<(TaskResult, WorkerOutputs)
         if merged.warning.is_empty() {
             merged.warning = part.warning;
         }
-        merged.mounts_unsure.extend(part.mounts_unsure);
+        merged.unverified_mounts.extend(part.unverified_mounts);
         merged.rungs = merged.rungs.take().or(part.rungs);
     }
     Ok((merged, outputs_by_rank))

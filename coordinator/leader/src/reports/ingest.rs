@@ -9,7 +9,8 @@ use runyard_proto::agent::{Phase, RevisionReport, WorkerReport};
 use runyard_replication::StateView;
 use runyard_state::entity::{Attempt, Worker, WorkerPhase};
 use runyard_state::{
-    CHAIN_MAX, Command, ReportWorkers, SealChannel, SealSegment, State, StopAttempt, WorkerStep,
+    Command, PREFETCH_CHAIN_MAX, ReportWorkers, SealChannel, SealSegment, State, StopAttempt,
+    WorkerStep,
 };
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, WorkerKey};
 
@@ -79,7 +80,7 @@ pub fn ingest_reports(
             continue;
         }
 
-        ctx.soft_state().grant(node, &key.attempt.task.project);
+        ctx.soft_state().grant_project(node, &key.attempt.task.project);
         ctx.soft_state().record_large_inputs(node, &report.large_inputs);
         ctx.soft_state().set_worker_report(key.clone(), report.clone());
 
@@ -201,18 +202,18 @@ fn correct_abandoned_log(
         return None;
     }
 
-    let is_fully_sealed = !worker.log.complete && report.log_end == worker.log.to;
+    let is_fully_sealed = !worker.log.complete && report.log_end == worker.log.sealed_to;
     // The log was closed as if its worker had never started, before the worker's reports arrived.
     let was_closed_early = worker.phase != WorkerPhase::Released
         && worker.log.complete
-        && report.log_end > worker.log.to;
+        && report.log_end > worker.log.sealed_to;
     (is_fully_sealed || was_closed_early).then(|| {
         Command::Seal(SealSegment {
             node: worker.node.clone(),
             worker: key.clone(),
             channel: SealChannel::Log,
-            from: worker.log.to,
-            to: worker.log.to,
+            from: worker.log.sealed_to,
+            to: worker.log.sealed_to,
             manifest: None,
             complete: is_fully_sealed,
         })
@@ -241,7 +242,9 @@ fn predecessors_first(
     let mut keyed: Vec<_> = keyed.collect();
     keyed.sort_by_cached_key(|(key, _)| {
         let predecessor = |key: &AttemptKey| state.attempt(key)?.1.predecessor.clone();
-        std::iter::successors(predecessor(&key.attempt), predecessor).take(CHAIN_MAX + 1).count()
+        std::iter::successors(predecessor(&key.attempt), predecessor)
+            .take(PREFETCH_CHAIN_MAX + 1)
+            .count()
     });
     keyed
 }
@@ -260,7 +263,7 @@ fn are_predecessors_released(
 ) -> bool {
     let predecessor = |key: &AttemptKey| state.attempt(key)?.1.predecessor.clone();
     std::iter::successors(attempt.predecessor.clone(), predecessor)
-        .take(CHAIN_MAX + 1)
+        .take(PREFETCH_CHAIN_MAX + 1)
         .all(|key| released.contains(&key))
 }
 
@@ -305,7 +308,7 @@ fn release_steps(
 
 /// Returns commands that release the gang workers whose nodes reported them as released before the
 /// attempt could finish.
-pub fn release_gang_workers(
+pub fn gang_release_commands(
     soft_state: &LeaderSoftState,
     state: &State,
     key: &AttemptKey,
@@ -420,10 +423,10 @@ mod tests {
         let failed = || ended("failure", "exit status 1", 1);
         let end = finish_gang_with_reports([stopped("GPU 0: XID 79"), failed()]);
         let outcome = Outcome::Ended { cause: Cause::Error, reason: "GPU 0: XID 79".into() };
-        assert_eq!((end.outcome, end.decisive), (outcome, Some(0)));
+        assert_eq!((end.outcome, end.decisive_rank), (outcome, Some(0)));
         let end = finish_gang_with_reports([stopped(""), failed()]);
         let outcome = Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
-        assert_eq!((end.outcome, end.decisive), (outcome, Some(1)));
+        assert_eq!((end.outcome, end.decisive_rank), (outcome, Some(1)));
     }
 
     /// Returns how a gang finishes when its two workers publish different contents for `output`.

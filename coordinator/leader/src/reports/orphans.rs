@@ -10,12 +10,17 @@ use crate::soft_state::LeaderSoftState;
 
 /// Records the agent's own list of orphans: workers that it has but that are not in its desired
 /// set. The keys have no project, so each project whose work the node has run is tried.
-pub fn note_orphans(soft_state: &LeaderSoftState, state: &State, node: &NodeName, keys: &[String]) {
+pub fn record_orphans(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    node: &NodeName,
+    keys: &[String],
+) {
     if keys.is_empty() {
         return;
     }
 
-    let projects = soft_state.projects(node);
+    let projects = soft_state.granted_projects(node);
     let orphans = soft_state.orphans(node);
     for text in keys {
         if orphans.iter().any(|key| key.to_string() == *text) {
@@ -39,7 +44,7 @@ pub fn note_orphans(soft_state: &LeaderSoftState, state: &State, node: &NodeName
 }
 
 /// Returns a command that updates the node's orphans if they differ from those in the state.
-pub fn orphans_update(
+pub fn set_orphans_command(
     soft_state: &LeaderSoftState,
     state: &State,
     node: &NodeName,

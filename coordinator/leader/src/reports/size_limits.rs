@@ -31,7 +31,7 @@ pub(super) fn limit_result(outcome: &mut Outcome, result: &mut TaskResult) {
             encode(&result.metrics).len(),
         ),
         ("the task's list of outputs", encode(&result.outputs).len()),
-        ("the task's list of inputs", encode(&result.mounts_unsure).len()),
+        ("the task's list of inputs", encode(&result.unverified_mounts).len()),
     ];
     let total_bytes: usize = parts.iter().map(|(_, bytes)| bytes).sum();
     if total_bytes <= RESULT_BYTES_MAX {

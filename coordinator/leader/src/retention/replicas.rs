@@ -39,7 +39,7 @@ impl ReplicaToArchive {
     pub(super) fn command_entry(&self, offset: u64) -> ArchivedReplica {
         ArchivedReplica {
             task: self.task.key.clone(),
-            to: self.last_attempt,
+            last_attempt: self.last_attempt,
             offset,
             copy: self.digest,
         }
@@ -69,7 +69,8 @@ pub(super) fn replicas_to_archive(
             continue;
         }
         let tasks = deployment.revisions.iter().flat_map(|revision| {
-            let is_archived = revision.archived.len() >= revision.spec.replicas_max() as usize;
+            let is_archived =
+                revision.archived_replicas.len() >= revision.spec.replicas_max() as usize;
             let replicas = (!is_archived).then(|| state.replicas(project, name, revision.number));
             replicas.into_iter().flatten()
         });

@@ -78,7 +78,7 @@ fn collect_demands(
     let mut next_ready_ms: Option<u64> = None;
     let mut ready: Vec<ReadyTask<'_>> = Vec::new();
 
-    let mut stage_start = state.queued.first().cloned();
+    let mut stage_start = state.queued_tasks.first().cloned();
     while let Some(key) = stage_start {
         let mut stage_count = 0;
         let mut free_slots = if owner_may_run_tasks(state, &key) {
@@ -87,7 +87,7 @@ fn collect_demands(
             Some(0)
         };
         let stage_end = TaskKey { index: Some(u32::MAX), ..key.clone() };
-        for key in state.queued.range(key..=stage_end.clone()) {
+        for key in state.queued_tasks.range(key..=stage_end.clone()) {
             if stage_count >= per_stage_max {
                 queue.is_truncated = true;
                 if !required.iter().any(|required_key| (key..=&stage_end).contains(required_key)) {
@@ -117,12 +117,15 @@ fn collect_demands(
             ready.push((stage_count, task));
             stage_count += 1;
         }
-        stage_start =
-            state.queued.range((Bound::Excluded(stage_end), Bound::Unbounded)).next().cloned();
+        stage_start = state
+            .queued_tasks
+            .range((Bound::Excluded(stage_end), Bound::Unbounded))
+            .next()
+            .cloned();
     }
 
     // Add tasks whose attempt is lost. They count as running until a replacement is placed.
-    let lost = state.replaceable.keys().filter_map(|key| state.tasks.get(key));
+    let lost = state.replaceable_tasks.keys().filter_map(|key| state.tasks.get(key));
     let lost = lost.filter(|task| {
         state.has_no_blocking_attempt(task) && owner_may_run_tasks(state, &task.key)
     });
@@ -146,14 +149,14 @@ fn collect_demands(
 
     // Set durations only when they matter, because the scheduler cannot treat tasks with different
     // durations as identical.
-    if state.nodes.values().any(|node| node.until.is_some()) {
+    if state.nodes.values().any(|node| node.ends_at.is_some()) {
         for demand in &mut queue.demands {
             demand.max_duration_ms = required_node_time_ms(state, &demand.key);
         }
     }
     if !state.maintenance.is_empty() {
         for demand in &mut queue.demands {
-            demand.expected_ms = expected_ms(state, &demand.key);
+            demand.expected_duration_ms = expected_ms(state, &demand.key);
         }
     }
     if !state.preemption_reservations.is_empty() {
@@ -266,23 +269,23 @@ pub fn demand(state: &State, task: &Task) -> Demand {
         owner,
         owner_priority: task.priority,
         time_limit_ms: stage.and_then(max_duration_ms),
-        interruption: stage.map_or(PreemptionBehavior::Forbidden, interruption),
+        on_preemption: stage.map_or(PreemptionBehavior::Forbidden, preemption_behavior),
         is_trial: is_trial(state, task),
         // The replacement of a lost attempt is not queued, and so cannot preempt.
         lends_reservation: state.preempts_within_class() && task.state == TaskState::Queued,
-        since_ms: task.queued_at.map_or(0, |queued_at| queued_at.0),
+        ready_since_ms: task.queued_at.map_or(0, |queued_at| queued_at.0),
         nodes: task.nodes,
         network: task.network.as_deref().map(str::to_owned),
         mounts: mounts.collect(),
-        container: task.image().is_some(),
-        fork: is_fork_task(state, &task.key),
+        needs_container: task.image().is_some(),
+        is_fork: is_fork_task(state, &task.key),
         needs_new_agent: needs_new_agent(state, task),
         avoid: failed_placements(task),
         ..Demand::new(task.key.clone(), resources)
     }
 }
 
-pub(super) fn interruption(stage: &Stage) -> PreemptionBehavior {
+pub(super) fn preemption_behavior(stage: &Stage) -> PreemptionBehavior {
     match (stage.lease, &stage.checkpoint) {
         (Some(_), _) => PreemptionBehavior::Forbidden,
         (None, None) => PreemptionBehavior::Restarts,
@@ -331,7 +334,7 @@ fn recent_duration_ms(state: &State, key: &TaskKey) -> Option<u64> {
     });
     let mut durations_ms = runs.take(RUNS_MAX).filter_map(|(_, run)| {
         let progress = run.stages.get(stage)?;
-        progress.took_ms.iter().copied().max()
+        progress.recent_durations_ms.iter().copied().max()
     });
     durations_ms.next()
 }

@@ -74,7 +74,7 @@ fn node_evictions<'a>(
             drained_revisions.push(revision);
         }
 
-        let reason = match node.reason.as_str() {
+        let reason = match node.eligibility_reason.as_str() {
             "" => format!("node {} is being drained", node.name),
             drain_reason => format!("node {} is being drained ({drain_reason})", node.name),
         };
@@ -84,8 +84,8 @@ fn node_evictions<'a>(
 }
 
 /// Returns commands that evict every worker from a node whose host is about to shut down.
-pub fn evict_all(state: &State, node: &Node) -> Vec<Command> {
-    let cause = node.trouble.as_deref().unwrap_or("its host is about to shut down");
+pub fn shutdown_evictions(state: &State, node: &Node) -> Vec<Command> {
+    let cause = node.health_problem.as_deref().unwrap_or("its host is about to shut down");
     let reason = format!("node {}: {cause}", node.name);
     let active_workers =
         node.workers.iter().filter(|key| state.supports_eviction() && !is_ending(state, key));
@@ -145,7 +145,7 @@ fn drain_action(soft_state: &LeaderSoftState, state: &State, key: &WorkerKey) ->
         && reports.iter().all(|report| report.ready_replicas >= replica_count)
         && replicas().all(|replica| {
             is_running(replica)
-                && revision.is_none_or(|revision| revision.has_passed_check(replica))
+                && revision.is_none_or(|revision| revision.has_passed_ready_check(replica))
         });
     if are_all_serving {
         DrainAction::Evict

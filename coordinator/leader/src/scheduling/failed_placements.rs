@@ -19,7 +19,7 @@ pub(super) fn hung_nodes(task: &Task, node_count: usize) -> (BTreeSet<NodeName>,
     let spare_nodes = node_count.saturating_sub(task.nodes as usize);
     let attempts = task.attempts.iter().rev().filter(|attempt| !was_requeued(attempt));
     let mut blamed = BTreeSet::new();
-    for node in attempts.map_while(Attempt::stopping_hang).flat_map(|hang| &hang.avoid) {
+    for node in attempts.map_while(Attempt::stopping_hang).flat_map(|hang| &hang.nodes_to_avoid) {
         if blamed.len() < spare_nodes {
             blamed.insert(node.clone());
         }
@@ -62,6 +62,6 @@ fn culprit(attempt: &Attempt) -> Option<&Worker> {
     match attempt.workers.as_slice() {
         _ if attempt.stopping_hang().is_some() => None,
         [worker] => Some(worker),
-        gang => gang.get(attempt.decisive? as usize),
+        gang => gang.get(attempt.decisive_rank? as usize),
     }
 }

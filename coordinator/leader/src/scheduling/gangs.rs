@@ -12,18 +12,18 @@ use super::demands::{demand, owner_may_run_tasks, ready_demands};
 use super::placement::{
     PER_STAGE_MAX, cluster_snapshot, pass_options, release_devices, release_quota,
 };
-use super::sharing::add_sharing;
+use super::sharing::add_sharing_snapshot;
 use crate::old_agents::mark_old_agents;
 use crate::soft_state::LeaderSoftState;
 
 /// Returns the command that stops a gang's survivors. It handles one gang at most, because two
 /// might be counting on the same capacity.
-pub(crate) fn stop_gang_survivors(
+pub(crate) fn stop_survivors_command(
     soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
 ) -> Option<Command> {
-    let mut lost_gangs = state.replaceable.iter().filter_map(|(key, reason)| {
+    let mut lost_gangs = state.replaceable_tasks.iter().filter_map(|(key, reason)| {
         let task = state.tasks.get(key).filter(|task| owner_may_run_tasks(state, &task.key))?;
         // Anything left of an older attempt has already been asked to stop.
         let surviving_attempt =
@@ -35,7 +35,7 @@ pub(crate) fn stop_gang_survivors(
     let mut fleet = cluster_snapshot(state);
     let queue = ready_demands(state, now, PER_STAGE_MAX).demands;
     mark_old_agents(soft_state, &mut fleet);
-    add_sharing(soft_state, state, now, &mut fleet);
+    add_sharing_snapshot(soft_state, state, now, &mut fleet);
     let options = pass_options(state, now);
 
     std::iter::once(first).chain(lost_gangs).find_map(|(task, surviving_attempt, reason)| {
@@ -107,12 +107,12 @@ mod tests {
         let (mut env, other) = lost(GANG);
         let (soft_state, now) = (LeaderSoftState::new(), env.state.clock.elapsed);
         assert_eq!(
-            stop_gang_survivors(&soft_state, &env.state, now),
+            stop_survivors_command(&soft_state, &env.state, now),
             None,
             "n3 is taken: the rest may run on"
         );
         env.finish(other, Outcome::Succeeded, 0, Default::default());
-        let Some(Command::StopAttempt(stop)) = stop_gang_survivors(&soft_state, &env.state, now)
+        let Some(Command::StopAttempt(stop)) = stop_survivors_command(&soft_state, &env.state, now)
         else {
             panic!("n2, which it has, and n3 would do");
         };
@@ -120,7 +120,7 @@ mod tests {
         env.ok(Command::StopAttempt(stop));
         let ended = &env.state.tasks[&task("gang-1/a")];
         assert!(ended.attempts[0].outcome.is_some(), "nobody waits for n1 any more");
-        assert_eq!(stop_gang_survivors(&soft_state, &env.state, now), None);
+        assert_eq!(stop_survivors_command(&soft_state, &env.state, now), None);
     }
 
     #[test]
@@ -129,13 +129,16 @@ mod tests {
         env.finish(other, Outcome::Succeeded, 0, Default::default());
         for new_pipelines in [false, true] {
             let soft_state = LeaderSoftState::new();
-            let can = crate::AgentCapabilities { new_pipelines, ..Default::default() };
+            let can = crate::AgentCapabilities {
+                supports_pipeline_v2: new_pipelines,
+                ..Default::default()
+            };
             soft_state.open_session(
                 &"n3".parse().expect("a name"),
                 tokio::sync::mpsc::channel(1).0,
                 can,
             );
-            let stop = stop_gang_survivors(&soft_state, &env.state, env.state.clock.elapsed);
+            let stop = stop_survivors_command(&soft_state, &env.state, env.state.clock.elapsed);
             assert_eq!(stop.is_some(), new_pipelines);
         }
     }

@@ -15,7 +15,7 @@ use super::demands::demands_including;
 use super::preempt::{self, PREEMPTION_INTERVAL};
 use super::prefetch::{self, PREFETCH_TIMEOUT};
 use super::running_workers::running_workers;
-use super::sharing::add_sharing;
+use super::sharing::add_sharing_snapshot;
 use crate::old_agents::mark_old_agents;
 use crate::requeue::Requeue;
 use crate::soft_state::LeaderSoftState;
@@ -41,15 +41,19 @@ pub fn place_queued_tasks(
     now: DurationMs,
 ) -> (Vec<Vec<Command>>, Requeue) {
     let has_prefetched = state.nodes.values().any(|node| !node.prefetch_successors.is_empty());
-    if state.queued.is_empty() && state.replaceable.is_empty() && !has_prefetched {
+    if state.queued_tasks.is_empty() && state.replaceable_tasks.is_empty() && !has_prefetched {
         soft_state.set_queue_memory(QueueMemory::default());
         return (Vec::new(), Requeue::Idle);
     }
 
     let per_stage_max = PER_STAGE_MAX.min(PER_STAGE_AND_NODE_MAX * (state.nodes.size() + 1));
     let fleet = connected_cluster(soft_state, state, now);
-    let reserved: Vec<&TaskKey> =
-        fleet.sharing.memory.reserved_tasks().chain(state.preemption_reservations.keys()).collect();
+    let reserved: Vec<&TaskKey> = fleet
+        .sharing
+        .queue_memory
+        .reserved_tasks()
+        .chain(state.preemption_reservations.keys())
+        .collect();
     let mut queue = demands_including(state, now, per_stage_max, &reserved);
     soft_state.prefer_input_nodes(state, &mut queue.demands);
 
@@ -67,7 +71,7 @@ pub fn place_queued_tasks(
             );
         }
     }
-    soft_state.set_queue_memory(plan.memory);
+    soft_state.set_queue_memory(plan.queue_memory);
 
     let mut preemption_check = None;
     let mut preemptions = Vec::new();
@@ -81,7 +85,7 @@ pub fn place_queued_tasks(
         }
     }
 
-    let overdue = prefetch::requeue_overdue(state, now);
+    let overdue = prefetch::overdue_requeue_commands(state, now);
     let mut entries: Vec<Vec<Command>> = placements
         .chunks(PLACEMENTS_PER_ENTRY_MAX)
         .map(|batch| placement_entry(state, batch, &plan.reservations))
@@ -103,7 +107,7 @@ fn placement_entry(
         let placed =
             batch.iter().filter(|placement| reservation.borrowers.contains(&placement.task));
         let borrowers: BTreeSet<_> = placed
-            .filter_map(|placement| Some(state.next_attempt(state.tasks.get(&placement.task)?)))
+            .filter_map(|placement| Some(state.next_attempt_key(state.tasks.get(&placement.task)?)))
             .collect();
         let task = (!borrowers.is_empty()).then(|| reservation.task.clone())?;
         Some(Command::LendReservation(LendReservation { task, borrowers }))
@@ -115,7 +119,7 @@ fn placement_entry(
 pub(super) fn pass_options(state: &State, now: DurationMs) -> PassOptions {
     PassOptions {
         now_ms: preempt::wall_time(state, now).0,
-        reasons: false,
+        computes_wait_reasons: false,
         ..PassOptions::default()
     }
 }
@@ -132,7 +136,7 @@ fn plan_placements(
         return Default::default();
     }
 
-    let options = PassOptions { listed_max: PREFETCHED_MAX, ..pass_options(state, now) };
+    let options = PassOptions { listed_waiting_max: PREFETCHED_MAX, ..pass_options(state, now) };
     let mut plan = schedule(fleet, demands, &options);
     // Other reservations need no protection from prefetching, which stops at the first waiting task
     // that cannot be prefetched itself.
@@ -168,7 +172,7 @@ pub(super) fn connected_cluster(
     now: DurationMs,
 ) -> ClusterSnapshot {
     let mut fleet = cluster_snapshot(state);
-    add_sharing(soft_state, state, now, &mut fleet);
+    add_sharing_snapshot(soft_state, state, now, &mut fleet);
     mark_old_agents(soft_state, &mut fleet);
 
     for name in soft_state.nodes_without_session(state.nodes.keys()) {
@@ -229,7 +233,7 @@ pub(crate) fn without_attempts(
 /// Frees the devices or the share of the worker `key` in the scheduler's view of its node.
 pub(super) fn release_devices(node: &mut Node, key: &WorkerKey, worker: &entity::Worker) {
     for device in node.devices.iter_mut().filter(|device| worker.devices.contains(&device.uuid)) {
-        let Some(thousandths) = worker.share else {
+        let Some(thousandths) = worker.gpu_share else {
             device.holder = None;
             continue;
         };
@@ -270,7 +274,9 @@ pub fn devices(
                     thousandths,
                 })
                 .collect(),
-            withheld: device.withheld_reason().or_else(|| wedged_holder.map(&describe_wedged)),
+            withheld_reason: device
+                .withheld_reason()
+                .or_else(|| wedged_holder.map(&describe_wedged)),
             versions: device.versions,
         }
     };
@@ -287,10 +293,10 @@ pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
                 (Liveness::Lost | Liveness::Joined, _) => Availability::Lost,
                 (Liveness::Unreachable, _) => Availability::Unreachable,
                 (Liveness::Ready, Eligibility::Cordoned) => {
-                    Availability::Cordoned(node.reason.clone())
+                    Availability::Cordoned(node.eligibility_reason.clone())
                 }
                 (Liveness::Ready, Eligibility::Draining) => {
-                    Availability::Draining(node.reason.clone())
+                    Availability::Draining(node.eligibility_reason.clone())
                 }
                 (Liveness::Ready, Eligibility::Open) => match node.unavailable_reason() {
                     Some(trouble) => Availability::Unhealthy(trouble),
@@ -308,16 +314,16 @@ pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
                 }),
                 availability,
                 networks: node.networks.clone(),
-                nat_address: node.reach.nat_address.clone(),
+                nat_address: node.reachability.nat_address.clone(),
                 gang_exclusions: gang_exclusions(node),
                 mounts: node.mounts.clone(),
-                has_containers: !node.containers.is_empty(),
+                has_containers: !node.container_runtime.is_empty(),
                 refuses_forks: false,
                 has_old_agent: false,
                 arch: Arch::of_platform(&node.platform),
                 taints: node.all_taints().into_iter().cloned().collect(),
                 labels: node.all_labels(),
-                ends_in_ms: node.until.map(|until| until.since(state.clock.wall).0),
+                ends_in_ms: node.ends_at.map(|until| until.since(state.clock.wall).0),
                 maintenance_in_ms: state
                     .next_maintenance_deadline(node)
                     .map(|deadline| deadline.since(state.clock.wall).0),

@@ -12,9 +12,9 @@ use runyard_state::entity::{Attempt, Liveness, Task, Worker};
 use runyard_state::{Command, Preempt, State, is_trial};
 use runyard_types::{AttemptKey, DurationMs, Parent, TaskKey, TimestampMs, WHOLE_GPU};
 
-use super::demands::{interruption, stage_of};
+use super::demands::{preemption_behavior, stage_of};
 use super::placement::{pass_options, without_attempts};
-use super::sharing::{is_stopping, lenders, remove_stopping};
+use super::sharing::{is_stopping, lenders_by_borrower, remove_stopping};
 
 /// Interval between preemption checks.
 pub(super) const PREEMPTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,12 +37,12 @@ pub(super) fn preemption_commands(
     }
 
     let class = |key: &TaskKey| match state.tasks.get(key) {
-        Some(task) if state.queued.contains(key) => task.priority_class(),
+        Some(task) if state.queued_tasks.contains(key) => task.priority_class(),
         _ => i32::MIN,
     };
     let highest_class = queue.iter().map(|demand| class(&demand.key)).max()?;
 
-    let lenders = lenders(state);
+    let lenders = lenders_by_borrower(state);
     let gpu_demands = queue.iter().filter(|demand| demand.resources.gpu.count > 0);
     let claimants: BTreeSet<_> =
         gpu_demands.map(|demand| (&demand.key.project, &demand.owner)).collect();
@@ -54,7 +54,7 @@ pub(super) fn preemption_commands(
     };
 
     let borrowers: BTreeSet<&TaskKey> = lenders.keys().map(|attempt| &attempt.task).collect();
-    let active = state.active.iter().filter_map(|key| state.tasks.get(key));
+    let active = state.active_tasks.iter().filter_map(|key| state.tasks.get(key));
     let mut candidates = active
         .filter(|task| {
             task.priority_class() < highest_class
@@ -81,7 +81,7 @@ pub(super) fn preemption_commands(
     remove_stopping(state, now, &mut fleet.sharing);
     let wall = wall_time(state, now);
     let preempting_class = |demand: &Demand| {
-        let waited_ms = wall.0.saturating_sub(demand.since_ms);
+        let waited_ms = wall.0.saturating_sub(demand.ready_since_ms);
         if waited_ms < WAIT_BEFORE_PREEMPTION_MS { i32::MIN } else { class(&demand.key) }
     };
 
@@ -116,15 +116,19 @@ fn preemptible_attempt(state: &State, now: DurationMs, task: &Task) -> Option<Pr
             .workers
             .iter()
             .all(|worker| worker.wedged.is_none() && would_free_capacity(worker))
-        && state.lease_of(&task.key).is_none();
+        && state.exclusive_lease_of(&task.key).is_none();
 
     is_preemptible.then(|| PreemptibleAttempt {
         attempt: key.clone(),
-        class: task.priority_class(),
+        priority_class: task.priority_class(),
         owner: state.usage_account(&task.key).1,
-        shares: attempt.workers.iter().map(|worker| worker.share.unwrap_or(WHOLE_GPU)).collect(),
-        trial: if is_trial(state, task) {
-            stage_of(state, &task.key).map(interruption)
+        shares: attempt
+            .workers
+            .iter()
+            .map(|worker| worker.gpu_share.unwrap_or(WHOLE_GPU))
+            .collect(),
+        trial_behavior: if is_trial(state, task) {
+            stage_of(state, &task.key).map(preemption_behavior)
         } else {
             None
         },
@@ -133,7 +137,7 @@ fn preemptible_attempt(state: &State, now: DurationMs, task: &Task) -> Option<Pr
         workers: attempt.workers.iter().map(|worker| freed_placement(state, worker)).collect(),
         cpu: task.resources.cpu,
         memory: task.resources.memory,
-        loss: loss(task, attempt, wall_time(state, now)),
+        lost_work: loss(task, attempt, wall_time(state, now)),
     })
 }
 
@@ -163,7 +167,8 @@ fn freed_placement(state: &State, worker: &Worker) -> WorkerPlacement {
 /// Returns the work that preemption would lose: everything since the attempt's last checkpoint, or
 /// since it started.
 fn loss(task: &Task, attempt: &Attempt, wall: TimestampMs) -> PreemptionCost {
-    let last_checkpoint = attempt.progress.as_ref().and_then(|progress| progress.last.as_ref());
+    let last_checkpoint =
+        attempt.checkpoints.as_ref().and_then(|progress| progress.newest_complete.as_ref());
     let since = last_checkpoint.map(|checkpoint| checkpoint.saved_at).or(attempt.started_at);
     let lost_ms = since.map_or(0, |since| wall.since(since).0);
     let thousandths: u64 = attempt.workers.iter().map(Worker::gpu_thousandths).sum();

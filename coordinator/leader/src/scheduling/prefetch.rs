@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use runyard_state::entity::{Attempt, Node, ResolvedInput, ResolvedSource, Task};
-use runyard_state::{CHAIN_MAX, Command, Placement, State, StopAttempt, WorkerPlacement};
+use runyard_state::{Command, PREFETCH_CHAIN_MAX, Placement, State, StopAttempt, WorkerPlacement};
 use runyard_types::{
     AttemptKey, Cause, DurationMs, NodeName, Parent, ProjectName, Resources, TaskKey,
 };
@@ -60,7 +60,7 @@ pub(super) fn prefetch_placements<'a>(
             break;
         };
 
-        tails.insert((waiting_count + 1, node.clone(), state.next_attempt(task)));
+        tails.insert((waiting_count + 1, node.clone(), state.next_attempt_key(task)));
         placements.push(Placement {
             task: key.clone(),
             workers: vec![WorkerPlacement { node, devices: Vec::new() }],
@@ -71,7 +71,7 @@ pub(super) fn prefetch_placements<'a>(
 }
 
 /// Returns commands that requeue prefetched attempts whose predecessor is taking too long.
-pub(super) fn requeue_overdue(state: &State, now: DurationMs) -> Vec<Command> {
+pub(super) fn overdue_requeue_commands(state: &State, now: DurationMs) -> Vec<Command> {
     let mut commands = Vec::new();
     for node in state.nodes.values().filter(|node| !node.prefetch_successors.is_empty()) {
         for chain in attempt_chains(state, node) {
@@ -102,7 +102,11 @@ pub(super) fn requeue_overdue(state: &State, now: DurationMs) -> Vec<Command> {
 
 /// Returns how many tasks like `task` may wait for one allocation.
 fn chain_depth(state: &State, task: &Task) -> usize {
-    if recent_tasks_shorter_than(state, task, TINY_TASK_MS) { CHAIN_MAX } else { CHAIN_DEPTH }
+    if recent_tasks_shorter_than(state, task, TINY_TASK_MS) {
+        PREFETCH_CHAIN_MAX
+    } else {
+        CHAIN_DEPTH
+    }
 }
 
 /// Returns whether the recent tasks of the task's stage took less than `ms`.
@@ -123,7 +127,7 @@ fn may_prefetch(state: &State, task: &Task) -> bool {
     let needs_specific_node = task.inputs.iter().any(restricts_nodes);
     // An attempt on a lost node may keep running until its replacement has an actual allocation,
     // not just a prefetch.
-    let is_queued = !state.replaceable.contains_key(&task.key);
+    let is_queued = !state.replaceable_tasks.contains_key(&task.key);
 
     is_queued
         && recent_tasks_shorter_than(state, task, SHORT_TASK_MS)
@@ -131,7 +135,7 @@ fn may_prefetch(state: &State, task: &Task) -> bool {
         && task.resources.gpu.count == 0
         && !needs_specific_node
         // An exclusive task starts when the cluster allows it, not when an allocation becomes free.
-        && state.lease_of(&task.key).is_none()
+        && state.exclusive_lease_of(&task.key).is_none()
 }
 
 /// Returns the tails of the stage's chains that are recent enough to extend, including placements
@@ -149,7 +153,7 @@ fn chain_tails(
     let is_usable = |node: &Node| {
         node.supports_prefetch
             && node.accepts_new_work()
-            && node.until.is_none()
+            && node.ends_at.is_none()
             && !reserved.contains(&node.name)
             && node.all_taints().into_iter().all(|taint| task.resources.tolerates(taint))
             && has_labels(node, &task.resources)
@@ -181,7 +185,7 @@ fn chain_tails(
             continue;
         };
         if state.nodes.get(&worker.node).is_some_and(|node| is_usable(node)) {
-            tails.insert((0, worker.node.clone(), state.next_attempt(placed_task)));
+            tails.insert((0, worker.node.clone(), state.next_attempt_key(placed_task)));
         }
     }
     tails
@@ -225,7 +229,7 @@ fn attempts_queued_behind<'a>(
     std::iter::successors(node.prefetch_successors.get(key), |successor| {
         node.prefetch_successors.get(*successor)
     })
-    .take(CHAIN_MAX)
+    .take(PREFETCH_CHAIN_MAX)
 }
 
 fn is_ending(attempt: &Attempt) -> bool {

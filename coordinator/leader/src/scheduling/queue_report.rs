@@ -1,6 +1,6 @@
 //! Reports the order of the queue, its reservations and each user's share.
 
-use runyard_scheduler::{AccountShare, Reservation, schedule, shares};
+use runyard_scheduler::{AccountShare, Reservation, account_shares, schedule};
 use runyard_state::State;
 use runyard_types::{DurationMs, TaskKey};
 
@@ -14,10 +14,10 @@ pub struct QueueReport {
     /// The tasks that may be placed, in the order in which they are expected to start.
     pub waiting: Vec<TaskKey>,
     /// How many of the first tasks in `waiting` fit now.
-    pub starting: usize,
+    pub starting_count: usize,
     /// The number of queued tasks that may not be placed yet, for example because of `max-parallel`
     /// or a retry's backoff.
-    pub omitted: usize,
+    pub omitted_count: usize,
     pub reservations: Vec<Reservation>,
     /// One entry for each user with recent use or waiting tasks, ordered by project and user.
     pub shares: Vec<AccountShare>,
@@ -29,14 +29,15 @@ pub fn queue_report(soft_state: &LeaderSoftState, state: &State, now: DurationMs
     let queue = whole_queue(state, now);
     let plan = schedule(&fleet, &queue, &pass_options(state, now));
 
-    let considered_count = queue.iter().filter(|demand| state.queued.contains(&demand.key)).count();
+    let considered_count =
+        queue.iter().filter(|demand| state.queued_tasks.contains(&demand.key)).count();
     let starting = plan.placements.len();
     let placed = plan.placements.into_iter().map(|placement| placement.task);
     QueueReport {
         waiting: placed.chain(plan.waiting.into_iter().map(|waiting| waiting.task)).collect(),
-        starting,
-        omitted: state.queued.size().saturating_sub(considered_count),
+        starting_count: starting,
+        omitted_count: state.queued_tasks.size().saturating_sub(considered_count),
         reservations: plan.reservations,
-        shares: shares(&fleet, &queue),
+        shares: account_shares(&fleet, &queue),
     }
 }

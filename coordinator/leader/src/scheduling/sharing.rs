@@ -13,13 +13,13 @@ use super::demands::stage_of;
 use crate::soft_state::LeaderSoftState;
 
 /// Sets `fleet.sharing` as a pass at `now`, on the state's elapsed clock, would see it.
-pub fn add_sharing(
+pub fn add_sharing_snapshot(
     soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
     fleet: &mut ClusterSnapshot,
 ) {
-    let mut usage_time = state.clock.newest;
+    let mut usage_time = state.clock.unadjusted_wall;
     usage_time.0 = usage_time.0.saturating_add(now.0.saturating_sub(state.clock.elapsed.0));
     let usage = state.recent_usage(usage_time).into_iter().map(|(account, used)| {
         let gpu = ResourceUse { recent_ms: used.gpu_ms, held: used.gpu_thousandths_held };
@@ -33,7 +33,7 @@ pub fn add_sharing(
         weights: weights.collect(),
         usage: usage.collect(),
         workers: allocations(state, now, |_| true),
-        memory: soft_state.queue_memory(),
+        queue_memory: soft_state.queue_memory(),
     };
 }
 
@@ -45,7 +45,7 @@ pub(super) fn is_stopping(attempt: &Attempt) -> bool {
 /// Removes the attempts that are stopping from `sharing`.
 pub(super) fn remove_stopping(state: &State, now: DurationMs, sharing: &mut SharingSnapshot) {
     sharing.workers = allocations(state, now, |attempt| !is_stopping(attempt));
-    for task in state.active.iter().filter_map(|key| state.tasks.get(key)) {
+    for task in state.active_tasks.iter().filter_map(|key| state.tasks.get(key)) {
         // The usage has only the attempts that have an allocation and no outcome.
         let is_counted =
             |attempt: &&Attempt| attempt.outcome.is_none() && attempt.predecessor.is_none();
@@ -65,7 +65,7 @@ pub(super) fn remove_stopping(state: &State, now: DurationMs, sharing: &mut Shar
 }
 
 /// Maps each attempt that runs on reserved resources to the waiting task that they are reserved for.
-pub(super) fn lenders(state: &State) -> BTreeMap<&AttemptKey, &TaskKey> {
+pub(super) fn lenders_by_borrower(state: &State) -> BTreeMap<&AttemptKey, &TaskKey> {
     let reservations = state.preemption_reservations.iter();
     reservations
         .flat_map(|(task, reservation)| {
@@ -81,7 +81,7 @@ fn allocations(
     now: DurationMs,
     is_included: impl Fn(&Attempt) -> bool,
 ) -> BTreeMap<NodeName, Vec<RunningAllocation>> {
-    let lenders = lenders(state);
+    let lenders = lenders_by_borrower(state);
     let allocation = |node: &Node, key: &WorkerKey| {
         let (task, attempt) =
             state.attempt(&key.attempt).filter(|(_, attempt)| !attempt.is_prefetched())?;
@@ -92,11 +92,11 @@ fn allocations(
 
         (is_wedged || is_included(attempt)).then(|| RunningAllocation {
             devices: worker_devices
-                .map(|(index, _)| (index, worker.share.unwrap_or(WHOLE_GPU)))
+                .map(|(index, _)| (index, worker.gpu_share.unwrap_or(WHOLE_GPU)))
                 .collect(),
             cpu: task.resources.cpu,
             memory: task.resources.memory,
-            release: if is_wedged {
+            release_time: if is_wedged {
                 ReleaseTime::Never
             } else {
                 release_time(state, now, task, attempt)

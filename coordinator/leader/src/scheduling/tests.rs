@@ -48,10 +48,10 @@ fn task_with_mount_input_is_placed_only_on_nodes_offering_the_mount() {
         ResolvedSource::Mount { path: "/data/rows".into(), digest: false, fingerprint: None };
     let input = ResolvedInput {
         name: "rows".into(),
-        from: "mount:/data/rows".into(),
+        declared_source: "mount:/data/rows".into(),
         source,
-        at: None,
-        folder: None,
+        workspace_path: None,
+        matrix_dir: None,
         arch: None,
     };
     env.queue("read-1/a", vec![input]);
@@ -165,7 +165,7 @@ fn node_accepts_only_tasks_likely_to_finish_before_maintenance() {
         selector: NodeSelector::Node("n1".parse().expect("a name")),
         from: TimestampMs(env.state.clock.wall.0 + 2 * HOUR_MS),
         duration: DurationMs(HOUR_MS),
-        lead: DurationMs::ZERO,
+        drain_lead_time: DurationMs::ZERO,
         reason: String::new(),
         principal: "ops".into(),
         every: None,

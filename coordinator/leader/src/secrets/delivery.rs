@@ -13,7 +13,7 @@ use runyard_types::{NodeName, Parent, ProjectName, WorkerKey};
 use tonic::Status;
 
 use crate::permissions::check_owner_may_submit;
-use crate::run_policy::{check_not_reserved, may_get_secret};
+use crate::run_policy::{check_secret_not_reserved, may_get_secret};
 use crate::{launcher, stage_spec};
 
 /// Limit on the total size of one stage's secrets. The pipe that delivers them holds slightly more.
@@ -112,7 +112,7 @@ fn check_still_allowed(
     names: &BTreeSet<SecretName>,
 ) -> Result<(), Status> {
     for name in names {
-        check_not_reserved(state, project, name).map_err(Status::failed_precondition)?;
+        check_secret_not_reserved(state, project, name).map_err(Status::failed_precondition)?;
         if run.is_some_and(|run| !may_get_secret(state, project, &run.policy, name)) {
             return Err(Status::failed_precondition(format!(
                 "the run's repository no longer lists secret {name} for runs outside its release \
@@ -138,7 +138,7 @@ fn decrypt_secrets(
                 "secret {name} no longer exists in project {project}; {remedy}"
             ))
         })?;
-        let value = decrypt_secret(key, project, name, &stored.sealed).ok_or_else(|| {
+        let value = decrypt_secret(key, project, name, &stored.ciphertext).ok_or_else(|| {
             Status::failed_precondition(format!(
                 "cannot decrypt secret {name}: it was not encrypted with the cluster's current sealing key; \
                  {remedy}"

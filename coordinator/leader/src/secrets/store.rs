@@ -54,7 +54,7 @@ fn is_region(name: &SecretName, value: &[u8]) -> bool {
 ///
 /// # Errors
 /// Fails if the value could not be passed to a stage.
-pub fn set_secret(
+pub fn set_secret_command(
     state: &State,
     key: &EncryptionKey,
     nonce: Nonce,
@@ -68,7 +68,13 @@ pub fn set_secret(
 
     let sealed = encrypt_secret_with_nonce(nonce, key, &project, &name, value);
     let sealed = sealed.map_err(|error| Status::internal(error.to_string()))?;
-    Ok(SetSecret { project, name, sealed, key: state.encryption_key_number(), principal })
+    Ok(SetSecret {
+        project,
+        name,
+        ciphertext: sealed,
+        key_number: state.encryption_key_number(),
+        principal,
+    })
 }
 
 #[cfg(test)]

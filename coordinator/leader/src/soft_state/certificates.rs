@@ -33,7 +33,7 @@ impl LeaderSoftState {
     }
 
     /// Returns the CAs that a node's agent trusts, or `None` if no session is open.
-    pub fn authorities(&self, node: &NodeName) -> Option<Vec<String>> {
+    pub fn trusted_authorities(&self, node: &NodeName) -> Option<Vec<String>> {
         self.with_inner(|inner| {
             let connection =
                 inner.connections.get(node).filter(|connection| connection.session.is_some())?;

@@ -43,7 +43,7 @@ impl LeaderSoftState {
     /// Drops the reports of the revisions that `keep` rejects.
     pub(crate) fn retain_revision_reports(&self, keep: impl Fn(&RevisionKey) -> bool) {
         self.with_inner(|inner| inner.revisions.retain(|(key, _), _| keep(key)));
-        self.with_serving_memory(|memory| memory.needed.retain(|key, _| keep(key)));
+        self.with_serving_memory(|memory| memory.replica_needs.retain(|key, _| keep(key)));
     }
 
     pub(crate) fn with_serving_memory<T>(&self, f: impl FnOnce(&mut ServingMemory) -> T) -> T {

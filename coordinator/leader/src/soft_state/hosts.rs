@@ -17,7 +17,7 @@ impl LeaderSoftState {
         });
     }
 
-    pub fn set_clock(&self, node: &NodeName, ahead_ms: i64) {
+    pub fn set_clock_ahead_ms(&self, node: &NodeName, ahead_ms: i64) {
         self.with_inner(|inner| {
             if let Some(connection) = inner.connections.get_mut(node) {
                 connection.clock_ahead_ms = ahead_ms;
@@ -36,7 +36,7 @@ impl LeaderSoftState {
 
     /// Describes the largest users of a node's full disk, across all projects. Empty if the disk is
     /// not full.
-    pub fn disk_owners(&self, node: &NodeName) -> String {
+    pub fn largest_disk_users(&self, node: &NodeName) -> String {
         self.with_inner(|inner| {
             let connection = inner.connections.get(node);
             connection.map(|connection| connection.health.owners.clone()).unwrap_or_default()
@@ -53,20 +53,21 @@ impl LeaderSoftState {
         let encoded = report.encode_to_vec();
         self.with_inner(|inner| {
             if let Some(connection) = inner.connections.get_mut(node) {
-                connection.devices = encoded;
-                connection.trends.record(&report.devices);
+                connection.encoded_devices = encoded;
+                connection.gpu_trends.record(&report.devices);
             }
         });
     }
 
     /// Returns a device's recent samples under its current worker, oldest first.
     pub fn device_trend(&self, node: &NodeName, device: &str) -> Vec<DeviceSample> {
-        let samples = |connection: &AgentConnection| connection.trends.device_samples(device);
+        let samples = |connection: &AgentConnection| connection.gpu_trends.device_samples(device);
         self.with_inner(|inner| inner.connections.get(node).map(samples).unwrap_or_default())
     }
 
     pub fn devices(&self, node: &NodeName) -> Vec<Device> {
-        let encoded = self.with_inner(|inner| Some(inner.connections.get(node)?.devices.clone()));
+        let encoded =
+            self.with_inner(|inner| Some(inner.connections.get(node)?.encoded_devices.clone()));
         // Decoding cannot fail, because `set_devices` encoded it.
         encoded.and_then(|encoded| Report::decode(&*encoded).ok()).unwrap_or_default().devices
     }

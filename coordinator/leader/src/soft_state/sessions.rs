@@ -35,14 +35,14 @@ pub struct AgentCapabilities {
     /// The agent can give users interactive access to its workers.
     pub allows_exec: bool,
     /// The agent can upgrade itself to another binary.
-    pub upgrade: bool,
+    pub upgrades_itself: bool,
     /// The agent can probe connectivity to other nodes.
     pub probes_peers: bool,
     /// The agent can keep a fork's workers out of the caches that other runs read.
-    pub cache_scopes: bool,
+    pub supports_cache_scopes: bool,
     /// The agent supports version 2 of the pipeline file, the keys that were added with it, and git
     /// lookups.
-    pub new_pipelines: bool,
+    pub supports_pipeline_v2: bool,
 }
 
 /// The state of a node's connection. Times are on the [`LeaderSoftState::leadership_age_ms`] clock.
@@ -56,8 +56,8 @@ pub(super) struct AgentConnection {
     has_sent_hello: bool,
     /// The latest device report. Stored encoded, because that takes a quarter of the memory and it
     /// is rarely read.
-    pub(super) devices: Vec<u8>,
-    pub(super) trends: GpuTrends,
+    pub(super) encoded_devices: Vec<u8>,
+    pub(super) gpu_trends: GpuTrends,
     /// Expiry time of the certificate that opened the session.
     pub(super) certificate_until_ms: u64,
     /// Sorted fingerprints of the CAs that the agent trusts. Empty if the agent cannot learn of
@@ -80,8 +80,8 @@ impl SoftStateInner {
             last_seen_ms: now_ms,
             closed_at_ms: None,
             has_sent_hello: false,
-            devices: Vec::new(),
-            trends: GpuTrends::default(),
+            encoded_devices: Vec::new(),
+            gpu_trends: GpuTrends::default(),
             certificate_until_ms: 0,
             authorities: Vec::new(),
             was_asked_to_renew: false,
@@ -96,7 +96,7 @@ impl SoftStateInner {
 pub struct NodeSilence {
     pub silent_ms: u64,
     /// Time since the session closed, if none is open.
-    pub reset_ms: Option<u64>,
+    pub disconnected_ms: Option<u64>,
 }
 
 impl LeaderSoftState {
@@ -104,7 +104,7 @@ impl LeaderSoftState {
     /// session is open. This counts only once per session, so that a node whose hellos are
     /// repeatedly rejected does not appear alive.
     pub fn record_hello(&self, node: &NodeName) {
-        let now_ms = self.age_ms();
+        let now_ms = self.leadership_age_ms();
         self.with_inner(|inner| {
             let connection = inner.connection(node, now_ms);
             if !std::mem::replace(&mut connection.has_sent_hello, true) {
@@ -121,7 +121,7 @@ impl LeaderSoftState {
         sender: SessionSender,
         capabilities: AgentCapabilities,
     ) -> u64 {
-        let now_ms = self.age_ms();
+        let now_ms = self.leadership_age_ms();
         let id = self.with_inner(|inner| {
             inner.next_session += 1;
             let id = inner.next_session;
@@ -138,13 +138,13 @@ impl LeaderSoftState {
         });
 
         // Queued tasks may now be placed on the node.
-        self.notify();
+        self.wake_controllers();
         id
     }
 
     /// Records that a session has closed, unless another one has replaced it.
     pub fn close_session(&self, node: &NodeName, id: u64) {
-        let now_ms = self.age_ms();
+        let now_ms = self.leadership_age_ms();
         self.with_inner(|inner| {
             if let Some(connection) = inner.connections.get_mut(node)
                 && connection.session.as_ref().is_some_and(|session| session.id == id)
@@ -161,10 +161,10 @@ impl LeaderSoftState {
 
     /// Returns the node's session. Shortly after a leader change, waits for the node to reconnect.
     pub async fn wait_for_session(&self, node: &NodeName) -> Option<SessionHandle> {
-        let mut reports = self.reports.subscribe();
+        let mut reports = self.report_counter.subscribe();
         loop {
             let session = self.session(node);
-            let remaining_ms = RECONNECT_TIMEOUT_MS.saturating_sub(self.age_ms());
+            let remaining_ms = RECONNECT_TIMEOUT_MS.saturating_sub(self.leadership_age_ms());
             if session.is_some() || remaining_ms == 0 {
                 return session;
             }
@@ -191,7 +191,7 @@ impl LeaderSoftState {
         self.with_inner(|inner| {
             let old_agents = inner.connections.iter().filter_map(|(node, connection)| {
                 let capabilities = connection.session.as_ref()?.capabilities;
-                (!capabilities.cache_scopes || !capabilities.new_pipelines)
+                (!capabilities.supports_cache_scopes || !capabilities.supports_pipeline_v2)
                     .then(|| (node.clone(), capabilities))
             });
             old_agents.collect()
@@ -200,7 +200,7 @@ impl LeaderSoftState {
 
     /// Records a heartbeat. Returns `false` if `session_id` is not the node's open session.
     pub fn record_heartbeat(&self, node: &NodeName, session_id: u64) -> bool {
-        let now_ms = self.age_ms();
+        let now_ms = self.leadership_age_ms();
         self.with_inner(|inner| match inner.connections.get_mut(node) {
             Some(connection)
                 if connection.session.as_ref().is_some_and(|session| session.id == session_id) =>
@@ -222,12 +222,14 @@ impl LeaderSoftState {
 
     /// Returns how long ago a node was last seen, or `None` if this leader has never seen it.
     pub fn silence(&self, node: &NodeName) -> Option<NodeSilence> {
-        let now_ms = self.age_ms();
+        let now_ms = self.leadership_age_ms();
         self.with_inner(|inner| {
             let connection = inner.connections.get(node)?;
             Some(NodeSilence {
                 silent_ms: now_ms.saturating_sub(connection.last_seen_ms),
-                reset_ms: connection.closed_at_ms.map(|closed_ms| now_ms.saturating_sub(closed_ms)),
+                disconnected_ms: connection
+                    .closed_at_ms
+                    .map(|closed_ms| now_ms.saturating_sub(closed_ms)),
             })
         })
     }
@@ -241,7 +243,7 @@ mod tests {
     async fn f12_new_leader_waits_for_node_session_until_reconnect_timeout() {
         let (live, node) = (LeaderSoftState::with_clock(|| 0), "n1".parse().expect("a name"));
         let comes = async {
-            live.notify();
+            live.wake_controllers();
             tokio::task::yield_now().await;
             live.open_session(&node, mpsc::channel(1).0, AgentCapabilities::default())
         };

@@ -62,20 +62,20 @@ impl LeaderSoftState {
     }
 
     /// Records that a node runs, or has run, work of a project, and so may access that project's data.
-    pub fn grant(&self, node: &NodeName, project: &ProjectName) {
+    pub fn grant_project(&self, node: &NodeName, project: &ProjectName) {
         self.with_inner(|inner| {
-            inner.grants.insert((node.clone(), project.clone()));
+            inner.project_grants.insert((node.clone(), project.clone()));
         });
     }
 
-    pub fn is_granted(&self, node: &NodeName, project: &ProjectName) -> bool {
-        self.with_inner(|inner| inner.grants.contains(&(node.clone(), project.clone())))
+    pub fn is_project_granted(&self, node: &NodeName, project: &ProjectName) -> bool {
+        self.with_inner(|inner| inner.project_grants.contains(&(node.clone(), project.clone())))
     }
 
     /// Returns the projects whose work the node has run.
-    pub fn projects(&self, node: &NodeName) -> Vec<ProjectName> {
+    pub fn granted_projects(&self, node: &NodeName) -> Vec<ProjectName> {
         self.with_inner(|inner| {
-            let grants = inner.grants.iter().filter(|(owner, _)| owner == node);
+            let grants = inner.project_grants.iter().filter(|(owner, _)| owner == node);
             grants.map(|(_, project)| project.clone()).collect()
         })
     }

@@ -29,10 +29,10 @@ pub fn advance_sweep(
     now: TimestampMs,
     store: &dyn SweepStore,
 ) -> Option<Command> {
-    let (run, _) = state.tune_of(task)?;
+    let (run, _) = state.run_and_tune_of(task)?;
     let summary = summarize_sweep(state, run, task.stage.as_ref()?, now)?;
     let step = match summary.sweep.origin {
-        None => origin::start(state, run, &summary, store),
+        None => origin::start_step(state, run, &summary, store),
         Some(_) => next_step(soft_state, state, run, &summary, store),
     }?;
 
@@ -47,7 +47,7 @@ fn next_step(
     summary: &SweepSummary<'_>,
     store: &dyn SweepStore,
 ) -> Option<SweepStep> {
-    if let Some(failure) = conclude::missing_metric(summary) {
+    if let Some(failure) = conclude::missing_metric_failure(summary) {
         return Some(failure);
     }
     if summary.is_over_budget() && summary.trials.iter().any(|trial| trial.task.is_unstarted()) {
@@ -56,18 +56,19 @@ fn next_step(
     }
 
     let slots = state.free_trial_slots(summary.task) as usize;
-    if let Some(step) = new_trials::search(run, summary, slots, store) {
+    if let Some(step) = new_trials::search_step(run, summary, slots, store) {
         return Some(step);
     }
     if summary.trials.iter().any(|trial| trial.status.is_open()) {
-        return early_stop::record_rungs(soft_state, summary);
+        return early_stop::record_rungs_step(soft_state, summary);
     }
 
     match state.open_trials(summary.task) {
-        0 => new_trials::confirm(summary, slots).or_else(|| Some(conclude::conclude(summary))),
+        0 => new_trials::confirmation_step(summary, slots)
+            .or_else(|| Some(conclude::conclude(summary))),
         // Only confirmation runs (repeats of the best trial) are open. If the user has added trials
         // to the sweep, these may be waiting for their slots.
         _ if slots == 0 => None,
-        _ => new_trials::confirm(summary, slots),
+        _ => new_trials::confirmation_step(summary, slots),
     }
 }

@@ -18,7 +18,7 @@ const NAMES_MAX: usize = 20;
 const QUOTE_BYTES_MAX: usize = 512;
 
 /// Returns the step that fails the sweep if its first trials show that the metric is misnamed.
-pub(super) fn missing_metric(summary: &SweepSummary<'_>) -> Option<SweepStep> {
+pub(super) fn missing_metric_failure(summary: &SweepSummary<'_>) -> Option<SweepStep> {
     let reason = describe_missing_metric(summary, UNREPORTED_TRIALS)?;
     Some(SweepStep::Fail { cause: Cause::Failure, reason })
 }
@@ -105,7 +105,7 @@ fn describe_trials(summary: &SweepSummary<'_>) -> String {
     let end_reason = match &summary.sweep.stop {
         Some(stop) => format!("; the sweep was stopped by {}", stop.principal),
         None if summary.is_over_budget() => "; the GPU budget is used up".to_owned(),
-        None if summary.sweep.trials_created < summary.sweep.trials => {
+        None if summary.sweep.trials_created < summary.sweep.trials_max => {
             "; the grid has no more points".to_owned()
         }
         None => String::new(),

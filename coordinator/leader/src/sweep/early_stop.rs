@@ -13,7 +13,7 @@ use crate::soft_state::LeaderSoftState;
 const REPORTS_MAX: usize = 512;
 
 /// Returns the step that records the rungs that trials have newly reached, if there are any.
-pub(super) fn record_rungs(
+pub(super) fn record_rungs_step(
     soft_state: &LeaderSoftState,
     summary: &SweepSummary<'_>,
 ) -> Option<SweepStep> {

@@ -18,7 +18,7 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// Returns the step that opens up to `slots` trials, or `None` if the limits allow none or a grid
 /// is exhausted.
-pub(super) fn search(
+pub(super) fn search_step(
     run: &Run,
     summary: &SweepSummary<'_>,
     slots: usize,
@@ -35,7 +35,7 @@ pub(super) fn search(
 
     let origin = sweep.origin.as_ref()?;
     let next_number = sweep.trials_created;
-    let count = count.min(sweep.trials.saturating_sub(next_number) as usize);
+    let count = count.min(sweep.trials_max.saturating_sub(next_number) as usize);
     if count == 0 {
         return None;
     }
@@ -46,7 +46,7 @@ pub(super) fn search(
     let remembered = key.map(|key| store.remembered(&key)).unwrap_or_default();
     // If all replayed trials were stopped early, repeating those stops would leave no winner.
     let keeps_stops =
-        remembered.iter().take(sweep.trials as usize).any(|trial| trial.stopped.is_none());
+        remembered.iter().take(sweep.trials_max as usize).any(|trial| trial.stopped.is_none());
     let replayed = remembered.into_iter().skip(next_number as usize).take(count);
     let mut points: Vec<_> = replayed
         .map(|trial| (trial.point, if keeps_stops { trial.stopped } else { None }))
@@ -64,7 +64,7 @@ pub(super) fn search(
             point,
             seed: trial_seed(tune.seed, number),
             confirms: None,
-            stopped_before,
+            rungs_of_earlier_stop: stopped_before,
         },
     ))
 }
@@ -94,9 +94,9 @@ fn affordable_trials(summary: &SweepSummary<'_>) -> usize {
 
 /// Returns the step that opens up to `slots` confirmation runs of the best trial, or `None` if it
 /// has enough.
-pub(super) fn confirm(summary: &SweepSummary<'_>, slots: usize) -> Option<SweepStep> {
+pub(super) fn confirmation_step(summary: &SweepSummary<'_>, slots: usize) -> Option<SweepStep> {
     let SweepSummary { sweep, tune, best, .. } = summary;
-    if sweep.stop.as_ref().is_some_and(|stop| stop.now) {
+    if sweep.stop.as_ref().is_some_and(|stop| stop.is_immediate) {
         return None;
     }
 
@@ -105,10 +105,10 @@ pub(super) fn confirm(summary: &SweepSummary<'_>, slots: usize) -> Option<SweepS
     let count = (tune.confirm as usize).saturating_sub(existing.count()).min(slots).min(BATCH_MAX);
     let numbers = (Trial::FIRST_CONFIRMATION + sweep.confirmations_created..).take(count);
     add_trials_step(numbers.map(|number| NewTrial {
-        point: best.trial.task.point(),
+        point: best.trial.task.search_point(),
         seed: trial_seed(tune.seed, number),
         confirms: Some(best.trial.number),
-        stopped_before: None,
+        rungs_of_earlier_stop: None,
     }))
 }
 

@@ -15,7 +15,7 @@ const EARLIER_BYTES_MAX: usize = 512 << 10;
 
 /// Returns the step that starts the sweep, or that fails it if an earlier sweep cannot be used.
 /// Returns `None` while an archived run is not available yet.
-pub(super) fn start(
+pub(super) fn start_step(
     state: &State,
     run: &Run,
     summary: &SweepSummary<'_>,
@@ -118,7 +118,7 @@ fn import(
     let results = earlier.ranked().into_iter().filter(has_result).filter_map(|trial| {
         let value = trial.value.filter(|value| value.is_finite());
         // `adopt` returns `None` for a point outside the search space.
-        let point = tune.adopt(&trial.task.point())?;
+        let point = tune.adopt(&trial.task.search_point())?;
         Some(EarlierTrial { point, value, stopped_at: trial.stopped_at() })
     });
     let results: Vec<_> = results.collect();

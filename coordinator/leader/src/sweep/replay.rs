@@ -52,14 +52,15 @@ pub(super) fn cache_key(
 /// Returns a finished run in the form in which it is resubmitted. Each sweep keeps the limits that
 /// users raised while it ran. One that succeeded ends after the same trials, so that later stages
 /// get the same winner.
-pub fn with_final_limits(state: &State, run: &Run) -> Run {
+pub fn with_final_sweep_limits(state: &State, run: &Run) -> Run {
     let mut resubmitted = run.clone();
     for stage in &mut Arc::make_mut(&mut resubmitted.pipeline).stages {
         let sweep_task = state.stage_tasks(&run.project, &run.name, &stage.name).next();
         if let Some((tune, sweep)) =
             stage.tune.as_mut().zip(sweep_task.and_then(|task| task.sweep()))
         {
-            tune.trials = if sweep.best.is_some() { sweep.trials_created } else { sweep.trials };
+            tune.trials =
+                if sweep.best.is_some() { sweep.trials_created } else { sweep.trials_max };
             tune.gpu_time_budget = sweep.gpu_time_budget;
         }
     }
@@ -71,7 +72,7 @@ pub fn with_final_limits(state: &State, run: &Run) -> Run {
 pub fn trials_to_remember(state: &State, task: &Task) -> Option<(Digest, Vec<RememberedTrial>)> {
     let key = task.sweep()?.origin.as_ref()?.cache_key?;
     // A fork's run can execute code that the key does not cover, so its results are not trusted.
-    let (run, _) = state.tune_of(task).filter(|(run, _)| !run.policy.is_fork())?;
+    let (run, _) = state.run_and_tune_of(task).filter(|(run, _)| !run.policy.is_fork())?;
 
     let tasks = state.stage_tasks(&run.project, &run.name, task.stage.as_ref()?);
     let trials = tasks.filter_map(|task| Some((task, task.trial()?)));
@@ -83,7 +84,7 @@ pub fn trials_to_remember(state: &State, task: &Task) -> Option<(Digest, Vec<Rem
                 if trial_task.is_stopped_early() && matches_key { trial.stopped_at } else { None };
             let values_up_to =
                 |step| trial.rungs.range(..=step).map(|(rung, value)| (*rung, *value)).collect();
-            RememberedTrial { point: trial_task.point(), stopped: step.map(values_up_to) }
+            RememberedTrial { point: trial_task.search_point(), stopped: step.map(values_up_to) }
         });
     Some((key, remembered.collect()))
 }

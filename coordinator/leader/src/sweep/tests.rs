@@ -87,7 +87,7 @@ impl SweepCluster {
     }
 
     fn run(&self) -> &Run {
-        self.env.state.tune_of(self.task("s")).expect("a sweep").0
+        self.env.state.run_and_tune_of(self.task("s")).expect("a sweep").0
     }
 
     fn summary(&self) -> SweepSummary<'_> {
@@ -104,7 +104,7 @@ impl SweepCluster {
     fn resolve(&mut self) -> bool {
         let state = &self.env.state;
         let tasks = state
-            .resolvable
+            .resolvable_stages
             .iter()
             .flat_map(|(project, run, stage)| state.stage_tasks(project, run, stage));
         let items = tasks.filter(|task| task.state == TaskState::Waiting).map(|task| {

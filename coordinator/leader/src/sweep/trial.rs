@@ -129,14 +129,14 @@ impl<'a> TrialSummary<'a> {
                 outcome(tune, self.value, self.stopped_at())
             }
         };
-        Trial { point: self.task.point(), outcome }
+        Trial { point: self.task.search_point(), outcome }
     }
 }
 
 /// Returns whether the task's last attempt resumed from a checkpoint.
 fn has_resumed(task: &Task) -> bool {
-    let progress = task.attempts.last().and_then(|attempt| attempt.progress.as_ref());
-    progress.is_some_and(|progress| progress.from.is_some())
+    let progress = task.attempts.last().and_then(|attempt| attempt.checkpoints.as_ref());
+    progress.is_some_and(|progress| progress.resumed_from.is_some())
 }
 
 /// Returns a trial of an earlier sweep as a sampler sees it.

@@ -2,7 +2,7 @@ use super::*;
 
 const HEAD: &str = "0123456789abcdef0123456789abcdef01234567";
 const HOUR_MS: u64 = 3_600_000;
-const CHANGE: Change<'_> = Change { message: "tune", paths: None, file: "runyard.yaml" };
+const CHANGE: Change<'_> = Change { message: "tune", paths: None, pipeline_file: "runyard.yaml" };
 const PULL: PullRequestFacts<'_> =
     PullRequestFacts { base: "main", fork: false, draft: false, labels: &[], requested_by: None };
 
@@ -97,9 +97,12 @@ fn outage_leads_to_one_run_or_none() {
         params: Default::default(),
     };
     let (handled, last) = (490_000 * HOUR_MS, 490_030 * HOUR_MS);
-    assert_eq!(firing(&hourly(Missed::Once), handled, handled + HOUR_MS - 1), None);
-    assert_eq!(firing(&hourly(Missed::Once), handled, last + HOUR_MS / 2), Some(Firing::Due(last)));
+    assert_eq!(latest_firing(&hourly(Missed::Once), handled, handled + HOUR_MS - 1), None);
+    assert_eq!(
+        latest_firing(&hourly(Missed::Once), handled, last + HOUR_MS / 2),
+        Some(Firing::Due(last))
+    );
     let skipping = hourly(Missed::Skip);
-    assert_eq!(firing(&skipping, handled, last + HOUR_MS / 2), Some(Firing::Missed(last)));
-    assert_eq!(firing(&skipping, handled, last + 20_000), Some(Firing::Due(last)));
+    assert_eq!(latest_firing(&skipping, handled, last + HOUR_MS / 2), Some(Firing::Missed(last)));
+    assert_eq!(latest_firing(&skipping, handled, last + 20_000), Some(Firing::Due(last)));
 }

@@ -9,7 +9,7 @@ use runyard_test_state::StateFixture;
 use runyard_types::{Digest, DurationMs, NodeName};
 use tokio::sync::mpsc;
 
-use super::{HEALTHY_TIMEOUT_MS, advance};
+use super::{HEALTHY_TIMEOUT_MS, due_commands};
 use crate::soft_state::{AgentCapabilities, LeaderSoftState};
 
 const SETTLE_MS: u64 = 30_000;
@@ -35,11 +35,11 @@ impl UpgradeFixture {
         let program = AgentBinary { root: Digest::of(b"new"), bytes: 3 };
         fleet.env.ok(Command::BeginUpgrade(BeginUpgrade {
             version: "2.0.0".into(),
-            programs: BTreeMap::from([("linux".to_owned(), program)]),
+            binaries: BTreeMap::from([("linux".to_owned(), program)]),
             nodes: nodes.iter().map(|node| name(node)).collect(),
-            batch,
-            settle: DurationMs(SETTLE_MS),
-            within: DurationMs(60_000),
+            batch_size: batch,
+            settle_time: DurationMs(SETTLE_MS),
+            takeover_timeout: DurationMs(60_000),
             principal: "ops".into(),
         }));
         fleet
@@ -50,13 +50,13 @@ impl UpgradeFixture {
         self.live.open_session(
             &name(node),
             send,
-            AgentCapabilities { upgrade, ..AgentCapabilities::default() },
+            AgentCapabilities { upgrades_itself: upgrade, ..AgentCapabilities::default() },
         );
     }
 
     /// Runs one leader pass, applies its commands and describes each of them.
     fn pass(&mut self) -> Vec<String> {
-        let commands = advance(&self.live, &self.env.state, self.env.state.clock.elapsed);
+        let commands = due_commands(&self.live, &self.env.state, self.env.state.clock.elapsed);
         let told = commands.iter().map(|command| match command {
             Command::StepUpgrade(StepUpgrade { node, step }) => {
                 let word = format!("{step:?}");
@@ -129,7 +129,7 @@ fn upgrade_halts_if_a_node_does_not_return_healthy() {
     fleet.says("n1", "");
     fleet.pass();
     let trouble = Some("its disk is full".to_owned());
-    fleet.env.ok(Command::SetHealth(SetHealth { node: name("n1"), trouble }));
+    fleet.env.ok(Command::SetHealth(SetHealth { node: name("n1"), health_problem: trouble }));
     fleet.env.pass(SETTLE_MS + HEALTHY_TIMEOUT_MS + 1);
     assert_eq!(fleet.pass(), ["n1 Fail"]);
     let reason = fleet.env.state.upgrade.as_ref().expect("begun").reason.clone();

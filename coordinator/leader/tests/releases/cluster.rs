@@ -77,8 +77,11 @@ impl Cluster {
     fn resolve(&self, task: &Task) -> Option<Command> {
         let (state, run) = (&self.env.state, self.run_of(task)?);
         let stage = run.stage_of(&task.key)?;
-        let is_due =
-            state.resolvable.contains(&(run.project.clone(), run.name.clone(), stage.name.clone()));
+        let is_due = state.resolvable_stages.contains(&(
+            run.project.clone(),
+            run.name.clone(),
+            stage.name.clone(),
+        ));
         if task.state != TaskState::Waiting
             || !is_due
             || run.awaited_approver(&stage.name).is_some()
@@ -103,7 +106,7 @@ impl Cluster {
         let (state, run) = (&self.env.state, self.run_of(task)?);
         let stage = run.stage_of(&task.key)?;
         let StageKind::Gate(gate) = &stage.kind else { return None };
-        if task.state != TaskState::Active || !state.is_undecided(task) {
+        if task.state != TaskState::Active || !state.needs_verdict(task) {
             return None;
         }
 
@@ -142,7 +145,8 @@ impl Cluster {
 
     fn roll_out(&self) -> Option<Command> {
         self.env.state.deployments.values().find_map(|entity| {
-            let rolling = entity.rolling_revision().filter(|_| self.env.state.queued.is_empty())?;
+            let rolling =
+                entity.rolling_revision().filter(|_| self.env.state.queued_tasks.is_empty())?;
             let (project, deployment, revision) =
                 (entity.project.clone(), entity.name.clone(), rolling.number);
             let name = format!("{deployment}@{revision}");

@@ -39,7 +39,7 @@ pub(crate) fn alias_move(alias: &str, version: u64) -> SetAlias {
 /// Actions.
 impl Cluster {
     /// Returns a cluster in which run `m-1` has released version 1.
-    pub(crate) fn soft_state() -> Self {
+    pub(crate) fn live() -> Self {
         let mut cluster = Self::new();
         cluster.train("first").has_live(1);
         cluster
@@ -181,7 +181,7 @@ impl Cluster {
             project: project(),
             deployment: name("m"),
             action,
-            expected: None,
+            expected_revision_and_step: None,
             expected_version: None,
             principal: "ada".into(),
             role: Role::Operator,

@@ -1,7 +1,7 @@
 //! The calls on aliases, and on MLflow's older model stages (`Staging`, `Production`), which are stored as aliases.
 
 use axum::extract::State;
-use runyard_requests::grpc_status::refused;
+use runyard_requests::grpc_status::refusal_status;
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::Role;
 use runyard_state::{Command, CommandReply, SetAlias};
@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use super::catalog::{ARCHIVED, ModelCatalog, STAGE_ALIASES, parse_stage};
 use super::details::{self, VersionDetails};
-use super::{check_stage, versions};
+use super::{authorize_if_pipeline_stage, versions};
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::{MlflowError, MlflowResult};
@@ -54,15 +54,18 @@ async fn move_aliases(
             expected_revision: None,
             task: None,
         };
-        match caller.stage() {
+        match caller.as_pipeline_stage() {
             Some((attempt, _)) if catalog.state.has_release_policy() => {
                 command.task = Some(attempt.task.clone())
             }
-            _ => check_stage(&catalog.state, caller, Role::Operator)?,
+            _ => authorize_if_pipeline_stage(&catalog.state, caller, Role::Operator)?,
         }
 
         let command = Command::SetAlias(command);
-        catalog.state.dry_run(command.clone()).map_err(|error| with_remedy(refused(&error)))?;
+        catalog
+            .state
+            .dry_run(command.clone())
+            .map_err(|error| with_remedy(refusal_status(&error)))?;
         commands.push(command);
     }
 
@@ -174,7 +177,7 @@ pub(super) async fn transition_stage(
         return versions::get(State(ctx), caller, request).await;
     }
 
-    check_stage(&catalog.state, &caller, Role::Operator)?;
+    authorize_if_pipeline_stage(&catalog.state, &caller, Role::Operator)?;
     let tracking = ctx.tracking.project(&caller.project);
     for (number, is_archived) in archive_flags {
         let set_flag = move |old: Option<VersionDetails>| {

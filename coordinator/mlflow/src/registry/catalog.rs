@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_state::State;
 use runyard_state::entity::{Model, ModelVersion};
 use runyard_tracking::TrackingSnapshot;
@@ -15,7 +15,7 @@ use crate::artifact_path::version_uri;
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::MlflowError;
-use crate::request::{RequestFields, missing};
+use crate::request::{RequestFields, missing_field_error};
 use crate::response::key_values;
 
 /// MLflow's stages that stand for aliases. A version that has both aliases is in the first.
@@ -77,7 +77,7 @@ impl ModelCatalog {
         ctx: &MlflowContext,
         caller: &MlflowCaller,
     ) -> Result<Self, MlflowError> {
-        let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let tracking = ctx.tracking.project(&caller.project).snapshot().await?;
         Ok(Self { state: Arc::clone(&view.state), tracking, project: caller.project.clone() })
     }
@@ -154,7 +154,7 @@ impl<'a> RegisteredModel<'a> {
         &'a self,
         fields: RequestFields<'_>,
     ) -> Result<RegisteredVersion<'a>, MlflowError> {
-        let number = fields.integer("version")?.ok_or_else(|| missing("version"))?;
+        let number = fields.integer("version")?.ok_or_else(|| missing_field_error("version"))?;
         self.version(u64::try_from(number).unwrap_or(0))
     }
 

@@ -7,8 +7,8 @@ use runyard_tracking::TrackingError;
 use runyard_types::escape_invisible;
 use serde_json::json;
 
+use super::authorize_if_pipeline_stage;
 use super::catalog::{ModelCatalog, RegisteredVersion, model_id, parse_stage};
-use super::check_stage;
 use super::details::{self, ModelDetails};
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
@@ -28,7 +28,7 @@ pub(super) async fn create(
 ) -> MlflowResult {
     let fields = request.fields();
     let catalog = ModelCatalog::load(&ctx, &caller).await?;
-    check_stage(&catalog.state, &caller, Role::Submitter)?;
+    authorize_if_pipeline_stage(&catalog.state, &caller, Role::Submitter)?;
     let name = fields.text("name")?;
     let tags = fields.tags("tags")?;
     if tags.get(PROMPT_TAG).is_some_and(|value| value == "true") {
@@ -107,7 +107,7 @@ async fn change(
     edit: impl FnOnce(&mut ModelDetails) + Send + 'static,
 ) -> Result<(), MlflowError> {
     let catalog = ModelCatalog::load(ctx, caller).await?;
-    check_stage(&catalog.state, caller, Role::Submitter)?;
+    authorize_if_pipeline_stage(&catalog.state, caller, Role::Submitter)?;
     let model = catalog.model(request.fields().text("name")?)?;
 
     let document = details::model_document(&model.id);

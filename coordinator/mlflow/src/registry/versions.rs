@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::catalog::ModelCatalog;
 use super::details::{self, VersionDetails};
-use super::{check_stage, source};
+use super::{authorize_if_pipeline_stage, source};
 use crate::artifact_path::version_uri;
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
@@ -26,7 +26,7 @@ pub(super) async fn create(
 ) -> MlflowResult {
     let fields = request.fields();
     let catalog = ModelCatalog::load(&ctx, &caller).await?;
-    check_stage(&catalog.state, &caller, Role::Submitter)?;
+    authorize_if_pipeline_stage(&catalog.state, &caller, Role::Submitter)?;
 
     let name = fields.text("name")?;
     let uri = fields.text("source")?;
@@ -58,12 +58,18 @@ pub(super) async fn create(
             notes,
             alias: None,
             principal: caller.user_name().to_owned(),
-            task: caller.stage().map(|(attempt, _)| attempt.task.clone()),
+            task: caller.as_pipeline_stage().map(|(attempt, _)| attempt.task.clone()),
         }))
     };
     let project = &caller.project;
     let root = &root.to_string();
-    let new_version = NewVersion { project, root, in_place: None, check_only: false, key: None };
+    let new_version = NewVersion {
+        project,
+        root,
+        in_place_location: None,
+        check_only: false,
+        idempotency_key: None,
+    };
     let added = new_version.add(&ctx.replicated, &ctx.store, Box::new(command)).await?;
     let (number, _) = added.ok_or_else(|| MlflowError::internal("no version was added"))?;
     caller.audit.set_subject(format!("{id}@{number}"));
@@ -107,7 +113,7 @@ async fn change(
 ) -> Result<(), MlflowError> {
     let fields = request.fields();
     let catalog = ModelCatalog::load(ctx, caller).await?;
-    check_stage(&catalog.state, caller, Role::Submitter)?;
+    authorize_if_pipeline_stage(&catalog.state, caller, Role::Submitter)?;
     let model = catalog.model(fields.text("name")?)?;
     let stored = model.requested_version(fields)?.stored;
     caller.audit.set_subject(format!("{}@{}", model.id, stored.number));

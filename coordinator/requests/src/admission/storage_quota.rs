@@ -5,7 +5,7 @@ use runyard_replication::ReplicatedState;
 use runyard_types::{ByteSize, ProjectName};
 use tonic::Status;
 
-use crate::grpc_status::refused;
+use crate::grpc_status::refusal_status;
 
 /// Checks that users may store more data in `project`.
 ///
@@ -21,5 +21,5 @@ pub fn check_storage_quota(
         .local_view()
         .state
         .check_storage_quota(project, stored_size)
-        .map_err(|refusal| refused(&refusal))
+        .map_err(|refusal| refusal_status(&refusal))
 }

@@ -13,7 +13,7 @@ use super::AuditRecord;
 use super::files::{self, AuditFileId, FOLDER_BYTES_MAX};
 
 /// The blob store's directory with one subdirectory per coordinator, named by ID.
-pub(super) const FOLDER: &str = "audit";
+pub(super) const AUDIT_FOLDER: &str = "audit";
 /// An empty object that shows that a coordinator without records has a copy.
 const MARKER_OBJECT: &str = "present";
 /// The average upload rate that a growing file may cause.
@@ -28,7 +28,7 @@ pub struct BucketAuditCopy {
 
 impl BucketAuditCopy {
     pub(super) fn new(files: &StoreFiles, peer: u64) -> Self {
-        Self { files: files.clone(), dir: format!("{FOLDER}/{peer:016x}") }
+        Self { files: files.clone(), dir: format!("{AUDIT_FOLDER}/{peer:016x}") }
     }
 
     pub(super) fn describe(&self) -> String {
@@ -40,7 +40,7 @@ impl BucketAuditCopy {
     }
 
     fn key(&self, file_id: &AuditFileId) -> String {
-        files::path(self.dir.as_ref(), file_id).display().to_string()
+        files::file_path(self.dir.as_ref(), file_id).display().to_string()
     }
 
     fn sizes(&self) -> io::Result<BTreeMap<AuditFileId, u64>> {
@@ -67,8 +67,8 @@ impl BucketAuditCopy {
 
     /// Applies the retention limits to the copies of all coordinators, including removed ones.
     fn apply_retention(&self, current_file: &AuditFileId) -> io::Result<()> {
-        for peer in self.files.list_dirs(FOLDER).map_err(io::Error::other)? {
-            let copy = Self { files: self.files.clone(), dir: format!("{FOLDER}/{peer}") };
+        for peer in self.files.list_dirs(AUDIT_FOLDER).map_err(io::Error::other)? {
+            let copy = Self { files: self.files.clone(), dir: format!("{AUDIT_FOLDER}/{peer}") };
             let sizes: Vec<_> = copy.sizes()?.into_iter().collect();
             let (expired_files, _) = files::files_to_delete(&sizes, current_file, FOLDER_BYTES_MAX);
             for expired in expired_files {
@@ -109,8 +109,8 @@ impl BucketAuditMirror {
         };
 
         let mut uploaded_bytes = 0;
-        for file_id in files::list(&self.source_dir)? {
-            let path = files::path(&self.source_dir, &file_id);
+        for file_id in files::list_files(&self.source_dir)? {
+            let path = files::file_path(&self.source_dir, &file_id);
             let bytes = fs_err::metadata(&path)?.len();
             if bytes == 0 || copied_bytes.get(&file_id) == Some(&bytes) {
                 continue;
@@ -179,7 +179,7 @@ mod tests {
         fs_err::create_dir(&from).expect("made");
         let (copy, gone) = (BucketAuditCopy::new(&store, 7), BucketAuditCopy::new(&store, 8));
         store.put(&gone.key(&("2020-01-01".to_owned(), 0)), "{}\n").expect("written");
-        let file = files::path(&from, &(files::day(wall_ms()), 0));
+        let file = files::file_path(&from, &(files::day(wall_ms()), 0));
         // Each group is one process. The coordinator loses its directory before the second.
         let lives = [
             [("a", "a"), ("ab", "ab")],

@@ -102,7 +102,7 @@ impl AuditFileWriter {
         needed_bytes: u64,
     ) -> std::io::Result<(AuditFileId, File, u64)> {
         fs_err::create_dir_all(&self.dir)?;
-        let existing = list(&self.dir)?;
+        let existing = list_files(&self.dir)?;
         let last_number = existing
             .iter()
             .filter(|(file_day, _)| *file_day == today)
@@ -110,7 +110,8 @@ impl AuditFileWriter {
             .max();
         let mut file_id = (today, last_number.unwrap_or(0));
         if last_number.is_some()
-            && fs_err::metadata(path(&self.dir, &file_id))?.len() + needed_bytes > FILE_BYTES_MAX
+            && fs_err::metadata(file_path(&self.dir, &file_id))?.len() + needed_bytes
+                > FILE_BYTES_MAX
         {
             file_id.1 += 1;
         }
@@ -129,7 +130,7 @@ impl AuditFileWriter {
             .read(true)
             .append(true)
             .mode(0o600)
-            .open(path(&self.dir, &file_id))?;
+            .open(file_path(&self.dir, &file_id))?;
 
         let mut bytes = file.seek(SeekFrom::End(0))?;
         if bytes > 0 {
@@ -156,7 +157,7 @@ pub(super) fn apply_retention(
     bytes_max: u64,
 ) -> bool {
     let size_of_file = |file_id: &AuditFileId| {
-        fs_err::metadata(path(dir, file_id)).map_or(0, |metadata| metadata.len())
+        fs_err::metadata(file_path(dir, file_id)).map_or(0, |metadata| metadata.len())
     };
     let sizes: Vec<_> =
         existing.iter().map(|file_id| (file_id.clone(), size_of_file(file_id))).collect();
@@ -164,7 +165,7 @@ pub(super) fn apply_retention(
 
     for file_id in to_delete {
         // A failed deletion must not block writing.
-        if let Err(error) = fs_err::remove_file(path(dir, file_id)) {
+        if let Err(error) = fs_err::remove_file(file_path(dir, file_id)) {
             tracing::warn!(%error, "failed to delete old audit log file");
         }
     }
@@ -204,8 +205,8 @@ pub(super) fn read(
     mut visit: impl FnMut(AuditRecord) -> bool,
 ) -> std::io::Result<()> {
     let days = day(*times_ms.start())..=day(*times_ms.end());
-    for file_id in list(dir)?.into_iter().filter(|file_id| days.contains(&file_id.0)) {
-        if !read_lines(BufReader::new(File::open(path(dir, &file_id))?), &mut visit)? {
+    for file_id in list_files(dir)?.into_iter().filter(|file_id| days.contains(&file_id.0)) {
+        if !read_lines(BufReader::new(File::open(file_path(dir, &file_id))?), &mut visit)? {
             break;
         }
     }
@@ -264,7 +265,7 @@ pub(super) fn day(at_ms: u64) -> String {
     humantime::format_rfc3339_seconds(at).to_string().chars().take(10).collect()
 }
 
-pub(super) fn path(dir: &Path, file_id: &AuditFileId) -> PathBuf {
+pub(super) fn file_path(dir: &Path, file_id: &AuditFileId) -> PathBuf {
     match file_id {
         (day, 0) => dir.join(format!("{day}{EXTENSION}")),
         (day, number) => dir.join(format!("{day}.{number}{EXTENSION}")),
@@ -272,7 +273,7 @@ pub(super) fn path(dir: &Path, file_id: &AuditFileId) -> PathBuf {
 }
 
 /// Lists the audit files in `dir`, oldest first. Files with other names are ignored.
-pub(super) fn list(dir: &Path) -> std::io::Result<Vec<AuditFileId>> {
+pub(super) fn list_files(dir: &Path) -> std::io::Result<Vec<AuditFileId>> {
     let entries = match fs_err::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -335,17 +336,17 @@ mod tests {
         for ago in (0..5).rev() {
             files.write(&[record(now - ago * DAY_MS, &format!("{ago} days ago"))]);
         }
-        assert_eq!(list(&dir).expect("a list").len(), 5);
+        assert_eq!(list_files(&dir).expect("a list").len(), 5);
         assert_eq!(messages(&dir)[..2], ["4 days ago", "3 days ago"]);
         for day in ["2020-01-01", "2020-01-02", "2020-01-03", "notes"] {
             fs_err::write(dir.join(format!("{day}{EXTENSION}")), "{}\n").expect("written");
         }
         AuditFileWriter::new(dir.clone()).write(&[record(now, "one more")]);
-        let left = list(&dir).expect("a list");
+        let left = list_files(&dir).expect("a list");
         assert_eq!((left.len(), left[0].0.as_str()), (6, "2020-01-03"));
         assert!(dir.join("notes.jsonl").exists(), "not ours");
         use std::os::unix::fs::PermissionsExt as _;
-        let mode = fs_err::metadata(path(&dir, &left[5])).expect("there").permissions().mode();
+        let mode = fs_err::metadata(file_path(&dir, &left[5])).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
@@ -357,8 +358,8 @@ mod tests {
         for ago in (0..30).rev() {
             files.write(&[record(now - ago * DAY_MS, &"x".repeat(300))]);
         }
-        let left = list(&dir).expect("a list");
-        let bytes = |name| fs_err::metadata(path(&dir, name)).expect("there").len();
+        let left = list_files(&dir).expect("a list");
+        let bytes = |name| fs_err::metadata(file_path(&dir, name)).expect("there").len();
         let total: u64 = left.iter().map(bytes).sum();
         assert!(total < 3_000 && left.len() > 2, "{total} bytes in {left:?}");
         assert_eq!(left.last().expect("a file").0, day(now), "the newest stays");
@@ -369,7 +370,7 @@ mod tests {
     fn full_audit_file_rotates_and_torn_line_does_not_corrupt_others() {
         let folder = tempfile::tempdir().expect("a folder");
         let (dir, now) = (folder.path().to_owned(), wall_ms());
-        let first = path(&dir, &(day(now), 0));
+        let first = file_path(&dir, &(day(now), 0));
         fs_err::write(&first, "{\"message\":\"whole\"}\n{\"mess").expect("written");
         AuditFileWriter::new(dir.clone()).write(&[record(now, "after a crash")]);
         assert_eq!(messages(&dir), ["whole", "after a crash"]);
@@ -382,7 +383,7 @@ mod tests {
         let mut files = AuditFileWriter::new(dir.clone());
         files.write(&[record(now, "next")]);
         files.write(&[record(now, "and next")]);
-        assert_eq!(list(&dir).expect("a list").len(), 2);
+        assert_eq!(list_files(&dir).expect("a list").len(), 2);
         assert_eq!(messages(&dir)[2..], ["next", "and next"]);
     }
 }

@@ -97,7 +97,7 @@ pub struct PendingAuditRecord {
     /// Filled in once the caller is authenticated.
     pub user: String,
     /// The token's ID, whether it came in a header or a cookie.
-    pub token: String,
+    pub token_id: String,
     pub project: String,
     pub subject: String,
     /// The request's other audited fields.
@@ -129,7 +129,7 @@ impl PendingAuditRecord {
             node,
             authorization: request.headers().get(AUTHORIZATION).cloned(),
             user: String::new(),
-            token: String::new(),
+            token_id: String::new(),
             project: String::new(),
             subject: String::new(),
             request_fields: String::new(),
@@ -172,7 +172,7 @@ impl PendingAuditRecord {
         AuditRecord {
             at_ms: wall_ms(),
             user: if self.user.is_empty() { node() } else { self.user.clone() },
-            token: if self.token.is_empty() { header_token_id() } else { self.token.clone() },
+            token: if self.token_id.is_empty() { header_token_id() } else { self.token_id.clone() },
             address: self.address.map(|ip| ip.to_canonical().to_string()).unwrap_or_default(),
             call: self.policy.name().to_owned(),
             project: self.project.clone(),

@@ -10,12 +10,12 @@ use std::time::Duration;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use fs_err::{File, OpenOptions};
 use runyard_blobs::store::StoreFiles;
-use runyard_datadir::store_marker::is_marked;
+use runyard_datadir::store_marker::has_owner_marker;
 use runyard_transport::task::blocking;
 use tokio_util::sync::CancellationToken;
 
-use super::bucket_copies::{BucketAuditCopy, BucketAuditMirror, FOLDER};
-use super::files::{AuditFileId, FOLDER_BYTES_MAX, apply_retention, list, path};
+use super::bucket_copies::{AUDIT_FOLDER, BucketAuditCopy, BucketAuditMirror};
+use super::files::{AuditFileId, FOLDER_BYTES_MAX, apply_retention, file_path, list_files};
 use super::{AuditLog, AuditQuery, AuditRecord};
 
 /// Records written within this time are copied together. A crash may leave this much uncopied.
@@ -87,7 +87,7 @@ impl AuditLocation {
 
 /// Returns the directory under `store` that mirrors coordinator `peer`'s audit log.
 fn audit_mirror_dir(store: &Path, peer: u64) -> PathBuf {
-    store.join(FOLDER).join(format!("{peer:016x}"))
+    store.join(AUDIT_FOLDER).join(format!("{peer:016x}"))
 }
 
 /// Mirrors `audit` to `target` until `stop` is cancelled, then makes a final copy.
@@ -152,7 +152,7 @@ impl AuditLogMirror {
         // If the store is not mounted, copying would create a local directory that no reader finds
         // and that obstructs the mount.
         let store_dir = self.target_dir.ancestors().nth(2);
-        let is_store_mounted = store_dir.is_some_and(is_marked);
+        let is_store_mounted = store_dir.is_some_and(has_owner_marker);
         if !is_store_mounted {
             let message = "the blob directory is missing; is it mounted?";
             return Err(std::io::Error::new(std::io::ErrorKind::NotFound, message));
@@ -161,9 +161,9 @@ impl AuditLogMirror {
         // Create the directory even if there are no records yet, because readers report a missing
         // one.
         fs_err::create_dir_all(&self.target_dir)?;
-        let local_files = list(&self.source_dir)?;
+        let local_files = list_files(&self.source_dir)?;
         for file_id in &local_files {
-            let bytes = fs_err::metadata(path(&self.source_dir, file_id))?.len();
+            let bytes = fs_err::metadata(file_path(&self.source_dir, file_id))?.len();
             let offset = match self.copied_bytes.get(file_id) {
                 Some(offset) if *offset <= bytes => *offset,
                 // After a restart or an error, derive the offset from the copy.
@@ -191,14 +191,14 @@ impl AuditLogMirror {
     /// The copy may start with lines from an earlier file of the same name that no longer exists
     /// locally. The current file is then located by its first line, which is unique.
     fn find_copied_length(&self, file_id: &AuditFileId, bytes: u64) -> std::io::Result<u64> {
-        let copy = path(&self.target_dir, file_id);
+        let copy = file_path(&self.target_dir, file_id);
         let length = fs_err::metadata(&copy).map_or(0, |copy| copy.len());
         if length == 0 || length == bytes {
             return Ok(length);
         }
 
         let mut first_line = Vec::new();
-        BufReader::new(File::open(path(&self.source_dir, file_id))?)
+        BufReader::new(File::open(file_path(&self.source_dir, file_id))?)
             .read_until(b'\n', &mut first_line)?;
 
         let mut lines = BufReader::new(File::open(copy)?);
@@ -217,7 +217,7 @@ impl AuditLogMirror {
 
     /// Appends a byte range of a file to its copy.
     fn append(&self, file_id: &AuditFileId, range: Range<u64>) -> std::io::Result<()> {
-        let mut file = File::open(path(&self.source_dir, file_id))?;
+        let mut file = File::open(file_path(&self.source_dir, file_id))?;
         // Fsync the source first. Otherwise the copy could be longer than the source after a power
         // cut, and later records would be mistaken for already copied.
         file.sync_data()?;
@@ -225,7 +225,7 @@ impl AuditLogMirror {
 
         let mut options = OpenOptions::new();
         let options = options.create(true).append(true).mode(0o600);
-        let mut copy = options.open(path(&self.target_dir, file_id))?;
+        let mut copy = options.open(file_path(&self.target_dir, file_id))?;
         if range.start == 0 && copy.metadata()?.len() > 0 {
             // The earlier file's last line may be torn.
             copy.write_all(b"\n")?;
@@ -240,7 +240,7 @@ impl AuditLogMirror {
         let mirrors = self.target_dir.parent().and_then(|folder| fs_err::read_dir(folder).ok());
         for folder in mirrors.into_iter().flatten().flatten() {
             let folder = folder.path();
-            if let Ok(file_ids) = list(&folder) {
+            if let Ok(file_ids) = list_files(&folder) {
                 apply_retention(&folder, &file_ids, current_file, FOLDER_BYTES_MAX);
             }
         }
@@ -315,7 +315,7 @@ mod tests {
         let dir = store();
         let (source_dir, target_dir) = (dir.path().join("own"), audit_mirror_dir(dir.path(), 7));
         fs_err::create_dir_all(&source_dir).expect("a folder");
-        let file = path(&source_dir, &(files::day(wall_ms()), 0));
+        let file = file_path(&source_dir, &(files::day(wall_ms()), 0));
         // Each iteration simulates a restart. The coordinator loses its directory before the second
         // one.
         for (text, all) in [
@@ -364,9 +364,9 @@ mod tests {
             fs_err::create_dir_all(folder).expect("a folder");
         }
         let today = (files::day(wall_ms()), 0);
-        fs_err::write(path(&source_dir, &today), "{\"message\":\"a\"}\n{\"message\":\"b\"}\n")
+        fs_err::write(file_path(&source_dir, &today), "{\"message\":\"a\"}\n{\"message\":\"b\"}\n")
             .expect("written");
-        fs_err::write(path(&target_dir, &today), "{\"mess").expect("written");
+        fs_err::write(file_path(&target_dir, &today), "{\"mess").expect("written");
         fs_err::write(gone.join("2020-01-01.jsonl"), "{}\n").expect("written");
         let mut copying = AuditLogMirror {
             source_dir,
@@ -375,11 +375,12 @@ mod tests {
         };
         copying.catch_up().expect("copied");
         assert_eq!(messages(&target_dir), ["a", "b"]);
-        assert_eq!(list(&gone).expect("a list").len(), 1, "nothing has begun");
+        assert_eq!(list_files(&gone).expect("a list").len(), 1, "nothing has begun");
         let next = (today.0, 1);
-        fs_err::write(path(&copying.source_dir, &next), "{\"message\":\"c\"}\n").expect("written");
+        fs_err::write(file_path(&copying.source_dir, &next), "{\"message\":\"c\"}\n")
+            .expect("written");
         copying.catch_up().expect("copied");
         assert_eq!(messages(&target_dir), ["a", "b", "c"]);
-        assert!(list(&gone).expect("a list").is_empty(), "nobody else removes them");
+        assert!(list_files(&gone).expect("a list").is_empty(), "nobody else removes them");
     }
 }

@@ -19,7 +19,7 @@ use crate::audit::pending_record::AuditDetails;
 pub struct Principal {
     pub name: String,
     /// The token's ID.
-    pub token: String,
+    pub token_id: String,
     /// The token's permissions.
     pub grants: Grants,
     /// Lets the handler add details to the audit record.
@@ -41,7 +41,7 @@ pub fn request_principal<T>(
 ) -> Result<Principal, Status> {
     let audit_details = request.extensions().get::<AuditDetails>().cloned().unwrap_or_default();
     let principal = authenticate_metadata(&replicated.local_view().state, request.metadata())?;
-    let key = RequestKey::from_metadata(request.metadata(), &principal.token)?;
+    let key = RequestKey::from_metadata(request.metadata(), &principal.token_id)?;
     Ok(Principal { audit_details, idempotency_key: key, ..principal })
 }
 
@@ -64,7 +64,7 @@ pub fn authenticate_with_rate_limit(
     let ip = client_ip(extensions);
     let token = UserToken::from_authorization(header);
     let id = token.as_ref().map_or("", |token| token.id.as_str());
-    ctx.auth_failures.check(ip, id)?;
+    ctx.auth_failures.check_not_blocked(ip, id)?;
 
     let state = &ctx.replicated.local_view().state;
     let result = authenticate_header(state, header);
@@ -97,7 +97,7 @@ pub fn authenticate_header(state: &State, header: &str) -> Result<Principal, Sta
     let stored_token = stored_token.ok_or_else(invalid_token)?;
     Ok(Principal {
         name: stored_token.name.clone(),
-        token: stored_token.id.clone(),
+        token_id: stored_token.id.clone(),
         grants: state.grants_of(stored_token),
         audit_details: AuditDetails::default(),
         idempotency_key: None,

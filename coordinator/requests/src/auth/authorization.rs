@@ -43,7 +43,7 @@ impl std::fmt::Display for AuthzScope {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthzContext {
     /// The ID of the token, whose secret has been verified.
-    pub token: String,
+    pub token_id: String,
     /// The required role; `None` accepts any valid token.
     pub role: Option<Role>,
     pub scope: AuthzScope,
@@ -64,7 +64,7 @@ impl AuthzContext {
     /// `Unauthenticated` if the token is no longer valid; `PermissionDenied` if it lacks the
     /// required role.
     pub fn authorize(&self, state: &State) -> Result<(), Status> {
-        let token = state.tokens.get(&self.token).filter(|token| is_token_valid(state, token));
+        let token = state.tokens.get(&self.token_id).filter(|token| is_token_valid(state, token));
         let token = token.ok_or_else(|| {
             Status::unauthenticated(
                 "the token was revoked or expired during the request; get a new one from an admin",
@@ -167,7 +167,7 @@ pub fn require_project_role(
     role: Role,
 ) -> Result<(), Status> {
     let scope = AuthzScope::Project(project.clone());
-    AuthzContext { token: principal.token.clone(), role: Some(role), scope }.authorize(state)
+    AuthzContext { token_id: principal.token_id.clone(), role: Some(role), scope }.authorize(state)
 }
 
 /// Checks that the caller may add a version to a dataset. That requires the operator role if the
@@ -178,7 +178,9 @@ pub fn authorize_dataset_version(
     project: &ProjectName,
     dataset: &DatasetName,
 ) -> Result<(), Status> {
-    let Some(pipeline) = state.dataset_protector(project, dataset) else { return Ok(()) };
+    let Some(pipeline) = state.privileged_pipeline_watching(project, dataset) else {
+        return Ok(());
+    };
     require_project_role(state, principal, project, Role::Operator).map_err(|status| {
         Status::permission_denied(format!(
             "a new version of dataset `{dataset}` starts the pipeline {pipeline}: {}",
@@ -201,7 +203,7 @@ pub fn authorize_pipeline_run(
         }
     }
 
-    let Some(action) = operator_action(pipeline) else { return Ok(()) };
+    let Some(action) = describe_operator_stage(pipeline) else { return Ok(()) };
     require_project_role(state, principal, project, Role::Operator).map_err(|status| {
         Status::permission_denied(format!(
             "{action}: {}; a submitter can run the pipeline without such stages (`--stage`, `--only`)",
@@ -211,7 +213,7 @@ pub fn authorize_pipeline_run(
 }
 
 /// Describes the first stage that requires the operator role, because it deploys or moves an alias.
-pub fn operator_action(pipeline: &Pipeline) -> Option<String> {
+pub fn describe_operator_stage(pipeline: &Pipeline) -> Option<String> {
     pipeline.stages.iter().find_map(|stage| match &stage.kind {
         StageKind::Deploy(deploy) => Some(format!("stage {} deploys {}", stage.name, deploy.name)),
         StageKind::Gate(gate) => gate.promote.as_ref().map(|promote| {

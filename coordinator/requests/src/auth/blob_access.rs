@@ -40,7 +40,7 @@ pub fn check_blob_access(
         };
 
         let has_work = enrolled.workers.iter().any(|key| key.attempt.task.project == *project)
-            || soft_state.is_granted(node, project);
+            || soft_state.is_project_granted(node, project);
         let is_fetching_upgrade = project.as_str() == PROGRAMS_PROJECT
             && access == BlobAccess::Read
             && is_downloading_binary(&view.state, node);

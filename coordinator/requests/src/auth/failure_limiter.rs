@@ -48,7 +48,7 @@ impl AuthFailureLimiter {
     ///
     /// # Errors
     /// `ResourceExhausted`, with a retry delay.
-    pub fn check(&self, client_ip: Option<IpAddr>, id: &str) -> Result<(), Status> {
+    pub fn check_not_blocked(&self, client_ip: Option<IpAddr>, id: &str) -> Result<(), Status> {
         client_ip.map_or(Ok(()), |ip| self.check_limit_at(ip, id, Instant::now()))
     }
 
@@ -75,7 +75,7 @@ impl AuthFailureLimiter {
         {
             return Ok(());
         }
-        Err(retry::busy(
+        Err(retry::busy_status(
             "this address is temporarily blocked after too many invalid tokens; try again with a valid token",
         ))
     }

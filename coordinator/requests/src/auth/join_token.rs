@@ -95,7 +95,7 @@ impl JoinTokenVerifier {
     /// tokens.
     pub fn find_spent(&self, presented: &PresentedToken) -> Result<Option<Token>, Status> {
         let auth_failures = &self.auth_failures;
-        auth_failures.check(presented.client_ip, presented.id.as_str())?;
+        auth_failures.check_not_blocked(presented.client_ip, presented.id.as_str())?;
 
         let view = self.replicated.local_view();
         let stored_token = view.state.tokens.get(presented.id.as_str());
@@ -215,7 +215,9 @@ impl TokenAlarmLimiter {
         };
 
         backoff.uses = backoff.uses.saturating_add(1);
-        if now.duration_since(backoff.raised_at) < ALARM_BACKOFF.ceiling(backoff.repeats) {
+        if now.duration_since(backoff.raised_at)
+            < ALARM_BACKOFF.delay_without_jitter(backoff.repeats)
+        {
             return None;
         }
 

@@ -25,7 +25,9 @@ use super::revocation::{self, StreamOwner};
 use super::split_prefix_body::SplitPrefixBody;
 use super::{audit_fields, credentials, request_peek};
 use crate::audit::pending_record::{AuditOutcome, PendingAuditRecord};
-use crate::rpc_policy::{CallerKind, ROUTES, RPCS, RequiredRole, RoleScope, RpcPolicy, find};
+use crate::rpc_policy::{
+    CallerKind, ROUTES, RPCS, RequiredRole, RoleScope, RpcPolicy, find_policy,
+};
 use crate::{admission, http_error};
 
 /// The protobuf field number of the project in every request with [`RoleScope::Project`].
@@ -59,7 +61,7 @@ async fn guard_rpc(
     mut request: Request,
     next: Next,
 ) -> Response<Body> {
-    let Some(policy) = find(RPCS, request.uri().path()) else {
+    let Some(policy) = find_policy(RPCS, request.uri().path()) else {
         // The client may be newer than this coordinator.
         return Status::unimplemented("this coordinator does not implement this RPC").into_http();
     };
@@ -91,8 +93,8 @@ async fn guard_rpc(
         // If the certificate is invalid from the start, the service rejects the request or allows a
         // renewal.
         CallerKind::Agents | CallerKind::UsersAndAgents(_) => {
-            Ok(StreamOwner::connection_owner(request.extensions())
-                .filter(|caller| caller.check(&ctx.replicated, wall_ms()).is_ok()))
+            Ok(StreamOwner::for_agent_connection(request.extensions())
+                .filter(|caller| caller.check_access(&ctx.replicated, wall_ms()).is_ok()))
         }
         CallerKind::JoiningHosts | CallerKind::Everybody => Ok(None),
         CallerKind::Peers => Err(Status::permission_denied(
@@ -127,7 +129,7 @@ async fn guard_http_request(
     mut request: Request,
     next: Next,
 ) -> Response<Body> {
-    let Some(policy) = find(ROUTES, path) else {
+    let Some(policy) = find_policy(ROUTES, path) else {
         return http_error::status_response(Status::permission_denied(
             "access to this path is not allowed",
         ));
@@ -174,7 +176,7 @@ async fn guard_http_request(
 
     if let Some(principal) = login_cookie_user(&ctx, response.headers()) {
         audit_record.user = principal.name;
-        audit_record.token = principal.token;
+        audit_record.token_id = principal.token_id;
     }
     audit_record.finish(&ctx.audit, &AuditOutcome::for_http_status(response.status()));
     response
@@ -285,7 +287,7 @@ async fn authorize_rpc_user(
         scope = AuthzScope::AllProjects;
     }
 
-    authorize(ctx, principal.token, required, scope, audit_record).map(StreamOwner::User)
+    authorize(ctx, principal.token_id, required, scope, audit_record).map(StreamOwner::User)
 }
 
 /// Authenticates and authorizes a user's HTTP request.
@@ -307,7 +309,7 @@ fn authorize_http_user(
         RoleScope::AllProjects => AuthzScope::AllProjects,
         RoleScope::AnyProject => AuthzScope::AnyProject,
     };
-    authorize(ctx, principal.token, required, scope, audit_record)
+    authorize(ctx, principal.token_id, required, scope, audit_record)
 }
 
 /// Checks that `token` has the required role in `scope`, and fills in the audit record.
@@ -321,9 +323,9 @@ fn authorize(
     if let AuthzScope::Project(project) = &scope {
         audit_record.project = project.to_string();
     }
-    audit_record.token.clone_from(&token);
+    audit_record.token_id.clone_from(&token);
 
-    let authz = AuthzContext { token, role: required.role, scope };
+    let authz = AuthzContext { token_id: token, role: required.role, scope };
     authz.authorize(&ctx.replicated.local_view().state)?;
     audit_record.is_authorized = true;
     Ok(authz)

@@ -23,7 +23,7 @@ use tonic::Status;
 use super::authorization::AuthzContext;
 
 /// How often callers are rechecked, so that revocation takes effect within a second.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub const ACCESS_RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The caller of an open request, with the data needed to recheck its access.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub enum StreamOwner {
 
 impl StreamOwner {
     /// Returns the agent that owns the connection, if any.
-    pub fn connection_owner(extensions: &Extensions) -> Option<Self> {
+    pub fn for_agent_connection(extensions: &Extensions) -> Option<Self> {
         let info = extensions.get::<ConnectInfo>()?;
         let ClientIdentity::Agent { node, fingerprint } = &info.identity else { return None };
         Some(Self::Agent {
@@ -45,7 +45,7 @@ impl StreamOwner {
     }
 
     /// Checks that the request may continue. The secret was verified when the request started.
-    pub fn check(&self, replicated: &ReplicatedState, now_ms: u64) -> Result<(), Status> {
+    pub fn check_access(&self, replicated: &ReplicatedState, now_ms: u64) -> Result<(), Status> {
         let view = replicated.local_view();
         match self {
             Self::User(authz) => authz.authorize(&view.state),
@@ -67,8 +67,8 @@ impl StreamOwner {
     /// Waits until the caller loses access, and returns the error to send.
     async fn wait_for_revocation(&self, replicated: &ReplicatedState) -> Status {
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if let Err(status) = self.check(replicated, wall_ms()) {
+            tokio::time::sleep(ACCESS_RECHECK_INTERVAL).await;
+            if let Err(status) = self.check_access(replicated, wall_ms()) {
                 return status;
             }
         }
@@ -97,7 +97,7 @@ pub async fn run_until_revoked(
             inner,
             caller,
             replicated: replicated.clone(),
-            next_check_at: Instant::now() + POLL_INTERVAL,
+            next_check_at: Instant::now() + ACCESS_RECHECK_INTERVAL,
             timer: None,
             has_ended: false,
         })
@@ -144,9 +144,9 @@ impl hyper::body::Body for RevocableBody {
             let now = Instant::now();
             if now >= this.next_check_at {
                 // Check here so that a stream that is never idle is checked too.
-                this.next_check_at = now + POLL_INTERVAL;
+                this.next_check_at = now + ACCESS_RECHECK_INTERVAL;
                 this.timer = None;
-                if let Err(status) = this.caller.check(&this.replicated, wall_ms()) {
+                if let Err(status) = this.caller.check_access(&this.replicated, wall_ms()) {
                     return Poll::Ready(Some(this.end(&status)));
                 }
             }
@@ -187,14 +187,14 @@ mod tests {
             (ClientIdentity::Anonymous, false),
         ] {
             let mut extensions = Extensions::new();
-            assert_eq!(StreamOwner::connection_owner(&extensions), None);
+            assert_eq!(StreamOwner::for_agent_connection(&extensions), None);
             extensions.insert(ConnectInfo { peer_addr, identity, not_after_ms: Some(7) });
             let expected = known.then(|| StreamOwner::Agent {
                 node: node.clone(),
                 fingerprint,
                 not_after_ms: Some(7),
             });
-            assert_eq!(StreamOwner::connection_owner(&extensions), expected);
+            assert_eq!(StreamOwner::for_agent_connection(&extensions), expected);
         }
     }
 }

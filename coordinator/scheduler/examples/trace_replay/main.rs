@@ -90,6 +90,6 @@ fn replay(mut cluster: ClusterSnapshot, arrivals: &[&Demand], policy: Policy) ->
 }
 
 fn runyard(cluster: &ClusterSnapshot, demand: &Demand) -> Option<WorkerPlacement> {
-    let options = PassOptions { reasons: false, ..PassOptions::default() };
+    let options = PassOptions { computes_wait_reasons: false, ..PassOptions::default() };
     schedule(cluster, std::slice::from_ref(demand), &options).placements.pop()?.workers.pop()
 }

@@ -37,7 +37,7 @@ pub(super) struct ClassReservations {
 
 impl ClassReservations {
     pub(super) fn new(pass: &SchedulingPass<'_>, entries: &[QueueEntry]) -> Self {
-        let remembered = pass.sharing.memory.reservations.iter().enumerate();
+        let remembered = pass.sharing.queue_memory.reservations.iter().enumerate();
         let remembered: BTreeMap<_, _> = remembered
             .map(|(precedence, reservation)| (&reservation.task, (precedence, reservation)))
             .collect();
@@ -258,7 +258,8 @@ impl SchedulingPass<'_> {
                         node.node_index,
                         node.shortfall,
                     );
-                    (node.held, node.needed) = (updated.held, updated.needed);
+                    (node.held, node.needed_cpu_and_memory) =
+                        (updated.held, updated.needed_cpu_and_memory);
                 }
                 node.withhold(&mut self.view);
             }
@@ -299,7 +300,7 @@ impl SchedulingPass<'_> {
             }
 
             for node in hold.nodes.iter().filter(|node| node.has_withheld) {
-                self.view.nodes[node.node_index].first_hold = hold_index + 1;
+                self.view.nodes[node.node_index].first_reservation_number = hold_index + 1;
             }
             hold.nodes.iter().for_each(|node| node.release(&mut self.view));
         }
@@ -320,7 +321,7 @@ impl SchedulingPass<'_> {
         self.holds.iter().map(reservation).collect()
     }
 
-    pub(super) fn memory(&self) -> QueueMemory {
+    pub(super) fn queue_memory(&self) -> QueueMemory {
         let named_shortfall =
             |node: &NodeHold| (self.view.nodes[node.node_index].name.clone(), node.shortfall);
         let lasting = self.holds.iter().filter(|hold| hold.is_lasting);

@@ -12,7 +12,7 @@ use crate::accounts::GPU;
 use crate::candidates::first_gang;
 use crate::class::DemandClass;
 use crate::pass::SchedulingPass;
-use crate::reserve::{NodeResources, is_only_busy};
+use crate::reserve::{NodeResources, fits_when_idle};
 use crate::view::ClusterView;
 use crate::{PreemptionBehavior, RunningAllocation};
 
@@ -71,7 +71,7 @@ impl<'a> PreemptionPlanner<'a> {
             running.iter().map(|attempt| VictimCandidate::new(pass, attempt)).collect();
         let mut order: Vec<usize> = (0..running.len()).collect();
         order.sort_by_key(|&candidate_index| {
-            (running[candidate_index].loss, &running[candidate_index].attempt)
+            (running[candidate_index].lost_work, &running[candidate_index].attempt)
         });
 
         let mut by_node: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
@@ -92,7 +92,7 @@ impl<'a> PreemptionPlanner<'a> {
     ) -> Option<(Vec<usize>, Vec<usize>)> {
         let mut ranked = Vec::new();
         for node_index in 0..pass.view.nodes.len() {
-            if is_only_busy(&pass.view, node_index, preemptor.class)
+            if fits_when_idle(&pass.view, node_index, preemptor.class)
                 && let Some(victims) = self.victims_on(pass, preemptor, node_index)
             {
                 let worst_reason = victims
@@ -144,21 +144,21 @@ impl<'a> PreemptionPlanner<'a> {
     ) -> Option<VictimReason> {
         let attempt = &self.running[candidate_index];
         if attempt.borrowed_from.as_ref() == Some(preemptor.task)
-            && attempt.class <= preemptor.priority
+            && attempt.priority_class <= preemptor.priority
         {
             return Some(VictimReason::Borrower);
         }
-        if attempt.is_protected || attempt.class > preemptor.priority {
+        if attempt.is_protected || attempt.priority_class > preemptor.priority {
             return None;
         }
-        if attempt.class < preemptor.priority {
+        if attempt.priority_class < preemptor.priority {
             return Some(VictimReason::LowerClass);
         }
         if !preemptor.is_below_share || self.candidates[candidate_index].gpu_thousandths == 0 {
             return None;
         }
 
-        match attempt.trial? {
+        match attempt.trial_behavior? {
             PreemptionBehavior::Resumes => Some(VictimReason::ResumingTrial),
             PreemptionBehavior::Restarts => Some(VictimReason::RestartingTrial),
             PreemptionBehavior::Forbidden => None,
@@ -232,7 +232,7 @@ impl<'a> PreemptionPlanner<'a> {
         victims.sort_by_key(|&candidate_index| {
             Reverse((
                 self.victim_reason(preemptor, candidate_index),
-                self.running[candidate_index].loss,
+                self.running[candidate_index].lost_work,
                 &self.running[candidate_index].attempt,
             ))
         });
@@ -280,7 +280,7 @@ impl<'a> PreemptionPlanner<'a> {
     }
 
     fn loss(&self, victims: &[usize]) -> PreemptionCost {
-        victims.iter().map(|&candidate_index| self.running[candidate_index].loss).fold(
+        victims.iter().map(|&candidate_index| self.running[candidate_index].lost_work).fold(
             PreemptionCost::default(),
             |sum, cost| PreemptionCost {
                 device_ms: sum.device_ms.saturating_add(cost.device_ms),

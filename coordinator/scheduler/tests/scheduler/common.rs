@@ -218,10 +218,10 @@ impl Scenario {
         let device_ms = args.number("loses", 0);
         let key = AttemptKey::parse(&ProjectName::default_project(), attempt).expect("one");
         self.running.push(PreemptibleAttempt {
-            class: args.parsed("prio").unwrap_or(0),
+            priority_class: args.parsed("prio").unwrap_or(0),
             cpu,
             memory,
-            loss: PreemptionCost { device_ms, cpu_ms: 0 },
+            lost_work: PreemptionCost { device_ms, cpu_ms: 0 },
             ..PreemptibleAttempt::new(key, workers)
         });
     }
@@ -244,7 +244,7 @@ impl Scenario {
         let node = self.cluster.nodes.get_mut(name).expect("a node named before");
         for place in args.list("gpu") {
             let device = &mut node.devices[place.parse::<usize>().expect("a place")];
-            device.withheld = Some(args.get("why").expect("why=WORDS").to_owned());
+            device.withheld_reason = Some(args.get("why").expect("why=WORDS").to_owned());
         }
     }
 
@@ -289,19 +289,19 @@ impl Scenario {
         });
         Demand {
             priority: args.parsed("prio").unwrap_or(0),
-            since_ms: args.number("since", 0),
+            ready_since_ms: args.number("since", 0),
             nodes: args.number("nodes", 1) as u32,
             network: args.get("net").map(str::to_owned),
             mounts: args.list("mounts").into_iter().map(str::to_owned).collect(),
-            container: args.get("container").is_some(),
-            fork: false,
+            needs_container: args.get("container").is_some(),
+            is_fork: false,
             needs_new_agent: false,
             avoid: avoid.collect(),
             cached_inputs: preferred.collect(),
             max_duration_ms: args.parsed("lasts"),
-            expected_ms: args.number("expected", 0),
+            expected_duration_ms: args.number("expected", 0),
             promised_nodes: args.list("kept").into_iter().map(node_name).collect(),
-            interruption: args
+            on_preemption: args
                 .get("resumes")
                 .map_or(PreemptionBehavior::Restarts, |_| PreemptionBehavior::Resumes),
             lends_reservation: true,
@@ -348,10 +348,10 @@ fn explanation(found: &Explanation) -> String {
     for reason in &found.reasons {
         writeln!(out, "  {reason}").expect("a string");
     }
-    if let Some(change) = &found.change {
+    if let Some(change) = &found.suggested_change {
         writeln!(out, "  cheapest change: {change}").expect("a string");
     }
-    if let Some(largest) = &found.largest {
+    if let Some(largest) = &found.largest_node {
         writeln!(out, "  largest: {largest}").expect("a string");
     }
     out

@@ -1,7 +1,7 @@
 //! Tests the order between users and projects, and the preemption of trials beyond their share.
 
 use proptest::prelude::*;
-use runyard_scheduler::{GpuQuota, PreemptionBehavior, schedule, shares};
+use runyard_scheduler::{GpuQuota, PreemptionBehavior, account_shares, schedule};
 use runyard_types::{ProjectName, TaskKey};
 
 use crate::backlogs::CASES;
@@ -25,7 +25,7 @@ fn submit_trial(
     interruption: PreemptionBehavior,
 ) -> TaskKey {
     let trial = fleet.submit(user, gpus, 10 * HOUR);
-    (trial.is_trial, trial.interruption) = (true, interruption);
+    (trial.is_trial, trial.on_preemption) = (true, interruption);
     trial.key.clone()
 }
 
@@ -126,7 +126,7 @@ fn shares_follow_weights_and_leave_what_a_quota_or_a_short_queue_cannot_use() {
     for (user, jobs) in [("a/ann", 20), ("a/bob", 3), ("b/eve", 20), ("c/kim", 20)] {
         (0..jobs).for_each(|_| _ = fleet.submit(user, 1, HOUR));
     }
-    let found = shares(&fleet.snapshot(), &fleet.demands());
+    let found = account_shares(&fleet.snapshot(), &fleet.demands());
     let entitled: Vec<u64> = found.iter().map(|share| share.gpu.entitled).collect();
     assert_eq!(entitled, [7_000, 3_000, 5_000, 1_000]);
 }
@@ -140,7 +140,7 @@ fn large_job_keeps_its_projects_quota_while_the_order_changes() {
     let large = fleet.submit("bob", 4, HOUR).key.clone();
     for newcomer in 0..4 {
         fleet.settle();
-        fleet.submit(&format!("a{newcomer}"), 1, HOUR).since_ms = 0;
+        fleet.submit(&format!("a{newcomer}"), 1, HOUR).ready_since_ms = 0;
         fleet.finish_next();
     }
     fleet.settle();
@@ -200,7 +200,7 @@ fn no_trial_is_preempted_for_quota_if_the_task_would_then_find_no_node() {
 #[test]
 fn neither_other_work_nor_a_users_own_trials_are_preempted_for_fair_share() {
     let mut fleet = FleetModel::new(1, 4, 16);
-    (0..2).for_each(|_| fleet.submit("ann", 1, HOUR).interruption = PreemptionBehavior::Resumes);
+    (0..2).for_each(|_| fleet.submit("ann", 1, HOUR).on_preemption = PreemptionBehavior::Resumes);
     (0..2).for_each(|_| _ = submit_trial(&mut fleet, "bob", 1, PreemptionBehavior::Resumes));
     fleet.settle();
     fleet.submit("bob", 1, HOUR);
@@ -265,7 +265,7 @@ proptest! {
                 job.priority = if is_trial { class.min(0) } else { class };
                 job.time_limit_ms = has_timeout.then_some(minutes * MINUTE);
                 if resumes {
-                    job.interruption = PreemptionBehavior::Resumes;
+                    job.on_preemption = PreemptionBehavior::Resumes;
                 }
                 fleet.settle();
             }

@@ -77,8 +77,8 @@ impl FleetModel {
         resources.gpu.count = gpus;
         let demand = Demand {
             owner,
-            since_ms: self.now_ms,
-            interruption: PreemptionBehavior::Restarts,
+            ready_since_ms: self.now_ms,
+            on_preemption: PreemptionBehavior::Restarts,
             lends_reservation: true,
             ..Demand::new(key, resources)
         };
@@ -117,7 +117,7 @@ impl FleetModel {
                     RunningAllocation {
                         devices: worker.devices.iter().map(take).collect(),
                         cpu,
-                        release: demand.time_limit_ms.map_or(ReleaseTime::Unknown, left),
+                        release_time: demand.time_limit_ms.map_or(ReleaseTime::Unknown, left),
                         borrowed_from: run.borrowed_from.clone(),
                         ..RunningAllocation::default()
                     },
@@ -132,7 +132,7 @@ impl FleetModel {
     }
 
     pub(crate) fn options(&self) -> PassOptions {
-        PassOptions { now_ms: self.now_ms, reasons: false, ..PassOptions::default() }
+        PassOptions { now_ms: self.now_ms, computes_wait_reasons: false, ..PassOptions::default() }
     }
 
     /// Runs passes and preemptions until they change nothing.
@@ -147,7 +147,7 @@ impl FleetModel {
 
     fn place(&mut self) -> bool {
         let plan = schedule(&self.snapshot(), &self.demands(), &self.options());
-        self.cluster.sharing.memory = plan.memory;
+        self.cluster.sharing.queue_memory = plan.queue_memory;
         let has_placed = !plan.placements.is_empty();
         for placement in plan.placements {
             let at = self.queue.iter().position(|job| job.demand.key == placement.task);
@@ -180,11 +180,11 @@ impl FleetModel {
             let demand = &run.job.demand;
             let key = AttemptKey { task: demand.key.clone(), number: 1 };
             PreemptibleAttempt {
-                class: demand.priority,
+                priority_class: demand.priority,
                 owner: demand.owner.clone(),
                 cpu: demand.resources.cpu,
-                loss: PreemptionCost { device_ms: self.now_ms - run.since_ms, cpu_ms: 0 },
-                trial: demand.is_trial.then_some(demand.interruption),
+                lost_work: PreemptionCost { device_ms: self.now_ms - run.since_ms, cpu_ms: 0 },
+                trial_behavior: demand.is_trial.then_some(demand.on_preemption),
                 borrowed_from: run.borrowed_from.clone(),
                 ..PreemptibleAttempt::new(key, run.workers.clone())
             }
@@ -197,10 +197,10 @@ impl FleetModel {
                 let at = self.running.iter().position(|run| run.job.demand.key == victim.task);
                 let RunningJob { mut job, since_ms, .. } =
                     self.running.remove(at.expect("it runs"));
-                if job.demand.interruption == PreemptionBehavior::Resumes {
+                if job.demand.on_preemption == PreemptionBehavior::Resumes {
                     job.left_ms -= self.now_ms - since_ms;
                 }
-                job.demand.since_ms = self.now_ms;
+                job.demand.ready_since_ms = self.now_ms;
                 self.preempted.push(victim.task.clone());
                 self.queue.push(job);
             }

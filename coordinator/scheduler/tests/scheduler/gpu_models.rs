@@ -31,7 +31,7 @@ fn demand(key: &str, count: u32, models: &[&str], whole_words: bool) -> Demand {
 fn why(cluster: &ClusterSnapshot, demand: &Demand) -> (String, String) {
     let queue = std::slice::from_ref(demand);
     let found = explain(cluster, queue, &PassOptions::default(), &demand.key).expect("queued");
-    (found.reasons[0].reason.to_string(), found.change.expect("a change").to_string())
+    (found.reasons[0].reason.to_string(), found.suggested_change.expect("a change").to_string())
 }
 
 #[test]

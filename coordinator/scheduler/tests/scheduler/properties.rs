@@ -19,7 +19,7 @@ fn node() -> impl Strategy<Value = Node> {
         memory: ByteSize([80, 40, 24][model as usize]),
         holder: (state == 0).then(|| "old-1/x.1:0".into()),
         shares: Vec::new(),
-        withheld: (state == 1).then(|| "xid 79".into()),
+        withheld_reason: (state == 1).then(|| "xid 79".into()),
         versions: DeviceVersions {
             cuda: (state < 4).then(|| "12.2".parse().expect("a version")),
             ..DeviceVersions::default()
@@ -111,12 +111,12 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
         Demand {
             priority: order.0,
             owner: format!("user-{}", order.1 % 3),
-            since_ms: order.1,
+            ready_since_ms: order.1,
             nodes: gang.0,
             network: (gang.1 == 0).then(|| "a".to_owned()),
             mounts: if gang.1 == 1 { vec!["/data/rows".into()] } else { Vec::new() },
-            container: gang.1 == 2,
-            fork: gang.1 == 2,
+            needs_container: gang.1 == 2,
+            is_fork: gang.1 == 2,
             needs_new_agent: gang.1 == 3,
             avoid: avoid
                 .map(|(n, d)| (name(n), d.map(|d| format!("GPU-{n}-{d}"))))
@@ -124,7 +124,7 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
                 .collect(),
             cached_inputs: bytes.map(|n| (name(n), ByteSize(7))).into_iter().collect(),
             max_duration_ms: (gang.1 > 1).then_some(cpu.0 * 1_000),
-            expected_ms: cpu.0 * 1_000,
+            expected_duration_ms: cpu.0 * 1_000,
             promised_nodes: (gang.0 == 2 && gpu.2 == 2).then(|| name(0)).into_iter().collect(),
             is_awaiting_preemption: gang.0 == 2 && gpu.2 == 2,
             ..Demand::new(key, resources)
@@ -142,8 +142,8 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
 const LIMITS: PassOptions = PassOptions {
     now_ms: 1_000_000,
     reserve_after_ms: 600_000,
-    reasons: true,
-    listed_max: usize::MAX,
+    computes_wait_reasons: true,
+    listed_waiting_max: usize::MAX,
 };
 
 /// Applies the plan's placements, checking each one, and returns the resulting fleet.
@@ -188,7 +188,7 @@ fn emptied(cluster: &ClusterSnapshot) -> ClusterSnapshot {
     for node in all.nodes.values_mut() {
         (node.cpu_used, node.memory_used) = (CpuMilli(0), ByteSize(0));
         for device in node.devices.iter_mut().filter(|device| device.holder.is_some()) {
-            (device.holder, device.withheld) = (None, None);
+            (device.holder, device.withheld_reason) = (None, None);
         }
     }
     all
@@ -221,15 +221,15 @@ fn could_start(cluster: &ClusterSnapshot, demand: &Demand, kept: &[NodeName]) ->
             && !kept.contains(name)
             && !demand.avoid.contains(&(name.clone(), None))
             && (demand.mounts.is_empty() || !node.mounts.is_empty())
-            && (!demand.container || node.has_containers)
-            && !(demand.fork && node.refuses_forks)
+            && (!demand.needs_container || node.has_containers)
+            && !(demand.is_fork && node.refuses_forks)
             && !(demand.needs_new_agent && node.has_old_agent)
             && (demand.nodes < 2
                 || !node.gang_exclusions.contains_key(demand.network.as_deref().unwrap_or("")))
             && node
                 .ends_in_ms
                 .is_none_or(|left| demand.max_duration_ms.is_some_and(|lasts| lasts <= left))
-            && node.maintenance_in_ms.is_none_or(|closes| demand.expected_ms <= closes)
+            && node.maintenance_in_ms.is_none_or(|closes| demand.expected_duration_ms <= closes)
             && node.taints.iter().all(|taint| wanted.tolerates(taint))
             && wanted.constraints.iter().all(|all| all.arch.is_none() || all.arch == node.arch)
             && wanted.constraints.iter().flat_map(|all| &all.labels).all(|(key, values)| {
@@ -262,8 +262,8 @@ fn running(cluster: &ClusterSnapshot) -> Vec<PreemptibleAttempt> {
             AttemptKey::parse(&ProjectName::default_project(), &format!("old-1/x[{number}].1"));
         let worker = WorkerPlacement { node: name.clone(), devices: vec![device.uuid.clone()] };
         PreemptibleAttempt {
-            class: (number % 2) as i32,
-            loss: PreemptionCost { device_ms: number, cpu_ms: 0 },
+            priority_class: (number % 2) as i32,
+            lost_work: PreemptionCost { device_ms: number, cpu_ms: 0 },
             ..PreemptibleAttempt::new(key.expect("a key"), vec![worker])
         }
     };
@@ -322,7 +322,7 @@ proptest! {
         let victims: Vec<&PreemptibleAttempt> = running.iter().filter(goes).collect();
         let demand = queue.iter().find(|demand| demand.key == room.task).expect("of the queue");
         prop_assert!(!victims.is_empty());
-        prop_assert!(victims.iter().all(|victim| victim.class < demand.priority));
+        prop_assert!(victims.iter().all(|victim| victim.priority_class < demand.priority));
         // Apply the placements before the victims stop, and promise the freed nodes to the
         // preempting demand.
         let plan = schedule(&cluster, &queue, &LIMITS);
@@ -354,14 +354,14 @@ proptest! {
         for waiting in &mut plan.waiting {
             waiting.reasons = std::sync::Arc::new([]);
         }
-        prop_assert_eq!(schedule(&cluster, &queue, &PassOptions { reasons: false, ..LIMITS }), plan);
+        prop_assert_eq!(schedule(&cluster, &queue, &PassOptions { computes_wait_reasons: false, ..LIMITS }), plan);
     }
 
     #[test]
     fn listing_fewer_waiting_demands_does_not_change_plan(cluster in cluster(), queue in queue()) {
         let mut plan = schedule(&cluster, &queue, &LIMITS);
         plan.waiting.truncate(2);
-        prop_assert_eq!(schedule(&cluster, &queue, &PassOptions { listed_max: 2, ..LIMITS }), plan);
+        prop_assert_eq!(schedule(&cluster, &queue, &PassOptions { listed_waiting_max: 2, ..LIMITS }), plan);
     }
 
     #[test]
@@ -398,13 +398,13 @@ proptest! {
         for demand in &queue {
             let empty = ClusterSnapshot { nodes: cluster.nodes.iter().map(|(name, node)| {
                 let devices = node.devices.iter().map(|device| Device {
-                    holder: None, withheld: None, ..device.clone()
+                    holder: None, withheld_reason: None, ..device.clone()
                 }).collect();
                 let (cpu_used, memory_used) = (CpuMilli(0), ByteSize(0));
                 (name.clone(), Node { cpu_used, memory_used, devices,
                     availability: Availability::Open, gang_exclusions: BTreeMap::new(), ends_in_ms: None, maintenance_in_ms: None, ..node.clone() })
             }).collect(), ..ClusterSnapshot::default() };
-            let alone = Demand { network: None, avoid: BTreeSet::new(), mounts: Vec::new(), container: false, fork: false, needs_new_agent: false, ..demand.clone() };
+            let alone = Demand { network: None, avoid: BTreeSet::new(), mounts: Vec::new(), needs_container: false, is_fork: false, needs_new_agent: false, ..demand.clone() };
             let fits = runyard_scheduler::check_ever_schedulable(&cluster, &alone.resources, alone.nodes);
             let placed = schedule(&empty, std::slice::from_ref(&alone), &LIMITS).placements;
             prop_assert_eq!(fits.is_ok(), !placed.is_empty());

@@ -61,14 +61,14 @@ fn only_work_that_certainly_ends_in_time_backfills() {
 #[test]
 fn borrowers_are_preempted_once_nothing_else_is_in_the_way() {
     let (mut fleet, large) = blocked(None);
-    fleet.submit("eve", 1, 9 * HOUR).interruption = PreemptionBehavior::Resumes;
+    fleet.submit("eve", 1, 9 * HOUR).on_preemption = PreemptionBehavior::Resumes;
     fleet.submit("eve", 1, 9 * HOUR).priority = -1;
     let exclusive = fleet.submit("eve", 1, 9 * HOUR);
-    (exclusive.priority, exclusive.interruption) = (-1, PreemptionBehavior::Forbidden);
+    (exclusive.priority, exclusive.on_preemption) = (-1, PreemptionBehavior::Forbidden);
     fleet.settle();
     assert_eq!((fleet.running.len(), fleet.preempted.len()), (3, 0));
     // A new leader knows the borrowers, but not the reservation.
-    fleet.cluster.sharing.memory = Default::default();
+    fleet.cluster.sharing.queue_memory = Default::default();
     assert_eq!(run_until_started(&mut fleet, &large), Some(HOUR));
     assert_eq!(fleet.preempted.len(), 2);
 }
@@ -77,7 +77,7 @@ fn borrowers_are_preempted_once_nothing_else_is_in_the_way() {
 fn preemption_for_a_later_reservation_does_not_count_on_what_an_earlier_one_holds() {
     let (mut fleet, large) = blocked(None);
     fleet.submit("eve", 0, 9 * HOUR).resources.cpu = CpuMilli(3_000);
-    fleet.submit("eve", 0, 9 * HOUR).interruption = PreemptionBehavior::Resumes;
+    fleet.submit("eve", 0, 9 * HOUR).on_preemption = PreemptionBehavior::Resumes;
     assert_eq!(run_until_started(&mut fleet, &large), Some(HOUR));
 }
 
@@ -107,8 +107,13 @@ fn job_that_cannot_fit_or_is_blocked_by_a_replica_reserves_nothing() {
     let mut cluster = fleet.snapshot();
     let plan = schedule(&cluster, &fleet.demands(), &fleet.options());
     assert_eq!((&plan.reservations[0].task, plan.placements.len()), (&keys[1], 0));
-    cluster.sharing.workers.values_mut().flatten().for_each(|one| one.release = ReleaseTime::Never);
-    cluster.sharing.memory = plan.memory;
+    cluster
+        .sharing
+        .workers
+        .values_mut()
+        .flatten()
+        .for_each(|one| one.release_time = ReleaseTime::Never);
+    cluster.sharing.queue_memory = plan.queue_memory;
     let plan = schedule(&cluster, &fleet.demands(), &fleet.options());
     assert_eq!((&plan.placements[0].task, plan.reservations.len()), (&keys[2], 0));
 }
@@ -121,7 +126,7 @@ fn job_reserves_gpus_beside_an_evictable_replica() {
     let keys = [4, 1].map(|gpus| fleet.submit("bob", gpus, HOUR).key.clone());
     let mut cluster = fleet.snapshot();
     let workers = cluster.sharing.workers.values_mut().flatten();
-    workers.for_each(|one| one.release = ReleaseTime::OnDemand);
+    workers.for_each(|one| one.release_time = ReleaseTime::OnDemand);
     let plan = schedule(&cluster, &fleet.demands(), &fleet.options());
     assert_eq!((&plan.reservations[0].task, plan.placements.len()), (&keys[0], 0));
 }
@@ -137,7 +142,11 @@ fn job_for_a_whole_gpu_keeps_new_shares_off_it() {
         let mut cluster = fleet.snapshot();
         for (name, node) in &mut cluster.nodes {
             node.devices[0].shares.push(DeviceShare { holder: "old".into(), thousandths: 500 });
-            let old = RunningAllocation { devices: vec![(0, 500)], release, ..Default::default() };
+            let old = RunningAllocation {
+                devices: vec![(0, 500)],
+                release_time: release,
+                ..Default::default()
+            };
             cluster.sharing.workers.insert(name.clone(), vec![old]);
         }
         assert_eq!(schedule(&cluster, &fleet.demands(), &fleet.options()).placements.len(), placed);
@@ -197,7 +206,7 @@ fn run_with(mut fleet: FleetModel, large: &TaskKey, jobs: &[LaterJob]) -> Option
             let job = fleet.submit(if user == 1 { "bob" } else { &name }, gpus, minutes * MINUTE);
             job.resources.cpu = CpuMilli(cpus * 1_000);
             job.time_limit_ms = has_timeout.then_some(minutes * MINUTE);
-            job.interruption =
+            job.on_preemption =
                 if resumes { PreemptionBehavior::Resumes } else { PreemptionBehavior::Restarts };
         }
         fleet.settle();

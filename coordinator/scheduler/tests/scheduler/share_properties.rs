@@ -24,7 +24,7 @@ fn device() -> impl Strategy<Value = Device> {
             memory: ByteSize(memory),
             holder: (state == 0).then(|| "old-1/b.1:0".into()),
             shares: shares.map(share).collect(),
-            withheld: (state == 7).then(|| "xid 79".into()),
+            withheld_reason: (state == 7).then(|| "xid 79".into()),
             ..Device::default()
         }
     })
@@ -65,7 +65,7 @@ fn cluster() -> impl Strategy<Value = ClusterSnapshot> {
 fn queue() -> impl Strategy<Value = Vec<Demand>> {
     prop::collection::vec((resources(), 0..8_u8), 1..16).prop_map(|demands| {
         let demands = demands.into_iter().enumerate().map(|(n, (resources, kind))| Demand {
-            fork: kind == 0,
+            is_fork: kind == 0,
             nodes: if kind == 1 { 2 } else { 1 },
             ..Demand::new(task(&format!("d-1/x[{n}]")), resources)
         });
@@ -85,9 +85,10 @@ fn would_take(demand: &Demand, node: &Node, device: &Device) -> Option<u32> {
         None if is_instance && gpu.count > 1 => return None,
         None => 1_000,
     };
-    let size = if demand.fork { size.max(1_000) } else { size };
+    let size = if demand.is_fork { size.max(1_000) } else { size };
     let used: u32 = device.shares.iter().map(|share| share.thousandths).sum();
-    let has_room = device.holder.is_none() && device.withheld.is_none() && used + size <= 1_000;
+    let has_room =
+        device.holder.is_none() && device.withheld_reason.is_none() && used + size <= 1_000;
     let has_profile = gpu.mig.as_ref().is_none_or(|profile| device.model.ends_with(profile));
     (has_room && has_profile).then_some(size)
 }
@@ -190,7 +191,7 @@ proptest! {
         for node in empty.nodes.values_mut() {
             node.has_old_agent = false;
             for device in &mut node.devices {
-                (device.holder, device.withheld, device.shares) = (None, None, Vec::new());
+                (device.holder, device.withheld_reason, device.shares) = (None, None, Vec::new());
             }
         }
         let is_feasible = check_ever_schedulable(&cluster, &wanted, 1).is_ok();

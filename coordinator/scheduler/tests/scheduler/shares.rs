@@ -66,7 +66,7 @@ fn mig(profile: &str) -> Demand {
 fn outcomes(cluster: &ClusterSnapshot, demands: &[Demand]) -> Vec<String> {
     let queue = (0..).zip(demands).map(|(since_ms, demand)| Demand {
         key: task(&format!("new-1/t{since_ms}")),
-        since_ms,
+        ready_since_ms: since_ms,
         ..demand.clone()
     });
     let queue: Vec<Demand> = queue.collect();
@@ -141,7 +141,7 @@ fn whole_request_waits_for_a_gpu_with_the_smallest_share() {
 
 #[test]
 fn share_avoids_instances_withheld_devices_and_old_agents() {
-    let withheld = Device { withheld: Some("xid 79".into()), ..gpu(&[100]) };
+    let withheld = Device { withheld_reason: Some("xid 79".into()), ..gpu(&[100]) };
     let mut fleet = cluster(&[&[instance("2g.20gb")], &[withheld], &[gpu(&[])], &[small_gpu()]]);
     fleet.nodes.get_mut("c").expect("a node").has_old_agent = true;
     let waits = outcome(&fleet, gigabytes(18));
@@ -159,7 +159,7 @@ fn share_avoids_instances_withheld_devices_and_old_agents() {
 #[test]
 fn fork_has_its_device_to_itself() {
     let fleet = cluster(&[&[gpu(&[100]), gpu(&[]), gpu(&[])]]);
-    let fork = || Demand { fork: true, ..part(100) };
+    let fork = || Demand { is_fork: true, ..part(100) };
     let found = outcomes(&fleet, &[fork(), fork(), part(900), part(100)]);
     assert_eq!(found[..3], ["a1", "a2", "a0"]);
     assert!(found[3].contains("GPUs busy (none free"), "{found:?}");

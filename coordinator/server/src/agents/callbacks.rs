@@ -25,7 +25,7 @@ pub(crate) struct PendingCallbacks<T> {
 #[derive(Debug)]
 pub(crate) struct PendingCallback<'a, T> {
     pub(crate) id: String,
-    pub(crate) parts: mpsc::Receiver<T>,
+    pub(crate) responses: mpsc::Receiver<T>,
     tickets: &'a PendingCallbacks<T>,
 }
 
@@ -44,7 +44,7 @@ impl<T> PendingCallbacks<T> {
         // to it.
         let ticket_id = format!("{number}-{}", ulid::Ulid::generate());
         self.with_senders(|senders| drop(senders.insert(ticket_id.clone(), Some(sender))));
-        PendingCallback { id: ticket_id, parts, tickets: self }
+        PendingCallback { id: ticket_id, responses: parts, tickets: self }
     }
 
     /// Opens a ticket and sends `request` with it to the node's agent. Returns `None` if the agent

@@ -194,7 +194,7 @@ async fn request_check(
 ) -> Option<WayReport> {
     let request = |ticket| to_agent::Message::Check(CheckRequest { ticket, way: Some(check) });
     let mut ticket = ctx.check_reports.send_request(&ctx.soft_state, node, request).await?;
-    ticket.parts.recv().await?.way
+    ticket.responses.recv().await?.way
 }
 
 #[cfg(test)]

@@ -29,7 +29,10 @@ pub(super) async fn propose_if_changed(
     }
 
     let command = SetDevices { node: name.clone(), devices };
-    ctx.replicated.propose(Command::SetDevices(command)).await.map_err(grpc_status::status)?;
+    ctx.replicated
+        .propose(Command::SetDevices(command))
+        .await
+        .map_err(grpc_status::proposal_status)?;
     Ok(())
 }
 
@@ -37,7 +40,7 @@ pub(super) async fn propose_if_changed(
 /// and affects no decision.
 fn is_same(stored: &[NodeDevice], reported: &[NodeDevice]) -> bool {
     let without_process = |device: &NodeDevice| NodeDevice {
-        busy: device.busy.as_ref().map(|_| String::new()),
+        occupied_by: device.occupied_by.as_ref().map(|_| String::new()),
         ..device.clone()
     };
     stored.iter().map(without_process).eq(reported.iter().map(without_process))

@@ -8,7 +8,7 @@ use runyard_proto::agent::enrol_server::Enrol;
 use runyard_proto::agent::{JoinRequest, JoinResponse};
 use runyard_requests::admission;
 use runyard_requests::auth::join_token::{JoinRequester, JoinTokenVerifier, PresentedToken};
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_state::entity::{JoinedMember, Token, TokenKind};
 use runyard_state::{Command, JoinNode};
 use runyard_transport::ca::AgentCertificate;
@@ -85,7 +85,7 @@ impl Enrol for EnrolService {
                 Some(token) => {
                     self.join_with_spent_token(&token, requester, node, &request.csr_der)
                 }
-                None => Err(status(error)),
+                None => Err(proposal_status(error)),
             };
         }
 
@@ -125,7 +125,7 @@ fn join_response(ctx: &SessionContext, node: &NodeName, certificate: Vec<u8>) ->
         ca_der: authorities.current.certificate().to_vec().into(),
         authorities_der: authorities.certificates().iter().map(|ca| ca.to_vec().into()).collect(),
         node: node.to_string(),
-        group: ctx.identity.id.clone(),
+        group: ctx.identity.cluster_id.clone(),
         generation: ctx.identity.generation,
         addresses: ctx.identity.cluster_addresses(&ctx.replicated.local_view().state),
     }

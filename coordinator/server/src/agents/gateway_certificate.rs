@@ -34,7 +34,7 @@ pub(super) async fn issue(
     if names_coordinator(host, &coordinators) || is_address_of(host, &coordinators).await {
         return refuse("is a coordinator's host");
     }
-    if !authorities.current.permits(host, now) {
+    if !authorities.current.permits_host(host, now) {
         return refuse("is forbidden by the name constraints of the cluster's CA");
     }
 

@@ -35,8 +35,8 @@ async fn watch(ctx: &ConnectivityContext) {
     let mut changes = ctx.replicated.watch();
     loop {
         changes.mark_unchanged();
-        let is_idle =
-            in_diagnosis.is_empty() && ctx.replicated.local_view().state.unsettled.is_empty();
+        let is_idle = in_diagnosis.is_empty()
+            && ctx.replicated.local_view().state.unsettled_attempts.is_empty();
         if is_idle && changes.changed().await.is_err() {
             return;
         }
@@ -51,7 +51,7 @@ async fn watch(ctx: &ConnectivityContext) {
         }
 
         let view = ctx.replicated.local_view();
-        for key in view.state.unsettled.iter() {
+        for key in view.state.unsettled_attempts.iter() {
             if in_diagnosis.len() < DIAGNOSES_MAX
                 && let Some(workers) = hangs::stalled_workers(&ctx.soft_state, &view.state, key)
                 && in_diagnosis.insert(key.clone())
@@ -60,7 +60,7 @@ async fn watch(ctx: &ConnectivityContext) {
             }
         }
 
-        for command in hangs::clear_resumed(&ctx.soft_state, &view.state) {
+        for command in hangs::clear_hang_commands(&ctx.soft_state, &view.state) {
             propose(ctx, command).await;
         }
     }
@@ -79,7 +79,12 @@ async fn diagnose(
     // An agent that does not answer may also be unable to report its worker's progress.
     let command = stacks.into_iter().collect::<Option<_>>().and_then(|workers| {
         let evidence = HangEvidence { workers, cut_links };
-        hangs::conclude(&ctx.soft_state, &ctx.replicated.local_view().state, &key, &evidence)
+        hangs::record_hang_command(
+            &ctx.soft_state,
+            &ctx.replicated.local_view().state,
+            &key,
+            &evidence,
+        )
     });
     if let Some(command) = command {
         propose(ctx, command).await;
@@ -96,7 +101,12 @@ async fn request_stacks(
     let worker = worker.to_string();
     let request = |ticket| to_agent::Message::Stacks(StacksRequest { ticket, project, worker });
     let response = async {
-        ctx.check_reports.send_request(&ctx.soft_state, &node, request).await?.parts.recv().await
+        ctx.check_reports
+            .send_request(&ctx.soft_state, &node, request)
+            .await?
+            .responses
+            .recv()
+            .await
     };
     let stacks = timeout(STACKS_TIMEOUT, response).await.ok()??.stacks?;
     Some((node, stacks))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use runyard_leader::reports::ingest::{
-    IngestedReports, ingest_reports, record_revision_reports, release_gang_workers,
+    IngestedReports, gang_release_commands, ingest_reports, record_revision_reports,
 };
 use runyard_leader::reports::{convert, orphans};
 use runyard_leader::scheduling::drain;
@@ -90,7 +90,7 @@ pub(crate) async fn ingest(
     }
 
     if should_notify {
-        ctx.soft_state.notify();
+        ctx.soft_state.wake_controllers();
     }
     uncommitted
 }
@@ -133,7 +133,7 @@ async fn ingest_work(ctx: &ReportContext, node: &NodeName, report: Report) -> Re
         evict_all(ctx, node).await?;
     }
 
-    orphans::note_orphans(
+    orphans::record_orphans(
         &ctx.soft_state,
         &ctx.replicated.local_view().state,
         node,
@@ -149,12 +149,15 @@ async fn propose_health(
     trouble: Option<String>,
 ) -> Result<(), Status> {
     let view = ctx.replicated.local_view();
-    if view.state.nodes.get(node).is_some_and(|stored_node| stored_node.trouble == trouble) {
+    if view.state.nodes.get(node).is_some_and(|stored_node| stored_node.health_problem == trouble) {
         return Ok(());
     }
 
-    let command = SetHealth { node: node.clone(), trouble };
-    ctx.replicated.propose(Command::SetHealth(command)).await.map_err(grpc_status::status)?;
+    let command = SetHealth { node: node.clone(), health_problem: trouble };
+    ctx.replicated
+        .propose(Command::SetHealth(command))
+        .await
+        .map_err(grpc_status::proposal_status)?;
     Ok(())
 }
 
@@ -162,10 +165,10 @@ async fn propose_health(
 async fn evict_all(ctx: &ReportContext, node: &NodeName) -> Result<(), Status> {
     let view = ctx.replicated.local_view();
     let stored_node = view.state.nodes.get(node);
-    let commands =
-        stored_node.map_or_else(Vec::new, |stored_node| drain::evict_all(&view.state, stored_node));
+    let commands = stored_node
+        .map_or_else(Vec::new, |stored_node| drain::shutdown_evictions(&view.state, stored_node));
     if !commands.is_empty() {
-        ctx.replicated.propose_all(commands).await.map_err(grpc_status::status)?;
+        ctx.replicated.propose_all(commands).await.map_err(grpc_status::proposal_status)?;
     }
     Ok(())
 }
@@ -187,7 +190,7 @@ pub(crate) async fn ingest_workers(
     reports: Vec<WorkerReport>,
 ) -> Result<(), Status> {
     // Garbage collection must spare outputs and checkpoints from their check until their commit.
-    let _guard = ctx.store.guard();
+    let _guard = ctx.store.guard_against_collection();
     // The liveness monitor applies a report again if the store could not answer at once.
     let IngestedReports { commands, finished, reusable } = ctx
         .store
@@ -196,7 +199,8 @@ pub(crate) async fn ingest_workers(
         return Ok(());
     }
 
-    let responses = ctx.replicated.propose_all(commands).await.map_err(grpc_status::status)?;
+    let responses =
+        ctx.replicated.propose_all(commands).await.map_err(grpc_status::proposal_status)?;
     for response in &responses {
         if let Err(refusal) = &response.outcome {
             tracing::debug!(%node, %refusal, "agent report rejected");
@@ -206,9 +210,9 @@ pub(crate) async fn ingest_workers(
     stage_cache::store_results(&ctx.replicated, &ctx.store, &reusable).await;
     for attempt in finished {
         let commands =
-            release_gang_workers(&ctx.soft_state, &ctx.replicated.local_view().state, &attempt);
+            gang_release_commands(&ctx.soft_state, &ctx.replicated.local_view().state, &attempt);
         if !commands.is_empty() {
-            ctx.replicated.propose_all(commands).await.map_err(grpc_status::status)?;
+            ctx.replicated.propose_all(commands).await.map_err(grpc_status::proposal_status)?;
         }
     }
     Ok(())
@@ -333,7 +337,7 @@ mod tests {
                 .expect("it is heard");
             let view = ctx.replicated.local_view();
             let (_, attempt) = view.state.attempt(&self.worker.attempt).expect("it was placed");
-            let saved = attempt.progress.as_ref().map_or(0, |progress| progress.saved.len());
+            let saved = attempt.checkpoints.as_ref().map_or(0, |progress| progress.saved.len());
             (attempt.outcome.clone(), saved)
         }
     }
@@ -360,7 +364,7 @@ mod tests {
             .expect("it is heard");
         let view = stage.ctx.replicated.local_view();
         let (_, attempt) = view.state.attempt(&worker.attempt).expect("it was placed");
-        let saved = attempt.progress.iter().flat_map(|progress| &progress.saved);
+        let saved = attempt.checkpoints.iter().flat_map(|progress| &progress.saved);
         assert_eq!(saved.map(|one| one.step.as_str()).collect::<Vec<_>>(), ["step-1"]);
     }
 
@@ -418,7 +422,7 @@ mod tests {
                 .expect("it is heard");
             let view = stage.ctx.replicated.local_view();
             let attempt = |key| view.state.attempt(key).expect("it was placed").1;
-            let kept = attempt(&first.attempt).progress.as_ref().map(|one| one.saved.len());
+            let kept = attempt(&first.attempt).checkpoints.as_ref().map(|one| one.saved.len());
             assert_eq!(kept, Some(usize::from(is_stored)));
             let stop = attempt(&second.attempt).stop.as_ref().expect("it can't begin");
             assert_eq!(stop.is_requeued, !is_stored, "{}", stop.reason);

@@ -117,7 +117,8 @@ impl LookupQuery {
         self.subject == *subject
             && (&query_demand.resources, &query_demand.network)
                 == (&demand.resources, &demand.network)
-            && (&query_demand.mounts, query_demand.container) == (&demand.mounts, demand.container)
+            && (&query_demand.mounts, query_demand.needs_container)
+                == (&demand.mounts, demand.needs_container)
     }
 }
 
@@ -164,7 +165,7 @@ impl FingerprintLookups {
     /// a fresh lookup.
     pub(crate) fn retain_waiting_lookups(&self, state: &State) {
         self.with_lookups(|lookups| {
-            lookups.retain(|(stage, _), _| state.resolvable.contains(stage))
+            lookups.retain(|(stage, _), _| state.resolvable_stages.contains(stage))
         });
     }
 
@@ -282,6 +283,6 @@ async fn run_round(
         );
     }
 
-    ctx.soft_state.notify();
+    ctx.soft_state.wake_controllers();
     query
 }

@@ -7,7 +7,7 @@ use runyard_blobs::segment::{SegmentManifest, SegmentRef};
 use runyard_leader::logs::check_seal_request;
 use runyard_leader::reports::convert;
 use runyard_proto::agent::{Channel, SealRequest, SealResponse};
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_state::{Command, CommandReply, SealChannel, SealSegment};
 use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
@@ -28,7 +28,7 @@ pub(super) async fn seal(
         _ => return Err(Status::invalid_argument("unknown channel")),
     };
 
-    let _guard = ctx.store.guard();
+    let _guard = ctx.store.guard_against_collection();
     let view = ctx.replicated.local_view();
     let sealed = match check_seal_request(&view.state, &node, &worker, channel, &request)? {
         ControlFlow::Continue(sealed) => sealed.clone(),
@@ -42,7 +42,7 @@ pub(super) async fn seal(
     let manifest = if request.to > request.from {
         let segment = Digest::from_slice(&request.segment)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        ctx.store.check_caught_up().map_err(grpc_status::store)?;
+        ctx.store.check_caught_up().map_err(grpc_status::store_status)?;
         if !ctx.store.find_missing(&project, &[segment]).is_empty() {
             return Err(Status::failed_precondition(format!(
                 "segment {} is not in the store",
@@ -52,7 +52,8 @@ pub(super) async fn seal(
 
         let mut manifest = match sealed.manifest {
             Some(digest) => {
-                let bytes = ctx.store.get_blob(&project, &digest).map_err(grpc_status::store)?;
+                let bytes =
+                    ctx.store.get_blob(&project, &digest).map_err(grpc_status::store_status)?;
                 SegmentManifest::decode(&bytes)
                     .map_err(|error| Status::data_loss(error.to_string()))?
             }
@@ -77,7 +78,7 @@ pub(super) async fn seal(
         let digest = blocking(move || store.put_blob(&project, bytes))
             .await
             .map_err(grpc_status::task_failed("store the log manifest"))?
-            .map_err(grpc_status::shared_store)?;
+            .map_err(grpc_status::shared_store_status)?;
         Some(digest)
     } else {
         None
@@ -92,7 +93,7 @@ pub(super) async fn seal(
         manifest,
         complete: request.last,
     };
-    let reply = ctx.replicated.propose(Command::Seal(command)).await.map_err(status)?;
+    let reply = ctx.replicated.propose(Command::Seal(command)).await.map_err(proposal_status)?;
     if channel == SealChannel::Log {
         ctx.counters
             .latency
@@ -114,7 +115,7 @@ mod tests {
     use runyard_types::WorkerKey;
 
     use super::*;
-    use crate::agents::logs::reader::{LogReadPlan, follow};
+    use crate::agents::logs::reader::{LogReadPlan, follow_worker_log};
     use crate::testing::TestServer;
 
     /// More segments than fit in one segment list.
@@ -142,7 +143,7 @@ mod tests {
             let mut writer = SegmentWriter::new(from).expect("a writer");
             let data = Bytes::from(line(number));
             let record =
-                SegmentRecord { offset: from, at_ms: 7, stderr: false, data, cut_bytes: 0 };
+                SegmentRecord { offset: from, at_ms: 7, stderr: false, data, dropped_bytes: 0 };
             writer.push(&record).expect("a record");
             let bytes = writer.finish().expect("a segment");
             let segment = ctx.store.put_blob(&project, bytes).expect("written");
@@ -168,9 +169,16 @@ mod tests {
         assert!(newest.before.is_some(), "one list has all {} segments", newest.segments.len());
         for first in [0, 30, LINES - 2] {
             let from = first * LINE_BYTES;
-            let plan = LogReadPlan { worker: worker.clone(), from, since_ms: 0, follow: false };
+            let plan = LogReadPlan {
+                worker: worker.clone(),
+                from_offset: from,
+                since_ms: 0,
+                follow: false,
+            };
             let (send, mut receive) = tokio::sync::mpsc::channel(2 * LINES as usize);
-            assert!(follow(&ctx.log_reader_context(), &plan, &send).await.expect("it reads"));
+            assert!(
+                follow_worker_log(&ctx.log_reader_context(), &plan, &send).await.expect("it reads")
+            );
             drop(send);
             let mut text = String::new();
             while let Some(record) = receive.recv().await {

@@ -75,7 +75,7 @@ pub(super) async fn seal_lost_logs(
             let reason = format!("node {node} no longer has it");
             match close_log(&ctx, &node, &key, attempt, worker, &reason).await {
                 Ok(end) => tracing::warn!(
-                    %node, worker = %key, sealed_to = worker.log.to, end,
+                    %node, worker = %key, sealed_to = worker.log.sealed_to, end,
                     "agent no longer has the rest of the log; closed it with a gap marker"
                 ),
                 // A concurrent seal won, or there is no leader. The next iteration checks again.
@@ -102,7 +102,7 @@ async fn close_log(
     worker: &Worker,
     reason: &str,
 ) -> Result<u64, Status> {
-    let from = worker.log.to;
+    let from = worker.log.sealed_to;
     let request = SealRequest {
         project: key.attempt.task.project.to_string(),
         worker: key.to_string(),
@@ -130,16 +130,16 @@ async fn close_log(
     let lines = writer.lines();
     let bytes = writer.finish().map_err(internal)?;
 
-    let _guard = ctx.store.guard();
+    let _guard = ctx.store.guard_against_collection();
     let store = ctx.store.clone();
     let project = key.attempt.task.project.clone();
     let digest = blocking(move || store.put_blob(&project, bytes))
         .await
         .map_err(grpc_status::task_failed("store the log segment that marks the gap"))?
-        .map_err(grpc_status::shared_store)?;
+        .map_err(grpc_status::shared_store_status)?;
 
     let segment = Bytes::copy_from_slice(digest.as_bytes());
-    let cut_bytes = record.cut_bytes;
+    let cut_bytes = record.dropped_bytes;
     log_sealing::seal(ctx, node.clone(), SealRequest { to, segment, lines, cut_bytes, ..request })
         .await?;
     Ok(to)
@@ -173,9 +173,10 @@ fn reported_end(ctx: &ReportContext, key: &WorkerKey, attempt: &Attempt) -> Opti
 /// Returns the record that replaces the lost part: a cut of its length if that is known, otherwise
 /// an explanatory line. Returns `None` if nothing was lost.
 fn gap_record(reason: &str, from: u64, end: Option<u64>, at_ms: u64) -> Option<SegmentRecord> {
-    let cut = SegmentRecord { offset: from, at_ms, stderr: true, data: Bytes::new(), cut_bytes: 0 };
+    let cut =
+        SegmentRecord { offset: from, at_ms, stderr: true, data: Bytes::new(), dropped_bytes: 0 };
     match end {
-        Some(end) if end > from => Some(SegmentRecord { cut_bytes: end - from, ..cut }),
+        Some(end) if end > from => Some(SegmentRecord { dropped_bytes: end - from, ..cut }),
         Some(_) => None,
         None => {
             let text = format!(
@@ -194,11 +195,11 @@ mod tests {
     fn lost_log_range_yields_gap_record_or_notice_if_length_is_unknown() {
         let why = "node gpu-7 no longer has it";
         let known = gap_record(why, 100, Some(350), 9).expect("a cut");
-        assert_eq!((known.offset, known.cut_bytes, known.end()), (100, 250, 350));
+        assert_eq!((known.offset, known.dropped_bytes, known.end()), (100, 250, 350));
         assert!(known.data.is_empty());
         assert_eq!(gap_record(why, 100, Some(100), 9), None, "all of it is there");
         let unknown = gap_record(why, 100, None, 9).expect("a line");
-        assert_eq!((unknown.offset, unknown.cut_bytes), (100, 0));
+        assert_eq!((unknown.offset, unknown.dropped_bytes), (100, 0));
         let text = String::from_utf8(unknown.data.to_vec()).expect("text");
         assert!(text.contains("byte 100") && text.contains("gpu-7"), "{text}");
         assert!(text.ends_with('\n'));

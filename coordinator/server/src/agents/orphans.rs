@@ -1,7 +1,7 @@
 //! Proposes changes to a node's list of orphans: running workers that the coordinator does not know.
 
-use runyard_leader::reports::orphans::orphans_update;
-use runyard_requests::grpc_status::status;
+use runyard_leader::reports::orphans::set_orphans_command;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_types::NodeName;
 use tonic::Status;
 
@@ -12,9 +12,10 @@ pub(super) async fn propose_orphan_changes(
     ctx: &ReportContext,
     node: &NodeName,
 ) -> Result<(), Status> {
-    if let Some(command) = orphans_update(&ctx.soft_state, &ctx.replicated.local_view().state, node)
+    if let Some(command) =
+        set_orphans_command(&ctx.soft_state, &ctx.replicated.local_view().state, node)
     {
-        ctx.replicated.propose(command).await.map_err(status)?;
+        ctx.replicated.propose(command).await.map_err(proposal_status)?;
     }
     Ok(())
 }

@@ -22,7 +22,7 @@ pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, sender: Se
     loop {
         let Ok(permit) = sender.reserve().await else { return };
         changes.mark_unchanged();
-        let now_ms = ctx.soft_state.age_ms();
+        let now_ms = ctx.soft_state.leadership_age_ms();
         if let Some(mut desired_set) = push_state.next_update(
             &ctx.soft_state,
             &ctx.replicated.local_view(),

@@ -6,7 +6,7 @@ use runyard_leader::reports::convert;
 use runyard_leader::secrets::delivery::secrets_for_worker;
 use runyard_proto::agent::{SecretsRequest, SecretsResponse};
 use runyard_requests::audit::AuditRecord;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_support::{error_chain, wall_ms};
 use runyard_types::NodeName;
 use tonic::Status;
@@ -22,7 +22,7 @@ pub(super) async fn deliver(
 ) -> Result<SecretsResponse, Status> {
     let worker = convert::worker_key(&request.project, &request.worker)?;
     // A deposed leader may not know which node owns the attempt now, so use a linearizable read.
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let key = || {
         let key = ctx.identity.encryption_key_for_state(&view.state);
         key.map_err(|error| Status::internal(error_chain(&error)))

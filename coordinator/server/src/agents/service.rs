@@ -24,7 +24,7 @@ use runyard_proto::v1::WorkerInput;
 use runyard_replication::ReplicatedState;
 use runyard_requests::auth::authentication;
 use runyard_requests::auth::revocation::StreamOwner;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_state::{Command, NodeHello};
 use runyard_support::wall_ms;
 use runyard_transport::{ClientIdentity, ConnectInfo, task};
@@ -126,7 +126,7 @@ impl Agent for AgentService {
         let node = self.authenticate_node(&request)?;
         let peer_ip =
             ConnectInfo::from_request(&request).map(|info| info.peer_addr.ip().to_canonical());
-        let caller = StreamOwner::connection_owner(request.extensions())
+        let caller = StreamOwner::for_agent_connection(request.extensions())
             .ok_or_else(|| authentication::certificate_expired_error(&node))?;
 
         let mut incoming = request.into_inner();
@@ -156,7 +156,11 @@ impl Agent for AgentService {
         )?;
         let listed_workers: BTreeSet<WorkerKey> = command.workers.iter().cloned().collect();
         self.ctx.soft_state.record_hello(&node);
-        self.ctx.replicated.propose(Command::NodeHello(Box::new(command))).await.map_err(status)?;
+        self.ctx
+            .replicated
+            .propose(Command::NodeHello(Box::new(command)))
+            .await
+            .map_err(proposal_status)?;
 
         let address = peer_ip.as_ref().map_or_else(String::new, ToString::to_string);
         let process =
@@ -169,10 +173,10 @@ impl Agent for AgentService {
         let capabilities = AgentCapabilities {
             fingerprints_mounts: hello.surveys,
             allows_exec: hello.enters,
-            upgrade: hello.upgrades,
+            upgrades_itself: hello.upgrades,
             probes_peers: hello.meets,
-            cache_scopes: hello.cache_scopes,
-            new_pipelines: hello.pipeline_version >= 2,
+            supports_cache_scopes: hello.cache_scopes,
+            supports_pipeline_v2: hello.pipeline_version >= 2,
         };
         let session = self.ctx.soft_state.open_session(&node, sender.clone(), capabilities);
         self.ctx.soft_state.set_health(&node, hello.health.unwrap_or_default());
@@ -181,7 +185,7 @@ impl Agent for AgentService {
         }
 
         if sender
-            .send(Box::new(welcome(&self.ctx.replicated, &self.ctx.identity, session)))
+            .send(Box::new(welcome_message(&self.ctx.replicated, &self.ctx.identity, session)))
             .await
             .is_err()
         {
@@ -222,13 +226,13 @@ impl Agent for AgentService {
         let node = self.authenticate_node(&request)?;
         let request = request.into_inner();
         // A deposed leader must not confirm heartbeats, so use a linearizable read.
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
 
         let confirm_heartbeat =
             |session| self.ctx.soft_state.record_confirmed_heartbeat(&view.state, &node, session);
         let is_known = request.session.parse().is_ok_and(confirm_heartbeat);
         if is_known {
-            self.ctx.soft_state.set_clock(&node, request.clock_ahead_ms);
+            self.ctx.soft_state.set_clock_ahead_ms(&node, request.clock_ahead_ms);
         }
 
         Ok(Response::new(HeartbeatResponse {
@@ -378,7 +382,7 @@ impl Agent for AgentService {
 
 /// Builds the `Welcome` message, which is sent when a session opens and again when the cluster's
 /// addresses change.
-pub(crate) fn welcome(
+pub(crate) fn welcome_message(
     replicated: &ReplicatedState,
     cluster: &ClusterIdentity,
     session: u64,
@@ -542,7 +546,7 @@ async fn receive_agent_reports(
         }
         // The response stream ends when the certificate expires or the node is removed; stop
         // accepting reports then too.
-        if caller.check(&ctx.replicated, wall_ms()).is_err() {
+        if caller.check_access(&ctx.replicated, wall_ms()).is_err() {
             pending_reports.clear();
             break;
         }
@@ -560,7 +564,7 @@ async fn receive_agent_reports(
         drop(Box::pin(ingest::ingest(&ctx.report_context(), &node, report)).await);
     }
     ctx.soft_state.close_session(&node, session);
-    ctx.soft_state.notify();
+    ctx.soft_state.wake_controllers();
 }
 
 /// Returns the batch interval for `node`'s reports.

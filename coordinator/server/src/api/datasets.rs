@@ -10,7 +10,7 @@ use runyard_proto::v1::{
     RemoveDataTriggerResponse, RemoveDatasetRequest, RemoveDatasetResponse, SetDatasetAliasRequest,
 };
 use runyard_requests::auth::{authentication, authorization};
-use runyard_requests::grpc_status::{status, unexpected_reply};
+use runyard_requests::grpc_status::{proposal_status, unexpected_reply};
 use runyard_requests::names;
 use runyard_requests::new_version::NewVersion;
 use runyard_requests::proposals::propose_idempotent;
@@ -41,7 +41,7 @@ fn invalid(error: impl std::fmt::Display) -> Status {
 }
 
 fn parse_names(project: &str, name: &str) -> Result<(ProjectName, DatasetName), Status> {
-    Ok((names::project(project)?, DatasetName::new(name).map_err(invalid)?))
+    Ok((names::parse_project(project)?, DatasetName::new(name).map_err(invalid)?))
 }
 
 fn find_dataset<'a>(
@@ -87,16 +87,16 @@ impl Datasets for DatasetsService {
         let (project, name) = parse_names(&project, &name)?;
         let in_place = parse_in_place(in_place)?;
 
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         authorization::authorize_dataset_version(&view.state, &principal, &project, &name)?;
         drop(view);
 
         let new_version = NewVersion {
             project: &project,
             root: &root,
-            in_place: in_place.clone(),
+            in_place_location: in_place.clone(),
             check_only,
-            key: principal.idempotency_key,
+            idempotency_key: principal.idempotency_key,
         };
         let command = |content| {
             Command::AddDatasetVersion(Box::new(AddDatasetVersion {
@@ -136,8 +136,8 @@ impl Datasets for DatasetsService {
         request: Request<ListDatasetsRequest>,
     ) -> Result<Response<ListDatasetsResponse>, Status> {
         authentication::request_principal(&self.ctx.replicated, &request)?;
-        let project = names::project(&request.get_ref().project)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let project = names::parse_project(&request.get_ref().project)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let datasets = view.state.datasets.values().filter(|dataset| dataset.project == project);
         let items = datasets.filter_map(|dataset| view::list_item(&view.state, dataset)).collect();
         Ok(Response::new(ListDatasetsResponse { index: view.index, items }))
@@ -147,7 +147,7 @@ impl Datasets for DatasetsService {
         authentication::request_principal(&self.ctx.replicated, &request)?;
         let GetDatasetRequest { project, name, selector, before, limit } = request.into_inner();
         let (project, name) = parse_names(&project, &name)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let dataset = find_dataset(&view.state, &project, &name)?;
 
         if selector.is_empty() {
@@ -209,12 +209,12 @@ impl Datasets for DatasetsService {
         request: Request<ListDataTriggersRequest>,
     ) -> Result<Response<ListDataTriggersResponse>, Status> {
         authentication::request_principal(&self.ctx.replicated, &request)?;
-        let project = names::project(&request.get_ref().project)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let project = names::parse_project(&request.get_ref().project)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
 
         let items = view.state.data_triggers_of(&project).map(|(owner, trigger)| {
             let wait_reason = match owner {
-                TriggerOwner::Submitted(_) => trigger.delay.clone(),
+                TriggerOwner::Submitted(_) => trigger.delay_reason.clone(),
                 TriggerOwner::Repository { repository, .. } => {
                     let key = (project.clone(), repository.clone());
                     let is_paused = view
@@ -241,7 +241,7 @@ impl Datasets for DatasetsService {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let command = Command::RemoveDataTrigger(RemoveDataTrigger {
-            project: names::project(&request.project)?,
+            project: names::parse_project(&request.project)?,
             pipeline: PipelineName::new(&request.pipeline).map_err(invalid)?,
             principal: principal.name,
         });

@@ -28,7 +28,7 @@ use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::admin::backups::{self, BACKUPS_MAX};
+use super::admin::backups::{self, CONCURRENT_BACKUPS_MAX};
 use super::admin::{audit, certificates, cluster, invitations, key_rotation};
 use super::nodes::{self, maintenance, upgrades};
 use super::{login_codes, queue, quotas, secrets, usage, users};
@@ -44,7 +44,7 @@ pub(crate) struct FleetService {
 
 impl FleetService {
     pub(crate) fn new(ctx: ServerContext) -> Self {
-        Self { ctx, backup_permits: Arc::new(Semaphore::new(BACKUPS_MAX)) }
+        Self { ctx, backup_permits: Arc::new(Semaphore::new(CONCURRENT_BACKUPS_MAX)) }
     }
 }
 

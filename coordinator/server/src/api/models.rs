@@ -20,7 +20,7 @@ use runyard_proto::v1::{
     RollbackRequest, SetAliasRequest, UpdateModelRequest,
 };
 use runyard_requests::auth::authentication;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names::{self, ResolvedTarget};
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::Task;
@@ -47,8 +47,8 @@ impl ModelsService {
 
 /// Resolves `target` to a gate task: the target itself, or the only gate of the run that it names.
 fn gate_task<'a>(state: &'a State, project: &str, target: &str) -> Result<&'a Task, Status> {
-    let project = names::project(project)?;
-    let resolved = names::target(state, &project, target)?;
+    let project = names::parse_project(project)?;
+    let resolved = names::resolve_target(state, &project, target)?;
     let is_gate = |task: &Task| {
         let run = task.key.run().and_then(|run| state.run(&project, run));
         run.and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()))
@@ -73,8 +73,8 @@ impl Models for ModelsService {
         request: Request<ListModelsRequest>,
     ) -> Result<Response<ListModelsResponse>, Status> {
         authentication::request_principal(&self.ctx.replicated, &request)?;
-        let project = names::project(&request.get_ref().project)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let project = names::parse_project(&request.get_ref().project)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let items = view::list_items(&view.state, &project);
         Ok(Response::new(ListModelsResponse { index: view.index, items }))
     }
@@ -85,10 +85,10 @@ impl Models for ModelsService {
     ) -> Result<Response<Model>, Status> {
         authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let project = names::project(&request.project)?;
-        let name = names::model(&request.name)?;
+        let project = names::parse_project(&request.project)?;
+        let name = names::parse_model(&request.name)?;
 
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let model = names::find_model(&view.state, &project, &name)?;
         if request.selector.is_empty() {
             return Ok(Response::new(view::with_version_page(
@@ -126,8 +126,8 @@ impl Models for ModelsService {
     ) -> Result<Response<Model>, Status> {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let project = names::project(&request.project)?;
-        let model = names::model(&request.model)?;
+        let project = names::parse_project(&request.project)?;
+        let model = names::parse_model(&request.model)?;
         let alias = AliasName::new(&request.alias)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
 
@@ -164,7 +164,7 @@ impl Models for ModelsService {
         authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
-        let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let task = gate_task(&view.state, &request.project, &request.target)?;
         runyard_requests::grpc_status::with_available_store(|| {
             Response::new(view::gate(&ctx, &view.state, task))
@@ -177,7 +177,7 @@ impl Models for ModelsService {
     ) -> Result<Response<GateView>, Status> {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let task = gate_task(&view.state, &request.project, &request.target)?;
 
         let run = task.key.run().and_then(|run| view.state.run(&task.key.project, run));
@@ -218,9 +218,9 @@ impl Models for ModelsService {
         request: Request<ListDeploymentsRequest>,
     ) -> Result<Response<ListDeploymentsResponse>, Status> {
         authentication::request_principal(&self.ctx.replicated, &request)?;
-        let project = names::project(&request.get_ref().project)?;
+        let project = names::parse_project(&request.get_ref().project)?;
 
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let items = view
             .state
             .deployments
@@ -237,7 +237,7 @@ impl Models for ModelsService {
     ) -> Result<Response<Deployment>, Status> {
         authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         self.deployment_response(&view.state, &request.project, &request.name)
     }
 
@@ -246,7 +246,7 @@ impl Models for ModelsService {
         request: Request<ListReleasesRequest>,
     ) -> Result<Response<ListReleasesResponse>, Status> {
         authentication::request_principal(&self.ctx.replicated, &request)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         releases::list(&view, request.get_ref()).map(Response::new)
     }
 
@@ -258,8 +258,8 @@ impl Models for ModelsService {
         let request = request.into_inner();
 
         let command = Rollback {
-            project: names::project(&request.project)?,
-            deployment: names::deployment(&request.deployment)?,
+            project: names::parse_project(&request.project)?,
+            deployment: names::parse_deployment(&request.deployment)?,
             to: (request.to_revision > 0).then_some(request.to_revision),
             principal: principal.name,
             reason: request.reason,
@@ -284,8 +284,8 @@ impl Models for ModelsService {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let command = RemoveDeployment {
-            project: names::project(&request.project)?,
-            deployment: names::deployment(&request.name)?,
+            project: names::parse_project(&request.project)?,
+            deployment: names::parse_deployment(&request.name)?,
             principal: principal.name,
         };
         propose_idempotent(
@@ -357,8 +357,8 @@ impl ModelsService {
         project: &str,
         name: &str,
     ) -> Result<Response<Deployment>, Status> {
-        let project = names::project(project)?;
-        let name = names::deployment(name)?;
+        let project = names::parse_project(project)?;
+        let name = names::parse_deployment(name)?;
 
         let deployment =
             state.deployment(&project, &name).filter(|deployment| !deployment.is_removed());

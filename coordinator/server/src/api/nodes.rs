@@ -12,7 +12,7 @@ use runyard_proto::v1::{
     RemoveNodeResponse, SetEligibilityRequest, StopOrphanRequest, TaintNodeRequest,
 };
 use runyard_requests::auth::authentication::{self, Principal};
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_requests::proposals::{already_applied, propose_idempotent};
 use runyard_state::entity::{self, Eligibility, Grants};
@@ -68,7 +68,7 @@ pub(super) async fn list(
     request: Request<ListNodesRequest>,
 ) -> Result<ListNodesResponse, Status> {
     let grants = authentication::request_principal(&ctx.replicated, &request)?.grants;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let state = &view.state;
     let items = state.nodes.values().map(|node| visible_node(ctx, state, node, &grants)).collect();
     Ok(ListNodesResponse { index: view.index, items })
@@ -81,7 +81,7 @@ pub(super) async fn get(
 ) -> Result<Node, Status> {
     let grants = authentication::request_principal(&ctx.replicated, &request)?.grants;
     let name = node_name(&request.get_ref().name)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
     Ok(visible_node(ctx, &view.state, node, &grants))
 }
@@ -135,7 +135,7 @@ pub(super) async fn taint(
         authentication::request_principal(&ctx.replicated, &request)?;
     let TaintNodeRequest { name, add, remove } = request.into_inner();
     let name = node_name(&name)?;
-    let add = names::taints(&add)?;
+    let add = names::parse_taints(&add)?;
     let remove = remove.into_iter().collect();
 
     let command = TaintNode { node: name.clone(), add, remove, principal };
@@ -152,7 +152,7 @@ pub(super) async fn label(
         authentication::request_principal(&ctx.replicated, &request)?;
     let LabelNodeRequest { name, add, remove } = request.into_inner();
     let name = node_name(&name)?;
-    let add = names::labels(&add)?;
+    let add = names::parse_labels(&add)?;
     let remove = remove.into_iter().collect();
 
     let command = LabelNode { node: name.clone(), add, remove, principal };
@@ -187,7 +187,7 @@ pub(super) async fn stop_orphan(
     let name = node_name(&request.node)?;
 
     if !already_applied(&ctx.replicated, principal.idempotency_key).await? {
-        let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
         let orphan = node.orphans.keys().find(|key| view::worker_name(key) == request.worker);
         let worker = orphan.cloned().ok_or_else(|| {
@@ -220,7 +220,7 @@ pub(super) async fn check(
 ) -> Result<CheckNodeResponse, Status> {
     authentication::request_principal(&ctx.replicated, &request)?;
     let name = node_name(&request.get_ref().name)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     if !view.state.nodes.contains_key(&name) {
         return Err(node_not_found_error(&name));
     }
@@ -236,7 +236,7 @@ pub(super) async fn cache(
 ) -> Result<NodeCacheResponse, Status> {
     let request = request.into_inner();
     let name = node_name(&request.name)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     if !view.state.nodes.contains_key(&name) {
         return Err(node_not_found_error(&name));
     }

@@ -10,7 +10,7 @@ use runyard_proto::v1::{
     ReproductionReport, TraceRequest,
 };
 use runyard_requests::auth::authentication;
-use runyard_requests::grpc_status::{status, task_failed};
+use runyard_requests::grpc_status::{proposal_status, task_failed};
 use runyard_requests::names;
 use runyard_transport::task::blocking;
 use tonic::{Request, Response, Status};
@@ -39,8 +39,8 @@ impl Provenance for ProvenanceService {
     ) -> Result<Response<LineageGraph>, Status> {
         authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let project = names::project(&request.project)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let project = names::parse_project(&request.project)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let subject = reference::resolve(&view.state, &project, &request.reference)?;
 
         let trace_task = blocking(move || graph::trace(&view.state, &project, subject, &request));
@@ -53,9 +53,9 @@ impl Provenance for ProvenanceService {
     ) -> Result<Response<ReproduceResponse>, Status> {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let project = names::project(&request.project)?;
+        let project = names::parse_project(&request.project)?;
 
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let LineageItem::Data(version) =
             reference::resolve(&view.state, &project, &request.reference)?
         else {
@@ -65,7 +65,7 @@ impl Provenance for ProvenanceService {
             )));
         };
 
-        let (task, _) = reference::origin(&view.state, &project, &version)?;
+        let (task, _) = reference::producer_and_root(&view.state, &project, &version)?;
         drop(view);
         reproduce(&self.ctx, principal, &task, version).await.map(Response::new)
     }

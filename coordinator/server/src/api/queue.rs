@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_leader::resources_message;
 use runyard_leader::scheduling::queue_report::{QueueReport, queue_report};
 use runyard_proto::v1::{self, FairShare, QueueEntry, QueueReservation, QueueResponse};
-use runyard_requests::grpc_status::{status, task_failed};
+use runyard_requests::grpc_status::{proposal_status, task_failed};
 use runyard_scheduler::{AccountShare, ResourceShare};
 use runyard_state::State;
 use runyard_state::entity::Grants;
@@ -25,7 +25,7 @@ pub(super) async fn get(
     grants: Grants,
     list_every_task: bool,
 ) -> Result<QueueResponse, Status> {
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let ctx = ctx.clone();
     // A pass over the whole queue is too long for an async task.
     let ordering = blocking(move || {
@@ -75,7 +75,7 @@ fn queued_tasks<'a>(state: &'a State, report: &'a QueueReport) -> Vec<QueuedTask
     let reserved: BTreeSet<&TaskKey> =
         report.reservations.iter().map(|reservation| &reservation.task).collect();
     let ordered = report.waiting.iter().enumerate().map(|(index, key)| {
-        let position = (index + 1).saturating_sub(report.starting) as u32;
+        let position = (index + 1).saturating_sub(report.starting_count) as u32;
         let status = match position {
             0 => "starting",
             _ if reserved.contains(key) => "reserved",
@@ -85,7 +85,7 @@ fn queued_tasks<'a>(state: &'a State, report: &'a QueueReport) -> Vec<QueuedTask
     });
 
     let listed: BTreeSet<&TaskKey> = report.waiting.iter().collect();
-    let deferred = state.queued.iter().filter(|key| !listed.contains(key));
+    let deferred = state.queued_tasks.iter().filter(|key| !listed.contains(key));
     ordered.chain(deferred.map(|key| QueuedTask { key, status: "deferred", position: 0 })).collect()
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_proto::v1::{ListQuotasResponse, Quota, SetQuotaRequest};
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{self, Grants, PROJECT_WEIGHT_MAX};
@@ -48,7 +48,7 @@ pub(super) async fn list(
     ctx: &ServerContext,
     grants: &Grants,
 ) -> Result<ListQuotasResponse, Status> {
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let active_projects = view.state.projects_with_unfinished_work();
     let projects: BTreeSet<&ProjectName> =
         view.state.quotas.keys().chain(active_projects).collect();
@@ -76,8 +76,8 @@ pub(super) async fn set(
         )));
     }
 
-    let project = names::project(&request.name)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let project = names::parse_project(&request.name)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let current = view.state.quotas.get(&project).copied().unwrap_or_default();
     let quota = entity::Quota {
         runs: if request.unlimited_runs { None } else { request.runs.or(current.runs) },

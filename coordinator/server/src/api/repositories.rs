@@ -17,7 +17,7 @@ use runyard_proto::v1::{
     SetRepositoryRequest,
 };
 use runyard_requests::auth::authentication;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_state::entity::{self, RepositoryRef};
 use runyard_state::{RepositoryChange, State};
@@ -45,7 +45,7 @@ impl RepositoriesService {
     async fn details_response(&self, key: &RepositoryRef) -> Result<Response<Repository>, Status> {
         // The status is read first, so the state holds everything that its last poll recorded.
         let poll_status = self.ctx.repositories.status(key);
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         Ok(Response::new(view::details(&view.state, find(&view.state, key)?, poll_status)))
     }
 
@@ -90,8 +90,8 @@ impl Repositories for RepositoriesService {
         request: Request<ListRepositoriesRequest>,
     ) -> Result<Response<ListRepositoriesResponse>, Status> {
         authentication::request_principal(&self.ctx.replicated, &request)?;
-        let project = names::project(&request.get_ref().project)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let project = names::parse_project(&request.get_ref().project)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let repositories = view
             .state
             .ci
@@ -124,7 +124,7 @@ impl Repositories for RepositoriesService {
         let request = request.into_inner();
         let key = parse_key(&request.project, &request.name)?;
 
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         if find(&view.state, &key)?.paused {
             let (_, name) = &key;
             return Err(Status::failed_precondition(format!(
@@ -176,7 +176,7 @@ impl Repositories for RepositoriesService {
 
 fn parse_key(project: &str, name: &str) -> Result<RepositoryRef, Status> {
     let name = Name::new(name).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    Ok((names::project(project)?, name))
+    Ok((names::parse_project(project)?, name))
 }
 
 fn find<'a>(

@@ -42,7 +42,7 @@ use tonic::{Request, Response, Status};
 
 pub(super) use self::list::listed_run;
 use runyard_requests::auth::{authentication, authorization};
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::names;
 use runyard_requests::proposals::{already_applied, propose_idempotent};
 
@@ -67,9 +67,9 @@ impl RunsService {
         project: &str,
         run: &str,
     ) -> Result<(ProjectName, Arc<StateView>), Status> {
-        let project_name = names::project(project)?;
+        let project_name = names::parse_project(project)?;
         let ctx = self.ctx.with_archived(project, run).await?;
-        Ok((project_name, ctx.replicated.linearizable_view().await.map_err(status)?))
+        Ok((project_name, ctx.replicated.linearizable_view().await.map_err(proposal_status)?))
     }
 }
 
@@ -116,7 +116,7 @@ impl Runs for RunsService {
         authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
-        let run = names::run(&view.state, &project, &request.run)?;
+        let run = names::resolve_run(&view.state, &project, &request.run)?;
         Ok(Response::new(view::run(&view.state, &self.ctx.soft_state, run)))
     }
 
@@ -126,8 +126,8 @@ impl Runs for RunsService {
     ) -> Result<Response<ListRunsResponse>, Status> {
         authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let project = names::project(&request.project)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let project = names::parse_project(&request.project)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         list::page(&self.ctx, &view, project, &request).await.map(Response::new)
     }
 
@@ -138,7 +138,7 @@ impl Runs for RunsService {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
-        let run = names::run(&view.state, &project, &request.run)?.name.clone();
+        let run = names::resolve_run(&view.state, &project, &request.run)?.name.clone();
 
         let command = CancelRun { project, run, reason: request.reason, principal: principal.name };
         let reply = propose_idempotent(
@@ -161,7 +161,7 @@ impl Runs for RunsService {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
-        let run = names::run(&view.state, &project, &request.run)?;
+        let run = names::resolve_run(&view.state, &project, &request.run)?;
         decide_stage::decide(&self.ctx, principal, run, request).await.map(Response::new)
     }
 
@@ -172,7 +172,7 @@ impl Runs for RunsService {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
-        let run = names::run(&view.state, &project, &request.run)?;
+        let run = names::resolve_run(&view.state, &project, &request.run)?;
         if run.policy.no_promote.is_none() {
             authorization::authorize_pipeline_run(
                 &view.state,
@@ -196,7 +196,7 @@ impl Runs for RunsService {
         if is_archived && let Some(archived_run) = view.state.run(&project, &run_name) {
             expiry::check_code_retained(&view.state, archived_run)?;
             let archived_run =
-                Arc::new(runyard_leader::sweep::with_final_limits(&view.state, archived_run));
+                Arc::new(runyard_leader::sweep::with_final_sweep_limits(&view.state, archived_run));
             let new_run = resubmit::resubmit(&self.ctx, principal, archived_run, stage).await?;
             return Ok(Response::new(RetryResponse {
                 tasks: Vec::new(),
@@ -231,7 +231,7 @@ impl Runs for RunsService {
 
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
-        let run = names::run(&view.state, &project, &request.run)?;
+        let run = names::resolve_run(&view.state, &project, &request.run)?;
 
         let command = DeleteRun {
             project: project.clone(),
@@ -253,7 +253,7 @@ impl Runs for RunsService {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
-        let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
 
         let soft_state = self.ctx.soft_state.clone();
         let now = self.ctx.replicated.elapsed_for_read(&view.state);
@@ -273,7 +273,7 @@ impl Runs for RunsService {
         let request = request.into_inner();
         let LineageRequest { project, model, selector, .. } = &request;
         let ctx = self.ctx.with_model_origin(project, model, selector).await?;
-        let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
 
         // Building the lineage reads the archive, which blocks.
         let response = blocking(move || {
@@ -289,11 +289,11 @@ impl Runs for RunsService {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         let permit = self.ctx.admission.acquire_stream_permit(&principal.name)?;
         let (sender, receiver) = mpsc::channel(256);
-        self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
 
         drop(task::spawn(
             "events",
-            events::events(self.ctx.clone(), principal.token, request.into_inner(), sender),
+            events::events(self.ctx.clone(), principal.token_id, request.into_inner(), sender),
         ));
         Ok(Response::new(response_stream(receiver, permit)))
     }
@@ -316,10 +316,10 @@ impl Runs for RunsService {
         } else {
             self.ctx.with_archived(&request.project, &request.target).await?
         };
-        ctx.replicated.linearizable_view().await.map_err(status)?;
+        ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
 
         let (sender, receiver) = mpsc::channel(BUFFERED_RECORDS_MAX);
-        logs::check(&ctx, &request)?;
+        logs::check_target_exists(&ctx, &request)?;
         drop(task::spawn("logs", logs::serve(ctx, request, sender)));
         Ok(Response::new(response_stream(receiver, permit)))
     }

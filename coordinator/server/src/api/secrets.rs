@@ -1,13 +1,13 @@
 //! The RPCs that set, list and remove project secrets. No user-facing RPC returns a secret's value.
 
-use runyard_leader::run_policy::check_not_reserved;
-use runyard_leader::secrets::store::{parse_secret_name, set_secret};
+use runyard_leader::run_policy::check_secret_not_reserved;
+use runyard_leader::secrets::store::{parse_secret_name, set_secret_command};
 use runyard_pipeline::{Pipeline, SecretName, missing_secrets};
 use runyard_proto::v1::{
     ListSecretsRequest, ListSecretsResponse, RemoveSecretRequest, SecretInfo, SetSecretRequest,
 };
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::Secret;
@@ -31,8 +31,8 @@ pub(super) async fn list(
     ctx: &ServerContext,
     request: &ListSecretsRequest,
 ) -> Result<ListSecretsResponse, Status> {
-    let project = names::project(&request.project)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let project = names::parse_project(&request.project)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let secrets =
         view.state.secrets.iter().filter(|((secret_project, _), _)| *secret_project == project);
     let items = secrets.map(|((_, name), secret)| secret_info(name, secret)).collect();
@@ -44,7 +44,7 @@ pub(super) async fn set(
     principal: Principal,
     request: SetSecretRequest,
 ) -> Result<SecretInfo, Status> {
-    let secret_id = (names::project(&request.project)?, parse_secret_name(&request.name)?);
+    let secret_id = (names::parse_project(&request.project)?, parse_secret_name(&request.name)?);
     loop {
         let view = ctx.replicated.local_view();
         let key = ctx.identity.encryption_key_for_state(&view.state);
@@ -53,9 +53,15 @@ pub(super) async fn set(
             .map_err(|error| Status::internal(error.to_string()))?;
 
         let set_by = principal.name.clone();
-        let command =
-            set_secret(&view.state, &key, nonce, secret_id.clone(), &request.value, set_by)?;
-        let key_number = command.key;
+        let command = set_secret_command(
+            &view.state,
+            &key,
+            nonce,
+            secret_id.clone(),
+            &request.value,
+            set_by,
+        )?;
+        let key_number = command.key_number;
         let result = propose_idempotent(
             &ctx.replicated,
             principal.idempotency_key,
@@ -84,7 +90,7 @@ pub(super) async fn remove(
     principal: Principal,
     request: RemoveSecretRequest,
 ) -> Result<(), Status> {
-    let project = names::project(&request.project)?;
+    let project = names::parse_project(&request.project)?;
     let name = parse_secret_name(&request.name)?;
     let command = RemoveSecret { project, name, principal: principal.name };
     propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::RemoveSecret(command))
@@ -103,7 +109,7 @@ pub(super) fn check_available(
 ) -> Result<(), Status> {
     let used_secrets = pipeline.stages.iter().flat_map(|stage| &stage.secrets);
     for secret in used_secrets.clone() {
-        check_not_reserved(state, project, secret).map_err(Status::invalid_argument)?;
+        check_secret_not_reserved(state, project, secret).map_err(Status::invalid_argument)?;
     }
 
     let used_secrets =

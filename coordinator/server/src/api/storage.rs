@@ -18,7 +18,7 @@ use runyard_proto::v1::{
     MeasureStorageResponse, RetentionPolicy, SetRetentionRequest,
 };
 use runyard_requests::auth::authentication;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_state::State;
 use runyard_transport::FairPermit;
@@ -52,7 +52,7 @@ impl StorageService {
     ) -> Result<(FairPermit<String>, Arc<State>), Status> {
         let principal = authentication::request_principal(&self.ctx.replicated, request)?;
         let permit = self.ctx.admission.acquire_stream_permit(&principal.name)?;
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         Ok((permit, Arc::clone(&view.state)))
     }
 
@@ -65,7 +65,7 @@ impl StorageService {
             return Ok(projects.into_iter().collect());
         }
 
-        let project = names::project(requested)?;
+        let project = names::parse_project(requested)?;
         if projects.contains(&project) || state.knows_project(&project) {
             return Ok(vec![project]);
         }
@@ -120,7 +120,7 @@ impl Storage for StorageService {
     ) -> Result<Response<Self::ExplainStorageStream>, Status> {
         let (permit, state) = self.admit(&request).await?;
         let ExplainStorageRequest { project, target } = request.into_inner();
-        let project = names::project(&project)?;
+        let project = names::parse_project(&project)?;
         let items = explain::resolve(&self.ctx, &state, &project, &target).await?;
 
         let job = StorageJob::default();

@@ -9,7 +9,7 @@ use runyard_proto::v1::{
     Sweep, SweepProgress,
 };
 use runyard_requests::auth::{authentication, authorization};
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::names;
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::Run;
@@ -40,11 +40,11 @@ impl SweepsService {
         read: impl FnOnce(&State, &Run, &SweepSummary<'_>) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
         let ctx = self.ctx.with_archived(&project, &run).await?;
-        let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
 
         // Computing parameter importance over thousands of trials takes too long for an async task.
         let read_task = blocking(move || {
-            let run = names::run(&view.state, &names::project(&project)?, &run)?;
+            let run = names::resolve_run(&view.state, &names::parse_project(&project)?, &run)?;
             read(&view.state, run, &find(&view.state, run, &stage)?)
         });
         read_task.await.map_err(grpc_status::task_failed("read the sweep"))?
@@ -116,7 +116,8 @@ impl Sweeps for SweepsService {
             self.read_sweep(project, run, stage, |_, _, summary| Ok(summary.task.key.clone()));
         let task = task.await?;
 
-        let command = StopSweep { task: task.clone(), now: immediately, principal: principal.name };
+        let command =
+            StopSweep { task: task.clone(), is_immediate: immediately, principal: principal.name };
         propose_idempotent(
             &self.ctx.replicated,
             principal.idempotency_key,

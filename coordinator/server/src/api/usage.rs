@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use runyard_proto::v1::{Usage, UsageRequest, UsageResponse};
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_state::State;
 use runyard_state::entity::{Grants, USAGE_DAY, UsageTotals};
 use runyard_support::wall_ms;
@@ -20,7 +20,7 @@ pub(super) async fn get(
     grants: &Grants,
     request: &UsageRequest,
 ) -> Result<UsageResponse, Status> {
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let report = report(&view.state, grants, request, TimestampMs(wall_ms()))?;
     Ok(UsageResponse { index: view.index, ..report })
 }

@@ -6,9 +6,9 @@ use runyard_proto::v1::{
     RevokeTokenRequest, SetUserRequest, TokenInfo, User,
 };
 use runyard_requests::auth::authentication::{self, Principal};
-use runyard_requests::grpc_status::{refused, status};
+use runyard_requests::grpc_status::{proposal_status, refusal_status};
 use runyard_requests::names;
-use runyard_requests::proposals::{propose_idempotent, with_key};
+use runyard_requests::proposals::{propose_idempotent, with_idempotency_key};
 use runyard_state::entity::{self, Grants, JoinBinding, Role, Token, TokenKind};
 use runyard_state::{
     BindToken, Command, CreateToken, IssueToken, RemoveUser, RevokeToken, SetUser,
@@ -48,14 +48,14 @@ fn role(text: &str) -> Result<Role, Status> {
 
 /// Parses an optional project name. An empty string means no particular project.
 fn optional_project(text: &str) -> Result<Option<ProjectName>, Status> {
-    if text.is_empty() { Ok(None) } else { names::project(text).map(Some) }
+    if text.is_empty() { Ok(None) } else { names::parse_project(text).map(Some) }
 }
 
 fn validate_user_name(text: &str) -> Result<(), Status> {
     Name::new(text).map(drop).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-pub(super) fn grants(grants: &Grants) -> Vec<Grant> {
+pub(super) fn grant_messages(grants: &Grants) -> Vec<Grant> {
     let everywhere = grants.everywhere.map(|role| (String::new(), role));
     let per_project = grants.projects.iter().map(|(project, role)| (project.to_string(), *role));
     let roles = everywhere.into_iter().chain(per_project);
@@ -67,8 +67,8 @@ pub(super) fn grants(grants: &Grants) -> Vec<Grant> {
 fn user_message(user: &entity::User, project: Option<&ProjectName>) -> User {
     let role_cap = None;
     let visible_grants = match project {
-        None => grants(&user.grants),
-        Some(_) => grants(&user.grants.restricted_to(role_cap, project)),
+        None => grant_messages(&user.grants),
+        Some(_) => grant_messages(&user.grants.restricted_to(role_cap, project)),
     };
     User {
         name: user.name.clone(),
@@ -83,7 +83,7 @@ pub(super) async fn list_users(
     request: &ListUsersRequest,
 ) -> Result<ListUsersResponse, Status> {
     let project = optional_project(&request.project)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
 
     let is_in_scope =
         |user: &&entity::User| project.is_none() || user.grants.role_in(project.as_ref()).is_some();
@@ -107,7 +107,7 @@ pub(super) async fn set_user(
     };
 
     let SetUserRequest { name, disabled, .. } = request;
-    let command = SetUser { name: name.clone(), grant, disabled, principal: principal.token };
+    let command = SetUser { name: name.clone(), grant, disabled, principal: principal.token_id };
     propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::SetUser(command))
         .await?;
 
@@ -148,7 +148,7 @@ pub(super) async fn create_token(
                 role,
                 project: optional_project(&request.project)?,
                 ttl: ttl.map(DurationMs),
-                principal: principal.token,
+                principal: principal.token_id,
             });
             (id, token.expose(), ttl, command)
         }
@@ -183,13 +183,14 @@ pub(super) async fn create_token(
         }
     };
 
-    let mut commands = vec![with_key(&ctx.replicated, principal.idempotency_key, command)?];
+    let mut commands =
+        vec![with_idempotency_key(&ctx.replicated, principal.idempotency_key, command)?];
     if !binding.is_empty() {
         let bind = Command::BindToken(BindToken { id: id.clone(), binding });
-        commands.push(with_key(&ctx.replicated, None, bind)?);
+        commands.push(with_idempotency_key(&ctx.replicated, None, bind)?);
     }
-    for applied in ctx.replicated.propose_all(commands).await.map_err(status)? {
-        applied.outcome.map_err(|refusal| refused(&refusal))?;
+    for applied in ctx.replicated.propose_all(commands).await.map_err(proposal_status)? {
+        applied.outcome.map_err(|refusal| refusal_status(&refusal))?;
     }
 
     principal.audit_details.set_text(format!("token {id}"));
@@ -204,7 +205,7 @@ fn parse_binding(requested: NodeBinding) -> Result<JoinBinding, Status> {
         Price::check_label(key, value)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
     }
-    Ok(JoinBinding { labels, networks, devices, taints: names::taints(&taints)? })
+    Ok(JoinBinding { labels, networks, devices, taints: names::parse_taints(&taints)? })
 }
 
 pub(super) async fn list_tokens(
@@ -212,7 +213,7 @@ pub(super) async fn list_tokens(
     request: &ListTokensRequest,
 ) -> Result<ListTokensResponse, Status> {
     let project = optional_project(&request.project)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
 
     let is_in_scope = |token: &&Token| project.is_none() || token.project == project;
     let token_info = |token: &Token| TokenInfo {
@@ -247,7 +248,7 @@ pub(super) async fn revoke_token(
     request: RevokeTokenRequest,
 ) -> Result<(), Status> {
     let project = optional_project(&request.project)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let id = token_id(&request.id);
     // A project's admin must learn nothing about tokens that give access to other projects.
     if project.is_some() && view.state.tokens.get(&id).is_none_or(|token| token.project != project)
@@ -257,7 +258,7 @@ pub(super) async fn revoke_token(
         )));
     }
 
-    let command = RevokeToken { id, principal: principal.token };
+    let command = RevokeToken { id, principal: principal.token_id };
     propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::RevokeToken(command))
         .await
         .map(drop)

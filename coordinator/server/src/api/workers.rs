@@ -16,9 +16,9 @@ use runyard_proto::v1::errand::What;
 use runyard_proto::v1::workers_server::Workers;
 use runyard_proto::v1::{Errand, OpenRequest, WorkerOutput};
 use runyard_requests::auth::authentication;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::{admission, names};
-use runyard_transport::retry::busy;
+use runyard_transport::retry::busy_status;
 use runyard_transport::{FairLimiter, task};
 use runyard_types::ProjectName;
 use tokio::sync::mpsc;
@@ -63,7 +63,7 @@ impl WorkersService {
         rank: Option<u32>,
     ) -> Result<WorkerLocation, Status> {
         let mut changes = self.ctx.replicated.watch();
-        let mut view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let mut view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let deadline = Instant::now() + WORKER_START_TIMEOUT;
 
         loop {
@@ -113,7 +113,7 @@ impl WorkersService {
         let mut ticket = ticket.ok_or_else(not_connected)?;
 
         let agent_stream =
-            tokio::time::timeout(CALLBACK_TIMEOUT, ticket.parts.recv()).await.ok().flatten();
+            tokio::time::timeout(CALLBACK_TIMEOUT, ticket.responses.recv()).await.ok().flatten();
         let agent_stream = agent_stream.ok_or_else(|| {
             Status::failed_precondition(format!(
                 "timed out after {CALLBACK_TIMEOUT:?} waiting for the agent on node {node} to open the tunnel; try again"
@@ -141,11 +141,11 @@ impl Workers for WorkersService {
         let first_message =
             first_message.ok_or_else(|| Status::invalid_argument("the request is empty"))?;
 
-        let project = names::project(&first_message.project)?;
+        let project = names::parse_project(&first_message.project)?;
         let location =
             self.locate_worker(&project, &first_message.target, first_message.rank).await?;
         let view = self.ctx.replicated.local_view();
-        target::authorize(&view.state, &principal.name, &principal.token, &location)?;
+        target::authorize(&view.state, &principal.name, &principal.token_id, &location)?;
 
         let action = first_message.errand.unwrap_or_default();
         let description = match &action.what {
@@ -160,7 +160,9 @@ impl Workers for WorkersService {
 
         let permit =
             self.tunnel_limiter.try_acquire_for_owner(principal.name.clone()).ok_or_else(|| {
-                busy("too many tunnels into workers are open; close some, or try again in a moment")
+                busy_status(
+                    "too many tunnels into workers are open; close some, or try again in a moment",
+                )
             })?;
         principal
             .audit_details

@@ -10,7 +10,7 @@ use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::peer::RenewRequest;
 use runyard_proto::v1::PeerView;
 use runyard_replication::{ReplicatedState, SKEW_MS_MAX, describe_skew};
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_state::entity::Peer;
 use runyard_state::{Command, RemovePeer, STATE_VERSION, State};
 use runyard_support::{VERSION, wall_ms};
@@ -21,7 +21,7 @@ use tonic::{Code, Status};
 use super::context::ClusterContext;
 use super::health::PeerHealth;
 use super::membership::set_allow_two_voters;
-use crate::health::disks::OK;
+use crate::health::disks::DISK_OK;
 
 /// A peer counts as silent after this long. Healthy peers send several messages per second.
 const SILENCE_THRESHOLD_MS: u64 = 3_000;
@@ -48,8 +48,8 @@ pub(crate) fn parse_peer_id(text: &str) -> Result<u64, Status> {
 /// Returns whether `peer` is this leader or has been heard from recently. A new leader may not know
 /// that yet.
 pub(super) fn is_reachable(ctx: &ClusterContext, peer: u64) -> bool {
-    let clocks = ctx.replicated.clocks();
-    peer == ctx.identity.peer || clocks.silence_ms(peer, clocks.now()) <= SILENCE_THRESHOLD_MS
+    let clocks = ctx.replicated.skew_detector();
+    peer == ctx.identity.peer_id || clocks.silence_ms(peer, clocks.now()) <= SILENCE_THRESHOLD_MS
 }
 
 /// Returns how long `peer` has been silent, if messages from it are overdue.
@@ -57,7 +57,7 @@ pub(super) fn is_reachable(ctx: &ClusterContext, peer: u64) -> bool {
 /// A leader expects messages from all peers. A follower hears only the leader, but without a leader
 /// it also expects the peers that campaign.
 fn silence_ms(replicated: &ReplicatedState, status: &PeerStatus, peer: u64) -> Option<u64> {
-    let clocks = replicated.clocks();
+    let clocks = replicated.skew_detector();
     let silent_ms = clocks.silence_ms(peer, clocks.now());
     let overdue_ms = match (status.role, status.leader) {
         (RaftRole::Leader, _) => silent_ms,
@@ -76,7 +76,7 @@ fn has_known_leader(status: &PeerStatus) -> bool {
 /// Returns a message with remedies if this peer cannot reach a quorum. Returns `None` if there is a
 /// leader or one can be elected.
 pub(crate) fn quorum_loss_message(replicated: &ReplicatedState) -> Option<String> {
-    let status = replicated.status();
+    let status = replicated.raft_status();
     let voters = &status.members.voters;
     let is_reachable = |id: &&u64| silence_ms(replicated, &status, **id).is_none();
     let reachable = voters.iter().filter(is_reachable).count();
@@ -114,8 +114,8 @@ fn recent_healths(
 ) -> BTreeMap<u64, PeerHealth> {
     let now = Instant::now();
     let health_of = |id: u64| {
-        if id == ctx.identity.peer {
-            Some(PeerHealth::local(&ctx.replicated.status(), &ctx.disks))
+        if id == ctx.identity.peer_id {
+            Some(PeerHealth::local(&ctx.replicated.raft_status(), &ctx.disks))
         } else {
             ctx.peer_transport.as_ref()?.peer_health().health_of(id, now)
         }
@@ -126,13 +126,13 @@ fn recent_healths(
 /// Returns the status of every coordinator that has ever been in the cluster, ordered by ID.
 pub(crate) fn peer_views(ctx: &ClusterContext) -> Vec<PeerView> {
     let view = ctx.replicated.local_view();
-    let status = ctx.replicated.status();
-    let clocks = ctx.replicated.clocks();
+    let status = ctx.replicated.raft_status();
+    let clocks = ctx.replicated.skew_detector();
     let wall_time = TimestampMs(wall_ms());
-    let offsets = clocks.offsets(ctx.identity.peer, clocks.now());
+    let offsets = clocks.offsets(ctx.identity.peer_id, clocks.now());
     let mut peers = view.state.peers.clone();
-    if !peers.contains_key(&ctx.identity.peer) {
-        peers.insert_mut(ctx.identity.peer, standalone_peer(&ctx.identity));
+    if !peers.contains_key(&ctx.identity.peer_id) {
+        peers.insert_mut(ctx.identity.peer_id, standalone_peer(&ctx.identity));
     }
 
     let remaining = peers.iter().filter(|(_, peer)| !peer.removed);
@@ -156,7 +156,9 @@ pub(crate) fn peer_views(ctx: &ClusterContext) -> Vec<PeerView> {
         (false, true) => "learner",
     };
     let is_rolled_back = |id| {
-        ctx.peer_transport.as_ref().is_some_and(|transport| transport.peer_progress().is_behind(id))
+        ctx.peer_transport
+            .as_ref()
+            .is_some_and(|transport| transport.peer_progress().is_disk_rolled_back(id))
     };
     let has_certificate_time_error =
         |id| ctx.peer_transport.as_ref().is_some_and(|transport| transport.has_cert_time_error(id));
@@ -165,7 +167,7 @@ pub(crate) fn peer_views(ctx: &ClusterContext) -> Vec<PeerView> {
         let replacement = peer.replacement.clone()?;
         let token = view.state.tokens.get(&replacement.token);
         let may_join = token.is_some_and(|token| token.invalid_reason(wall_time).is_none());
-        (replacement.by.is_some() || may_join).then_some(replacement)
+        (replacement.new_peer.is_some() || may_join).then_some(replacement)
     };
 
     let view_of = |(id, peer): (&u64, &Peer)| {
@@ -203,7 +205,7 @@ pub(crate) fn peer_views(ctx: &ClusterContext) -> Vec<PeerView> {
             log_disk: health.and_then(|health| health.log_disk.clone()),
             blobs_disk: health.and_then(|health| health.blobs_disk.clone()),
             successor: replacement.map(|replacement| {
-                replacement.by.map(|by| format!("{by:016x}")).unwrap_or_default()
+                replacement.new_peer.map(|by| format!("{by:016x}")).unwrap_or_default()
             }),
             waits_for: if waiting_learner == Some(*id) {
                 "a third".to_owned()
@@ -279,7 +281,7 @@ fn describe_problems(
         )
     });
     let wal_disk = health.and_then(|health| health.log_disk.as_ref());
-    let disk_problem = wal_disk.filter(|wal_disk| wal_disk.state != OK).map(|_| {
+    let disk_problem = wal_disk.filter(|wal_disk| wal_disk.state != DISK_OK).map(|_| {
         "its WAL disk is full: free up disk space, and it will resume automatically".to_owned()
     });
     [clock_problem, disk_problem].into_iter().flatten().collect::<Vec<_>>().join("; ")
@@ -292,7 +294,7 @@ fn removal_obstacle(
     peer: u64,
     allow_two_voters: bool,
 ) -> Option<String> {
-    let status = replicated.status();
+    let status = replicated.raft_status();
     let (leaving, remaining_voters): (Vec<u64>, Vec<u64>) =
         status.members.voters.iter().partition(|voter| **voter == peer);
     if remaining_voters.len() == 2 && !allow_two_voters {
@@ -327,12 +329,12 @@ pub(crate) async fn remove(
 ) -> Result<(), Status> {
     let peer = parse_peer_id(id)?;
     let command = Command::RemovePeer(RemovePeer { peer, principal: principal.clone() });
-    if peer == ctx.identity.peer {
+    if peer == ctx.identity.peer_id {
         // Only the leader can tell when a removal is complete, so transfer leadership first.
-        let members = ctx.replicated.status().members;
+        let members = ctx.replicated.raft_status().members;
         if members.voters.len() < 2 && members.learners.iter().any(|id| is_reachable(ctx, *id)) {
             // Marking the only voter as removed causes a learner to be promoted.
-            ctx.replicated.propose(command).await.map_err(status)?;
+            ctx.replicated.propose(command).await.map_err(proposal_status)?;
         } else {
             let any_successor = "";
             transfer_leadership(ctx, &format!("{peer:016x}"), any_successor)?;
@@ -349,10 +351,10 @@ pub(crate) async fn remove(
     }
 
     set_allow_two_voters(ctx, allow_two_voters, &principal).await?;
-    ctx.replicated.propose(command).await.map_err(status)?;
+    ctx.replicated.propose(command).await.map_err(proposal_status)?;
 
     let removal = async {
-        while ctx.replicated.status().members.contains(PeerId(peer)) {
+        while ctx.replicated.raft_status().members.contains(PeerId(peer)) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
@@ -372,10 +374,10 @@ pub(crate) fn transfer_leadership(
     if !to.is_empty() {
         return transfer_to(ctx, parse_peer_id(to)?);
     }
-    if ctx.replicated.status().members.voters.len() < 2 {
+    if ctx.replicated.raft_status().members.voters.len() < 2 {
         return Err(Status::failed_precondition("no other coordinator can become the leader"));
     }
-    if from != format!("{:016x}", ctx.identity.peer) {
+    if from != format!("{:016x}", ctx.identity.peer_id) {
         return Ok(());
     }
     ctx.replicated.consensus().transfer_leadership();
@@ -383,7 +385,7 @@ pub(crate) fn transfer_leadership(
 }
 
 fn transfer_to(ctx: &ClusterContext, peer: u64) -> Result<(), Status> {
-    if peer == ctx.identity.peer {
+    if peer == ctx.identity.peer_id {
         return Ok(());
     }
 
@@ -409,7 +411,7 @@ fn transfer_to(ctx: &ClusterContext, peer: u64) -> Result<(), Status> {
 /// Asks a coordinator to renew its certificates. Returns their new expiry time.
 pub(crate) async fn renew_certificates(ctx: &ClusterContext, id: &str) -> Result<u64, Status> {
     let peer = parse_peer_id(id)?;
-    if peer == ctx.identity.peer {
+    if peer == ctx.identity.peer_id {
         return ctx.identity.certificates.renew().await.map_err(|reason| {
             Status::failed_precondition(format!(
                 "failed to renew the certificates of coordinator {id}: {reason}"

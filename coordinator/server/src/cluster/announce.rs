@@ -37,7 +37,7 @@ pub(crate) async fn announce(
     loop {
         changes.mark_unchanged();
         let view = replicated.local_view();
-        let members = replicated.status().members;
+        let members = replicated.raft_status().members;
         transport
             .address_book()
             .update_from_peers(view.state.peers.iter(), |peer| members.contains(PeerId(peer)));
@@ -100,7 +100,7 @@ async fn wait_for_removal(
         tokio::select! {
             // All branches are cancel-safe.
             () = stop.cancelled() => return,
-            () = transport.removed().cancelled() => return,
+            () = transport.removal_signal().cancelled() => return,
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
         }
     }
@@ -126,7 +126,7 @@ async fn send_announcement(
             continue;
         }
         let Ok(channel) = transport.channel_to(&address) else { continue };
-        let request = retry::request(announcement.clone(), RESPONSE_TIMEOUT);
+        let request = retry::request_with_timeout(announcement.clone(), RESPONSE_TIMEOUT);
         match PeerClient::new(channel).announce(request).await {
             Ok(_) => return,
             Err(status) => {

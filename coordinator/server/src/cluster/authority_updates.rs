@@ -62,7 +62,7 @@ async fn adopt_updates(
     let state = Arc::clone(&replicated.local_view().state);
     let sealing_key =
         cluster.encryption_key_for_state(&state).map_err(|error| error_chain(&error))?;
-    let newer_cas = current_cas.adopt_newer(&state, dir, &cluster.id, &sealing_key);
+    let newer_cas = current_cas.adopt_newer(&state, dir, &cluster.cluster_id, &sealing_key);
     match newer_cas.map_err(|error| error_chain(&error))? {
         Some(newer_cas) => cluster.authorities.store(Arc::new(newer_cas)),
         None if are_certificates_current => return Ok(()),

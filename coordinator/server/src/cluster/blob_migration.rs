@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use runyard_blobs::store::CopyProgress;
 use runyard_datadir::blob_dir::is_same_location;
-use runyard_datadir::shared_blob_dir::{SharedDirSetup, migrated_dir};
+use runyard_datadir::shared_blob_dir::{SharedDirSetup, retired_blob_dir};
 use runyard_proto::v1::MoveBlobsResponse;
 use runyard_state::{Command, RecordBlobMove, State};
 use runyard_transport::task;
@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 pub(crate) use self::checks::answer_check;
-pub(crate) use self::following::follow_moves;
+pub(crate) use self::following::follow_blob_migrations;
 use runyard_requests::grpc_status;
 
 use super::context::ClusterContext;
@@ -101,7 +101,7 @@ impl BlobMigration {
     }
 
     /// Returns whether the blobs have left the store that this coordinator has open.
-    pub(crate) fn is_outdated(&self, state: &State) -> bool {
+    pub(crate) fn is_open_store_outdated(&self, state: &State) -> bool {
         state.blob_move.number > self.store_number
     }
 
@@ -126,13 +126,13 @@ impl BlobMigration {
     }
 
     /// Returns the setup that reads and writes the markers of a move's target.
-    fn setup<'a>(&'a self, cluster_id: &'a str, move_number: u64) -> SharedDirSetup<'a> {
+    fn shared_dir_setup<'a>(&'a self, cluster_id: &'a str, move_number: u64) -> SharedDirSetup<'a> {
         SharedDirSetup {
             data_dir: &self.data_dir,
             cluster_id,
             is_sole_member: true,
-            has_blobs: true,
-            move_number,
+            state_references_blobs: true,
+            migration_number: move_number,
         }
     }
 }
@@ -143,7 +143,7 @@ async fn run_step<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     let result = task::blocking(work).await;
-    result.unwrap_or_else(|error| Err(grpc_status::task_failure(operation, &error)))
+    result.unwrap_or_else(|error| Err(grpc_status::describe_task_failure(operation, &error)))
 }
 
 /// Migrates the blobs to `dir` and streams progress. The migration continues if the client
@@ -189,7 +189,7 @@ async fn start_or_poll(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsRespo
 
     if ctx.store.is_shared() && is_same_location(ctx.store.location(), &target) {
         let old_location = match recorded.number {
-            0 => Some(migrated_dir(&migration.data_dir))
+            0 => Some(retired_blob_dir(&migration.data_dir))
                 .filter(|old_location| old_location.exists())
                 .map(|old_location| old_location.display().to_string()),
             _ if checks::check_peers(ctx, None).await.is_ok() => Some(recorded.from),
@@ -226,7 +226,7 @@ async fn start_or_poll(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsRespo
 
     if let Some(reason) = recorded.failure {
         let clear_failure = Command::RecordBlobMove(RecordBlobMove::SetFailure(None));
-        ctx.replicated.propose(clear_failure).await.map_err(grpc_status::status)?;
+        ctx.replicated.propose(clear_failure).await.map_err(grpc_status::proposal_status)?;
         return Err(move_failed(&reason));
     }
     if !ctx.store.is_writer() {
@@ -258,7 +258,7 @@ mod tests {
     use runyard_blobs::BlobStore;
     use runyard_blobs::store::{BlobLocation, StoreFiles};
     use runyard_datadir::blob_dir::{record_location, recorded_location};
-    use runyard_datadir::directory::{load, store_dir};
+    use runyard_datadir::directory::{load_identity_and_ca, local_blob_dir};
     use runyard_datadir::init::init;
     use runyard_types::ProjectName;
 
@@ -287,20 +287,22 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let (home, shared) = (dir.path().join("home"), dir.path().join("shared"));
         init(&home).expect("a group");
-        let own = BlobStore::open(store_dir(&home)).expect("a store");
+        let own = BlobStore::open(local_blob_dir(&home)).expect("a store");
         own.put_blob(&ProjectName::default_project(), "from before").expect("written");
         drop(own);
         // Recreate the state just before the restart. The obstructing file simulates a full disk.
-        let (identity, _) = load(&home).expect("it is there");
-        let (group, target) = (&identity.group, StoreFiles::folder(&shared));
+        let (identity, _) = load_identity_and_ca(&home).expect("it is there");
+        let (group, target) = (&identity.cluster_id, StoreFiles::folder(&shared));
         let sharer = SharedDirSetup {
             data_dir: &home,
             cluster_id: group,
             is_sole_member: true,
-            has_blobs: true,
-            move_number: 0,
+            state_references_blobs: true,
+            migration_number: 0,
         };
-        sharer.claim(&BlobLocation::Folder(store_dir(&home)), &target).expect("it is empty");
+        sharer
+            .claim_migration_target(&BlobLocation::Folder(local_blob_dir(&home)), &target)
+            .expect("it is empty");
         record_location(&home, target.location()).expect("written");
         let in_the_way = shared.join("projects");
         fs_err::write(&in_the_way, "no folder").expect("written");

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use runyard_pki::authority::CaSet;
 use runyard_pki::identity::ClusterIdentity;
-use runyard_pki::own_certificates::{CertificateStatus, PEERS, USERS};
+use runyard_pki::own_certificates::{CertificateStatus, PEER_CERTIFICATE, USER_FACING_CERTIFICATE};
 use runyard_transport::ca::CaError;
 use runyard_transport::server_tls::TlsConfigError;
 use runyard_transport::{
@@ -100,10 +100,10 @@ impl ListenerCertificate {
         let validity = validity(&identity)?;
         let status = certificate_status(&identity)?;
 
-        self.listener.replace(&identity)?;
+        self.listener.replace_identity(&identity)?;
         if let CertificateSubject::Peer(transport) = &self.subject {
             transport.set_identity(identity);
-            if self.status.trusted.iter().any(|pin| !status.trusted.contains(pin)) {
+            if self.status.trusted_ca_pins.iter().any(|pin| !status.trusted_ca_pins.contains(pin)) {
                 // Roaming clients are those that can use another coordinator, which includes all peers.
                 self.listener.close_roaming_connections();
             }
@@ -123,12 +123,16 @@ impl ListenerCertificate {
         handled_requests: u64,
     ) {
         let kind = match &self.subject {
-            CertificateSubject::Server(_) => USERS,
-            CertificateSubject::Peer(_) => PEERS,
+            CertificateSubject::Server(_) => USER_FACING_CERTIFICATE,
+            CertificateSubject::Peer(_) => PEER_CERTIFICATE,
         };
         cluster.certificates.record_status(
             kind,
-            CertificateStatus { renewal_error: failure, handled_requests, ..self.status.clone() },
+            CertificateStatus {
+                renewal_error: failure,
+                handled_renewal_requests: handled_requests,
+                ..self.status.clone()
+            },
         );
     }
 
@@ -148,10 +152,10 @@ fn certificate_status(identity: &TlsIdentity) -> Result<CertificateStatus, CertR
         return Err(CertRoleError::Unreadable.into());
     };
     Ok(CertificateStatus {
-        until_ms: CertValidity::from_certificate(leaf)?.not_after_ms,
+        expires_ms: CertValidity::from_certificate(leaf)?.not_after_ms,
         fingerprint: pin(leaf)?,
         issuer: pin(authority)?,
-        trusted: identity.client_roots.iter().map(pin).collect::<Result<_, _>>()?,
+        trusted_ca_pins: identity.client_roots.iter().map(pin).collect::<Result<_, _>>()?,
         ..CertificateStatus::default()
     })
 }
@@ -244,7 +248,8 @@ mod tests {
                 open.push(conn);
             }
         }));
-        let target = ClusterTarget::user(&address, TrustAnchor::Pin(ca.pin())).expect("a target");
+        let target =
+            ClusterTarget::for_user(&address, TrustAnchor::Pin(ca.pin())).expect("a target");
         let mut certificate =
             ListenerCertificate::new(CertificateSubject::Server(hosts), reloader, &old)
                 .expect("readable");
@@ -306,7 +311,7 @@ mod tests {
         let shows = links.identity().chain[0].to_vec();
         assert_ne!(shows, old.chain[0].to_vec());
         let other = ca.issue_peer(4, now).expect("issued");
-        let target = ClusterTarget::peer(&address, &other).expect("a target");
+        let target = ClusterTarget::for_peer(&address, &other).expect("a target");
         assert_eq!(shown(&target).await, shows, "a peer is believed by it, at both ends");
     }
 
@@ -326,7 +331,7 @@ mod tests {
         let mut certificate =
             ListenerCertificate::new(CertificateSubject::Peer(links), reloader, &old)
                 .expect("readable");
-        let thief = ClusterTarget::peer(&[address], &stolen).expect("a target");
+        let thief = ClusterTarget::for_peer(&[address], &stolen).expect("a target");
         let _open = thief.dial().await.expect("connected");
         let mut served = listener.accept().await.expect("a connection");
 

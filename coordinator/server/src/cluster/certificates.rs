@@ -28,10 +28,10 @@ pub(crate) struct PeerCertificates {
 pub(crate) async fn certificates(ctx: &ClusterContext) -> Vec<PeerCertificates> {
     let view = ctx.replicated.local_view();
     let mut peers = view.state.peers.clone();
-    if !peers.contains_key(&ctx.identity.peer) {
+    if !peers.contains_key(&ctx.identity.peer_id) {
         // A coordinator that has always been standalone is not in the replicated state.
         let addresses = ctx.identity.addresses.clone();
-        peers.insert_mut(ctx.identity.peer, Peer { addresses, ..Peer::default() });
+        peers.insert_mut(ctx.identity.peer_id, Peer { addresses, ..Peer::default() });
     }
 
     let remaining = peers.iter().filter(|(_, peer)| !peer.removed);
@@ -62,7 +62,7 @@ fn error_message(status: &Status) -> String {
 
 async fn fetch_certificates(ctx: &ClusterContext, peer: u64) -> Result<ShownCertificates, Status> {
     let transport = match &ctx.peer_transport {
-        Some(transport) if peer != ctx.identity.peer => transport,
+        Some(transport) if peer != ctx.identity.peer_id => transport,
         _ => return Ok(ctx.identity.certificates.presented()),
     };
 

@@ -44,7 +44,7 @@ pub(crate) async fn run(
         // Cancel-safe: admission is set again below, or the listener is stopping too.
         () = follow_reachability(set_serving, leaders, transport.silent_leader(), probe_leader) => {}
         () = stop.cancelled() => {}
-        () = transport.removed().cancelled() => listener.set_serve_roaming_clients(false),
+        () = transport.removal_signal().cancelled() => listener.set_serve_roaming_clients(false),
     }
 }
 

@@ -57,7 +57,7 @@ impl ClockGossipReceiver {
     }
 
     pub(super) fn record_readings(&self, peer: u64, envelope: &Envelope) {
-        let clocks = self.replicated.clocks();
+        let clocks = self.replicated.skew_detector();
         let now = clocks.now();
         let is_direct = true;
         let mut has_changed = clocks.record(peer, envelope.wall_ms, is_direct, now);

@@ -34,9 +34,9 @@ enum HoldGrantor {
 impl CollectionHold {
     /// Takes a hold. The backup's state must be read afterwards.
     pub(crate) async fn acquire(ctx: &ClusterContext) -> Result<Self, Status> {
-        let leader = ctx.replicated.status().leader.map(|leader| leader.0);
+        let leader = ctx.replicated.raft_status().leader.map(|leader| leader.0);
         let (Some(transport), Some(leader)) =
-            (&ctx.peer_transport, leader.filter(|id| *id != ctx.identity.peer))
+            (&ctx.peer_transport, leader.filter(|id| *id != ctx.identity.peer_id))
         else {
             return Self::acquire_locally(ctx).await;
         };
@@ -57,7 +57,7 @@ impl CollectionHold {
     }
 
     async fn acquire_locally(ctx: &ClusterContext) -> Result<Self, Status> {
-        let term = ctx.replicated.status().term;
+        let term = ctx.replicated.raft_status().term;
         let _guard = ctx.store.hold_collection().await;
 
         // A blob store migration first stops writing, then waits for all holds. Checking after the hold
@@ -71,7 +71,10 @@ impl CollectionHold {
 
     /// Ends the hold. Fails unless it has lasted until now.
     pub(crate) async fn release(mut self, ctx: &ClusterContext) -> Result<(), Status> {
-        ctx.replicated.linearizable_view().await.map_err(runyard_requests::grpc_status::status)?;
+        ctx.replicated
+            .linearizable_view()
+            .await
+            .map_err(runyard_requests::grpc_status::proposal_status)?;
         let is_open = match &mut self.grantor {
             HoldGrantor::Local { .. } => true,
             HoldGrantor::Leader { stream, requested_at } => {
@@ -79,7 +82,7 @@ impl CollectionHold {
                     && stream.message().now_or_never().is_none()
             }
         };
-        if is_open && ctx.replicated.status().term == self.term {
+        if is_open && ctx.replicated.raft_status().term == self.term {
             Ok(())
         } else {
             Err(hold_ended_error())

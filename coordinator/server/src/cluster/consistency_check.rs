@@ -47,10 +47,10 @@ pub(crate) async fn run(ctx: ClusterContext, transport: PeerTransport, stop: Can
         }
 
         let halt_command = |peer, index| Command::HaltPeer(HaltPeer { peer, index });
-        let has_other_voters = ctx.replicated.status().members.voters.len() > 1;
+        let has_other_voters = ctx.replicated.raft_status().members.voters.len() > 1;
         // A check is pointless until all peers support the `HaltPeer` command.
         if !has_other_voters
-            || ctx.replicated.local_view().state.admits(&halt_command(0, 0)).is_err()
+            || ctx.replicated.local_view().state.check_version_allows(&halt_command(0, 0)).is_err()
         {
             checked_index = ctx.replicated.local_view().index;
             continue;
@@ -88,9 +88,9 @@ async fn compare(
     transport: &PeerTransport,
 ) -> Result<Option<(u64, ConsistencyVerdict)>, ProposalError> {
     let Some(snapshot) = ctx.replicated.snapshot_at_marker().await? else { return Ok(None) };
-    let local_id = ctx.identity.peer;
+    let local_id = ctx.identity.peer_id;
     let index = snapshot.index;
-    let members = ctx.replicated.status().members;
+    let members = ctx.replicated.raft_status().members;
     let peers = members.voters.iter().chain(&members.learners);
     let other_peers = peers.filter(|peer| **peer != local_id);
 
@@ -112,7 +112,8 @@ async fn compare(
 /// Fetches a peer's digest at `index`. Returns `None` if it is unavailable or not comparable.
 async fn fetch_digest(transport: &PeerTransport, peer: u64, index: u64) -> Option<Digest> {
     let mut client = transport.client(peer).ok()?;
-    let response = client.digest(retry::request(DigestRequest { index }, DIGEST_TIMEOUT)).await;
+    let response =
+        client.digest(retry::request_with_timeout(DigestRequest { index }, DIGEST_TIMEOUT)).await;
     let response = response.ok()?.into_inner();
     // Another version of the binary may serialize the same state differently.
     let is_same_version = response.version == VERSION;
@@ -157,7 +158,7 @@ async fn apply_verdict(
         ConsistencyVerdict::Diverged(diverged) => {
             // Halt this peer last, because it stops before applying its own halt entry.
             let (local_peer, other_peers): (Vec<u64>, Vec<u64>) =
-                diverged.into_iter().partition(|peer| *peer == ctx.identity.peer);
+                diverged.into_iter().partition(|peer| *peer == ctx.identity.peer_id);
             for peer in other_peers.into_iter().chain(local_peer) {
                 tracing::error!(
                     peer = format_args!("{peer:016x}"),

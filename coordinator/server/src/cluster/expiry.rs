@@ -28,11 +28,11 @@ pub(crate) fn certificate_expiries(
         ca_expiries.into_iter().map(|(name, until_ms)| ("authority", name, until_ms)).collect();
 
     let local_certificates = cluster.certificates.statuses();
-    let name = format!("{:016x}", cluster.peer);
+    let name = format!("{:016x}", cluster.peer_id);
     expiries.extend(
         local_certificates
             .into_iter()
-            .map(|(kind, certificate)| (kind, name.clone(), certificate.until_ms)),
+            .map(|(kind, certificate)| (kind, name.clone(), certificate.expires_ms)),
     );
     expiries.extend(
         node_expiries(replicated, soft_state).map(|(name, until_ms)| ("node", name, until_ms)),
@@ -85,7 +85,7 @@ pub(crate) fn expiring_certificates(
 #[cfg(test)]
 mod tests {
     use runyard_pki::expiry::describe;
-    use runyard_pki::own_certificates::{CertificateStatus, USERS};
+    use runyard_pki::own_certificates::{CertificateStatus, USER_FACING_CERTIFICATE};
     use runyard_support::wall_ms;
     use runyard_transport::ca::CA_LIFETIME;
 
@@ -100,9 +100,9 @@ mod tests {
         let note = |until_ms, trouble: Option<&str>| {
             let trouble = trouble.map(str::to_owned);
             ctx.identity.certificates.record_status(
-                USERS,
+                USER_FACING_CERTIFICATE,
                 CertificateStatus {
-                    until_ms,
+                    expires_ms: until_ms,
                     renewal_error: trouble,
                     ..CertificateStatus::default()
                 },

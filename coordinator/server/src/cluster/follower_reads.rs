@@ -5,7 +5,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::{HeaderName, Request, Response};
 use runyard_replication::ReplicatedState;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::rpc_policy::{self, ReadConsistency};
 use runyard_types::DurationMs;
 use tonic::Status;
@@ -73,7 +73,7 @@ impl FollowerReads {
         // Catch up before authenticating: the token may be newer than this peer's view, or may have
         // been revoked since.
         if !accepts_stale && let Err(error) = self.replicated.linearizable_view().await {
-            return Ok(status(error).into_http());
+            return Ok(proposal_status(error).into_http());
         }
         Ok(self.serve_from_local_state(request).await)
     }
@@ -88,7 +88,7 @@ impl FollowerReads {
             ));
         }
 
-        let age_ms = self.replicated.age_ms();
+        let age_ms = self.replicated.staleness_ms();
         if is_too_old(path, age_ms) {
             // Not `Unavailable`, because an immediate retry would not help.
             return Err(Status::failed_precondition(format!(

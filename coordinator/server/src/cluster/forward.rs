@@ -199,7 +199,7 @@ mod tests {
     use futures::stream::{pending, repeat_with};
     use http_body_util::BodyExt as _;
     use runyard_transport::ca::Ca;
-    use runyard_transport::limits::{STREAM_WINDOW_BYTES, server};
+    use runyard_transport::limits::{STREAM_WINDOW_BYTES, server_builder};
     use runyard_transport::{Audience, listen, task};
     use runyard_types::Digest;
 
@@ -247,7 +247,7 @@ mod tests {
             .route("/runyard.agent.v1.Agent/Heartbeat", post(async || "heard"));
         let routes = tonic::service::Routes::from(router);
         drop(task::spawn("test-leader", async move {
-            server().add_routes(routes).serve_with_incoming(listener).await
+            server_builder().add_routes(routes).serve_with_incoming(listener).await
         }));
         (address, seen)
     }

@@ -67,7 +67,7 @@ pub(super) enum PeerHandshakeError {
 
 impl LocalPeer {
     /// Builds the hello message for peer `to`.
-    pub(super) fn hello(&self, to: u64, progress: PeerProgress) -> Envelope {
+    pub(super) fn hello_message(&self, to: u64, progress: PeerProgress) -> Envelope {
         let PeerProgress { start_count, term, committed_index: durable_index } = progress;
         Envelope {
             group: self.cluster_id.to_be_bytes().to_vec().into(),
@@ -166,7 +166,7 @@ mod tests {
         let before = PeerProgress { start_count: 3, term: 9, committed_index: 500 };
         let judge = |start, term, durable| {
             let now = PeerProgress { start_count: start, term, committed_index: durable };
-            one.validate_hello(&two.hello(1, now), 2, Some(before), false)
+            one.validate_hello(&two.hello_message(1, now), 2, Some(before), false)
         };
         assert_eq!(
             judge(4, 9, 500),
@@ -187,8 +187,10 @@ mod tests {
         let (one, two) = (own(1), own(2));
         let before = PeerProgress { start_count: 3, term: 9, committed_index: 500 };
         let judge = |start| {
-            let hello =
-                two.hello(1, PeerProgress { start_count: start, term: 8, committed_index: 400 });
+            let hello = two.hello_message(
+                1,
+                PeerProgress { start_count: start, term: 8, committed_index: 400 },
+            );
             one.validate_hello(&Envelope { is_second: true, ..hello }, 2, Some(before), false)
         };
         assert_eq!(judge(3), Ok(before));
@@ -204,24 +206,29 @@ mod tests {
     #[tokio::test]
     async fn f1_power_loss_is_not_mistaken_for_disk_rollback() {
         let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
-        let kept = ctx.replicated.status();
+        let kept = ctx.replicated.raft_status();
         // The peer learns of a new term, sends a hello, and loses power before the term is on disk.
         let status = RaftStatus { term: kept.term + 1, ..kept.clone() };
         let (one, two) = (own(1), own(2));
-        let claimed = two.hello(1, PeerProgress::from(&status));
+        let claimed = two.hello_message(1, PeerProgress::from(&status));
         let before = one.validate_hello(&claimed, 2, None, false).expect("a peer");
         let identity = PeerIdentity { incarnation: kept.identity.incarnation + 1, ..kept.identity };
         let back = RaftStatus { identity, ..status };
         let back = RaftStatus { term: kept.term, ..back };
-        one.validate_hello(&two.hello(1, PeerProgress::from(&back)), 2, Some(before), false)
-            .expect("it is as before");
+        one.validate_hello(
+            &two.hello_message(1, PeerProgress::from(&back)),
+            2,
+            Some(before),
+            false,
+        )
+        .expect("it is as before");
     }
 
     #[test]
     fn invalid_peer_handshakes_are_rejected_with_specific_errors() {
         let (one, two) = (own(1), own(2));
         let now = PeerProgress { start_count: 1, term: 1, committed_index: 1 };
-        let hello = two.hello(1, now);
+        let hello = two.hello_message(1, now);
         assert!(one.validate_hello(&hello, 2, None, false).is_ok());
         let refused = |hello: &Envelope, certified, removed| {
             one.validate_hello(hello, certified, None, removed).expect_err("refused")
@@ -229,15 +236,15 @@ mod tests {
         assert_eq!(refused(&Envelope::default(), 2, false), PeerHandshakeError::NoHello);
         assert!(matches!(refused(&hello, 3, false), PeerHandshakeError::WrongSender { .. }));
         assert!(matches!(
-            refused(&two.hello(5, now), 2, false),
+            refused(&two.hello_message(5, now), 2, false),
             PeerHandshakeError::WrongRecipient { .. }
         ));
         assert!(matches!(refused(&hello, 2, true), PeerHandshakeError::Removed { peer: 2 }));
-        let other = LocalPeer { cluster_id: 78, ..own(2) }.hello(1, now);
+        let other = LocalPeer { cluster_id: 78, ..own(2) }.hello_message(1, now);
         assert!(matches!(refused(&other, 2, false), PeerHandshakeError::WrongCluster { .. }));
         for generation in [1, 3] {
             // A peer from before a restore addresses the peer that used to be there.
-            let other = LocalPeer { generation, ..own(2) }.hello(9, now);
+            let other = LocalPeer { generation, ..own(2) }.hello_message(9, now);
             let refused = refused(&other, 2, false);
             assert!(
                 matches!(refused, PeerHandshakeError::WrongGeneration { peer: 2, .. }),

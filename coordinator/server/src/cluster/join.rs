@@ -8,15 +8,15 @@ use std::time::Duration;
 use runyard_datadir::address_book;
 use runyard_datadir::blob_dir::{parse_location, record_location};
 use runyard_datadir::error::InitError;
-use runyard_datadir::init::{self, PeerBootstrap, clear_unfinished};
+use runyard_datadir::init::{self, PeerBootstrap, clear_unfinished_init};
 use runyard_encryption::EncryptionKey;
 use runyard_proto::peer::group_client::GroupClient;
 use runyard_proto::peer::group_server::Group;
 use runyard_proto::peer::{EnterRequest, EnterResponse, KnownPeer};
 use runyard_requests::admission;
 use runyard_requests::auth::join_token::{JoinRequester, JoinTokenVerifier, PresentedToken};
-use runyard_requests::grpc_status::status;
-use runyard_requests::proposals::with_key;
+use runyard_requests::grpc_status::proposal_status;
+use runyard_requests::proposals::with_idempotency_key;
 use runyard_state::entity::{JoinedMember, Token, TokenKind};
 use runyard_state::{Command, JoinPeer, STATE_VERSION};
 use runyard_support::VERSION;
@@ -70,10 +70,11 @@ pub async fn join(
     addresses: &[String],
 ) -> Result<JoinedCluster, JoinClusterError> {
     // Check the directory first, so that the token is not spent on an unusable one.
-    init::prepare(dir)?;
-    clear_unfinished(dir)?;
+    init::create_data_dir(dir)?;
+    clear_unfinished_init(dir)?;
     let ca = fetch_ca(addresses, token.pin).await?;
-    let channel = ClusterTarget::user(addresses, TrustAnchor::Ca(ca.clone()))?.connect().await?;
+    let channel =
+        ClusterTarget::for_user(addresses, TrustAnchor::Ca(ca.clone()))?.connect().await?;
 
     // Persist the idempotency key until the join completes. If the response is lost, this
     // coordinator alone can retry with the same token.
@@ -87,8 +88,8 @@ pub async fn join(
         state_version: STATE_VERSION,
     };
     let response = retry::retry(Backoff::default(), || {
-        let mut request = retry::request(request.clone(), JOIN_TIMEOUT);
-        key.write(request.metadata_mut());
+        let mut request = retry::request_with_timeout(request.clone(), JOIN_TIMEOUT);
+        key.add_to_metadata(request.metadata_mut());
         let mut client = GroupClient::new(channel.clone());
         async move { client.enter(request).await }
     });
@@ -123,13 +124,13 @@ pub async fn join(
             cluster_id: &response.group,
             peer: response.peer,
             generation: response.generation,
-            founders: &response.founders,
+            initial_voters: &response.founders,
             ca_pem,
             ca_key: &response.ca_key_der,
             first_token: None,
             sealing_key: &sealing_key,
             // Empty until the cluster's original CA is rotated.
-            authorities: decode("the cluster's CAs", &response.authorities).ok().as_ref(),
+            ca_bundle: decode("the cluster's CAs", &response.authorities).ok().as_ref(),
             state: None,
         },
     )?;
@@ -200,7 +201,7 @@ impl PeerJoinService {
         let announced = view.state.peers.iter().filter(|(_, peer)| !peer.address.is_empty());
         let mut peers: BTreeMap<u64, String> =
             announced.map(|(id, peer)| (*id, peer.address.clone())).collect();
-        peers.insert(self.ctx.identity.peer, self.address.clone());
+        peers.insert(self.ctx.identity.peer_id, self.address.clone());
 
         let cluster = &self.ctx.identity;
         let authorities = cluster.ca_set_for_state(&view.state);
@@ -209,7 +210,7 @@ impl PeerJoinService {
         let sealing_key = sealing_key.map_err(|error| Status::internal(error.to_string()))?;
 
         Ok(Response::new(EnterResponse {
-            group: cluster.id.clone(),
+            group: cluster.cluster_id.clone(),
             generation: cluster.generation,
             peer,
             founders: self.founders.clone(),
@@ -255,8 +256,11 @@ impl Group for PeerJoinService {
             token: presented.id.as_str().to_owned(),
             secret_hash: presented.hash,
         });
-        if let Err(error) =
-            self.ctx.replicated.propose(with_key(&self.ctx.replicated, key, command)?).await
+        if let Err(error) = self
+            .ctx
+            .replicated
+            .propose(with_idempotency_key(&self.ctx.replicated, key, command)?)
+            .await
         {
             // Two coordinators may race with the same token, or one may send its request twice.
             let this_peer = Some(JoinedMember::Peer(peer));
@@ -264,7 +268,7 @@ impl Group for PeerJoinService {
                 Some(token) if token.used_by != this_peer => {
                     self.join_with_spent_token(&token, requester, key)
                 }
-                Some(_) | None => Err(status(error)),
+                Some(_) | None => Err(proposal_status(error)),
             };
         }
 

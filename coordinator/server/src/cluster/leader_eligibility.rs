@@ -231,7 +231,7 @@ mod tests {
         assert!(links.can_lead(&voters), "it has just started");
 
         // For ten seconds, both other peers have reported a time one hour ahead.
-        let clocks = ctx.replicated.clocks();
+        let clocks = ctx.replicated.skew_detector();
         let now = clocks.now();
         for before in (0..100).rev().map(|tenth| tenth * 100) {
             let mut then = now;

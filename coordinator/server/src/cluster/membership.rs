@@ -6,8 +6,8 @@ use std::time::Duration;
 use runyard_consensus::{MembershipChange, PeerId, ProposeError};
 use runyard_leader::membership::{allows_two_voters, joined_replacement_peers, replaced_peers};
 use runyard_replication::ReplicatedState;
-use runyard_requests::grpc_status::status;
-use runyard_requests::proposals::with_key;
+use runyard_requests::grpc_status::proposal_status;
+use runyard_requests::proposals::with_idempotency_key;
 use runyard_state::{Command, SetSettings};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::admin::is_reachable;
 use super::context::ClusterContext;
-use crate::agents::service::welcome;
+use crate::agents::service::welcome_message;
 
 /// Minimum interval between passes.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -37,11 +37,11 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
 
         remove_replaced_peers(&ctx).await;
         let allows_two =
-            allows_two_voters(&replicated.local_view().state, &replicated.status().members);
+            allows_two_voters(&replicated.local_view().state, &replicated.raft_status().members);
         replicated.consensus().allow_two_voters(allows_two);
 
         let due_change = next_change(&replicated);
-        if due_change == Some(MembershipChange::Remove(replicated.status().identity.peer)) {
+        if due_change == Some(MembershipChange::Remove(replicated.raft_status().identity.peer)) {
             crate::tracking::prepare_hand_over(&ctx.tracking).await;
             // The next leader will remove this peer.
             replicated.consensus().transfer_leadership();
@@ -86,7 +86,8 @@ pub(crate) async fn set_allow_two_voters(
     allow: bool,
     principal: &str,
 ) -> Result<(), Status> {
-    let settings = ctx.replicated.linearizable_view().await.map_err(status)?.state.settings;
+    let settings =
+        ctx.replicated.linearizable_view().await.map_err(proposal_status)?.state.settings;
     if settings.allows_two_voters == allow {
         return Ok(());
     }
@@ -99,14 +100,15 @@ pub(crate) async fn set_allow_two_voters(
         principal: principal.to_owned(),
     };
     let idempotency_key = None;
-    let command = with_key(&ctx.replicated, idempotency_key, Command::SetSettings(command))?;
-    ctx.replicated.propose(command).await.map(drop).map_err(status)
+    let command =
+        with_idempotency_key(&ctx.replicated, idempotency_key, Command::SetSettings(command))?;
+    ctx.replicated.propose(command).await.map(drop).map_err(proposal_status)
 }
 
 /// Removes each replaced peer whose replacement is in place and reachable.
 async fn remove_replaced_peers(ctx: &ClusterContext) {
     let removals =
-        replaced_peers(&ctx.replicated.local_view().state, &ctx.replicated.status().members);
+        replaced_peers(&ctx.replicated.local_view().state, &ctx.replicated.raft_status().members);
     for (successor, removal) in
         removals.into_iter().filter(|(successor, _)| is_reachable(ctx, *successor))
     {
@@ -126,7 +128,7 @@ fn notify_agents(ctx: &ClusterContext) {
     for node in ctx.replicated.local_view().state.nodes.keys() {
         if let Some(session) = ctx.soft_state.session(node) {
             // An agent whose queue is full gets the addresses in its next session.
-            let _ = session.sender.try_send(Box::new(welcome(
+            let _ = session.sender.try_send(Box::new(welcome_message(
                 &ctx.replicated,
                 &ctx.identity,
                 session.id,
@@ -139,12 +141,12 @@ fn notify_agents(ctx: &ClusterContext) {
 /// its vote may be needed, even to commit its own removal.
 pub(super) fn has_left(replicated: &ReplicatedState, peer: u64) -> bool {
     replicated.local_view().state.peers.get(&peer).is_some_and(|recorded| recorded.removed)
-        && !replicated.status().members.contains(PeerId(peer))
+        && !replicated.raft_status().members.contains(PeerId(peer))
 }
 
 fn next_change(replicated: &ReplicatedState) -> Option<MembershipChange> {
     let view = replicated.local_view();
-    let status = replicated.status();
+    let status = replicated.raft_status();
     let members = &status.members;
     let mut peers = view.state.peers.iter();
     peers.find_map(|(id, peer)| {

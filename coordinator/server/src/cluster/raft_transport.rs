@@ -127,7 +127,7 @@ impl PeerTransport {
     pub(crate) fn attach(&self, replicated: &ReplicatedState, disks: &Arc<DiskMonitor>) {
         let consensus = replicated.consensus();
         let _ = self.0.disks.set(Arc::clone(disks));
-        let _ = self.0.clocks.set(Arc::clone(replicated.clocks()));
+        let _ = self.0.clocks.set(Arc::clone(replicated.skew_detector()));
         let _ = self.0.consensus.set((consensus.input_sender(), Arc::downgrade(consensus)));
         self.0.attached.cancel();
     }
@@ -182,7 +182,7 @@ impl PeerTransport {
 
     /// Returns a new channel to `peer`, which connects on first use.
     pub(super) fn channel(&self, peer: u64) -> Result<Channel, Status> {
-        Ok(self.target(&self.address(peer)?)?.lazy())
+        Ok(self.target(&self.address(peer)?)?.lazy_channel())
     }
 
     /// Returns a new channel to `peer` for streams paced by their readers. Up to `unread_max` stalled
@@ -196,7 +196,7 @@ impl PeerTransport {
     }
 
     pub(super) fn channel_to(&self, address: &str) -> Result<Channel, Status> {
-        Ok(self.target(address)?.lazy())
+        Ok(self.target(address)?.lazy_channel())
     }
 
     fn address(&self, peer: u64) -> Result<String, Status> {
@@ -205,8 +205,8 @@ impl PeerTransport {
     }
 
     fn target(&self, address: &str) -> Result<ClusterTarget, Status> {
-        ClusterTarget::peer(&[address.to_owned()], &self.identity())
-            .map(|target| target.connect_timeout(CONNECT_TIMEOUT))
+        ClusterTarget::for_peer(&[address.to_owned()], &self.identity())
+            .map(|target| target.with_connect_timeout(CONNECT_TIMEOUT))
             .map_err(|error| Status::unavailable(error.to_string()))
     }
 
@@ -308,7 +308,7 @@ impl PeerTransport {
 
     /// Returns a token that is cancelled when this peer learns that it was removed from the
     /// cluster.
-    pub(crate) fn removed(&self) -> &CancellationToken {
+    pub(crate) fn removal_signal(&self) -> &CancellationToken {
         &self.0.removed
     }
 
@@ -368,7 +368,7 @@ impl PeerTransport {
             .into_keys()
             .filter(|peer| *peer != self.0.local_peer.peer);
         let hellos = other_peers.map(|peer| async move {
-            let hello = tokio_stream::once(self.0.local_peer.hello(peer, progress));
+            let hello = tokio_stream::once(self.0.local_peer.hello_message(peer, progress));
             let mut client = self.client(peer)?;
             let response = tokio::time::timeout(CONNECT_TIMEOUT, client.deliver(hello)).await;
             response.unwrap_or_else(|_| {

@@ -71,7 +71,7 @@ impl PeerRemovalRequest {
     }
 
     /// Converts this into a `Status` request, which has the same response type.
-    pub(super) fn as_status(&self) -> Request<Body> {
+    pub(super) fn to_status_request(&self) -> Request<Body> {
         let mut head = self.head.clone();
         head.uri = Uri::from_static(STATUS_PATH);
         head.headers.remove(CONTENT_LENGTH);
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(removal.peer, 255);
         let body = to_bytes(request.into_body(), 1 << 10).await.expect("a body");
         assert_eq!(body, framed);
-        let question = removal.as_status();
+        let question = removal.to_status_request();
         assert_eq!(question.uri().path(), STATUS_PATH);
         assert_eq!(question.headers()["authorization"], "Bearer x");
         assert!(

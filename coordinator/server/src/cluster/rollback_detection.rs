@@ -126,7 +126,7 @@ impl PeerProgressStore {
     }
 
     /// Returns whether a peer came back with less progress than it had before.
-    pub(super) fn is_behind(&self, peer: u64) -> bool {
+    pub(super) fn is_disk_rolled_back(&self, peer: u64) -> bool {
         self.state().file.behind.contains(&peer)
     }
 
@@ -214,8 +214,8 @@ mod tests {
             assert_eq!(before, Some(state));
             behind(before)
         });
-        assert!(refused.is_err() && again.is_behind(2));
-        assert!(PeerProgressStore::open(dir.path(), 1).is_behind(2));
+        assert!(refused.is_err() && again.is_disk_rolled_back(2));
+        assert!(PeerProgressStore::open(dir.path(), 1).is_disk_rolled_back(2));
         // A new generation has different logs.
         let anew = PeerProgressStore::open(dir.path(), 2);
         anew.record_hello(2, |before| before.map_or(Ok(BEFORE), |state| panic!("{state:?}")))

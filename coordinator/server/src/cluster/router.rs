@@ -32,7 +32,7 @@ use super::membership::has_left;
 use super::raft_transport::PeerTransport;
 use super::removed_members::{self, PeerRemovalRequest};
 use super::scoped_response::{
-    end_on_cancel, is_grpc, refused, unavailable, unavailable_not_executed,
+    end_on_cancel, is_grpc, refusal_response, unavailable, unavailable_not_executed,
 };
 use crate::health::disks::DiskMonitor;
 use crate::health::readiness::readiness;
@@ -163,14 +163,15 @@ impl LeaderRouter {
             }
         };
         if let Err(status) = caller_result {
-            return refused(is_grpc, &status);
+            return refusal_response(is_grpc, &status);
         }
 
         match request.uri().path() {
             // Health probes describe this peer, so they are never forwarded.
             "/healthz" => return Response::new(Body::from("ok\n")),
             "/readyz" => {
-                return match readiness(&self.replicated.status(), &self.disks, &self.identity) {
+                return match readiness(&self.replicated.raft_status(), &self.disks, &self.identity)
+                {
                     Ok(body) => Response::new(Body::from(body)),
                     Err(reason) => unavailable(false, reason.trim_end()),
                 };
@@ -288,7 +289,7 @@ impl LeaderRouter {
             tokio::select! {
                 // All branches are cancel-safe.
                 () = route.1.cancelled() => {}
-                () = self.transport.removed().cancelled() => return route,
+                () = self.transport.removal_signal().cancelled() => return route,
                 () = sleep_until(deadline) => return route,
             }
         }
@@ -304,19 +305,19 @@ impl LeaderRouter {
         let local_id = self.transport.local_peer().peer;
         let has_left = |peer| {
             has_left(&self.replicated, peer)
-                || (peer == local_id && self.transport.removed().is_cancelled())
+                || (peer == local_id && self.transport.removal_signal().is_cancelled())
         };
 
         match removal {
             Some(removal) if has_left(removal.peer) => {
-                Some(self.reads.serve_from_local_state(removal.as_status()).await)
+                Some(self.reads.serve_from_local_state(removal.to_status_request()).await)
             }
             _ if has_left(local_id) => {
                 // Delay the error so that the listener can first close the connections of
                 // multi-endpoint clients. They then retry on another coordinator.
                 self.transport.record_removal();
                 sleep(DISCONNECT_DELAY).await;
-                Some(refused(
+                Some(refusal_response(
                     is_grpc,
                     &removed_members::use_another_coordinator_error(
                         &self.replicated.local_view().state,
@@ -335,18 +336,18 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 const HAND_OVER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Transfers leadership to another peer, if possible, before shutdown.
-pub(crate) async fn hand_over(
+pub(crate) async fn hand_over_leadership(
     replicated: &ReplicatedState,
     leader: &mut watch::Receiver<LeaderInfo>,
 ) {
-    let has_other_voters = replicated.status().members.voters.len() > 1;
+    let has_other_voters = replicated.raft_status().members.voters.len() > 1;
     if !has_other_voters || !leader.borrow().is_local {
         return;
     }
 
     let deadline = tokio::time::Instant::now() + HAND_OVER_TIMEOUT;
     // If consensus has stopped, the others miss its heartbeats and elect a leader anyway.
-    while tokio::time::Instant::now() < deadline && !replicated.status().stopped {
+    while tokio::time::Instant::now() < deadline && !replicated.raft_status().stopped {
         replicated.consensus().transfer_leadership();
         // A leader that has just stepped down does not know its successor yet, so wait for both.
         let successor_known =

@@ -8,7 +8,7 @@ use axum::body::{Body, Bytes};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, Response, StatusCode};
 use hyper::body::{Body as _, Frame, SizeHint};
-use runyard_transport::retry::not_executed;
+use runyard_transport::retry::not_executed_status;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 
@@ -23,7 +23,7 @@ pub(super) fn unavailable(is_grpc: bool, message: &str) -> Response<Body> {
 
 /// Returns a retryable error response which states that the request was not executed.
 pub(super) fn unavailable_not_executed(is_grpc: bool, message: &str) -> Response<Body> {
-    temporary_error_response(is_grpc, not_executed(message))
+    temporary_error_response(is_grpc, not_executed_status(message))
 }
 
 fn temporary_error_response(is_grpc: bool, status: Status) -> Response<Body> {
@@ -37,7 +37,7 @@ fn temporary_error_response(is_grpc: bool, status: Status) -> Response<Body> {
 }
 
 /// Returns an error response that the client should not retry.
-pub(super) fn refused(is_grpc: bool, status: &Status) -> Response<Body> {
+pub(super) fn refusal_response(is_grpc: bool, status: &Status) -> Response<Body> {
     if is_grpc {
         return status.clone().into_http();
     }

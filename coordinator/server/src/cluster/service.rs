@@ -15,7 +15,7 @@ use runyard_proto::v1::{AuditEntry, AuditRequest};
 use runyard_replication::{ReplicatedState, state_digest};
 use runyard_requests::audit::AuditLog;
 use runyard_requests::audit::stream::stream_dir;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_state::{Command, SetPeer};
 use runyard_support::VERSION;
 use runyard_transport::task::blocking;
@@ -194,7 +194,7 @@ impl Peer for PeerService {
         let peer = self.authenticate_peer(&request)?;
         let Announcement { address, addresses, version, state_version } = request.into_inner();
         let command = SetPeer { peer, address, addresses, version, state_version };
-        self.replicated.propose(Command::SetPeer(command)).await.map_err(status)?;
+        self.replicated.propose(Command::SetPeer(command)).await.map_err(proposal_status)?;
         Ok(Response::new(Announced {}))
     }
 
@@ -238,7 +238,7 @@ impl Peer for PeerService {
 
     async fn reach(&self, request: Request<ReachRequest>) -> Result<Response<Reached>, Status> {
         self.authenticate_peer(&request)?;
-        if self.transport.can_lead(&self.replicated.status().members.voters) {
+        if self.transport.can_lead(&self.replicated.raft_status().members.voters) {
             Ok(Response::new(Reached {}))
         } else {
             Err(Status::unavailable("this coordinator is not eligible to lead either"))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use runyard_blobs::BlobStore;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_replication::ReplicatedState;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_state::entity::{ClusterSettings, ReleaseVersion};
 use runyard_state::{Command, STATE_VERSION, SetSettings, SetVersion, State};
 use runyard_support::{VERSION, write_atomically};
@@ -71,7 +71,7 @@ fn save_backup(
     let view = replicated.local_view();
     write_atomically(&path, &path.with_extension("new"), 0o600, |file| {
         let writer = std::io::BufWriter::new(file);
-        runyard_backup::write(store, cluster, &view, replicated.age_ms(), writer)
+        runyard_backup::write(store, cluster, &view, replicated.staleness_ms(), writer)
     })?;
 
     let backups = fs_err::read_dir(folder)?.filter_map(|entry| {
@@ -121,19 +121,19 @@ pub(crate) async fn finalize(
     oldest_agent: Option<&str>,
 ) -> Result<(), Status> {
     let oldest_agent = oldest_agent.map(parse_oldest_agent).transpose()?;
-    let view = replicated.linearizable_view().await.map_err(status)?;
+    let view = replicated.linearizable_view().await.map_err(proposal_status)?;
     let (_, version) = supported_state_versions(&view.state);
     // This leader would halt at the first entry after the version change.
     if version > STATE_VERSION {
         return Err(Status::failed_precondition(format!(
             "the leader, {:016x}, runs runyard {VERSION}, which supports state version {STATE_VERSION} but \
              not {version}; upgrade it first",
-            cluster.peer
+            cluster.peer_id
         )));
     }
 
     let command = SetVersion { version, principal: principal.clone() };
-    replicated.propose(Command::SetVersion(command)).await.map_err(status)?;
+    replicated.propose(Command::SetVersion(command)).await.map_err(proposal_status)?;
 
     if oldest_agent.is_some() {
         let ClusterSettings {
@@ -149,7 +149,7 @@ pub(crate) async fn finalize(
             expected_revision,
             principal,
         };
-        replicated.propose(Command::SetSettings(command)).await.map_err(status)?;
+        replicated.propose(Command::SetSettings(command)).await.map_err(proposal_status)?;
     }
     Ok(())
 }

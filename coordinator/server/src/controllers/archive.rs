@@ -34,7 +34,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
         if !archive_batch(&ctx, batch).await? {
             blocked_projects.insert(project);
         }
-        view = ctx.replicated.linearizable_view().await.map_err(grpc_status::status)?;
+        view = ctx.replicated.linearizable_view().await.map_err(grpc_status::proposal_status)?;
     }
 
     let retry_delay = (!blocked_projects.is_empty()).then_some(RETRY_INTERVAL);
@@ -75,7 +75,7 @@ async fn archive_batch(ctx: &ControllerContext, batch: ArchiveBatch) -> Result<b
             tracing::info!(%project, %refusal, "archiving of finished runs was rejected; will retry");
             Ok(false)
         }
-        Err(error) => Err(grpc_status::status(error)),
+        Err(error) => Err(grpc_status::proposal_status(error)),
     }
 }
 
@@ -132,14 +132,14 @@ mod tests {
         let archive = env.state.archives.first().expect("an archive").1;
         let found = replica_at(&store, &key.project, archive, left.offset).expect("it is whole");
         let numbers: Vec<u32> = found.attempts.iter().map(|attempt| attempt.number).collect();
-        assert_eq!(numbers, (1..=left.attempts).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=left.last_attempt).collect::<Vec<_>>());
     }
 
     /// Seals `text` as a worker's complete log.
     fn seal(env: &mut StateFixture, store: &BlobStore, attempt: &AttemptKey, text: &'static str) {
         let mut writer = SegmentWriter::new(0).expect("a writer");
         let data = text.as_bytes().into();
-        let record = SegmentRecord { offset: 0, at_ms: 7, stderr: false, data, cut_bytes: 0 };
+        let record = SegmentRecord { offset: 0, at_ms: 7, stderr: false, data, dropped_bytes: 0 };
         writer.push(&record).expect("a record");
         let (to, lines) = (writer.end(), writer.lines());
         let project = &attempt.task.project;

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_backup::{BackupAction, create_scheduled, next_due, prune, prune_saved};
-use runyard_requests::grpc_status::{self, status};
+use runyard_backup::{
+    BackupAction, create_scheduled, next_backup_action, prune, prune_saved_backup_copies,
+};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_state::entity::BackupSchedule;
 use runyard_state::{Command, RecordBackup};
 use runyard_support::wall_ms;
@@ -39,7 +41,8 @@ async fn expire_saved(ctx: &ControllerContext) {
     tokio::time::sleep(FIRST_DELAY).await;
     loop {
         let store = Arc::clone(&ctx.store);
-        let expire = move || prune_saved(&store, TimestampMs(wall_ms())).map_err(Box::new);
+        let expire =
+            move || prune_saved_backup_copies(&store, TimestampMs(wall_ms())).map_err(Box::new);
         if let Ok(Err(error)) = blocking(expire).await {
             tracing::warn!(%error, "failed to remove expired copies of saved backups");
         }
@@ -60,7 +63,7 @@ async fn follow_schedule(ctx: &ControllerContext, stop: &CancellationToken) {
         drop(state);
 
         let not_before = started_at + first_delay(&schedule);
-        let wait = match next_due(&schedule, last_due, TimestampMs(wall_ms())) {
+        let wait = match next_backup_action(&schedule, last_due, TimestampMs(wall_ms())) {
             // An older binary could not read the command that records the backup.
             _ if !supports_backups => POLL_INTERVAL,
             BackupAction::Never => POLL_INTERVAL,
@@ -126,7 +129,7 @@ async fn wait_for_schedule_change(ctx: &ControllerContext, current: &BackupSched
 /// to be created or recorded.
 async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
     let hold = ctx.store.hold_collection().await;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let (store, cluster) = (Arc::clone(&ctx.store), Arc::clone(&ctx.identity));
     let created = blocking(move || {
         let _hold = hold;
@@ -136,7 +139,7 @@ async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
     })
     .await
     .map_err(|error| {
-        Status::aborted(grpc_status::task_failure("create the scheduled backup", &error))
+        Status::aborted(grpc_status::describe_task_failure("create the scheduled backup", &error))
     })?;
 
     let (record, failure) = match created {
@@ -152,7 +155,7 @@ async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
         }
     };
 
-    ctx.replicated.propose(Command::NoteBackup(record)).await.map_err(status)?;
+    ctx.replicated.propose(Command::NoteBackup(record)).await.map_err(proposal_status)?;
     failure.map_or(Ok(()), Err)
 }
 
@@ -180,18 +183,19 @@ mod tests {
         fs_err::write(&folder, "in the way").expect("written");
         save(&ctx.controller_context(), due).await.expect_err("there is no folder");
         let trouble =
-            ctx.replicated.local_view().state.backups.trouble.clone().expect("it is told");
+            ctx.replicated.local_view().state.backups.failure.clone().expect("it is told");
         assert!(trouble.starts_with("failed to write a backup in "), "{trouble}");
         fs_err::remove_file(&folder).expect("removed");
 
         save(&ctx.controller_context(), due).await.expect("saved");
         let backups = ctx.replicated.local_view().state.backups.clone();
         let made = backups.last_completed.expect("it is told");
-        assert_eq!((made.file.as_str(), backups.trouble), ("20270115T080000Z-1.backup", None));
+        assert_eq!((made.file.as_str(), backups.failure), ("20270115T080000Z-1.backup", None));
         // The previous leader wrote the backup but could not record it.
         let view = ctx.replicated.linearizable_view().await.expect("a view");
         assert!(
-            view.index > runyard_backup::inspect(&folder.join(&made.file)).expect("whole").index
+            view.index
+                > runyard_backup::inspect(&folder.join(&made.file)).expect("whole").log_index
         );
         assert_eq!(create_scheduled(&ctx.store, &ctx.identity, &view, due).expect("found"), made);
         // The previous leader was killed while writing, and left a truncated file.
@@ -223,7 +227,7 @@ mod tests {
         fs_err::create_dir(dir).expect("made");
         save(&ctx.controller_context(), hour(1)).await.expect_err("nobody would find it there");
         let told = ctx.replicated.local_view().state.backups.clone();
-        let trouble = told.trouble.expect("it is told");
+        let trouble = told.failure.expect("it is told");
         assert!(trouble.contains("check that its directory is mounted"), "{trouble}");
         assert_eq!(
             told.last_completed.map(|made| made.due),
@@ -257,12 +261,12 @@ mod tests {
         );
         let until = until.expect("stored");
         assert_eq!(until.0, 1_500 + 7 * 86_400_000);
-        ctx.store.side_files().put("backups/rotten.backup", "rotten").expect("written");
+        ctx.store.raw_files().put("backups/rotten.backup", "rotten").expect("written");
         for (now, left) in [(until.0, 2), (until.0 + 1_000, 1)] {
-            prune_saved(&ctx.store, TimestampMs(now)).expect("pruned");
+            prune_saved_backup_copies(&ctx.store, TimestampMs(now)).expect("pruned");
             assert_eq!(kept().expect("read"), left);
         }
-        ctx.store.side_files().put("backups/next.backup", "RUNYBACK\x02\0\0\0").expect("written");
+        ctx.store.raw_files().put("backups/next.backup", "RUNYBACK\x02\0\0\0").expect("written");
         assert_eq!(kept(), None, "a newer version could restore it");
     }
 

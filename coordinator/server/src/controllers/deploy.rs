@@ -40,7 +40,7 @@ fn read_warm_up_file(
     root: Digest,
     path: &str,
 ) -> Result<String, String> {
-    let source = ctx.store.source(&run.project);
+    let source = ctx.store.chunk_source(&run.project);
     let rel_path = RelPath::parse(path).map_err(|error| format!("warm-up: {error}"))?;
     let tree = ctx.store.tree(&run.project, root).map_err(|error| format!("warm-up: {error}"))?;
     let bytes = tree

@@ -21,7 +21,7 @@ use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::model_root;
 use runyard_pipeline::{Gate, ModelRef, StageKind};
 use runyard_replication::{ProposalError, StateView};
-use runyard_requests::grpc_status::{self, status, store_unavailable};
+use runyard_requests::grpc_status::{self, proposal_status, store_unavailable};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Command, DecideGate, FailTask, State};
 use runyard_support::truncate_with_ellipsis;
@@ -88,8 +88,9 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
 
 /// Returns the undecided gates that are not in `in_progress`.
 fn undecided_gates(state: &State, in_progress: &BTreeSet<TaskKey>) -> Vec<TaskKey> {
-    let tasks = state.active.iter().filter_map(|key| state.tasks.get(key));
-    let undecided = tasks.filter(|task| state.is_undecided(task) && gate_of(state, task).is_some());
+    let tasks = state.active_tasks.iter().filter_map(|key| state.tasks.get(key));
+    let undecided =
+        tasks.filter(|task| state.needs_verdict(task) && gate_of(state, task).is_some());
     undecided.map(|task| task.key.clone()).filter(|key| !in_progress.contains(key)).collect()
 }
 
@@ -161,7 +162,7 @@ async fn advance(
         Err(ProposalError::Refused(refusal)) => {
             tracing::debug!(%refusal, "gate step rejected")
         }
-        proposed => drop(proposed.map_err(status)?),
+        proposed => drop(proposed.map_err(proposal_status)?),
     }
     Ok(Requeue::OnChange)
 }
@@ -203,7 +204,7 @@ async fn decision_command(
     let record = blocking(move || store.put_blob(&project, result.record.into_bytes()))
         .await
         .map_err(grpc_status::task_failed("store the decision record"))?
-        .map_err(grpc_status::shared_store)?;
+        .map_err(grpc_status::shared_store_status)?;
 
     let promote = match gate_promotion(state, run, gate) {
         Ok(None) => None,

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use runyard_leader::liveness::{RESET_MS, liveness_commands, prune_reports, unapplied_reports};
+use runyard_leader::liveness::{
+    UNREACHABLE_AFTER_RESET_MS, liveness_commands, prune_reports, unapplied_reports,
+};
 use runyard_leader::requeue::Requeue;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_state::State;
 use runyard_state::entity::Liveness;
 use tonic::Status;
@@ -21,7 +23,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let now = ctx.replicated.elapsed(&view.state);
     let commands = liveness_commands(&ctx.soft_state, &view.state, now);
     if !commands.is_empty() {
-        ctx.replicated.propose_all(commands).await.map_err(status)?;
+        ctx.replicated.propose_all(commands).await.map_err(proposal_status)?;
     }
 
     upgrade::send_requests(&ctx, &ctx.replicated.local_view().state);
@@ -31,7 +33,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     }
     prune_reports(&ctx.soft_state, &view.state);
 
-    let is_idle = view.state.nodes.is_empty() && view.state.unsettled.is_empty();
+    let is_idle = view.state.nodes.is_empty() && view.state.unsettled_attempts.is_empty();
     Ok(if is_idle {
         Requeue::OnChange
     } else {
@@ -51,8 +53,9 @@ fn time_to_next_deadline(ctx: &ControllerContext, state: &State) -> Duration {
     let ready_nodes = state.nodes.values().filter(|node| node.liveness == Liveness::Ready);
     let deadlines_ms = ready_nodes.filter_map(|node| {
         let silence = ctx.soft_state.silence(&node.name)?;
-        let until_reset_ms =
-            silence.reset_ms.map_or(POLL_INTERVAL_MS, |ms| RESET_MS.saturating_sub(ms));
+        let until_reset_ms = silence
+            .disconnected_ms
+            .map_or(POLL_INTERVAL_MS, |ms| UNREACHABLE_AFTER_RESET_MS.saturating_sub(ms));
         Some(
             until_reset_ms
                 .min(ctx.soft_state.timeouts().unreachable_ms().saturating_sub(silence.silent_ms)),

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use runyard_leader::requeue::Requeue;
 use runyard_leader::scheduling::placement::place_queued_tasks;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use tonic::Status;
 
 use super::context::ControllerContext;
@@ -20,7 +20,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
 
     for commands in batches {
         // Stale placements are rejected individually.
-        ctx.replicated.propose_all(commands).await.map_err(status)?;
+        ctx.replicated.propose_all(commands).await.map_err(proposal_status)?;
     }
     Ok(requeue)
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use runyard_leader::requeue::Requeue;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_state::{Command, RecordStorageUsage};
 use runyard_types::ByteSize;
 use tonic::Status;
@@ -29,7 +29,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     }
 
     if !commands.is_empty() {
-        ctx.replicated.propose_all(commands).await.map_err(status)?;
+        ctx.replicated.propose_all(commands).await.map_err(proposal_status)?;
     }
     Ok(requeue)
 }

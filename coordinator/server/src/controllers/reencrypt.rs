@@ -2,7 +2,7 @@
 
 use runyard_encryption::{decrypt_secret, encrypt_secret};
 use runyard_leader::requeue::Requeue;
-use runyard_requests::grpc_status::{internal, status};
+use runyard_requests::grpc_status::{internal, proposal_status};
 use runyard_state::{Command, ReencryptSecret};
 use tonic::Status;
 
@@ -24,13 +24,13 @@ pub(crate) async fn reencrypt_next_batch(ctx: &ControllerContext) -> Result<bool
         ctx.identity.encryption_key_for_state(state).map_err(|error| internal(&error))?;
     let commands = state.secrets_with_old_key().filter_map(|((project, name), secret)| {
         // A secret whose key was lost stays as it is until it is set again.
-        let value = decrypt_secret(&encryption_key, project, name, &secret.sealed)?;
+        let value = decrypt_secret(&encryption_key, project, name, &secret.ciphertext)?;
         let sealed = encrypt_secret(&encryption_key, project, name, &value).ok()?;
         Some(Command::SealAnew(ReencryptSecret {
             project: project.clone(),
             name: name.clone(),
-            sealed,
-            key: state.encryption_key_number(),
+            ciphertext: sealed,
+            key_number: state.encryption_key_number(),
         }))
     });
     let commands: Vec<Command> = commands.take(BATCH_SIZE).collect();
@@ -39,7 +39,7 @@ pub(crate) async fn reencrypt_next_batch(ctx: &ControllerContext) -> Result<bool
     }
 
     // The command is rejected, harmlessly, for a secret that was set or removed in the meantime.
-    ctx.replicated.propose_all(commands).await.map_err(status)?;
+    ctx.replicated.propose_all(commands).await.map_err(proposal_status)?;
     Ok(true)
 }
 

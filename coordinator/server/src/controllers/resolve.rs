@@ -19,7 +19,7 @@ use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, tas
 use runyard_leader::stage_spec;
 use runyard_pipeline::Stage;
 use runyard_proto::v1::CodeFile;
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task, TaskState};
 use runyard_state::{Command, Resolution, ResolveTasks, State};
 use runyard_transport::task::blocking;
@@ -42,7 +42,7 @@ const ITEM_BYTES_MAX: usize = 512 << 10;
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
     ctx.fingerprint_lookups.retain_waiting_lookups(&view.state);
-    if view.state.resolvable.is_empty() {
+    if view.state.resolvable_stages.is_empty() {
         return Ok(Requeue::Idle);
     }
 
@@ -57,7 +57,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
         ctx.replicated
             .propose(Command::ResolveTasks(ResolveTasks { items }))
             .await
-            .map_err(status)?;
+            .map_err(proposal_status)?;
     }
 
     ctx.fingerprint_lookups.retain_waiting_lookups(&ctx.replicated.local_view().state);
@@ -103,7 +103,7 @@ pub(crate) fn dry_run(
 ) -> Vec<(TaskKey, Resolution)> {
     let mut items = Vec::new();
     let stages = state
-        .resolvable
+        .resolvable_stages
         .iter()
         .filter(|(project, name, _)| *project == run.project && *name == run.name);
     let mut history = CacheKeyHistory::default();
@@ -162,7 +162,7 @@ fn resolutions(
     let mut built_in = BuiltInResolver::default();
     let mut selected = SelectedFiles::default();
 
-    for (project, name, stage_name) in state.resolvable.iter() {
+    for (project, name, stage_name) in state.resolvable_stages.iter() {
         let Some(run) = state.run(project, name) else { continue };
         if state.hold_on(run).is_some() || run.awaited_approver(stage_name).is_some() {
             continue;
@@ -267,7 +267,7 @@ fn decide(
     // result.
     let verified_fingerprints = mounts::fingerprints(&inputs);
     let mut fingerprint_status = if stage.cache {
-        mounts.fill(ctx, history, state, task, &mut inputs)
+        mounts.fill_fingerprints(ctx, history, state, task, &mut inputs)
     } else {
         FingerprintStatus::Unknown(String::new())
     };
@@ -302,7 +302,7 @@ fn decide(
         Some(files) => files,
         None => code.insert(read_code_digests(ctx, run, stage)?),
     };
-    let key_inputs = selected.for_key(&ctx.store, &run.project, stage, &inputs)?;
+    let key_inputs = selected.cache_key_inputs(&ctx.store, &run.project, stage, &inputs)?;
     let components = content_key::components(run, stage, task, &key_inputs, &variables, files);
     let key = components.key();
 
@@ -316,7 +316,7 @@ fn decide(
     if let (Some(cached), Some(CacheAccess::Adopted), MountPolicy::AskAgent) =
         (&cached, access, mounts)
     {
-        stage_cache::adopt(&ctx.store, (state, run), &key, cached);
+        stage_cache::adopt_for_run(&ctx.store, (state, run), &key, cached);
     }
 
     let reason = match (cached, &fingerprint_status) {

@@ -17,7 +17,7 @@ use runyard_leader::sweep::{
 use runyard_pipeline::{Pipeline, Stage, StartWith};
 use runyard_proto::v1::CodeFile;
 use runyard_replication::{ProposalError, StateView};
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Command, State, SweepStep};
 use runyard_support::wall_ms;
@@ -49,7 +49,7 @@ async fn advance(
 ) -> Result<(), Status> {
     let mut store = ProjectSweepStore::new(&ctx.store, &task.key.project);
     if task.sweep().is_some_and(|sweep| sweep.origin.is_none())
-        && let Some((run, _)) = view.state.tune_of(&task)
+        && let Some((run, _)) = view.state.run_and_tune_of(&task)
         && let Some(stage) = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()))
     {
         store.load_earlier_runs(&ctx.history_context(), &view.state, stage).await;
@@ -81,7 +81,7 @@ async fn advance(
             tracing::debug!(%refusal, "sweep step rejected");
             Ok(())
         }
-        Err(error) => Err(status(error)),
+        Err(error) => Err(proposal_status(error)),
     }
 }
 
@@ -173,7 +173,7 @@ impl ProjectSweepStore {
         let compressed =
             zstd::encode_all(encode(&trials).as_slice(), zstd::DEFAULT_COMPRESSION_LEVEL);
         if let Ok(Err(error)) =
-            compressed.map(|bytes| self.store.put_action(&self.project, &key, &bytes))
+            compressed.map(|bytes| self.store.put_stage_cache_entry(&self.project, &key, &bytes))
         {
             tracing::warn!(sweep = %task.key, %error, "failed to cache the sweep's trials");
         }
@@ -201,8 +201,11 @@ impl SweepStore for ProjectSweepStore {
 
     fn remembered(&self, key: &Digest) -> Vec<RememberedTrial> {
         // A new leader may not have all entries yet.
-        let compressed =
-            self.store.check_caught_up().ok().and(self.store.get_action(&self.project, key));
+        let compressed = self
+            .store
+            .check_caught_up()
+            .ok()
+            .and(self.store.get_stage_cache_entry(&self.project, key));
         let bytes = compressed.and_then(|compressed| zstd::decode_all(&compressed[..]).ok());
         bytes.and_then(|bytes| decode("a sweep's trials", &bytes).ok()).unwrap_or_default()
     }

@@ -25,7 +25,7 @@ pub(super) fn send_requests(ctx: &ControllerContext, state: &State) {
             project: runyard_proto::PROGRAMS_PROJECT.to_owned(),
             root: program.root.to_string(),
             version: upgrade.version.clone(),
-            within_ms: upgrade.within.0,
+            within_ms: upgrade.takeover_timeout.0,
         });
         if let Some(session) = ctx.soft_state.session(name) {
             // If the agent's queue is full, the next pass sends the request again.

@@ -74,7 +74,7 @@ impl BucketHealth {
             let store = Arc::clone(store);
             let check = move || -> Result<(), StoreError> {
                 store.check_reachable()?;
-                if must_probe { store.side_files().probe() } else { Ok(()) }
+                if must_probe { store.raw_files().probe() } else { Ok(()) }
             };
             let Ok(result) = blocking(check).await else { return };
 

@@ -29,10 +29,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_FREE_DIVISOR: u64 = 20;
 
 /// Values of [`DiskRoom::state`].
-pub(crate) const OK: &str = "ok";
+pub(crate) const DISK_OK: &str = "ok";
 const RESERVE: &str = "reserve";
-pub(crate) const FULL: &str = "full";
-pub(crate) const UNREACHABLE: &str = "away";
+pub(crate) const DISK_FULL: &str = "full";
+pub(crate) const DISK_UNREACHABLE: &str = "away";
 
 /// The latest free-space readings of the WAL disk and the blob disk.
 #[derive(Debug, Default)]
@@ -129,8 +129,10 @@ impl DiskMonitor {
     pub(crate) fn blob_status(&self) -> Option<DiskRoom> {
         if let Some(bucket) = self.bucket.get() {
             let (state, trouble) = match bucket.trouble() {
-                None => (OK, String::new()),
-                Some(trouble) => (if trouble.is_full { FULL } else { UNREACHABLE }, trouble.reason),
+                None => (DISK_OK, String::new()),
+                Some(trouble) => {
+                    (if trouble.is_full { DISK_FULL } else { DISK_UNREACHABLE }, trouble.reason)
+                }
             };
             return Some(DiskRoom {
                 state: state.to_owned(),
@@ -142,11 +144,11 @@ impl DiskMonitor {
 
         let (space, read_at) = last_reading(&self.blobs)?;
         let state = if read_at.elapsed() > RESPONSE_TIMEOUT {
-            UNREACHABLE
+            DISK_UNREACHABLE
         } else if space.has_space_for_packs() {
-            OK
+            DISK_OK
         } else {
-            FULL
+            DISK_FULL
         };
         Some(DiskRoom { state: state.to_owned(), free_bytes: space.free, ..DiskRoom::default() })
     }
@@ -155,9 +157,9 @@ impl DiskMonitor {
 /// Returns the label under which a WAL disk state is reported.
 pub(crate) fn state_label(state: DiskState) -> &'static str {
     match state {
-        DiskState::Ready => OK,
+        DiskState::Ready => DISK_OK,
         DiskState::Reserve => RESERVE,
-        DiskState::ReadOnly => FULL,
+        DiskState::ReadOnly => DISK_FULL,
     }
 }
 
@@ -199,7 +201,8 @@ mod tests {
 
     #[test]
     fn f12_blob_disk_is_reported_unreachable_when_probe_stalls() {
-        for (silent, state) in [(Duration::ZERO, OK), (RESPONSE_TIMEOUT * 2, UNREACHABLE)] {
+        for (silent, state) in [(Duration::ZERO, DISK_OK), (RESPONSE_TIMEOUT * 2, DISK_UNREACHABLE)]
+        {
             let room = DiskMonitor::with_blob_dir_unresponsive_for(silent)
                 .blob_status()
                 .expect("it was looked at");

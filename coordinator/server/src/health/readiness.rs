@@ -5,7 +5,7 @@ use runyard_pki::expiry;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_support::wall_ms;
 
-use super::disks::{DiskMonitor, FULL, UNREACHABLE};
+use super::disks::{DISK_FULL, DISK_UNREACHABLE, DiskMonitor};
 
 /// Returns one line for each certificate that expires soon.
 fn expiry_warnings(cluster: &ClusterIdentity, now_ms: u64) -> String {
@@ -39,16 +39,16 @@ pub(crate) fn readiness(
     let blobs = disks.blob_status();
     let is_bucket = blobs.as_ref().is_some_and(|disk| !disk.bucket.is_empty());
     match blobs.map(|disk| disk.state).as_deref() {
-        Some(FULL) if is_bucket => {
+        Some(DISK_FULL) if is_bucket => {
             body.push_str("the blob bucket is full: code and results cannot be uploaded\n");
         }
-        Some(UNREACHABLE) if is_bucket => body.push_str(
+        Some(DISK_UNREACHABLE) if is_bucket => body.push_str(
             "the blob bucket is unusable: code and results cannot be uploaded or downloaded\n",
         ),
-        Some(FULL) => {
+        Some(DISK_FULL) => {
             body.push_str("the blob disk is full: code and results cannot be uploaded\n");
         }
-        Some(UNREACHABLE) => body.push_str(
+        Some(DISK_UNREACHABLE) => body.push_str(
             "the blob directory is unreachable: code and results cannot be uploaded or downloaded\n",
         ),
         _ => {}
@@ -70,7 +70,8 @@ mod tests {
     #[tokio::test]
     async fn f8_readiness_probe_reports_full_disk_but_stays_ready() {
         let ctx = TestServer::new().await.ctx;
-        let ready = |disks: &DiskMonitor| readiness(&ctx.replicated.status(), disks, &ctx.identity);
+        let ready =
+            |disks: &DiskMonitor| readiness(&ctx.replicated.raft_status(), disks, &ctx.identity);
         assert_eq!(ready(&DiskMonitor::default()).as_deref(), Ok("ok\n"));
         let told = ready(&DiskMonitor::with_full_blob_disk()).expect("it is ready");
         assert!(told.starts_with("ok\n") && told.contains("blob disk is full"), "{told}");
@@ -91,12 +92,13 @@ mod tests {
         ctx.identity.certificates.record_status(
             "users",
             CertificateStatus {
-                until_ms: end,
+                expires_ms: end,
                 renewal_error: trouble,
                 ..CertificateStatus::default()
             },
         );
-        let told = readiness(&ctx.replicated.status(), &ctx.disks, group).expect("it is ready");
+        let told =
+            readiness(&ctx.replicated.raft_status(), &ctx.disks, group).expect("it is ready");
         assert!(told.contains("this coordinator's certificate for users"), "{told}");
     }
 }

@@ -101,7 +101,7 @@ impl MlflowFixture {
         let dir = tempfile::tempdir().expect("a folder");
         let server = TestServer::start_with_state(env.state, dir).await;
         let router = routes::with_auth(&server.ctx, routes::services(&server.ctx));
-        Self { router, calls: runyard_mlflow::calls(&super::context(&server.ctx)), server }
+        Self { router, calls: runyard_mlflow::calls_router(&super::context(&server.ctx)), server }
     }
 
     /// Creates a user with `role` in `project`, and returns a token.

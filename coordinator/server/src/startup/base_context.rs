@@ -65,21 +65,21 @@ impl BaseContext {
             (view.map_err(|error| ServerError::NotLeading(error.to_string())), started_at.elapsed())
         };
         let blobs = async {
-            let takeover = self.run_on_store(move |store| store.take_over(term)).await;
+            let takeover = self.run_on_store(move |store| store.take_over_writing(term)).await;
             (takeover, started_at.elapsed())
         };
         // The two steps are independent, so run them concurrently.
         let ((view, state_after), (takeover, blobs_after)) = tokio::join!(state, blobs);
 
         let view = view?;
-        if self.blob_migration.is_outdated(&view.state) {
+        if self.blob_migration.is_open_store_outdated(&view.state) {
             return Err(ServerError::NotLeading("the blobs have been moved".to_owned()));
         }
         // The packs that garbage collection has marked for deletion must not be used again.
         let condemned = controllers::collect::condemned::by_project(&view.state);
         drop(view);
         takeover?;
-        self.run_on_store(move |store| store.drop_condemned(&condemned)).await?;
+        self.run_on_store(move |store| store.unindex_condemned_packs(&condemned)).await?;
 
         tracing::info!(term, ?state_after, ?blobs_after, "took over as leader");
         Ok(self.ctx())

@@ -4,10 +4,12 @@ use std::path::Path;
 
 use runyard_blobs::store::BlobLocation;
 use runyard_blobs::{BlobStore, StoreError};
-use runyard_datadir::blob_dir::{has_blobs, parse_location, recorded_location, startup_location};
+use runyard_datadir::blob_dir::{
+    parse_location, recorded_location, references_blobs, startup_location,
+};
 use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_datadir::shared_blob_dir::{SharedDirSetup, connect};
-use runyard_datadir::store_marker::move_number;
+use runyard_datadir::store_marker::read_migration_number;
 use runyard_state::State;
 
 use super::ServerError;
@@ -33,17 +35,17 @@ pub(super) fn open(
 ) -> Result<(BlobStore, u64), ServerError> {
     let setup = SharedDirSetup {
         data_dir,
-        cluster_id: &identity.group,
+        cluster_id: &identity.cluster_id,
         is_sole_member,
-        has_blobs: has_blobs(state),
-        move_number: state.blob_move.number,
+        state_references_blobs: references_blobs(state),
+        migration_number: state.blob_move.number,
     };
     let Some(location) = shared else {
-        let local_dir = directory::store_dir(data_dir);
+        let local_dir = directory::local_blob_dir(data_dir);
         setup.check_local_blob_dir(&local_dir)?;
         return Ok((
             BlobStore::open(&local_dir).map_err(store_error(&local_dir))?,
-            setup.move_number,
+            setup.migration_number,
         ));
     };
 
@@ -59,7 +61,7 @@ pub(super) fn open(
 
     let files = connect(&location)?;
     setup.adopt_store(&files)?;
-    let opened = move_number(&files).and_then(|number| {
+    let opened = read_migration_number(&files).and_then(|number| {
         Ok((BlobStore::open_at(files, identity.peer, &data_dir.join(SCRATCH_DIR))?, number))
     });
     opened.map_err(store_error(location.to_string().as_ref()))

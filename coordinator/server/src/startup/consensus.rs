@@ -27,7 +27,7 @@ pub(super) fn raft_config(
 ) -> RaftConfig {
     let mut settings = RaftConfig::new(
         directory::raft_dir(dir),
-        ClusterId(directory::cluster_id_number(&identity.group)),
+        ClusterId(directory::cluster_id_number(&identity.cluster_id)),
         PeerId(identity.peer),
     );
     settings.on_fatal = fatal_hook(settings.on_fatal, stop_reason, stop);

@@ -41,7 +41,7 @@ pub enum ServerError {
          shared blob directory, which is remembered for later starts", dir.display())]
     MissingSharedStore { dir: PathBuf },
     #[error(transparent)]
-    Shared(#[from] SharedBlobDirError),
+    SharedBlobDir(#[from] SharedBlobDirError),
     /// The previous release could not read a bucket after a downgrade.
     #[error(
         "the blobs can be kept in {location} only after the upgrade is finalized; start without --blobs, run \

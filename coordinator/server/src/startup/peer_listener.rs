@@ -8,7 +8,7 @@ use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_pki::authority::CaSet;
 use runyard_proto::peer::peer_server::PeerServer;
 use runyard_requests::audit::shared_copies::{self, AuditLocation};
-use runyard_transport::limits::{MESSAGE_BYTES_MAX, server};
+use runyard_transport::limits::{MESSAGE_BYTES_MAX, server_builder};
 use runyard_transport::{Audience, ListenerControl, TlsListener, listen, task};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -23,7 +23,7 @@ use crate::cluster::certificate_renewal::{
 use crate::cluster::handshake::LocalPeer;
 use crate::cluster::leader_eligibility::LeaderEligibility;
 use crate::cluster::raft_transport::PeerTransport;
-use crate::cluster::router::{LeaderInfo, LeaderRouter, hand_over};
+use crate::cluster::router::{LeaderInfo, LeaderRouter, hand_over_leadership};
 use crate::cluster::service::PeerService;
 use crate::cluster::{blob_follower, blob_migration, client_drain};
 use crate::config::ServerConfig;
@@ -52,7 +52,7 @@ impl PeerListener {
         let address = listener.local_addr();
         let host = config.hosts.first().cloned().unwrap_or_else(|| address.ip().to_string());
         let local_peer = LocalPeer {
-            cluster_id: directory::cluster_id_number(&identity.group),
+            cluster_id: directory::cluster_id_number(&identity.cluster_id),
             generation: runyard_consensus::identity(&directory::raft_dir(&config.dir), &OsDisk)
                 .map_err(|source| ServerError::Consensus {
                     dir: config.dir.clone(),
@@ -109,7 +109,7 @@ impl PeerListener {
         let peer_routes = peer_routes.fallback_service(router.router());
         let stopping = closing.clone();
         drop(task::spawn("serve-peers", async move {
-            let served = server()
+            let served = server_builder()
                 // A peer forwards all of its clients' requests over a few connections.
                 .max_concurrent_streams(FORWARDED_REQUESTS_MAX)
                 .add_routes(tonic::service::Routes::from(peer_routes))
@@ -122,7 +122,7 @@ impl PeerListener {
 
         // Greet only after serving has begun, so that two peers that start together do not wait for
         // each other.
-        transport.greet_peers(&base.replicated.status()).await;
+        transport.greet_peers(&base.replicated.raft_status()).await;
         if let Some(reason) = transport.rollback_message() {
             closing.cancel();
             return Err(ServerError::Stopped(reason));
@@ -136,12 +136,12 @@ impl PeerListener {
         drop(task::spawn("hand-over", async move {
             stop.cancelled().await;
             // A failure only costs cache misses.
-            let flushed = task::blocking(move || store.flush_actions());
+            let flushed = task::blocking(move || store.flush_stage_cache());
             let _ = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;
             if let Some(tracking) = tracking.load_full() {
                 crate::tracking::prepare_hand_over(&tracking).await;
             }
-            hand_over(&replicated, &mut leader_changes).await;
+            hand_over_leadership(&replicated, &mut leader_changes).await;
             handed_over.cancel();
         }));
 
@@ -164,9 +164,10 @@ impl PeerListener {
 
         let follow_blobs = blob_follower::follow(Arc::clone(&base.store), closing.clone());
         drop(task::spawn("follow-blobs", tracker.track_future(follow_blobs)));
-        let follow_moves = blob_migration::follow_moves(base.ctx().cluster_context());
+        let follow_moves = blob_migration::follow_blob_migrations(base.ctx().cluster_context());
         drop(task::spawn("follow-blob-moves", tracker.track_future(follow_moves)));
-        let copy_location = AuditLocation::for_mirror(base.store.side_files(), base.identity.peer);
+        let copy_location =
+            AuditLocation::for_mirror(base.store.raw_files(), base.identity.peer_id);
         let mirror = shared_copies::mirror_audit_log(&base.audit, copy_location, closing.clone());
         drop(task::spawn("audit-copies", tracker.track_future(mirror)));
         let probe_store =

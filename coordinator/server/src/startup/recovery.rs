@@ -27,7 +27,7 @@ use crate::metrics::counters::EventCounters;
 pub(super) struct RecoveredServer {
     pub(super) store: BlobStore,
     /// The sequence number of the blob migration that filled `store`.
-    pub(super) store_number: u64,
+    pub(super) blob_migration_number: u64,
     pub(super) consensus: ConsensusHandle,
     /// The status of `consensus` after the replay.
     pub(super) status: RaftStatus,
@@ -51,10 +51,10 @@ pub(super) async fn recover(
     stop_reason: &Arc<OnceLock<String>>,
     stop: &CancellationToken,
 ) -> Result<RecoveredServer, ServerError> {
-    let (identity, ca) = directory::load(&config.dir)?;
+    let (identity, ca) = directory::load_identity_and_ca(&config.dir)?;
     directory::check_writable(&config.dir)?;
     let sealing_key = directory::load_encryption_key(&config.dir, &ca)?;
-    let mut authorities = CaSet::load(&config.dir, ca, &identity.group, &sealing_key)?;
+    let mut authorities = CaSet::load(&config.dir, ca, &identity.cluster_id, &sealing_key)?;
     let key_store = EncryptionKeyStore::new(sealing_key, config.dir.clone());
 
     let published = PublishedState::new();
@@ -87,9 +87,9 @@ pub(super) async fn recover(
     }
 
     let state = Arc::clone(&published.view().state);
-    let sealing_key = key_store.key_for_state(&identity.group, &state)?;
+    let sealing_key = key_store.key_for_state(&identity.cluster_id, &state)?;
     if let Some(newer) =
-        authorities.adopt_newer(&state, &config.dir, &identity.group, &sealing_key)?
+        authorities.adopt_newer(&state, &config.dir, &identity.cluster_id, &sealing_key)?
     {
         authorities = newer;
         if let Some(peer_listener) = &mut peer_listener {
@@ -114,7 +114,7 @@ pub(super) async fn recover(
     match opening.await.map_err(ServerError::task_failed("opening the blob store"))? {
         Ok((store, store_number)) => Ok(RecoveredServer {
             store,
-            store_number,
+            blob_migration_number: store_number,
             consensus,
             status,
             read_model,

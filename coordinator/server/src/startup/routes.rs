@@ -43,7 +43,7 @@ use crate::web::{self, metrics_only_router};
 /// Builds the services with which a follower answers reads from its local state.
 pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
     let replicated = ctx.replicated.clone();
-    let ctx = ServerContext { replicated: replicated.stale(), ..ctx.clone() };
+    let ctx = ServerContext { replicated: replicated.with_stale_reads(), ..ctx.clone() };
 
     let runs = RunsServer::new(RunsService::new(ctx.clone()));
     let routes = tonic::service::Routes::new(runs);
@@ -56,7 +56,7 @@ pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
         .add_service(blobs(&ctx));
 
     let services = middleware::guard_services(&ctx.auth_context(), routes.into_axum_router());
-    FollowerReads::new(replicated, ctx.identity.peer, services, metrics_only_router(&ctx))
+    FollowerReads::new(replicated, ctx.identity.peer_id, services, metrics_only_router(&ctx))
 }
 
 /// Builds the full router of a leader or standalone coordinator, behind the auth middleware.
@@ -65,7 +65,7 @@ pub(super) fn routes(ctx: &ServerContext, base: &BaseContext) -> axum::Router {
     if let Some(address) = &base.peer_address {
         let join_service = PeerJoinService::new(
             ctx.cluster_context(),
-            base.server_identity.founders(),
+            base.server_identity.initial_voters(),
             address.clone(),
         );
         services = services.add_service(GroupServer::new(join_service));
@@ -102,7 +102,7 @@ pub(crate) fn blobs(ctx: &ServerContext) -> BlobsServer<BlobService> {
 
 /// Builds the gRPC services for users and agents.
 pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
-    let worker_mlflow_calls = runyard_mlflow::calls(&mlflow::context(ctx));
+    let worker_mlflow_calls = runyard_mlflow::calls_router(&mlflow::context(ctx));
     tonic::service::Routes::from(axum::Router::new())
         .add_service(
             RunsServer::new(RunsService::new(ctx.clone()))

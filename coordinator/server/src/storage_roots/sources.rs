@@ -76,7 +76,7 @@ impl<'a> RootSources<'a> {
         }
         let Some(upgrade) = &self.state.upgrade else { return };
 
-        for binary in upgrade.programs.values() {
+        for binary in upgrade.binaries.values() {
             visit(StorageRoot {
                 digest: binary.root,
                 shape: BlobKind::Tree,

@@ -31,7 +31,7 @@ async fn root_changes_only_from_its_current_value_in_the_current_term_and_within
     let root = host.root(&project);
 
     host.commit(&project, None, Digest::of(b"stale")).await.expect_err("it has changed");
-    let deposed = open(&ctx.replicated.in_term(ctx.replicated.status().term - 1), &ctx.store);
+    let deposed = open(&ctx.replicated.in_term(ctx.replicated.raft_status().term - 1), &ctx.store);
     let refused = deposed.project(&project).create_run(NewRun::default()).await;
     assert!(matches!(refused, Err(TrackingError::Unavailable(_))), "{refused:?}");
     let quota = Quota { stored: Some(ByteSize(1)), ..Quota::default() };

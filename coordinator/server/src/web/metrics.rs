@@ -57,7 +57,7 @@ pub(super) fn text(ctx: &ServerContext, query: &MetricsQuery) -> String {
     encode_certificates(ctx, &mut encoder);
     ctx.counters.write_families(&mut encoder);
 
-    if ctx.replicated.status().role == RaftRole::Leader {
+    if ctx.replicated.raft_status().role == RaftRole::Leader {
         encode_cluster(ctx, state, query, &mut encoder);
     }
     encoder.into_text()
@@ -86,7 +86,7 @@ fn encode_cluster(
 }
 
 fn encode_raft(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
-    let status = ctx.replicated.status();
+    let status = ctx.replicated.raft_status();
     let is_leader = f64::from(u8::from(status.role == RaftRole::Leader));
     for (name, help, value) in [
         ("runyard_raft_term", "Raft's term.", status.term as f64),
@@ -117,7 +117,7 @@ fn encode_disks(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
         "Free space on this coordinator's WAL disk and blob disk.",
     );
     for (disk, space) in [
-        ("log", ctx.disks.wal_status(ctx.replicated.status().disk)),
+        ("log", ctx.disks.wal_status(ctx.replicated.raft_status().disk)),
         ("blobs", ctx.disks.blob_status()),
     ] {
         // A bucket reports no free space.
@@ -146,13 +146,13 @@ fn encode_read_model(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
 }
 
 fn encode_clocks(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
-    let clocks = ctx.replicated.clocks();
+    let clocks = ctx.replicated.skew_detector();
     let mut family = encoder.gauge(
         "runyard_clock_offset_seconds",
         "How far a coordinator's clock is ahead of the others', as measured by this one. A coordinator that \
          is more than 5 s off does not lead; fix its clock.",
     );
-    for (peer, offset_ms) in clocks.offsets(ctx.identity.peer, clocks.now()) {
+    for (peer, offset_ms) in clocks.offsets(ctx.identity.peer_id, clocks.now()) {
         family.sample(&[("peer", &format!("{peer:016x}"))], offset_ms as f64 / 1_000.0);
     }
 }
@@ -196,7 +196,7 @@ fn encode_backups(state: &ClusterState, encoder: &mut PrometheusEncoder) {
             "runyard_backup_failing",
             "1 while scheduled backups are failing; `runyard cluster status` shows why.",
         )
-        .sample(&[], f64::from(u8::from(state.backups.trouble.is_some())));
+        .sample(&[], f64::from(u8::from(state.backups.failure.is_some())));
 }
 
 fn encode_runs(state: &ClusterState, encoder: &mut PrometheusEncoder) {
@@ -241,7 +241,7 @@ fn encode_queue(ctx: &ServerContext, state: &ClusterState, encoder: &mut Prometh
     let default_project = runyard_types::ProjectName::default_project();
     let mut waiting = BTreeMap::from([((default_project, REASON_PLACE), 0_u64)]);
     let mut oldest: BTreeMap<_, TimestampMs> = BTreeMap::new();
-    for task in state.queued.iter().filter_map(|key| state.tasks.get(key)) {
+    for task in state.queued_tasks.iter().filter_map(|key| state.tasks.get(key)) {
         let project = &task.key.project;
         let reason = if task.not_before > now { "pause" } else { REASON_PLACE };
         *waiting.entry((project.clone(), reason)).or_default() += 1;
@@ -328,7 +328,7 @@ fn encode_connectivity(ctx: &ServerContext, state: &ClusterState, encoder: &mut 
 /// of a Slurm job, is `gone` rather than `lost`.
 fn liveness(node: &Node, now_ms: u64) -> &'static str {
     match node.liveness {
-        Liveness::Lost if node.until.is_some_and(|until| until.0 <= now_ms) => "gone",
+        Liveness::Lost if node.ends_at.is_some_and(|until| until.0 <= now_ms) => "gone",
         other => other.as_str(),
     }
 }
@@ -356,7 +356,7 @@ fn device_state(node: &Node, device: &NodeDevice) -> &'static str {
         "unreachable"
     } else if node.used.holders(&device.uuid).next().is_some() {
         "allocated"
-    } else if device.busy.is_some() {
+    } else if device.occupied_by.is_some() {
         "busy"
     } else if !node.accepts_new_work() {
         "withheld"

@@ -15,7 +15,7 @@ pub(super) async fn alive() -> &'static str {
 /// The readiness probe: succeeds if the peer has its whole log and knows a leader, so that it can
 /// serve reads and writes.
 pub(super) async fn ready(State(ctx): State<ServerContext>) -> (StatusCode, String) {
-    match readiness(&ctx.replicated.status(), &ctx.disks, &ctx.identity) {
+    match readiness(&ctx.replicated.raft_status(), &ctx.disks, &ctx.identity) {
         Ok(message) => (StatusCode::OK, message),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason.to_owned()),
     }

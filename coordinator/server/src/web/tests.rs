@@ -376,7 +376,7 @@ async fn add_node(stage: &TestServer) {
         memory: ByteSize(80 << 30),
         simulated: false,
         unhealthy: None,
-        busy: None,
+        occupied_by: None,
         warning: None,
         versions: Default::default(),
     };
@@ -396,12 +396,12 @@ async fn add_node(stage: &TestServer) {
         gateway_url: String::new(),
         platform: "linux".to_owned(),
         mounts: Vec::new(),
-        containers: String::new(),
-        until: None,
-        reach: Default::default(),
+        container_runtime: String::new(),
+        ends_at: None,
+        reachability: Default::default(),
         taints: Default::default(),
         supports_prefetch: true,
-        trouble: None,
+        health_problem: None,
         workers: Vec::new(),
     };
     stage.propose(Command::NodeHello(Box::new(hello))).await;

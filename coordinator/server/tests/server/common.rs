@@ -99,15 +99,15 @@ impl Group {
     /// Returns a connection target without a client certificate.
     pub(crate) fn anybody(&self) -> ClusterTarget {
         let trust = TrustAnchor::Ca(self.ca.certificate().clone());
-        ClusterTarget::user(&self.addresses(), trust).expect("a target")
+        ClusterTarget::for_user(&self.addresses(), trust).expect("a target")
     }
 
     pub(crate) fn fleet(&self, token: &UserToken) -> FleetClient<Authed> {
-        FleetClient::with_interceptor(self.anybody().lazy(), AuthInterceptor::new(token))
+        FleetClient::with_interceptor(self.anybody().lazy_channel(), AuthInterceptor::new(token))
     }
 
     pub(crate) fn runs(&self, token: &UserToken) -> RunsClient<Authed> {
-        RunsClient::with_interceptor(self.anybody().lazy(), AuthInterceptor::new(token))
+        RunsClient::with_interceptor(self.anybody().lazy_channel(), AuthInterceptor::new(token))
     }
 
     /// Grants a user a role in `project`, or in all projects if it is empty. The role `none`
@@ -145,7 +145,7 @@ impl Group {
             csr_der: key.signing_request().expect("a request").into(),
             version: "test".into(),
         };
-        let mut enrol = EnrolClient::new(self.anybody().lazy());
+        let mut enrol = EnrolClient::new(self.anybody().lazy_channel());
         let joined = enrol.join(request).await.expect("joins").into_inner();
         let ca = self.ca.certificate().clone();
         key.with_certificate(joined.certificate_der.to_vec().into(), ca).expect("it fits")
@@ -166,7 +166,7 @@ impl Group {
 
     pub(crate) fn agent(&self, identity: &AgentIdentity) -> AgentClient<Channel> {
         AgentClient::new(
-            ClusterTarget::agent(&self.addresses(), identity).expect("a target").lazy(),
+            ClusterTarget::for_agent(&self.addresses(), identity).expect("a target").lazy_channel(),
         )
     }
 

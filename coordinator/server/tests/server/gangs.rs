@@ -172,7 +172,7 @@ async fn rejected_join_writes_no_raft_entry() {
             csr_der: key.signing_request().expect("a request").into(),
             version: "test".into(),
         };
-        let mut enrol = EnrolClient::new(group.anybody().lazy());
+        let mut enrol = EnrolClient::new(group.anybody().lazy_channel());
         let refused = enrol.join(request).await.expect_err("refused");
         assert!(matches!(refused.code(), Code::PermissionDenied | Code::Unauthenticated));
     }

@@ -37,13 +37,13 @@ fn of(project: &str, phase: Phase) -> WorkerReport {
 }
 
 fn channel(group: &Group, identity: &AgentIdentity) -> tonic::transport::Channel {
-    ClusterTarget::agent(&group.addresses(), identity).expect("a target").lazy()
+    ClusterTarget::for_agent(&group.addresses(), identity).expect("a target").lazy_channel()
 }
 
 fn segment() -> Vec<u8> {
     let mut writer = SegmentWriter::new(0).expect("a segment");
     let record =
-        SegmentRecord { offset: 0, at_ms: 1, stderr: false, data: LOG.into(), cut_bytes: 0 };
+        SegmentRecord { offset: 0, at_ms: 1, stderr: false, data: LOG.into(), dropped_bytes: 0 };
     writer.push(&record).expect("it follows");
     writer.finish().expect("a segment").into()
 }

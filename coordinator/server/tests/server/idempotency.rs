@@ -12,7 +12,7 @@ use crate::common::Group;
 
 fn keyed<T>(key: &RequestKey, message: T) -> Request<T> {
     let mut request = Request::new(message);
-    key.write(request.metadata_mut());
+    key.add_to_metadata(request.metadata_mut());
     request
 }
 

@@ -27,7 +27,7 @@ async fn join(
         csr_der: key.signing_request().expect("a request").into(),
         version: "test".into(),
     };
-    let mut enrol = EnrolClient::new(group.anybody().lazy());
+    let mut enrol = EnrolClient::new(group.anybody().lazy_channel());
     enrol.join(request).await.map(tonic::Response::into_inner)
 }
 
@@ -150,8 +150,8 @@ async fn a18_peer_join_token_allows_retry_by_same_peer_and_raises_alarm_for_othe
             version: "test".into(),
             state_version: STATE_VERSION,
         });
-        key.write(request.metadata_mut());
-        GroupClient::new(group.anybody().lazy()).enter(request).await
+        key.add_to_metadata(request.metadata_mut());
+        GroupClient::new(group.anybody().lazy_channel()).enter(request).await
     };
     let key = RequestKey::generate();
     // Send two concurrently, as a client does that assumes the first was lost, and then a third.

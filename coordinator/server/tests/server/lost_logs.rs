@@ -55,10 +55,11 @@ async fn ended(group: &Group, identity: &AgentIdentity, exit: Option<Exit>) {
 async fn seal_head(group: &Group, identity: &AgentIdentity) {
     let mut writer = SegmentWriter::new(0).expect("a segment");
     let record =
-        SegmentRecord { offset: 0, at_ms: 1, stderr: false, data: HEAD.into(), cut_bytes: 0 };
+        SegmentRecord { offset: 0, at_ms: 1, stderr: false, data: HEAD.into(), dropped_bytes: 0 };
     writer.push(&record).expect("it follows");
     let segment = writer.finish().expect("a segment");
-    let channel = ClusterTarget::agent(&group.addresses(), identity).expect("a target").lazy();
+    let channel =
+        ClusterTarget::for_agent(&group.addresses(), identity).expect("a target").lazy_channel();
     let remote = RemoteStore::new(channel, ProjectName::default_project());
     let digest = remote.put_blob(segment).await.expect("stored");
     let request = SealRequest {

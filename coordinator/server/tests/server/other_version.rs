@@ -33,8 +33,11 @@ async fn f20_state_is_backed_up_only_when_binary_version_changes() {
     }
     fs_err::write(dir.join("version"), "0.0.9\n").expect("written");
     live_once().await.expect("it works");
-    let verified = verify(&kept, Some(&made.sealing_file), None).expect("it is whole");
-    assert!(verified.opened && verified.summary.state_version == STATE_VERSION, "{verified:?}");
+    let verified = verify(&kept, Some(&made.sealing_key_file), None).expect("it is whole");
+    assert!(
+        verified.is_authenticated && verified.summary.state_version == STATE_VERSION,
+        "{verified:?}"
+    );
     fs_err::remove_file(&kept).expect("removed");
     live_once().await.expect("it works");
     assert!(!kept.exists(), "this version has worked here");

@@ -62,7 +62,8 @@ async fn f42_certificate_renewal_requires_the_key_used_to_join() {
     let junk = group.agent(&joined).renew(renewal(vec![1, 2, 3])).await.expect_err("junk");
     assert_eq!(junk.code(), Code::InvalidArgument, "{junk:?}");
     // No certificate at all.
-    let mut nobody = runyard_proto::agent::agent_client::AgentClient::new(group.anybody().lazy());
+    let mut nobody =
+        runyard_proto::agent::agent_client::AgentClient::new(group.anybody().lazy_channel());
     let request = joined.signing_request().expect("a request");
     let refused = nobody.renew(renewal(request)).await.expect_err("nobody");
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused:?}");

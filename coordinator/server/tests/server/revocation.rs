@@ -121,11 +121,11 @@ async fn a23_token_revocation_aborts_upload_in_progress() {
         size_bytes: pack.size,
         offset: 0,
         index: pack.index,
-        data: pack.parts[0].clone(),
+        data: pack.buffers[0].clone(),
     };
     send.send(first).await.expect("room");
     let mut blobs =
-        BlobsClient::with_interceptor(group.anybody().lazy(), AuthInterceptor::new(&token));
+        BlobsClient::with_interceptor(group.anybody().lazy_channel(), AuthInterceptor::new(&token));
     let upload = runyard_transport::task::spawn("upload", async move {
         blobs.upload_pack(ReceiverStream::new(receive)).await
     });

@@ -235,7 +235,7 @@ async fn changes_and_denials_are_audited_with_user_address_and_subject() {
         ..RollbackRequest::default()
     };
     let mut models =
-        ModelsClient::with_interceptor(group.anybody().lazy(), AuthInterceptor::new(&bob));
+        ModelsClient::with_interceptor(group.anybody().lazy_channel(), AuthInterceptor::new(&bob));
     for _ in 0..20 {
         models.rollback(rollback.clone()).await.expect_err("refused");
     }

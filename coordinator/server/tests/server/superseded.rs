@@ -21,9 +21,10 @@ async fn measure(
 ) -> u64 {
     let mut writer = SegmentWriter::new(from).expect("a segment");
     let data = line.as_bytes().to_vec().into();
-    let record = SegmentRecord { offset: from, at_ms: 1, stderr: false, data, cut_bytes: 0 };
+    let record = SegmentRecord { offset: from, at_ms: 1, stderr: false, data, dropped_bytes: 0 };
     writer.push(&record).expect("it follows");
-    let channel = ClusterTarget::agent(&group.addresses(), identity).expect("a target").lazy();
+    let channel =
+        ClusterTarget::for_agent(&group.addresses(), identity).expect("a target").lazy_channel();
     let remote = RemoteStore::new(channel, ProjectName::default_project());
     let segment = remote.put_blob(writer.finish().expect("a segment")).await.expect("stored");
     let to = from + line.len() as u64;

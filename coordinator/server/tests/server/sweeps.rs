@@ -24,13 +24,14 @@ async fn sweep_is_extended_once_per_request_and_reopened_only_with_the_role_of_a
     let bob = token(&group, "bob", "", "").await;
     let run = submit(&group, &group.admin, "vision", DEPLOYS).await.expect("an admin may");
     let (project, stage) = ("vision".to_owned(), String::new());
-    let sweeps =
-        || SweepsClient::with_interceptor(group.anybody().lazy(), AuthInterceptor::new(&bob));
+    let sweeps = || {
+        SweepsClient::with_interceptor(group.anybody().lazy_channel(), AuthInterceptor::new(&bob))
+    };
     let extend = async |key: &RequestKey| {
         let (project, run) = (project.clone(), run.clone());
         let message = ExtendSweepRequest { project, run, trials: 5, ..Default::default() };
         let mut request = Request::new(message);
-        key.write(request.metadata_mut());
+        key.add_to_metadata(request.metadata_mut());
         let answer = sweeps().extend_sweep(request).await.map_err(|error| error.code())?;
         Ok::<_, Code>(answer.into_inner().progress.map(|progress| progress.planned))
     };

@@ -61,7 +61,7 @@ async fn f12_leader_without_blob_directory_transfers_leadership() {
     let stop = CancellationToken::new();
     let second = start(config, stop.clone()).await.expect("starts");
     let trust = TrustAnchor::Ca(first.ca.certificate().clone());
-    let target = ClusterTarget::user(&[second.address.to_string()], trust).expect("a target");
+    let target = ClusterTarget::for_user(&[second.address.to_string()], trust).expect("a target");
     wait_for("the second one to vote", async || {
         let status = status(&fleet).await?;
         let votes = status.peers.iter().filter(|peer| peer.role == "voter").count() == 1;
@@ -70,7 +70,7 @@ async fn f12_leader_without_blob_directory_transfers_leadership() {
     .await;
 
     let mut fleet =
-        FleetClient::with_interceptor(target.lazy(), AuthInterceptor::new(&first.admin));
+        FleetClient::with_interceptor(target.lazy_channel(), AuthInterceptor::new(&first.admin));
 
     // The first coordinator loses the directory while it is the leader.
     std::fs::rename(&shared, &moved).expect("renames");

@@ -58,7 +58,8 @@ async fn f41_transient_disk_failure_loses_no_result_or_upload() {
     session.desired(|set| set.workers.iter().any(|worker| worker.started)).await;
     let files = tempfile::tempdir().expect("a folder");
     std::fs::write(files.path().join("f"), "the result").expect("writes");
-    let channel = ClusterTarget::agent(&group.addresses(), &identity).expect("a target").lazy();
+    let channel =
+        ClusterTarget::for_agent(&group.addresses(), &identity).expect("a target").lazy_channel();
     let uploader = Uploader::new(RemoteStore::new(channel, ProjectName::default_project()));
     let tree = uploader.publish_dir(files.path(), &RelPath::default()).await.expect("published");
     let packs = group.dir().join("blobs/projects/default/packs");

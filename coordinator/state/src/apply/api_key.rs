@@ -22,14 +22,14 @@ impl State {
             || Deployment::empty(project.clone(), target.clone()),
             |existing| Deployment::clone(existing),
         );
-        let is_unknown = deployment.is_removed() && deployment.keys.is_none();
+        let is_unknown = deployment.is_removed() && deployment.api_keys.is_none();
         if is_unknown && !matches!(change, ApiKeyChange::Add { before_deploy: true, .. }) {
             return Err(CommandError::not_found("deployment", target));
         }
 
         let change = match change {
             ApiKeyChange::Add { name, hash, rate, .. } => {
-                let keys = deployment.keys.get_or_insert_default();
+                let keys = deployment.api_keys.get_or_insert_default();
                 let remove_command = format!("`runyard deploy keys rm {target} KEY`");
                 if let Some((existing, _)) =
                     keys.iter().find(|(existing, key)| **existing == name || key.hash == hash)
@@ -54,12 +54,12 @@ impl State {
                 format!("key {name} added")
             }
             ApiKeyChange::Remove { name } => {
-                let removed = deployment.keys.as_mut().and_then(|keys| keys.remove(&name));
+                let removed = deployment.api_keys.as_mut().and_then(|keys| keys.remove(&name));
                 removed.ok_or_else(|| CommandError::not_found("key", &name))?;
                 format!("key {name} removed")
             }
             ApiKeyChange::Disable => {
-                deployment.keys = None;
+                deployment.api_keys = None;
                 "opened to requests without a key".to_owned()
             }
         };

@@ -109,14 +109,15 @@ impl State {
         // An attempt settles once it has ended, is released and has complete logs. Attempts stored
         // before that time was recorded fall back to their end time.
         let settled_at = attempt.settled_at.or(attempt.ended_at);
-        let age = match attempt.settled {
+        let age = match attempt.settled_at_elapsed {
             Some(at) => Some(DurationMs(self.clock.elapsed.0.saturating_sub(at.0))),
             None => settled_at.map(|at| self.clock.wall.since(at)),
         };
         let has_timed_out = age.is_some_and(|age| age > METRICS_SEAL_TIMEOUT);
 
         // A metrics stream that was never written is never sealed.
-        let is_unwritten = |sealed: &SealProgress| sealed.to == 0 && task.result.metrics.is_empty();
+        let is_unwritten =
+            |sealed: &SealProgress| sealed.sealed_to == 0 && task.result.metrics.is_empty();
         let are_metrics_done =
             |sealed: &SealProgress| sealed.complete || has_timed_out || is_unwritten(sealed);
         attempt.outcome.is_some()
@@ -150,7 +151,7 @@ impl State {
     /// Returns the number of finished tasks of runs. Deployment replicas are counted separately.
     pub fn finished_tasks(&self) -> usize {
         let stages = self.runs.values().flat_map(|run| run.stages.values());
-        stages.map(|stage| (stage.total() - stage.open()) as usize).sum()
+        stages.map(|stage| (stage.total() - stage.open_tasks()) as usize).sum()
     }
 
     /// Returns whether `run` has been moved from the state to the archive.
@@ -160,7 +161,7 @@ impl State {
 
     /// Returns whether `event` is in the archive. Cluster-wide events are archived with the project
     /// `default`.
-    pub fn has_archived(&self, event: &Event) -> bool {
+    pub fn is_event_archived(&self, event: &Event) -> bool {
         self.archives
             .get(&event.archive_project())
             .is_some_and(|archive| event.number <= archive.events_to)
@@ -205,7 +206,7 @@ impl State {
     fn drop_archived_events(&mut self) {
         while self.events.size() > self.limits.events_kept as usize {
             let Some((number, event)) = self.events.first() else { return };
-            if !self.has_archived(event) {
+            if !self.is_event_archived(event) {
                 return;
             }
             let number = *number;
@@ -242,7 +243,7 @@ impl State {
 pub(super) fn append_seal_progress(bytes: &mut Vec<u8>, attempts: &[Attempt]) {
     for worker in attempts.iter().flat_map(|attempt| &attempt.workers) {
         for sealed in [&worker.log, &worker.metrics] {
-            bytes.extend(encode(&(sealed.to, sealed.manifest, sealed.complete)));
+            bytes.extend(encode(&(sealed.sealed_to, sealed.manifest, sealed.complete)));
         }
     }
 }

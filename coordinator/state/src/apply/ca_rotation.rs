@@ -11,7 +11,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetCaBundle,
     ) -> Result<CommandReply, CommandError> {
-        let SetCaBundle { authorities, key: encryption_key_number, principal } = command;
+        let SetCaBundle { authorities, encryption_key_number, principal } = command;
         self.check_current_encryption_key(encryption_key_number)?;
         let current_revision = self.authorities.as_ref().map_or(0, |bundle| bundle.revision);
         if authorities.revision != current_revision + 1 {
@@ -53,7 +53,8 @@ mod tests {
             };
             let (shown, next) = (authority("old"), next.map(authority));
             let authorities = CaBundle { revision, active: shown, next, previous: None };
-            let command = SetCaBundle { authorities, key: 0, principal: "ada".into() };
+            let command =
+                SetCaBundle { authorities, encryption_key_number: 0, principal: "ada".into() };
             let command = Command::SetAuthorities(Box::new(command));
             let applied = state.apply(index, EntryTimestamp::default(), command);
             let said = applied.events.first().map(|event| event.kind.message());

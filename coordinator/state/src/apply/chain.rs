@@ -16,7 +16,7 @@ use crate::state::{ApplyContext, State};
 
 /// Maximum number of attempts that may wait in a chain for one allocation. The leader chooses the
 /// actual length, chaining only as many attempts as will finish shortly.
-pub const CHAIN_MAX: usize = 16;
+pub const PREFETCH_CHAIN_MAX: usize = 16;
 
 impl State {
     /// Checks that `placement` may wait for the allocation of `predecessor`. The caller has already
@@ -36,7 +36,7 @@ impl State {
 
         // The new attempt would supersede the lost one, which may still be running, without having
         // an allocation itself.
-        if self.replaceable.contains_key(key) {
+        if self.replaceable_tasks.contains_key(key) {
             return refuse(
                 "the replacement for an attempt on a lost node needs its own allocation".to_owned(),
             );
@@ -81,8 +81,8 @@ impl State {
 
             let Some(earlier) = &current.predecessor else { return Ok(()) };
             chain_length += 1;
-            if chain_length > CHAIN_MAX {
-                return refuse(format!("{CHAIN_MAX} attempts are already waiting for it"));
+            if chain_length > PREFETCH_CHAIN_MAX {
+                return refuse(format!("{PREFETCH_CHAIN_MAX} attempts are already waiting for it"));
             }
             (_, current) =
                 self.attempt(earlier).ok_or_else(|| CommandError::not_found("attempt", earlier))?;
@@ -121,7 +121,7 @@ impl State {
         if inherits_allocation && attempt.outcome.is_none() {
             attempt.may_start = true;
             attempt.placed_at = wall;
-            attempt.placed = elapsed;
+            attempt.placed_at_elapsed = elapsed;
         }
         true
     }
@@ -181,7 +181,7 @@ impl State {
     }
 
     /// Returns the progress counters of the task's stage, or `None` for a replica.
-    pub(super) fn progress_mut(&mut self, key: &TaskKey) -> Option<&mut StageProgress> {
+    pub(super) fn stage_progress_mut(&mut self, key: &TaskKey) -> Option<&mut StageProgress> {
         let Parent::Stage { run, stage } = &key.parent else { return None };
         self.run_mut(&key.project, run).ok()?.stages.get_mut(stage)
     }

@@ -22,7 +22,7 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let SaveCheckpoint { worker, step, saved_at, root, bytes } = command;
         let key = &worker.attempt;
-        self.check_current(key)?;
+        self.check_current_attempt(key)?;
         let config = self.stage_checkpoint_config(&key.task).cloned().ok_or_else(|| {
             CommandError::precondition(format!("the stage of {key} has no `checkpoint`"))
         })?;
@@ -52,13 +52,13 @@ impl State {
             checkpoint.step == step
                 && part.is_some_and(|part| expected_parts > 1 || part.root == root)
         };
-        if attempt.progress.iter().flat_map(|progress| &progress.saved).any(is_recorded) {
+        if attempt.checkpoints.iter().flat_map(|progress| &progress.saved).any(is_recorded) {
             return Err(CommandError::precondition(format!(
                 "checkpoint {step} of {worker} is already recorded"
             )));
         }
 
-        let progress = attempt.progress.get_or_insert_default();
+        let progress = attempt.checkpoints.get_or_insert_default();
         // The parts of a gang's checkpoint are matched by name. A single writer may save under the
         // same name repeatedly.
         let existing = progress
@@ -94,9 +94,9 @@ impl State {
         checkpoint.is_complete = checkpoint.parts.len() == expected_parts;
         let saved_at = checkpoint.saved_at;
         if checkpoint.is_complete
-            && progress.last.as_ref().is_none_or(|last| last.saved_at <= saved_at)
+            && progress.newest_complete.as_ref().is_none_or(|last| last.saved_at <= saved_at)
         {
-            progress.last = Some(CheckpointRef { attempt: key.number, step, saved_at });
+            progress.newest_complete = Some(CheckpointRef { attempt: key.number, step, saved_at });
         }
 
         progress.drop_excess_partial();
@@ -113,9 +113,10 @@ impl State {
         command: &LoseCheckpoint,
     ) -> Result<CommandReply, CommandError> {
         let LoseCheckpoint { attempt: key, reason } = command;
-        self.check_current(key)?;
-        let resumed_from =
-            self.attempt(key).and_then(|(_, attempt)| attempt.progress.as_ref()?.from.clone());
+        self.check_current_attempt(key)?;
+        let resumed_from = self
+            .attempt(key)
+            .and_then(|(_, attempt)| attempt.checkpoints.as_ref()?.resumed_from.clone());
         let Some(reference) = resumed_from else {
             return Err(CommandError::precondition(format!(
                 "attempt {key} does not resume from a checkpoint"
@@ -125,7 +126,7 @@ impl State {
         let counts_loss = self.version >= V4;
         let task = self.task_mut(&key.task)?;
         if let Some(saving_attempt) = task.attempt_mut(reference.attempt)
-            && let Some(progress) = &mut saving_attempt.progress
+            && let Some(progress) = &mut saving_attempt.checkpoints
         {
             progress.saved.retain(|checkpoint| !matches_reference(checkpoint, &reference));
             // The work that only this checkpoint held is lost too.
@@ -136,7 +137,7 @@ impl State {
                 .map(|checkpoint| checkpoint.saved_at);
             if counts_loss
                 && let (Some(lost), Some(since)) =
-                    (&mut progress.lost, previous.or(saving_attempt.started_at))
+                    (&mut progress.lost_work, previous.or(saving_attempt.started_at))
             {
                 lost.0 = lost.0.saturating_add(reference.saved_at.0.saturating_sub(since.0));
             }
@@ -155,7 +156,7 @@ impl State {
 
     /// Returns the number of parts in each of the attempt's checkpoints, or 0 if its stage saves
     /// none.
-    pub fn checkpoint_parts(&self, key: &TaskKey, attempt: &Attempt) -> usize {
+    pub fn checkpoint_part_count(&self, key: &TaskKey, attempt: &Attempt) -> usize {
         self.stage_checkpoint_config(key)
             .map_or(0, |config| part_count(config, attempt.workers.len()))
     }
@@ -175,15 +176,15 @@ impl State {
 
         let Ok(task) = self.task_mut(&key.task) else { return };
         let Some(attempt) = task.attempt_mut(key.number) else { return };
-        if let Some(progress) = &mut attempt.progress {
+        if let Some(progress) = &mut attempt.checkpoints {
             progress.saved.retain(|checkpoint| checkpoint.is_complete);
         }
 
         let Some(started_at) = attempt.started_at else { return };
-        let progress = attempt.progress.get_or_insert_default();
+        let progress = attempt.checkpoints.get_or_insert_default();
         if *outcome != Outcome::Succeeded {
-            let since = progress.last.as_ref().map_or(started_at, |last| last.saved_at);
-            progress.lost = Some(DurationMs(until.saturating_sub(since.0)));
+            let since = progress.newest_complete.as_ref().map_or(started_at, |last| last.saved_at);
+            progress.lost_work = Some(DurationMs(until.saturating_sub(since.0)));
         }
     }
 }
@@ -203,7 +204,7 @@ fn matches_reference(checkpoint: &Checkpoint, reference: &CheckpointRef) -> bool
 /// Returns the newest complete checkpoint, from which the task's next attempt resumes.
 pub(super) fn newest_checkpoint(task: &Task) -> Option<CheckpointRef> {
     task.attempts.iter().rev().find_map(|attempt| {
-        let saved = &attempt.progress.as_ref()?.saved;
+        let saved = &attempt.checkpoints.as_ref()?.saved;
         let newest = saved.iter().rev().find(|checkpoint| checkpoint.is_complete)?;
         Some(CheckpointRef {
             attempt: attempt.number,
@@ -216,7 +217,7 @@ pub(super) fn newest_checkpoint(task: &Task) -> Option<CheckpointRef> {
 /// Discards the task's checkpoints. Called when its inputs or variables change, which invalidates
 /// them.
 pub(super) fn discard_checkpoints(task: &mut Task) {
-    for progress in task.attempts.iter_mut().filter_map(|attempt| attempt.progress.as_mut()) {
+    for progress in task.attempts.iter_mut().filter_map(|attempt| attempt.checkpoints.as_mut()) {
         progress.saved.clear();
     }
 }
@@ -225,7 +226,7 @@ pub(super) fn discard_checkpoints(task: &mut Task) {
 fn prune_old_checkpoints(task: &mut Task, keep: usize) {
     let mut retained = 0;
     for attempt in task.attempts.iter_mut().rev() {
-        let Some(progress) = &mut attempt.progress else { continue };
+        let Some(progress) = &mut attempt.checkpoints else { continue };
         let mut index = progress.saved.len();
         while index > 0 {
             index -= 1;
@@ -241,7 +242,7 @@ fn prune_old_checkpoints(task: &mut Task, keep: usize) {
 impl Task {
     /// Returns the checkpoint that `reference` refers to, if it is still retained.
     pub fn checkpoint(&self, reference: &CheckpointRef) -> Option<&Checkpoint> {
-        let progress = self.attempt(reference.attempt)?.progress.as_ref()?;
+        let progress = self.attempt(reference.attempt)?.checkpoints.as_ref()?;
         progress.saved.iter().find(|checkpoint| matches_reference(checkpoint, reference))
     }
 }

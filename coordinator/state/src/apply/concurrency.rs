@@ -21,8 +21,9 @@ impl State {
         if_running: IfRunning,
     ) -> Vec<RunName> {
         let groups = policy.groups.iter().filter(|group| group.if_running == if_running);
-        let members =
-            groups.filter_map(|group| self.ci.groups.get(&(project.clone(), group.name.clone())));
+        let members = groups.filter_map(|group| {
+            self.ci.concurrency_groups.get(&(project.clone(), group.name.clone()))
+        });
         let runs = members.flatten().filter_map(|name| self.run(project, name));
         runs.filter(|run| run.policy.no_promote.is_some() == policy.no_promote.is_some())
             .filter(|run| run.cancelled.is_none())
@@ -46,7 +47,7 @@ impl State {
     }
 
     /// Cancels the runs that `run` replaces. It still waits until they have stopped.
-    pub(super) fn replace_runs(&mut self, ctx: &mut ApplyContext, run: &Run) {
+    pub(super) fn cancel_replaced_runs(&mut self, ctx: &mut ApplyContext, run: &Run) {
         for replaced in self.competing_runs(&run.project, &run.policy, IfRunning::Replace) {
             let cancel = CancelRun {
                 project: run.project.clone(),
@@ -61,26 +62,26 @@ impl State {
 
     /// Puts a new or retried run at the end of its groups. All groups are in the same order, so
     /// runs never wait for each other in a cycle.
-    pub(super) fn join_groups(&mut self, run: &Run) {
+    pub(super) fn join_concurrency_groups(&mut self, run: &Run) {
         for group in &run.policy.groups {
             let key = (run.project.clone(), group.name.clone());
-            let members = self.ci.groups.get(&key).cloned().unwrap_or_default();
-            self.ci.groups.insert_mut(key, members.push_back(run.name.clone()));
+            let members = self.ci.concurrency_groups.get(&key).cloned().unwrap_or_default();
+            self.ci.concurrency_groups.insert_mut(key, members.push_back(run.name.clone()));
         }
     }
 
     /// Removes a finished run from its groups.
-    pub(super) fn leave_groups(&mut self, project: &ProjectName, name: &RunName) {
+    pub(super) fn leave_concurrency_groups(&mut self, project: &ProjectName, name: &RunName) {
         let Some(run) = self.run(project, name).cloned() else { return };
         for group in &run.policy.groups {
             let key = (project.clone(), group.name.clone());
-            let members = self.ci.groups.get(&key).into_iter().flatten();
+            let members = self.ci.concurrency_groups.get(&key).into_iter().flatten();
             let remaining: rpds::VectorSync<RunName> =
                 members.filter(|member| *member != name).cloned().collect();
             match remaining.first().cloned() {
-                None => drop(self.ci.groups.remove_mut(&key)),
+                None => drop(self.ci.concurrency_groups.remove_mut(&key)),
                 Some(next) => {
-                    self.ci.groups.insert_mut(key, remaining);
+                    self.ci.concurrency_groups.insert_mut(key, remaining);
                     self.pin_models(project, &next);
                 }
             }
@@ -89,19 +90,20 @@ impl State {
 }
 
 /// Checks that the groups hold exactly the unfinished runs that belong to them.
-pub(crate) fn check_groups(state: &State, mut violation: impl FnMut(String)) {
+pub(crate) fn check_concurrency_groups(state: &State, mut violation: impl FnMut(String)) {
     let mut expected = 0;
     for run in state.runs.values().filter(|run| !run.state.is_final()) {
         for group in &run.policy.groups {
             expected += 1;
-            let members = state.ci.groups.get(&(run.project.clone(), group.name.clone()));
+            let members =
+                state.ci.concurrency_groups.get(&(run.project.clone(), group.name.clone()));
             if !members.into_iter().flatten().any(|member| *member == run.name) {
                 violation(format!("{} is missing from its group {:?}", run.name, group.name));
             }
         }
     }
 
-    let actual: usize = state.ci.groups.values().map(|members| members.len()).sum();
+    let actual: usize = state.ci.concurrency_groups.values().map(|members| members.len()).sum();
     if actual != expected {
         violation(format!("concurrency groups have {actual} members, but must have {expected}"));
     }

@@ -42,11 +42,15 @@ impl State {
             watching.map(|(owner, _)| (project.clone(), owner.clone())).collect();
 
         for key in keys {
-            self.data_triggers.firings += 1;
-            let number = self.data_triggers.firings;
+            self.data_triggers.last_firing_number += 1;
+            let number = self.data_triggers.last_firing_number;
             let Some(trigger) = self.data_trigger_mut(&key) else { continue };
-            let firing =
-                DataFiring { number, data: data.clone(), version, causes: causes.to_vec() };
+            let firing = DataFiring {
+                number,
+                data: data.clone(),
+                version,
+                causing_pipelines: causes.to_vec(),
+            };
             trigger.pending.push_back(firing);
 
             let pipeline = &trigger.declaration.pipeline;
@@ -79,7 +83,7 @@ impl State {
         version: u64,
         causes: Option<Vec<PipelineName>>,
     ) {
-        if !self.has_registry() {
+        if !self.has_provenance_and_data_triggers() {
             return;
         }
 
@@ -114,7 +118,7 @@ impl State {
         let position = trigger.pending.iter().position(|firing| firing.number == number);
         let Some(firing) = position.and_then(|index| trigger.pending.remove(index)) else { return };
         if position == Some(0) {
-            trigger.delay = None;
+            trigger.delay_reason = None;
         }
 
         let pipeline = trigger.declaration.pipeline.clone();
@@ -151,7 +155,7 @@ impl State {
         if !is_temporary {
             self.end_firing(ctx, &key, firing, Err(reason));
         } else if let Some(trigger) = self.data_trigger_mut(&key)
-            && trigger.delay.replace(reason.clone()).is_none()
+            && trigger.delay_reason.replace(reason.clone()).is_none()
         {
             let pipeline = trigger.declaration.pipeline.clone();
             let (project, _) = &key;
@@ -168,7 +172,7 @@ impl State {
         let project = &command.project;
         match &command.data_trigger {
             Some(DataTriggerChange::Fire(owner)) => {
-                let number = command.policy.firing.as_ref().map(|firing| firing.number);
+                let number = command.policy.data_firing.as_ref().map(|firing| firing.number);
                 self.check_pending(&(project.clone(), owner.clone()), number)
             }
             Some(DataTriggerChange::Declare(declaration, _)) => {
@@ -202,7 +206,7 @@ impl State {
             (run.project.clone(), TriggerOwner::Submitted(run.name.pipeline.clone()));
         match change {
             DataTriggerChange::Fire(owner) => {
-                let number = policy.firing.as_ref().map_or(0, |firing| firing.number);
+                let number = policy.data_firing.as_ref().map_or(0, |firing| firing.number);
                 self.end_firing(ctx, &(run.project.clone(), owner), number, Ok(run.name.clone()));
             }
             // Only a user's run that may promote declares or withdraws a trigger, and a
@@ -244,7 +248,8 @@ impl State {
         let is_dropped = |firing: &DataFiring| !declaration.watched.contains(&firing.data);
         self.refuse_pending(ctx, key, is_dropped, "the pipeline no longer watches it");
         // A repository's file can give its pipeline another name.
-        let is_loop = |firing: &DataFiring| firing.causes.contains(&declaration.pipeline);
+        let is_loop =
+            |firing: &DataFiring| firing.causing_pipelines.contains(&declaration.pipeline);
         self.refuse_pending(ctx, key, is_loop, "a pipeline does not trigger itself");
 
         let previous = self.data_triggers.triggers.get(key).cloned();
@@ -265,7 +270,7 @@ impl State {
             .map(|previous| (previous.pending.clone(), previous.recent.clone()))
             .unwrap_or_default();
         let template = template.map(Arc::new);
-        let trigger = DataTrigger { declaration, template, pending, delay: None, recent };
+        let trigger = DataTrigger { declaration, template, pending, delay_reason: None, recent };
         self.data_triggers.triggers.insert_mut(key.clone(), Arc::new(trigger));
     }
 

@@ -14,7 +14,7 @@ use crate::state::State;
 
 impl State {
     /// Returns the lease of the task's stage, or `None` if the stage is not exclusive.
-    pub fn lease_of(&self, key: &TaskKey) -> Option<DurationMs> {
+    pub fn exclusive_lease_of(&self, key: &TaskKey) -> Option<DurationMs> {
         let run = self.run(&key.project, key.run()?)?;
         run.pipeline.stage(self.tasks.get(key)?.stage.as_ref()?.as_str())?.lease
     }
@@ -26,7 +26,7 @@ impl State {
         &mut self,
         key: &AttemptKey,
     ) -> Result<bool, CommandError> {
-        let Some(lease) = self.lease_of(&key.task) else { return Ok(false) };
+        let Some(lease) = self.exclusive_lease_of(&key.task) else { return Ok(false) };
         let Some((_, attempt)) = self.attempt(key) else { return Ok(false) };
         if !self.is_on_lost_node(key) {
             return Ok(false);
@@ -71,7 +71,7 @@ impl State {
         node: &Node,
     ) -> Option<(AttemptKey, DurationMs)> {
         node.workers.iter().find_map(|key| {
-            let lease = self.lease_of(&key.attempt.task)?;
+            let lease = self.exclusive_lease_of(&key.attempt.task)?;
             let (attempt, worker) = self.worker(key)?;
             self.may_be_running(worker, attempt.is_lease_expired)
                 .then(|| (key.attempt.clone(), lease))
@@ -82,8 +82,11 @@ impl State {
     /// state. It does not know which attempts were placed after that state was saved, and such
     /// attempts stop themselves within their lease.
     pub(crate) fn delay_exclusive_tasks(&mut self) {
-        let exclusive: Vec<(TaskKey, DurationMs)> =
-            self.tasks.keys().filter_map(|key| Some((key.clone(), self.lease_of(key)?))).collect();
+        let exclusive: Vec<(TaskKey, DurationMs)> = self
+            .tasks
+            .keys()
+            .filter_map(|key| Some((key.clone(), self.exclusive_lease_of(key)?)))
+            .collect();
         let now = self.clock.elapsed.0;
         for (key, lease) in exclusive {
             if let Ok(task) = self.task_mut(&key) {

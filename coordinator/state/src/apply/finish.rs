@@ -34,7 +34,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: FinishAttempt,
     ) -> Result<CommandReply, CommandError> {
-        self.check_current(&command.attempt)?;
+        self.check_current_attempt(&command.attempt)?;
         let key = command.attempt;
         let ranks = self.attempt(&key).map_or(0, |(_, attempt)| attempt.workers.len());
         if command.log_ends.len() > ranks {
@@ -58,15 +58,15 @@ impl State {
         let keeps_known_ends = self.keeps_completed_logs();
         for (rank, end) in command.log_ends.iter().enumerate() {
             let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
-            self.worker_mut(&worker_key, |worker| {
+            self.update_worker(&worker_key, |worker| {
                 worker.phase = worker.phase.max(WorkerPhase::Finished);
                 // The log end in the result overrides one that was reported for an earlier start of
                 // the worker.
                 let log = &worker.log;
-                worker.log.complete = match log.to.cmp(end) {
+                worker.log.complete = match log.sealed_to.cmp(end) {
                     // If the shim was lost, the result has no log end (`u64::MAX`). Only a seal
                     // made after reading all the output knows it, so trust that.
-                    Ordering::Less if *end == u64::MAX && log.to > 0 && keeps_known_ends => {
+                    Ordering::Less if *end == u64::MAX && log.sealed_to > 0 && keeps_known_ends => {
                         log.complete
                     }
                     Ordering::Less => false,
@@ -77,8 +77,8 @@ impl State {
         }
 
         if let Some(attempt) = self.task_mut(&key.task)?.attempts.last_mut() {
-            attempt.used = command.used;
-            attempt.decisive = command.decisive.filter(|rank| (*rank as usize) < ranks);
+            attempt.device_usage = command.device_usage;
+            attempt.decisive_rank = command.decisive_rank.filter(|rank| (*rank as usize) < ranks);
         }
         if command.outcome == Outcome::Succeeded {
             self.task_mut(&key.task)?.result = command.result.into();
@@ -99,7 +99,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: &StopAttempt,
     ) -> Result<CommandReply, CommandError> {
-        self.check_current(&command.attempt)?;
+        self.check_current_attempt(&command.attempt)?;
         if !command.requeue {
             self.request_stop(ctx, &command.attempt, command.cause, &command.reason);
             return Ok(CommandReply::Done);
@@ -123,7 +123,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: &EvictAttempt,
     ) -> Result<CommandReply, CommandError> {
-        self.check_current(&command.attempt)?;
+        self.check_current_attempt(&command.attempt)?;
         let is_requeued = true;
         self.record_stop_request(ctx, &command.attempt, Cause::Error, &command.reason, is_requeued);
         Ok(CommandReply::Done)
@@ -131,7 +131,7 @@ impl State {
 
     /// Checks that `key` is its task's current attempt and has not ended. No other attempt may
     /// change the task.
-    pub(super) fn check_current(&self, key: &AttemptKey) -> Result<(), CommandError> {
+    pub(super) fn check_current_attempt(&self, key: &AttemptKey) -> Result<(), CommandError> {
         let (task, attempt) =
             self.attempt(key).ok_or_else(|| CommandError::not_found("attempt", key))?;
 
@@ -204,7 +204,7 @@ impl State {
             },
         );
 
-        if self.replaceable.contains_key(&key.task) {
+        if self.replaceable_tasks.contains_key(&key.task) {
             let outcome = Outcome::Ended { cause, reason: reason.to_owned() };
             let exit_report = None;
             // Cannot fail: the attempt was just looked up.
@@ -221,12 +221,12 @@ impl State {
         exit: Option<ExitReport>,
     ) -> Result<(), CommandError> {
         let AttemptEnd { outcome, reason, is_requeued } =
-            self.close_attempt(ctx, key, outcome, exit)?;
+            self.record_attempt_end(ctx, key, outcome, exit)?;
         let uncounted_ends = 0;
         let backoff = if is_requeued {
             Some(DurationMs::ZERO)
         } else {
-            self.retry_after(key, &outcome, uncounted_ends)
+            self.retry_backoff(key, &outcome, uncounted_ends)
         };
 
         match backoff {
@@ -254,14 +254,14 @@ impl State {
     }
 
     /// Records how an attempt ended. The caller decides what happens to its task.
-    pub(super) fn close_attempt(
+    pub(super) fn record_attempt_end(
         &mut self,
         ctx: &mut ApplyContext,
         key: &AttemptKey,
         outcome: Outcome,
         exit: Option<ExitReport>,
     ) -> Result<AttemptEnd, CommandError> {
-        self.replaceable.remove_mut(&key.task);
+        self.replaceable_tasks.remove_mut(&key.task);
         let clock = self.clock;
         let wall = clock.wall;
         let task = self.task_mut(&key.task)?;
@@ -316,7 +316,7 @@ impl State {
 
         let has_result =
             matches!(outcome, Outcome::Succeeded | Outcome::Ended { cause: Cause::Failure, .. });
-        if let Some(progress) = self.progress_mut(&key.task) {
+        if let Some(progress) = self.stage_progress_mut(&key.task) {
             progress.spent += usage;
             if has_result && !was_prefetched {
                 progress.record_duration(allocation_time.0);
@@ -340,7 +340,7 @@ impl State {
 
     /// Returns the backoff before the next attempt, or `None` if the outcome is not retried. `uncounted`
     /// is the number of ends with this cause that the task has not counted yet.
-    pub(super) fn retry_after(
+    pub(super) fn retry_backoff(
         &self,
         key: &AttemptKey,
         outcome: &Outcome,

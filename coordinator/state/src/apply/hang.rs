@@ -53,7 +53,7 @@ impl State {
     }
 
     fn running_attempt_mut(&mut self, key: &AttemptKey) -> Result<&mut Attempt, CommandError> {
-        self.check_current(key)?;
+        self.check_current_attempt(key)?;
         let attempt = self.task_mut(&key.task)?.attempt_mut(key.number);
         attempt
             .filter(|attempt| attempt.started_at.is_some() && attempt.stop.is_none())

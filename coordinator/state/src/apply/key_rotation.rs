@@ -26,7 +26,7 @@ impl State {
         &self,
     ) -> impl Iterator<Item = (&(ProjectName, SecretName), &Arc<Secret>)> {
         let current_key = self.encryption_key_number();
-        self.secrets.iter().filter(move |(_, secret)| secret.key < current_key)
+        self.secrets.iter().filter(move |(_, secret)| secret.key_number < current_key)
     }
 
     /// Returns a copy of the state for a backup, without the chain of wrapped keys. With the chain,
@@ -80,19 +80,19 @@ impl State {
         &mut self,
         command: ReencryptSecret,
     ) -> Result<CommandReply, CommandError> {
-        let ReencryptSecret { project, name, sealed: ciphertext, key: key_number } = command;
+        let ReencryptSecret { project, name, ciphertext, key_number } = command;
         self.check_current_encryption_key(key_number)?;
 
         let existing = self.secrets.get_mut(&(project, name.clone()));
         // A secret that was set in the meantime has the current key and a different value, which
         // must not be overwritten.
-        let secret = existing.filter(|secret| secret.key < key_number);
+        let secret = existing.filter(|secret| secret.key_number < key_number);
         let secret = secret
             .ok_or_else(|| CommandError::not_found("secret awaiting re-encryption", &name))?;
 
         let secret = Arc::make_mut(secret);
-        secret.sealed = ciphertext;
-        secret.key = key_number;
+        secret.ciphertext = ciphertext;
+        secret.key_number = key_number;
         Ok(CommandReply::Done)
     }
 }
@@ -124,13 +124,24 @@ mod tests {
         fn set(&mut self, value: &str, key: u64) -> Result<CommandReply, String> {
             let (project, name) = place();
             let (sealed, principal) = (Ciphertext(value.into()), "ada".to_owned());
-            self.apply(Command::SetSecret(SetSecret { project, name, sealed, key, principal }))
+            self.apply(Command::SetSecret(SetSecret {
+                project,
+                name,
+                ciphertext: sealed,
+                key_number: key,
+                principal,
+            }))
         }
 
         fn anew(&mut self, value: &str, key: u64) -> Result<CommandReply, String> {
             let (project, name) = place();
             let sealed = Ciphertext(value.into());
-            self.apply(Command::SealAnew(ReencryptSecret { project, name, sealed, key }))
+            self.apply(Command::SealAnew(ReencryptSecret {
+                project,
+                name,
+                ciphertext: sealed,
+                key_number: key,
+            }))
         }
 
         fn replace(&mut self, number: u64, revision: Option<u64>) -> Result<CommandReply, String> {
@@ -143,7 +154,7 @@ mod tests {
 
         fn sealed(&self) -> String {
             let secret = self.state.secrets.get(&place()).expect("it is there");
-            String::from_utf8(secret.sealed.0.clone()).expect("text")
+            String::from_utf8(secret.ciphertext.0.clone()).expect("text")
         }
     }
 
@@ -198,7 +209,11 @@ mod tests {
         world.state.version = STATE_VERSION;
         let set = |revision, key| {
             let (authorities, principal) = (authorities(revision), "ada".to_owned());
-            Command::SetAuthorities(Box::new(SetCaBundle { authorities, key, principal }))
+            Command::SetAuthorities(Box::new(SetCaBundle {
+                authorities,
+                encryption_key_number: key,
+                principal,
+            }))
         };
         world.apply(set(1, 0)).expect("set");
         world.replace(1, None).expect_err("they would stay as they are");

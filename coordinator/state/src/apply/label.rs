@@ -20,7 +20,7 @@ impl State {
         let LabelNode { node: name, add, remove, principal } = command;
         let node = self.nodes.get(&name).ok_or_else(|| CommandError::not_found("node", &name))?;
         for key in add.keys().chain(&remove) {
-            if node.binding.labels.contains_key(key) {
+            if node.join_binding.labels.contains_key(key) {
                 return Err(fixed_by_token_error(&format!("label {key}"), &name));
             }
         }

@@ -8,7 +8,10 @@ use crate::state::{CommandReply, State};
 impl State {
     /// Applies `SealSegment`. Logs belong to their attempt, so a node may seal them even if the
     /// attempt is no longer current.
-    pub(crate) fn seal(&mut self, command: &SealSegment) -> Result<CommandReply, CommandError> {
+    pub(crate) fn seal_segment(
+        &mut self,
+        command: &SealSegment,
+    ) -> Result<CommandReply, CommandError> {
         let (attempt, worker) = self
             .worker(&command.worker)
             .ok_or_else(|| CommandError::not_found("worker", &command.worker))?;
@@ -22,18 +25,18 @@ impl State {
             SealChannel::Log => &worker.log,
             SealChannel::Metrics => &worker.metrics,
         };
-        if command.to < command.from || command.from != sealed.to {
+        if command.to < command.from || command.from != sealed.sealed_to {
             return Err(CommandError::precondition(format!(
                 "worker {} is sealed up to offset {}; cannot seal the range {} to {}",
-                command.worker, sealed.to, command.from, command.to
+                command.worker, sealed.sealed_to, command.from, command.to
             )));
         }
         // While the attempt is live, a worker that was abandoned before it started may still be
         // started by a restarted agent, and then has a log after all.
-        if sealed.complete && command.to > sealed.to && attempt.outcome.is_some() {
+        if sealed.complete && command.to > sealed.sealed_to && attempt.outcome.is_some() {
             return Err(CommandError::precondition(format!(
                 "the stream of worker {} ended at offset {}; cannot append to it",
-                command.worker, sealed.to
+                command.worker, sealed.sealed_to
             )));
         }
 
@@ -46,16 +49,16 @@ impl State {
             && !command.complete
             && may_write
             && self.supports_log_reopening()
-            && self.unsettled.contains(&command.worker.attempt);
+            && self.unsettled_attempts.contains(&command.worker.attempt);
 
-        self.worker_mut(&command.worker, |worker| {
+        self.update_worker(&command.worker, |worker| {
             let sealed = match command.channel {
                 SealChannel::Log => &mut worker.log,
                 SealChannel::Metrics => &mut worker.metrics,
             };
-            sealed.complete =
-                command.complete || (sealed.complete && sealed.to == command.to && !is_reopened);
-            sealed.to = command.to;
+            sealed.complete = command.complete
+                || (sealed.complete && sealed.sealed_to == command.to && !is_reopened);
+            sealed.sealed_to = command.to;
             if command.manifest.is_some() {
                 sealed.manifest = command.manifest;
             }

@@ -23,18 +23,18 @@ impl State {
         if has_already_ended {
             return Ok(CommandReply::Done);
         }
-        self.check_current(&key)?;
+        self.check_current_attempt(&key)?;
         if !self.is_on_lost_node(&key) {
             return Err(CommandError::precondition(format!("attempt {key} is not on a lost node")));
         }
-        if self.replaceable.contains_key(&key.task) {
+        if self.replaceable_tasks.contains_key(&key.task) {
             return Ok(CommandReply::Done);
         }
 
         // An attempt that was asked to stop, or that would not be retried, ends now instead of
         // waiting for a replacement.
         if self.would_retry_after_node_loss(&key, &reason) {
-            self.replaceable.insert_mut(key.task.clone(), reason.clone());
+            self.replaceable_tasks.insert_mut(key.task.clone(), reason.clone());
             let kind =
                 EventKind::AttemptLost { attempt: key.to_string(), task: key.task.clone(), reason };
             self.emit(ctx, Some(&key.task.project), kind);
@@ -53,7 +53,7 @@ impl State {
         ctx: &mut ApplyContext,
         task: &TaskKey,
     ) -> Result<(), CommandError> {
-        let Some(reason) = self.replaceable.get(task).cloned() else { return Ok(()) };
+        let Some(reason) = self.replaceable_tasks.get(task).cloned() else { return Ok(()) };
         let number = self.tasks.get(task).map_or(0, |task| task.newest_attempt_number());
         let key = AttemptKey { task: task.clone(), number };
 
@@ -62,7 +62,7 @@ impl State {
         }
         let outcome = Outcome::Ended { cause: Cause::Error, reason };
         let exit_report = None;
-        self.close_attempt(ctx, &key, outcome, exit_report).map(drop)
+        self.record_attempt_end(ctx, &key, outcome, exit_report).map(drop)
     }
 
     /// Records a stop request for an abandoned attempt, so that its agent stops it if it
@@ -73,7 +73,7 @@ impl State {
         key: &AttemptKey,
         reason: &str,
     ) {
-        self.replaceable.remove_mut(&key.task);
+        self.replaceable_tasks.remove_mut(&key.task);
         // As far as is known, a prefetched attempt has not started, so it does not count as a try.
         if self.attempt(key).is_some_and(|(_, attempt)| attempt.is_prefetched()) {
             self.requeue_prefetched_attempt(ctx, key, reason);
@@ -85,7 +85,7 @@ impl State {
     /// Keeps the attempts on a reconnected node that have not been replaced yet, unless another
     /// node of their gang is still lost.
     pub(super) fn retain_reconnected_attempts(&mut self, ctx: &mut ApplyContext, node: &NodeName) {
-        if self.replaceable.is_empty() {
+        if self.replaceable_tasks.is_empty() {
             return;
         }
         let Some(entity) = self.nodes.get(node) else { return };
@@ -94,13 +94,13 @@ impl State {
             .workers
             .iter()
             .map(|worker| &worker.attempt)
-            .filter(|key| self.replaceable.contains_key(&key.task))
-            .filter(|key| self.check_current(key).is_ok() && !self.is_on_lost_node(key))
+            .filter(|key| self.replaceable_tasks.contains_key(&key.task))
+            .filter(|key| self.check_current_attempt(key).is_ok() && !self.is_on_lost_node(key))
             .cloned()
             .collect();
 
         for key in reconnected {
-            self.replaceable.remove_mut(&key.task);
+            self.replaceable_tasks.remove_mut(&key.task);
             if let Ok(task) = self.task_mut(&key.task)
                 && let Some(attempt) = task.attempts.last_mut()
             {
@@ -126,6 +126,6 @@ impl State {
         let uncounted_ends = 1;
         attempt.stop.is_none()
             && (attempt.is_prefetched()
-                || self.retry_after(key, &outcome, uncounted_ends).is_some())
+                || self.retry_backoff(key, &outcome, uncounted_ends).is_some())
     }
 }

@@ -27,7 +27,7 @@ impl State {
             selector,
             from,
             duration,
-            lead: lead_time,
+            drain_lead_time: lead_time,
             reason,
             principal,
             every: interval,
@@ -54,7 +54,7 @@ impl State {
             selector,
             from,
             until,
-            lead: lead_time,
+            drain_lead_time: lead_time,
             reason,
             principal,
             drained: None,
@@ -225,7 +225,7 @@ impl State {
     /// drained manually since.
     pub fn is_draining_for_maintenance(&self, node: &Node) -> bool {
         let is_drain_cause = |window: &Arc<Maintenance>| {
-            window.controls_node(&node.name) && window.drain_reason() == node.reason
+            window.controls_node(&node.name) && window.drain_reason() == node.eligibility_reason
         };
         node.eligibility == Eligibility::Draining && self.maintenance.values().any(is_drain_cause)
     }

@@ -36,8 +36,8 @@ impl State {
                 let run = run.as_ref().ok_or_else(|| CommandError::not_found("task", task))?;
                 self.check_may_register(run, &target)
                     .map_err(|message| CommandError::Denied { what: message })?;
-                let outdated = self.newer_registrar(run, &target).is_some();
-                ModelVersion { outdated, ..self.model_version_of(task, content.root) }
+                let outdated = self.newer_registering_run(run, &target).is_some();
+                ModelVersion { outdated, ..self.unnumbered_model_version(task, content.root) }
             }
             // `push_model_version` replaces the number 0.
             None => ModelVersion::new(0, content.root, self.clock.wall),
@@ -56,7 +56,7 @@ impl State {
             let (version, existed) = state.push_model_version(ctx, key.clone(), version)?;
             state.change_notes(&key, version, notes)?;
             if let Some(run) = &run {
-                state.record_registrar(run, &target);
+                state.record_registering_run(run, &target);
             }
 
             let aliases = state.model_or_new(&key).aliases;

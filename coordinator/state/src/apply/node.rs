@@ -23,7 +23,7 @@ impl State {
         command: JoinNode,
     ) -> Result<CommandReply, CommandError> {
         let JoinNode { name, fingerprint, token, secret_hash } = command;
-        self.check_token(TokenKind::AgentJoin, &token, &secret_hash)?;
+        self.check_join_token(TokenKind::AgentJoin, &token, &secret_hash)?;
         if let Some(node) = self.nodes.get(&name) {
             return Err(CommandError::conflict(format!(
                 "node `{name}` already exists ({}); choose another name, or remove the existing node",
@@ -42,10 +42,10 @@ impl State {
             liveness_since: self.clock.elapsed,
             silent_since: None,
             eligibility: Eligibility::Open,
-            reason: String::new(),
+            eligibility_reason: String::new(),
             drain_deadline: None,
-            trouble: None,
-            outdated: None,
+            health_problem: None,
+            unmet_min_version: None,
             boot_id: String::new(),
             session_counter: 0,
             version: String::new(),
@@ -59,22 +59,22 @@ impl State {
             address: String::new(),
             gateway: String::new(),
             gateway_url: String::new(),
-            reach: Default::default(),
+            reachability: Default::default(),
             gang_exclusions: Default::default(),
             platform: String::new(),
             mounts: Vec::new(),
-            containers: String::new(),
-            until: None,
-            taints: Default::default(),
+            container_runtime: String::new(),
+            ends_at: None,
+            operator_taints: Default::default(),
             agent_taints: Default::default(),
-            binding: binding.unwrap_or_default(),
+            join_binding: binding.unwrap_or_default(),
             supports_prefetch: false,
             workers: Default::default(),
             wedged: Default::default(),
             prefetch_successors: Default::default(),
             used: AllocatedResources::default(),
             orphans: Default::default(),
-            forgotten: Default::default(),
+            forgotten_attempts: Default::default(),
         };
 
         self.nodes.insert_mut(name.clone(), Arc::new(node));
@@ -116,14 +116,14 @@ impl State {
         node.address = command.address;
         node.gateway = command.gateway;
         node.gateway_url = command.gateway_url;
-        node.reach = command.reach;
+        node.reachability = command.reachability;
         node.platform = command.platform;
         node.mounts = command.mounts;
-        node.containers = command.containers;
-        node.until = command.until;
+        node.container_runtime = command.container_runtime;
+        node.ends_at = command.ends_at;
         node.agent_taints = command.taints;
         node.supports_prefetch = command.supports_prefetch;
-        node.forgotten = forgotten;
+        node.forgotten_attempts = forgotten;
         node.apply_join_binding();
 
         if has_reconnected {
@@ -139,7 +139,7 @@ impl State {
             self.emit_device_health_events(ctx, &command.name, &previous);
         }
         self.enforce_minimum_agent_version(ctx, &command.name);
-        self.record_health(ctx, command.name, command.trouble);
+        self.record_health(ctx, command.name, command.health_problem);
         Ok(CommandReply::Done)
     }
 
@@ -150,7 +150,7 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         // Only checks that the node exists.
         self.node_mut(&command.node)?;
-        self.record_health(ctx, command.node, command.trouble);
+        self.record_health(ctx, command.node, command.health_problem);
         Ok(CommandReply::Done)
     }
 
@@ -223,7 +223,7 @@ impl State {
     /// Records the health problem that the agent reports. Emits an event only when a problem
     /// appears or clears, not when its text changes.
     fn record_health(&mut self, ctx: &mut ApplyContext, name: NodeName, trouble: Option<String>) {
-        self.update_node_health(ctx, name, |node| node.trouble = trouble);
+        self.update_node_health(ctx, name, |node| node.health_problem = trouble);
     }
 
     /// Marks the node as outdated if its agent is older than the minimum version, and clears the
@@ -240,7 +240,7 @@ impl State {
                 !node.version.is_empty()
                     && ReleaseVersion::parse(&node.version).is_none_or(|version| version < *minimum)
             };
-            node.outdated = minimum.filter(is_older);
+            node.unmet_min_version = minimum.filter(is_older);
         });
     }
 
@@ -276,7 +276,7 @@ impl State {
         command: SetLiveness,
     ) -> Result<CommandReply, CommandError> {
         let elapsed = self.clock.elapsed;
-        let has_leases = self.has_leases();
+        let has_leases = self.supports_exclusive_stages();
         let node = self.node_mut(&command.node)?;
         if node.liveness == command.liveness {
             return Ok(CommandReply::Done);
@@ -324,12 +324,12 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let SetEligibility { node: name, eligibility, reason, principal } = command;
         let node = self.node_mut(&name)?;
-        if node.eligibility == eligibility && node.reason == reason {
+        if node.eligibility == eligibility && node.eligibility_reason == reason {
             return Ok(CommandReply::Done);
         }
 
         node.eligibility = eligibility;
-        node.reason.clone_from(&reason);
+        node.eligibility_reason.clone_from(&reason);
         node.drain_deadline = None;
 
         let eligibility_name = eligibility.as_str().to_owned();

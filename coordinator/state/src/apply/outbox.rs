@@ -19,7 +19,7 @@ const ITEMS_MAX: usize = 20_000;
 
 impl State {
     /// Queues the statuses, comments and notifications that `event` causes.
-    pub(crate) fn report_event(&mut self, event: &Event) {
+    pub(crate) fn fill_outbox_from_event(&mut self, event: &Event) {
         let Some(project) = &event.project else { return };
         let occasion = match &event.kind {
             EventKind::RunSubmitted { .. }
@@ -78,7 +78,7 @@ impl State {
     fn report_run(&mut self, run: &Run) {
         let Some(trigger) = &run.policy.trigger else { return };
         let key = (run.project.clone(), trigger.repository.clone());
-        let current = self.current_check(run).cloned();
+        let current = self.current_commit_check(run).cloned();
         if let Some(pull) = run.policy.pull_request()
             && current.is_some()
         {
@@ -88,7 +88,7 @@ impl State {
         let check_of_run =
             || CommitCheck::for_run(run).filter(|check| !self.is_status_taken(&key, run, check));
         if let Some(check) = current.or_else(check_of_run) {
-            self.queue_status(&key, check);
+            self.queue_commit_status(&key, check);
         }
     }
 
@@ -98,7 +98,9 @@ impl State {
         let newer = run.policy.pull_request().and_then(|pull| {
             self.ci.repositories.get(key)?.pull_requests.get(&pull.number)?.checks.get(&check.file)
         });
-        newer.is_some_and(|newer| newer.commit == check.commit && newer.context == check.context)
+        newer.is_some_and(|newer| {
+            newer.commit == check.commit && newer.status_name == check.status_name
+        })
     }
 
     /// Reserves the secrets of a run's webhooks, so that no stage can read them. A submitter's
@@ -171,12 +173,12 @@ impl State {
         self.ci.repositories.get(key).is_some_and(|repository| repository.settings.forge.is_some())
     }
 
-    pub(super) fn queue_status(&mut self, repository: &RepositoryRef, check: CommitCheck) {
+    pub(super) fn queue_commit_status(&mut self, repository: &RepositoryRef, check: CommitCheck) {
         if self.has_forge(repository) {
             let key = OutboxKey::Status {
                 repository: repository.clone(),
                 commit: check.commit.clone(),
-                context: check.context.clone(),
+                context: check.status_name.clone(),
             };
             self.queue(key, OutboxMessage::Status(check));
         }

@@ -14,7 +14,7 @@ impl State {
         command: &JoinPeer,
     ) -> Result<CommandReply, CommandError> {
         let JoinPeer { peer, token, secret_hash } = command;
-        self.check_token(TokenKind::PeerJoin, token, secret_hash)?;
+        self.check_join_token(TokenKind::PeerJoin, token, secret_hash)?;
         if self.peers.contains_key(peer) {
             return Err(CommandError::conflict(format!("peer {peer:016x} already exists")));
         }
@@ -23,7 +23,7 @@ impl State {
         self.peers.insert_mut(*peer, Peer::default());
         self.retain_pending_replacements(|replacement| {
             if replacement.token == *token {
-                replacement.by = Some(*peer);
+                replacement.new_peer = Some(*peer);
             }
             true
         });
@@ -86,7 +86,8 @@ impl State {
         }
 
         // Keep a completed replacement, so that a repeated request can report success.
-        let replacement = record.replacement.clone().filter(|replacement| replacement.by.is_some());
+        let replacement =
+            record.replacement.clone().filter(|replacement| replacement.new_peer.is_some());
 
         // A peer without an address has only redeemed a join token and may never start, so it does
         // not count.
@@ -102,7 +103,7 @@ impl State {
 
         self.peers.insert_mut(*peer, Peer { removed: true, replacement, ..Peer::default() });
         // If the removed peer was a replacement, the peer that it was meant to replace stays.
-        self.retain_pending_replacements(|replacement| replacement.by != Some(*peer));
+        self.retain_pending_replacements(|replacement| replacement.new_peer != Some(*peer));
 
         let kind = EventKind::PeerRemoved { peer: *peer, principal: principal.clone() };
         self.emit(ctx, NO_PROJECT, kind);
@@ -119,14 +120,15 @@ impl State {
         let record = self.peers.get_mut(&peer).filter(|record| !record.removed);
         let record =
             record.ok_or_else(|| CommandError::not_found("peer", format!("{peer:016x}")))?;
-        if let Some(successor) = record.replacement.as_ref().and_then(|replacement| replacement.by)
+        if let Some(successor) =
+            record.replacement.as_ref().and_then(|replacement| replacement.new_peer)
         {
             return Err(CommandError::conflict(format!(
                 "peer {successor:016x} is already replacing {peer:016x}"
             )));
         }
 
-        record.replacement = Some(PendingReplacement { token, by: None, principal });
+        record.replacement = Some(PendingReplacement { token, new_peer: None, principal });
         Ok(CommandReply::Done)
     }
 

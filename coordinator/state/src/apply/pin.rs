@@ -178,7 +178,7 @@ impl State {
     /// Checks that the dataset versions of a finished run still exist, before it is retried.
     pub(super) fn check_pins_remain(&self, run: &Run) -> Result<(), CommandError> {
         for version in run.dataset_versions() {
-            if self.is_removed(&run.project, &version) {
+            if self.is_removed_dataset_version(&run.project, &version) {
                 return Err(CommandError::precondition(format!(
                     "cannot retry {}: {version} has been removed; start a new run",
                     run.name
@@ -189,7 +189,11 @@ impl State {
     }
 
     /// Returns whether `ancestor` is a dataset version that is not available.
-    pub(crate) fn is_removed(&self, project: &ProjectName, ancestor: &Ancestor) -> bool {
+    pub(crate) fn is_removed_dataset_version(
+        &self,
+        project: &ProjectName,
+        ancestor: &Ancestor,
+    ) -> bool {
         let Ancestor::Dataset { name, version } = ancestor else { return false };
         let version = self.dataset(project, name).and_then(|dataset| dataset.version(*version));
         version.is_none_or(|version| version.removed.is_some())

@@ -42,7 +42,7 @@ impl State {
         let queued_task = self.tasks.get(&placement.task);
         let queued_task =
             queued_task.ok_or_else(|| CommandError::not_found("task", &placement.task))?;
-        let key = self.next_attempt(queued_task);
+        let key = self.next_attempt_key(queued_task);
         let checkpoint = newest_checkpoint(queued_task);
         let resume_step =
             checkpoint.as_ref().map(|checkpoint| checkpoint.step.clone()).unwrap_or_default();
@@ -50,7 +50,10 @@ impl State {
             placement.workers.iter().map(|worker| self.share_of(queued_task, worker)).collect();
         let hour_costs = self.hour_costs(&placement.workers, &shares);
         let resuming_from = |checkpoint| {
-            Box::new(CheckpointProgress { from: Some(checkpoint), ..CheckpointProgress::default() })
+            Box::new(CheckpointProgress {
+                resumed_from: Some(checkpoint),
+                ..CheckpointProgress::default()
+            })
         };
 
         let task = self.task_mut(&placement.task)?;
@@ -64,7 +67,7 @@ impl State {
                 .map(|(worker, share)| Worker {
                     node: worker.node.clone(),
                     devices: worker.devices.clone(),
-                    share: *share,
+                    gpu_share: *share,
                     phase: WorkerPhase::Placed,
                     port: 0,
                     wedged: None,
@@ -80,18 +83,18 @@ impl State {
             may_start: placement.workers.len() == 1 && placement.predecessor.is_none(),
             outcome: None,
             exit: None,
-            decisive: None,
+            decisive_rank: None,
             stop: None,
             fencing_token: index,
             hang: None,
             predecessor: placement.predecessor.clone(),
             settled_at: None,
-            placed: elapsed,
-            settled: None,
+            placed_at_elapsed: elapsed,
+            settled_at_elapsed: None,
             is_lease_expired: false,
-            used: Vec::new(),
+            device_usage: Vec::new(),
             hour_costs,
-            progress: checkpoint.map(resuming_from),
+            checkpoints: checkpoint.map(resuming_from),
         });
 
         for (rank, (worker, share)) in placement.workers.iter().zip(shares).enumerate() {
@@ -111,7 +114,7 @@ impl State {
             }
             node.workers.insert(worker_key);
         }
-        self.unsettled.insert_mut(key.clone());
+        self.unsettled_attempts.insert_mut(key.clone());
 
         let devices = placement.workers.iter().map(|worker| worker.devices.len() as u32).sum();
         self.emit(
@@ -168,7 +171,7 @@ impl State {
     fn check_placement(&self, placement: &Placement) -> Result<(), CommandError> {
         let key = &placement.task;
         let task = self.tasks.get(key).ok_or_else(|| CommandError::not_found("task", key))?;
-        if task.state != TaskState::Queued && !self.replaceable.contains_key(key) {
+        if task.state != TaskState::Queued && !self.replaceable_tasks.contains_key(key) {
             return Err(CommandError::precondition(format!(
                 "task {key} is {}, not queued",
                 task.state.as_str()
@@ -272,7 +275,7 @@ impl State {
                     "device {name}/{uuid} is unhealthy: {reason}"
                 )));
             }
-            if let Some(user) = &device.busy {
+            if let Some(user) = &device.occupied_by {
                 return Err(CommandError::precondition(format!(
                     "device {name}/{uuid} is busy ({user})"
                 )));

@@ -50,7 +50,7 @@ impl State {
         command: Preempt,
     ) -> Result<CommandReply, CommandError> {
         let Preempt { task: key, nodes, victims } = command;
-        let task = if self.queued.contains(&key) { self.tasks.get(&key) } else { None };
+        let task = if self.queued_tasks.contains(&key) { self.tasks.get(&key) } else { None };
         let task = task.ok_or_else(|| CommandError::not_found("queued task", &key))?;
         let grounds = victims.iter().map(|victim| self.check_victim(victim, task));
         let grounds = grounds.collect::<Result<Vec<_>, _>>()?;
@@ -104,7 +104,7 @@ impl State {
         command: LendReservation,
     ) -> Result<CommandReply, CommandError> {
         let LendReservation { task, borrowers } = command;
-        if !self.queued.contains(&task) {
+        if !self.queued_tasks.contains(&task) {
             return Err(CommandError::not_found("queued task", &task));
         }
 
@@ -150,7 +150,7 @@ impl State {
         key: &AttemptKey,
         preemptor: &Task,
     ) -> Result<PreemptionGround, CommandError> {
-        self.check_current(key)?;
+        self.check_current_attempt(key)?;
         let Some((task, attempt)) = self.attempt(key) else {
             return Err(CommandError::not_found("attempt", key));
         };
@@ -159,7 +159,7 @@ impl State {
             "it is already stopping"
         } else if key.task.run().is_none() {
             "it is a deployment replica"
-        } else if self.lease_of(&key.task).is_some() {
+        } else if self.exclusive_lease_of(&key.task).is_some() {
             "its stage is exclusive"
         } else if let Some(ground) = self.preemption_ground(key, task, preemptor) {
             return Ok(ground);

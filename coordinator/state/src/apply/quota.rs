@@ -22,7 +22,7 @@ impl State {
     /// Returns the numbers of unfinished runs and unfinished tasks of `project`.
     pub fn unfinished_counts(&self, project: &ProjectName) -> (u32, u32) {
         let runs = self.live_runs.get(project).copied().unwrap_or(0);
-        (runs, self.project_tasks.get(project).copied().unwrap_or(0))
+        (runs, self.open_tasks_by_project.get(project).copied().unwrap_or(0))
     }
 
     /// Returns the thousandths of a GPU held by each project, including all gang workers and
@@ -67,7 +67,7 @@ impl State {
 
     /// Returns the projects that have unfinished runs or tasks. A project may appear twice.
     pub fn projects_with_unfinished_work(&self) -> impl Iterator<Item = &ProjectName> {
-        self.live_runs.keys().chain(self.project_tasks.keys())
+        self.live_runs.keys().chain(self.open_tasks_by_project.keys())
     }
 
     pub(crate) fn set_quota(
@@ -192,18 +192,18 @@ impl State {
         finished: u32,
     ) {
         self.open_tasks = (self.open_tasks + opened).saturating_sub(finished);
-        let count = self.project_tasks.get(project).copied().unwrap_or(0);
+        let count = self.open_tasks_by_project.get(project).copied().unwrap_or(0);
         match (count + opened).saturating_sub(finished) {
-            0 => drop(self.project_tasks.remove_mut(project)),
-            count => self.project_tasks.insert_mut(project.clone(), count),
+            0 => drop(self.open_tasks_by_project.remove_mut(project)),
+            count => self.open_tasks_by_project.insert_mut(project.clone(), count),
         }
     }
 
     /// Fills in the per-project task counts of a state written by an older binary that did not
     /// maintain them.
     pub(crate) fn backfill_task_counts(&mut self) {
-        if self.open_tasks > 0 && self.project_tasks.is_empty() {
-            self.project_tasks = count_open_tasks(self).into_iter().collect();
+        if self.open_tasks > 0 && self.open_tasks_by_project.is_empty() {
+            self.open_tasks_by_project = count_open_tasks(self).into_iter().collect();
         }
     }
 }
@@ -219,8 +219,11 @@ fn count_open_tasks(state: &State) -> BTreeMap<ProjectName, u32> {
 
 /// Checks the invariant that the per-project task counts match the actual tasks.
 pub(crate) fn check_task_count_invariant(state: &State, mut violation: impl FnMut(String)) {
-    let counted: BTreeMap<ProjectName, u32> =
-        state.project_tasks.iter().map(|(project, count)| (project.clone(), *count)).collect();
+    let counted: BTreeMap<ProjectName, u32> = state
+        .open_tasks_by_project
+        .iter()
+        .map(|(project, count)| (project.clone(), *count))
+        .collect();
     let actual = count_open_tasks(state);
     if counted != actual {
         violation(format!(
@@ -270,7 +273,7 @@ mod tests {
                 params: BTreeMap::new(),
                 code_root: None,
                 files: BTreeMap::new(),
-                readers: BTreeMap::new(),
+                param_readers: BTreeMap::new(),
                 git: Default::default(),
                 no_cache: false,
                 priority: 0,
@@ -399,7 +402,7 @@ mod tests {
         let mut env = QuotaFixture::default();
         let run = env.submit("vision").expect("room");
         let mut older = env.state.clone();
-        older.project_tasks = Default::default();
+        older.open_tasks_by_project = Default::default();
         env.state = decode("a state", &encode(&older)).expect("it can be read");
         env.cancel("vision", &run);
         assert_eq!(env.state.unfinished_counts(&project("vision")), (0, 0));

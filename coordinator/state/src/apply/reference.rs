@@ -82,9 +82,9 @@ impl State {
         self.update_unfinished_task_counts(&project, waiting, finished);
         self.run_mut(&project, &name)?.stages.insert(
             added_stage.clone(),
-            StageProgress { waiting, auxiliary: true, ..StageProgress::default() },
+            StageProgress { waiting, is_added_by_gate: true, ..StageProgress::default() },
         );
-        self.resolvable.insert_mut((project, name, added_stage));
+        self.resolvable_stages.insert_mut((project, name, added_stage));
         Ok(CommandReply::Tasks(keys))
     }
 }

@@ -14,8 +14,8 @@ use crate::state::{ApplyContext, State};
 
 impl Run {
     /// Returns the chain of pipelines whose data triggers led to this run, ending with its own.
-    pub(super) fn causes(&self) -> Vec<PipelineName> {
-        let earlier = self.policy.firing.iter().flat_map(|firing| &firing.causes);
+    pub(super) fn causing_pipelines(&self) -> Vec<PipelineName> {
+        let earlier = self.policy.data_firing.iter().flat_map(|firing| &firing.causing_pipelines);
         earlier.chain([&self.name.pipeline]).cloned().collect()
     }
 }
@@ -44,7 +44,7 @@ impl State {
         for (output, target, content) in to_register {
             let outcome = match self.register(ctx, &run, key, &target, content) {
                 Ok((number, existed)) if existed => RegistrationOutcome::Unchanged(number),
-                Ok((version, _)) => match self.newer_registrar(&run, &target) {
+                Ok((version, _)) => match self.newer_registering_run(&run, &target) {
                     Some(newer) => RegistrationOutcome::Outdated { version, newer },
                     None => RegistrationOutcome::Added(version),
                 },
@@ -85,7 +85,7 @@ impl State {
         }
 
         let project = run.project.clone();
-        let outdated = self.newer_registrar(run, target).is_some();
+        let outdated = self.newer_registering_run(run, target).is_some();
         let result = match target.clone() {
             RegisterAs::Dataset(name) => {
                 let owner = run.owner().to_owned();
@@ -101,16 +101,17 @@ impl State {
                         owner,
                     )
                 };
-                self.push_dataset_version(ctx, (project, name), version, &run.causes())
+                self.push_dataset_version(ctx, (project, name), version, &run.causing_pipelines())
             }
             RegisterAs::Model(name) => {
-                let version = ModelVersion { outdated, ..self.model_version_of(task, output.root) };
+                let version =
+                    ModelVersion { outdated, ..self.unnumbered_model_version(task, output.root) };
                 self.push_model_version(ctx, (project, name), version)
             }
         };
 
         if result.is_ok() {
-            self.record_registrar(run, target);
+            self.record_registering_run(run, target);
         }
         result.map_err(|error| error.to_string())
     }
@@ -122,16 +123,16 @@ impl State {
         }
 
         let is_protected = matches!(target, RegisterAs::Dataset(name)
-            if self.dataset_protector(&run.project, name).is_some());
+            if self.privileged_pipeline_watching(&run.project, name).is_some());
         let role = if is_protected { Role::Operator } else { Role::Submitter };
         self.check_owner_has_role(run, role)
     }
 
     /// Returns a model version, still without a number, for the output `root` of `task`.
-    pub(super) fn model_version_of(&self, key: &TaskKey, root: Digest) -> ModelVersion {
+    pub(super) fn unnumbered_model_version(&self, key: &TaskKey, root: Digest) -> ModelVersion {
         let run = key.run().and_then(|run| self.run(&key.project, run));
         let task = self.tasks.get(key);
-        let point = task.map(|task| task.point()).unwrap_or_default();
+        let point = task.map(|task| task.search_point()).unwrap_or_default();
         let mut version = ModelVersion {
             task: Some(key.clone()),
             commit: run.map_or_else(String::new, |run| run.git.commit.clone()),
@@ -143,7 +144,7 @@ impl State {
         };
 
         if let Some((run, task)) = run.zip(task)
-            && self.has_registry()
+            && self.has_provenance_and_data_triggers()
         {
             version.principal = run.owner().to_owned();
             version.made_from = self.made_from(run, key);
@@ -229,7 +230,7 @@ fn content_read(task: &Task, input: &ResolvedInput) -> Option<Digest> {
     match input.source {
         ResolvedSource::Tree(root) => Some(root),
         ResolvedSource::Mount { fingerprint, .. } => {
-            if task.result.mounts_unsure.contains(&input.name) { None } else { fingerprint }
+            if task.result.unverified_mounts.contains(&input.name) { None } else { fingerprint }
         }
         ResolvedSource::Image(_) | ResolvedSource::Git { .. } => None,
     }

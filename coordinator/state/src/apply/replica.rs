@@ -47,7 +47,7 @@ impl State {
         project: &ProjectName,
         replica: &ArchivedReplica,
     ) -> Result<(), CommandError> {
-        let ArchivedReplica { task: key, to: last_attempt, copy: digest_when_copied, .. } = replica;
+        let ArchivedReplica { task: key, last_attempt, copy: digest_when_copied, .. } = replica;
         let task = self.tasks.get(key).filter(|task| task.key.project == *project);
         let task = task.ok_or_else(|| CommandError::not_found("replica", key))?;
 
@@ -65,12 +65,11 @@ impl State {
     }
 
     pub(super) fn remove_archived_replica(&mut self, replica: ArchivedReplica) {
-        let ArchivedReplica { task: key, to: last_attempt, offset, .. } = replica;
+        let ArchivedReplica { task: key, last_attempt, offset, .. } = replica;
         let Ok(task) = self.task_mut(&key) else { return };
         if last_attempt < task.newest_attempt_number() || !task.state.is_final() {
             task.attempts.retain(|attempt| attempt.number > last_attempt);
-            task.archived_attempts =
-                Some(Box::new(ArchivedAttempts { attempts: last_attempt, offset }));
+            task.archived_attempts = Some(Box::new(ArchivedAttempts { last_attempt, offset }));
             return;
         }
 
@@ -84,7 +83,7 @@ impl State {
             .ok()
             .and_then(|deployment| deployment.revision_mut(revision));
         if let Some(revision) = revision {
-            revision.archived.push((index.unwrap_or_default(), offset));
+            revision.archived_replicas.push((index.unwrap_or_default(), offset));
         }
     }
 }

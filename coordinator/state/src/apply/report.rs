@@ -73,7 +73,7 @@ impl State {
                     return Err(already_past_error(key, phase));
                 }
 
-                self.worker_mut(key, |worker| worker.wedged = Some(reason.clone()))?;
+                self.update_worker(key, |worker| worker.wedged = Some(reason.clone()))?;
                 if was_wedged {
                     return Ok(());
                 }
@@ -105,7 +105,7 @@ impl State {
                 }
 
                 let idle_reason = Some(reason.clone()).filter(|reason| !reason.is_empty());
-                self.worker_mut(key, |worker| worker.idle = idle_reason)?;
+                self.update_worker(key, |worker| worker.idle = idle_reason)?;
                 let kind = EventKind::WorkerIdle {
                     worker: key.to_string(),
                     task: key.attempt.task.clone(),
@@ -133,7 +133,7 @@ impl State {
             return Err(already_past_error(key, from));
         }
 
-        self.worker_mut(key, |worker| {
+        self.update_worker(key, |worker| {
             worker.phase = to;
             if port != 0 {
                 worker.port = port;
@@ -152,7 +152,7 @@ impl State {
 
         let resources = self.task_mut(&key.attempt.task)?.resources.clone();
         let mut node_name = None;
-        self.worker_mut(key, |worker| {
+        self.update_worker(key, |worker| {
             worker.phase = WorkerPhase::Released;
             worker.wedged = None;
             worker.idle = None;
@@ -233,7 +233,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn worker_mut(
+    pub(super) fn update_worker(
         &mut self,
         key: &WorkerKey,
         change: impl FnOnce(&mut Worker),
@@ -256,13 +256,13 @@ impl State {
                 && attempt.workers.iter().all(|worker| worker.log.complete)
         });
 
-        if is_settled && self.unsettled.remove_mut(key) {
+        if is_settled && self.unsettled_attempts.remove_mut(key) {
             let wall = self.clock.wall;
             let elapsed = self.elapsed_if_recorded();
             let Ok(task) = self.task_mut(&key.task) else { return };
             if let Some(attempt) = task.attempt_mut(key.number) {
                 attempt.settled_at = Some(wall);
-                attempt.settled = elapsed;
+                attempt.settled_at_elapsed = elapsed;
             }
         }
     }

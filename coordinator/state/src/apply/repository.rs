@@ -111,7 +111,7 @@ impl State {
             heads: Default::default(),
             pull_requests: Default::default(),
             schedules: Default::default(),
-            releases: Default::default(),
+            newest_release_runs: Default::default(),
             decisions: Default::default(),
             started: Default::default(),
             started_order: Default::default(),
@@ -143,7 +143,7 @@ impl State {
                 PollUpdate::PullRequestGone(number) => {
                     repository.pull_requests.remove_mut(&number);
                 }
-                PollUpdate::Status(check) => self.queue_status(&key, check),
+                PollUpdate::Status(check) => self.queue_commit_status(&key, check),
                 PollUpdate::Schedules(schedules) => repository.schedules = schedules,
                 PollUpdate::Decision(decision) => repository.record_decision(now, decision),
                 PollUpdate::NotifySecrets(secrets) => {
@@ -178,7 +178,7 @@ impl State {
         for check in
             checks.into_iter().filter(|check| previous_checks.get(&check.file) != Some(check))
         {
-            self.queue_status(key, check);
+            self.queue_commit_status(key, check);
         }
         if has_changed {
             self.queue_comment(key, number);

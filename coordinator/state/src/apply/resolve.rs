@@ -60,7 +60,7 @@ impl State {
         }
 
         let runs_on_leader = task.sweep().is_some()
-            || matches!(self.kind_of(key), Some(StageKind::Gate(_) | StageKind::Deploy(_)));
+            || matches!(self.stage_kind_of(key), Some(StageKind::Gate(_) | StageKind::Deploy(_)));
         let fits_executor = match resolution {
             Resolution::Queue { .. } | Resolution::Restore { .. } => !runs_on_leader,
             Resolution::Begin { .. } => runs_on_leader,
@@ -171,14 +171,14 @@ mod tests {
     fn mount_with_unknown_fingerprint_matches_same_path() {
         let mount = |path: &str, found: Option<&str>| ResolvedInput {
             name: "data".into(),
-            from: format!("mount:{path}"),
+            declared_source: format!("mount:{path}"),
             source: ResolvedSource::Mount {
                 path: path.into(),
                 digest: false,
                 fingerprint: found.map(|text| Digest::of(text.as_bytes())),
             },
-            at: None,
-            folder: None,
+            workspace_path: None,
+            matrix_dir: None,
             arch: None,
         };
         let known = [mount("/data", Some("a"))];

@@ -29,7 +29,7 @@ impl State {
         }
 
         self.retention.clock =
-            Some(ExpiryClock { wall: self.clock.newest, elapsed: self.clock.elapsed });
+            Some(ExpiryClock { wall: self.clock.unadjusted_wall, elapsed: self.clock.elapsed });
         if self.events.is_empty() && self.tokens.is_empty() && self.run_numbers.is_empty() {
             self.retention.defaults =
                 RetainedData::ALL.map(|data| (data, data.initial_period())).into();
@@ -94,7 +94,7 @@ impl State {
     }
 
     pub(crate) fn expire_data(&mut self, command: &ExpireData) -> CommandReply {
-        self.advance_expiry(&command.project, self.clock.newest, self.clock.elapsed);
+        self.advance_expiry(&command.project, self.clock.unadjusted_wall, self.clock.elapsed);
         CommandReply::Done
     }
 
@@ -180,7 +180,7 @@ impl State {
 
         let with_checkpoints = self
             .tasks_of(run)
-            .filter(|task| task.attempts.iter().any(|attempt| attempt.progress.is_some()));
+            .filter(|task| task.attempts.iter().any(|attempt| attempt.checkpoints.is_some()));
         for key in with_checkpoints.map(|task| task.key.clone()).collect::<Vec<_>>() {
             if let Ok(task) = self.task_mut(&key) {
                 discard_checkpoints(task);

@@ -95,7 +95,7 @@ impl State {
         self.check_outputs_retained(run)?;
         self.check_run_limits(project, keys.len() as u32)?;
 
-        self.join_groups(run);
+        self.join_concurrency_groups(run);
         let is_opening = true;
         self.update_unfinished_run_count(project, is_opening);
         let retried_by = self.records_retrying_user().then(|| principal.to_owned());
@@ -131,7 +131,7 @@ impl State {
                 .iter()
                 .all(|need| entity.stages.get(need).is_none_or(|needed| needed.is_final()));
             if progress.waiting > 0 && is_ready {
-                self.resolvable.insert_mut((project.clone(), name.clone(), stage.clone()));
+                self.resolvable_stages.insert_mut((project.clone(), name.clone(), stage.clone()));
             }
         }
         Ok(())
@@ -144,7 +144,7 @@ impl State {
         key: &TaskKey,
     ) -> Result<(), CommandError> {
         let emits_rerun_events = self.emits_rerun_events();
-        let is_exclusive = self.lease_of(key).is_some();
+        let is_exclusive = self.exclusive_lease_of(key).is_some();
         self.reset_sweep(key);
         self.forget_approval(key)?;
 
@@ -175,7 +175,9 @@ impl State {
     /// redeploy that model and report success. Only a gate may move the alias forward, by comparing
     /// against the current champion.
     fn stages_to_rerun_for_deploy(&self, run: &Run, deploy: &TaskKey) -> Vec<StageName> {
-        let Some(StageKind::Deploy(deployment)) = self.kind_of(deploy) else { return Vec::new() };
+        let Some(StageKind::Deploy(deployment)) = self.stage_kind_of(deploy) else {
+            return Vec::new();
+        };
         let Parent::Stage { stage: deploy_stage, .. } = &deploy.parent else { return Vec::new() };
         let ModelAt::Alias(alias) = &deployment.model.at else { return Vec::new() };
 

@@ -16,7 +16,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetSecret,
     ) -> Result<CommandReply, CommandError> {
-        let SetSecret { project, name, sealed: ciphertext, key: key_number, principal } = command;
+        let SetSecret { project, name, ciphertext, key_number, principal } = command;
         self.check_current_encryption_key(key_number)?;
 
         let key = (project, name);
@@ -39,7 +39,7 @@ impl State {
         let revision = previous_revision + 1;
         let set_at = self.clock.wall;
         let set_by = principal.clone();
-        let secret = Secret { sealed: ciphertext, set_by, set_at, revision, key: key_number };
+        let secret = Secret { ciphertext, set_by, set_at, revision, key_number };
         let name = name.to_string();
         self.emit(ctx, Some(project), EventKind::SecretSet { name, revision, principal });
         self.secrets.insert_mut(key, secret.into());
@@ -82,7 +82,13 @@ mod tests {
     fn set(place: &str, name: &str, sealed: &[u8]) -> Command {
         let (project, name) = (project(place), SecretName::new(name).expect("a name"));
         let sealed = Ciphertext(sealed.to_vec());
-        Command::SetSecret(SetSecret { project, name, sealed, key: 0, principal: "ada".into() })
+        Command::SetSecret(SetSecret {
+            project,
+            name,
+            ciphertext: sealed,
+            key_number: 0,
+            principal: "ada".into(),
+        })
     }
 
     fn remove(place: &str, name: &str) -> Command {
@@ -112,7 +118,7 @@ mod tests {
         assert!(again.contains("revision 2"), "{again}");
         let key = (project("vision"), SecretName::new("KEY").expect("a name"));
         let kept = state.secrets.get(&key).expect("it is there");
-        assert_eq!((kept.sealed.0.as_slice(), kept.revision), ([0xff; 9].as_slice(), 2));
+        assert_eq!((kept.ciphertext.0.as_slice(), kept.revision), ([0xff; 9].as_slice(), 2));
         assert_eq!((kept.set_by.as_str(), kept.set_at), ("ada", TimestampMs(4)));
         assert_eq!(decode::<State>("a state", &encode(&state)).expect("it can be read"), state);
 

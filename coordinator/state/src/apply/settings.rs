@@ -87,14 +87,14 @@ impl State {
                 }
                 let event =
                     EventKind::BackupMade { file: backup.file.clone(), bytes: backup.bytes };
-                self.backups = BackupStatus { last_completed: Some(backup), trouble: None };
+                self.backups = BackupStatus { last_completed: Some(backup), failure: None };
                 self.emit(ctx, NO_PROJECT, event);
             }
             RecordBackup::Failed { reason } => {
-                if self.backups.trouble.as_ref() == Some(&reason) {
+                if self.backups.failure.as_ref() == Some(&reason) {
                     return CommandReply::Done;
                 }
-                self.backups.trouble = Some(reason.clone());
+                self.backups.failure = Some(reason.clone());
                 self.emit(ctx, NO_PROJECT, EventKind::BackupFailed { reason });
             }
         }
@@ -192,6 +192,6 @@ mod tests {
             "the newest is known still"
         );
         let next = CompletedBackup { due: TimestampMs(8), ..made };
-        assert_eq!(note(RecordBackup::Made(next)).1.trouble, None);
+        assert_eq!(note(RecordBackup::Made(next)).1.failure, None);
     }
 }

@@ -32,7 +32,7 @@ impl State {
             decision: None,
             objections: Vec::new(),
         };
-        self.record_asking_run(key);
+        self.record_run_asking_approval(key);
 
         let approvals = &mut self.run_mut(&key.project, run)?.approvals;
         if !approvals.contains_key(stage) {

@@ -66,8 +66,8 @@ impl State {
 
         let mut policy = command.policy;
         if self.has_release_policy() && command.resubmits.is_none() {
-            self.releases.submissions += 1;
-            policy.submission = self.releases.submissions;
+            self.releases.last_submission_number += 1;
+            policy.submission_number = self.releases.last_submission_number;
         }
         let run = Run {
             project: command.project.clone(),
@@ -82,7 +82,7 @@ impl State {
             params: command.params,
             code_root: command.code_root,
             files: command.files,
-            readers: command.readers,
+            param_readers: command.param_readers,
             pipeline,
             no_cache: command.no_cache,
             priority: command.priority,
@@ -101,9 +101,9 @@ impl State {
 
         // A resubmitted archived run is a retry, and a retry cancels no other runs.
         if run.resubmits.is_none() {
-            self.replace_runs(ctx, &run);
+            self.cancel_replaced_runs(ctx, &run);
         }
-        self.join_groups(&run);
+        self.join_concurrency_groups(&run);
         self.record_triggered_run(&run);
         self.reserve_notify_secrets(&run);
 
@@ -131,7 +131,8 @@ impl State {
     /// Records that the submission with this idempotency key has created `run`.
     fn remember_submission(&mut self, idempotency: &IdempotencyKey, run: &RunName) {
         let IdempotencyKey { principal, key, request } = idempotency.clone();
-        let until = DurationMs(self.clock.elapsed.0.saturating_add(self.limits.idempotency.0));
+        let until =
+            DurationMs(self.clock.elapsed.0.saturating_add(self.limits.idempotency_key_ttl.0));
         self.submission_expiries.insert_mut((until, principal.clone(), key));
         self.submissions
             .insert_mut((principal, key), SubmissionRecord { request, run: run.clone(), until });
@@ -159,7 +160,11 @@ impl State {
             stages
                 .insert(stage.name.clone(), StageProgress { waiting, ..StageProgress::default() });
             if stage.needs.is_empty() && waiting > 0 {
-                self.resolvable.insert_mut((project.clone(), run.clone(), stage.name.clone()));
+                self.resolvable_stages.insert_mut((
+                    project.clone(),
+                    run.clone(),
+                    stage.name.clone(),
+                ));
             }
         }
         stages
@@ -167,7 +172,7 @@ impl State {
 
     /// Returns whether a submission from `principal` with this idempotency key was accepted and is
     /// still remembered. A retry then gets the original reply.
-    pub fn has_accepted(&self, principal: &str, key: Uid) -> bool {
+    pub fn has_accepted_submission(&self, principal: &str, key: Uid) -> bool {
         self.submissions.contains_key(&(principal.to_owned(), key))
     }
 
@@ -180,9 +185,9 @@ impl State {
     /// forgotten key is also rejected. A key dated far in the future is rejected because it would
     /// have to be remembered until then.
     fn check_key_age(&self, key: Uid) -> Result<(), CommandError> {
-        let now = self.clock.newest.0;
+        let now = self.clock.unadjusted_wall.0;
         let key_time = key.timestamp_ms();
-        let limit = self.limits.key_age;
+        let limit = self.limits.idempotency_key_age_max;
 
         let age = now.saturating_sub(key_time);
         if age > limit.0 {
@@ -202,7 +207,7 @@ impl State {
             )));
         }
 
-        if key_time <= self.keys_floor.0 {
+        if key_time <= self.idempotency_keys_floor.0 {
             return Err(CommandError::precondition(format!(
                 "cannot determine whether idempotency key {key} was already used: it is as old as keys that \
                  have expired; use a new key, and check the coordinator's clock, which went backwards"
@@ -267,13 +272,16 @@ impl State {
                 self.submissions.remove_mut(&key);
                 continue;
             }
-            if key_time.saturating_add(self.limits.key_age.0) < self.clock.newest.0 {
+            if key_time.saturating_add(self.limits.idempotency_key_age_max.0)
+                < self.clock.unadjusted_wall.0
+            {
                 self.submissions.remove_mut(&key);
-                self.keys_floor = self.keys_floor.max(TimestampMs(key_time));
+                self.idempotency_keys_floor =
+                    self.idempotency_keys_floor.max(TimestampMs(key_time));
                 continue;
             }
 
-            let extension_ms = self.limits.key_age.0.max(1);
+            let extension_ms = self.limits.idempotency_key_age_max.0.max(1);
             let until = DurationMs(self.clock.elapsed.0.saturating_add(extension_ms));
             if let Some(record) = self.submissions.get_mut(&key) {
                 record.until = until;
@@ -331,7 +339,7 @@ pub(super) fn new_tasks<'a>(
         },
         stage: Some(stage.name.clone()),
         label: point.label,
-        values_in: point
+        param_values: point
             .values
             .into_iter()
             .map(|(axis, value)| (axis.to_string(), value))

@@ -88,12 +88,19 @@ impl State {
             SweepStep::Start(_) if sweep.origin.is_some() => refuse("has already started"),
             SweepStep::AddTrials(trials) => {
                 let search_trials = trials.iter().filter(|trial| trial.confirms.is_none()).count();
-                if trials.iter().filter(|trial| trial.stopped_before.is_none()).count() > slots {
+                if trials.iter().filter(|trial| trial.rungs_of_earlier_stop.is_none()).count()
+                    > slots
+                {
                     refuse("may not have this many open trials")
-                } else if search_trials > sweep.trials.saturating_sub(sweep.trials_created) as usize
+                } else if search_trials
+                    > sweep.trials_max.saturating_sub(sweep.trials_created) as usize
                 {
                     refuse("has reached its limit on trials")
-                } else if sweep.stop.as_ref().is_some_and(|stop| stop.now || search_trials > 0) {
+                } else if sweep
+                    .stop
+                    .as_ref()
+                    .is_some_and(|stop| stop.is_immediate || search_trials > 0)
+                {
                     refuse("was stopped")
                 } else if !trials.iter().filter_map(|trial| trial.confirms).all(has_succeeded) {
                     refuse("cannot confirm a trial that has not succeeded")
@@ -121,7 +128,7 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext,
         sweep_key: &TaskKey,
-        NewTrial { point, seed, confirms, stopped_before }: NewTrial,
+        NewTrial { point, seed, confirms, rungs_of_earlier_stop: stopped_before }: NewTrial,
     ) -> Result<(), CommandError> {
         let sweep = self.sweep_mut(sweep_key)?;
         let (number, label) = if confirms.is_some() {
@@ -160,7 +167,7 @@ impl State {
         self.tasks.insert_mut(key.clone(), Arc::new(task));
         let (opened, finished) = (1, 0);
         self.update_unfinished_task_counts(&key.project, opened, finished);
-        self.progress_mut(&key).ok_or_else(missing)?.waiting += 1;
+        self.stage_progress_mut(&key).ok_or_else(missing)?.waiting += 1;
 
         if let Some(step) = stopped_at {
             let reason = format!("stopped early at step {step} by an identical sweep");
@@ -234,7 +241,7 @@ impl State {
         let is_ready =
             needs.all(|need| entity.stages.get(need).is_none_or(|progress| progress.is_final()));
         if is_ready && entity.stages.get(stage).is_some_and(|progress| progress.waiting > 0) {
-            self.resolvable.insert_mut((key.project.clone(), run.clone(), stage.clone()));
+            self.resolvable_stages.insert_mut((key.project.clone(), run.clone(), stage.clone()));
         }
     }
 

@@ -20,7 +20,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: StopSweep,
     ) -> Result<CommandReply, CommandError> {
-        let StopSweep { task: key, now: is_immediate, principal } = command;
+        let StopSweep { task: key, is_immediate, principal } = command;
         if let Some(run) = key.run().filter(|run| self.is_archived(&key.project, run)) {
             return Err(CommandError::precondition(format!("run {run} has already finished")));
         }
@@ -38,11 +38,12 @@ impl State {
             )));
         }
 
-        let is_immediate = is_immediate || sweep.stop.as_ref().is_some_and(|stop| stop.now);
+        let is_immediate =
+            is_immediate || sweep.stop.as_ref().is_some_and(|stop| stop.is_immediate);
         let reason = format!("the sweep was stopped by {principal}");
         let sweep = self.sweep_mut(&key)?;
         sweep.revision += 1;
-        sweep.stop = Some(SweepStop { principal: principal.clone(), now: is_immediate });
+        sweep.stop = Some(SweepStop { principal: principal.clone(), is_immediate });
         let kind = EventKind::SweepStopped { task: key.clone(), principal, now: is_immediate };
         self.emit(ctx, Some(&key.project), kind);
 
@@ -67,7 +68,7 @@ impl State {
         }
         let (task, sweep) = self.sweep(key)?;
         let (run, tune) =
-            self.tune_of(task).ok_or_else(|| CommandError::not_found("sweep", key))?;
+            self.run_and_tune_of(task).ok_or_else(|| CommandError::not_found("sweep", key))?;
         let (trials, gpu_time_budget) =
             extended_limits(run, tune, sweep, &command, self.wording())?;
         let run = run.clone();
@@ -93,7 +94,7 @@ impl State {
 
         let sweep = self.sweep_mut(key)?;
         sweep.revision += 1;
-        sweep.trials = trials;
+        sweep.trials_max = trials;
         sweep.gpu_time_budget = gpu_time_budget;
         sweep.stop = None;
 
@@ -179,7 +180,7 @@ fn extended_limits(
 
     // The trials that a stop left out do not come back on top of the added ones.
     let is_cut_short = sweep.stop.is_some() && command.trials > 0;
-    let base = if is_cut_short { sweep.trials_created } else { sweep.trials };
+    let base = if is_cut_short { sweep.trials_created } else { sweep.trials_max };
     let trials = base.saturating_add(command.trials);
     let confirmation_runs = tune.confirm;
     let limit = Tune::TRIALS_MAX.saturating_sub(confirmation_runs);
@@ -192,7 +193,8 @@ fn extended_limits(
     }
 
     let grid = (tune.method == TuneMethod::Grid).then(|| tune.grid()).flatten();
-    if let Some(size) = grid.map(|grid| grid.len()).filter(|size| *size <= sweep.trials as usize)
+    if let Some(size) =
+        grid.map(|grid| grid.len()).filter(|size| *size <= sweep.trials_max as usize)
         && !adds_time
         && sweep.stop.is_none()
     {

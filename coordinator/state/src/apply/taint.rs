@@ -32,7 +32,7 @@ impl State {
         let has_key =
             |taints: &BTreeSet<Taint>, key: &str| taints.iter().any(|taint| taint.key() == key);
         for key in &remove {
-            if has_key(&node.binding.taints, key) {
+            if has_key(&node.join_binding.taints, key) {
                 return Err(fixed_by_token_error(&format!("taint {key}"), &name));
             }
             if has_key(&node.agent_taints, key) {
@@ -43,10 +43,10 @@ impl State {
         }
 
         let is_dropped = |taint: &Taint| remove.contains(taint.key()) || has_key(&add, taint.key());
-        let mut taints = node.taints.clone();
+        let mut taints = node.operator_taints.clone();
         taints.retain(|taint| !is_dropped(taint));
         taints.extend(add);
-        if taints == node.taints {
+        if taints == node.operator_taints {
             return Ok(CommandReply::Done);
         }
         if taints.len() > TAINTS_MAX {
@@ -55,7 +55,7 @@ impl State {
             });
         }
 
-        self.node_mut(&name)?.taints.clone_from(&taints);
+        self.node_mut(&name)?.operator_taints.clone_from(&taints);
         let taints = taints.into_iter().map(String::from).collect();
         self.emit(ctx, NO_PROJECT, EventKind::NodeTainted { node: name, taints, principal });
         Ok(CommandReply::Done)

@@ -57,7 +57,7 @@ impl State {
             used_by: None,
             revoked: false,
             invalidated_at: None,
-            is_issued: false,
+            is_issued_on_request: false,
             role: None,
             project: None,
             binding: JoinBinding::default(),
@@ -90,9 +90,9 @@ impl State {
 
         // Use the unadjusted wall time, so that a clock that jumped ahead and was corrected does not
         // make all tokens look expired.
-        let now = self.clock.newest;
+        let now = self.clock.unadjusted_wall;
         let is_purgeable = |token: &Token| {
-            (token.kind != TokenKind::User || token.is_issued)
+            (token.kind != TokenKind::User || token.is_issued_on_request)
                 && token
                     .invalid_since(now)
                     .is_some_and(|since| now.since(since) >= EXPIRED_TOKEN_RETENTION)
@@ -109,7 +109,7 @@ impl State {
 
     /// Invalidates a token by applying `mark_invalid` to it, and records when that happened.
     pub(crate) fn invalidate_token(&mut self, id: &str, mark_invalid: impl FnOnce(&mut Token)) {
-        let now = self.purges_invalid_tokens().then_some(self.clock.newest);
+        let now = self.purges_invalid_tokens().then_some(self.clock.unadjusted_wall);
         if let Some(token) = self.tokens.get_mut(id) {
             mark_invalid(token);
             token.invalidated_at = token.invalidated_at.or(now);
@@ -118,7 +118,7 @@ impl State {
 
     /// Checks that a join token exists, is of the right kind, matches `secret_hash` and is still
     /// valid.
-    pub(super) fn check_token(
+    pub(super) fn check_join_token(
         &self,
         kind: TokenKind,
         id: &str,

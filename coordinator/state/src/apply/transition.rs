@@ -38,15 +38,15 @@ impl State {
 
         match from {
             TaskState::Queued => {
-                self.queued.remove_mut(key);
+                self.queued_tasks.remove_mut(key);
                 self.preemption_reservations.remove_mut(key);
             }
-            TaskState::Active => drop(self.active.remove_mut(key)),
+            TaskState::Active => drop(self.active_tasks.remove_mut(key)),
             _ => {}
         }
         match to {
-            TaskState::Queued => self.queued.insert_mut(key.clone()),
-            TaskState::Active => self.active.insert_mut(key.clone()),
+            TaskState::Queued => self.queued_tasks.insert_mut(key.clone()),
+            TaskState::Active => self.active_tasks.insert_mut(key.clone()),
             _ => {}
         }
         if from.is_final() != to.is_final() {
@@ -106,7 +106,7 @@ impl State {
         }
 
         if from == TaskState::Waiting && waiting == 0 {
-            self.resolvable.remove_mut(&(project.clone(), run.clone(), stage.clone()));
+            self.resolvable_stages.remove_mut(&(project.clone(), run.clone(), stage.clone()));
         }
         if is_stage_final {
             self.unlock_dependants(project, run, stage);
@@ -127,7 +127,11 @@ impl State {
             let has_waiting =
                 entity.stages.get(&dependant.name).is_some_and(|progress| progress.waiting > 0);
             if is_ready && has_waiting {
-                self.resolvable.insert_mut((project.clone(), run.clone(), dependant.name.clone()));
+                self.resolvable_stages.insert_mut((
+                    project.clone(),
+                    run.clone(),
+                    dependant.name.clone(),
+                ));
             }
         }
     }
@@ -140,7 +144,7 @@ impl State {
         }
 
         let count = |counter: fn(&StageProgress) -> u32| -> u32 {
-            entity.stages.values().filter(|progress| !progress.auxiliary).map(counter).sum()
+            entity.stages.values().filter(|progress| !progress.is_added_by_gate).map(counter).sum()
         };
         let failed = count(|progress| progress.failed);
         let errors = count(|progress| progress.error);
@@ -156,7 +160,9 @@ impl State {
         let failed_stages: Vec<&str> = entity
             .stages
             .iter()
-            .filter(|(_, progress)| !progress.auxiliary && progress.failed + progress.error > 0)
+            .filter(|(_, progress)| {
+                !progress.is_added_by_gate && progress.failed + progress.error > 0
+            })
             .map(|(name, _)| name.as_str())
             .collect();
         let reason = match (&entity.cancelled, failed_stages.is_empty()) {
@@ -169,7 +175,7 @@ impl State {
         entity.ended_at = Some(wall);
         let is_opening = false;
         self.update_unfinished_run_count(project, is_opening);
-        self.leave_groups(project, run);
+        self.leave_concurrency_groups(project, run);
 
         let kind =
             EventKind::RunFinished { run: run.clone(), state: state.as_str().to_owned(), reason };

@@ -31,7 +31,7 @@ impl State {
         if repository.paused {
             return Err(CommandError::precondition(format!("repository `{name}` is paused")));
         }
-        Ok(repository.started.get(&trigger.key()).cloned())
+        Ok(repository.started.get(&trigger.dedup_key()).cloned())
     }
 
     /// Records a new run with the repository that triggered it.
@@ -41,10 +41,10 @@ impl State {
         let key = (run.project.clone(), trigger.repository.clone());
         let Ok(repository) = self.repository_mut(&key) else { return };
 
-        if !repository.started.contains_key(&trigger.key()) {
-            repository.started_order.enqueue_mut(trigger.key());
+        if !repository.started.contains_key(&trigger.dedup_key()) {
+            repository.started_order.enqueue_mut(trigger.dedup_key());
         }
-        repository.started.insert_mut(trigger.key(), run.name.clone());
+        repository.started.insert_mut(trigger.dedup_key(), run.name.clone());
         if repository.started_order.len() > KEYS_MAX
             && let Some(oldest) = repository.started_order.peek().copied()
         {
@@ -52,9 +52,9 @@ impl State {
             repository.started.remove_mut(&oldest);
         }
 
-        if run.policy.release().is_some() && !run.policy.was_superseded {
+        if run.policy.release_trigger().is_some() && !run.policy.was_superseded {
             let newest = (run.name.clone(), trigger.commit.clone());
-            repository.releases.insert(trigger.release_line(), newest);
+            repository.newest_release_runs.insert(trigger.release_line(), newest);
         }
 
         if let Some(origin) = run.policy.pull_request() {
@@ -132,7 +132,7 @@ impl State {
         check.outcome = CheckOutcome::Run { run: run.clone(), gate_approver };
         let check = check.clone();
 
-        self.queue_status(&key, check);
+        self.queue_commit_status(&key, check);
         self.queue_comment(&key, number);
         let (project, _) = &key;
         self.emit(ctx, Some(project), EventKind::GateChangesApproved { run, principal });
@@ -146,7 +146,7 @@ impl CommitCheck {
         let trigger = run.policy.trigger.as_ref()?;
         Some(Self {
             file: trigger.file.clone(),
-            context: trigger.context.clone(),
+            status_name: trigger.status_name.clone(),
             commit: trigger.commit.clone(),
             outcome: CheckOutcome::Run { run: run.name.clone(), gate_approver: None },
         })

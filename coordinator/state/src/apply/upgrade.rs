@@ -17,11 +17,11 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let BeginUpgrade {
             version,
-            programs: binaries,
+            binaries,
             nodes,
-            batch: batch_size,
-            settle: settle_time,
-            within: takeover_timeout,
+            batch_size,
+            settle_time,
+            takeover_timeout,
             principal,
         } = command;
         self.upgrade.as_deref().map_or(Ok(()), check_upgrade_finished)?;
@@ -34,10 +34,10 @@ impl State {
 
         let mut upgrade = Upgrade {
             version,
-            programs: binaries,
-            batch: batch_size,
-            settle: settle_time,
-            within: takeover_timeout,
+            binaries,
+            batch_size,
+            settle_time,
+            takeover_timeout,
             state: UpgradeState::Running,
             reason: String::new(),
             principal,
@@ -48,7 +48,7 @@ impl State {
             let node =
                 self.nodes.get(&name).ok_or_else(|| CommandError::not_found("node", &name))?;
             let is_up_to_date = self.upgrade.as_ref().is_some_and(|previous| {
-                previous.programs == upgrade.programs
+                previous.binaries == upgrade.binaries
                     && previous.nodes.get(&name) == Some(&NodeUpgrade::Done)
                     && node.version == upgrade.version
             });
@@ -73,7 +73,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: ControlUpgrade,
     ) -> Result<CommandReply, CommandError> {
-        let ControlUpgrade { to: action, reason, principal } = command;
+        let ControlUpgrade { action, reason, principal } = command;
         let wording = self.wording();
         let upgrade = self.upgrade_mut()?;
         let state = upgrade.state;
@@ -123,7 +123,7 @@ impl State {
         let upgrade = self.upgrade_mut()?;
         let upgrading = upgrade.upgrading_nodes().count();
         let state = upgrade.state;
-        let batch_size = upgrade.batch as usize;
+        let batch_size = upgrade.batch_size as usize;
         let node = upgrade
             .nodes
             .get_mut(&name)

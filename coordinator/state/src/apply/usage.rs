@@ -24,7 +24,9 @@ impl State {
     /// Returns the decayed usage and the current allocation of each account that has either. `now`
     /// is the leader's wall clock. Before state version 4, only live attempts count.
     pub fn recent_usage(&self, now: TimestampMs) -> BTreeMap<UsageAccount, RecentUsage> {
-        let now = DurationMs(self.clock.elapsed.0.saturating_add(now.since(self.clock.newest).0));
+        let now = DurationMs(
+            self.clock.elapsed.0.saturating_add(now.since(self.clock.unadjusted_wall).0),
+        );
         let mut by_account = BTreeMap::new();
         for (account, recorded) in &self.usage.recent {
             let DecayingUsage { gpu_ms, cpu_ms, .. } = recorded.as_of(now);
@@ -119,7 +121,7 @@ impl State {
 
     /// Returns the attempts that have an allocation and have not ended, in the order of their keys.
     fn live_attempts(&self) -> impl Iterator<Item = (&Task, &Attempt)> {
-        self.active.iter().filter_map(|key| {
+        self.active_tasks.iter().filter_map(|key| {
             let task = self.tasks.get(key)?;
             let attempt = task.attempts.last()?;
             (attempt.outcome.is_none() && attempt.predecessor.is_none())
@@ -221,7 +223,7 @@ impl RunningPeriod {
         let (gpu_ms, cpu_ms) = allocated_ms(task, attempt, length);
         let mut totals = UsageTotals { gpu_ms, cpu_ms, ..UsageTotals::default() };
 
-        for device in &attempt.used {
+        for device in &attempt.device_usage {
             // A driver measures a whole device, so its figure says nothing about one share of it.
             let has_whole_device =
                 attempt.workers.get(device.rank as usize).is_some_and(|worker| {

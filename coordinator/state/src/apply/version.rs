@@ -39,11 +39,11 @@ impl State {
             )));
         }
 
-        let had_rollback_records = self.keeps_rolled_back_out();
+        let had_rollback_records = self.blocks_rolled_back_models();
         let had_policy = self.has_release_policy();
         let from = std::mem::replace(&mut self.version, version);
 
-        if !had_rollback_records && self.keeps_rolled_back_out() {
+        if !had_rollback_records && self.blocks_rolled_back_models() {
             self.record_earlier_rollbacks();
         }
         if !had_policy && self.has_release_policy() {

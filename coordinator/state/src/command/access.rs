@@ -96,11 +96,11 @@ pub struct SetSecret {
     pub name: SecretName,
     /// The value, encrypted before it is proposed so that the plaintext never enters a log.
     #[serde(rename = "sealed")]
-    pub sealed: Ciphertext,
+    pub ciphertext: Ciphertext,
     /// The number of the encryption key used. The command is rejected if the key has been rotated
     /// since.
     #[serde(rename = "key", default, skip_serializing_if = "is_default")]
-    pub key: u64,
+    pub key_number: u64,
     pub principal: String,
 }
 
@@ -123,10 +123,10 @@ pub struct ReencryptSecret {
     pub project: ProjectName,
     pub name: SecretName,
     #[serde(rename = "sealed")]
-    pub sealed: Ciphertext,
+    pub ciphertext: Ciphertext,
     /// The number of the encryption key used, as in [`SetSecret`].
     #[serde(rename = "key")]
-    pub key: u64,
+    pub key_number: u64,
 }
 
 /// Removes a project secret.

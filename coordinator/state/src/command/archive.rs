@@ -38,7 +38,7 @@ pub struct ArchivedReplica {
     pub task: TaskKey,
     /// The number of the last attempt to archive.
     #[serde(rename = "to")]
-    pub to: u32,
+    pub last_attempt: u32,
     /// The offset of the attempts in the archive log.
     pub offset: u64,
     /// The value of [`State::archived_attempts_digest`](crate::State::archived_attempts_digest) when the attempts

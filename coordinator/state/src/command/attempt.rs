@@ -68,14 +68,14 @@ pub struct FinishAttempt {
     pub exit: Option<ExitReport>,
     /// The rank of the worker whose exit determined the attempt's outcome.
     #[serde(rename = "decisive", default)]
-    pub decisive: Option<u32>,
+    pub decisive_rank: Option<u32>,
     /// The result. All chunks of its output trees have been verified to be in the blob store.
     pub result: TaskResult,
     /// The end offset of each worker's log, by rank.
     pub log_ends: Vec<u64>,
     /// Utilization of the attempt's devices.
     #[serde(rename = "used", default, skip_serializing_if = "Vec::is_empty")]
-    pub used: Vec<DeviceUse>,
+    pub device_usage: Vec<DeviceUse>,
 }
 
 /// Declares that the timeout for an attempt on a lost node has expired. The attempt may be replaced

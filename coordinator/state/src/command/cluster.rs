@@ -80,7 +80,7 @@ pub struct SetCaBundle {
     /// The number of the encryption key that protects the CAs' private keys. The command is
     /// rejected if the key has been rotated since.
     #[serde(rename = "key", default, skip_serializing_if = "is_default")]
-    pub key: u64,
+    pub encryption_key_number: u64,
     pub principal: String,
 }
 

@@ -38,15 +38,15 @@ pub struct NodeHello {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub gateway_url: String,
     #[serde(rename = "reach", default, skip_serializing_if = "NodeReachability::is_plain")]
-    pub reach: NodeReachability,
+    pub reachability: NodeReachability,
     pub platform: String,
     pub mounts: Vec<String>,
     /// The node's container runtime, or empty if it has none.
     #[serde(rename = "containers", default, skip_serializing_if = "String::is_empty")]
-    pub containers: String,
+    pub container_runtime: String,
     /// The node's end time, if its host is temporary.
     #[serde(rename = "until", default, skip_serializing_if = "Option::is_none")]
-    pub until: Option<TimestampMs>,
+    pub ends_at: Option<TimestampMs>,
     /// Taints, each of which excludes the tasks that do not tolerate it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub taints: BTreeSet<Taint>,
@@ -56,7 +56,7 @@ pub struct NodeHello {
     pub supports_prefetch: bool,
     /// A health problem because of which the node should get no new work.
     #[serde(rename = "trouble", default)]
-    pub trouble: Option<String>,
+    pub health_problem: Option<String>,
     /// The workers for which the agent has a directory.
     pub workers: Vec<WorkerKey>,
 }
@@ -148,7 +148,7 @@ pub struct PlanMaintenance {
     /// How long before the window draining starts. From then on nothing new is placed, and attempts
     /// that save checkpoints are evicted. All others are evicted when the window starts.
     #[serde(rename = "lead")]
-    pub lead: DurationMs,
+    pub drain_lead_time: DurationMs,
     pub reason: String,
     pub principal: String,
     /// The interval between the starts of a recurring window, or `None` for a one-off window.
@@ -169,7 +169,7 @@ pub struct SetHealth {
     pub node: NodeName,
     /// Why the node should get no new work, or `None` if it is healthy.
     #[serde(rename = "trouble")]
-    pub trouble: Option<String>,
+    pub health_problem: Option<String>,
 }
 
 /// Records the result of connectivity probes between a node and its neighbours.

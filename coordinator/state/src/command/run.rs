@@ -30,7 +30,7 @@ pub struct SubmitRun {
     pub files: BTreeMap<String, Digest>,
     /// For each parameter that other stages reference, the stages whose own code reads it.
     #[serde(rename = "readers", default)]
-    pub readers: BTreeMap<Name, BTreeSet<StageName>>,
+    pub param_readers: BTreeMap<Name, BTreeSet<StageName>>,
     pub git: GitInfo,
     pub no_cache: bool,
     pub priority: i32,

@@ -39,7 +39,7 @@ pub struct ControlRollout {
     pub action: RolloutAction,
     /// The revision and the step index that the user saw. The command fails if they have changed.
     #[serde(rename = "expected")]
-    pub expected: Option<(u32, u32)>,
+    pub expected_revision_and_step: Option<(u32, u32)>,
     /// The model version of the waiting release that the user saw, with the same effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_version: Option<u64>,

@@ -51,7 +51,7 @@ pub struct NewTrial {
     /// If an identical sweep stopped this trial early, its values up to that rung. The trial is
     /// then recorded as stopped without running.
     #[serde(rename = "stopped_before")]
-    pub stopped_before: Option<RungValues>,
+    pub rungs_of_earlier_stop: Option<RungValues>,
 }
 
 /// The rungs that a running trial has newly reached. A rung is a training step at which trials are
@@ -81,6 +81,6 @@ pub struct StopSweep {
     pub task: TaskKey,
     /// Whether to cancel the running trials too, and to leave out the confirmation.
     #[serde(rename = "now")]
-    pub now: bool,
+    pub is_immediate: bool,
     pub principal: String,
 }

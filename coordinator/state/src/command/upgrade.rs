@@ -14,17 +14,17 @@ pub struct BeginUpgrade {
     pub version: String,
     /// The binaries by operating system and architecture, such as `linux-x86_64`.
     #[serde(rename = "programs")]
-    pub programs: BTreeMap<String, AgentBinary>,
+    pub binaries: BTreeMap<String, AgentBinary>,
     pub nodes: Vec<NodeName>,
     /// The number of nodes upgraded at a time.
     #[serde(rename = "batch")]
-    pub batch: u32,
+    pub batch_size: u32,
     /// How long an upgraded node must stay ready and healthy before the next nodes are upgraded.
     #[serde(rename = "settle")]
-    pub settle: DurationMs,
+    pub settle_time: DurationMs,
     /// The timeout for the new binary to fully take over from the old one on a node.
     #[serde(rename = "within")]
-    pub within: DurationMs,
+    pub takeover_timeout: DurationMs,
     pub principal: String,
 }
 
@@ -32,7 +32,7 @@ pub struct BeginUpgrade {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlUpgrade {
     #[serde(rename = "to")]
-    pub to: UpgradeAction,
+    pub action: UpgradeAction,
     pub reason: String,
     pub principal: String,
 }

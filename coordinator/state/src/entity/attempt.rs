@@ -29,7 +29,7 @@ pub struct Attempt {
     pub exit: Option<ExitReport>,
     /// The rank of the worker whose exit determined the attempt's outcome, if known.
     #[serde(rename = "decisive", default)]
-    pub decisive: Option<u32>,
+    pub decisive_rank: Option<u32>,
     /// The request to stop the attempt, if there is one.
     pub stop: Option<StopRequest>,
     /// A number that external systems can compare to reject an older attempt.
@@ -45,17 +45,17 @@ pub struct Attempt {
     /// `placed_at` on the elapsed clock, which wall clock jumps do not affect. `None` before state
     /// version 3.
     #[serde(rename = "placed", default)]
-    pub placed: Option<DurationMs>,
+    pub placed_at_elapsed: Option<DurationMs>,
     /// `settled_at` on the elapsed clock.
     #[serde(rename = "settled", default)]
-    pub settled: Option<DurationMs>,
+    pub settled_at_elapsed: Option<DurationMs>,
     /// For an exclusive attempt on a lost node, whether its lease has expired. It has then stopped
     /// itself, although its node cannot confirm that.
     #[serde(rename = "lease_over", default, skip_serializing_if = "std::ops::Not::not")]
     pub is_lease_expired: bool,
     /// Device utilization, recorded when the attempt ends.
     #[serde(rename = "used", default, skip_serializing_if = "Vec::is_empty")]
-    pub used: Vec<DeviceUse>,
+    pub device_usage: Vec<DeviceUse>,
     /// The hourly cost of all the attempt's devices at placement time, in millionths of each
     /// currency.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -63,7 +63,7 @@ pub struct Attempt {
     /// The checkpoint state. Present only if the stage saves checkpoints and there is something to
     /// record.
     #[serde(rename = "progress", default, skip_serializing_if = "Option::is_none")]
-    pub progress: Option<Box<CheckpointProgress>>,
+    pub checkpoints: Option<Box<CheckpointProgress>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hang: Option<Box<HangRecord>>,
 }
@@ -98,7 +98,7 @@ impl Attempt {
     /// state's clock as of the last entry.
     pub fn allocation_time(&self, clock: StateClock, now: DurationMs) -> DurationMs {
         let since_last_entry = now.0.saturating_sub(clock.elapsed.0);
-        match self.placed {
+        match self.placed_at_elapsed {
             Some(placed) => DurationMs(now.0.saturating_sub(placed.0)),
             None => DurationMs(clock.wall.since(self.placed_at).0.saturating_add(since_last_entry)),
         }
@@ -116,7 +116,7 @@ impl Attempt {
                 .unwrap_or(u64::MAX),
             cpu_ms: self.exit.as_ref().map_or(0, |exit| exit.cpu.0),
             energy_joules: self
-                .used
+                .device_usage
                 .iter()
                 .filter_map(|device| device.energy_joules)
                 .fold(0, u64::saturating_add),
@@ -151,7 +151,7 @@ pub struct DeviceUse {
     /// The busy percentage in each of several equal intervals, or `None` for an interval without
     /// samples.
     #[serde(rename = "parts_percent")]
-    pub parts_percent: Vec<Option<u8>>,
+    pub busy_percent_by_interval: Vec<Option<u8>>,
     pub memory_peak: Option<ByteSize>,
     pub energy_joules: Option<u64>,
     /// How long the device's clocks were throttled.
@@ -183,7 +183,7 @@ pub struct Worker {
     pub devices: Vec<String>,
     /// The thousandths that the worker holds of its one device, or `None` for whole devices.
     #[serde(rename = "share", default, skip_serializing_if = "Option::is_none")]
-    pub share: Option<u32>,
+    pub gpu_share: Option<u32>,
     pub phase: WorkerPhase,
     /// The port of a replica's server, or of the gang's rendezvous on rank 0.
     pub port: u16,
@@ -199,7 +199,7 @@ pub struct Worker {
 impl Worker {
     /// Returns the thousandths of a GPU that the worker holds, summed over its devices.
     pub fn gpu_thousandths(&self) -> u64 {
-        self.devices.len() as u64 * u64::from(self.share.unwrap_or(runyard_types::WHOLE_GPU))
+        self.devices.len() as u64 * u64::from(self.gpu_share.unwrap_or(runyard_types::WHOLE_GPU))
     }
 }
 
@@ -220,7 +220,7 @@ pub enum WorkerPhase {
 pub struct SealProgress {
     /// The offset up to which the stream is sealed.
     #[serde(rename = "to")]
-    pub to: u64,
+    pub sealed_to: u64,
     /// The manifest that lists the segments.
     pub manifest: Option<Digest>,
     /// Whether the stream has ended.

@@ -35,7 +35,7 @@ impl Node {
     /// Overrides the attributes that the agent reported with those of the join binding.
     pub(crate) fn apply_join_binding(&mut self) {
         // The binding's taints are not copied: they apply in addition to the agent's.
-        let JoinBinding { labels, networks, devices, taints: _ } = &self.binding;
+        let JoinBinding { labels, networks, devices, taints: _ } = &self.join_binding;
         self.labels.extend(labels.clone());
         if !networks.is_empty() {
             self.networks.clone_from(networks);
@@ -45,7 +45,7 @@ impl Node {
 
     /// Returns the devices that the agent reported, with the binding's device limit applied.
     pub fn apply_device_limit(&self, mut reported: Vec<NodeDevice>) -> Vec<NodeDevice> {
-        withhold_excess_devices(self.binding.devices, &mut reported);
+        withhold_excess_devices(self.join_binding.devices, &mut reported);
         reported
     }
 }

@@ -14,17 +14,17 @@ const PARTIAL_MAX: usize = 20;
 pub struct CheckpointProgress {
     /// The checkpoint that the attempt resumed from, or `None` if it started from scratch.
     #[serde(rename = "from", default, skip_serializing_if = "Option::is_none")]
-    pub from: Option<CheckpointRef>,
+    pub resumed_from: Option<CheckpointRef>,
     /// The attempt's retained checkpoints, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub saved: Vec<Checkpoint>,
     /// The attempt's newest complete checkpoint, even if it is no longer retained.
     #[serde(rename = "last", default, skip_serializing_if = "Option::is_none")]
-    pub last: Option<CheckpointRef>,
+    pub newest_complete: Option<CheckpointRef>,
     /// The working time lost when the attempt ended, counted from its last checkpoint or its start.
     /// `None` if it is live or succeeded.
     #[serde(rename = "lost", default, skip_serializing_if = "Option::is_none")]
-    pub lost: Option<DurationMs>,
+    pub lost_work: Option<DurationMs>,
 }
 
 impl CheckpointProgress {

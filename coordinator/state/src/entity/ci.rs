@@ -15,7 +15,7 @@ pub struct CiState {
     pub repositories: RedBlackTreeMapSync<RepositoryRef, Arc<Repository>>,
     /// The unfinished runs of each concurrency group, oldest first.
     #[serde(rename = "groups")]
-    pub groups: RedBlackTreeMapSync<(ProjectName, GroupName), VectorSync<RunName>>,
+    pub concurrency_groups: RedBlackTreeMapSync<(ProjectName, GroupName), VectorSync<RunName>>,
     pub outbox: RedBlackTreeMapSync<OutboxKey, Arc<OutboxItem>>,
     /// The highest revision given to an outbox item.
     pub(crate) outbox_revision: u64,

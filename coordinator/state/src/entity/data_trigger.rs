@@ -26,7 +26,7 @@ pub struct DataTriggers {
     pub triggers: RedBlackTreeMapSync<DataTriggerKey, Arc<DataTrigger>>,
     /// The highest firing number assigned.
     #[serde(rename = "firings")]
-    pub(crate) firings: u64,
+    pub(crate) last_firing_number: u64,
     /// The pipelines that caused the last move of each alias, if a gate made it. A rollback of that
     /// move has the same causes.
     pub(crate) alias_causes: RedBlackTreeMapSync<(ProjectName, WatchedData), Vec<PipelineName>>,
@@ -136,7 +136,7 @@ pub struct DataTrigger {
     pub pending: VecDeque<DataFiring>,
     /// Why the oldest pending firing could not start its run. The leader keeps trying.
     #[serde(rename = "delay")]
-    pub delay: Option<String>,
+    pub delay_reason: Option<String>,
     /// What became of the most recent firings, oldest first.
     pub recent: VecDeque<FiringRecord>,
 }
@@ -172,7 +172,7 @@ pub struct DataFiring {
     pub version: u64,
     /// The pipelines whose runs led to the change, first cause first. Empty if a user made it.
     #[serde(rename = "causes")]
-    pub causes: Vec<PipelineName>,
+    pub causing_pipelines: Vec<PipelineName>,
 }
 
 impl fmt::Display for DataFiring {

@@ -24,11 +24,11 @@ pub struct Deployment {
     /// The highest revision number that has been rolled back. Gateways send no traffic to revisions
     /// up to this one, except the serving revision.
     #[serde(rename = "latch")]
-    pub latch: u32,
+    pub highest_rolled_back: u32,
     /// Revisions up to this number belong to a removed deployment of the same name. Their numbers
     /// are not reused, because gateways remember which numbers were rolled back.
     #[serde(rename = "removed", default)]
-    pub removed: u32,
+    pub removed_up_to: u32,
     /// The revision that was stopped to free capacity for the current rollout. It is recreated if
     /// the rollout fails. `None` while any revision is serving.
     #[serde(rename = "made_room", default)]
@@ -40,7 +40,7 @@ pub struct Deployment {
     /// The keys that requests need, or `None` if the deployment is open. Removing the last key or
     /// the deployment does not open it.
     #[serde(rename = "keys", default, skip_serializing_if = "Option::is_none")]
-    pub keys: Option<BTreeMap<Name, ApiKey>>,
+    pub api_keys: Option<BTreeMap<Name, ApiKey>>,
     /// When an alarm last started a run, on the elapsed clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_alarm_run: Option<DurationMs>,
@@ -58,11 +58,11 @@ impl Deployment {
             name,
             revisions: Vec::new(),
             serving: None,
-            latch: 0,
-            removed: 0,
+            highest_rolled_back: 0,
+            removed_up_to: 0,
             stopped_for_capacity: None,
             rolling_back_from: None,
-            keys: None,
+            api_keys: None,
             last_alarm_run: None,
             approval: None,
             follow_request: None,
@@ -82,7 +82,7 @@ impl Deployment {
     /// Returns all revisions except those of a removed deployment of the same name.
     pub fn current_revisions(&self) -> &[Revision] {
         let first_current =
-            self.revisions.partition_point(|revision| revision.number <= self.removed);
+            self.revisions.partition_point(|revision| revision.number <= self.removed_up_to);
         &self.revisions[first_current..]
     }
 
@@ -122,7 +122,7 @@ impl Deployment {
         let serving = self.serving?;
         let has_canary =
             self.rolling_revision().is_some_and(|rolling| rolling.state == RevisionState::Canary);
-        if has_canary || serving <= self.latch {
+        if has_canary || serving <= self.highest_rolled_back {
             return Some(serving);
         }
 
@@ -135,7 +135,7 @@ impl Deployment {
 
     /// Returns the revision that takes over if `from` is rolled back: the one serving beside it, or
     /// else the newest earlier warm one.
-    pub fn successor(&self, from: u32) -> Option<u32> {
+    pub fn rollback_successor(&self, from: u32) -> Option<u32> {
         match self.serving {
             Some(serving) if serving != from => Some(serving),
             _ => self
@@ -199,9 +199,9 @@ pub struct RevisionSpec {
     pub canary_permille: u32,
     /// How long the canary step lasts.
     #[serde(rename = "hold")]
-    pub hold: DurationMs,
+    pub canary_hold: DurationMs,
     #[serde(rename = "drain")]
-    pub drain: DurationMs,
+    pub drain_timeout: DurationMs,
     pub keep_warm: DurationMs,
     #[serde(default, skip_serializing_if = "is_default")]
     pub protocol: Protocol,
@@ -211,7 +211,7 @@ pub struct RevisionSpec {
 
 impl RevisionSpec {
     /// Returns the alias that the revision follows, or else its fixed version.
-    pub fn reference(&self) -> ModelRef {
+    pub fn model_ref(&self) -> ModelRef {
         let at = self.alias.clone().map_or(ModelAt::Version(self.model_version), ModelAt::Alias);
         ModelRef { name: self.model.clone(), at }
     }
@@ -219,7 +219,8 @@ impl RevisionSpec {
     /// Returns the spec for recreating a revision that has served before. It was already evaluated,
     /// so it skips the canary phase.
     pub fn for_restart(&self) -> Self {
-        let mut spec = Self { canary_permille: 1000, hold: DurationMs::ZERO, ..self.clone() };
+        let mut spec =
+            Self { canary_permille: 1000, canary_hold: DurationMs::ZERO, ..self.clone() };
         spec.options.steps.clear();
         spec
     }
@@ -248,7 +249,7 @@ pub struct Revision {
     pub state: RevisionState,
     /// When the revision entered its current state or rollout step, on the elapsed clock.
     #[serde(rename = "since")]
-    pub since: DurationMs,
+    pub state_since: DurationMs,
     pub created_at: TimestampMs,
     /// The deploy task that created the revision, if any.
     pub task: Option<TaskKey>,
@@ -257,7 +258,7 @@ pub struct Revision {
     pub reason: String,
     /// Archived replicas, as pairs of replica index and offset in the archive log.
     #[serde(rename = "archived", default, skip_serializing_if = "Vec::is_empty")]
-    pub archived: Vec<(u32, u64)>,
+    pub archived_replicas: Vec<(u32, u64)>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub progress: RevisionProgress,
     /// `None` before state version 5.

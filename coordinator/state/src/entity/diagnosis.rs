@@ -35,7 +35,7 @@ pub struct HangDiagnosis {
     pub note: String,
     /// The nodes that a retry should not use.
     #[serde(rename = "avoid")]
-    pub avoid: BTreeSet<NodeName>,
+    pub nodes_to_avoid: BTreeSet<NodeName>,
 }
 
 /// Ranks that have the same stack.

@@ -17,7 +17,7 @@ pub struct Maintenance {
     pub until: TimestampMs,
     /// How long before the window the nodes start draining.
     #[serde(rename = "lead")]
-    pub lead: DurationMs,
+    pub drain_lead_time: DurationMs,
     /// The operator's reason, which may be empty.
     pub reason: String,
     pub principal: String,
@@ -65,7 +65,7 @@ impl fmt::Display for NodeSelector {
 impl Maintenance {
     /// Returns the time at which draining starts.
     pub fn drains_at(&self) -> TimestampMs {
-        TimestampMs(self.from.0.saturating_sub(self.lead.0))
+        TimestampMs(self.from.0.saturating_sub(self.drain_lead_time.0))
     }
 
     /// Returns whether this window has drained `node`, even if it was reopened since.

@@ -29,18 +29,18 @@ pub struct Node {
     pub eligibility: Eligibility,
     /// Why the node is cordoned or draining.
     #[serde(rename = "reason")]
-    pub reason: String,
+    pub eligibility_reason: String,
     /// The drain deadline on the elapsed clock, after which all remaining attempts are evicted.
     #[serde(rename = "empty_by", default, skip_serializing_if = "Option::is_none")]
     pub drain_deadline: Option<DurationMs>,
     /// A health problem that the agent reports, such as a full disk. It blocks new work and clears
     /// automatically.
     #[serde(rename = "trouble", default)]
-    pub trouble: Option<String>,
+    pub health_problem: Option<String>,
     /// The minimum agent version, set only if this node's agent is older. The node then gets no new
     /// work.
     #[serde(rename = "outdated", default, skip_serializing_if = "Option::is_none")]
-    pub outdated: Option<ReleaseVersion>,
+    pub unmet_min_version: Option<ReleaseVersion>,
     pub boot_id: String,
     pub session_counter: u64,
     pub version: String,
@@ -60,7 +60,7 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub gateway_url: String,
     #[serde(rename = "reach", default, skip_serializing_if = "NodeReachability::is_plain")]
-    pub reach: NodeReachability,
+    pub reachability: NodeReachability,
     /// Why the node cannot join multi-node gangs, according to failed connectivity probes. Keyed by
     /// network if the node has a separate address on it, and otherwise by the empty string.
     #[serde(rename = "apart", default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -69,20 +69,20 @@ pub struct Node {
     pub mounts: Vec<String>,
     /// The container runtime, such as `podman 4.3.1`, or empty if there is none.
     #[serde(rename = "containers", default, skip_serializing_if = "String::is_empty")]
-    pub containers: String,
+    pub container_runtime: String,
     /// The node's end time, such as the end of its Slurm job. Tasks that might run past it are not
     /// placed here.
     #[serde(rename = "until", default, skip_serializing_if = "Option::is_none")]
-    pub until: Option<TimestampMs>,
+    pub ends_at: Option<TimestampMs>,
     /// Taints set by operators. Each excludes the tasks that do not tolerate it.
     #[serde(rename = "taints", default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub taints: BTreeSet<Taint>,
+    pub operator_taints: BTreeSet<Taint>,
     /// Taints set by the agent.
     #[serde(rename = "own_taints", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub agent_taints: BTreeSet<Taint>,
     /// The attributes fixed by the node's join token.
     #[serde(rename = "binding", default, skip_serializing_if = "JoinBinding::is_empty")]
-    pub binding: JoinBinding,
+    pub join_binding: JoinBinding,
     /// Whether the agent supports prefetching, that is, holding a worker until its predecessor is
     /// gone.
     #[serde(rename = "chains", default)]
@@ -103,7 +103,7 @@ pub struct Node {
     /// Attempts that the agent listed in its last hello but that the state lost in a re-bootstrap.
     /// Their numbers are not reused.
     #[serde(rename = "forgotten", default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub forgotten: BTreeSet<AttemptKey>,
+    pub forgotten_attempts: BTreeSet<AttemptKey>,
 }
 
 impl Node {
@@ -131,15 +131,16 @@ impl Node {
 
     /// Returns why the node gets no new work, in the `wording` that `apply` must store.
     pub(crate) fn unavailable_reason_in(&self, wording: Wording) -> Option<String> {
-        let outdated = self.outdated.map(|minimum| wording.agent_outdated(&self.version, minimum));
-        outdated.or_else(|| self.trouble.clone())
+        let outdated =
+            self.unmet_min_version.map(|minimum| wording.agent_outdated(&self.version, minimum));
+        outdated.or_else(|| self.health_problem.clone())
     }
 
     /// Returns the effective value of a label. The join token takes precedence over operators, and
     /// operators over the agent.
     pub fn label(&self, key: &str) -> Option<&String> {
         let operator_label = || self.operator_labels.get(key);
-        self.binding.labels.get(key).or_else(operator_label).or_else(|| self.labels.get(key))
+        self.join_binding.labels.get(key).or_else(operator_label).or_else(|| self.labels.get(key))
     }
 
     /// Returns all effective labels.
@@ -156,7 +157,7 @@ impl Node {
     /// Returns the address at which other nodes reach this one on `network`, falling back to its
     /// main address.
     pub fn address_in_network(&self, network: Option<&str>) -> &str {
-        let network_address = network.and_then(|network| self.reach.networks.get(network));
+        let network_address = network.and_then(|network| self.reachability.networks.get(network));
         network_address.unwrap_or(&self.address)
     }
 
@@ -164,13 +165,17 @@ impl Node {
     /// `None`.
     pub fn gang_unreachable_reason(&self, network: Option<&str>) -> Option<&String> {
         let addressed_network =
-            network.filter(|network| self.reach.networks.contains_key(*network));
+            network.filter(|network| self.reachability.networks.contains_key(*network));
         self.gang_exclusions.get(addressed_network.unwrap_or_default())
     }
 
     /// Returns all taints, whether set by operators, the agent or the join token.
     pub fn all_taints(&self) -> BTreeSet<&Taint> {
-        self.taints.iter().chain(&self.agent_taints).chain(&self.binding.taints).collect()
+        self.operator_taints
+            .iter()
+            .chain(&self.agent_taints)
+            .chain(&self.join_binding.taints)
+            .collect()
     }
 }
 
@@ -257,7 +262,7 @@ pub struct NodeDevice {
     /// The foreign process or user that occupies the device. The device is then withheld, but not
     /// unhealthy.
     #[serde(rename = "busy", default, skip_serializing_if = "Option::is_none")]
-    pub busy: Option<String>,
+    pub occupied_by: Option<String>,
     /// A hardware warning that needs an operator's attention, although the device is still usable.
     #[serde(rename = "sign", default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
@@ -268,7 +273,7 @@ pub struct NodeDevice {
 impl NodeDevice {
     /// Returns why the device is withheld from scheduling even if no worker holds it.
     pub fn withheld_reason(&self) -> Option<String> {
-        let busy = || self.busy.as_ref().map(|user| format!("busy ({user})"));
+        let busy = || self.occupied_by.as_ref().map(|user| format!("busy ({user})"));
         self.unhealthy.clone().or_else(busy)
     }
 }

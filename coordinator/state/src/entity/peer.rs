@@ -37,7 +37,7 @@ pub struct PendingReplacement {
     pub token: String,
     /// The replacement's peer ID, once it has joined.
     #[serde(rename = "by")]
-    pub by: Option<u64>,
+    pub new_peer: Option<u64>,
     /// The user who requested the replacement.
     pub principal: String,
 }

@@ -26,15 +26,16 @@ pub struct ReleaseState {
     pub(crate) open: RedBlackTreeSetSync<ReleaseKey>,
     /// The unfinished runs that may release and have asked for a stage's approval.
     #[serde(rename = "asking_runs")]
-    pub(crate) asking_runs: RedBlackTreeSetSync<(ProjectName, RunName)>,
+    pub(crate) runs_asking_approval: RedBlackTreeSetSync<(ProjectName, RunName)>,
     #[serde(rename = "holds")]
-    pub(crate) holds: RedBlackTreeMapSync<(ProjectName, RevisionRef), Arc<RollbackHold>>,
+    pub(crate) rollback_holds: RedBlackTreeMapSync<(ProjectName, RevisionRef), Arc<RollbackHold>>,
     /// The newest run that made or confirmed a version of each dataset and model.
     #[serde(rename = "registrars")]
-    pub(crate) registrars: RedBlackTreeMapSync<(ProjectName, RegisterAs), Arc<RunOrigin>>,
+    pub(crate) newest_registering_runs:
+        RedBlackTreeMapSync<(ProjectName, RegisterAs), Arc<RunOrigin>>,
     /// The highest submission number assigned.
     #[serde(rename = "submissions")]
-    pub(crate) submissions: u64,
+    pub(crate) last_submission_number: u64,
 }
 
 /// What one run, or one person's move of an alias, put forward.
@@ -68,7 +69,7 @@ pub struct Release {
 
 impl Release {
     /// Returns whether the release has ended without reaching production.
-    pub(crate) fn has_stopped_short(&self) -> bool {
+    pub(crate) fn has_ended_unreleased(&self) -> bool {
         !matches!(self.outcome, ReleaseOutcome::Open | ReleaseOutcome::Released)
     }
 
@@ -98,7 +99,7 @@ pub struct RevisionRelease {
     pub origin: Option<Arc<RunOrigin>>,
     /// See [`ServerSources::code`](super::ServerSources::code).
     #[serde(rename = "code")]
-    pub code: Option<Fingerprint>,
+    pub server_code: Option<Fingerprint>,
     /// Whether the pipeline goes on to deploy the model elsewhere.
     pub is_staging: bool,
 }

@@ -46,7 +46,11 @@ impl Run {
     }
 
     /// Returns the deploy stages of the release of `model`: those after `gate`, if it has one.
-    pub fn release_stages(&self, model: &ModelRef, gate: Option<&Stage>) -> Vec<(&Stage, &Deploy)> {
+    pub fn release_deploy_stages(
+        &self,
+        model: &ModelRef,
+        gate: Option<&Stage>,
+    ) -> Vec<(&Stage, &Deploy)> {
         let is_in_release = |(stage, deploy): &(&Stage, &Deploy)| {
             deploy.model == *model && gate.is_none_or(|gate| self.comes_after(stage, gate))
         };
@@ -99,10 +103,11 @@ impl Run {
         }
 
         // Without a submission number, a retry keeps its place by the number of the original run.
-        let original = if self.policy.submission == 0 { self.resubmits.as_ref() } else { None };
+        let original =
+            if self.policy.submission_number == 0 { self.resubmits.as_ref() } else { None };
         RunOrigin {
             run: original.unwrap_or(&self.name).clone(),
-            submission: self.policy.submission,
+            submission_number: self.policy.submission_number,
             commit: self.git.commit.clone(),
             ancestry: self.git.ancestry.clone(),
             datasets,

@@ -35,7 +35,7 @@ pub struct Repository {
     pub schedules: BTreeMap<(String, String), TimestampMs>,
     /// The newest run of each release line, and its commit.
     #[serde(rename = "releases")]
-    pub releases: BTreeMap<ReleaseLine, (RunName, String)>,
+    pub newest_release_runs: BTreeMap<ReleaseLine, (RunName, String)>,
     /// Why recent commits did or did not start a run, oldest first.
     pub decisions: VecDeque<TriggerDecision>,
     /// The run that each recent event started, by the event's deduplication key.
@@ -59,17 +59,17 @@ pub struct RepositorySettings {
     /// The secret that signs webhooks. Without it, webhooks are refused.
     pub webhook_secret: Option<SecretName>,
     #[serde(rename = "poll")]
-    pub poll: DurationMs,
+    pub poll_interval: DurationMs,
     /// The pipeline files, relative to the repository's root. Never empty.
     pub files: Vec<String>,
     /// Patterns of the refs whose runs promote and deploy. Empty means the default branch.
     #[serde(rename = "release")]
-    pub release: Vec<String>,
+    pub release_refs: Vec<String>,
     /// The secrets that runs outside the release refs may get. A fork's run gets none.
     pub branch_secrets: BTreeSet<SecretName>,
     /// The base URL of the web UI, for links to runs. May be empty.
     #[serde(rename = "link")]
-    pub link: String,
+    pub web_ui_url: String,
 }
 
 impl RepositorySettings {
@@ -116,7 +116,7 @@ pub struct CommitCheck {
     pub file: String,
     /// The name of the commit status.
     #[serde(rename = "context")]
-    pub context: String,
+    pub status_name: String,
     pub commit: String,
     pub outcome: CheckOutcome,
 }

@@ -53,7 +53,7 @@ impl RevisionSpec {
     pub fn steps(&self) -> Vec<RolloutStep> {
         match u16::try_from(self.canary_permille) {
             Ok(weight_permille @ ..1000) => {
-                let hold = self.hold;
+                let hold = self.canary_hold;
                 vec![RolloutStep { weight_permille, mirror_permille: 0, hold, approval: None }]
             }
             _ => self.options.steps.clone(),
@@ -105,7 +105,7 @@ impl Revision {
 
     /// Returns whether the replica's newest attempt has passed its agent's readiness check, or
     /// needs none.
-    pub fn has_passed_check(&self, replica: &Task) -> bool {
+    pub fn has_passed_ready_check(&self, replica: &Task) -> bool {
         let ready_attempt = self.progress.ready_attempts.get(&replica.key.index.unwrap_or(0));
         self.spec.options.ready_check.is_none()
             || ready_attempt == Some(&replica.newest_attempt_number())

@@ -51,7 +51,7 @@ pub struct Run {
     pub files: BTreeMap<String, Digest>,
     /// For each parameter that other stages reference, the stages whose own code reads it.
     #[serde(rename = "readers", default)]
-    pub readers: BTreeMap<Name, BTreeSet<StageName>>,
+    pub param_readers: BTreeMap<Name, BTreeSet<StageName>>,
     /// The pipeline definition. It never changes, so all copies of the run share it.
     pub pipeline: Arc<Pipeline>,
     pub no_cache: bool,
@@ -149,11 +149,11 @@ pub struct StageProgress {
     pub ended_trials: u32,
     /// Whether a gate added the stage. Its result does not affect the run's.
     #[serde(rename = "auxiliary", default)]
-    pub auxiliary: bool,
+    pub is_added_by_gate: bool,
     /// How long the most recent attempts with a result held their allocation, in milliseconds,
     /// oldest first.
     #[serde(rename = "took_ms", default)]
-    pub took_ms: VecDeque<u64>,
+    pub recent_durations_ms: VecDeque<u64>,
     /// The resources used by attempts that have ended.
     #[serde(default)]
     pub spent: ResourceUsage,
@@ -191,15 +191,16 @@ const DURATION_SAMPLES_MAX: usize = 4;
 impl StageProgress {
     /// Records how long an attempt with a result held its allocation.
     pub(crate) fn record_duration(&mut self, ms: u64) {
-        self.took_ms.push_back(ms);
-        while self.took_ms.len() > DURATION_SAMPLES_MAX {
-            self.took_ms.pop_front();
+        self.recent_durations_ms.push_back(ms);
+        while self.recent_durations_ms.len() > DURATION_SAMPLES_MAX {
+            self.recent_durations_ms.pop_front();
         }
     }
 
     /// Returns whether there are recent durations and all of them are shorter than `ms`.
     pub fn is_shorter_than(&self, ms: u64) -> bool {
-        !self.took_ms.is_empty() && self.took_ms.iter().all(|duration_ms| *duration_ms < ms)
+        !self.recent_durations_ms.is_empty()
+            && self.recent_durations_ms.iter().all(|duration_ms| *duration_ms < ms)
     }
 
     pub(crate) fn counter_mut(&mut self, state: TaskState, is_trial: bool) -> &mut u32 {
@@ -219,17 +220,17 @@ impl StageProgress {
     /// Returns the total number of tasks.
     pub fn total(&self) -> u32 {
         let ended = self.succeeded + self.failed + self.error + self.cancelled + self.skipped;
-        self.open() + ended + self.ended_trials
+        self.open_tasks() + ended + self.ended_trials
     }
 
     /// Returns the number of unfinished tasks.
-    pub fn open(&self) -> u32 {
+    pub fn open_tasks(&self) -> u32 {
         self.waiting + self.queued + self.active
     }
 
     /// Returns whether all tasks have finished.
     pub fn is_final(&self) -> bool {
-        self.open() == 0
+        self.open_tasks() == 0
     }
 
     /// Returns whether all tasks succeeded, as the stages that depend on this one require.

@@ -65,7 +65,7 @@ impl Env for RunEnv<'_> {
                 let policy = original.unwrap_or(self.policy);
                 let trigger = policy.trigger.as_ref();
                 let pull = policy.pull_request();
-                let firing = policy.firing.as_deref();
+                let firing = policy.data_firing.as_deref();
 
                 Some(match name.as_str() {
                     "kind" => {

@@ -49,7 +49,7 @@ pub struct RunOrigin {
     pub run: RunName,
     /// The run's place in the order of submission. 0 before state version 5.
     #[serde(rename = "submission")]
-    pub submission: u64,
+    pub submission_number: u64,
     /// Empty outside a repository.
     pub commit: String,
     pub ancestry: CommitAncestry,

@@ -11,7 +11,7 @@ use crate::compact_types::is_default;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {
     #[serde(rename = "sealed")]
-    pub sealed: Ciphertext,
+    pub ciphertext: Ciphertext,
     /// The user who set the current value.
     pub set_by: String,
     pub set_at: TimestampMs,
@@ -19,7 +19,7 @@ pub struct Secret {
     pub revision: u64,
     /// The number of the encryption key used. 0 is the cluster's initial key.
     #[serde(rename = "key", default, skip_serializing_if = "is_default")]
-    pub key: u64,
+    pub key_number: u64,
 }
 
 /// The wrapped keys from which coordinators recover the current encryption key after a rotation.

@@ -45,7 +45,7 @@ pub struct BackupStatus {
     pub last_completed: Option<CompletedBackup>,
     /// Why the following backup has failed so far, if it has.
     #[serde(rename = "trouble")]
-    pub trouble: Option<String>,
+    pub failure: Option<String>,
 }
 
 /// The last move of the shared blob store, which tells every coordinator where the blobs are.

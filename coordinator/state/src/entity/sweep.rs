@@ -31,7 +31,7 @@ pub struct Sweep {
     pub revision: u64,
     /// The limit on trials, including extensions.
     #[serde(rename = "trials")]
-    pub trials: u32,
+    pub trials_max: u32,
     /// The GPU time after which no trial starts, including extensions.
     pub gpu_time_budget: Option<DurationMs>,
     /// The number of trials so far, which is also the number of the next one.
@@ -49,7 +49,7 @@ pub struct Sweep {
 
 impl Sweep {
     pub(crate) fn new(tune: &Tune) -> Self {
-        Self { trials: tune.trials, gpu_time_budget: tune.gpu_time_budget, ..Self::default() }
+        Self { trials_max: tune.trials, gpu_time_budget: tune.gpu_time_budget, ..Self::default() }
     }
 }
 
@@ -80,7 +80,7 @@ pub struct SweepStop {
     pub principal: String,
     /// Whether running trials were cancelled too, and the confirmation is left out.
     #[serde(rename = "now")]
-    pub now: bool,
+    pub is_immediate: bool,
 }
 
 /// The winner of a sweep.

@@ -28,7 +28,7 @@ pub struct Task {
     pub label: String,
     /// The matrix values of this task, or the hyperparameter values of a trial.
     #[serde(rename = "values_in", default, skip_serializing_if = "is_default")]
-    pub values_in: CompactMap,
+    pub param_values: CompactMap,
     pub state: TaskState,
     pub resources: Resources,
     /// The number of workers per attempt, each on a different node.
@@ -95,7 +95,7 @@ pub struct Task {
 pub struct ArchivedAttempts {
     /// The number of the last archived attempt.
     #[serde(rename = "attempts")]
-    pub attempts: u32,
+    pub last_attempt: u32,
     /// The offset of the last archived attempts in the archive log. That record links to the
     /// earlier ones.
     pub offset: u64,
@@ -104,7 +104,8 @@ pub struct ArchivedAttempts {
 impl Task {
     /// Returns the number of the newest attempt, or 0 if there has been none.
     pub fn newest_attempt_number(&self) -> u32 {
-        let last_archived = self.archived_attempts.as_ref().map_or(0, |archived| archived.attempts);
+        let last_archived =
+            self.archived_attempts.as_ref().map_or(0, |archived| archived.last_attempt);
         self.attempts.last().map_or(last_archived, |attempt| attempt.number)
     }
 
@@ -163,7 +164,7 @@ pub struct TaskResult {
     /// Mounted inputs whose content during the run is uncertain, because they changed between the
     /// cache lookup and the end of the task or were not checked again.
     #[serde(rename = "mounts_unsure", default)]
-    pub mounts_unsure: BTreeSet<String>,
+    pub unverified_mounts: BTreeSet<String>,
     /// For a trial of a sweep with early stopping, its values at the rungs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rungs: Option<Box<MetricRungs>>,
@@ -180,7 +181,7 @@ impl DefaultRef for TaskResult {
             values: BTreeMap::new(),
             summary: String::new(),
             warning: String::new(),
-            mounts_unsure: BTreeSet::new(),
+            unverified_mounts: BTreeSet::new(),
             rungs: None,
             rank_error: None,
         };

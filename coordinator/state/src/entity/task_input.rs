@@ -11,14 +11,14 @@ pub struct ResolvedInput {
     /// The source as written in the pipeline file, for example `train.model` or
     /// `file:data/rows.csv`.
     #[serde(rename = "from")]
-    pub from: String,
+    pub declared_source: String,
     pub source: ResolvedSource,
     /// The path in the workspace at which the input appears, if the stage names one.
     #[serde(rename = "at")]
-    pub at: Option<String>,
+    pub workspace_path: Option<String>,
     /// The directory that the stage's variable points to, if the outputs of a matrix share one.
     #[serde(rename = "folder", default)]
-    pub folder: Option<String>,
+    pub matrix_dir: Option<String>,
     /// For an image given by tag, the architecture of the node that resolved it. The image may not
     /// support any other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -32,10 +32,10 @@ impl ResolvedInput {
         Self {
             // This name cannot collide with an input in a pipeline file.
             name: "container image".to_owned(),
-            from: reference.to_string(),
+            declared_source: reference.to_string(),
             source: ResolvedSource::Image(image),
-            at: None,
-            folder: None,
+            workspace_path: None,
+            matrix_dir: None,
             arch: None,
         }
     }
@@ -44,10 +44,10 @@ impl ResolvedInput {
     pub fn git(requirement: String, commit: String) -> Self {
         Self {
             name: "git requirement".to_owned(),
-            from: without_credentials(&requirement),
+            declared_source: without_credentials(&requirement),
             source: ResolvedSource::Git { requirement, commit },
-            at: None,
-            folder: None,
+            workspace_path: None,
+            matrix_dir: None,
             arch: None,
         }
     }

@@ -29,7 +29,7 @@ pub struct Token {
     /// came with a coordinator's data directory must stay, or it would be recreated from there.
     /// Tokens recorded by older versions are not purged, because their origin is unknown.
     #[serde(rename = "is_issued", default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_issued: bool,
+    pub is_issued_on_request: bool,
     /// The highest role that a user token grants, regardless of its user's roles.
     #[serde(default)]
     pub role: Option<Role>,

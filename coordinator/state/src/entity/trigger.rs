@@ -21,14 +21,14 @@ pub struct RunPolicy {
     pub groups: Vec<ConcurrencyGroup>,
     /// The new data that started the run. A repository's run also has a `trigger`.
     #[serde(rename = "firing", default, skip_serializing_if = "Option::is_none")]
-    pub firing: Option<Box<DataFiring>>,
+    pub data_firing: Option<Box<DataFiring>>,
     /// Set for a run that `runyard reproduce` started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reproduces: Option<Box<Reproduction>>,
     /// The run's place in the order of submission, which `apply` assigns and a retry keeps. 0 before
     /// state version 5.
     #[serde(rename = "submission", default, skip_serializing_if = "is_default")]
-    pub submission: u64,
+    pub submission_number: u64,
     /// Whether the run has only some of its file's stages.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_partial: bool,
@@ -64,7 +64,7 @@ impl RunPolicy {
     }
 
     /// Returns the trigger if the run is for a release ref.
-    pub fn release(&self) -> Option<&RunTrigger> {
+    pub fn release_trigger(&self) -> Option<&RunTrigger> {
         if self.no_promote.is_none() { self.trigger.as_deref() } else { None }
     }
 }
@@ -108,7 +108,7 @@ pub struct RunTrigger {
     pub event: TriggerEvent,
     /// The name under which the forge shows the run's commit status.
     #[serde(rename = "context")]
-    pub context: String,
+    pub status_name: String,
     /// Secrets that the file's stages name but that this run does not get.
     pub withheld_secrets: BTreeSet<SecretName>,
     /// Warnings about the commit's files, such as LFS pointers without content.
@@ -118,8 +118,8 @@ pub struct RunTrigger {
 
 impl RunTrigger {
     /// Returns the key under which at most one run starts.
-    pub fn key(&self) -> Digest {
-        self.event.key(&self.file, &self.git_ref, &self.commit)
+    pub fn dedup_key(&self) -> Digest {
+        self.event.dedup_key(&self.file, &self.git_ref, &self.commit)
     }
 
     /// Returns the release line that the run would belong to.
@@ -167,7 +167,7 @@ impl TriggerEvent {
 
     /// Returns the key under which at most one run starts. A pull request that is moved to another
     /// base branch gets a new key, because its triggers and gates are compared with that branch.
-    pub fn key(&self, file: &str, git_ref: &str, commit: &str) -> Digest {
+    pub fn dedup_key(&self, file: &str, git_ref: &str, commit: &str) -> Digest {
         Digest::of(&match self {
             Self::Push => encode(&("push", file, git_ref, commit)),
             Self::PullRequest(pull) => encode(&("pull", file, git_ref, commit, &pull.base)),

@@ -12,17 +12,17 @@ pub struct Upgrade {
     pub version: String,
     /// The binaries by operating system and architecture, such as `linux-x86_64`.
     #[serde(rename = "programs")]
-    pub programs: BTreeMap<String, AgentBinary>,
+    pub binaries: BTreeMap<String, AgentBinary>,
     /// The number of nodes upgraded at a time.
     #[serde(rename = "batch")]
-    pub batch: u32,
+    pub batch_size: u32,
     /// How long an upgraded node must stay ready and healthy before the next nodes are upgraded.
     #[serde(rename = "settle")]
-    pub settle: DurationMs,
+    pub settle_time: DurationMs,
     /// The timeout for the new binary to fully take over on a node. If it expires, the old binary
     /// is restored.
     #[serde(rename = "within")]
-    pub within: DurationMs,
+    pub takeover_timeout: DurationMs,
     pub state: UpgradeState,
     /// Why the upgrade is in its current state, if a reason was given.
     pub reason: String,
@@ -139,7 +139,7 @@ impl Upgrade {
                 .strip_prefix(name.as_str())
                 .is_some_and(|rest| matches!(rest.as_bytes(), [] | [b'-', ..]))
         };
-        self.programs.iter().find(|(name, _)| matches_platform(name)).map(|(_, binary)| binary)
+        self.binaries.iter().find(|(name, _)| matches_platform(name)).map(|(_, binary)| binary)
     }
 
     /// Returns the nodes that are currently upgrading or settling.

@@ -26,7 +26,11 @@ impl State {
         }
 
         run.policy.groups.iter().find_map(|group| {
-            let first = self.ci.groups.get(&(run.project.clone(), group.name.clone()))?.first()?;
+            let first = self
+                .ci
+                .concurrency_groups
+                .get(&(run.project.clone(), group.name.clone()))?
+                .first()?;
             (*first != run.name).then_some(RunHold::Behind { group: &group.name, run: first })
         })
     }
@@ -51,7 +55,7 @@ impl State {
     }
 
     /// Returns the pull request's current commit status if it reports on `run`.
-    pub fn current_check(&self, run: &Run) -> Option<&CommitCheck> {
+    pub fn current_commit_check(&self, run: &Run) -> Option<&CommitCheck> {
         let trigger = run.policy.trigger.as_ref()?;
         let pull = run.policy.pull_request()?;
         let repository = self.repository(&run.project, &trigger.repository)?;
@@ -64,7 +68,7 @@ impl State {
     pub fn awaits_gate_approval(&self, run: &Run) -> bool {
         let changes_gates =
             run.policy.pull_request().is_some_and(|pull| !pull.changed_gates.is_empty());
-        let outcome = self.current_check(run).map(|check| &check.outcome);
+        let outcome = self.current_commit_check(run).map(|check| &check.outcome);
         changes_gates && matches!(outcome, Some(CheckOutcome::Run { gate_approver: None, .. }))
     }
 }

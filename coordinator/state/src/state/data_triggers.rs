@@ -56,7 +56,7 @@ impl State {
 
     /// Returns a pipeline with a privileged trigger on the dataset. Only operators may then add
     /// versions, or a submitter could have production retrained on any data.
-    pub fn dataset_protector<'a>(
+    pub fn privileged_pipeline_watching<'a>(
         &'a self,
         project: &'a ProjectName,
         name: &DatasetName,

@@ -78,7 +78,7 @@ impl State {
     }
 
     /// Returns the digest of a model version.
-    pub fn root_of(
+    pub fn model_root(
         &self,
         project: &ProjectName,
         model: &ModelName,

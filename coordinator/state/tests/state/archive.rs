@@ -172,7 +172,7 @@ fn late_metrics_grace_period_starts_when_run_is_otherwise_settled() {
 fn leaving(env: &TestEnv, key: &str, to: u32) -> ArchivedReplica {
     let key = TaskKey::parse(&project(), key).expect("a key");
     let copy = env.state.archived_attempts_digest(&env.state.tasks[&key], to);
-    ArchivedReplica { task: key, to, offset: 7, copy }
+    ArchivedReplica { task: key, last_attempt: to, offset: 7, copy }
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn replicas_are_archived_with_their_revision_and_old_attempts_earlier() {
     assert_eq!((task.attempts.len(), task.newest_attempt_number()), (2, 4), "{task:?}");
     assert_eq!(
         task.archived_attempts.as_deref(),
-        Some(&ArchivedAttempts { attempts: 2, offset: 7 })
+        Some(&ArchivedAttempts { last_attempt: 2, offset: 7 })
     );
     assert!(env.state.attempt(&attempt(&format!("{name}.2"))).is_none());
     assert_eq!(env.state.attempt(&attempt(&format!("{name}.4"))).expect("it lives").1.number, 4);
@@ -219,7 +219,7 @@ fn replicas_are_archived_with_their_revision_and_old_attempts_earlier() {
     assert!(!env.state.tasks.contains_key(&key));
     assert_eq!(env.state.finished_tasks(), before, "that of runs");
     let deployment = env.state.deployments.values().next().expect("its numbers stay");
-    assert_eq!(deployment.revision(1).expect("a revision").archived, [(0, 7)]);
+    assert_eq!(deployment.revision(1).expect("a revision").archived_replicas, [(0, 7)]);
     env.restart();
     env.check_replay();
 }
@@ -361,11 +361,11 @@ fn archived_events_are_pruned_except_newest_and_unarchived_are_kept() {
     let (first, _) = env.state.events.first().expect("some stay");
     assert!(*first > upto || env.state.events.size() == 3, "{first:?}");
     assert!(
-        env.state.events_floor > (0, 0) && env.state.events_lost == (0, 0),
+        env.state.events_floor > (0, 0) && env.state.newest_lost_event == (0, 0),
         "none was given up"
     );
     // An event that is never archived is eventually dropped, and the loss is recorded.
     env.state.limits.events = 1;
     env.submit(TWO);
-    assert_eq!(env.state.events_lost, env.state.events_floor);
+    assert_eq!(env.state.newest_lost_event, env.state.events_floor);
 }

@@ -68,7 +68,7 @@ fn attempt_of<'a>(env: &'a TestEnv, key: &str) -> &'a Attempt {
 }
 
 fn progress(env: &TestEnv, key: &str) -> CheckpointProgress {
-    attempt_of(env, key).progress.as_deref().cloned().unwrap_or_default()
+    attempt_of(env, key).checkpoints.as_deref().cloned().unwrap_or_default()
 }
 
 /// Returns the names of an attempt's retained checkpoints.
@@ -78,7 +78,7 @@ fn kept(env: &TestEnv, key: &str) -> Vec<String> {
 
 /// Returns the checkpoint that an attempt resumes from, as `attempt.step`.
 fn begins(env: &TestEnv, key: &str) -> Option<String> {
-    progress(env, key).from.map(|from| format!("{}.{}", from.attempt, from.step))
+    progress(env, key).resumed_from.map(|from| format!("{}.{}", from.attempt, from.step))
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn next_attempt_resumes_from_newest_checkpoint_and_lost_time_is_recorded() {
     assert_eq!(kept(&env, "long-1/train.1"), ["b", "c"], "two are kept");
     env.pass(5_000);
     env.finish("long-1/train.1", failure());
-    assert_eq!(progress(&env, "long-1/train.1").lost, Some(DurationMs(5_020)));
+    assert_eq!(progress(&env, "long-1/train.1").lost_work, Some(DurationMs(5_020)));
     env.release("long-1/train.1");
     env.pass(10_000);
     env.place("long-1/train", &["n2"]);
@@ -99,7 +99,7 @@ fn next_attempt_resumes_from_newest_checkpoint_and_lost_time_is_recorded() {
     saves(&mut env, "long-1/train.2:0", "d");
     assert_eq!(kept(&env, "long-1/train.1"), ["c"], "two of the task");
     env.work_goes_on("long-1/train.2");
-    assert_eq!(progress(&env, "long-1/train.2").lost, None, "it succeeded");
+    assert_eq!(progress(&env, "long-1/train.2").lost_work, None, "it succeeded");
     env.restart();
     env.check_replay();
 }
@@ -121,7 +121,7 @@ fn a16_only_the_current_attempt_adds_a_checkpoint_and_none_twice() {
     env.place("long-1/train", &["n2"]);
     assert!(matches!(env.refusal(late), CommandError::Stale { .. }));
     assert_eq!(begins(&env, "long-1/train.2").as_deref(), Some("1.b"));
-    let lost = progress(&env, "long-1/train.1").lost.expect("it did not end well");
+    let lost = progress(&env, "long-1/train.1").lost_work.expect("it did not end well");
     assert!(lost.0 < 1_000, "its node was silent since: {lost}");
     for by in ["long-1/train.2:1", "long-1/train.3:0"] {
         let forged = save(&env, by, "x");
@@ -166,7 +166,7 @@ fn work_in_a_lost_checkpoint_counts_as_lost() {
     env.release("long-1/train.1");
     env.pass(10_000);
     env.place("long-1/train", &["n1"]);
-    let lost = |env: &TestEnv| progress(env, "long-1/train.1").lost.expect("it failed").0;
+    let lost = |env: &TestEnv| progress(env, "long-1/train.1").lost_work.expect("it failed").0;
     assert!(lost(&env) < 1_000);
     let lose = LoseCheckpoint { attempt: attempt("long-1/train.2"), reason: "corrupt".into() };
     env.ok(Command::LoseCheckpoint(lose));
@@ -206,7 +206,7 @@ fn f43_gang_resumes_from_checkpoint_saved_by_all_workers() {
     // different point in training.
     let again = save(&env, "gang-1/train.1:0", "b");
     assert!(env.refused(again).contains("is already recorded"));
-    assert_eq!(progress(&env, "gang-1/train.1").last.expect("one is whole").step, "a");
+    assert_eq!(progress(&env, "gang-1/train.1").newest_complete.expect("one is whole").step, "a");
     env.finish("gang-1/train.1", error());
     env.release("gang-1/train.1");
     env.pass(10_000);
@@ -226,7 +226,10 @@ fn only_newest_incomplete_gang_checkpoints_are_kept() {
     assert_eq!((names.len(), names[0].as_str()), (20, "step-1"));
     assert!(env.refused(late).contains("older than all"));
     saves(&mut env, "gang-1/train.1:1", "step-20");
-    assert_eq!(progress(&env, "gang-1/train.1").last.expect("one is whole").step, "step-20");
+    assert_eq!(
+        progress(&env, "gang-1/train.1").newest_complete.expect("one is whole").step,
+        "step-20"
+    );
 }
 
 #[test]
@@ -238,7 +241,7 @@ fn f43_gang_checkpointing_from_first_worker_may_reuse_checkpoint_name() {
     let second = progress(&env, "gang-1/train.1");
     assert_eq!(second.saved.len(), 1);
     assert_ne!(second.saved, first.saved);
-    assert_ne!(second.last, first.last);
+    assert_ne!(second.newest_complete, first.newest_complete);
     let other = save(&env, "gang-1/train.1:1", "last.pt");
     assert!(env.refused(other).contains("from: first"));
 }

@@ -30,11 +30,11 @@ pub(crate) fn settings() -> RepositorySettings {
         credential: Some(SecretName::new("FORGE_TOKEN").expect("a name")),
         ssh_key: None,
         webhook_secret: None,
-        poll: DurationMs(30_000),
+        poll_interval: DurationMs(30_000),
         files: vec!["runyard.yaml".into()],
-        release: Vec::new(),
+        release_refs: Vec::new(),
         branch_secrets: Default::default(),
-        link: String::new(),
+        web_ui_url: String::new(),
     }
 }
 
@@ -58,7 +58,7 @@ fn triggered(git_ref: &str, commit: &str, event: TriggerEvent) -> RunPolicy {
         git_ref: git_ref.into(),
         commit: commit.into(),
         event,
-        context: "runyard/one".into(),
+        status_name: "runyard/one".into(),
         withheld_secrets: Default::default(),
         warnings: Vec::new(),
     };

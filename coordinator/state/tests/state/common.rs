@@ -122,10 +122,10 @@ impl TestEnv {
     /// Asserts that no task is pending, no resource is held and no log is unsealed. Call this at
     /// the end of a test that finishes all its work.
     pub(crate) fn assert_settled(&self) {
-        assert!(self.state.queued.is_empty(), "{:?}", self.state.queued);
-        assert!(self.state.active.is_empty(), "{:?}", self.state.active);
-        assert!(self.state.resolvable.is_empty(), "{:?}", self.state.resolvable);
-        assert!(self.state.unsettled.is_empty(), "{:?}", self.state.unsettled);
+        assert!(self.state.queued_tasks.is_empty(), "{:?}", self.state.queued_tasks);
+        assert!(self.state.active_tasks.is_empty(), "{:?}", self.state.active_tasks);
+        assert!(self.state.resolvable_stages.is_empty(), "{:?}", self.state.resolvable_stages);
+        assert!(self.state.unsettled_attempts.is_empty(), "{:?}", self.state.unsettled_attempts);
         for node in self.state.nodes.values() {
             assert!(node.workers.is_empty() && node.used.devices.is_empty(), "{node:?}");
             assert_eq!((node.used.cpu.0, node.used.memory.0), (0, 0), "{}", node.name);
@@ -204,7 +204,7 @@ impl TestEnv {
             code_root: None,
             files: BTreeMap::new(),
             git: Default::default(),
-            readers: BTreeMap::new(),
+            param_readers: BTreeMap::new(),
             no_cache: false,
             priority: 0,
             resubmits: None,
@@ -232,7 +232,7 @@ impl TestEnv {
 
     /// Resolves all resolvable tasks: queues worker tasks, and starts gate and deploy tasks.
     pub(crate) fn resolve(&mut self) {
-        let stages: Vec<_> = self.state.resolvable.iter().cloned().collect();
+        let stages: Vec<_> = self.state.resolvable_stages.iter().cloned().collect();
         for (project, run, stage) in stages {
             if self.state.run(&project, &run).and_then(|run| run.awaited_approver(&stage)).is_some()
             {
@@ -276,10 +276,10 @@ impl TestEnv {
             let root = from.next()?.result.outputs.get(output.as_str())?.root;
             Some(ResolvedInput {
                 name: name.to_string(),
-                from: source.to_string(),
+                declared_source: source.to_string(),
                 source: ResolvedSource::Tree(root),
-                at: None,
-                folder: None,
+                workspace_path: None,
+                matrix_dir: None,
                 arch: None,
             })
         };
@@ -288,7 +288,7 @@ impl TestEnv {
 
     fn is_leaders(&self, key: &TaskKey) -> bool {
         use runyard_pipeline::StageKind;
-        matches!(self.state.kind_of(key), Some(StageKind::Gate(_) | StageKind::Deploy(_)))
+        matches!(self.state.stage_kind_of(key), Some(StageKind::Gate(_) | StageKind::Deploy(_)))
     }
 
     pub(crate) fn resolve_one(&mut self, key: &TaskKey, resolution: Resolution) {
@@ -402,10 +402,10 @@ impl TestEnv {
             attempt,
             outcome,
             exit: None,
-            decisive: None,
+            decisive_rank: None,
             result,
             log_ends,
-            used: Vec::new(),
+            device_usage: Vec::new(),
         };
         Command::FinishAttempt(Box::new(finish))
     }
@@ -429,7 +429,8 @@ impl TestEnv {
     /// Completes the attempt's logs at their current offsets.
     pub(crate) fn close_logs(&mut self, key: &str) {
         let (_, known) = self.state.attempt(&attempt(key)).expect("an attempt");
-        let ends: Vec<_> = known.workers.iter().map(|w| (w.node.clone(), w.log.to)).collect();
+        let ends: Vec<_> =
+            known.workers.iter().map(|w| (w.node.clone(), w.log.sealed_to)).collect();
         for (rank, (node, to)) in ends.into_iter().enumerate() {
             let worker = WorkerKey { attempt: attempt(key), rank: rank as u32 };
             self.ok(Command::Seal(SealSegment {
@@ -579,7 +580,7 @@ pub(crate) fn hello(name: &str, session: u64, devices: u32) -> NodeHello {
         memory: ByteSize(80 << 30),
         simulated: true,
         unhealthy: None,
-        busy: None,
+        occupied_by: None,
         warning: None,
         versions: Default::default(),
     };
@@ -599,12 +600,12 @@ pub(crate) fn hello(name: &str, session: u64, devices: u32) -> NodeHello {
         gateway_url: String::new(),
         platform: "linux".into(),
         mounts: Vec::new(),
-        containers: String::new(),
-        until: None,
-        reach: Default::default(),
+        container_runtime: String::new(),
+        ends_at: None,
+        reachability: Default::default(),
         taints: Default::default(),
         supports_prefetch: true,
-        trouble: None,
+        health_problem: None,
         workers: Vec::new(),
     }
 }

@@ -44,8 +44,8 @@ pub(crate) fn spec(version: u64) -> RevisionSpec {
         canary_permille: 200,
         protocol: Default::default(),
         options: Default::default(),
-        hold: DurationMs(5_000),
-        drain: DurationMs(10_000),
+        canary_hold: DurationMs(5_000),
+        drain_timeout: DurationMs(10_000),
         keep_warm: DurationMs(60_000),
     }
 }
@@ -145,7 +145,7 @@ pub(crate) fn status(env: &TestEnv, version: u64) -> VersionStatus {
 pub(crate) fn stop_replicas(env: &mut TestEnv) {
     let stopping: Vec<String> = env
         .state
-        .active
+        .active_tasks
         .iter()
         .filter_map(|key| {
             let attempt = env.state.tasks[key].attempts.last()?;
@@ -230,7 +230,7 @@ fn a_revision_that_never_became_ready_leaves_the_old_one_serving() {
     env.ok(report(2, RevisionOutcome::Failed { reason: "not ready in 120 s".into() }));
     assert_eq!((states(&env), env.deployment().serving), (vec!["serving", "failed"], Some(1)));
     assert_eq!((env.state_of("digits-2/serve"), env.run_state("digits-2")), ("failed", "failed"));
-    assert_eq!(env.deployment().latch, 0);
+    assert_eq!(env.deployment().highest_rolled_back, 0);
     stop_replicas(&mut env);
     assert_eq!(env.state_of("digits@2/replica[1]"), "cancelled");
 }
@@ -245,7 +245,7 @@ fn automatic_canary_rollback_also_reverts_alias() {
     env.ok(report(2, bad()));
     assert_eq!((states(&env), env.deployment().serving), (vec!["serving", "rolled_back"], Some(1)));
     assert_eq!((env.champion(), status(&env, 2)), (Some(1), VersionStatus::RolledBack));
-    assert_eq!((env.deployment().latch, env.run_state("digits-2")), (2, "failed"));
+    assert_eq!((env.deployment().highest_rolled_back, env.run_state("digits-2")), (2, "failed"));
     assert_eq!(env.deployment().revision(2).expect("it").requests, 100);
     for step in [RevisionStep::Canary, RevisionStep::Serving] {
         let refused = env.refused(advance(2, step));
@@ -370,7 +370,7 @@ fn manual_rollback_to_older_revision_rolls_back_canary_and_serving() {
     env.ok(back(Some(1)));
     assert_eq!(states(&env), ["serving", "rolled_back", "rolled_back"]);
     assert_eq!((env.deployment().serving, env.champion()), (Some(1), Some(1)));
-    assert_eq!(env.deployment().latch, 3);
+    assert_eq!(env.deployment().highest_rolled_back, 3);
     let refused = env.refused(back(None));
     assert!(refused.contains("every earlier revision never served"), "{refused}");
 }
@@ -570,7 +570,7 @@ fn manual_rollback_to_retired_revision_recreates_it() {
     env.ok(advance(3, RevisionStep::Serving));
     assert_eq!(states(&env), ["retired", "rolled_back", "serving"]);
     assert_eq!((env.deployment().serving, env.deployment().fallback()), (Some(3), Some(3)));
-    assert_eq!(env.deployment().latch, 2, "gateways never go back to it");
+    assert_eq!(env.deployment().highest_rolled_back, 2, "gateways never go back to it");
 }
 
 #[test]

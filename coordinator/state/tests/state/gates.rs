@@ -226,7 +226,7 @@ fn a16_verdict_awaiting_approval_is_invalidated_when_champion_changes() {
     let verdict = decide(&env, &second, GateVerdict::Pass);
     env.ok(Command::DecideGate(Box::new(verdict)));
     assert_eq!(env.champion(), Some(1), "that of digits-2");
-    assert!(env.state.is_undecided(env.task("digits-1/gate")), "its verdict is due again");
+    assert!(env.state.needs_verdict(env.task("digits-1/gate")), "its verdict is due again");
     let refused = env.refused(approve("digits-1", true, "looked at the errors"));
     assert!(refused.contains("the gate will be re-evaluated"), "{refused}");
     assert_eq!(env.champion(), Some(1));

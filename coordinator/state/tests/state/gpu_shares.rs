@@ -81,8 +81,11 @@ fn parts_of_a_gpu_need_a_finalized_cluster_and_a_new_agent() {
         let mut env = TestEnv::with_nodes(1, 1);
         env.state.version = 3;
         let submit = Command::SubmitRun(Box::new(env.submission(&text)));
-        let error =
-            env.state.admits(&submit).expect_err("0.1.0 would take a whole GPU").to_string();
+        let error = env
+            .state
+            .check_version_allows(&submit)
+            .expect_err("0.1.0 would take a whole GPU")
+            .to_string();
         assert!(error.contains("a GPU share or a MIG profile"), "{error}");
         assert!(error.contains("runyard cluster finalize"), "{error}");
         env.finalize();

@@ -105,7 +105,7 @@ fn check_attempts(old: &Task, new: &Task) {
             let is_archived = new
                 .archived_attempts
                 .as_ref()
-                .is_some_and(|earlier| earlier.attempts >= before.number);
+                .is_some_and(|earlier| earlier.last_attempt >= before.number);
             assert!(is_archived && before.is_released(), "{key} lost attempt {}", before.number);
             continue;
         };
@@ -120,7 +120,11 @@ fn check_attempts(old: &Task, new: &Task) {
         assert!(before.stop.is_none() || after.stop.is_some(), "{name} need not stop after all");
         for (rank, (was, is)) in before.workers.iter().zip(&after.workers).enumerate() {
             assert!(is.phase >= was.phase, "{name}:{rank} went back to {:?}", is.phase);
-            assert!(is.log.to >= was.log.to && is.metrics.to >= was.metrics.to, "{name}:{rank}");
+            assert!(
+                is.log.sealed_to >= was.log.sealed_to
+                    && is.metrics.sealed_to >= was.metrics.sealed_to,
+                "{name}:{rank}"
+            );
             let reopened = was.log.complete && !is.log.complete;
             let may_write = before.outcome.is_none() || was.phase != WorkerPhase::Released;
             assert!(!reopened || may_write, "{name}:{rank} goes on writing");
@@ -189,7 +193,11 @@ fn is_left(state: &State, key: &(ProjectName, ModelName), version: u64) -> bool 
 fn check_deployments(before: &State, command: &Command, after: &State) {
     for (key, old) in before.deployments.iter() {
         let new = after.deployments.get(key).unwrap_or_else(|| panic!("{} is gone", key.1));
-        assert!(new.latch >= old.latch, "the latch of {} opened", key.1);
+        assert!(
+            new.highest_rolled_back >= old.highest_rolled_back,
+            "the latch of {} opened",
+            key.1
+        );
         assert!(new.revisions.len() >= old.revisions.len(), "{} lost a revision", key.1);
         if let Some(bad) = old.rolling_back_from {
             // Only a user may undo a rollback. Otherwise the revision must be rolled back or still

@@ -146,7 +146,7 @@ fn f27_lost_attempt_ends_task_when_retries_are_exhausted() {
         }
     }
     assert_eq!(env.state_of("two-1/train"), "error");
-    assert!(env.state.replaceable.is_empty());
+    assert!(env.state.replaceable_tasks.is_empty());
     assert_eq!(env.task("two-1/train").errors, 4);
 }
 
@@ -198,7 +198,7 @@ fn f27_lost_attempts_result_is_accepted_until_it_is_replaced() {
     env.lose("gang-1/train.1");
     env.finish("gang-1/train.1", Outcome::Succeeded);
     assert_eq!(env.state_of("gang-1/train"), "succeeded");
-    assert!(env.state.replaceable.is_empty());
+    assert!(env.state.replaceable_tasks.is_empty());
 }
 
 fn gang() -> TestEnv {

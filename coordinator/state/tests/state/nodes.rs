@@ -165,7 +165,7 @@ fn f34_unhealthy_node_rejects_placement_until_it_recovers() {
     env.resolve();
     let say = |trouble: Option<&str>| {
         let trouble = trouble.map(ToOwned::to_owned);
-        Command::SetHealth(SetHealth { node: node("n1"), trouble })
+        Command::SetHealth(SetHealth { node: node("n1"), health_problem: trouble })
     };
     env.ok(say(Some("its disk is full")));
     let refused = env.try_place("two-1/train", &["n1"]).unwrap_err().to_string();
@@ -183,10 +183,10 @@ fn f34_unhealthy_node_rejects_placement_until_it_recovers() {
     let refused = env.try_place("two-1/train", &["n1"]).unwrap_err().to_string();
     assert_eq!(refused, "node n1 is cordoned", "the operator's word stands");
     // A new session reports the full health status.
-    let unwell = NodeHello { trouble: Some("its disk is full".into()), ..hello("n1", 2, 1) };
+    let unwell = NodeHello { health_problem: Some("its disk is full".into()), ..hello("n1", 2, 1) };
     env.ok(Command::NodeHello(Box::new(unwell)));
     assert!(!env.state.nodes[&node("n1")].accepts_new_work());
-    assert_eq!(env.state.nodes[&node("n1")].trouble.as_deref(), Some("its disk is full"));
+    assert_eq!(env.state.nodes[&node("n1")].health_problem.as_deref(), Some("its disk is full"));
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn node_unreachability_is_tracked_per_network_and_emits_one_event() {
 
     let networks = [("ib0".to_owned(), "10.0.0.1".to_owned())].into();
     let reach = NodeReachability { networks, nat_address: None };
-    env.ok(Command::NodeHello(Box::new(NodeHello { reach, ..hello("n1", 2, 1) })));
+    env.ok(Command::NodeHello(Box::new(NodeHello { reachability: reach, ..hello("n1", 2, 1) })));
     let of = |env: &TestEnv, network| {
         env.state.nodes[&node("n1")].gang_unreachable_reason(network).cloned()
     };
@@ -226,7 +226,7 @@ fn f37_unhealthy_device_is_not_allocated_until_it_recovers() {
     let say = |ill: Option<&str>, busy: Option<&str>| {
         let mut devices = hello("n1", 1, 1).devices;
         devices[0].unhealthy = ill.map(ToOwned::to_owned);
-        devices[0].busy = busy.map(ToOwned::to_owned);
+        devices[0].occupied_by = busy.map(ToOwned::to_owned);
         Command::SetDevices(SetDevices { node: node("n1"), devices })
     };
     let old = env.refused(say(Some("XID 79"), None));

@@ -132,7 +132,7 @@ fn f18_peer_is_replaced_by_joiner_with_latest_replacement_token() {
     }
     env.ok(replace(2, "first"));
     env.ok(replace(2, "second"));
-    let by = |env: &TestEnv| env.state.peers[&2].replacement.as_ref().map(|it| it.by);
+    let by = |env: &TestEnv| env.state.peers[&2].replacement.as_ref().map(|it| it.new_peer);
     env.ok(enter(3, "first"));
     assert_eq!(by(&env), Some(None), "3 is one more, and takes nobody's place");
     env.ok(enter(4, "second"));

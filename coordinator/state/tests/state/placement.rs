@@ -149,7 +149,7 @@ fn plan(whom: NodeSelector, ahead: u64, lasts: u64, lead: u64, env: &TestEnv) ->
         selector: whom,
         from: TimestampMs(env.wall + ahead),
         duration: DurationMs(lasts),
-        lead: DurationMs(lead),
+        drain_lead_time: DurationMs(lead),
         reason: "new fan".into(),
         principal: "ops".into(),
         every: None,
@@ -179,7 +179,7 @@ fn nodes_are_drained_before_their_maintenance_and_opened_after_it() {
     env.ok(Command::BeginMaintenance(1));
     let closed = of(&env, "n1");
     assert_eq!(
-        (closed.eligibility, closed.reason.as_str()),
+        (closed.eligibility, closed.eligibility_reason.as_str()),
         (Eligibility::Draining, "maintenance: new fan")
     );
     let whole = at.map(|from| (from, TimestampMs(from.0 + 30_000)));
@@ -242,7 +242,7 @@ fn plan_n1(env: &mut TestEnv, ahead: u64, lasts: u64, lead: u64, words: &str) {
 fn how(env: &TestEnv) -> (Eligibility, &str, Option<u64>) {
     let node = of(env, "n1");
     let left = node.drain_deadline.map(|by| by.0.saturating_sub(env.state.clock.elapsed.0));
-    (node.eligibility, node.reason.as_str(), left.map(|ms| ms.div_ceil(1_000)))
+    (node.eligibility, node.eligibility_reason.as_str(), left.map(|ms| ms.div_ceil(1_000)))
 }
 
 #[test]

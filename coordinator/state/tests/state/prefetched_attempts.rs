@@ -2,8 +2,8 @@
 
 use runyard_state::entity::Eligibility;
 use runyard_state::{
-    CHAIN_MAX, Command, NodeHello, Placement, SetEligibility, StopAttempt, WorkerPlacement,
-    WorkerStep,
+    Command, NodeHello, PREFETCH_CHAIN_MAX, Placement, SetEligibility, StopAttempt,
+    WorkerPlacement, WorkerStep,
 };
 use runyard_types::{Cause, Outcome};
 
@@ -226,17 +226,20 @@ fn invalid_prefetch_placements_are_rejected() {
         predecessor: Some(attempt(first)),
     };
     assert!(env.try_placement(elsewhere).expect_err("refused").to_string().contains("on n1"));
-    for number in 1..=CHAIN_MAX {
+    for number in 1..=PREFETCH_CHAIN_MAX {
         env.place_behind(&short(number), &format!("many-1/short[{}].1", number - 1));
     }
-    assert!(refused(&mut env, &short(CHAIN_MAX + 1), first).contains("is already waiting for it"));
-    let last = format!("many-1/short[{CHAIN_MAX}].1");
     assert!(
-        refused(&mut env, &short(CHAIN_MAX + 1), &last)
+        refused(&mut env, &short(PREFETCH_CHAIN_MAX + 1), first)
+            .contains("is already waiting for it")
+    );
+    let last = format!("many-1/short[{PREFETCH_CHAIN_MAX}].1");
+    assert!(
+        refused(&mut env, &short(PREFETCH_CHAIN_MAX + 1), &last)
             .contains("attempts are already waiting for it")
     );
     env.work_goes_on_from(first);
-    assert!(refused(&mut env, &short(CHAIN_MAX + 1), first).contains("has ended"));
+    assert!(refused(&mut env, &short(PREFETCH_CHAIN_MAX + 1), first).contains("has ended"));
 }
 
 #[test]

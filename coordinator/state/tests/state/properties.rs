@@ -55,8 +55,8 @@ fn play(draws: &[Draw]) -> TestEnv {
 /// Generates the command that the draw selects. It is usually valid for the current state.
 fn command(env: &mut TestEnv, (kind, a, b): Draw) -> Option<Command> {
     let tasks: Vec<TaskKey> = env.state.tasks.keys().cloned().collect();
-    let attempts: Vec<AttemptKey> = env.state.unsettled.iter().cloned().collect();
-    let queued: Vec<TaskKey> = env.state.queued.iter().cloned().collect();
+    let attempts: Vec<AttemptKey> = env.state.unsettled_attempts.iter().cloned().collect();
+    let queued: Vec<TaskKey> = env.state.queued_tasks.iter().cloned().collect();
     let runs: Vec<_> = env.state.runs.keys().map(|(_, name)| name.clone()).collect();
     Some(match kind % 32 {
         0 => {
@@ -105,14 +105,16 @@ fn command(env: &mut TestEnv, (kind, a, b): Draw) -> Option<Command> {
         22 if b.is_multiple_of(11) => maintenance(env, a, b / 11),
         22 if b.is_multiple_of(7) => Command::SetHealth(SetHealth {
             node: node(&format!("n{}", a % 5 + 1)),
-            trouble: a.is_multiple_of(2).then(|| format!("its disk is full: {b} bytes free")),
+            health_problem: a
+                .is_multiple_of(2)
+                .then(|| format!("its disk is full: {b} bytes free")),
         }),
         22 if b.is_multiple_of(5) => {
             let name = format!("n{}", a % 5 + 1);
             let mut devices = hello(&name, 1, if a % 5 < 3 { 2 } else { 0 }).devices;
             for device in &mut devices {
                 device.unhealthy = b.is_multiple_of(2).then(|| "XID 79".to_owned());
-                device.busy = b.is_multiple_of(3).then(|| "pid 7, ann".to_owned());
+                device.occupied_by = b.is_multiple_of(3).then(|| "pid 7, ann".to_owned());
             }
             Command::SetDevices(SetDevices { node: node(&name), devices })
         }
@@ -156,7 +158,7 @@ fn maintenance(env: &TestEnv, a: u16, b: u16) -> Command {
             selector: NodeSelector::Node(node(&format!("n{}", a % 5 + 1))),
             from: TimestampMs(env.wall + u64::from(b % 3) * 1_000),
             duration: DurationMs(2_000),
-            lead: DurationMs(u64::from(b % 2) * 1_000),
+            drain_lead_time: DurationMs(u64::from(b % 2) * 1_000),
             reason: String::new(),
             principal: "ops".into(),
             every: b.is_multiple_of(5).then_some(DurationMs(4_000)),
@@ -228,7 +230,7 @@ fn lose(env: &TestEnv, attempts: &[AttemptKey], a: u16, b: u16) -> Option<Comman
 fn resolve(env: &TestEnv, a: u16, b: u16) -> Option<Command> {
     let waiting: Vec<TaskKey> = env
         .state
-        .resolvable
+        .resolvable_stages
         .iter()
         .flat_map(|(project, run, stage)| env.state.stage_tasks(project, run, stage))
         .filter(|task| task.state == TaskState::Waiting)
@@ -236,7 +238,7 @@ fn resolve(env: &TestEnv, a: u16, b: u16) -> Option<Command> {
         .collect();
     let key = pick(&waiting, a)?;
     let leaders =
-        matches!(env.state.kind_of(&key), Some(StageKind::Gate(_) | StageKind::Deploy(_)));
+        matches!(env.state.stage_kind_of(&key), Some(StageKind::Gate(_) | StageKind::Deploy(_)));
     let resolution = match b % 16 {
         0 => Resolution::Skip { reason: "no need".into() },
         1 => Resolution::Fail { cause: Cause::Error, reason: "no input".into() },
@@ -283,7 +285,7 @@ fn behind(env: &TestEnv, key: &TaskKey, b: u16) -> Option<AttemptKey> {
             || other.task.parent == key.parent
                 && env.state.attempt(other).is_some_and(|(_, attempt)| attempt.outcome.is_none())
     };
-    let all: Vec<AttemptKey> = env.state.unsettled.iter().filter(alike).cloned().collect();
+    let all: Vec<AttemptKey> = env.state.unsettled_attempts.iter().filter(alike).cloned().collect();
     pick(&all, b / 4).filter(|_| !b.is_multiple_of(4))
 }
 
@@ -317,17 +319,17 @@ fn finish(env: &TestEnv, attempt: AttemptKey, b: u16) -> Command {
         attempt,
         outcome,
         exit: None,
-        decisive: Some(0),
+        decisive_rank: Some(0),
         result,
         log_ends,
-        used: Vec::new(),
+        device_usage: Vec::new(),
     }))
 }
 
 fn seal(env: &TestEnv, key: &AttemptKey, b: u16) -> Option<Command> {
     let worker = WorkerKey { attempt: key.clone(), rank: u32::from(b % 2) };
     let (_, known) = env.state.worker(&worker)?;
-    let from = known.log.to;
+    let from = known.log.sealed_to;
     Some(Command::Seal(SealSegment {
         node: known.node.clone(),
         worker,
@@ -342,9 +344,9 @@ fn seal(env: &TestEnv, key: &AttemptKey, b: u16) -> Option<Command> {
 fn gate(env: &TestEnv, a: u16, b: u16) -> Option<Command> {
     let gates: Vec<TaskKey> = env
         .state
-        .active
+        .active_tasks
         .iter()
-        .filter(|key| matches!(env.state.kind_of(key), Some(StageKind::Gate(_))))
+        .filter(|key| matches!(env.state.stage_kind_of(key), Some(StageKind::Gate(_))))
         .cloned()
         .collect();
     let key = pick(&gates, a)?;
@@ -379,14 +381,14 @@ fn gate(env: &TestEnv, a: u16, b: u16) -> Option<Command> {
 
 pub(crate) fn deployment(env: &TestEnv, kind: u8, a: u16, b: u16) -> Option<Command> {
     let model = env.state.models.first()?.1;
-    let waiting = env.state.active.iter().find(|key| {
-        matches!(env.state.kind_of(key), Some(StageKind::Deploy(_)))
+    let waiting = env.state.active_tasks.iter().find(|key| {
+        matches!(env.state.stage_kind_of(key), Some(StageKind::Deploy(_)))
             && env.state.tasks[*key].revision.is_none()
     });
     if kind.is_multiple_of(2) && (waiting.is_some() || b.is_multiple_of(8)) {
         let own_version = waiting.filter(|_| env.state.has_release_policy()).and_then(|key| {
             let run = env.state.run(&key.project, key.run()?)?;
-            let model = env.state.stage_model(run, run.stage_of(key)?, &spec(1).reference());
+            let model = env.state.stage_model(run, run.stage_of(key)?, &spec(1).model_ref());
             Some(model.ok()?.version.number)
         });
         let version = own_version.unwrap_or(u64::from(a) % model.versions.len() as u64 + 1);
@@ -436,10 +438,10 @@ fn forged(task: &TaskKey, b: u16) -> Command {
             attempt,
             outcome: Outcome::Succeeded,
             exit: None,
-            decisive: Some(u32::from(b)),
+            decisive_rank: Some(u32::from(b)),
             result: leaving("forged"),
             log_ends: Vec::new(),
-            used: Vec::new(),
+            device_usage: Vec::new(),
         })),
         1 => Command::LoseAttempt(LoseAttempt { attempt, reason: "forged".into() }),
         _ => Command::ReportWorkers(ReportWorkers {
@@ -470,7 +472,8 @@ fn drain(env: &mut TestEnv) {
             principal: "ann".into(),
         }));
     }
-    for attempt in env.state.unsettled.iter().map(ToString::to_string).collect::<Vec<_>>() {
+    for attempt in env.state.unsettled_attempts.iter().map(ToString::to_string).collect::<Vec<_>>()
+    {
         env.release(&attempt);
         env.close_logs(&attempt);
     }
@@ -553,7 +556,10 @@ fn command_generator_covers_all_expected_cases() {
             });
             *seen.entry("given back").or_default() += u32::from(given_back);
             *seen.entry("waits behind").or_default() += u32::from(attempt.is_prefetched());
-            let goes_on = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());
+            let goes_on = attempt
+                .checkpoints
+                .as_ref()
+                .is_some_and(|progress| progress.resumed_from.is_some());
             *seen.entry("goes on").or_default() += u32::from(goes_on);
         }
         if WANTED.iter().all(|kind| seen.get(kind).is_some_and(|count| *count > 0)) {

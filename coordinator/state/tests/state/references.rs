@@ -49,7 +49,7 @@ fn reference_stage_has_the_matrix_of_its_evaluation() {
     assert_eq!(with_reference(&mut env), CommandReply::Tasks(expected));
     for (key, shard) in keys.iter().zip(["a", "b", "c"]) {
         let task = env.task(key);
-        assert_eq!(task.values_in.get("shard"), Some(shard));
+        assert_eq!(task.param_values.get("shard"), Some(shard));
         assert_eq!(task.label, format!("shard={shard}"));
         assert_eq!(task.variant.as_deref(), Some(&("model".to_owned(), model_root("champion"))));
     }

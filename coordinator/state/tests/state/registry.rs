@@ -119,7 +119,7 @@ fn fire(env: &mut TestEnv, pipeline: &str) -> Option<SubmitRun> {
         env.state.data_triggers.triggers[&(project(), owner(pipeline))].template.clone()?;
     let mut submission = env.submission(&template.file.text);
     submission.pinned = env.state.pins_of_firing(&project(), &firing);
-    submission.policy.firing = Some(Box::new(firing));
+    submission.policy.data_firing = Some(Box::new(firing));
     submission.data_trigger = Some(DataTriggerChange::Fire(owner(pipeline)));
     Some(submission)
 }
@@ -128,10 +128,10 @@ fn fire(env: &mut TestEnv, pipeline: &str) -> Option<SubmitRun> {
 fn restored(read: &[(&str, &str)], text: &str) -> Resolution {
     let input = |(name, text): &(&str, &str)| ResolvedInput {
         name: (*name).to_owned(),
-        from: String::new(),
+        declared_source: String::new(),
         source: ResolvedSource::Tree(content(text).root),
-        at: None,
-        folder: None,
+        workspace_path: None,
+        matrix_dir: None,
         arch: None,
     };
     let output = OutputRoot { root: content(text).root, kind: String::new(), bytes: 10, files: 1 };

@@ -100,7 +100,7 @@ fn a44_attempt_number_still_on_a_node_is_not_reused_after_restore() {
     env.run_worker("two-1/train.2:0");
     env.finish("two-1/train.2", Outcome::Succeeded);
     env.release("two-1/train.2");
-    assert_eq!(env.state.unsettled.size(), 0, "its log has its own end");
+    assert_eq!(env.state.unsettled_attempts.size(), 0, "its log has its own end");
     assert_eq!(check_invariants(&env.state), []);
     env.restart();
 }

@@ -181,8 +181,14 @@ fn retry_forgets_expired_checkpoints_and_logs() {
     env.place("long-1/train", &["n1"]);
     assert!(!keeps(&env, checkpoint), "an unfinished run must not reference what may be gone");
     let train = env.task("long-1/train");
-    assert!(train.attempts[1].progress.as_ref().is_none_or(|progress| progress.from.is_none()));
-    let has_expired = |at: usize| env.state.log_expiry(&train.key, &train.attempts[at]).is_some();
+    assert!(
+        train.attempts[1]
+            .checkpoints
+            .as_ref()
+            .is_none_or(|progress| progress.resumed_from.is_none())
+    );
+    let has_expired =
+        |at: usize| env.state.log_expiry_reason(&train.key, &train.attempts[at]).is_some();
     assert_eq!([has_expired(0), has_expired(1)], [true, false]);
 }
 

@@ -107,7 +107,7 @@ fn rollback_that_freed_capacity_never_returns_to_bad_revision() {
     stop_replicas(&mut env);
     env.ok(advance(3, RevisionStep::Serving));
     assert_eq!(states(&env), ["retired", "rolled_back", "serving"]);
-    assert_eq!(env.deployment().latch, 2);
+    assert_eq!(env.deployment().highest_rolled_back, 2);
     let refused = env.refused(back(None));
     assert!(
         refused.contains("cannot roll back digits: every earlier revision never served"),
@@ -164,7 +164,10 @@ fn failed_rollback_that_freed_capacity_recreates_bad_revision_still_marked() {
     assert_eq!(states(&env), ["retired", "rolled_back", "failed", "serving"]);
     let now = env.deployment();
     assert_eq!(now.revisions[3].spec.model_version, 2, "there is nothing better");
-    assert_eq!((now.rolling_back_from, now.latch, env.champion()), (Some(4), 4, Some(1)));
+    assert_eq!(
+        (now.rolling_back_from, now.highest_rolled_back, env.champion()),
+        (Some(4), 4, Some(1))
+    );
     serve(&mut env);
     assert_eq!(states(&env)[3..], ["rolled_back", "serving"]);
 }

@@ -218,7 +218,7 @@ fn rollbacks_of_version_3_take_effect_when_the_upgrade_is_finalized() {
     let run = gate_again(&mut env, GateVerdict::Pass, &[]);
     assert_eq!(decision(&env, &run), GateDecision::Passed);
     assert!(env.state.model_rollbacks.is_empty());
-    assert!(env.state.admits(&deploy_again(3, &[2])).is_err());
+    assert!(env.state.check_version_allows(&deploy_again(3, &[2])).is_err());
 
     let mut env = released();
     env.raise_version(4);

@@ -88,7 +88,7 @@ fn cached_task_succeeds_without_an_attempt() {
     env.resolve_one(&task("two-1/train"), restore);
     let train = env.task("two-1/train");
     assert!(train.cached && train.attempts.is_empty() && *train.result == result);
-    assert!(env.state.resolvable.iter().any(|(_, _, stage)| stage.as_str() == "report"));
+    assert!(env.state.resolvable_stages.iter().any(|(_, _, stage)| stage.as_str() == "report"));
 }
 
 #[test]

@@ -75,9 +75,9 @@ fn attempt_settles_when_released_and_log_is_complete() {
     }
     env.ok(finish);
     env.release("two-1/train.1");
-    assert_eq!(env.state.unsettled.size(), 1, "15 bytes are still to come");
+    assert_eq!(env.state.unsettled_attempts.size(), 1, "15 bytes are still to come");
     env.ok(Command::Seal(seal(10, 25, true)));
-    assert!(env.state.unsettled.is_empty());
+    assert!(env.state.unsettled_attempts.is_empty());
 }
 
 /// Found by the simulation: an agent abandons a worker before it starts and completes its empty
@@ -100,7 +100,7 @@ fn worker_started_after_its_empty_log_was_completed_keeps_its_log() {
             env.ok(command);
         }
         let log = &env.task("two-1/train").attempts[0].workers[0].log;
-        assert_eq!((log.to, log.complete), (2_000, true), "end first: {end_first}");
+        assert_eq!((log.sealed_to, log.complete), (2_000, true), "end first: {end_first}");
     }
 }
 
@@ -127,7 +127,7 @@ fn prematurely_completed_log_reopens_until_worker_is_released() {
     env.release("two-1/train.1");
     env.ok(Command::Seal(seal(0, 2_000, true)));
     let log = env.task("two-1/train").attempts[0].workers[0].log.clone();
-    assert_eq!((log.to, log.complete), (2_000, true));
+    assert_eq!((log.sealed_to, log.complete), (2_000, true));
     // Once the attempt has settled, the log cannot be reopened.
     env.ok(Command::Seal(seal(2_000, 2_000, false)));
     assert!(env.task("two-1/train").attempts[0].workers[0].log.complete);
@@ -151,7 +151,7 @@ fn f25_log_completed_before_shim_loss_is_recorded_stays_complete() {
         }
         env.release("two-1/train.1");
         let log = &env.task("two-1/train").attempts[0].workers[0].log;
-        assert_eq!((log.to, log.complete), (3, true), "end first: {end_first}");
-        assert!(env.state.unsettled.is_empty());
+        assert_eq!((log.sealed_to, log.complete), (3, true), "end first: {end_first}");
+        assert!(env.state.unsettled_attempts.is_empty());
     }
 }

@@ -61,7 +61,7 @@ fn control(action: RolloutAction, role: Role, reason: &str) -> Command {
         project: project(),
         deployment: "digits".parse().expect("a name"),
         action,
-        expected: None,
+        expected_revision_and_step: None,
         expected_version: None,
         principal: "ann".into(),
         role,
@@ -185,7 +185,7 @@ fn removing_the_last_key_or_the_deployment_does_not_open_it() {
     env.ok(keys(ApiKeyChange::Remove { name: name() }));
     env.ok(remove());
     env.restart();
-    assert_eq!(env.deployment().keys, Some(Default::default()));
+    assert_eq!(env.deployment().api_keys, Some(Default::default()));
     env.ok(keys(ApiKeyChange::Disable));
-    assert_eq!(env.deployment().keys, None);
+    assert_eq!(env.deployment().api_keys, None);
 }

@@ -14,11 +14,11 @@ fn begin(nodes: &[&str], batch: u32, program: &str) -> Command {
     let program = AgentBinary { root: Digest::of(program.as_bytes()), bytes: 7 };
     Command::BeginUpgrade(BeginUpgrade {
         version: "2.0.0".into(),
-        programs: BTreeMap::from([("linux".to_owned(), program)]),
+        binaries: BTreeMap::from([("linux".to_owned(), program)]),
         nodes: nodes.iter().map(|name| node(name)).collect(),
-        batch,
-        settle: DurationMs(30_000),
-        within: DurationMs(60_000),
+        batch_size: batch,
+        settle_time: DurationMs(30_000),
+        takeover_timeout: DurationMs(60_000),
         principal: "ops".into(),
     })
 }
@@ -29,7 +29,7 @@ fn step(name: &str, step: UpgradeStep) -> Command {
 
 fn steer(to: UpgradeAction) -> Command {
     let (reason, principal) = (String::new(), "ops".into());
-    Command::SteerUpgrade(ControlUpgrade { to, reason, principal })
+    Command::SteerUpgrade(ControlUpgrade { action: to, reason, principal })
 }
 
 fn upgrade(env: &TestEnv) -> &Upgrade {
@@ -132,8 +132,8 @@ fn upgrade_skips_nodes_already_upgraded_or_without_matching_binary() {
     assert_eq!(again(&mut env, "newer"), "waiting waiting", "the same version may be built anew");
     let mut other = begin(&["n1", "n2", "n3"], 1, "new");
     if let Command::BeginUpgrade(begin) = &mut other {
-        let program = begin.programs.remove("linux").expect("it is there");
-        begin.programs.insert("linux-riscv64".into(), program);
+        let program = begin.binaries.remove("linux").expect("it is there");
+        begin.binaries.insert("linux-riscv64".into(), program);
     }
     env.ok(other);
     assert_eq!(upgrade(&env).state, UpgradeState::Done, "nobody is left to ask");
@@ -146,8 +146,8 @@ fn upgrade_binary_matches_os_and_arch_regardless_of_python() {
     let mut env = three();
     env.ok(begin(&["n1"], 1, "new"));
     let mut upgrade = Upgrade::clone(upgrade(&env));
-    let program = upgrade.programs["linux"].clone();
-    upgrade.programs = BTreeMap::from([("linux-x86_64".to_owned(), program)]);
+    let program = upgrade.binaries["linux"].clone();
+    upgrade.binaries = BTreeMap::from([("linux-x86_64".to_owned(), program)]);
     for (platform, has_one) in [
         ("linux-x86_64", true),
         ("linux-x86_64-cpython-3.11", true),

@@ -31,7 +31,7 @@ fn running(gpu: &str) -> TestEnv {
 fn finish(env: &mut TestEnv, used: Vec<DeviceUse>) {
     let mut command = env.finishing(ATTEMPT, Outcome::Succeeded, TaskResult::default());
     if let Command::FinishAttempt(finish) = &mut command {
-        finish.used = used;
+        finish.device_usage = used;
     }
     env.ok(command);
     env.release(ATTEMPT);

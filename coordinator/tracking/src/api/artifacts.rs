@@ -61,7 +61,7 @@ impl ArtifactOwner {
             Self::Model(id) => (snapshot.root(), snapshot.model_dir(id)?.join("artifacts")),
             Self::Tree(root) => (Some(*root), TreePath::default()),
         };
-        tree_path.0.extend(path.names().map(str::to_owned));
+        tree_path.0.extend(path.components().map(str::to_owned));
         Ok((root, tree_path))
     }
 }

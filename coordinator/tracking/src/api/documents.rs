@@ -16,7 +16,7 @@ impl ProjectTracking {
     ) -> Result<Option<Value>, TrackingError> {
         limits::check_length("document name", name, limits::LOCATION_CHARS_MAX)?;
         let name = name.to_owned();
-        let growth_check = self.admit_growth();
+        let growth_check = self.check_may_add_data();
 
         self.commit_without_quota(move |draft| {
             let old_document = draft.data.document(&name);

@@ -19,7 +19,7 @@ impl ProjectTracking {
         limits::check_experiment_name(name)?;
         tags.iter().try_for_each(|(key, value)| limits::check_experiment_tag(key, value))?;
         let location = artifact_location.filter(|location| !location.is_empty());
-        limits::check_optional("artifact location", &location, limits::LOCATION_CHARS_MAX)?;
+        limits::check_optional_length("artifact location", &location, limits::LOCATION_CHARS_MAX)?;
 
         let name = name.to_owned();
         self.commit_growth(move |draft| {

@@ -51,10 +51,13 @@ impl ProjectTracking {
     /// A batch with only metrics is acknowledged from memory, and committed within seconds.
     pub async fn log_batch(&self, run_id: &str, batch: RunBatch) -> Result<(), TrackingError> {
         batch.check()?;
-        self.admit_growth()?;
+        self.check_may_add_data()?;
 
         let RunBatch { metrics, params, tags } = batch;
-        if params.is_empty() && tags.is_empty() && self.cell.buffer(run_id, &metrics).await? {
+        if params.is_empty()
+            && tags.is_empty()
+            && self.cell.try_buffer_points(run_id, &metrics).await?
+        {
             return Ok(());
         }
 

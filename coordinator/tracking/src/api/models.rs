@@ -31,7 +31,7 @@ impl ProjectTracking {
         let NewLoggedModel { experiment_id, name, model_type, source_run_id, params, tags } =
             new_model;
         limits::check_model_name(&name)?;
-        limits::check_optional("model type", &model_type, limits::NAME_CHARS_MAX)?;
+        limits::check_optional_length("model type", &model_type, limits::NAME_CHARS_MAX)?;
         source_run_id.iter().try_for_each(|id| limits::check_id("run ID", id))?;
         params.iter().chain(&tags).try_for_each(limits::check_model_entry)?;
 

@@ -98,9 +98,9 @@ impl ProjectTracking {
     }
 
     /// Checks that this writer may add data.
-    pub(super) fn admit_growth(&self) -> Result<(), TrackingError> {
+    pub(super) fn check_may_add_data(&self) -> Result<(), TrackingError> {
         let is_subject_to_quota = self.origin.is_none();
-        self.cell.admit(is_subject_to_quota)
+        self.cell.check_may_write(is_subject_to_quota)
     }
 
     /// Commits a change that adds data.
@@ -108,7 +108,7 @@ impl ProjectTracking {
         &self,
         change: impl FnOnce(&mut CommitDraft) -> Result<T, TrackingError> + Send + 'static,
     ) -> Result<T, TrackingError> {
-        self.admit_growth()?;
+        self.check_may_add_data()?;
         self.cell.write(|draft| draft.data.check_memory_limit().and_then(|()| change(draft))).await
     }
 
@@ -118,7 +118,7 @@ impl ProjectTracking {
         change: impl FnOnce(&mut CommitDraft) -> Result<T, TrackingError> + Send + 'static,
     ) -> Result<T, TrackingError> {
         let is_subject_to_quota = false;
-        self.cell.admit(is_subject_to_quota)?;
+        self.cell.check_may_write(is_subject_to_quota)?;
         self.cell.write(change).await
     }
 }

@@ -1,7 +1,7 @@
 //! Stores an artifact as it arrives.
 
 use bytes::Bytes;
-use runyard_blobs::chunk::{WHOLE_BYTES_MAX, cut_bytes};
+use runyard_blobs::chunk::{UNSPLIT_FILE_BYTES_MAX, split_into_chunks};
 use runyard_blobs::store::CollectionGuard;
 use runyard_blobs::{Chunk, ChunkRef, RelPath};
 use runyard_transport::task::blocking;
@@ -39,12 +39,12 @@ impl ProjectTracking {
         if path.is_empty() {
             return Err(TrackingError::Invalid("the artifact's path has no file name".to_owned()));
         }
-        self.admit_growth()?;
+        self.check_may_add_data()?;
         owner.writable_path(&self.snapshot().await?, &path)?;
 
         Ok(ArtifactUpload {
             _permit: self.cell.upload_permit()?,
-            guard: self.cell.blobs.guard(),
+            guard: self.cell.blobs.collection_guard(),
             tracking: self.clone(),
             owner: owner.clone(),
             path,
@@ -71,7 +71,7 @@ impl ArtifactUpload {
             return Ok(());
         }
 
-        self.tracking.admit_growth()?;
+        self.tracking.check_may_add_data()?;
         let block = Bytes::from(std::mem::take(&mut self.buffer));
         let blobs = self.tracking.cell.blobs.clone();
         let store_task = blocking(move || {
@@ -98,7 +98,7 @@ impl ArtifactUpload {
             guard,
             _permit,
         } = self;
-        let last_chunks = blocking(move || cut_bytes(buffer.into())).await?;
+        let last_chunks = blocking(move || split_into_chunks(buffer.into())).await?;
         stored_chunks.extend(last_chunks.iter().map(Chunk::reference));
         if stored_chunks.iter().map(|part| u64::from(part.len)).sum::<u64>() != received_bytes {
             let message = "part of the artifact was not stored; upload it again";
@@ -121,9 +121,9 @@ impl ArtifactUpload {
 /// Cuts `block` where cutting the whole file would, so that equal files have equal digests. Also
 /// returns the rest, which is too large to be mistaken for a small file of one chunk.
 fn cut_leading_chunks(block: &Bytes) -> (Vec<Chunk>, Vec<u8>) {
-    let mut chunks = cut_bytes(block.clone());
+    let mut chunks = split_into_chunks(block.clone());
     let mut rest_bytes = 0;
-    while rest_bytes <= WHOLE_BYTES_MAX
+    while rest_bytes <= UNSPLIT_FILE_BYTES_MAX
         && let Some(last) = chunks.pop()
     {
         rest_bytes += last.data.len();

@@ -37,7 +37,7 @@ pub(super) struct CellState {
     pub(super) visible: Option<TrackingSnapshot>,
     /// The host's state index when `visible` was last checked for abandoned runs.
     pub(super) checked_index: Option<u64>,
-    pub(super) has_uncommitted_ends: bool,
+    pub(super) has_uncommitted_run_ends: bool,
     pub(super) pending_points: PointBuffer,
     /// The points of the commit in progress.
     pub(super) flushing_points: Arc<PointBuffer>,
@@ -45,7 +45,7 @@ pub(super) struct CellState {
     /// Whether the host's root may be ahead of `visible`, by a commit that is not acknowledged yet.
     pub(super) is_proposing: bool,
     pub(super) has_committer: bool,
-    pub(super) has_timer: bool,
+    pub(super) has_flush_timer: bool,
 }
 
 /// A write that waits for the next commit.
@@ -81,7 +81,7 @@ impl ProjectCell {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn admit(&self, within_quota: bool) -> Result<(), TrackingError> {
+    pub(crate) fn check_may_write(&self, within_quota: bool) -> Result<(), TrackingError> {
         self.host.admit(&self.blobs.project, within_quota)
     }
 
@@ -97,7 +97,7 @@ impl ProjectCell {
     }
 
     /// Acknowledges points from memory. Returns `false` if they must wait for a commit instead.
-    pub(crate) async fn buffer(
+    pub(crate) async fn try_buffer_points(
         self: &Arc<Self>,
         run_id: &str,
         metrics: &[LoggedMetric],
@@ -112,7 +112,7 @@ impl ProjectCell {
 
             points.apply_to(visible);
             state.pending_points.merge(points);
-            self.start_timer(state);
+            self.start_flush_timer(state);
             Ok(true)
         })
         .await
@@ -230,7 +230,7 @@ impl ProjectCell {
         let mut visible = state.visible.take()?;
         let index = Some(self.host.state_index());
         if std::mem::replace(&mut state.checked_index, index) != index {
-            state.has_uncommitted_ends |= visible.end_abandoned_runs(&*self.host);
+            state.has_uncommitted_run_ends |= visible.end_abandoned_runs(&*self.host);
         }
 
         let result = action(&mut visible, &mut state);

@@ -21,7 +21,10 @@ impl ProjectCell {
     pub(crate) async fn flush(self: &Arc<Self>) {
         let (points, has_uncommitted_ends) = {
             let state = self.state();
-            (state.pending_points.count + state.flushing_points.count, state.has_uncommitted_ends)
+            (
+                state.pending_points.count + state.flushing_points.count,
+                state.has_uncommitted_run_ends,
+            )
         };
 
         // Any write, even an empty one, commits what is buffered.
@@ -34,8 +37,8 @@ impl ProjectCell {
         }
     }
 
-    pub(super) fn start_timer(self: &Arc<Self>, state: &mut CellState) {
-        if !std::mem::replace(&mut state.has_timer, true) {
+    pub(super) fn start_flush_timer(self: &Arc<Self>, state: &mut CellState) {
+        if !std::mem::replace(&mut state.has_flush_timer, true) {
             drop(task::spawn("tracking-flush", flush_regularly(Arc::downgrade(self))));
         }
     }
@@ -143,9 +146,9 @@ impl ProjectCell {
     fn publish(self: &Arc<Self>, state: &mut CellState, mut data: TrackingSnapshot) {
         state.pending_points.apply_to(&mut data);
         state.checked_index = None;
-        state.has_uncommitted_ends = false;
+        state.has_uncommitted_run_ends = false;
         if data.has_runs_in_attempts() {
-            self.start_timer(state);
+            self.start_flush_timer(state);
         }
         state.visible = Some(data);
     }
@@ -163,9 +166,9 @@ async fn flush_regularly(cell: Weak<ProjectCell>) {
         cell.flush().await;
 
         let mut state = cell.state();
-        state.has_timer = state.pending_points.count + state.flushing_points.count > 0
+        state.has_flush_timer = state.pending_points.count + state.flushing_points.count > 0
             || state.visible.as_ref().is_some_and(TrackingSnapshot::has_runs_in_attempts);
-        if !state.has_timer {
+        if !state.has_flush_timer {
             return;
         }
     }

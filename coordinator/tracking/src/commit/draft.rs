@@ -22,7 +22,7 @@ pub(crate) struct CommitDraft {
 impl CommitDraft {
     pub(super) fn new(blobs: &ProjectBlobs, data: TrackingSnapshot) -> Self {
         let tree = TreeEditor::new(blobs.clone(), data.root());
-        Self { data, tree, points: PointBuffer::default(), guards: vec![blobs.guard()] }
+        Self { data, tree, points: PointBuffer::default(), guards: vec![blobs.collection_guard()] }
     }
 
     pub(crate) fn add_points(&mut self, points: PointBuffer) {

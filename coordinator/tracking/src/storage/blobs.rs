@@ -110,8 +110,8 @@ impl ProjectBlobs {
         self.cache.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn guard(&self) -> CollectionGuard {
-        self.store.guard()
+    pub(crate) fn collection_guard(&self) -> CollectionGuard {
+        self.store.guard_against_collection()
     }
 
     /// Stores chunks durably, or records their use if the store has them. The cache never stands in
@@ -125,7 +125,11 @@ impl ProjectBlobs {
 
     /// Reads the first of `ids`, and the following ones that are adjacent in the store.
     pub(crate) fn read_adjacent_chunks(&self, ids: &[Digest]) -> Result<Vec<Bytes>, TrackingError> {
-        Ok(self.store.read_run(&self.project, ids).into_iter().collect::<Result<Vec<_>, _>>()?)
+        Ok(self
+            .store
+            .read_adjacent_chunks(&self.project, ids)
+            .into_iter()
+            .collect::<Result<Vec<_>, _>>()?)
     }
 
     pub(crate) fn find(

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_blobs::chunk::cut_bytes;
+use runyard_blobs::chunk::split_into_chunks;
 use runyard_blobs::tree::{ContentRef, DirEntry, DirEntryKind, encode_dir};
 use runyard_blobs::{Chunk, ChunkRef};
 use runyard_types::Digest;
@@ -45,7 +45,7 @@ impl TreeEditor {
         parts: &[ChunkRef],
         mut new_chunks: Vec<Chunk>,
     ) -> Result<(), TrackingError> {
-        let content = ContentRef::from_parts(parts, &mut new_chunks)?;
+        let content = ContentRef::from_chunks(parts, &mut new_chunks)?;
         let (name, dir) = path.0.split_last().ok_or_else(|| path_conflict(""))?;
         let dir = self.open(dir)?.ok_or_else(|| path_conflict(name))?;
         match dir.get(name) {
@@ -65,7 +65,7 @@ impl TreeEditor {
         path: &TreePath,
         data: Vec<u8>,
     ) -> Result<(), TrackingError> {
-        let chunks = cut_bytes(data.into());
+        let chunks = split_into_chunks(data.into());
         let parts: Vec<ChunkRef> = chunks.iter().map(Chunk::reference).collect();
         self.put_file(path, &parts, chunks)
     }

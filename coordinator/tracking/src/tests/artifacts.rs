@@ -1,6 +1,6 @@
 //! Tests of artifacts.
 
-use runyard_blobs::chunk::cut_bytes;
+use runyard_blobs::chunk::split_into_chunks;
 use runyard_blobs::tree::TreeBuilder;
 use runyard_blobs::{Chunk, RelPath};
 
@@ -63,9 +63,10 @@ async fn large_upload_survives_collection_and_has_the_digest_of_a_cli_upload() {
     upload.finish().await.expect("committed");
     test.collect().await;
 
-    let parts: Vec<_> = cut_bytes(data.clone().into()).iter().map(Chunk::reference).collect();
+    let parts: Vec<_> =
+        split_into_chunks(data.clone().into()).iter().map(Chunk::reference).collect();
     let mut expected = TreeBuilder::new();
-    expected.file(&RelPath::parse("weights").expect("a path"), false, &parts).expect("a file");
+    expected.add_file(&RelPath::parse("weights").expect("a path"), false, &parts).expect("a file");
     let root = expected.finish().expect("a tree").root;
     assert_eq!(test.user.artifact_root(&owner, "model").await, Ok(Some(root)));
     assert!(get(&test.successor(), &ArtifactOwner::Tree(root), "weights").await == data);

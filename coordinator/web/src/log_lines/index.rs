@@ -63,13 +63,13 @@ impl<'a> LogIndex<'a> {
     }
 
     /// Returns the number of lines, including an unfinished last one.
-    pub(super) fn total(&self) -> Result<u64, Status> {
+    pub(super) fn line_count(&self) -> Result<u64, Status> {
         let Some((_, last)) = self.segments.last() else { return Ok(0) };
         let last = self.open(last)?;
         let last_record = last.records_from(last.end().saturating_sub(1)).next().transpose();
         let has_unfinished_line = last_record
             .map_err(corrupt_segment)?
-            .is_some_and(|record| record.cut_bytes > 0 || record.data != "\n");
+            .is_some_and(|record| record.dropped_bytes > 0 || record.data != "\n");
 
         let newlines = self.segments.iter().map(|(extent, _)| extent.newlines);
         Ok(newlines.fold(u64::from(has_unfinished_line), u64::saturating_add))
@@ -209,10 +209,10 @@ impl LineScan {
             self.number += u64::from(before_newline.is_some());
         }
 
-        if record.cut_bytes > 0 && self.number >= self.from {
+        if record.dropped_bytes > 0 && self.number >= self.from {
             // Adds no text, but gives a line that is still empty the record's time and stream.
             self.line.push(&[], record);
-            self.line.note_dropped(record.cut_bytes);
+            self.line.note_dropped(record.dropped_bytes);
         }
         ControlFlow::Continue(())
     }

@@ -57,8 +57,8 @@ impl LiveTails {
     ) -> Result<(Vec<Segment>, String), Status> {
         let tail = self.entry(key);
         let mut tail = tail.lock().await;
-        if tail.sealed_to != worker.log.to {
-            *tail = LiveTail { sealed_to: worker.log.to, ..LiveTail::default() };
+        if tail.sealed_to != worker.log.sealed_to {
+            *tail = LiveTail { sealed_to: worker.log.sealed_to, ..LiveTail::default() };
         }
 
         if tail.fetched_at.is_none_or(|at| at.elapsed() >= FRESH_FOR) {
@@ -132,7 +132,7 @@ fn append(writer: &mut SegmentWriter, record: LogRecord) -> Result<(), Status> {
     let mut push = |data: Bytes, end: u64| {
         let offset = writer.end();
         let cut_bytes = end.saturating_sub(offset + data.len() as u64);
-        let record = SegmentRecord { offset, at_ms, stderr, data, cut_bytes };
+        let record = SegmentRecord { offset, at_ms, stderr, data, dropped_bytes: cut_bytes };
         writer.push(&record).map(|()| writer.end()).map_err(corrupt_segment)
     };
 

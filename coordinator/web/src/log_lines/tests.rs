@@ -36,7 +36,13 @@ impl TestLog {
         let mut writer = SegmentWriter::new(from).expect("a writer");
         for (data, cut_bytes) in records {
             let (offset, data) = (writer.end(), Bytes::copy_from_slice(data));
-            let record = SegmentRecord { offset, at_ms: offset, stderr: false, data, cut_bytes };
+            let record = SegmentRecord {
+                offset,
+                at_ms: offset,
+                stderr: false,
+                data,
+                dropped_bytes: cut_bytes,
+            };
             writer.push(&record).expect("in order");
         }
         let (to, lines) = (writer.end(), writer.lines());
@@ -72,7 +78,7 @@ fn line_numbers_do_not_depend_on_segments_or_on_later_output() {
         for end in 0..=text.len() {
             let written = &text.as_bytes()[..end];
             let log = TestLog::of(written, record, segment);
-            let (total, shown) = (log.read(|log| log.total()), log.texts(0, 100));
+            let (total, shown) = (log.read(|log| log.line_count()), log.texts(0, 100));
             assert_eq!(total, written.split_inclusive(|byte| *byte == b'\n').count() as u64);
             assert_eq!(shown.len() as u64, total);
             let finished = shown.len().saturating_sub(1);
@@ -110,7 +116,7 @@ fn dropped_output_is_marked_and_adds_no_line() {
     log.seal([(&b"a\nb"[..], 2_000), (b"c\n", 0), (b"", 5_000)]);
     let marked = ["a", "bc [… 2 kB of log output dropped]", " [… 5 kB of log output dropped]"];
     assert_eq!(log.texts(0, 9), marked);
-    assert_eq!(log.read(|log| log.total()), 3);
+    assert_eq!(log.read(|log| log.line_count()), 3);
     assert_eq!(log.read(|log| log.window(2, 1))[0].at_ms, 2_005);
 }
 

@@ -29,7 +29,7 @@ pub(super) struct TableJob {
     pub(super) size: u64,
     /// The levels of chunk lists between `id` and the file's data.
     #[serde(rename = "depth")]
-    pub(super) depth: u8,
+    pub(super) list_levels: u8,
     pub(super) id: Digest,
 }
 
@@ -55,29 +55,29 @@ impl From<TreeError> for PreviewFailure {
 #[derive(Debug)]
 pub(super) struct PreviewLimits {
     /// One permit for each child that may run at once.
-    pub(super) children: Semaphore,
+    pub(super) child_permits: Semaphore,
     /// The limit on address space, which includes the binary.
     pub(super) memory_bytes: u64,
     /// How much the child may read from the store.
-    pub(super) read_bytes: u64,
+    pub(super) read_bytes_max: u64,
     pub(super) time: Duration,
     /// What to do if a limit is exceeded.
     pub(super) remedy: &'static str,
 }
 
 static TABLE_LIMITS: PreviewLimits = PreviewLimits {
-    children: Semaphore::const_new(2),
+    child_permits: Semaphore::const_new(2),
     memory_bytes: 1 << 30,
-    read_bytes: 256 << 20,
+    read_bytes_max: 256 << 20,
     time: Duration::from_secs(20),
     remedy: "download the file instead",
 };
 
 /// Enough for the results of two models, at the size that a gate accepts.
 static GATE_DIFF_LIMITS: PreviewLimits = PreviewLimits {
-    children: Semaphore::const_new(1),
+    child_permits: Semaphore::const_new(1),
     memory_bytes: 4 << 30,
-    read_bytes: 640 << 20,
+    read_bytes_max: 640 << 20,
     time: Duration::from_secs(120),
     remedy: "use `runyard gate diff`, which runs on your own machine",
 };

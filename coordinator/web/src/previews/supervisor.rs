@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use runyard_blobs::BlobStore;
 use runyard_requests::grpc_status;
-use runyard_transport::retry::busy;
+use runyard_transport::retry::busy_status;
 use runyard_transport::task::blocking;
 use runyard_types::{ProjectName, decode, encode};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -31,9 +31,9 @@ pub(super) async fn run(
     job: &PreviewJob,
 ) -> Result<String, Status> {
     let limits = job.limits();
-    let _permit = timeout(QUEUE_TIMEOUT, limits.children.acquire())
-        .await
-        .map_err(|_| busy("the coordinator is busy with other previews; try again in a moment"))?;
+    let _permit = timeout(QUEUE_TIMEOUT, limits.child_permits.acquire()).await.map_err(|_| {
+        busy_status("the coordinator is busy with other previews; try again in a moment")
+    })?;
 
     let mut child = Command::new(program)
         .arg("__preview")
@@ -76,7 +76,7 @@ pub(super) async fn exchange(
 
     send(&mut output, &encode(job)).await.map_err(exit_error)?;
     let mut bytes_read = 0;
-    while bytes_read <= limits.read_bytes {
+    while bytes_read <= limits.read_bytes_max {
         let message = receive(&mut input).await.map_err(exit_error)?;
         let message = decode("a preview's message", &message);
         let id = match message.map_err(|error| grpc_status::internal(&error))? {
@@ -94,7 +94,7 @@ pub(super) async fn exchange(
 
     Err(Status::failed_precondition(format!(
         "the preview would read over {} MiB; {}",
-        limits.read_bytes >> 20,
+        limits.read_bytes_max >> 20,
         limits.remedy
     )))
 }

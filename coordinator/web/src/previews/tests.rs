@@ -4,7 +4,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use runyard_blobs::BlobStore;
-use runyard_blobs::chunk::{Chunk, cut_bytes};
+use runyard_blobs::chunk::{Chunk, split_into_chunks};
 use runyard_blobs::tree::ContentRef;
 use serde_json::{Value, json};
 use tonic::Code;
@@ -13,11 +13,11 @@ use super::*;
 
 /// Returns a job for a table with this content, and the table's chunks.
 fn table_job(path: &str, text: String) -> (PreviewJob, Vec<Chunk>) {
-    let mut chunks = cut_bytes(text.into());
+    let mut chunks = split_into_chunks(text.into());
     let parts: Vec<_> = chunks.iter().map(Chunk::reference).collect();
-    let ContentRef { size, depth, id } =
-        ContentRef::from_parts(&parts, &mut chunks).expect("it fits");
-    (PreviewJob::Table(TableJob { path: path.to_owned(), size, depth, id }), chunks)
+    let ContentRef { size, list_levels: depth, id } =
+        ContentRef::from_chunks(&parts, &mut chunks).expect("it fits");
+    (PreviewJob::Table(TableJob { path: path.to_owned(), size, list_levels: depth, id }), chunks)
 }
 
 async fn run(job: &PreviewJob, chunks: Vec<Chunk>) -> Result<Value, Status> {

@@ -65,7 +65,7 @@ impl PinnedObject {
     ) -> Result<(), CacheError> {
         let object = self.open().inspect_err(|_| self.cache.drop_object(&self.id))?;
         let path = self.cache.object_path(&self.id);
-        let is_reflinked = try_reflink && crate::files::clone_file(object.file(), dest).is_ok();
+        let is_reflinked = try_reflink && crate::files::reflink_file(object.file(), dest).is_ok();
 
         // After a reflink, verify the destination: those are the bytes that the stage will see.
         let source = if is_reflinked { dest } else { object.file() };
@@ -162,7 +162,7 @@ impl ObjectWriter {
         }
         fs::rename(&self.temp, &path).map_err(CacheError::io("rename", &self.temp))?;
 
-        let used_ms = state.now();
+        let used_ms = state.next_use_ms();
         let list = (chunks.len() > 1).then_some(chunks);
         state.add(id, self.size, used_ms, list);
         Ok(())
@@ -171,7 +171,7 @@ impl ObjectWriter {
 
 impl Drop for ObjectWriter {
     fn drop(&mut self) {
-        self.cache.lock().release(self.size);
+        self.cache.lock().release_reservation(self.size);
         let _ = fs::remove_file(&self.temp);
     }
 }

@@ -17,7 +17,7 @@ pub struct CacheUsage {
     /// The part of `bytes` that is in use (pinned).
     pub pinned_bytes: u64,
     /// Time of the most recent use of any object (UTC ms), or 0 if the cache is empty.
-    pub used_ms: u64,
+    pub last_used_ms: u64,
 }
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl BlobCacheState {
 
     /// Returns a strictly increasing timestamp that tracks the wall clock, so that it is comparable
     /// with file mtimes.
-    pub(super) fn now(&mut self) -> u64 {
+    pub(super) fn next_use_ms(&mut self) -> u64 {
         self.clock = wall_ms().max(self.clock + 1);
         self.clock
     }
@@ -99,7 +99,7 @@ impl BlobCacheState {
     }
 
     pub(super) fn pin(&mut self, id: &Digest) -> Option<()> {
-        let now = self.now();
+        let now = self.next_use_ms();
         let object = self.objects.get_mut(id)?;
         self.idle.remove(&(object.used_ms, *id));
         if object.pins == 0 {
@@ -148,12 +148,12 @@ impl BlobCacheState {
             return None;
         }
 
-        let evicted = self.shrink(size);
+        let evicted = self.evict_to_fit(size);
         self.reserved += size;
         Some(evicted)
     }
 
-    pub(super) fn release(&mut self, size: u64) {
+    pub(super) fn release_reservation(&mut self, size: u64) {
         self.reserved -= size;
     }
 
@@ -166,7 +166,12 @@ impl BlobCacheState {
     ) -> (CacheUsage, Vec<Digest>) {
         let used_ms = self.objects.values().map(|object| object.used_ms).max().unwrap_or(0);
         let count = self.objects.len() as u64;
-        let usage = CacheUsage { count, bytes: self.bytes, pinned_bytes: self.pinned, used_ms };
+        let usage = CacheUsage {
+            count,
+            bytes: self.bytes,
+            pinned_bytes: self.pinned,
+            last_used_ms: used_ms,
+        };
 
         let mut remaining_bytes = self.bytes;
         let old = self.idle.iter().take_while(|(used_ms, _)| *used_ms < used_before_ms);
@@ -184,7 +189,7 @@ impl BlobCacheState {
     }
 
     /// Evicts unpinned objects from the index until `extra_bytes` more fit. Returns their IDs.
-    pub(super) fn shrink(&mut self, extra_bytes: u64) -> Vec<Digest> {
+    pub(super) fn evict_to_fit(&mut self, extra_bytes: u64) -> Vec<Digest> {
         let mut evicted = Vec::new();
         while self.bytes + self.reserved + extra_bytes > self.limit
             && let Some(&(_, id)) = self.idle.first()

@@ -14,7 +14,7 @@ use super::download_lane::{DownloadContext, DownloadJob, FailedDownload, LanePla
 use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError};
 use crate::cache::{BlobCache, object_id};
 use crate::chunk::Chunk;
-use crate::files::{FileError, RootDir, clone_file};
+use crate::files::{FileError, RootDir, reflink_file};
 use crate::tree::{RelPath, Tree, TreeFile, TreeLimits, TreeLink, TreeWalk};
 
 /// Number of files written concurrently. A lane is one chunk stream and the thread that writes it.
@@ -114,7 +114,7 @@ impl Downloader {
         path: &RelPath,
         dest: &Path,
     ) -> Result<FetchedTree, TransferError> {
-        let files: Vec<&TreeFile> = tree.list(path).collect();
+        let files: Vec<&TreeFile> = tree.files_below(path).collect();
         let fetched = self.fetch_files(&files, dirs_to_create(tree, path), dest).await?;
 
         // Links come last, so that nothing is written while one exists.
@@ -189,9 +189,9 @@ impl Downloader {
 
         let (dest, path) = (dest.to_owned(), file.path.clone());
         let write = move || {
-            let mut out = RootDir::open(&dest)?.append(&path)?;
+            let mut out = RootDir::open(&dest)?.open_for_append(&path)?;
             for chunk in rest {
-                let data = chunks_rx.blocking_recv().ok_or(TransferError::Stopped)?;
+                let data = chunks_rx.blocking_recv().ok_or(TransferError::Aborted)?;
                 if data.len() != chunk.len as usize || Digest::of(&data) != chunk.id {
                     return Err(TransferError::Corrupt { chunk: chunk.id, path: path.to_string() });
                 }
@@ -258,7 +258,7 @@ impl Downloader {
                 let mut corrupt = Vec::new();
                 for id in missing {
                     let Some(data) = chunks_rx.recv().await else {
-                        return Err(TransferError::Stopped);
+                        return Err(TransferError::Aborted);
                     };
                     if Digest::of(&data) != id {
                         corrupt.push(id);
@@ -341,7 +341,7 @@ fn dirs_to_create(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
     };
 
     let mut dirs: Vec<RelPath> = tree.dirs.iter().filter(|dir| is_on_path(dir)).cloned().collect();
-    dirs.sort_by_key(|dir| dir.names().count());
+    dirs.sort_by_key(|dir| dir.components().count());
     dirs
 }
 
@@ -386,7 +386,7 @@ fn can_reflink(cache: &Arc<BlobCache>, dest: &RootDir) -> bool {
         let name = RelPath::parse(".runyard-probe").ok()?;
         let executable = false;
         let dest_file = dest.create_file(&name, executable).ok()?;
-        let reflink_result = clone_file(cached_file.file()?, &dest_file);
+        let reflink_result = reflink_file(cached_file.file()?, &dest_file);
         dest.remove_file(&name).ok()?;
         reflink_result.ok()
     };

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::{ProgressMeter, TransferError};
 use crate::cache::{BlobCache, ObjectWriter, PinnedObject};
 use crate::chunk::ChunkRef;
-use crate::files::{FileError, RootDir, WRITE_BYTES, write_slices};
+use crate::files::{FileError, RootDir, WRITE_BYTES_MAX, write_slices};
 use crate::tree::RelPath;
 
 /// File content to write to one or more paths.
@@ -171,7 +171,7 @@ impl DownloadContext {
                 // Keep consuming the stream after a bad chunk, because the next job's chunks
                 // follow.
                 ChunkOrigin::Stream => {
-                    let data = stream.blocking_recv().ok_or(TransferError::Stopped)?;
+                    let data = stream.blocking_recv().ok_or(TransferError::Aborted)?;
                     let wire_bytes = data.len() as u64;
                     self.meter.add(0, 0, wire_bytes);
                     if matches_chunk(&data, chunk) { Some(data) } else { None }
@@ -259,7 +259,7 @@ impl<'a> DownloadSink<'a> {
     fn write(&mut self, data: Bytes) -> Result<(), TransferError> {
         self.buffered_bytes += data.len();
         self.buffered.push(data);
-        if self.buffered_bytes >= WRITE_BYTES { self.flush() } else { Ok(()) }
+        if self.buffered_bytes >= WRITE_BYTES_MAX { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<(), TransferError> {

@@ -19,7 +19,10 @@ use tokio::sync::mpsc;
 
 use crate::blocks::BlockPool;
 use crate::files::{start_writeback, write_slices};
-use crate::pack::{Pack, PackEntry, RUN_BYTES, decode_index, extends_run, unpack};
+use crate::pack::{
+    COALESCED_READ_BYTES_MAX, Pack, PackEntry, can_coalesce_read, decode_index,
+    decode_unverified_chunk,
+};
 use crate::store::partial_upload_path;
 
 /// Maximum number of free blocks retained for reuse.
@@ -36,7 +39,7 @@ pub(super) fn write_pack(file: &Path, pack: &Pack) -> io::Result<()> {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
 
-    write_slices(&mut file, &pack.parts)?;
+    write_slices(&mut file, &pack.buffers)?;
     // Start writeback now, so that it overlaps with the store's verification.
     start_writeback(&file, 0, pack.size);
     Ok(())
@@ -87,7 +90,7 @@ impl ChunkLocations {
     /// Sends the chunks' unverified data until a read fails or the receiver is dropped. Returns the
     /// number of chunks sent.
     pub(super) fn read(&self, chunks_tx: &mpsc::Sender<Bytes>) -> usize {
-        let blocks = BlockPool::new(RUN_BYTES as usize, FREE_BLOCKS);
+        let blocks = BlockPool::new(COALESCED_READ_BYTES_MAX as usize, FREE_BLOCKS);
         let mut open_file = None;
         let mut sent = 0;
         while let Some((file_index, _)) = self.chunks.get(sent) {
@@ -104,7 +107,7 @@ impl ChunkLocations {
             for (_, entry) in span {
                 let begin = (entry.offset - first_entry.offset) as usize;
                 let stored = stored.slice(begin..begin + entry.stored_len as usize);
-                let Ok(data) = unpack(entry, stored) else { return sent };
+                let Ok(data) = decode_unverified_chunk(entry, stored) else { return sent };
                 if chunks_tx.blocking_send(data).is_err() {
                     return sent;
                 }
@@ -118,7 +121,7 @@ impl ChunkLocations {
     fn span_from(&self, start: usize) -> &[(usize, PackEntry)] {
         let rest = &self.chunks[start..];
         let joined_count =
-            (1..rest.len()).take_while(|&n| extends_run(&rest[..n], &rest[n])).count();
+            (1..rest.len()).take_while(|&n| can_coalesce_read(&rest[..n], &rest[n])).count();
         &rest[..=joined_count]
     }
 }
@@ -134,7 +137,7 @@ fn read_span(
     let mut stored = blocks.take(usize::try_from(len).expect("a span is far below 4 GiB"));
     file.take(len).read_to_end(&mut stored)?;
     if stored.len() as u64 == len {
-        Ok(blocks.share(stored))
+        Ok(blocks.freeze(stored))
     } else {
         Err(io::ErrorKind::UnexpectedEof.into())
     }
@@ -169,6 +172,6 @@ mod tests {
         assert_eq!(fs_err::read(&other).expect("reads"), b"");
         fs_err::write(&own, "").expect("writes");
         write_pack(&own, &pack).expect("the store's own");
-        assert_eq!(fs_err::read(&own).expect("reads"), pack.parts.concat());
+        assert_eq!(fs_err::read(&own).expect("reads"), pack.buffers.concat());
     }
 }

@@ -9,7 +9,7 @@ use tonic::Status;
 use tonic::codec::{Codec, EncodeBuf, Encoder};
 use tonic_prost::ProstCodec;
 
-use crate::service::DATA_BYTES;
+use crate::service::MESSAGE_DATA_BYTES_MAX;
 
 /// The protobuf field number of `UploadPackRequest.data`.
 const DATA_FIELD: u32 = 5;
@@ -74,7 +74,7 @@ impl PackSlicer {
     /// Returns the next payload of up to [`MESSAGE_DATA_BYTES_MAX`], or an empty one at the end.
     pub(super) fn next_data(&mut self) -> Vec<Bytes> {
         let mut data = Vec::new();
-        let mut free_bytes = DATA_BYTES;
+        let mut free_bytes = MESSAGE_DATA_BYTES_MAX;
         while free_bytes > 0 {
             if self.rest.is_empty() {
                 match self.parts.next() {
@@ -129,10 +129,10 @@ mod tests {
 
     #[test]
     fn pack_slicer_yields_all_bytes_from_any_offset() {
-        let sizes = [0, 1, DATA_BYTES, 3, DATA_BYTES * 2 + 5, 0, 9];
+        let sizes = [0, 1, MESSAGE_DATA_BYTES_MAX, 3, MESSAGE_DATA_BYTES_MAX * 2 + 5, 0, 9];
         let parts: Vec<Bytes> = sizes.iter().map(|&n| noise(n as u64, n).into()).collect();
         let whole = parts.concat();
-        let near = (0..3).chain(DATA_BYTES - 2..DATA_BYTES + 6);
+        let near = (0..3).chain(MESSAGE_DATA_BYTES_MAX - 2..MESSAGE_DATA_BYTES_MAX + 6);
         for offset in near.chain([whole.len() - 1, whole.len(), whole.len() + 7]) {
             let mut slices = PackSlicer::from_offset(parts.clone(), offset as u64);
             let mut seen = Vec::new();
@@ -144,7 +144,10 @@ mod tests {
                 seen.push(data);
             }
             let (last, full) = seen.split_last().map_or((0, &[][..]), |(l, f)| (l.len(), f));
-            assert!(last <= DATA_BYTES && full.iter().all(|data| data.len() == DATA_BYTES));
+            assert!(
+                last <= MESSAGE_DATA_BYTES_MAX
+                    && full.iter().all(|data| data.len() == MESSAGE_DATA_BYTES_MAX)
+            );
             assert_eq!(seen.concat(), whole[offset.min(whole.len())..], "from {offset}");
         }
     }

@@ -18,12 +18,12 @@ pub(super) enum UploadUnit {
 }
 
 /// Packs the received chunks and sends the results to `out`, until `chunks` closes.
-pub(super) fn pack(
+pub(super) fn pack_for_upload(
     mut chunks: mpsc::Receiver<Vec<Chunk>>,
     out: &mpsc::Sender<UploadUnit>,
 ) -> Result<(), TransferError> {
     let io_error = |source| TransferError::Io { operation: "build a pack", source };
-    let send = |unit| out.blocking_send(unit).map_err(|_| TransferError::Stopped);
+    let send = |unit| out.blocking_send(unit).map_err(|_| TransferError::Aborted);
 
     let mut builder = PackBuilder::new().map_err(io_error)?;
     let (mut loose, mut loose_bytes) = (Vec::new(), 0);

@@ -17,7 +17,7 @@ use runyard_types::Digest;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::packer::{UploadUnit, pack};
+use super::packer::{UploadUnit, pack_for_upload};
 use super::reader::{ChunkedFile, ReadQueue};
 use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError};
 use crate::chunk::Chunk;
@@ -49,7 +49,7 @@ pub struct PublishedTree {
     /// Uncompressed size of the file content that the store lacked.
     pub new_bytes: u64,
     /// Number of files that were not read because the stat cache showed them unchanged.
-    pub unread_files: u64,
+    pub unchanged_files: u64,
     /// Entries that a code snapshot omitted because they are not regular files.
     pub skipped: Vec<SkippedEntry>,
 }
@@ -185,7 +185,7 @@ impl Uploader {
         let (missing_tx, missing_rx) = mpsc::channel(4);
         let (units_tx, units_rx) = mpsc::channel(2);
         let node_ids = OnceLock::new();
-        let packing = async { blocking(move || pack(missing_rx, &units_tx)).await? };
+        let packing = async { blocking(move || pack_for_upload(missing_rx, &units_tx)).await? };
         let reading = self.read_files(&listing, unchanged, to_read, &meter, chunks_tx, &node_ids);
         let filtering = self.filter_missing(chunks_rx, missing_tx, &node_ids);
         let sending = self.upload_units(units_rx, &meter);
@@ -202,7 +202,7 @@ impl Uploader {
             files: chunked_files.len() as u64,
             uploaded_bytes: meter.progress().wire_bytes,
             new_bytes,
-            unread_files,
+            unchanged_files: unread_files,
             skipped: listing.skipped.clone(),
         })
     }
@@ -283,7 +283,7 @@ impl Uploader {
 
         node_ids.get_or_init(|| tree.chunks.iter().map(|chunk| chunk.id).collect());
         for batch in tree.chunks.chunks(64) {
-            chunks_tx.send(batch.to_vec()).await.map_err(|_| TransferError::Stopped)?;
+            chunks_tx.send(batch.to_vec()).await.map_err(|_| TransferError::Aborted)?;
         }
         Ok((chunked_files, tree.root))
     }
@@ -322,7 +322,7 @@ impl Uploader {
                     new_bytes += chunk.data.len() as u64;
                 }
             }
-            missing_tx.send(new_chunks).await.map_err(|_| TransferError::Stopped)?;
+            missing_tx.send(new_chunks).await.map_err(|_| TransferError::Aborted)?;
         }
         Ok(new_bytes)
     }
@@ -334,7 +334,7 @@ impl Uploader {
     ) -> Result<(), TransferError> {
         let uploads = ReceiverStream::new(units_rx).map(|unit| async move {
             match unit {
-                UploadUnit::Pack(pack) => self.remote.upload(&pack, meter).await,
+                UploadUnit::Pack(pack) => self.remote.upload_pack(&pack, meter).await,
                 UploadUnit::Loose(chunks) => {
                     self.remote.put_chunks(&chunks).await?;
                     let wire_bytes = chunks.iter().map(|chunk| chunk.data.len() as u64).sum();
@@ -365,14 +365,15 @@ fn build_tree(
 ) -> Result<BuiltTree, TransferError> {
     let mut builder = TreeBuilder::new();
     for dir in &listing.dirs {
-        builder.dir(&listing.path_in_tree(dir)?)?;
+        builder.add_dir(&listing.path_in_tree(dir)?)?;
     }
     for entry in files_in_tree(listing, chunked_files) {
         let (path, file) = entry?;
-        builder.file(&path, listing.files[file.index].executable, &file.chunks)?;
+        builder.add_file(&path, listing.files[file.index].executable, &file.chunks)?;
     }
     for link in &listing.links {
-        builder.link(&listing.path_in_tree(&link.path)?, &listing.path_in_tree(&link.target)?)?;
+        builder
+            .add_link(&listing.path_in_tree(&link.path)?, &listing.path_in_tree(&link.target)?)?;
     }
     Ok(builder.finish()?)
 }
@@ -385,11 +386,11 @@ fn files_in_tree<'r>(
 ) -> impl Iterator<Item = Result<(RelPath, &'r ChunkedFile), FileError>> {
     let files = chunked_files.iter().map(move |file| (&listing.files[file.index].path, file));
     let by_path: HashMap<_, _> =
-        if listing.copies.is_empty() { HashMap::new() } else { files.clone().collect() };
-    let copies = listing.copies.iter();
+        if listing.symlink_copies.is_empty() { HashMap::new() } else { files.clone().collect() };
+    let copies = listing.symlink_copies.iter();
     let copies = copies.filter_map(move |copy| Some((&copy.path, *by_path.get(&copy.target)?)));
 
-    let files = files.filter(move |(path, _)| !listing.copy_sources.contains(*path));
+    let files = files.filter(move |(path, _)| !listing.link_targets_outside_tree.contains(*path));
     files.chain(copies).map(move |(path, file)| Ok((listing.path_in_tree(path)?, file)))
 }
 

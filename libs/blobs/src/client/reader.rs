@@ -110,7 +110,7 @@ impl ReadQueue {
         let metadata = file.metadata().map_err(io_error)?;
         if !metadata.is_file() {
             let kind = "no longer a regular file";
-            return Err(FileError::Kind { path: scanned.path.to_string(), kind }.into());
+            return Err(FileError::NotRegularFile { path: scanned.path.to_string(), kind }.into());
         }
 
         let chunker = Chunker::with_pool(&file, metadata.len(), self.blocks.clone());
@@ -130,7 +130,7 @@ impl ReadQueue {
         if self.rejects_changes && !is_unchanged {
             return Err(changed_error("modified"));
         }
-        let is_cacheable = is_unchanged && scanned.stat.is_settled(read_at);
+        let is_cacheable = is_unchanged && scanned.stat.would_show_changes_after(read_at);
         Ok(ChunkedFile { index, chunks: chunks.into(), is_cacheable })
     }
 }
@@ -157,6 +157,6 @@ impl ChunkBatch<'_> {
         if chunks.is_empty() {
             return Ok(());
         }
-        self.out.blocking_send(chunks).map_err(|_| TransferError::Stopped)
+        self.out.blocking_send(chunks).map_err(|_| TransferError::Aborted)
     }
 }

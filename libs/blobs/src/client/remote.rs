@@ -234,7 +234,7 @@ impl RemoteStore {
         });
         let pack = pack.await?.map_err(io_error)?;
         let unobserved_meter = ProgressMeter::new(0, 0, None);
-        self.upload(&pack, &unobserved_meter).await?;
+        self.upload_pack(&pack, &unobserved_meter).await?;
         Ok(id)
     }
 
@@ -254,7 +254,7 @@ impl RemoteStore {
     }
 
     /// Uploads a pack, resuming from where an earlier attempt stopped.
-    pub(crate) async fn upload(
+    pub(crate) async fn upload_pack(
         &self,
         pack: &Pack,
         meter: &Arc<ProgressMeter>,
@@ -293,7 +293,7 @@ impl RemoteStore {
             }
 
             let permit = self.upload_permits.clone().acquire_owned().await;
-            let permit = permit.map_err(|_| TransferError::Stopped)?;
+            let permit = permit.map_err(|_| TransferError::Aborted)?;
             let offset = match pack_status.file.as_str() {
                 "" => pack_status.received_bytes,
                 file => write_pack_via_fast_path(file, pack, meter).await?,
@@ -303,7 +303,7 @@ impl RemoteStore {
                 Ok(()) => return Ok(()),
                 Err(status) => {
                     tries_fast_path = false;
-                    let waited = self.retry.wait(&mut failures, status).await;
+                    let waited = self.retry.back_off_or_fail(&mut failures, status).await;
                     waited.map_err(|source| TransferError::Remote { operation, source })?;
                 }
             }
@@ -337,7 +337,7 @@ impl RemoteStore {
         meter: Arc<ProgressMeter>,
         permit: OwnedSemaphorePermit,
     ) -> impl Iterator<Item = PackMessage> + Send + 'static {
-        let mut slices = PackSlicer::from_offset(pack.parts.clone(), offset);
+        let mut slices = PackSlicer::from_offset(pack.buffers.clone(), offset);
         let mut head = UploadPackRequest {
             project: self.project(),
             pack: Bytes::copy_from_slice(pack.id.as_bytes()),
@@ -412,7 +412,7 @@ impl RemoteStore {
                     if sent_count > sent_before {
                         failures = FailureCounts::default();
                     }
-                    let waited = self.retry.wait(&mut failures, status).await;
+                    let waited = self.retry.back_off_or_fail(&mut failures, status).await;
                     waited.map_err(|source| TransferError::Remote { operation, source })?;
                 }
             }
@@ -470,7 +470,7 @@ impl RemoteStore {
             match call(self.client.clone()).await {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => {
-                    let waited = self.retry.wait(&mut failures, status).await;
+                    let waited = self.retry.back_off_or_fail(&mut failures, status).await;
                     waited.map_err(|source| TransferError::Remote { operation, source })?;
                 }
             }

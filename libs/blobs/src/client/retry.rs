@@ -38,7 +38,7 @@ impl Default for TransferRetryPolicy {
 impl TransferRetryPolicy {
     /// Records a failure and sleeps until the next try. Returns the error if the tries are
     /// exhausted or the error is not transient.
-    pub(crate) async fn wait(
+    pub(crate) async fn back_off_or_fail(
         &self,
         failures: &mut FailureCounts,
         status: Status,
@@ -57,7 +57,7 @@ impl TransferRetryPolicy {
 
         tracing::debug!(%status, failed = failure_count, "retrying blob request");
         let retry_after = None;
-        tokio::time::sleep(self.backoff.draw(failure_count - 1, retry_after)).await;
+        tokio::time::sleep(self.backoff.random_delay(failure_count - 1, retry_after)).await;
         Ok(())
     }
 }

@@ -90,7 +90,7 @@ impl Checkout {
         let difference = DirectoryDifference::compute(&tree, &dest, is_selected, options)?;
         let mut refused = Vec::new();
         if !options.overwrite {
-            refused.extend(difference.replaced.iter().chain(&difference.obstacles));
+            refused.extend(difference.replaced_files.iter().chain(&difference.files_in_the_way));
         }
         if !(options.overwrite && options.delete) {
             refused.extend(&difference.replaced_dirs);
@@ -99,7 +99,7 @@ impl Checkout {
             let first = first.to_string();
             let count = refused.len() as u64;
             let has_directory = !difference.replaced_dirs.is_empty();
-            return Err(FileError::Occupied { first, count, has_directory });
+            return Err(FileError::WouldOverwrite { first, count, has_directory });
         }
 
         Ok(Self { tree, dest, delete: options.delete, difference, _lock: DirectoryLock(lock) })
@@ -111,12 +111,12 @@ impl Checkout {
 
     /// Returns the files that the destination lacks or has with other content.
     pub fn needed_files(&self) -> impl Iterator<Item = &TreeFile> {
-        self.difference.needed.iter().map(|index| &self.tree.files[*index])
+        self.difference.needed_file_indices.iter().map(|index| &self.tree.files[*index])
     }
 
     /// Returns the destination's selected files that the tree lacks, sorted.
     pub fn extra_files(&self) -> &[PathBuf] {
-        &self.difference.extra
+        &self.difference.extra_files
     }
 
     /// Returns the directory into which the needed files must be written.
@@ -150,7 +150,10 @@ impl Checkout {
                 pending.unstaged.push(file);
                 continue;
             };
-            staging.append(&file.path)?.set_len(bytes).map_err(io_error("truncate", &path))?;
+            staging
+                .open_for_append(&file.path)?
+                .set_len(bytes)
+                .map_err(io_error("truncate", &path))?;
             if chunks < file.chunks.len() {
                 pending.partial.push((file, chunks));
             }
@@ -165,18 +168,21 @@ impl Checkout {
         let difference = &self.difference;
         let local_path = |path: &RelPath| self.dest.path().join(path.as_str());
 
-        for path in difference.obstacles.iter().chain(&difference.replaced_dirs) {
+        for path in difference.files_in_the_way.iter().chain(&difference.replaced_dirs) {
             remove(&local_path(path))?;
         }
         if self.delete {
-            difference.extra.iter().try_for_each(|path| remove(&self.dest.path().join(path)))?;
+            difference
+                .extra_files
+                .iter()
+                .try_for_each(|path| remove(&self.dest.path().join(path)))?;
             for dir in difference.extra_dirs.iter().rev() {
                 // It stays if it has files that are not selected.
                 let _ = fs_err::remove_dir(self.dest.path().join(dir));
             }
         }
 
-        if difference.is_empty {
+        if difference.is_dest_empty {
             // The staging directory is exactly the tree, so whole directories can be moved.
             let paths = self.tree.dirs.iter().chain(self.needed_files().map(|file| &file.path));
             let top_level: BTreeSet<_> =

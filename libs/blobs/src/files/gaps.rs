@@ -24,7 +24,7 @@ pub enum FileOrigin {
 impl FileListing {
     /// Returns warnings about LFS pointers, missing submodules and git's refusals. `subject` names
     /// the listing, such as "the code snapshot".
-    pub fn gap_warnings(&self, subject: &str, origin: FileOrigin) -> Vec<String> {
+    pub fn missing_content_warnings(&self, subject: &str, origin: FileOrigin) -> Vec<String> {
         let (lfs_remedy, submodule_remedy) = match origin {
             FileOrigin::WorkTree => {
                 ("run `git lfs pull`", "run `git submodule update --init --recursive`")
@@ -98,7 +98,7 @@ mod tests {
         fs_err::write(dir.path().join("plain"), "x".repeat(pointer.len())).expect("writes");
         fs_err::create_dir(dir.path().join("vendor")).expect("creates");
         let listing = scan_checkout(dir.path(), ScanLimits::default()).expect("lists");
-        let warnings = listing.gap_warnings("the code", FileOrigin::Commit);
+        let warnings = listing.missing_content_warnings("the code", FileOrigin::Commit);
         let [submodule, lfs] = warnings.as_slice() else { panic!("{warnings:?}") };
         assert!(submodule.contains("not checked out: `vendor`;"), "{submodule}");
         assert!(lfs.contains("content of `model.bin`;"), "{lfs}");

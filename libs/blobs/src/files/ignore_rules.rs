@@ -131,7 +131,7 @@ fn read_patterns(dir: &Path, file: &Path) -> Result<Option<Rc<Gitignore>>, FileE
     if !file.is_file() {
         return Ok(None);
     }
-    let ignore_error = |reason: String| FileError::Ignore(file.to_owned(), reason);
+    let ignore_error = |reason: String| FileError::BadIgnoreFile(file.to_owned(), reason);
     let bytes = fs_err::read(file).map_err(|error| ignore_error(error.to_string()))?;
     // A comment in another encoding must not hide the patterns after it.
     let text = String::from_utf8_lossy(&bytes);

@@ -29,7 +29,7 @@ pub fn resolve_link(
     root_aliases: &[PathBuf],
 ) -> Result<RelPath, FileError> {
     // The components that are left, last first.
-    let mut remaining: Vec<OsString> = path.names().map(OsString::from).collect();
+    let mut remaining: Vec<OsString> = path.components().map(OsString::from).collect();
     remaining.reverse();
     let mut resolved = RelPath::default();
     let mut hops = 0;
@@ -41,7 +41,8 @@ pub fn resolve_link(
 
     while let Some(name) = remaining.pop() {
         if name == ".." {
-            let (parent, _) = resolved.split().ok_or_else(|| refuse(&first_link, OUTSIDE))?;
+            let (parent, _) =
+                resolved.parent_and_name().ok_or_else(|| refuse(&first_link, OUTSIDE))?;
             resolved = parent;
             continue;
         }

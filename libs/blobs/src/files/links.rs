@@ -42,9 +42,9 @@ pub(super) fn resolve(
         followed_links: 0,
     };
     for (link, target) in &targets {
-        let copies_before = resolver.listing.copies.len();
+        let copies_before = resolver.listing.symlink_copies.len();
         resolver.copy(link, target)?;
-        if resolver.listing.copies.len() == copies_before {
+        if resolver.listing.symlink_copies.len() == copies_before {
             resolver.listing.skip(link, "a symlink to an excluded path");
         }
     }
@@ -98,7 +98,7 @@ impl<'a> SymlinkResolver<'a> {
                 copies.push(SymlinkCopy { path, target: file.path.clone() });
             }
         }
-        self.listing.copies.extend(copies);
+        self.listing.symlink_copies.extend(copies);
         self.listing.check_entry_limit(self.limits, self.followed_links)?;
 
         self.active_targets.push(target);
@@ -140,7 +140,11 @@ mod tests {
     }
 
     fn copies(listing: &FileListing) -> Vec<(&str, &str)> {
-        listing.copies.iter().map(|copy| (copy.path.as_str(), copy.target.as_str())).collect()
+        listing
+            .symlink_copies
+            .iter()
+            .map(|copy| (copy.path.as_str(), copy.target.as_str()))
+            .collect()
     }
 
     fn skipped(listing: &FileListing) -> Vec<(&str, &str)> {

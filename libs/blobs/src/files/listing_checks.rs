@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::{FileError, FileListing};
-use crate::chunk::{CUT_BYTES, WHOLE_BYTES_MAX};
+use crate::chunk::{CHUNK_MIN_AVG_MAX_BYTES, UNSPLIT_FILE_BYTES_MAX};
 use crate::tree::{DIR_BYTES_MAX, RelPath, TreeError, TreeLimits};
 
 /// Size of a file's entry in a directory node, without its name.
@@ -14,9 +14,12 @@ impl FileListing {
     /// whole upload.
     pub(crate) fn check_tree_limits(&self, limits: &TreeLimits) -> Result<(), TreeError> {
         let too_large = |unit, limit| Err(TreeError::TooLarge { unit, limit });
-        let files = || self.files.iter().filter(|file| !self.copy_sources.contains(&file.path));
-        let paths =
-            || files().map(|file| &file.path).chain(self.copies.iter().map(|copy| &copy.path));
+        let files = || {
+            self.files.iter().filter(|file| !self.link_targets_outside_tree.contains(&file.path))
+        };
+        let paths = || {
+            files().map(|file| &file.path).chain(self.symlink_copies.iter().map(|copy| &copy.path))
+        };
 
         let tree_path_len = |path: &RelPath| match self.stripped_prefix.as_str().len() {
             0 => path.as_str().len() as u64,
@@ -28,8 +31,8 @@ impl FileListing {
         }
 
         let sizes = files().map(|file| file.stat.size);
-        let large_sizes = sizes.filter(|size| *size > WHOLE_BYTES_MAX as u64);
-        let [.., max_chunk_bytes] = CUT_BYTES;
+        let large_sizes = sizes.filter(|size| *size > UNSPLIT_FILE_BYTES_MAX as u64);
+        let [.., max_chunk_bytes] = CHUNK_MIN_AVG_MAX_BYTES;
         let chunks: u64 = large_sizes.map(|size| size.div_ceil(max_chunk_bytes as u64)).sum();
         let entries = (paths().count() + self.dirs.len()) as u64;
         if entries + chunks > limits.entries {
@@ -59,7 +62,7 @@ impl FileListing {
             (Some(old), Some(new)) if old.path < new.path => changed(&old.path, "removed"),
             (Some(old), None) => changed(&old.path, "removed"),
             (_, Some(new)) => changed(&new.path, "added"),
-            (None, None) => match first_difference(&self.copies, &later.copies) {
+            (None, None) => match first_difference(&self.symlink_copies, &later.symlink_copies) {
                 (Some(copy), _) | (_, Some(copy)) => changed(&copy.path, "modified"),
                 (None, None) => Ok(()),
             },
@@ -103,7 +106,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         fs_err::create_dir_all(dir.path().join(".git/objects")).expect("creates");
         let file = fs_err::File::create(dir.path().join("sparse")).expect("creates");
-        file.set_len(10 * CUT_BYTES[2] as u64).expect("extends");
+        file.set_len(10 * CHUNK_MIN_AVG_MAX_BYTES[2] as u64).expect("extends");
         let listing = scan_user_path_excluding(dir.path(), ScanLimits::default(), &[".git".into()]);
         let listing = listing.expect("lists");
         assert_eq!((listing.excluded.count, listing.excluded.examples[0].as_str()), (1, ".git"));

@@ -31,7 +31,7 @@ impl RootDir {
     pub fn open(path: &Path) -> Result<Self, FileError> {
         let flags = DIRECTORY | OFlag::O_NOFOLLOW;
         let fd = nix::fcntl::open(path, flags, Mode::empty()).map_err(|errno| match errno {
-            Errno::ELOOP => FileError::Link(path.display().to_string(), path.to_owned()),
+            Errno::ELOOP => FileError::ThroughSymlink(path.display().to_string(), path.to_owned()),
             _ => errno_error("open", path, errno),
         })?;
         Ok(Self { fd, path: path.to_owned() })
@@ -72,7 +72,7 @@ impl RootDir {
     }
 
     /// Opens an existing file for appending, without blocking.
-    pub fn append(&self, path: &RelPath) -> Result<File, FileError> {
+    pub fn open_for_append(&self, path: &RelPath) -> Result<File, FileError> {
         let flags = OFlag::O_WRONLY | OFlag::O_APPEND | OFlag::O_CLOEXEC;
         let flags = flags | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
         self.open_at(path, flags, Mode::empty()).map(File::from)
@@ -93,7 +93,7 @@ impl RootDir {
 
     /// Creates a directory whose parent exists. Succeeds if the directory already exists.
     pub fn create_dir(&self, path: &RelPath) -> Result<(), FileError> {
-        let Some((parent, name)) = path.split() else { return Ok(()) };
+        let Some((parent, name)) = path.parent_and_name() else { return Ok(()) };
         let result =
             self.in_parent(&parent, |dir| mkdirat(dir, name, Mode::from_bits_truncate(0o755)))?;
         match result {
@@ -108,9 +108,9 @@ impl RootDir {
     /// exists, or unless `target` is a file or directory that is reached without any symlink.
     pub fn create_link(&self, path: &RelPath, target: &RelPath) -> Result<(), FileError> {
         let to_error = |errno| errno_error("create", &self.path.join(path.as_str()), errno);
-        let (parent, name) = path.split().ok_or_else(|| to_error(Errno::EEXIST))?;
+        let (parent, name) = path.parent_and_name().ok_or_else(|| to_error(Errno::EEXIST))?;
         if self.stat(target)?.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFLNK.bits() {
-            return Err(FileError::Link(target.to_string(), self.path.clone()));
+            return Err(FileError::ThroughSymlink(target.to_string(), self.path.clone()));
         }
 
         let text = target.relative_to(&parent);
@@ -124,14 +124,14 @@ impl RootDir {
             Errno::ENOENT => FileError::Missing(path.to_string(), self.path.clone()),
             _ => errno_error("read", &self.path.join(path.as_str()), errno),
         };
-        let (parent, name) = path.split().ok_or_else(|| to_error(Errno::EINVAL))?;
+        let (parent, name) = path.parent_and_name().ok_or_else(|| to_error(Errno::EINVAL))?;
         let text = self.in_parent(&parent, |dir| nix::fcntl::readlinkat(dir, name))?;
         text.map(PathBuf::from).map_err(to_error)
     }
 
     /// Removes a file.
     pub fn remove_file(&self, path: &RelPath) -> Result<(), FileError> {
-        let Some((parent, name)) = path.split() else { return Ok(()) };
+        let Some((parent, name)) = path.parent_and_name() else { return Ok(()) };
         let flag = nix::unistd::UnlinkatFlags::NoRemoveDir;
         self.in_parent(&parent, |dir| nix::unistd::unlinkat(dir, name, flag))?
             .map_err(|errno| errno_error("remove", &self.path.join(path.as_str()), errno))
@@ -139,7 +139,7 @@ impl RootDir {
 
     /// Moves the entry at `path` to the same path below `dest`, replacing any file there.
     pub fn move_entry(&self, path: &RelPath, dest: &Self) -> Result<(), FileError> {
-        let Some((parent, name)) = path.split() else { return Ok(()) };
+        let Some((parent, name)) = path.parent_and_name() else { return Ok(()) };
         let dest_dir = dest.open_dir(&parent)?;
         self.in_parent(&parent, |source_dir| {
             nix::fcntl::renameat(source_dir, name, &dest_dir, name)
@@ -149,7 +149,7 @@ impl RootDir {
 
     /// Returns the metadata of `path`, without following a symlink.
     pub fn stat(&self, path: &RelPath) -> Result<nix::sys::stat::FileStat, FileError> {
-        let Some((parent, name)) = path.split() else {
+        let Some((parent, name)) = path.parent_and_name() else {
             return nix::sys::stat::fstat(&self.fd)
                 .map_err(|errno| errno_error("read", &self.path, errno));
         };
@@ -196,21 +196,25 @@ impl RootDir {
         };
 
         opened.map_err(|errno| match errno {
-            Errno::ELOOP | Errno::EXDEV => FileError::Link(path.to_string(), self.path.clone()),
+            Errno::ELOOP | Errno::EXDEV => {
+                FileError::ThroughSymlink(path.to_string(), self.path.clone())
+            }
             Errno::ENOENT => FileError::Missing(path.to_string(), self.path.clone()),
-            Errno::ENXIO => FileError::Kind { path: path.to_string(), kind: "a socket or pipe" },
+            Errno::ENXIO => {
+                FileError::NotRegularFile { path: path.to_string(), kind: "a socket or pipe" }
+            }
             _ => errno_error("open", &self.path.join(text), errno),
         })
     }
 
     fn open_stepwise(&self, path: &RelPath, flags: OFlag, mode: Mode) -> nix::Result<OwnedFd> {
         let flags = flags | OFlag::O_NOFOLLOW;
-        let Some((parent, name)) = path.split() else {
+        let Some((parent, name)) = path.parent_and_name() else {
             return openat(&self.fd, ".", flags, mode);
         };
 
         let mut dir: Option<OwnedFd> = None;
-        for component in parent.names() {
+        for component in parent.components() {
             let current_dir = dir.as_ref().map_or(self.fd.as_fd(), AsFd::as_fd);
             let next = openat(current_dir, component, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty());
             // With both `O_DIRECTORY` and `O_NOFOLLOW`, the kernel returns `ENOTDIR` for a symlink.
@@ -247,7 +251,10 @@ mod tests {
         symlink(outside.path().join("secret"), dir.path().join("in/file")).expect("links");
         let root = RootDir::open(dir.path()).expect("opens");
         for bad in ["in/link/secret", "in/file", "in/link"] {
-            assert!(matches!(root.open_file(&path(bad)), Err(FileError::Link(..))), "{bad}");
+            assert!(
+                matches!(root.open_file(&path(bad)), Err(FileError::ThroughSymlink(..))),
+                "{bad}"
+            );
             let step = root.open_stepwise(&path(bad), READ_ONLY, Mode::empty());
             assert_eq!(step.expect_err(bad), Errno::ELOOP, "{bad}");
         }

@@ -80,7 +80,7 @@ pub struct FileListing {
     pub dirs: Vec<RelPath>,
     pub files: Vec<ScannedFile>,
     /// Copies that replace symlinks, where symlinks are allowed.
-    pub copies: Vec<SymlinkCopy>,
+    pub symlink_copies: Vec<SymlinkCopy>,
     /// Entries omitted because they are not regular files. Only code snapshots omit entries.
     pub skipped: Vec<SkippedEntry>,
     pub excluded: ExcludedEntries,
@@ -91,7 +91,7 @@ pub struct FileListing {
     /// Why git could not list the tracked files of a code snapshot, for each such repository.
     pub git_errors: Vec<String>,
     /// The files that are read only for their copies, and are not in the tree themselves.
-    pub(crate) copy_sources: BTreeSet<RelPath>,
+    pub(crate) link_targets_outside_tree: BTreeSet<RelPath>,
     /// The prefix removed from each path in the tree.
     pub(crate) stripped_prefix: RelPath,
     /// Overrides the name of a single file in the tree.
@@ -105,13 +105,13 @@ impl FileListing {
             root,
             dirs: Vec::new(),
             files: Vec::new(),
-            copies: Vec::new(),
+            symlink_copies: Vec::new(),
             skipped: Vec::new(),
             excluded: ExcludedEntries::default(),
             links: Vec::new(),
             missing_submodules: Vec::new(),
             git_errors: Vec::new(),
-            copy_sources: BTreeSet::new(),
+            link_targets_outside_tree: BTreeSet::new(),
             stripped_prefix: RelPath::default(),
             single_file_name: None,
         }
@@ -135,8 +135,8 @@ impl FileListing {
     /// Returns the paths that the files, copies and links have in the tree, sorted.
     pub fn tree_paths(&self) -> Vec<RelPath> {
         let files = self.files.iter().map(|file| &file.path);
-        let files = files.filter(|path| !self.copy_sources.contains(path));
-        let copies = self.copies.iter().map(|copy| &copy.path);
+        let files = files.filter(|path| !self.link_targets_outside_tree.contains(path));
+        let copies = self.symlink_copies.iter().map(|copy| &copy.path);
         let listed_paths = files.chain(copies).chain(self.links.iter().map(|link| &link.path));
         let mut paths: Vec<RelPath> =
             listed_paths.filter_map(|path| self.path_in_tree(path).ok()).collect();
@@ -158,7 +158,8 @@ impl FileListing {
         let too_large = |unit, limit| {
             Err(FileError::TooLarge { path: self.root.path().to_owned(), unit, limit })
         };
-        let entries = self.files.len() + self.copies.len() + self.links.len() + self.dirs.len();
+        let entries =
+            self.files.len() + self.symlink_copies.len() + self.links.len() + self.dirs.len();
         if entries as u64 + extra_entries > limits.entries {
             return too_large("files and directories", limits.entries);
         }
@@ -197,7 +198,7 @@ pub fn scan_dir_with(
         scanner.add_directory(resolved)?;
     } else {
         scanner.listing.single_file_name =
-            path.split().map(|(_, name)| RelPath::parse(name)).transpose()?;
+            path.parent_and_name().map(|(_, name)| RelPath::parse(name)).transpose()?;
         scanner.links = None;
         scanner.add_file(resolved, &stat)?;
     }
@@ -247,7 +248,7 @@ pub fn scan_user_path_excluding(
     links::resolve(&mut listing, &resolved, &links, &limits)?;
     match listing.skipped.pop() {
         Some(SkippedEntry { path, reason }) => scan_hub_snapshot(&resolved, limits, options)
-            .ok_or(FileError::Kind { path, kind: reason }),
+            .ok_or(FileError::NotRegularFile { path, kind: reason }),
         None => Ok(listing),
     }
 }
@@ -262,7 +263,10 @@ fn scan_hub_snapshot(dir: &Path, limits: ScanLimits, options: ScanOptions) -> Op
 
     let options = ScanOptions { links: LinkPolicy::Copy, ..options };
     let listing = scan_dir_with(RootDir::open(repository).ok()?, &path, limits, &options).ok()?;
-    let is_hub = listing.copy_sources.iter().all(|source| source.as_str().starts_with("blobs/"));
+    let is_hub = listing
+        .link_targets_outside_tree
+        .iter()
+        .all(|source| source.as_str().starts_with("blobs/"));
     is_hub.then_some(listing)
 }
 
@@ -384,7 +388,7 @@ impl FileScanner {
             return Ok(());
         }
         if let Some(kind) = non_regular_file_kind(stat) {
-            return Err(FileError::Kind { path: path.to_string(), kind });
+            return Err(FileError::NotRegularFile { path: path.to_string(), kind });
         }
         // A stage could hard-link a file that it cannot read into its outputs. Links to its own
         // files are allowed.
@@ -497,7 +501,10 @@ mod tests {
         fs_err::write(outside.path().join("f"), "secret").expect("writes");
         fs_err::rename(dir.path().join("out/d"), dir.path().join("out/old")).expect("moves");
         symlink(outside.path(), dir.path().join("out/d")).expect("links");
-        assert!(matches!(listing.root.open_file(&listing.files[0].path), Err(FileError::Link(..))));
+        assert!(matches!(
+            listing.root.open_file(&listing.files[0].path),
+            Err(FileError::ThroughSymlink(..))
+        ));
     }
 
     #[test]

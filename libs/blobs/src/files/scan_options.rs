@@ -55,11 +55,13 @@ impl ScanOptions {
         let mut builder = GitignoreBuilder::new(".");
         for pattern in &self.exclude {
             let added = builder.add_line(None, pattern);
-            added.map_err(|error| FileError::Exclude(pattern.clone(), error.to_string()))?;
+            added.map_err(|error| {
+                FileError::BadExcludePattern(pattern.clone(), error.to_string())
+            })?;
         }
-        builder
-            .build()
-            .map_err(|error| FileError::Exclude(self.exclude.join(", "), error.to_string()))
+        builder.build().map_err(|error| {
+            FileError::BadExcludePattern(self.exclude.join(", "), error.to_string())
+        })
     }
 
     /// Applies the link policy to the symlinks that `scanner` has found.
@@ -82,7 +84,7 @@ impl ScanOptions {
         for path in links {
             let target = resolve_link(&root, &path, &self.root_aliases)?;
             let is_listed = listed.contains(&target);
-            let is_read = is_listed || scanner.listing.copy_sources.contains(&target);
+            let is_read = is_listed || scanner.listing.link_targets_outside_tree.contains(&target);
             if self.links == LinkPolicy::Keep && is_listed {
                 scanner.listing.links.push(TreeLink { path, target });
                 continue;
@@ -103,9 +105,9 @@ impl ScanOptions {
 
             if !is_read {
                 scanner.add_file(target.clone(), &stat)?;
-                scanner.listing.copy_sources.insert(target.clone());
+                scanner.listing.link_targets_outside_tree.insert(target.clone());
             }
-            scanner.listing.copies.push(SymlinkCopy { path, target });
+            scanner.listing.symlink_copies.push(SymlinkCopy { path, target });
         }
         Ok(())
     }

@@ -44,7 +44,7 @@ impl FileStat {
 
     /// Returns whether a change after `read_at` would be detected, because the file system's clock
     /// has ticked since the last change.
-    pub(crate) fn is_settled(&self, read_at: SystemTime) -> bool {
+    pub(crate) fn would_show_changes_after(&self, read_at: SystemTime) -> bool {
         has_ticked(self.modified_ns.max(self.changed_ns), read_at)
     }
 
@@ -195,8 +195,13 @@ mod tests {
         let stat = FileStat { dev: 1, ino: 2, size: 3, modified_ns: 5_000_000_001, changed_ns: 0 };
         let coarse = FileStat { modified_ns: 5_000_000_000, ..stat };
         let at = |ms| UNIX_EPOCH + Duration::from_millis(ms);
-        assert!(!stat.is_settled(at(5_010)) && stat.is_settled(at(5_021)));
-        assert!(!coarse.is_settled(at(6_999)) && coarse.is_settled(at(7_001)));
+        assert!(
+            !stat.would_show_changes_after(at(5_010)) && stat.would_show_changes_after(at(5_021))
+        );
+        assert!(
+            !coarse.would_show_changes_after(at(6_999))
+                && coarse.would_show_changes_after(at(7_001))
+        );
     }
 
     #[test]

@@ -9,7 +9,7 @@ const SLICES_MAX: usize = 512;
 /// Maximum bytes per system call. Larger writes make the kernel allocate large contiguous ranges,
 /// which a virtual machine may have returned to its host; faulting them back in costs five times as
 /// much as the copy.
-pub(crate) const WRITE_BYTES: usize = 1 << 20;
+pub(crate) const WRITE_BYTES_MAX: usize = 1 << 20;
 
 /// Writes all of `data`, in order, with few system calls.
 pub(crate) fn write_slices(out: &mut impl Write, data: &[Bytes]) -> io::Result<()> {
@@ -18,7 +18,7 @@ pub(crate) fn write_slices(out: &mut impl Write, data: &[Bytes]) -> io::Result<(
         let mut bytes = 0;
         let fits = |part: &&Bytes| {
             bytes += part.len();
-            bytes <= WRITE_BYTES
+            bytes <= WRITE_BYTES_MAX
         };
         let count = rest.iter().take(SLICES_MAX).take_while(fits).count().max(1);
         let (batch, tail) = rest.split_at(count);

@@ -16,7 +16,7 @@ pub struct Pack {
     pub id: PackId,
     pub index: Bytes,
     /// The pack's bytes in order, from header to footer.
-    pub parts: Vec<Bytes>,
+    pub buffers: Vec<Bytes>,
     /// Total size of all parts in bytes.
     pub size: u64,
     pub entries: Vec<PackEntry>,
@@ -91,7 +91,7 @@ impl PackBuilder {
         parts.push(index.clone());
         parts.push(encode_footer(index_offset, &index).into());
         let size = (index_offset + index.len() + FOOTER_BYTES) as u64;
-        Pack { id: PackId::for_pack_index(&index), index, parts, size, entries }
+        Pack { id: PackId::for_pack_index(&index), index, buffers: parts, size, entries }
     }
 }
 

@@ -175,7 +175,7 @@ mod tests {
         assert!(chunks.iter().all(|chunk| builder.push(chunk)));
         let pack = builder.finish();
         assert!(builder.is_empty());
-        let bytes = pack.parts.concat();
+        let bytes = pack.buffers.concat();
         assert_eq!(bytes.len() as u64, pack.size);
         (pack, bytes)
     }

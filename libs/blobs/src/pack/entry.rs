@@ -65,7 +65,7 @@ impl PackEntry {
 
 /// Decodes a stored chunk and verifies its digest.
 pub fn decode_stored_chunk(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
-    let data = unpack(entry, stored)?;
+    let data = decode_unverified_chunk(entry, stored)?;
     if Digest::of(&data) != entry.id {
         return Err(PackError::Corrupt { chunk: entry.id, reason: "digest mismatch" });
     }
@@ -73,7 +73,10 @@ pub fn decode_stored_chunk(entry: &PackEntry, stored: Bytes) -> Result<Bytes, Pa
 }
 
 /// Decodes a stored chunk and checks its length, but not its digest.
-pub(crate) fn unpack(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
+pub(crate) fn decode_unverified_chunk(
+    entry: &PackEntry,
+    stored: Bytes,
+) -> Result<Bytes, PackError> {
     let corrupt = |reason| PackError::Corrupt { chunk: entry.id, reason };
     if stored.len() != entry.stored_len as usize {
         return Err(corrupt("stored data is truncated"));
@@ -92,17 +95,20 @@ pub(crate) fn unpack(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackErro
 }
 
 /// Maximum size of a read that coalesces adjacent chunks.
-pub(crate) const RUN_BYTES: u32 = 1 << 20;
+pub(crate) const COALESCED_READ_BYTES_MAX: u32 = 1 << 20;
 
 /// Returns whether `next` can be read together with the adjacent chunks in `span`: it follows
 /// directly in the same file `F`, and the total stays within `COALESCED_READ_BYTES_MAX`.
-pub(crate) fn extends_run<F: PartialEq>(span: &[(F, PackEntry)], next: &(F, PackEntry)) -> bool {
+pub(crate) fn can_coalesce_read<F: PartialEq>(
+    span: &[(F, PackEntry)],
+    next: &(F, PackEntry),
+) -> bool {
     let end = |entry: &PackEntry| u64::from(entry.offset) + u64::from(entry.stored_len);
     let (Some((file, first)), Some((_, last))) = (span.first(), span.last()) else { return true };
     let (next_file, next_entry) = next;
     next_file == file
         && u64::from(next_entry.offset) == end(last)
-        && end(next_entry) - u64::from(first.offset) <= u64::from(RUN_BYTES)
+        && end(next_entry) - u64::from(first.offset) <= u64::from(COALESCED_READ_BYTES_MAX)
 }
 
 /// Compresses chunks when that saves enough space.

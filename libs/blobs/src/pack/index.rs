@@ -34,7 +34,7 @@ pub fn read_index(file: &File, len: u64) -> Result<Vec<PackEntry>, PackError> {
 
 /// Reads the index of a pack of `len` bytes with `read`, which returns exactly the given range. It
 /// reads the header only if the footer is not in the current format.
-pub(crate) fn read_index_by<E: From<PackError>>(
+pub(crate) fn read_index_via_ranges<E: From<PackError>>(
     len: u64,
     mut read: impl FnMut(Range<usize>) -> Result<Bytes, E>,
 ) -> Result<Vec<PackEntry>, E> {
@@ -55,7 +55,7 @@ pub(crate) fn read_index_by<E: From<PackError>>(
 /// Checks every byte of `pack` against `id`, and returns its entries.
 pub(crate) fn verify_pack(pack: &[u8], id: PackId) -> Result<Vec<PackEntry>, PackError> {
     let copy = |range: Range<usize>| Ok::<_, PackError>(Bytes::copy_from_slice(&pack[range]));
-    let entries = read_index_by(pack.len() as u64, copy)?;
+    let entries = read_index_via_ranges(pack.len() as u64, copy)?;
     let index = super::encode_index(&entries);
     if PackId::for_pack_index(&index) != id {
         return Err(PackError::Malformed("index does not match the pack's name"));
@@ -192,7 +192,7 @@ mod tests {
             }).collect();
             let pack = pack_of(&chunks);
             prop_assert_eq!(PackId::for_pack_index(&pack.index), pack.id);
-            prop_assert_eq!(read_all(&pack.parts.concat()).expect("reads"), chunks);
+            prop_assert_eq!(read_all(&pack.buffers.concat()).expect("reads"), chunks);
         }
 
         #[test]
@@ -206,7 +206,7 @@ mod tests {
         let chunks = [Chunk::new(noise(1, 300).into()), Chunk::new(vec![b'a'; 400].into())];
         let pack = pack_of(&chunks);
         assert_eq!(pack.entries[1].encoding, ChunkEncoding::Zstd);
-        let bytes = pack.parts.concat();
+        let bytes = pack.buffers.concat();
         let mut harmless = 0;
         for bit in 0..bytes.len() * 8 {
             let mut bad = bytes.clone();
@@ -223,7 +223,7 @@ mod tests {
 
     #[test]
     fn f41_pack_reader_detects_every_truncation() {
-        let bytes = pack_of(&[Chunk::new(noise(1, 300).into())]).parts.concat();
+        let bytes = pack_of(&[Chunk::new(noise(1, 300).into())]).buffers.concat();
         for len in 0..bytes.len() {
             assert!(read_all(&bytes[..len]).is_err(), "a pack cut at {len} was read");
         }

@@ -236,8 +236,7 @@ impl SegmentRecords<'_> {
         }
 
         let data = self.block_data.split_to(len);
-        let record =
-            SegmentRecord { offset: self.offset, at_ms, stderr, data, cut_bytes: dropped_bytes };
+        let record = SegmentRecord { offset: self.offset, at_ms, stderr, data, dropped_bytes };
         self.offset = record.end();
         Ok(Some(record))
     }
@@ -255,7 +254,7 @@ fn trim(mut record: SegmentRecord, from: u64) -> SegmentRecord {
     let skipped_bytes = from - record.offset;
     let skipped_data = usize::try_from(skipped_bytes).unwrap_or(usize::MAX).min(record.data.len());
     record.data.advance(skipped_data);
-    record.cut_bytes -= skipped_bytes - skipped_data as u64;
+    record.dropped_bytes -= skipped_bytes - skipped_data as u64;
     record.offset = from;
     record
 }
@@ -289,7 +288,8 @@ mod tests {
             .map(|(data, at_ms, stderr, cut_bytes)| {
                 let data = Bytes::copy_from_slice(data);
                 let (at_ms, stderr, cut_bytes) = (*at_ms, *stderr, *cut_bytes);
-                let record = SegmentRecord { offset, at_ms, stderr, data, cut_bytes };
+                let record =
+                    SegmentRecord { offset, at_ms, stderr, data, dropped_bytes: cut_bytes };
                 offset = record.end();
                 record
             })
@@ -352,7 +352,7 @@ mod tests {
             at_ms: 1,
             stderr: false,
             data: Bytes::from_static(data),
-            cut_bytes: 0,
+            dropped_bytes: 0,
         };
         assert_eq!(writer.push(&record(4, b"x")), Err(SegmentError::Gap { expected: 3, got: 4 }));
         for n in 0..20_000 {

@@ -86,9 +86,9 @@ impl SegmentWriter {
 
         // The clock can go backward, so the delta from the block's first timestamp is signed.
         encode_varint(zigzag(record.at_ms, self.block_at_ms), &mut self.block);
-        self.block.push(u8::from(record.stderr) | (u8::from(record.cut_bytes > 0) << 1));
-        if record.cut_bytes > 0 {
-            encode_varint(record.cut_bytes, &mut self.block);
+        self.block.push(u8::from(record.stderr) | (u8::from(record.dropped_bytes > 0) << 1));
+        if record.dropped_bytes > 0 {
+            encode_varint(record.dropped_bytes, &mut self.block);
         }
         encode_varint(record.data.len() as u64, &mut self.block);
         self.block.extend_from_slice(&record.data);

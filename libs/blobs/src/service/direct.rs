@@ -30,7 +30,7 @@ impl BlobService {
         let is_remote =
             connection.is_some_and(|info| !info.peer_addr.ip().to_canonical().is_loopback());
         self.is_direct_allowed
-            && self.store.has_direct_access()
+            && self.store.can_presign_urls()
             && !(is_remote && self.store.is_bucket_on_loopback())
     }
 
@@ -106,7 +106,7 @@ impl BlobService {
 
         let ranges = windows.iter().flat_map(|window| &window.ranges);
         let bytes = ranges.map(|range| range.end - range.start).sum();
-        self.traffic.presigned.fetch_add(bytes, Ordering::Relaxed);
+        self.traffic.presigned_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(PresignChunksResponse { windows })
     }
 }

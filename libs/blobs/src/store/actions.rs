@@ -137,7 +137,7 @@ impl ActionCache {
     /// Stores an action object, evicting the least recently used objects if the limit is exceeded.
     pub(super) fn put(&mut self, key: &Digest, value: &[u8]) -> Result<(), StoreError> {
         if value.len() > ACTION_BYTES_MAX {
-            return Err(StoreError::ActionSize(value.len(), ACTION_BYTES_MAX));
+            return Err(StoreError::CacheEntrySize(value.len(), ACTION_BYTES_MAX));
         }
         self.append_and_evict(key, value)
     }

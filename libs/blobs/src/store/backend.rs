@@ -93,7 +93,7 @@ pub(super) struct WriteOptions<'a> {
 
 /// How chunks that lie close together are read with one call.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RunLimits {
+pub(super) struct CoalescingLimits {
     /// Maximum size of the read.
     pub(super) bytes: u32,
     /// Maximum unwanted bytes between two chunks.
@@ -146,7 +146,7 @@ pub(super) trait StoreBackend: Debug + Send + Sync {
     fn close(&self, name: &str);
 
     /// Returns the limits for reading a run of nearby chunks with one call.
-    fn run_limits(&self) -> RunLimits;
+    fn run_limits(&self) -> CoalescingLimits;
 
     /// Returns the bucket, for what only a bucket offers.
     fn as_bucket(&self) -> Option<&BucketBackend> {

@@ -36,7 +36,7 @@ pub use chunk_set::ChunkSet;
 pub use collection::{CollectReport, Collection, CollectionMode, GracePeriod};
 pub use error::CollectError;
 pub(super) use guards::GuardSet;
-pub use guards::{CollectionGuard, CollectionPause, CollectionTurn};
+pub use guards::{CollectionGuard, CollectionPause, CollectionPermit};
 pub use walk::{ChunkWalk, RootShape, WalkError};
 
 use std::sync::{PoisonError, RwLockReadGuard, RwLockWriteGuard};
@@ -44,10 +44,10 @@ use std::sync::{PoisonError, RwLockReadGuard, RwLockWriteGuard};
 use super::index::ChunkIndex;
 use super::project::ProjectStore;
 
-fn read_index(project: &ProjectStore) -> RwLockReadGuard<'_, ChunkIndex> {
+fn read_lock_index(project: &ProjectStore) -> RwLockReadGuard<'_, ChunkIndex> {
     project.index.read().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn write_index(project: &ProjectStore) -> RwLockWriteGuard<'_, ChunkIndex> {
+fn write_lock_index(project: &ProjectStore) -> RwLockWriteGuard<'_, ChunkIndex> {
     project.index.write().unwrap_or_else(PoisonError::into_inner)
 }

@@ -61,8 +61,8 @@ fn rejection(pack: PackId, reason: impl std::fmt::Display) -> StoreError {
 
 impl BlobStore {
     /// Returns whether the store can give out presigned URLs.
-    pub fn has_direct_access(&self) -> bool {
-        self.side_files().is_bucket()
+    pub fn can_presign_urls(&self) -> bool {
+        self.raw_files().is_bucket()
     }
 
     /// Starts the direct upload of a pack of `size` bytes. Returns `None` for a directory.
@@ -72,15 +72,15 @@ impl BlobStore {
         pack: PackId,
         size: u64,
     ) -> Result<Option<DirectUpload>, StoreError> {
-        let Some(bucket) = self.side_files().backend.as_bucket() else { return Ok(None) };
+        let Some(bucket) = self.raw_files().backend.as_bucket() else { return Ok(None) };
         check_size(pack, size)?;
-        let (project, writer) = self.writer(project)?;
+        let (project, writer) = self.project_and_writer(project)?;
 
         let aborts_max = 2;
         project.abort_expired_direct_uploads(&writer, aborts_max);
         let open_count = open_uploads(&writer).len();
         if open_count >= OPEN_UPLOADS_MAX {
-            return Err(StoreError::Busy(open_count));
+            return Err(StoreError::TooManyUploads(open_count));
         }
 
         let name = PackName::unique_direct(pack);
@@ -100,18 +100,21 @@ impl BlobStore {
         ticket: &str,
         etag: &str,
     ) -> Result<u64, StoreError> {
-        let (project, writer) = self.writer(project)?;
+        let (project, writer) = self.project_and_writer(project)?;
         let name = PackName::parse(ticket).filter(|name| name.id == pack);
         let open_upload = name.and_then(|name| open_uploads(&writer).remove_entry(&name));
         let (Some(bucket), Some((name, upload))) = (project.files.backend.as_bucket(), open_upload)
         else {
             // The client may have missed the first answer.
-            let chunks = project.chunks_in(pack)?;
+            let chunks = project.pack_chunk_count(pack)?;
             let chunks = chunks.ok_or_else(|| rejection(pack, "its direct upload is not known"))?;
-            return writer.claim.unless_fenced(Ok(chunks));
+            return writer.write_claim.unless_fenced(Ok(chunks));
         };
 
-        match writer.claim.unless_fenced(project.complete_and_verify(bucket, name, &upload, etag)) {
+        match writer
+            .write_claim
+            .unless_fenced(project.complete_and_verify(bucket, name, &upload, etag))
+        {
             Ok(entries) => {
                 project.cache_pack_index(name, &entries);
                 project.index_written_pack(name, &entries);
@@ -154,7 +157,7 @@ impl ProjectStore {
         let completed = bucket.complete_upload(&file, &upload.multipart_id, etag);
         match (bucket.verify_upload(&file, name.id, upload.size), completed) {
             (Ok(entries), _) => {
-                self.files.backend.create_marker(&self.marker_file(name))?;
+                self.files.backend.create_marker(&self.verified_marker_file(name))?;
                 Ok(entries)
             }
             (Err(PackReadError::Unavailable(error)), _) => Err(error),

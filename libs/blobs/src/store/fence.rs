@@ -89,14 +89,14 @@ pub(super) fn highest_owner(files: &StoreFiles) -> Result<Option<FenceOwner>, St
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
-pub fn last_term(dir: &Path) -> Result<u64, StoreError> {
-    StoreFiles::folder(dir).last_term()
+pub fn last_writer_term(dir: &Path) -> Result<u64, StoreError> {
+    StoreFiles::folder(dir).last_writer_term()
 }
 
 /// Returns the error for a write that this process has no claim to make.
 pub(super) fn fenced_write_error(files: &StoreFiles) -> StoreError {
-    match files.last_term() {
-        Ok(term) => StoreError::Fenced { dir: files.location().describe(""), term },
+    match files.last_writer_term() {
+        Ok(term) => StoreError::Fenced { dir: files.location().display_path(""), term },
         Err(error) => error,
     }
 }
@@ -130,7 +130,7 @@ impl WriteClaim {
     }
 
     /// Raises the fence to `owner`. Fails if it is already higher.
-    pub(super) fn raise(
+    pub(super) fn raise_fence(
         files: &StoreFiles,
         store_dir: &Path,
         owner: FenceOwner,
@@ -138,7 +138,7 @@ impl WriteClaim {
         let claim = Self { owner: Some(owner), ..Self::standalone(files, store_dir) };
         files.backend.create_marker(&format!("{WRITERS_DIR}/{owner}"))?;
         create_dir_durably(&writers_dir(store_dir).join(owner.to_string()))?;
-        claim.confirm()?;
+        claim.check_not_fenced()?;
         Ok(claim)
     }
 
@@ -161,7 +161,7 @@ impl WriteClaim {
     }
 
     /// Delays [`Self::use_unique_names`] until the result is dropped.
-    pub(super) fn hold_naming(&self) -> RwLockReadGuard<'_, ()> {
+    pub(super) fn lock_pack_naming(&self) -> RwLockReadGuard<'_, ()> {
         self.naming_lock.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -176,12 +176,12 @@ impl WriteClaim {
 
     /// Checks that this writer has not been fenced. Call after the data is durable and before
     /// acknowledging it.
-    pub(super) fn confirm(&self) -> Result<(), StoreError> {
+    pub(super) fn check_not_fenced(&self) -> Result<(), StoreError> {
         let Some(owner) = self.owner else { return Ok(()) };
         let highest = highest_owner(&self.files)?;
         if self.has_resigned.load(Ordering::Acquire) || highest != Some(owner) {
             let term = highest.map_or(0, |highest| highest.term);
-            return Err(StoreError::Fenced { dir: self.files.location().describe(""), term });
+            return Err(StoreError::Fenced { dir: self.files.location().display_path(""), term });
         }
         Ok(())
     }
@@ -189,7 +189,7 @@ impl WriteClaim {
     /// Returns the outcome of an attempted write, or `Fenced` if this writer has been fenced.
     pub(super) fn unless_fenced<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         match result {
-            Ok(value) => self.confirm().map(|()| value),
+            Ok(value) => self.check_not_fenced().map(|()| value),
             Err(error) => Err(self.prefer_fenced_error(error)),
         }
     }
@@ -202,7 +202,7 @@ impl WriteClaim {
             return error;
         }
 
-        match self.confirm() {
+        match self.check_not_fenced() {
             Err(fenced @ StoreError::Fenced { .. }) => fenced,
             _ => error,
         }
@@ -242,7 +242,7 @@ impl WriteClaim {
 
     /// Removes the directories of earlier writers. Their data has been recovered, so only
     /// unfinished files remain.
-    pub(super) fn sweep(&self, earlier_dirs: &[PathBuf]) {
+    pub(super) fn remove_earlier_writers(&self, earlier_dirs: &[PathBuf]) {
         let writer_dir = self.writer_dir();
         for dir in earlier_dirs.iter().filter(|dir| writer_dir.as_ref() != Some(*dir)) {
             // A stale writer may still be writing there, or hold a file open on NFS. The next
@@ -277,18 +277,19 @@ mod tests {
     fn write_fence_term_only_increases() {
         let dir = tempfile::tempdir().expect("a folder");
         let files = StoreFiles::folder(dir.path());
-        let raise = |term, peer| WriteClaim::raise(&files, dir.path(), FenceOwner { term, peer });
+        let raise =
+            |term, peer| WriteClaim::raise_fence(&files, dir.path(), FenceOwner { term, peer });
         let five = raise(5, 1).expect("the first");
-        five.confirm().expect("nobody else");
+        five.check_not_fenced().expect("nobody else");
         let ten = raise(10, 2).expect("higher, though it sorts lower as text");
-        assert!(matches!(five.confirm(), Err(StoreError::Fenced { term: 10, .. })));
+        assert!(matches!(five.check_not_fenced(), Err(StoreError::Fenced { term: 10, .. })));
         // A writer that was stopped before it created its directory.
         assert!(matches!(raise(7, 3), Err(StoreError::Fenced { term: 10, .. })));
-        ten.sweep(&ten.earlier_writer_dirs().expect("lists"));
-        ten.confirm().expect("it stays");
-        assert!(matches!(five.confirm(), Err(StoreError::Fenced { term: 10, .. })));
+        ten.remove_earlier_writers(&ten.earlier_writer_dirs().expect("lists"));
+        ten.check_not_fenced().expect("it stays");
+        assert!(matches!(five.check_not_fenced(), Err(StoreError::Fenced { term: 10, .. })));
         assert_eq!(ten.earlier_writer_dirs().expect("lists").len(), 1, "its own");
         ten.resign();
-        assert!(ten.confirm().is_err());
+        assert!(ten.check_not_fenced().is_err());
     }
 }

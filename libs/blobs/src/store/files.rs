@@ -63,9 +63,9 @@ impl StoreFiles {
     }
 
     /// Call before waiting for a lock that is held during a request to a bucket.
-    pub(super) fn admit_waiting(&self) -> Result<WaitPermit<'_>, StoreError> {
+    pub(super) fn acquire_wait_permit(&self) -> Result<WaitPermit<'_>, StoreError> {
         let bucket = self.backend.as_bucket();
-        bucket.map_or_else(|| Ok(WaitPermit::default()), BucketBackend::admit_waiting)
+        bucket.map_or_else(|| Ok(WaitPermit::default()), BucketBackend::acquire_wait_permit)
     }
 
     /// Checks that a bucket can be written, read in ranges and listed, and that deletion works. Does
@@ -95,7 +95,7 @@ impl StoreFiles {
 
     /// Reads at most the first `bytes` of a file. Returns `None` if it does not exist, or has just
     /// been replaced by a shorter one.
-    pub fn get_start(&self, name: &str, bytes: u32) -> Result<Option<Bytes>, StoreError> {
+    pub fn get_first_bytes(&self, name: &str, bytes: u32) -> Result<Option<Bytes>, StoreError> {
         let Some(size) = self.backend.size(validated_name(name)?)? else { return Ok(None) };
         let result = self.backend.read_range(name, 0..size.min(bytes.into()) as u32);
         // Unlike a pack, the file may be replaced, so it must not stay cached.
@@ -110,7 +110,7 @@ impl StoreFiles {
 
     /// Copies a file to the local file `dest`, which only its owner may read if it is new. Returns
     /// `false` if `name` does not exist.
-    pub fn get_file(&self, name: &str, dest: &Path) -> Result<bool, StoreError> {
+    pub fn download_to(&self, name: &str, dest: &Path) -> Result<bool, StoreError> {
         let Some(data) = self.get(name)? else { return Ok(false) };
         let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(dest);
         opened.and_then(|mut file| file.write_all(&data)).map_err(StoreError::io("write", dest))?;
@@ -144,7 +144,7 @@ impl StoreFiles {
     }
 
     /// Returns the term of the last cluster leader that wrote here, or 0 if there was none.
-    pub fn last_term(&self) -> Result<u64, StoreError> {
+    pub fn last_writer_term(&self) -> Result<u64, StoreError> {
         Ok(fence::highest_owner(self)?.map_or(0, |writer| writer.term))
     }
 }

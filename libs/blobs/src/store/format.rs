@@ -36,7 +36,7 @@ pub(super) fn read(files: &StoreFiles) -> Result<Option<StoreFormat>, StoreError
         Some(format) => Ok(Some(format)),
         None => {
             let text = String::from_utf8_lossy(&text[..text.len().min(100)]).into_owned();
-            Err(StoreError::Format(files.location().describe(""), text))
+            Err(StoreError::Format(files.location().display_path(""), text))
         }
     }
 }

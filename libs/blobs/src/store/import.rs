@@ -37,7 +37,7 @@ impl BlobStore {
         let mut builder = TreeBuilder::new();
         let mut imported = HashMap::new();
         for dir in &listing.dirs {
-            builder.dir(&listing.path_in_tree(dir)?)?;
+            builder.add_dir(&listing.path_in_tree(dir)?)?;
         }
 
         for scanned in &listing.files {
@@ -51,20 +51,26 @@ impl BlobStore {
                 batch.push(chunk)?;
             }
 
-            if !listing.copy_sources.contains(&scanned.path) {
-                builder.file(&listing.path_in_tree(&scanned.path)?, scanned.executable, &chunks)?;
+            if !listing.link_targets_outside_tree.contains(&scanned.path) {
+                builder.add_file(
+                    &listing.path_in_tree(&scanned.path)?,
+                    scanned.executable,
+                    &chunks,
+                )?;
             }
             imported.insert(&scanned.path, (scanned.executable, chunks));
         }
 
-        for copy in &listing.copies {
+        for copy in &listing.symlink_copies {
             if let Some((executable, chunks)) = imported.get(&copy.target) {
-                builder.file(&listing.path_in_tree(&copy.path)?, *executable, chunks)?;
+                builder.add_file(&listing.path_in_tree(&copy.path)?, *executable, chunks)?;
             }
         }
         for link in &listing.links {
-            builder
-                .link(&listing.path_in_tree(&link.path)?, &listing.path_in_tree(&link.target)?)?;
+            builder.add_link(
+                &listing.path_in_tree(&link.path)?,
+                &listing.path_in_tree(&link.target)?,
+            )?;
         }
 
         let tree = builder.finish()?;

@@ -106,7 +106,7 @@ pub(super) struct ChunkIndex {
     evicted: BTreeSet<PackName>,
     /// How often this process has become the store's writer, so that a garbage collection of an
     /// earlier term changes nothing.
-    takeovers: u64,
+    takeover_count: u64,
 }
 
 impl ChunkIndex {
@@ -158,7 +158,7 @@ impl ChunkIndex {
     }
 
     /// Records a pack as unreadable, so that it is not scanned repeatedly.
-    pub(super) fn add_damaged(&mut self, pack: PackName) {
+    pub(super) fn add_damaged_pack(&mut self, pack: PackName) {
         let number = self.register_file(ChunkFile::Pack(pack));
         self.files[number as usize].is_partial = true;
     }
@@ -199,7 +199,7 @@ impl ChunkIndex {
 
     /// Removes a chunk that was found corrupt in `file`, unless it has moved since. The file is
     /// then reported as absent, so that it can be uploaded again.
-    pub(super) fn forget(&mut self, id: &Digest, file: ChunkFile) {
+    pub(super) fn remove_corrupt_chunk(&mut self, id: &Digest, file: ChunkFile) {
         if let Slot::Occupied(slot) = self.chunks.entry(*id)
             && self.files[slot.get().file_number as usize].file == file
         {
@@ -319,8 +319,8 @@ mod tests {
         assert_eq!(index.bytes(), 29);
         index.drop_journal_only_chunks();
         assert_eq!(index.bytes(), 9);
-        index.forget(&Digest::of(b"a"), pack);
-        index.forget(&Digest::of(b"a"), pack);
+        index.remove_corrupt_chunk(&Digest::of(b"a"), pack);
+        index.remove_corrupt_chunk(&Digest::of(b"a"), pack);
         assert_eq!(index.bytes(), 5);
     }
 
@@ -335,6 +335,6 @@ mod tests {
         assert!(!index.contains(&entries[0].id) && !index.has_pack(second.id));
         // A reader that was repairing the chunk must not bring the evicted pack back.
         index.add_copy(first, entries[0]);
-        assert_eq!((index.chunk_count(), index.evicted()), (0, vec![first]));
+        assert_eq!((index.chunk_count(), index.evicted_packs()), (0, vec![first]));
     }
 }

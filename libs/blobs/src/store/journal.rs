@@ -194,7 +194,7 @@ impl RecoveredJournal {
 
 /// Reads a journal and verifies its chunks. After unparsable data, resumes at the next valid
 /// record.
-pub(super) fn recover(path: &Path) -> Result<RecoveredJournal, StoreError> {
+pub(super) fn read_journal(path: &Path) -> Result<RecoveredJournal, StoreError> {
     let bytes = Bytes::from(fs::read(path).map_err(StoreError::io("read", path))?);
     check_version(path, &bytes)?;
 
@@ -227,7 +227,7 @@ pub(super) fn recover(path: &Path) -> Result<RecoveredJournal, StoreError> {
 
 /// Returns whether `error` means that the file was deleted, possibly while it was being read from a
 /// file server.
-pub(super) fn is_gone(error: &io::Error) -> bool {
+pub(super) fn is_file_deleted(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle)
 }
 
@@ -240,7 +240,7 @@ pub(super) fn reject_newer_journal_format(path: &Path) -> Result<(), StoreError>
     };
     match read_magic() {
         Ok(magic) => check_version(path, &magic),
-        Err(error) if is_gone(&error) => Ok(()),
+        Err(error) if is_file_deleted(&error) => Ok(()),
         Err(source) => Err(StoreError::Unreadable { path: path.to_owned(), source }),
     }
 }
@@ -248,7 +248,7 @@ pub(super) fn reject_newer_journal_format(path: &Path) -> Result<(), StoreError>
 fn check_version(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     match bytes.strip_prefix(&MAGIC[..6]) {
         Some([version, 0, ..]) if *version > VERSION => {
-            Err(StoreError::Newer { path: path.to_owned(), version: u16::from(*version) })
+            Err(StoreError::NewerFormat { path: path.to_owned(), version: u16::from(*version) })
         }
         _ => Ok(()),
     }

@@ -16,7 +16,7 @@ use super::durable::{create_dir_durably, list};
 use super::fence::{self, FenceOwner, WriteClaim, fenced_write_error};
 use super::format::{self, StoreFormat, lock};
 use super::index::ChunkFile;
-use super::parallel::try_map;
+use super::parallel::try_map_parallel;
 use super::prefetch::Prefetcher;
 use super::project::{ProjectStore, ProjectWriter};
 use super::upload::new_verifier;
@@ -35,20 +35,25 @@ const BUCKET_PROJECT_THREADS: usize = 4;
 #[derive(Debug, Clone, Copy)]
 pub struct StoreOptions {
     /// Maximum bytes of stage cache entries per project.
-    pub action_bytes_max: u64,
+    pub stage_cache_bytes_max: u64,
     /// Maximum concurrent pack uploads per project.
     pub uploads_max: usize,
     /// Maximum bytes of abandoned partial uploads per project. The oldest are removed first.
-    pub part_bytes_max: u64,
+    pub partial_upload_bytes_max: u64,
     /// Number of threads that read pack footers when the store is opened.
-    pub open_threads: usize,
+    pub scan_threads: usize,
 }
 
 impl Default for StoreOptions {
     fn default() -> Self {
         let open_threads =
             std::thread::available_parallelism().map_or(2, |cores| cores.get().min(8));
-        Self { action_bytes_max: 256 << 20, uploads_max: 64, part_bytes_max: 8 << 30, open_threads }
+        Self {
+            stage_cache_bytes_max: 256 << 20,
+            uploads_max: 64,
+            partial_upload_bytes_max: 8 << 30,
+            scan_threads: open_threads,
+        }
     }
 }
 
@@ -125,12 +130,12 @@ impl BlobStore {
 
     /// Opens a read-only view of the store in `dir`, without modifying it or disturbing its user.
     /// Data that is added later may not be visible.
-    pub fn view(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
-        Self::view_at(StoreFiles::folder(dir))
+    pub fn open_read_only(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
+        Self::open_read_only_at(StoreFiles::folder(dir))
     }
 
     /// Like [`Self::open_read_only`], for either kind of location.
-    pub fn view_at(files: StoreFiles) -> Result<Self, StoreError> {
+    pub fn open_read_only_at(files: StoreFiles) -> Result<Self, StoreError> {
         let dir = files.location().folder().map(Path::to_owned);
         if let Some(dir) = &dir {
             fs::metadata(dir).map_err(StoreError::io("access", dir))?;
@@ -144,7 +149,7 @@ impl BlobStore {
             writer.zip(dir).map(|(writer, dir)| fence::writers_dir(&dir).join(writer.to_string()));
         let projects = store.all_projects(writer_dir.as_slice())?;
         store.for_each_project(&projects, |project| {
-            project.index_read_only(writer, store.options.open_threads)
+            project.index_read_only(writer, store.options.scan_threads)
         })?;
         Ok(store)
     }
@@ -162,11 +167,11 @@ impl BlobStore {
         local_dir.as_deref().map(create_dir_durably).transpose()?;
 
         if files.is_bucket() {
-            options.open_threads = BUCKET_OPEN_THREADS;
+            options.scan_threads = BUCKET_OPEN_THREADS;
         }
         Ok(Self {
             has_scratch: files.is_bucket() && local_dir.is_some(),
-            dir: local_dir.unwrap_or_else(|| files.location().describe("")),
+            dir: local_dir.unwrap_or_else(|| files.location().display_path("")),
             has_seen_store: AtomicBool::new(files.has_store()?),
             files,
             options,
@@ -187,7 +192,7 @@ impl BlobStore {
         work: impl Fn(&Arc<ProjectStore>) -> Result<(), StoreError> + Sync,
     ) -> Result<(), StoreError> {
         let threads = if self.files.is_bucket() { BUCKET_PROJECT_THREADS } else { 1 };
-        try_map(projects, threads, work).map(drop)
+        try_map_parallel(projects, threads, work).map(drop)
     }
 
     /// Takes the store's lock, unless this process already holds it.
@@ -222,23 +227,23 @@ impl BlobStore {
     /// is fast. Does nothing if this process is the writer.
     pub fn index_new_packs(&self) -> Result<(), StoreError> {
         let _scan_lock = self.scan_lock.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.claim().is_some() {
+        if self.write_claim().is_some() {
             return Ok(());
         }
         self.for_each_project(&self.all_projects(&[])?, |project| {
-            project.scan_as_reader(self.options.open_threads)
+            project.scan_as_reader(self.options.scan_threads)
         })
     }
 
     /// Makes sure that the index of `project` is current, before a chunk is declared corrupt.
     /// Another writer may have moved the chunk.
-    pub(super) fn refresh(&self, project: &ProjectStore) -> Result<(), StoreError> {
+    pub(super) fn refresh_index(&self, project: &ProjectStore) -> Result<(), StoreError> {
         self.check_caught_up()?;
-        let _permit = self.files.admit_waiting()?;
-        let scan_lock = self.claim().is_none().then(|| self.scan_lock.lock());
-        match (self.claim(), scan_lock) {
-            (Some(claim), _) => claim.confirm(),
-            (None, Some(_scan_lock)) => project.scan_as_reader(self.options.open_threads),
+        let _permit = self.files.acquire_wait_permit()?;
+        let scan_lock = self.write_claim().is_none().then(|| self.scan_lock.lock());
+        match (self.write_claim(), scan_lock) {
+            (Some(claim), _) => claim.check_not_fenced(),
+            (None, Some(_scan_lock)) => project.scan_as_reader(self.options.scan_threads),
             (None, None) => Err(fenced_write_error(&self.files)),
         }
     }
@@ -248,13 +253,17 @@ impl BlobStore {
     /// On return, every write ever acknowledged is available, and the previous writer can no longer
     /// acknowledge writes, even if it does not know that yet. May be retried after an error. Does
     /// nothing for a standalone store.
-    pub fn take_over(&self, term: u64) -> Result<(), StoreError> {
+    pub fn take_over_writing(&self, term: u64) -> Result<(), StoreError> {
         let Some(peer) = self.peer else { return Ok(()) };
         self.check_reachable()?;
 
         // Lock before raising the fence, which a standalone coordinator could otherwise remove.
         self.lock()?;
-        self.begin_writing(WriteClaim::raise(&self.files, &self.dir, FenceOwner { term, peer })?)
+        self.begin_writing(WriteClaim::raise_fence(
+            &self.files,
+            &self.dir,
+            FenceOwner { term, peer },
+        )?)
     }
 
     /// Declares that this process serves as the leader of `term` before its takeover is complete.
@@ -290,8 +299,8 @@ impl BlobStore {
     /// Durably switches to pack names that are never reused, which makes it safe to delete packs.
     /// Release 0.1 cannot open the store afterwards. Idempotent.
     pub fn use_unique_pack_names(&self) -> Result<(), StoreError> {
-        let claim = self.writing_claim()?;
-        claim.confirm()?;
+        let claim = self.require_write_claim()?;
+        claim.check_not_fenced()?;
         let work_dir = claim.writer_dir().unwrap_or_else(|| self.dir.clone());
         claim.unless_fenced(format::raise(
             &self.files,
@@ -313,7 +322,7 @@ impl BlobStore {
     }
 
     /// Returns access to the files beside the blobs, such as backups.
-    pub fn side_files(&self) -> &StoreFiles {
+    pub fn raw_files(&self) -> &StoreFiles {
         &self.files
     }
 
@@ -325,7 +334,7 @@ impl BlobStore {
 
     /// Returns whether this process accepts writes, as far as it knows. Never waits for the store.
     pub fn is_writer(&self) -> bool {
-        self.check_caught_up().is_ok() && self.claim().is_some()
+        self.check_caught_up().is_ok() && self.write_claim().is_some()
     }
 
     /// Returns whether the store was opened as shared by a cluster.
@@ -344,16 +353,16 @@ impl BlobStore {
         }
     }
 
-    pub(super) fn claim(&self) -> Option<Arc<WriteClaim>> {
+    pub(super) fn write_claim(&self) -> Option<Arc<WriteClaim>> {
         self.claim_state.read().unwrap_or_else(PoisonError::into_inner).claim.clone()
     }
 
     /// Returns the claim for a new write.
-    pub(super) fn writing_claim(&self) -> Result<Arc<WriteClaim>, StoreError> {
+    pub(super) fn require_write_claim(&self) -> Result<Arc<WriteClaim>, StoreError> {
         if self.is_catching_up() {
             return Err(StoreError::CatchingUp);
         }
-        self.claim().ok_or_else(|| fenced_write_error(&self.files))
+        self.write_claim().ok_or_else(|| fenced_write_error(&self.files))
     }
 
     fn begin_writing(&self, claim: WriteClaim) -> Result<(), StoreError> {
@@ -387,12 +396,12 @@ impl BlobStore {
         let projects =
             self.all_projects(if self.files.is_bucket() { &[] } else { &earlier_dirs })?;
         claim.create_project_dirs(projects.iter().map(|project| &project.name))?;
-        let threads = self.options.open_threads;
+        let threads = self.options.scan_threads;
         self.for_each_project(&projects, |project| {
             project.begin_writing(claim, &earlier_dirs, threads).map(drop)
         })?;
-        claim.confirm()?;
-        claim.sweep(&earlier_dirs);
+        claim.check_not_fenced()?;
+        claim.remove_earlier_writers(&earlier_dirs);
 
         let mut claim_state = self.claim_state.write().unwrap_or_else(PoisonError::into_inner);
         if claim.is_shared() && claim.term() <= claim_state.resigned_term {
@@ -445,11 +454,11 @@ impl BlobStore {
     }
 
     /// Returns the project and its writer, creating the project if necessary.
-    pub(super) fn writer(
+    pub(super) fn project_and_writer(
         &self,
         name: &ProjectName,
     ) -> Result<(Arc<ProjectStore>, Arc<ProjectWriter>), StoreError> {
-        let claim = self.writing_claim()?;
+        let claim = self.require_write_claim()?;
         let project = self.existing_project(name).unwrap_or_else(|| {
             let mut projects = self.projects.write().unwrap_or_else(PoisonError::into_inner);
             projects.entry(name.clone()).or_insert_with(|| self.new_project(name)).clone()
@@ -459,10 +468,10 @@ impl BlobStore {
             Some(writer) => writer,
             // Everything that earlier writers acknowledged was recovered during the takeover.
             None => {
-                let _permit = self.files.admit_waiting()?;
+                let _permit = self.files.acquire_wait_permit()?;
                 // If the file system has been unmounted, the project would be created on the
                 // underlying disk.
-                claim.confirm()?;
+                claim.check_not_fenced()?;
                 let (earlier_dirs, threads) = ([], 1);
                 project.begin_writing(&claim, &earlier_dirs, threads)?
             }
@@ -496,7 +505,7 @@ impl BlobStore {
     ) -> Result<PackStatus, StoreError> {
         self.check_caught_up()?;
         match self.existing_project(project) {
-            Some(project) => project.status(pack),
+            Some(project) => project.pack_status(pack),
             None => Ok(PackStatus { complete: false, received_bytes: 0 }),
         }
     }
@@ -508,7 +517,7 @@ impl BlobStore {
         project: &ProjectName,
         pack: PackId,
     ) -> Result<PathBuf, StoreError> {
-        let (_project, writer) = self.writer(project)?;
+        let (_project, writer) = self.project_and_writer(project)?;
         writer.partial_upload_file(pack)
     }
 
@@ -521,7 +530,7 @@ impl BlobStore {
         index: &[u8],
         size: u64,
     ) -> Result<PackUpload, StoreError> {
-        let (project, writer) = self.writer(project)?;
+        let (project, writer) = self.project_and_writer(project)?;
         project.upload(&writer, pack, new_verifier(pack, index, size)?)
     }
 
@@ -532,8 +541,8 @@ impl BlobStore {
         project: &ProjectName,
         chunks: Vec<Chunk>,
     ) -> Result<(), Arc<StoreError>> {
-        let _permit = self.files.admit_waiting()?;
-        let (project, writer) = self.writer(project)?;
+        let _permit = self.files.acquire_wait_permit()?;
+        let (project, writer) = self.project_and_writer(project)?;
         project.put(&writer, chunks)
     }
 
@@ -554,7 +563,7 @@ impl BlobStore {
     /// next [scan](Self::index_new_packs) instead of only when the journal is full. The chunks are
     /// durable even if this fails.
     pub fn flush_journal(&self, project: &ProjectName) -> Result<(), StoreError> {
-        let (project, writer) = self.writer(project)?;
+        let (project, writer) = self.project_and_writer(project)?;
         project.flush_journals(&writer)
     }
 

@@ -25,7 +25,7 @@ impl BlobLocation {
     }
 
     /// Returns the path or URL of the store's file `name`, for messages.
-    pub(super) fn describe(&self, name: &str) -> PathBuf {
+    pub(super) fn display_path(&self, name: &str) -> PathBuf {
         let root = self.folder().map_or_else(|| self.to_string().into(), Path::to_owned);
         if name.is_empty() { root } else { root.join(name) }
     }

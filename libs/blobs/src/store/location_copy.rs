@@ -12,8 +12,8 @@ use std::sync::mpsc::channel;
 use super::backend::WriteOptions;
 use super::durable::{TEMP_PREFIX, create_dir_durably, list, remove, sync_dir};
 use super::format::{self, StoreFormat};
-use super::journal::{JOURNAL_SUFFIX, recover};
-use super::parallel::try_map;
+use super::journal::{JOURNAL_SUFFIX, read_journal};
+use super::parallel::try_map_parallel;
 use super::project::build_packs;
 use super::{PackName, StoreError, StoreFiles};
 use crate::pack::verify_pack;
@@ -30,7 +30,7 @@ pub struct StoreCopy<'a> {
     pub from: &'a StoreFiles,
     pub to: &'a StoreFiles,
     /// Whether the source may be written during the copy. If not, the copy is complete.
-    pub in_use: bool,
+    pub is_source_in_use: bool,
 }
 
 /// Progress of one round of copying, in bytes.
@@ -70,7 +70,8 @@ impl StoreCopy<'_> {
         }
 
         // Read journals before packs, because data only moves from journals to packs.
-        let journal_bytes = if self.in_use { 0 } else { self.copy_journals(has_unique_names)? };
+        let journal_bytes =
+            if self.is_source_in_use { 0 } else { self.copy_journals(has_unique_names)? };
         let mut plan = CopyPlan::default();
         self.plan("", &mut plan)?;
         let copied = self.copy_files(&plan, should_continue)?;
@@ -143,7 +144,7 @@ impl StoreCopy<'_> {
         };
 
         std::thread::scope(|scope| {
-            let copying = scope.spawn(move || try_map(&plan.files, COPY_THREADS, copy));
+            let copying = scope.spawn(move || try_map_parallel(&plan.files, COPY_THREADS, copy));
             for size in sizes_rx {
                 progress.copied_bytes += size;
                 if !should_continue(progress) {
@@ -177,7 +178,7 @@ impl StoreCopy<'_> {
             // worth copying.
             data = self.from.backend.get(name)?.unwrap_or(data);
             if let Err(error) = verify_pack(&data, pack.id) {
-                let path = self.from.location().describe(name);
+                let path = self.from.location().display_path(name);
                 tracing::error!(path = %path.display(), %error, "copying corrupt pack as it is");
             }
         }
@@ -191,8 +192,10 @@ impl StoreCopy<'_> {
     /// In the last round, which no other can make up for, it fails if the file is still listed.
     fn confirm_deleted(&self, name: &str) -> Result<bool, StoreError> {
         let (dir, file) = name.rsplit_once('/').unwrap_or(("", name));
-        if !self.in_use && self.from.backend.names(dir)?.iter().any(|listed| listed == file) {
-            let path = self.from.location().describe(name);
+        if !self.is_source_in_use
+            && self.from.backend.names(dir)?.iter().any(|listed| listed == file)
+        {
+            let path = self.from.location().display_path(name);
             return Err(StoreError::io("copy", path)(ErrorKind::NotFound.into()));
         }
         Ok(false)
@@ -215,7 +218,7 @@ impl StoreCopy<'_> {
         for (dir, project) in dirs {
             let listed = list(&from.join(dir))?;
             for (_, path) in listed.iter().filter(|(name, _)| name.ends_with(JOURNAL_SUFFIX)) {
-                let recovered = recover(path)?;
+                let recovered = read_journal(path)?;
                 if recovered.damaged_bytes > 0 {
                     tracing::error!(path = %path.display(), "copying the readable part of corrupt journal");
                 }
@@ -225,7 +228,7 @@ impl StoreCopy<'_> {
                     let file =
                         format!("projects/{project}/packs/{}", name_pack(pack.id).file_name());
                     copied += pack.size;
-                    self.to.backend.put(&file, &pack.parts, WriteOptions::default())
+                    self.to.backend.put(&file, &pack.buffers, WriteOptions::default())
                 })?;
             }
         }

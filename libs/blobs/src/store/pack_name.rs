@@ -51,7 +51,7 @@ impl PackName {
 
     /// Returns whether a client wrote the file. It is then part of the store only while its
     /// [marker](Self::verified_marker_name) exists.
-    pub(super) fn is_direct(self) -> bool {
+    pub(super) fn is_direct_upload(self) -> bool {
         self.generation & DIRECT_FLAG != 0
     }
 
@@ -74,7 +74,7 @@ impl PackName {
     }
 
     /// Returns the name of the empty file that records that a direct upload was verified.
-    pub(super) fn marker_name(self) -> String {
+    pub(super) fn verified_marker_name(self) -> String {
         format!("{self}{MARKER_SUFFIX}")
     }
 
@@ -108,10 +108,13 @@ mod tests {
         assert_eq!(PackName::plain(id).file_name(), format!("{id}.pack"));
         for name in [PackName::plain(id), PackName::unique(id), PackName::unique_direct(id)] {
             assert_eq!(PackName::from_file_name(&name.file_name()), Some(name));
-            assert_eq!(PackName::from_file_name(&name.marker_name()), None);
+            assert_eq!(PackName::from_file_name(&name.verified_marker_name()), None);
         }
         assert_ne!(PackName::unique(id), PackName::unique(id));
-        assert!(PackName::unique_direct(id).is_direct() && !PackName::unique(id).is_direct());
+        assert!(
+            PackName::unique_direct(id).is_direct_upload()
+                && !PackName::unique(id).is_direct_upload()
+        );
         for generation in ["0000000000000000", "1", "00000000000000AB", ""] {
             assert_eq!(PackName::parse(&format!("{id}-{generation}")), None, "{generation}");
         }

@@ -6,7 +6,7 @@ use super::StoreError;
 
 /// Applies `work` to all `items` on up to `threads` threads, and returns the results in order. No
 /// further item is started after an error.
-pub(super) fn try_map<I: Sync, T: Send>(
+pub(super) fn try_map_parallel<I: Sync, T: Send>(
     items: &[I],
     threads: usize,
     work: impl Fn(&I) -> Result<T, StoreError> + Sync,

@@ -23,7 +23,7 @@ pub(crate) fn partial_upload_path(uploads_dir: &Path, pack: PackId) -> PathBuf {
 /// Removes partial uploads that have not grown for a day, then the oldest until at most `bytes_max`
 /// bytes remain. Active uploads, for which `is_active` returns `true`, are neither removed nor
 /// counted.
-pub(super) fn sweep(
+pub(super) fn remove_abandoned_uploads(
     uploads_dir: &Path,
     bytes_max: u64,
     now: SystemTime,
@@ -92,11 +92,11 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let busy = |pack| pack == parts[1];
-        sweep(dir.path(), 300, now, busy).expect("sweeps");
+        remove_abandoned_uploads(dir.path(), 300, now, busy).expect("sweeps");
         assert_eq!(left(), [false, true, true, true, true], "older than a day, and not busy");
-        sweep(dir.path(), 299, now, busy).expect("sweeps");
+        remove_abandoned_uploads(dir.path(), 299, now, busy).expect("sweeps");
         assert_eq!(left(), [false, true, false, true, true], "the oldest, for the sake of room");
-        sweep(dir.path(), 299, now + hour * 41 / 2, |_| false).expect("sweeps");
+        remove_abandoned_uploads(dir.path(), 299, now + hour * 41 / 2, |_| false).expect("sweeps");
         assert_eq!(left(), [false, false, false, false, true], "a day later");
     }
 
@@ -111,7 +111,7 @@ mod tests {
             )
             .expect("writes");
         }
-        sweep(dir.path(), u64::MAX, now, |_| false).expect("sweeps");
+        remove_abandoned_uploads(dir.path(), u64::MAX, now, |_| false).expect("sweeps");
         assert_eq!(fs::read_dir(dir.path()).expect("lists").count(), COUNT_MAX);
     }
 }

@@ -51,7 +51,7 @@ pub(super) enum BackgroundJob {
     ReadTree(Digest),
     CheckTree(Digest),
     WriteTree(Digest),
-    WriteAction(Digest),
+    WriteStageCacheEntry(Digest),
 }
 
 /// A store's background work, and the verified chunks that it has read.
@@ -156,7 +156,7 @@ impl BlobStore {
     ///
     /// A directory is read as usual.
     pub fn without_waiting<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
-        let store = self.side_files().is_bucket().then(|| Arc::clone(self));
+        let store = self.raw_files().is_bucket().then(|| Arc::clone(self));
         let _enclosing = EnclosingStore(NON_WAITING_STORE.replace(store));
         work()
     }
@@ -171,7 +171,7 @@ impl BlobStore {
     }
 
     /// Returns this store if the current thread must not wait for it.
-    pub(super) fn if_non_waiting(&self) -> Option<Arc<Self>> {
+    pub(super) fn handle_if_must_not_wait(&self) -> Option<Arc<Self>> {
         NON_WAITING_STORE
             .with_borrow(|store| store.clone().filter(|current| std::ptr::eq(&**current, self)))
     }

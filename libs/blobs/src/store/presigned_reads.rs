@@ -19,7 +19,7 @@ const URLS_MAX: usize = 512;
 impl BlobStore {
     /// Returns whether the store is in a bucket whose URLs name the loopback interface.
     pub(crate) fn is_bucket_on_loopback(&self) -> bool {
-        self.side_files().backend.as_bucket().is_some_and(|bucket| bucket.is_on_loopback())
+        self.raw_files().backend.as_bucket().is_some_and(|bucket| bucket.is_on_loopback())
     }
 
     /// Returns windows for a prefix of `chunks`, which ends before the first missing chunk at the
@@ -30,7 +30,7 @@ impl BlobStore {
         chunks: &[Digest],
     ) -> Result<Vec<PresignedWindow>, StoreError> {
         let (Some(bucket), Some(project)) =
-            (self.side_files().backend.as_bucket(), self.existing_project(project))
+            (self.raw_files().backend.as_bucket(), self.existing_project(project))
         else {
             return Ok(Vec::new());
         };
@@ -54,7 +54,7 @@ impl BlobStore {
             windows.push(PresignedWindow {
                 entries,
                 ranges: ranges.collect(),
-                range_of: window.range_of,
+                range_of: window.range_index_by_entry,
             });
             if url_count >= URLS_MAX {
                 break;

@@ -49,10 +49,10 @@ pub(super) struct ProjectStore {
     writer_creation_lock: Mutex<()>,
     /// The writer of the last term in which this process wrote, if any.
     writer: RwLock<Option<Arc<ProjectWriter>>>,
-    pub(super) actions: Mutex<ActionCache>,
+    pub(super) stage_cache: Mutex<ActionCache>,
     /// These two exist only for a bucket with a scratch directory.
     index_cache: Option<PackIndexCache>,
-    action_mirror: Option<ActionMirror>,
+    stage_cache_mirror: Option<ActionMirror>,
 }
 
 impl ProjectStore {
@@ -80,9 +80,12 @@ impl ProjectStore {
             has_unsynced_packs: AtomicBool::new(false),
             writer_creation_lock: Mutex::default(),
             writer: RwLock::default(),
-            actions: Mutex::new(ActionCache::new(dir.join("actions"), options.action_bytes_max)),
+            stage_cache: Mutex::new(ActionCache::new(
+                dir.join("actions"),
+                options.stage_cache_bytes_max,
+            )),
             index_cache: has_scratch.then(|| PackIndexCache { dir: dir.join("indexes") }),
-            action_mirror: has_scratch.then(ActionMirror::default),
+            stage_cache_mirror: has_scratch.then(ActionMirror::default),
         }
     }
 
@@ -113,7 +116,7 @@ impl ProjectStore {
         self.index.read().unwrap_or_else(PoisonError::into_inner).knows_pack(pack)
     }
 
-    fn add(&self, file: ChunkFile, entries: &[PackEntry]) {
+    fn index_chunks(&self, file: ChunkFile, entries: &[PackEntry]) {
         self.index.write().unwrap_or_else(PoisonError::into_inner).add(file, entries);
     }
 
@@ -121,7 +124,7 @@ impl ProjectStore {
     pub(super) fn index_written_pack(&self, pack: PackName, entries: &[PackEntry]) {
         let file = ChunkFile::Pack(pack);
         if self.knows_pack(pack) {
-            self.close(file);
+            self.drop_cached_file(file);
         }
         self.index.write().unwrap_or_else(PoisonError::into_inner).add_intact_file(file, entries);
     }
@@ -148,7 +151,7 @@ impl ProjectStore {
     }
 
     /// Returns the number of chunks in a pack, or `None` if the project has no intact copy of it.
-    pub(super) fn chunks_in(&self, pack: PackId) -> Result<Option<u64>, StoreError> {
+    pub(super) fn pack_chunk_count(&self, pack: PackId) -> Result<Option<u64>, StoreError> {
         let Some(name) = self.pack_name(pack) else { return Ok(None) };
         match self.read_pack_index(name)? {
             Ok(entries) => Ok(Some(entries.len() as u64)),
@@ -161,13 +164,13 @@ impl ProjectStore {
         }
     }
 
-    pub(super) fn status(&self, pack: PackId) -> Result<PackStatus, StoreError> {
+    pub(super) fn pack_status(&self, pack: PackId) -> Result<PackStatus, StoreError> {
         if let Some(name) = self.pack_name(pack) {
             let file = self.pack_file(name);
             match self.files.backend.size(&file)? {
                 Some(received_bytes) => return Ok(PackStatus { complete: true, received_bytes }),
                 None if self.knows_pack(name) => {
-                    let path = self.files.location().describe(&file);
+                    let path = self.files.location().display_path(&file);
                     return Err(StoreError::io("read", path)(std::io::ErrorKind::NotFound.into()));
                 }
                 // It has just been compacted.

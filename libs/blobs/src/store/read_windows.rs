@@ -22,7 +22,7 @@ pub(super) struct ReadWindow<F> {
     /// Empty if the chunks are too scattered.
     pub(super) ranges: Vec<(F, Range<u64>)>,
     /// For each entry, its position in `ranges`. Empty if `ranges` is empty.
-    pub(super) range_of: Vec<u32>,
+    pub(super) range_index_by_entry: Vec<u32>,
 }
 
 pub(super) fn plan_windows<F: Copy + Eq + Hash>(
@@ -70,7 +70,11 @@ fn plan_window<F: Copy + Eq + Hash>(chunks: &[(F, PackEntry)]) -> ReadWindow<F> 
     if ranges.len() as u64 > SHORT_RANGES_MAX + bytes / MEAN_RANGE_BYTES_MIN {
         (ranges, range_of) = Default::default();
     }
-    ReadWindow { entries: chunks.iter().map(|(_, entry)| *entry).collect(), ranges, range_of }
+    ReadWindow {
+        entries: chunks.iter().map(|(_, entry)| *entry).collect(),
+        ranges,
+        range_index_by_entry: range_of,
+    }
 }
 
 #[cfg(test)]
@@ -92,7 +96,7 @@ mod tests {
         let windows: Vec<_> = plan_windows(&wanted).collect();
         assert_eq!(windows.len(), 1);
         assert_eq!(windows[0].ranges, [('a', 8..28), ('a', 29..39), ('b', 28..38)]);
-        assert_eq!(windows[0].range_of, [0, 2, 0, 0, 1]);
+        assert_eq!(windows[0].range_index_by_entry, [0, 2, 0, 0, 1]);
     }
 
     #[test]

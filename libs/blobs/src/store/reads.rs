@@ -60,7 +60,7 @@ impl ProjectReader<'_> {
         let not_found = || StoreError::NotFound(*id);
         let project = store.existing_project(self.project).ok_or_else(not_found)?;
 
-        let from_store = || project.read_refreshing(id, &|| store.refresh(&project));
+        let from_store = || project.read_refreshing(id, &|| store.refresh_index(&project));
         // The index decides whether the project has the chunk, and records its use.
         let from_memory = || {
             let (file, entry) = project.locate(id).ok_or_else(not_found)?;
@@ -102,7 +102,7 @@ impl BlobStore {
         read: impl Fn(&ProjectReader<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let read_in = |mode| run_blocking(|| read(&ProjectReader { store: self, project, mode }));
-        let Some(store) = self.if_non_waiting() else {
+        let Some(store) = self.handle_if_must_not_wait() else {
             return read_in(ReadMode::Waiting).inspect_err(record_failure);
         };
 
@@ -136,15 +136,15 @@ impl BlobStore {
 
     /// Reads and verifies the first of `ids`, and as many of the following ones as are adjacent on
     /// disk, so that a file needs few reads. Returns at least one result unless `ids` is empty.
-    pub fn read_run(
+    pub fn read_adjacent_chunks(
         &self,
         project: &ProjectName,
         ids: &[Digest],
     ) -> Vec<Result<Bytes, StoreError>> {
         let read_one = |id: &Digest| self.read_chunk(project, id);
         let chunks: Vec<_> = match self.existing_project(project) {
-            Some(project) if self.if_non_waiting().is_none() => {
-                run_blocking(|| project.read_run(ids, read_one))
+            Some(project) if self.handle_if_must_not_wait().is_none() => {
+                run_blocking(|| project.read_adjacent_chunks(ids, read_one))
             }
             _ => ids.first().map(read_one).into_iter().collect(),
         };
@@ -153,7 +153,7 @@ impl BlobStore {
     }
 
     /// Returns a chunk source for reading the project's trees.
-    pub fn source<'a>(&'a self, project: &'a ProjectName) -> StoreSource<'a> {
+    pub fn chunk_source<'a>(&'a self, project: &'a ProjectName) -> StoreSource<'a> {
         StoreSource { store: self, project }
     }
 
@@ -196,7 +196,7 @@ impl BlobStore {
             roots.iter().map(|root| self.tree(project, *root)).collect();
         let BuiltTree { root, chunks, .. } = merge(&trees?).map_err(StoreError::from)?;
 
-        let written = match self.if_non_waiting() {
+        let written = match self.handle_if_must_not_wait() {
             None => run_blocking(|| self.put_chunks(project, chunks)),
             Some(store) => {
                 let ids: Vec<Digest> = chunks.iter().map(|chunk| chunk.id).collect();

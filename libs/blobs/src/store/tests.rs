@@ -36,17 +36,17 @@ fn fill_store_from_three_writers(dir: &Path) -> Vec<Digest> {
         let pack = builder.finish();
         let upload = store.upload_pack(&project(), pack.id, &pack.index, pack.size);
         let upload = upload.expect("begins");
-        upload.append(0, &pack.parts.concat()).expect("takes it");
+        upload.append(0, &pack.buffers.concat()).expect("takes it");
         upload.finish().expect("is whole");
         builder.push(&chunk(&format!("half sent to {name}")));
         let pack = builder.finish();
         let upload = store.upload_pack(&project(), pack.id, &pack.index, pack.size);
-        upload.expect("begins").append(0, &pack.parts.concat()[..20]).expect("takes it");
+        upload.expect("begins").append(0, &pack.buffers.concat()[..20]).expect("takes it");
     };
     fill(&BlobStore::open(dir).expect("opens"), "one alone");
     for term in [1, 2] {
         let store = BlobStore::open_shared(dir, term).expect("opens");
-        store.take_over(term).expect("takes over");
+        store.take_over_writing(term).expect("takes over");
         fill(&store, &format!("the leader of term {term}"));
     }
     kept
@@ -67,12 +67,13 @@ fn f12_store_takeover_killed_at_any_step_loses_no_data() {
             let kept = fill_store_from_three_writers(dir.path());
             let (taken, was_killed) = killed_after(steps, || match alone {
                 true => BlobStore::open(dir.path()).map(drop),
-                false => BlobStore::open_shared(dir.path(), 3).and_then(|store| store.take_over(3)),
+                false => BlobStore::open_shared(dir.path(), 3)
+                    .and_then(|store| store.take_over_writing(3)),
             });
             // Later leaders take over, and the killed one retries.
             for term in [4, 3, 5] {
                 let next = BlobStore::open_shared(dir.path(), term).expect("opens");
-                if next.take_over(term).is_err() {
+                if next.take_over_writing(term).is_err() {
                     assert_eq!(term, 3, "killed at step {steps}");
                     continue;
                 }
@@ -118,11 +119,11 @@ fn f12_journal_packed_during_takeover_is_found_in_its_pack() {
         let next = BlobStore::open_shared(dir.path(), 3).expect("opens");
         // The old writer finishes a conversion that it started before the fence was raised.
         let act = move || {
-            fs::write(packs.join(format!("{}.pack", pack.id)), pack.parts.concat())
+            fs::write(packs.join(format!("{}.pack", pack.id)), pack.buffers.concat())
                 .expect("writes");
             fs::remove_file(&journal).is_ok()
         };
-        let (taken, packed) = meanwhile(step, act, || next.take_over(3));
+        let (taken, packed) = meanwhile(step, act, || next.take_over_writing(3));
         taken.expect("takes over");
         assert_has(&next, &kept);
         was_late |= packed == Some(false);
@@ -146,18 +147,18 @@ fn f12_retried_takeover_leaves_no_writer_that_outlives_the_term() {
         }
         drop(alone);
         let store = BlobStore::open_shared(dir.path(), 1).expect("opens");
-        let (taken, _) = killed_after(steps, || store.take_over(3));
+        let (taken, _) = killed_after(steps, || store.take_over_writing(3));
         if taken.is_ok() {
             break;
         }
-        store.take_over(3).expect("takes over");
+        store.take_over_writing(3).expect("takes over");
         let name = &names[0];
         store.put_blob(name, "two").expect("is durable");
         let mut builder = PackBuilder::new().expect("zstd has memory");
         builder.push(&chunk("three"));
         let pack = builder.finish();
         let upload = store.upload_pack(name, pack.id, &pack.index, pack.size).expect("begins");
-        upload.append(0, &pack.parts.concat()).expect("takes it");
+        upload.append(0, &pack.buffers.concat()).expect("takes it");
         store.resign(3);
         let ended = upload.finish();
         assert!(
@@ -175,12 +176,12 @@ fn f12_retried_takeover_leaves_no_writer_that_outlives_the_term() {
 fn f12_journal_is_recovered_when_project_directory_was_lost() {
     let dir = tempfile::tempdir().expect("a folder");
     let one = BlobStore::open_shared(dir.path(), 1).expect("opens");
-    one.take_over(1).expect("takes over");
+    one.take_over_writing(1).expect("takes over");
     let id = one.put_blob(&project(), "acknowledged").expect("is durable");
     drop(one);
     fs::remove_dir_all(dir.path().join("projects")).expect("removes");
     let two = BlobStore::open_shared(dir.path(), 2).expect("opens");
-    two.take_over(2).expect("takes over");
+    two.take_over_writing(2).expect("takes over");
     assert_has(&two, &[id]);
 }
 
@@ -195,7 +196,7 @@ fn concurrent_takeovers_do_not_share_temporary_files() {
             let names = list(&root).expect("lists").into_iter().map(|(name, _)| name);
             names.filter(|name| name.starts_with(TEMP_PREFIX)).collect::<Vec<_>>()
         };
-        let (taken, seen) = meanwhile(step, act, || store.take_over(1));
+        let (taken, seen) = meanwhile(step, act, || store.take_over_writing(1));
         taken.expect("takes over");
         let Some(seen) = seen else {
             assert!(step >= 3, "{step} steps");

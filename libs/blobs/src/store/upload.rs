@@ -158,7 +158,7 @@ impl PackUpload {
     /// Returns how much of the pack has been received.
     pub fn status(&self) -> Result<PackStatus, StoreError> {
         let mut partial = self.lock();
-        if self.project.chunks_in(self.pack)?.is_some() {
+        if self.project.pack_chunk_count(self.pack)?.is_some() {
             return Ok(PackStatus { complete: true, received_bytes: partial.verifier.size() });
         }
         Ok(PackStatus { complete: false, received_bytes: partial.received()? })
@@ -167,7 +167,7 @@ impl PackUpload {
     /// Writes `data` at `offset`, skipping bytes that were already received.
     pub fn append(&self, offset: u64, data: &[u8]) -> Result<(), StoreError> {
         self.append_new_bytes(offset, data)
-            .map_err(|error| self.writer.claim.prefer_fenced_error(error))
+            .map_err(|error| self.writer.write_claim.prefer_fenced_error(error))
     }
 
     fn append_new_bytes(&self, offset: u64, data: &[u8]) -> Result<(), StoreError> {
@@ -178,7 +178,7 @@ impl PackUpload {
 
         let received = partial.received()?;
         if offset > received {
-            return Err(StoreError::Gap { pack: self.pack, received, offset });
+            return Err(StoreError::UploadGap { pack: self.pack, received, offset });
         }
 
         let duplicate_len =
@@ -203,21 +203,21 @@ impl PackUpload {
     /// Makes the complete pack durable and visible, and returns its number of chunks. Idempotent.
     pub fn finish(&self) -> Result<u64, StoreError> {
         let mut partial = self.lock();
-        if let Some(chunks) = self.project.chunks_in(self.pack)? {
-            self.writer.claim.confirm()?;
+        if let Some(chunks) = self.project.pack_chunk_count(self.pack)? {
+            self.writer.write_claim.check_not_fenced()?;
             return Ok(chunks);
         }
 
-        let explain = |error| self.writer.claim.prefer_fenced_error(error);
+        let explain = |error| self.writer.write_claim.prefer_fenced_error(error);
         let received = partial.received().map_err(explain)?;
         let Some(entries) = partial.verifier.finish().map(<[PackEntry]>::to_vec) else {
             let offset = partial.verifier.size();
-            return Err(explain(StoreError::Gap { pack: self.pack, received, offset }));
+            return Err(explain(StoreError::UploadGap { pack: self.pack, received, offset }));
         };
 
-        let _naming = self.writer.claim.hold_naming();
-        let name = self.writer.claim.name_pack(self.pack);
-        self.writer.claim.unless_fenced(self.persist(&mut partial, name))?;
+        let _naming = self.writer.write_claim.lock_pack_naming();
+        let name = self.writer.write_claim.name_pack(self.pack);
+        self.writer.write_claim.unless_fenced(self.persist(&mut partial, name))?;
         self.project.cache_pack_index(name, &entries);
         self.project.index_written_pack(name, &entries);
         Ok(entries.len() as u64)

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use runyard_types::Digest;
 
-use super::content::decode_list;
-use super::node::{TreeNode, decode_node, decode_plain};
+use super::content::decode_chunk_list;
+use super::node::{TreeNode, decode_large_dir, decode_node};
 use super::walk::malformed;
 use super::{ChunkSource, ContentRef, DirEntry, DirEntryKind, RelPath, TreeError};
 
@@ -63,7 +63,7 @@ impl<'a, S: ChunkSource> TreeBrowser<'a, S> {
             TreeNode::Indirect(content) => {
                 self.count_bytes(content.size)?;
                 let bytes = ContentReader::new(content).read(self.source, 0, content.size)?;
-                decode_plain(bytes.into()).map_err(malformed(content.id))?.into()
+                decode_large_dir(bytes.into()).map_err(malformed(content.id))?.into()
             }
         };
 
@@ -77,7 +77,7 @@ impl<'a, S: ChunkSource> TreeBrowser<'a, S> {
         follow_links: bool,
     ) -> Result<Option<TreeItem>, S::Error> {
         let mut item = Some(TreeItem::Dir(self.root));
-        for name in path.names() {
+        for name in path.components() {
             let Some(TreeItem::Dir(node)) = item else { return Ok(None) };
             let entries = self.entries(node)?;
             item = match entries.binary_search_by(|entry| entry.name.as_str().cmp(name)) {
@@ -119,7 +119,7 @@ pub struct ContentReader {
 
 impl ContentReader {
     pub fn new(content: ContentRef) -> Self {
-        let (lists, chunks) = match content.depth {
+        let (lists, chunks) = match content.list_levels {
             0 => (VecDeque::new(), vec![(content.size, content.id)]),
             list_levels => (VecDeque::from([(content.id, list_levels)]), Vec::new()),
         };
@@ -185,7 +185,7 @@ impl ContentReader {
             );
         };
 
-        let parts = decode_list(&source.chunk(&id)?).map_err(malformed(id))?;
+        let parts = decode_chunk_list(&source.chunk(&id)?).map_err(malformed(id))?;
         self.lists.pop_front();
         if list_levels > 1 {
             parts.iter().rev().for_each(|part| self.lists.push_front((part.id, list_levels - 1)));
@@ -207,7 +207,7 @@ mod tests {
 
     use super::*;
     use crate::chunk::Chunk;
-    use crate::tree::{FAN_OUT, encode_dir};
+    use crate::tree::{LIST_ENTRIES_MAX, encode_dir};
 
     /// Holds chunks in memory and counts the reads.
     struct CountingSource(HashMap<Digest, Bytes>, Cell<usize>);
@@ -229,15 +229,15 @@ mod tests {
     #[test]
     fn file_with_nested_lists_is_read_at_any_offset_without_loading_all_lists() {
         let part = |n: usize| Chunk::new(format!("{n:06}").into());
-        let mut chunks: Vec<Chunk> = (0..FAN_OUT + 9).map(part).collect();
+        let mut chunks: Vec<Chunk> = (0..LIST_ENTRIES_MAX + 9).map(part).collect();
         let whole: Vec<u8> = chunks.iter().flat_map(|chunk| chunk.data.to_vec()).collect();
         let parts: Vec<_> = chunks.iter().map(Chunk::reference).collect();
-        let content = ContentRef::from_parts(&parts, &mut chunks).expect("it fits");
+        let content = ContentRef::from_chunks(&parts, &mut chunks).expect("it fits");
         let source = CountingSource::new(chunks);
         let mut reader = ContentReader::new(content);
         assert_eq!(reader.read(&source, 1, 4).expect("it reads"), whole[1..5]);
         assert_eq!(source.1.get(), 3, "two lists and a chunk");
-        for offset in [whole.len() - 3, 0, 6 * FAN_OUT - 1, 17, whole.len()] {
+        for offset in [whole.len() - 3, 0, 6 * LIST_ENTRIES_MAX - 1, 17, whole.len()] {
             let read = reader.read(&source, offset as u64, 20).expect("it reads");
             assert_eq!(read, whole[offset..whole.len().min(offset + 20)], "at {offset}");
         }
@@ -249,7 +249,7 @@ mod tests {
     fn browser_reads_large_directories_and_follows_links_but_no_cycle() {
         let path = |text: &str| RelPath::parse(text).expect("a path");
         let mut chunks = Vec::new();
-        let content = ContentRef::from_parts(&[], &mut chunks).expect("it is empty");
+        let content = ContentRef::from_chunks(&[], &mut chunks).expect("it is empty");
         let kind = DirEntryKind::File { executable: false, content };
         let file = |n| DirEntry { name: format!("{n:06}"), kind: kind.clone() };
         let large = encode_dir(&(0..12_000).map(file).collect::<Vec<_>>(), &mut chunks);

@@ -39,14 +39,15 @@ impl TreeBuilder {
     }
 
     /// Adds a file that consists of `chunks`, creating its parent directories.
-    pub fn file(
+    pub fn add_file(
         &mut self,
         path: &RelPath,
         executable: bool,
         chunks: &[ChunkRef],
     ) -> Result<(), TreeError> {
-        let (dir, name) = path.split().ok_or_else(|| TreeError::Duplicate(path.to_string()))?;
-        let content = ContentRef::from_parts(chunks, &mut self.lists)?;
+        let (dir, name) =
+            path.parent_and_name().ok_or_else(|| TreeError::Duplicate(path.to_string()))?;
+        let content = ContentRef::from_chunks(chunks, &mut self.lists)?;
         let entries_by_name = &mut self.root.ensure_dir(&dir)?.0;
         match entries_by_name.insert(name.to_owned(), PendingDirEntry::File { executable, content })
         {
@@ -56,14 +57,15 @@ impl TreeBuilder {
     }
 
     /// Adds a directory, which may remain empty.
-    pub fn dir(&mut self, path: &RelPath) -> Result<(), TreeError> {
+    pub fn add_dir(&mut self, path: &RelPath) -> Result<(), TreeError> {
         self.root.ensure_dir(path).map(|_| ())
     }
 
     /// Adds a link to `target`, a path from the root, creating the link's parent directories. The
     /// same link may be added twice.
-    pub fn link(&mut self, path: &RelPath, target: &RelPath) -> Result<(), TreeError> {
-        let (dir, name) = path.split().ok_or_else(|| TreeError::Duplicate(path.to_string()))?;
+    pub fn add_link(&mut self, path: &RelPath, target: &RelPath) -> Result<(), TreeError> {
+        let (dir, name) =
+            path.parent_and_name().ok_or_else(|| TreeError::Duplicate(path.to_string()))?;
         let entries_by_name = &mut self.root.ensure_dir(&dir)?.0;
         self.link_targets.push(target.clone());
         match entries_by_name.insert(name.to_owned(), PendingDirEntry::Link(target.clone())) {
@@ -87,7 +89,7 @@ impl TreeBuilder {
 
 impl PendingDir {
     fn ensure_dir(&mut self, path: &RelPath) -> Result<&mut Self, TreeError> {
-        path.names().try_fold(self, |dir, name| {
+        path.components().try_fold(self, |dir, name| {
             let slot = dir
                 .0
                 .entry(name.to_owned())
@@ -104,7 +106,7 @@ impl PendingDir {
     /// Returns whether `path` names a file or directory, without passing through a link.
     fn contains(&self, path: &RelPath) -> bool {
         let mut dir = self;
-        let mut names = path.names();
+        let mut names = path.components();
         while let Some(name) = names.next() {
             match dir.0.get(name) {
                 Some(PendingDirEntry::Dir(subdir)) => dir = subdir,

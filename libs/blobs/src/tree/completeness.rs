@@ -11,9 +11,9 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use runyard_types::Digest;
 
-use super::content::decode_list;
+use super::content::decode_chunk_list;
 use super::name::PATH_BYTES_MAX;
-use super::node::{TreeNode, decode_node, decode_plain};
+use super::node::{TreeNode, decode_large_dir, decode_node};
 use super::walk::{DIR_BYTES_MAX, malformed};
 use super::{ChunkSource, ContentRef, DirEntry, DirEntryKind, RelPath, TreeError, TreeLimits};
 use crate::chunk::ChunkRef;
@@ -176,7 +176,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
         for target in std::mem::take(&mut self.link_targets) {
             let dangling = || TreeError::DanglingLink(target.to_string());
             let mut dir = Some(root);
-            for name in target.names() {
+            for name in target.components() {
                 let node = dir.ok_or_else(dangling)?;
                 let entries = match dirs.entry(node) {
                     Entry::Occupied(cached) => cached.into_mut(),
@@ -246,7 +246,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
 
     /// Looks up a file's chunks. Returns the number of entries in its chunk lists.
     fn check_file(&mut self, content: &ContentRef) -> Result<u64, S::Error> {
-        if content.depth == 0 {
+        if content.list_levels == 0 {
             if u32::try_from(content.size).is_err() {
                 return Err(malformed(content.id)("size is too large for a single chunk").into());
             }
@@ -254,7 +254,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
             return Ok(0);
         }
 
-        let totals = self.check_list(content.id, content.depth)?;
+        let totals = self.check_list(content.id, content.list_levels)?;
         if totals.bytes != content.size {
             return Err(malformed(content.id)("chunk lengths do not add up to the size").into());
         }
@@ -304,7 +304,7 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
             Err(_) => return Err(invalid("size is too large for a single chunk").into()),
         };
         let mut list_entries = 0;
-        for _ in 0..content.depth {
+        for _ in 0..content.list_levels {
             let mut inner = Vec::new();
             for part in parts {
                 inner.extend(self.read_list(part.id)?);
@@ -324,12 +324,12 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
             }
             bytes.extend_from_slice(&chunk);
         }
-        let entries = decode_plain(Bytes::from(bytes)).map_err(malformed(content.id))?;
+        let entries = decode_large_dir(Bytes::from(bytes)).map_err(malformed(content.id))?;
         Ok((entries, list_entries))
     }
 
     fn read_list(&mut self, list: Digest) -> Result<Vec<ChunkRef>, S::Error> {
-        let refs = decode_list(&self.source.chunk(&list)?).map_err(malformed(list))?;
+        let refs = decode_chunk_list(&self.source.chunk(&list)?).map_err(malformed(list))?;
         self.count_entries(refs.len() as u64)?;
         Ok(refs)
     }
@@ -362,7 +362,7 @@ mod tests {
 
     use super::*;
     use crate::chunk::Chunk;
-    use crate::tree::{FAN_OUT, Tree, encode_dir};
+    use crate::tree::{LIST_ENTRIES_MAX, Tree, encode_dir};
 
     #[derive(Default)]
     struct CountingSource {
@@ -398,7 +398,7 @@ mod tests {
         }
         fn file(&mut self, parts: &[ChunkRef]) -> DirEntryKind {
             let mut lists = Vec::new();
-            let content = ContentRef::from_parts(parts, &mut lists).expect("it fits the lists");
+            let content = ContentRef::from_chunks(parts, &mut lists).expect("it fits the lists");
             self.chunks.extend(lists.into_iter().map(|chunk| (chunk.id, chunk.data)));
             DirEntryKind::File { executable: false, content }
         }
@@ -486,14 +486,14 @@ mod tests {
     #[test]
     fn shared_chunk_list_is_read_once_but_counted_per_file() {
         let mut memory = CountingSource::default();
-        let parts: Vec<ChunkRef> = (0..FAN_OUT as u32 * 3)
+        let parts: Vec<ChunkRef> = (0..LIST_ENTRIES_MAX as u32 * 3)
             .map(|n| ChunkRef { id: Digest::of(&n.to_le_bytes()), len: n + 1 })
             .collect();
         let file = memory.file(&parts);
         let root = memory.dir(&["a", "b", "c"].map(|name| (name, file.clone())));
         assert!(is_tree_complete(&memory, root, BOUNDLESS, |_| true).expect("it is whole"));
         assert_eq!(memory.reads.get(), 1 + 4, "a node, a list of three lists");
-        let lost = parts[FAN_OUT + 7].id;
+        let lost = parts[LIST_ENTRIES_MAX + 7].id;
         assert!(!is_tree_complete(&memory, root, BOUNDLESS, |id| *id != lost).expect("answers"));
         let entries = 3 * (1 + 3 + parts.len() as u64);
         for (entries, fits) in [(entries, true), (entries - 1, false)] {
@@ -516,7 +516,7 @@ mod tests {
         let names: Vec<String> = (0..12_000).map(|n| format!("{n:06}")).collect();
         let empty = DirEntryKind::File {
             executable: false,
-            content: ContentRef { size: 0, depth: 0, id: Digest::of(&[]) },
+            content: ContentRef { size: 0, list_levels: 0, id: Digest::of(&[]) },
         };
         let entries: Vec<(&str, DirEntryKind)> =
             names.iter().map(|name| (name.as_str(), empty.clone())).collect();

@@ -8,10 +8,10 @@ use super::TreeError;
 use crate::chunk::{Chunk, ChunkRef};
 
 /// Maximum number of chunks in one list.
-pub const FAN_OUT: usize = 4_096;
+pub const LIST_ENTRIES_MAX: usize = 4_096;
 const REF_BYTES: usize = 36;
 /// Maximum list depth. A list of lists covers one tebibyte of average-sized chunks.
-pub(super) const DEPTH_MAX: u8 = 2;
+pub(super) const LIST_LEVELS_MAX: u8 = 2;
 
 /// A reference to content. `id` is the digest of a single chunk if `list_levels` is 0, of a list of
 /// chunks if it is 1, and of a list of lists if it is 2.
@@ -21,35 +21,35 @@ pub(super) const DEPTH_MAX: u8 = 2;
 pub struct ContentRef {
     /// Total size in bytes.
     pub size: u64,
-    pub depth: u8,
+    pub list_levels: u8,
     pub id: Digest,
 }
 
 impl ContentRef {
     /// Creates a reference to the concatenation of `chunks`. Appends any list chunks that it needs
     /// to `lists`.
-    pub fn from_parts(chunks: &[ChunkRef], lists: &mut Vec<Chunk>) -> Result<Self, TreeError> {
+    pub fn from_chunks(chunks: &[ChunkRef], lists: &mut Vec<Chunk>) -> Result<Self, TreeError> {
         let size = chunks.iter().map(|part| u64::from(part.len)).sum();
         match chunks {
-            [] => Ok(Self { size: 0, depth: 0, id: Digest::of(&[]) }),
-            [chunk] => Ok(Self { size, depth: 0, id: chunk.id }),
-            _ if chunks.len() <= FAN_OUT => {
+            [] => Ok(Self { size: 0, list_levels: 0, id: Digest::of(&[]) }),
+            [chunk] => Ok(Self { size, list_levels: 0, id: chunk.id }),
+            _ if chunks.len() <= LIST_ENTRIES_MAX => {
                 let list = encode_list(chunks);
                 let id = list.id;
                 lists.push(list);
-                Ok(Self { size, depth: 1, id })
+                Ok(Self { size, list_levels: 1, id })
             }
-            _ if chunks.len() <= FAN_OUT * FAN_OUT => {
-                let inner: Vec<Chunk> = chunks.chunks(FAN_OUT).map(encode_list).collect();
+            _ if chunks.len() <= LIST_ENTRIES_MAX * LIST_ENTRIES_MAX => {
+                let inner: Vec<Chunk> = chunks.chunks(LIST_ENTRIES_MAX).map(encode_list).collect();
                 let refs: Vec<ChunkRef> = inner.iter().map(Chunk::reference).collect();
                 lists.extend(inner);
                 let outer = encode_list(&refs);
                 let id = outer.id;
                 lists.push(outer);
-                Ok(Self { size, depth: 2, id })
+                Ok(Self { size, list_levels: 2, id })
             }
             _ => {
-                let limit = (FAN_OUT * FAN_OUT) as u64;
+                let limit = (LIST_ENTRIES_MAX * LIST_ENTRIES_MAX) as u64;
                 Err(TreeError::TooLarge { unit: "chunks per file", limit })
             }
         }
@@ -72,7 +72,7 @@ pub(crate) fn encode_refs(chunks: &[ChunkRef]) -> Bytes {
 }
 
 /// Decodes a chunk list, rejecting zero-length chunks.
-pub(crate) fn decode_list(bytes: &Bytes) -> Result<Vec<ChunkRef>, &'static str> {
+pub(crate) fn decode_chunk_list(bytes: &Bytes) -> Result<Vec<ChunkRef>, &'static str> {
     let (entries, []) = bytes.as_chunks::<REF_BYTES>() else {
         return Err("a chunk list has an invalid length");
     };
@@ -93,5 +93,5 @@ pub(crate) fn decode_list(bytes: &Bytes) -> Result<Vec<ChunkRef>, &'static str> 
 
 /// Decodes the output of [`encode_refs`].
 pub(crate) fn decode_refs(bytes: &Bytes) -> Option<Vec<ChunkRef>> {
-    decode_list(bytes).ok()
+    decode_chunk_list(bytes).ok()
 }

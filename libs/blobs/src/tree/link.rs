@@ -17,9 +17,10 @@ pub struct TreeLink {
 impl RelPath {
     /// Returns the shortest relative path from the directory `from` to this path.
     pub(crate) fn relative_to(&self, from: &Self) -> String {
-        let common_len = from.names().zip(self.names()).take_while(|(a, b)| a == b).count();
-        let parent_steps = from.names().skip(common_len).map(|_| "..");
-        let steps: Vec<&str> = parent_steps.chain(self.names().skip(common_len)).collect();
+        let common_len =
+            from.components().zip(self.components()).take_while(|(a, b)| a == b).count();
+        let parent_steps = from.components().skip(common_len).map(|_| "..");
+        let steps: Vec<&str> = parent_steps.chain(self.components().skip(common_len)).collect();
         if steps.is_empty() { ".".to_owned() } else { steps.join("/") }
     }
 }

@@ -23,14 +23,16 @@ pub fn merge(trees: &[Tree]) -> Result<BuiltTree, TreeError> {
         };
 
         for dir in &tree.dirs {
-            builder.dir(dir).map_err(|error| to_clash(error, dir))?;
+            builder.add_dir(dir).map_err(|error| to_clash(error, dir))?;
         }
         for file in &tree.files {
-            let added = builder.file(&file.path, file.executable, &file.chunks);
+            let added = builder.add_file(&file.path, file.executable, &file.chunks);
             added.map_err(|error| to_clash(error, &file.path))?;
         }
         for link in &tree.links {
-            builder.link(&link.path, &link.target).map_err(|error| to_clash(error, &link.path))?;
+            builder
+                .add_link(&link.path, &link.target)
+                .map_err(|error| to_clash(error, &link.path))?;
         }
     }
     builder.finish()

@@ -95,12 +95,12 @@ impl RelPath {
     }
 
     /// Iterates over the path's components, from first to last.
-    pub fn names(&self) -> impl Iterator<Item = &str> {
+    pub fn components(&self) -> impl Iterator<Item = &str> {
         self.0.split('/').filter(|name| !name.is_empty())
     }
 
     /// Returns the parent path and the last component, or `None` for the empty path.
-    pub fn split(&self) -> Option<(RelPath, &str)> {
+    pub fn parent_and_name(&self) -> Option<(RelPath, &str)> {
         match self.0.rsplit_once('/') {
             _ if self.0.is_empty() => None,
             None => Some((Self::default(), &self.0)),
@@ -149,7 +149,7 @@ mod tests {
         // The caller decodes, exactly once. Here `%2e%2e` and backslashes are ordinary characters.
         for odd in ["%2e%2e", "%252e%252e/x", "..\\..\\x", "...", "a;b"] {
             let path = RelPath::parse(odd).expect(odd);
-            assert!(path.names().all(|name| name != ".."));
+            assert!(path.components().all(|name| name != ".."));
         }
     }
 

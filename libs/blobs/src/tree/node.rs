@@ -14,9 +14,9 @@
 use bytes::{Buf as _, Bytes};
 use runyard_types::Digest;
 
-use super::content::DEPTH_MAX;
+use super::content::LIST_LEVELS_MAX;
 use super::{ContentRef, RelPath, check_name};
-use crate::chunk::{Chunk, WHOLE_BYTES_MAX, cut_bytes};
+use crate::chunk::{Chunk, UNSPLIT_FILE_BYTES_MAX, split_into_chunks};
 
 const PLAIN: u8 = 1;
 const INDIRECT: u8 = 2;
@@ -59,12 +59,12 @@ pub fn encode_dir(
         write_entry(entry, &mut out);
     }
 
-    if out.len() > WHOLE_BYTES_MAX {
-        let parts = cut_bytes(out.into());
+    if out.len() > UNSPLIT_FILE_BYTES_MAX {
+        let parts = split_into_chunks(out.into());
         let refs: Vec<_> = parts.iter().map(Chunk::reference).collect();
         chunks.extend(parts);
         out = vec![INDIRECT];
-        write_content(&ContentRef::from_parts(&refs, chunks)?, &mut out);
+        write_content(&ContentRef::from_chunks(&refs, chunks)?, &mut out);
     }
 
     let node = Chunk::new(out.into());
@@ -98,7 +98,7 @@ fn write_entry(entry: &DirEntry, out: &mut Vec<u8>) {
 fn write_content(content: &ContentRef, out: &mut Vec<u8>) {
     out.extend_from_slice(content.id.as_bytes());
     out.extend_from_slice(&content.size.to_le_bytes());
-    out.push(content.depth);
+    out.push(content.list_levels);
 }
 
 /// Decodes a directory that fits in one chunk. Accepts only the canonical encoding.
@@ -117,7 +117,7 @@ pub(crate) fn decode_node(mut bytes: Bytes) -> Result<TreeNode, &'static str> {
         PLAIN => decode_entries(bytes).map(TreeNode::Entries),
         INDIRECT => {
             let content = read_content(&mut bytes)?;
-            if content.size <= WHOLE_BYTES_MAX as u64 || !bytes.is_empty() {
+            if content.size <= UNSPLIT_FILE_BYTES_MAX as u64 || !bytes.is_empty() {
                 return Err("an indirect directory is not canonical");
             }
             Ok(TreeNode::Indirect(content))
@@ -127,7 +127,7 @@ pub(crate) fn decode_node(mut bytes: Bytes) -> Result<TreeNode, &'static str> {
 }
 
 /// Decodes the content that an indirect node refers to, which must be a plain node.
-pub(crate) fn decode_plain(mut bytes: Bytes) -> Result<Vec<DirEntry>, &'static str> {
+pub(crate) fn decode_large_dir(mut bytes: Bytes) -> Result<Vec<DirEntry>, &'static str> {
     if bytes.is_empty() || bytes.get_u8() != PLAIN {
         return Err("an indirect directory does not refer to a plain directory");
     }
@@ -189,13 +189,13 @@ fn read_content(bytes: &mut Bytes) -> Result<ContentRef, &'static str> {
     let size = bytes.try_get_u64_le().map_err(|_| TRUNCATED)?;
     let list_levels = bytes.try_get_u8().map_err(|_| TRUNCATED)?;
 
-    if list_levels > DEPTH_MAX {
+    if list_levels > LIST_LEVELS_MAX {
         return Err("a chunk list is too deep");
     }
     if size == 0 && (list_levels > 0 || id != Digest::of(&[])) {
         return Err("an empty file has chunks");
     }
-    Ok(ContentRef { size, depth: list_levels, id })
+    Ok(ContentRef { size, list_levels, id })
 }
 
 #[cfg(test)]
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     fn file(name: &str, size: u64) -> DirEntry {
-        let content = ContentRef { size, depth: 0, id: Digest::of(&size.to_le_bytes()) };
+        let content = ContentRef { size, list_levels: 0, id: Digest::of(&size.to_le_bytes()) };
         DirEntry { name: name.into(), kind: DirEntryKind::File { executable: false, content } }
     }
 

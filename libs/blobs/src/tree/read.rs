@@ -88,9 +88,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::chunk::{Chunk, ChunkRef, cut_bytes};
+    use crate::chunk::{Chunk, ChunkRef, split_into_chunks};
     use crate::testing::noise;
-    use crate::tree::{ContentRef, FAN_OUT, TreeBuilder};
+    use crate::tree::{ContentRef, LIST_ENTRIES_MAX, TreeBuilder};
 
     #[derive(Default)]
     struct MemorySource(HashMap<Digest, Bytes>);
@@ -138,8 +138,8 @@ mod tests {
                 if !order.is_empty() { let n = order.len(); order.rotate_left(turn % n); }
                 let mut builder = TreeBuilder::new();
                 for (path, data) in &order {
-                    let parts = memory.add(cut_bytes(data.clone().into()));
-                    builder.file(path, data.len() % 2 == 1, &parts).expect("no duplicates");
+                    let parts = memory.add(split_into_chunks(data.clone().into()));
+                    builder.add_file(path, data.len() % 2 == 1, &parts).expect("no duplicates");
                 }
                 let built = builder.finish().expect("encodes");
                 memory.add(built.chunks);
@@ -161,11 +161,11 @@ mod tests {
         let mut builder = TreeBuilder::new();
         for n in 0..12_000 {
             let parts = memory.add([Chunk::new(Bytes::from(format!("{n}")))]);
-            builder.file(&path(&format!("d/{n:06}")), false, &parts).expect("no duplicate");
+            builder.add_file(&path(&format!("d/{n:06}")), false, &parts).expect("no duplicate");
         }
-        builder.dir(&path("empty/inner")).expect("a directory");
+        builder.add_dir(&path("empty/inner")).expect("a directory");
         let built = builder.finish().expect("encodes");
-        assert!(built.chunks.iter().all(|c| c.data.len() <= crate::chunk::WHOLE_BYTES_MAX));
+        assert!(built.chunks.iter().all(|c| c.data.len() <= crate::chunk::UNSPLIT_FILE_BYTES_MAX));
         memory.add(built.chunks);
         let tree = Tree::walk(&memory, built.root, TreeLimits::default()).expect("reads");
         assert_eq!(tree.files.len(), 12_000);
@@ -174,17 +174,17 @@ mod tests {
             tree.read(&memory, &path("d/011999"), 10).expect("reads"),
             Some(b"11999".into())
         );
-        assert_eq!(tree.list(&path("d")).count(), 12_000);
-        assert_eq!(tree.list(&path("d/0")).count(), 0);
+        assert_eq!(tree.files_below(&path("d")).count(), 12_000);
+        assert_eq!(tree.files_below(&path("d/0")).count(), 0);
     }
 
     #[test]
     fn file_with_nested_chunk_lists_round_trips() {
-        let parts: Vec<ChunkRef> = (0..FAN_OUT as u32 + 5)
+        let parts: Vec<ChunkRef> = (0..LIST_ENTRIES_MAX as u32 + 5)
             .map(|n| ChunkRef { id: Digest::of(&n.to_le_bytes()), len: n + 1 })
             .collect();
         let mut builder = TreeBuilder::new();
-        builder.file(&path("large"), true, &parts).expect("no duplicate");
+        builder.add_file(&path("large"), true, &parts).expect("no duplicate");
         let built = builder.finish().expect("encodes");
         let mut memory = MemorySource::default();
         memory.add(built.chunks);
@@ -215,7 +215,7 @@ mod tests {
     fn a12_a_sparse_petabyte_is_refused() {
         let one = ChunkRef { id: Digest::of(b"x"), len: u32::MAX };
         let mut lists = Vec::new();
-        let content = ContentRef::from_parts(&vec![one; FAN_OUT * 64], &mut lists)
+        let content = ContentRef::from_chunks(&vec![one; LIST_ENTRIES_MAX * 64], &mut lists)
             .expect("it fits the lists");
         let kind = crate::tree::DirEntryKind::File { executable: false, content };
         let entry = crate::tree::DirEntry { name: "sparse".into(), kind };
@@ -231,9 +231,9 @@ mod tests {
     #[test]
     fn tree_builder_rejects_paths_that_collide_with_a_file() {
         let mut builder = TreeBuilder::new();
-        builder.file(&path("a"), false, &[]).expect("first");
-        assert!(matches!(builder.file(&path("a/b"), false, &[]), Err(TreeError::Duplicate(_))));
-        assert!(matches!(builder.file(&path("a"), false, &[]), Err(TreeError::Duplicate(_))));
-        assert!(matches!(builder.dir(&path("a")), Err(TreeError::Duplicate(_))));
+        builder.add_file(&path("a"), false, &[]).expect("first");
+        assert!(matches!(builder.add_file(&path("a/b"), false, &[]), Err(TreeError::Duplicate(_))));
+        assert!(matches!(builder.add_file(&path("a"), false, &[]), Err(TreeError::Duplicate(_))));
+        assert!(matches!(builder.add_dir(&path("a")), Err(TreeError::Duplicate(_))));
     }
 }

@@ -6,8 +6,8 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use runyard_types::Digest;
 
-use super::content::decode_list;
-use super::node::{TreeNode, decode_node, decode_plain};
+use super::content::decode_chunk_list;
+use super::node::{TreeNode, decode_large_dir, decode_node};
 use super::{ContentRef, DirEntryKind, RelPath, TreeError, TreeLink};
 use crate::chunk::ChunkRef;
 
@@ -71,7 +71,7 @@ impl Tree {
     }
 
     /// Iterates over the files at or below `path`. The empty path matches all files.
-    pub fn list<'a>(&'a self, path: &'a RelPath) -> impl Iterator<Item = &'a TreeFile> {
+    pub fn files_below<'a>(&'a self, path: &'a RelPath) -> impl Iterator<Item = &'a TreeFile> {
         self.files.iter().filter(move |file| {
             path.is_empty()
                 || file.path == *path
@@ -195,7 +195,7 @@ impl TreeWalk {
                         }
                         bytes.extend_from_slice(&chunk);
                     }
-                    let entries = decode_plain(bytes.into()).map_err(malformed(content.id))?;
+                    let entries = decode_large_dir(bytes.into()).map_err(malformed(content.id))?;
                     self.add_entries(&path, depth, entries)?;
                 }
             }
@@ -273,14 +273,14 @@ impl TreeWalk {
             });
         }
 
-        let top_parts = match (content.depth, u32::try_from(content.size)) {
+        let top_parts = match (content.list_levels, u32::try_from(content.size)) {
             (0, Ok(0)) => Vec::new(),
             (0, Ok(len)) => vec![ChunkRef { id: content.id, len }],
             (0, Err(_)) => return Err(invalid("size is too large for a single chunk")),
             // A list chunk's length is neither known here nor needed.
             (_, _) => vec![ChunkRef { id: content.id, len: 0 }],
         };
-        self.resolve(owner, content, top_parts, content.depth)
+        self.resolve(owner, content, top_parts, content.list_levels)
     }
 
     fn resolve(
@@ -319,7 +319,7 @@ impl TreeWalk {
         let mut parts = Vec::new();
         for list in lists {
             let inner =
-                decode_list(&supplied_chunk(chunks, list.id)?).map_err(malformed(list.id))?;
+                decode_chunk_list(&supplied_chunk(chunks, list.id)?).map_err(malformed(list.id))?;
             self.count_entries(inner.len() as u64)?;
             parts.extend(inner);
         }

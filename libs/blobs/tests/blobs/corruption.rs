@@ -26,7 +26,7 @@ fn pack_of(chunks: &[Chunk]) -> Pack {
 
 fn upload(store: &BlobStore, pack: &Pack) -> Result<u64, StoreError> {
     let upload = store.upload_pack(&project(), pack.id, &pack.index, pack.size)?;
-    upload.append(0, &pack.parts.concat())?;
+    upload.append(0, &pack.buffers.concat())?;
     upload.finish()
 }
 
@@ -104,7 +104,9 @@ fn f41_unreadable_pack_fails_store_open_and_nothing_is_quarantined() {
     };
     version(2, 2);
     let error = BlobStore::open(dir.path()).expect_err("a pack is newer");
-    assert!(matches!(&error, StoreError::Newer { path: named, version: 2 } if *named == path));
+    assert!(
+        matches!(&error, StoreError::NewerFormat { path: named, version: 2 } if *named == path)
+    );
     let text = error.to_string();
     assert!(text.contains(&*path.to_string_lossy()) && text.contains("upgrade"), "{text}");
     assert!(path.exists() && damaged.exists(), "nothing was moved");
@@ -148,7 +150,7 @@ fn f41_corrupt_journal_byte_loses_only_its_own_record() {
         fs_err::write(packs_dir(dir.path()).join("0.journal"), rotten).expect("writes");
         if at == 6 {
             // The version byte: refusing to open is safer than treating it as corruption.
-            assert!(matches!(BlobStore::open(dir.path()), Err(StoreError::Newer { .. })));
+            assert!(matches!(BlobStore::open(dir.path()), Err(StoreError::NewerFormat { .. })));
             continue;
         }
         let hit = ends.iter().position(|&end| at < end).filter(|_| at >= 8);
@@ -175,7 +177,9 @@ fn f41_newer_or_unreadable_journal_fails_store_open_and_is_kept() {
     fs_err::write(&junk, b"junk").expect("writes");
     let before = names(&packs_dir(dir.path()));
     let error = BlobStore::open(dir.path()).expect_err("a journal is newer");
-    assert!(matches!(&error, StoreError::Newer { path: named, version: 2 } if *named == path));
+    assert!(
+        matches!(&error, StoreError::NewerFormat { path: named, version: 2 } if *named == path)
+    );
     assert!(error.to_string().contains("0.journal"), "{error}");
     assert_eq!(names(&packs_dir(dir.path())), before);
     change(&path, |bytes| bytes[6] = 1);
@@ -198,7 +202,7 @@ fn f41_read_error_does_not_drop_chunk_from_index() {
     for _ in 0..2 {
         let error = store.read_chunk(&project(), &chunks[0].id).expect_err("cannot be read");
         assert!(matches!(&error, StoreError::Io { path: named, .. } if *named == path), "{error}");
-        let run = store.read_run(&project(), &ids(&chunks));
+        let run = store.read_adjacent_chunks(&project(), &ids(&chunks));
         assert!(matches!(run.as_slice(), [Err(StoreError::Io { .. })]));
     }
     assert!(store.find_missing(&project(), &ids(&chunks)).is_empty());
@@ -304,7 +308,7 @@ fn f40_bad_partial_upload_does_not_block_correct_pack_upload() {
     let mut store = open(dir.path());
     store.put_chunks(&project(), chunks(2, &[100])).expect("the project is there");
     let pack = pack_of(&chunks(1, &[9_000]));
-    let bytes = pack.parts.concat();
+    let bytes = pack.buffers.concat();
     // Two bad partial uploads: one longer than the pack, and one with different content from the
     // start.
     for part in [[&bytes[..], b"more"].concat(), noise(5, 15_000)] {
@@ -323,14 +327,14 @@ fn f40_bad_partial_upload_does_not_block_correct_pack_upload() {
 #[test]
 fn f40_partial_uploads_stay_within_their_disk_limit() {
     let dir = tempfile::tempdir().expect("a directory");
-    let options = StoreOptions { part_bytes_max: 25_000, ..StoreOptions::default() };
+    let options = StoreOptions { partial_upload_bytes_max: 25_000, ..StoreOptions::default() };
     let store = BlobStore::open_with(dir.path(), options).expect("opens");
     let pack = |n: u64| pack_of(&chunks(n, &[60_000]));
     let begin = |n: u64| {
         let pack = pack(n);
         let upload = store.upload_pack(&project(), pack.id, &pack.index, pack.size);
         let upload = upload.expect("begins");
-        upload.append(0, &pack.parts.concat()[..10_000]).expect("takes it");
+        upload.append(0, &pack.buffers.concat()[..10_000]).expect("takes it");
         upload
     };
     let uploads = dir.path().join("projects/default/uploads");

@@ -44,9 +44,9 @@ async fn data_bypasses_the_coordinator(s3: &S3Server) {
     let root = served.publish(&dir).await;
     served.fetch(root, &dir).await.expect("fetches");
     let traffic = &served.traffic;
-    assert_eq!((take(&traffic.direct_uploads_stored), take(&traffic.received)), (2, 0));
-    assert!(take(&traffic.presigned) > 17 << 20);
-    assert!(take(&traffic.sent) < 1 << 20);
+    assert_eq!((take(&traffic.direct_uploads_stored), take(&traffic.received_bytes)), (2, 0));
+    assert!(take(&traffic.presigned_bytes) > 17 << 20);
+    assert!(take(&traffic.sent_bytes) < 1 << 20);
 
     let faults = ProxyFaults {
         unavailable_percent: 10,

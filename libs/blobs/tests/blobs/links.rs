@@ -179,8 +179,8 @@ async fn a11_link_in_a_tree_must_point_to_a_file_or_directory_of_that_tree() {
         let fetched = Downloader::new(served.remote.clone()).fetch(root, &to).await;
         assert!(matches!(fetched, Err(TransferError::Tree(_))), "{target}");
         let mut builder = TreeBuilder::new();
-        builder.link(&path("a"), &path("")).expect("adds");
-        builder.link(&path("b"), &path(target)).expect("adds");
+        builder.add_link(&path("a"), &path("")).expect("adds");
+        builder.add_link(&path("b"), &path(target)).expect("adds");
         assert!(builder.finish().is_err(), "{target}");
     }
 }

@@ -27,7 +27,7 @@ fn pack_of(chunks: &[Chunk]) -> Pack {
 
 fn begin(store: &BlobStore, pack: &Pack) -> Result<PackUpload, StoreError> {
     let upload = store.upload_pack(&project(), pack.id, &pack.index, pack.size)?;
-    upload.append(0, &pack.parts.concat())?;
+    upload.append(0, &pack.buffers.concat())?;
     Ok(upload)
 }
 
@@ -52,7 +52,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 fn other_coordinators_see_small_chunks_once_they_are_packed() {
     let dir = tempfile::tempdir().expect("a directory");
     let (writes, reads) = (share(dir.path(), 1), share(dir.path(), 2));
-    writes.take_over(1).expect("takes over");
+    writes.take_over_writing(1).expect("takes over");
     let (small, later) = (chunk(1, 900), chunk(2, 800));
     writes.put_chunks(&project(), vec![small.clone()]).expect("is durable");
     reads.index_new_packs().expect("looks");
@@ -73,18 +73,18 @@ fn f12_fenced_writer_acknowledges_nothing_and_successor_has_all_data() {
     let (old, new) = (share(dir.path(), 1), share(dir.path(), 2));
     let (small, packed, late) = (chunk(1, 900), chunk(2, 40_000), chunk(3, 500));
     assert!(is_fenced(old.put_chunks(&project(), vec![small.clone()])), "nobody leads yet");
-    old.take_over(3).expect("takes over");
+    old.take_over_writing(3).expect("takes over");
     old.put_chunks(&project(), vec![small.clone()]).expect("is durable");
     begin(&old, &pack_of(std::slice::from_ref(&packed)))
         .and_then(|it| it.finish())
         .expect("is whole");
-    old.put_action(&project(), &Digest::of(b"key"), b"old").expect("puts");
+    old.put_stage_cache_entry(&project(), &Digest::of(b"key"), b"old").expect("puts");
     let half = pack_of(&[chunk(4, 70_000)]);
     let half_sent = begin(&old, &half).expect("takes the bytes");
     // The old writer stalls and another takes over.
-    new.take_over(4).expect("takes over");
+    new.take_over_writing(4).expect("takes over");
     assert_has(&new, [&small, &packed]);
-    assert_eq!(new.get_action(&project(), &Digest::of(b"key")), Some(b"old".to_vec()));
+    assert_eq!(new.get_stage_cache_entry(&project(), &Digest::of(b"key")), Some(b"old".to_vec()));
     assert_eq!(new.pack_status(&project(), half.id).expect("answers").received_bytes, 0);
     new.put_chunks(&project(), vec![late.clone()]).expect("is durable");
     // The old writer wakes up.
@@ -94,14 +94,14 @@ fn f12_fenced_writer_acknowledges_nothing_and_successor_has_all_data() {
     }
     assert!(is_fenced(begin(&old, &half).and_then(|it| it.finish())));
     assert!(is_fenced(old.partial_upload_file(&project(), half.id)));
-    assert!(is_fenced(old.put_action(&project(), &Digest::of(b"key"), b"stale")));
+    assert!(is_fenced(old.put_stage_cache_entry(&project(), &Digest::of(b"key"), b"stale")));
     assert!(is_fenced(
         old.put_chunks(&ProjectName::new("other").expect("a name"), vec![late.clone()])
     ));
     // Uploads started in the old term are still rejected when the same coordinator leads again.
     let begun = begin(&new, &half).expect("takes the bytes");
     old.resign(3);
-    old.take_over(6).expect("takes over");
+    old.take_over_writing(6).expect("takes over");
     assert!(is_fenced(half_sent.finish()) && is_fenced(begun.finish()));
     assert_has(&old, [&small, &packed, &late]);
     begin(&old, &half).and_then(|it| it.finish()).expect("is whole");
@@ -114,7 +114,7 @@ fn f12_fenced_writer_acknowledges_nothing_and_successor_has_all_data() {
 fn follower_sees_leader_packs_and_resigned_writer_is_fenced() {
     let dir = tempfile::tempdir().expect("a directory");
     let (leader, follower) = (share(dir.path(), 1), share(dir.path(), 2));
-    leader.take_over(1).expect("takes over");
+    leader.take_over_writing(1).expect("takes over");
     for seed in 0..5 {
         let chunks = [chunk(seed, 3_000), chunk(100 + seed, 10)];
         let upload = begin(&leader, &pack_of(&chunks)).expect("takes the bytes");
@@ -127,9 +127,9 @@ fn follower_sees_leader_packs_and_resigned_writer_is_fenced() {
     assert!(is_fenced(leader.put_chunks(&project(), vec![chunk(9, 9)])));
     // A takeover that completes after its term has ended does not allow writes.
     leader.resign(4);
-    assert!(is_fenced(leader.take_over(4)));
+    assert!(is_fenced(leader.take_over_writing(4)));
     assert!(is_fenced(leader.put_chunks(&project(), vec![chunk(9, 9)])));
-    leader.take_over(5).expect("takes over");
+    leader.take_over_writing(5).expect("takes over");
     leader.put_chunks(&project(), vec![chunk(9, 9)]).expect("is durable");
 }
 
@@ -142,9 +142,9 @@ fn store_keeps_its_data_when_switching_between_standalone_and_shared() {
     // Followers can open the store regardless of the writer, even if that is an older leader that
     // locks it exclusively.
     let (one, two) = (share(dir.path(), 1), share(dir.path(), 2));
-    assert!(matches!(one.take_over(8), Err(StoreError::InUse(_))));
+    assert!(matches!(one.take_over_writing(8), Err(StoreError::InUse(_))));
     drop(alone);
-    one.take_over(8).expect("takes over");
+    one.take_over_writing(8).expect("takes over");
     assert!(matches!(BlobStore::open(dir.path()), Err(StoreError::InUse(_))));
     assert_has(&one, [&first]);
     one.put_chunks(&project(), vec![second.clone()]).expect("is durable");
@@ -158,7 +158,7 @@ fn store_keeps_its_data_when_switching_between_standalone_and_shared() {
     assert!(files(&dir.path().join("writers")).is_empty());
     drop(alone);
     let one = share(dir.path(), 1);
-    one.take_over(9).expect("takes over");
+    one.take_over_writing(9).expect("takes over");
     assert_has(&one, [&first, &second, &third]);
 }
 
@@ -172,7 +172,7 @@ fn read_only_view_opens_store_in_use_without_modifying_it() {
             0 => BlobStore::open(dir.path()).expect("opens"),
             term => share(dir.path(), 7 + term),
         };
-        writer.take_over(term).expect("takes over");
+        writer.take_over_writing(term).expect("takes over");
         let (small, packed) = (chunk(10 + term, 900), chunk(20 + term, 40_000));
         writer.put_chunks(&project(), vec![small.clone()]).expect("is durable");
         begin(&writer, &pack_of(std::slice::from_ref(&packed)))
@@ -181,7 +181,7 @@ fn read_only_view_opens_store_in_use_without_modifying_it() {
         all.extend([small, packed]);
 
         let before = files(dir.path());
-        let seen = BlobStore::view(dir.path()).expect("it can be seen");
+        let seen = BlobStore::open_read_only(dir.path()).expect("it can be seen");
         assert_has(&seen, &all);
         assert!(is_fenced(seen.put_chunks(&project(), vec![chunk(9, 9)])));
         drop(seen);
@@ -191,7 +191,7 @@ fn read_only_view_opens_store_in_use_without_modifying_it() {
         all.push(more);
     }
     let nowhere = dir.path().join("nowhere");
-    assert!(BlobStore::view(&nowhere).is_err() && !nowhere.exists());
+    assert!(BlobStore::open_read_only(&nowhere).is_err() && !nowhere.exists());
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn corrupt_pack_in_shared_store_is_kept_until_uploaded_again() {
     let (one, two) = (share(dir.path(), 1), share(dir.path(), 2));
     let chunks = [chunk(1, 3_000)];
     let pack = pack_of(&chunks);
-    one.take_over(1).expect("takes over");
+    one.take_over_writing(1).expect("takes over");
     begin(&one, &pack).and_then(|it| it.finish()).expect("is whole");
     let path = dir.path().join(format!("projects/default/packs/{}.pack", pack.id));
     let whole = fs_err::read(&path).expect("reads");
@@ -210,12 +210,12 @@ fn corrupt_pack_in_shared_store_is_kept_until_uploaded_again() {
     assert_eq!(two.chunk_count(&project()), 0);
     // The writer receives the pack again while the follower still considers it corrupt.
     fs_err::write(&path, &whole).expect("writes");
-    two.take_over(2).expect("takes over");
+    two.take_over_writing(2).expect("takes over");
     assert_has(&two, &chunks);
     fs_err::write(&path, &whole[..2_000]).expect("writes");
     one.resign(1);
     let three = share(dir.path(), 3);
-    three.take_over(3).expect("takes over");
+    three.take_over_writing(3).expect("takes over");
     assert_eq!(three.find_missing(&project(), &[chunks[0].id]), [chunks[0].id]);
     begin(&three, &pack).and_then(|it| it.finish()).expect("is taken again");
     assert_has(&three, &chunks);
@@ -227,7 +227,7 @@ fn f12_empty_mount_point_is_not_treated_as_new_shared_store() {
     let [dir, aside] = ["shared", "aside"].map(|name| root.path().join(name));
     let (one, two) = (share(&dir, 1), share(&dir, 2));
     one.check_reachable().expect("nobody has written yet");
-    one.take_over(1).expect("takes over");
+    one.take_over_writing(1).expect("takes over");
     one.put_chunks(&project(), vec![chunk(1, 900)]).expect("is durable");
     for store in [&one, &two] {
         store.check_reachable().expect("it is there");
@@ -238,13 +238,13 @@ fn f12_empty_mount_point_is_not_treated_as_new_shared_store() {
     one.resign(1);
     for store in [&one, &two] {
         store.check_reachable().expect_err("it is gone");
-        store.take_over(2).expect_err("nothing can be taken over");
+        store.take_over_writing(2).expect_err("nothing can be taken over");
     }
     assert!(files(&dir).is_empty(), "nothing is written there");
     fs_err::remove_dir_all(&dir).expect("removes");
     fs_err::rename(&aside, &dir).expect("renames");
     two.check_reachable().expect("it is back");
-    two.take_over(2).expect("takes over");
+    two.take_over_writing(2).expect("takes over");
     assert_has(&two, [&chunk(1, 900)]);
 }
 
@@ -253,7 +253,7 @@ fn f12_leader_creates_no_project_in_unmounted_store_directory() {
     let root = tempfile::tempdir().expect("a directory");
     let [dir, aside] = ["shared", "aside"].map(|name| root.path().join(name));
     let store = share(&dir, 1);
-    store.take_over(1).expect("takes over");
+    store.take_over_writing(1).expect("takes over");
     store.put_chunks(&project(), vec![chunk(1, 900)]).expect("is durable");
     fs_err::rename(&dir, &aside).expect("renames");
     fs_err::create_dir(&dir).expect("creates");
@@ -261,7 +261,7 @@ fn f12_leader_creates_no_project_in_unmounted_store_directory() {
         (ProjectName::new("new").expect("a name"), chunk(2, 900), pack_of(&[chunk(3, 40_000)]));
     assert!(is_fenced(store.put_chunks(&new, vec![small.clone()])));
     assert!(is_fenced(store.partial_upload_file(&new, packed.id)));
-    assert!(is_fenced(store.put_action(&new, &Digest::of(b"key"), b"value")));
+    assert!(is_fenced(store.put_stage_cache_entry(&new, &Digest::of(b"key"), b"value")));
     // Not even a directory is created, which would make the next attempt consider itself the
     // writer.
     assert_eq!(fs_err::read_dir(&dir).expect("lists").count(), 0);
@@ -269,7 +269,7 @@ fn f12_leader_creates_no_project_in_unmounted_store_directory() {
     fs_err::rename(&aside, &dir).expect("renames");
     store.put_chunks(&new, vec![small.clone()]).expect("it is back");
     let next = share(&dir, 2);
-    next.take_over(2).expect("takes over");
+    next.take_over_writing(2).expect("takes over");
     assert_eq!(next.read_chunk(&new, &small.id).expect("is there"), small.data);
 }
 
@@ -339,7 +339,7 @@ proptest! {
                 }
                 Act::TakeOver(who) => {
                     term += 1;
-                    stores[who].take_over(term).expect("takes over");
+                    stores[who].take_over_writing(term).expect("takes over");
                     newest = Some(who);
                     assert_has(&stores[who], &acknowledged);
                     continue;
@@ -359,7 +359,7 @@ proptest! {
             acknowledged.extend(answer.ok());
         }
         let last = share(dir.path(), 9);
-        last.take_over(term + 1).expect("takes over");
+        last.take_over_writing(term + 1).expect("takes over");
         assert_has(&last, &acknowledged);
     }
 }
@@ -400,7 +400,7 @@ fn f12_writer_takeovers_under_load_lose_no_data() {
         let writers = writers.map(|(store, who)| scope.spawn(move || write(store, who)));
         for term in 1..=TERMS {
             let store = leader(term);
-            store.take_over(term).expect("takes over");
+            store.take_over_writing(term).expect("takes over");
             // Write several journals' worth, and stop in the middle of one.
             let enough = store.chunk_count(&project()) + 5 + term as usize % 4;
             while store.chunk_count(&project()) < enough {
@@ -417,7 +417,7 @@ fn f12_writer_takeovers_under_load_lose_no_data() {
         newest.put_blob(project, "more").expect("each project is written to");
     }
     let last = share(dir.path(), 9);
-    last.take_over(TERMS + 1).expect("takes over");
+    last.take_over_writing(TERMS + 1).expect("takes over");
     for (project, id) in &acknowledged {
         last.read_chunk(project, id).expect("is there");
     }

@@ -31,7 +31,7 @@ fn begin(store: &BlobStore, pack: &Pack) -> Result<PackUpload, StoreError> {
 
 fn upload(store: &BlobStore, pack: &Pack) -> Result<u64, StoreError> {
     let upload = begin(store, pack)?;
-    upload.append(0, &pack.parts.concat())?;
+    upload.append(0, &pack.buffers.concat())?;
     upload.finish()
 }
 
@@ -65,7 +65,7 @@ fn f40_pack_upload_resumes_after_interruption_at_any_message() {
             let mut chunks = chunks(cut as u64, &[9_000, 20_000, 15_000]);
             chunks.push(Chunk::new(vec![cut as u8; 30_000].into()));
             let pack = pack_of(&chunks);
-            let bytes = pack.parts.concat();
+            let bytes = pack.buffers.concat();
             let first = begin(&store, &pack).expect("begins");
             let messages: Vec<&[u8]> = bytes.chunks(MESSAGE).collect();
             assert_eq!(messages.len(), 5);
@@ -83,7 +83,7 @@ fn f40_pack_upload_resumes_after_interruption_at_any_message() {
             assert!(!status.complete);
             let second = begin(&store, &pack).expect("goes on");
             let far = second.append(status.received_bytes + 1, b"x");
-            assert!(matches!(far, Err(StoreError::Gap { .. })));
+            assert!(matches!(far, Err(StoreError::UploadGap { .. })));
             if cut < 5 {
                 assert!(second.finish().is_err(), "it is not whole");
             }
@@ -111,7 +111,7 @@ fn f40_concurrent_uploads_of_the_same_pack_succeed() {
     let store = Arc::new(open(dir.path()));
     let chunks = chunks(1, &[200_000; 10]);
     let pack = pack_of(&chunks);
-    let bytes = pack.parts.concat();
+    let bytes = pack.buffers.concat();
     std::thread::scope(|scope| {
         for piece in [4_096, 100_000, 65_536, 1 << 20] {
             let (store, pack, bytes) = (&store, &pack, &bytes);
@@ -135,7 +135,7 @@ fn f41_corrupt_upload_is_rejected_at_the_bad_chunk_and_restarts() {
     let store = open(dir.path());
     let chunks = chunks(1, &[9_000, 20_000]);
     let pack = pack_of(&chunks);
-    let bytes = pack.parts.concat();
+    let bytes = pack.buffers.concat();
     let upload = begin(&store, &pack).expect("begins");
     let mut bad = bytes.clone();
     bad[8 + 9_000 + 5] ^= 1;
@@ -151,7 +151,7 @@ fn f41_corrupt_upload_is_rejected_at_the_bad_chunk_and_restarts() {
     fs_err::write(&part, there).expect("writes");
     let upload = begin(&store, &pack).expect("begins");
     assert_eq!(upload.status().expect("answers").received_bytes, 0);
-    assert!(matches!(upload.append(15_000, &bytes[15_000..]), Err(StoreError::Gap { .. })));
+    assert!(matches!(upload.append(15_000, &bytes[15_000..]), Err(StoreError::UploadGap { .. })));
     upload.append(0, &bytes).expect("takes it");
     assert!(store.find_missing(&project(), &ids(&chunks)).len() == 2, "not before its end");
     assert_eq!(upload.finish().expect("is whole"), 2);
@@ -170,9 +170,9 @@ fn f40_pack_that_fails_verification_is_never_visible() {
     let store = open(dir.path());
     let good = chunks(1, &[5_000]);
     let pack = pack_of(&good);
-    let bytes = pack.parts.concat();
+    let bytes = pack.buffers.concat();
     let mut wrong = pack.clone();
-    wrong.parts = vec![b"RYPACK\x01\x00junk".as_slice().into(), bytes[12..].to_vec().into()];
+    wrong.buffers = vec![b"RYPACK\x01\x00junk".as_slice().into(), bytes[12..].to_vec().into()];
     assert!(matches!(upload(&store, &wrong), Err(StoreError::BadPack { source: None, .. })));
     // The index matches the pack ID, but one chunk does not match its digest.
     let liar = Chunk { id: Digest::of(b"something else"), data: noise(9, 700).into() };
@@ -232,7 +232,7 @@ fn read_run_batches_adjacent_chunks_and_f41_detects_corruption() {
     asked.push(Digest::of(b"nowhere"));
     let (mut got, mut runs) = (Vec::new(), Vec::new());
     while got.len() < asked.len() {
-        let run = store.read_run(&project(), &asked[got.len()..]);
+        let run = store.read_adjacent_chunks(&project(), &asked[got.len()..]);
         runs.push(run.len());
         got.extend(run);
     }
@@ -243,14 +243,18 @@ fn read_run_batches_adjacent_chunks_and_f41_detects_corruption() {
     for (chunk, data) in all.iter().zip(got) {
         assert_eq!(data.expect("is there"), chunk.data);
     }
-    assert_eq!(store.read_run(&project(), &[asked[1], asked[0]]).len(), 1, "not in that order");
-    assert!(store.read_run(&project(), &[]).is_empty());
+    assert_eq!(
+        store.read_adjacent_chunks(&project(), &[asked[1], asked[0]]).len(),
+        1,
+        "not in that order"
+    );
+    assert!(store.read_adjacent_chunks(&project(), &[]).is_empty());
     // With one flipped byte, only that chunk is reported as corrupt.
     let path = files(&packs_dir(dir.path()), "pack").pop().expect("a pack");
     let mut bytes = fs_err::read(&path).expect("reads");
     bytes[8 + 60_000 + 77] ^= 4;
     fs_err::write(&path, bytes).expect("writes");
-    let run = store.read_run(&project(), &asked[..3]);
+    let run = store.read_adjacent_chunks(&project(), &asked[..3]);
     assert_eq!(run.len(), 3);
     assert!(matches!(&run[1], Err(StoreError::Corrupt(id)) if *id == asked[1]));
     assert_eq!(*run[0].as_ref().expect("right"), all[0].data);
@@ -345,8 +349,8 @@ fn has_tree_requires_every_chunk() {
     let files = chunks(1, &[100, 200_000, 50]);
     let refs: Vec<_> = files.iter().map(Chunk::reference).collect();
     let mut builder = TreeBuilder::new();
-    builder.file(&crate::common::path("a/b"), false, &refs).expect("adds");
-    builder.file(&crate::common::path("a/empty"), false, &[]).expect("adds");
+    builder.add_file(&crate::common::path("a/b"), false, &refs).expect("adds");
+    builder.add_file(&crate::common::path("a/empty"), false, &[]).expect("adds");
     let tree = builder.finish().expect("encodes");
     let all: Vec<Chunk> = files.into_iter().chain(tree.chunks).collect();
     for left_out in 0..all.len() {
@@ -371,9 +375,11 @@ fn trees_merge_unless_their_paths_conflict() {
     let tree = |seed: u64, files: &[&str], empty: &[&str]| {
         let (data, mut builder) = (chunks(seed, &vec![100; files.len()]), TreeBuilder::new());
         for (name, chunk) in files.iter().zip(&data) {
-            builder.file(&crate::common::path(name), false, &[chunk.reference()]).expect("adds");
+            builder
+                .add_file(&crate::common::path(name), false, &[chunk.reference()])
+                .expect("adds");
         }
-        empty.iter().for_each(|name| builder.dir(&crate::common::path(name)).expect("adds"));
+        empty.iter().for_each(|name| builder.add_dir(&crate::common::path(name)).expect("adds"));
         let built = builder.finish().expect("encodes");
         let all = data.into_iter().chain(built.chunks).collect();
         store.put_chunks(&project(), all).expect("is durable");
@@ -409,7 +415,7 @@ fn locator_maps_tree_chunks_to_pack_positions() {
     let files = chunks(1, &[100, 5_000]);
     let refs: Vec<_> = files.iter().map(Chunk::reference).collect();
     let mut builder = TreeBuilder::new();
-    builder.file(&crate::common::path("f"), false, &refs).expect("adds");
+    builder.add_file(&crate::common::path("f"), false, &refs).expect("adds");
     let tree = builder.finish().expect("encodes");
     let pack = pack_of(&[files, tree.chunks].concat());
     upload(&store, &pack).expect("is whole");
@@ -424,28 +430,32 @@ fn locator_maps_tree_chunks_to_pack_positions() {
 #[test]
 fn action_cache_evicts_least_recently_used_and_survives_restart() {
     let dir = tempfile::tempdir().expect("a directory");
-    let options = StoreOptions { action_bytes_max: 3_300, ..StoreOptions::default() };
+    let options = StoreOptions { stage_cache_bytes_max: 3_300, ..StoreOptions::default() };
     let store = BlobStore::open_with(dir.path(), options).expect("opens");
     let key = |n: u8| Digest::of(&[n]);
     for n in 0..3 {
-        store.put_action(&project(), &key(n), &[n; 1_000]).expect("puts");
+        store.put_stage_cache_entry(&project(), &key(n), &[n; 1_000]).expect("puts");
     }
-    assert_eq!(store.get_action(&project(), &key(0)), Some(vec![0; 1_000]));
-    store.put_action(&project(), &key(3), &[3; 1_000]).expect("puts");
-    assert_eq!(store.get_action(&project(), &key(1)), None, "the least recently used went");
-    assert_eq!(store.get_action(&project(), &key(0)), Some(vec![0; 1_000]));
-    store.put_action(&project(), &key(3), &[4; 1_000]).expect("replaces");
-    assert!(store.put_action(&project(), &key(4), &vec![0; 2 << 20]).is_err());
+    assert_eq!(store.get_stage_cache_entry(&project(), &key(0)), Some(vec![0; 1_000]));
+    store.put_stage_cache_entry(&project(), &key(3), &[3; 1_000]).expect("puts");
+    assert_eq!(
+        store.get_stage_cache_entry(&project(), &key(1)),
+        None,
+        "the least recently used went"
+    );
+    assert_eq!(store.get_stage_cache_entry(&project(), &key(0)), Some(vec![0; 1_000]));
+    store.put_stage_cache_entry(&project(), &key(3), &[4; 1_000]).expect("replaces");
+    assert!(store.put_stage_cache_entry(&project(), &key(4), &vec![0; 2 << 20]).is_err());
     drop(store);
     let store = open(dir.path());
-    assert_eq!(store.get_action(&project(), &key(3)), Some(vec![4; 1_000]));
+    assert_eq!(store.get_stage_cache_entry(&project(), &key(3)), Some(vec![4; 1_000]));
     for file in fs_err::read_dir(dir.path().join("projects/default/actions")).expect("lists") {
         let path = file.expect("lists").path();
         let mut bytes = fs_err::read(&path).expect("reads");
         bytes[500] ^= 1;
         fs_err::write(&path, bytes).expect("writes");
     }
-    assert_eq!(store.get_action(&project(), &key(3)), None, "a damaged one is a miss");
+    assert_eq!(store.get_stage_cache_entry(&project(), &key(3)), None, "a damaged one is a miss");
 }
 
 #[test]

@@ -73,9 +73,9 @@ async fn republishing_one_percent_change_reads_and_uploads_little() {
     let upload =
         Uploader::new(served.remote.clone()).with_stat_cache(served.dir.path().join("stat"));
     let first = upload.publish_dir(&from, &path("")).await.expect("publishes");
-    assert_eq!(first.unread_files, 0);
+    assert_eq!(first.unchanged_files, 0);
     let again = upload.publish_dir(&from, &path("")).await.expect("publishes");
-    assert_eq!((again.root, again.uploaded_bytes, again.unread_files), (first.root, 0, 501));
+    assert_eq!((again.root, again.uploaded_bytes, again.unchanged_files), (first.root, 0, 501));
     for run in 0..4_usize {
         let at = run * 6_000_000;
         large[at..at + 60_000].copy_from_slice(&noise(77 + run as u64, 60_000));
@@ -86,7 +86,7 @@ async fn republishing_one_percent_change_reads_and_uploads_little() {
     }
     let third = upload.publish_dir(&from, &path("")).await.expect("publishes");
     assert_ne!(third.root, first.root);
-    assert_eq!(third.unread_files, 495);
+    assert_eq!(third.unchanged_files, 495);
     let changed = 4 * 60_000 + 5 * 4_096;
     assert!(third.uploaded_bytes < 5 * changed, "{} for {changed}", third.uploaded_bytes);
     // With the old version cached, a fetch takes the unchanged chunks from the cache.
@@ -110,7 +110,7 @@ async fn files_missing_from_store_are_uploaded_despite_stat_cache() {
     let upload = |remote: &RemoteStore| Uploader::new(remote.clone()).with_stat_cache(stat.clone());
     let first = upload(&served.remote).publish_dir(&from, &path("")).await.expect("publishes");
     let second = upload(&other.remote).publish_dir(&from, &path("")).await.expect("publishes");
-    assert_eq!(second.unread_files, 0);
+    assert_eq!(second.unchanged_files, 0);
     assert!(other.store.has_tree(&project(), first.root).expect("answers"));
 }
 
@@ -237,7 +237,7 @@ async fn a11_malicious_trees_cannot_write_outside_the_destination() {
     let outside = served.dir.path().join("outside");
     fs_err::create_dir(&outside).expect("creates");
     let data = Chunk::new(b"evil".to_vec().into());
-    let content = ContentRef { size: 4, depth: 0, id: data.id };
+    let content = ContentRef { size: 4, list_levels: 0, id: data.id };
     let file = DirEntryKind::File { executable: true, content };
     let download = Downloader::new(served.remote.clone());
     for (n, name) in ["../outside/x", "..", "/etc/x", "a/../../outside/x"].iter().enumerate() {
@@ -385,7 +385,7 @@ async fn single_file_path_list_and_code_snapshot_are_published_as_trees() {
     assert_eq!((twin.root, twin.uploaded_bytes), (one.root, 0));
     let tree = served.store.tree(&project(), code.root).expect("reads");
     let source = project();
-    let text = tree.read(&served.store.source(&source), &path("a.py"), 100).expect("reads");
+    let text = tree.read(&served.store.chunk_source(&source), &path("a.py"), 100).expect("reads");
     assert_eq!(text, Some(b"1".to_vec()));
 }
 

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use runyard_text::shorten;
 use serde::{Deserialize, Serialize};
 
-use super::comparability::join;
+use super::comparability::comparable_tables;
 use super::diff::{ChangeCounts, Diff, ExampleChange};
-use super::diff_slices::{SliceChange, find_column, sample_columns};
+use super::diff_slices::{SliceChange, find_column, sampled_value_counts};
 use super::input::{Against, GateInput};
 use super::spec::{CheckSpec, GateSpec, Goal};
 use crate::results::Table;
@@ -72,10 +72,12 @@ pub(crate) fn summarize(input: &GateInput<'_>) -> Option<ChangeSummary> {
     let spec = input.spec;
     let Against::Model(champion) = input.champion else { return None };
     let allows_stored_results = spec.stored;
-    let (candidate, baseline) = join(input.candidate, champion, allows_stored_results).ok()?;
+    let (candidate, baseline) =
+        comparable_tables(input.candidate, champion, allows_stored_results).ok()?;
 
     let names_columns = !spec.show.is_empty() || spec.checks.iter().any(|check| check.by.is_some());
-    let mut value_counts = if names_columns { sample_columns(candidate) } else { BTreeMap::new() };
+    let mut value_counts =
+        if names_columns { sampled_value_counts(candidate) } else { BTreeMap::new() };
     let find = |name: &String| find_column(value_counts.keys(), name).map(str::to_owned);
     let columns: Vec<String> = spec.show.iter().filter_map(find).collect();
 

@@ -1,7 +1,7 @@
 //! Checks that two models' results come from the same evaluation and can be compared.
 
 use super::input::Side;
-use super::sample::{renumber, unequal_weights};
+use super::sample::{renumber_clusters, unequal_weights};
 use crate::results::{Results, Table};
 
 /// Python snippet that writes per-example rows, suggested to users whose results contain only
@@ -14,7 +14,7 @@ with open(os.path.join(os.environ.get(\"RUNYARD_RESULTS\", \"/tmp\"), \"rows.csv
 /// Returns the rows of both sides if they cover the same examples under the same evaluation, or the
 /// reason they are not comparable. With `allows_stored`, the evaluation and the targets may differ,
 /// but the examples must still match.
-pub(crate) fn join<'a>(
+pub(crate) fn comparable_tables<'a>(
     candidate: &'a Side,
     baseline: &'a Side,
     allows_stored: bool,
@@ -65,7 +65,9 @@ pub(crate) fn join<'a>(
 
     // An error row may lack its weight and cluster too.
     let answered: Vec<usize> = (0..candidate_table.len())
-        .filter(|example| !candidate_table.errors[*example] && !baseline_table.errors[*example])
+        .filter(|example| {
+            !candidate_table.has_error_row[*example] && !baseline_table.has_error_row[*example]
+        })
         .collect();
     let same_clusters = candidate_table.clusters == baseline_table.clusters
         || clusters(candidate_table, &answered) == clusters(baseline_table, &answered);
@@ -81,7 +83,7 @@ pub(crate) fn join<'a>(
 }
 
 fn clusters(table: &Table, examples: &[usize]) -> Option<(Vec<usize>, usize)> {
-    renumber(table.clusters.as_ref()?, examples)
+    renumber_clusters(table.clusters.as_ref()?, examples)
 }
 
 fn weights(table: &Table, examples: &[usize]) -> Option<Vec<f64>> {

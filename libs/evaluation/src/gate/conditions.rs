@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::comparability::join;
+use super::comparability::comparable_tables;
 use super::evaluate::{ConditionSpec, Evidence};
 use super::input::{Against, GateInput, Side};
 use super::record::{ConditionKind, ConditionRecord};
@@ -103,7 +103,7 @@ fn evaluate_margin(
     }
 
     let allows_stored_results = input.spec.stored;
-    match join(input.candidate, baseline, allows_stored_results) {
+    match comparable_tables(input.candidate, baseline, allows_stored_results) {
         Ok((candidate_table, baseline_table)) => {
             evaluate_per_slice(condition, candidate_table, Some((baseline_table, role)))
         }
@@ -145,7 +145,7 @@ fn slices(evidence: &Evidence<'_>, by: &str) -> Result<Vec<(String, Vec<usize>)>
     let column = table.slice_column(by).map_err(|reason| format!("`by: {by}`: {reason}"))?;
 
     // An error row may lack the column, and still belongs to its slice.
-    let is_blank = |example: usize| table.errors[example] && column.get(example).is_empty();
+    let is_blank = |example: usize| table.has_error_row[example] && column.get(example).is_empty();
     let baseline_column = match &evidence.baseline {
         Some(baseline) if (0..table.len()).any(is_blank) => baseline.table.slice_column(by).ok(),
         _ => None,
@@ -154,7 +154,7 @@ fn slices(evidence: &Evidence<'_>, by: &str) -> Result<Vec<(String, Vec<usize>)>
     let mut slices: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for example in 0..table.len() {
         let mut sides = std::iter::once(&evidence.candidate).chain(&evidence.baseline);
-        if sides.any(|side| side.covers(example)) {
+        if sides.any(|side| side.has_metric_for(example)) {
             let column = match &baseline_column {
                 Some(baseline_column) if is_blank(example) => baseline_column,
                 _ => &column,

@@ -2,7 +2,7 @@
 
 use runyard_types::Digest;
 
-use super::comparability::join;
+use super::comparability::comparable_tables;
 use super::conditions::evaluate_check;
 use super::input::{Against, GateInput, Side};
 use super::record::{CheckRecord, DecisionRecord, RECORD_FORMAT, SET_STAT, SideRecord};
@@ -232,7 +232,7 @@ fn different_evaluation_note(input: &GateInput<'_>) -> Option<String> {
     }
     let champion = results_of(input.champion)?;
     // Results that are not comparable were not compared, so they need no note.
-    join(input.candidate, champion, allows_stored_results).ok()?;
+    comparable_tables(input.candidate, champion, allows_stored_results).ok()?;
 
     let (candidate_record, champion_record) = (side_record(input.candidate), side_record(champion));
     let difference = if candidate_record.evaluation_key != champion_record.evaluation_key {

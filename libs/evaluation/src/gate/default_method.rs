@@ -12,7 +12,7 @@ use super::estimator::Estimator;
 use super::sample::{ConditionSample, SampleData, Values};
 use super::spec::Stat;
 use crate::set_metrics::SetScore;
-use crate::stats::{Design, EffectiveShare, Quantile, QuantileDifference, ScoreInterval};
+use crate::stats::{EffectiveShare, Quantile, QuantileDifference, SampleDesign, ScoreInterval};
 
 /// The counts from which Wilson's and Newcombe's normal approximations are good enough.
 const COUNT_MIN: u64 = 30;
@@ -49,12 +49,12 @@ fn are_identical(values: &Values, stat: Stat) -> bool {
         && (stat != Stat::Mean || is_constant() || is_continuous(candidate))
 }
 
-fn share_estimator(values: &Values, is_iid: bool, design: Design) -> Estimator {
-    let step = 1.0 / design.examples;
-    let (estimate, influence) = design.mean(&values.tested_values());
+fn share_estimator(values: &Values, is_iid: bool, design: SampleDesign) -> Estimator {
+    let step = 1.0 / design.effective_examples;
+    let (estimate, influence) = design.mean_and_influence(&values.tested_values());
     let spread = design.spread(&influence);
 
-    let (Some(counts), Some(baseline)) = (values.counts(), &values.baseline) else {
+    let (Some(counts), Some(baseline)) = (values.paired_counts(), &values.baseline) else {
         let (successes, n) = (values.successes(), values.candidate.len() as u64);
         return match (is_iid, successes.min(n - successes) >= COUNT_MIN) {
             (true, true) => Estimator::Wilson { successes, n },
@@ -70,32 +70,38 @@ fn share_estimator(values: &Values, is_iid: bool, design: Design) -> Estimator {
         return Estimator::Newcombe(counts);
     }
 
-    let (_, baseline_influence) = design.mean(baseline);
+    let (_, baseline_influence) = design.mean_and_influence(baseline);
     let step = clustered_step(step, &influence, &baseline_influence, &design);
     let score = ScoreInterval::new(estimate, &spread, &design).allow_step(step);
-    Estimator::Score(score.within(-1.0, 1.0), "paired-score/1")
+    Estimator::Score(score.clamped_to(-1.0, 1.0), "paired-score/1")
 }
 
 /// Scales the influence of one changed example by the number of examples that change together.
 /// Where few changes were seen, they are taken to be as clustered as the `baseline`'s own scores.
-fn clustered_step(step: f64, influence: &[f64], baseline: &[f64], design: &Design) -> f64 {
+fn clustered_step(step: f64, influence: &[f64], baseline: &[f64], design: &SampleDesign) -> f64 {
     let size = design.cluster_size();
     let baseline_effect = design.spread(baseline).design_effect(step, size);
     step * design.spread(influence).design_effect(step, baseline_effect).min(size)
 }
 
-fn mean_estimator(values: &Values, design: &Design) -> Estimator {
+fn mean_estimator(values: &Values, design: &SampleDesign) -> Estimator {
     let tested_values = values.tested_values();
-    let (estimate, influence) = design.mean(&tested_values);
+    let (estimate, influence) = design.mean_and_influence(&tested_values);
     let spread = design.spread(&influence);
-    let mut score = ScoreInterval::new(estimate, &spread, design).allow_skew(&spread, design.units);
+    let mut score =
+        ScoreInterval::new(estimate, &spread, design).allow_skew(&spread, design.effective_units);
 
     let jump =
         if is_mostly_tied(&tested_values) { largest_jump(values, &tested_values) } else { 0.0 };
     if jump > 0.0 {
         let (_, baseline_influence) =
-            design.mean(values.baseline.as_ref().unwrap_or(&values.candidate));
-        let step = clustered_step(jump / design.examples, &influence, &baseline_influence, design);
+            design.mean_and_influence(values.baseline.as_ref().unwrap_or(&values.candidate));
+        let step = clustered_step(
+            jump / design.effective_examples,
+            &influence,
+            &baseline_influence,
+            design,
+        );
         score = score.allow_step(step);
     }
     let trusts_zero_width = true;
@@ -146,7 +152,7 @@ fn score_estimator(score: ScoreInterval, name: &'static str, trusts_zero_width: 
     }
 }
 
-fn quantile_estimator(values: &Values, q: f64, is_iid: bool, design: &Design) -> Estimator {
+fn quantile_estimator(values: &Values, q: f64, is_iid: bool, design: &SampleDesign) -> Estimator {
     match &values.baseline {
         Some(baseline) => Estimator::QuantileDifference(QuantileDifference::of(
             &values.candidate,
@@ -166,7 +172,7 @@ fn set_metric_estimator(
     metric: &SetMetric,
     candidate: &SetScore,
     baseline: Option<&SetScore>,
-    design: Design,
+    design: SampleDesign,
 ) -> Estimator {
     let is_auc = matches!(metric, SetMetric::RocAuc(_));
     let is_ranking = is_auc || matches!(metric, SetMetric::AveragePrecision(_));
@@ -179,7 +185,7 @@ fn set_metric_estimator(
         let influence: Vec<f64> = candidate.influence.iter().map(|value| value / width).collect();
         let share = (candidate.value - range_min) / width;
         let spread = design.spread(&influence);
-        let share = EffectiveShare::of(share, &spread, candidate.step / width, design);
+        let share = EffectiveShare::of(share, &spread, candidate.step_per_example / width, design);
         return Estimator::Share { share, range_min, name };
     }
 
@@ -194,13 +200,13 @@ fn set_metric_estimator(
     let spread = design.spread(&influence);
     let mut score = ScoreInterval::new(estimate, &spread, &design);
 
-    let mut step = candidate.step.max(reference.step);
+    let mut step = candidate.step_per_example.max(reference.step_per_example);
     if is_ranking {
         // Ranks change gradually, unless the models are so good that single examples decide.
-        score = score.allow_skew(&spread, design.units.min(1.0 / step));
+        score = score.allow_skew(&spread, design.effective_units.min(1.0 / step));
         step /= 1.0 + (1.0 - candidate.value.max(reference.value)) / step;
     } else if is_error_metric {
-        score = score.allow_skew(&spread, design.units);
+        score = score.allow_skew(&spread, design.effective_units);
     }
     if step > 0.0 {
         score = score.allow_step(clustered_step(step, &influence, &reference.influence, &design));
@@ -209,8 +215,8 @@ fn set_metric_estimator(
     score = match (baseline, metric) {
         (Some(baseline), _) if baseline == candidate => score,
         (Some(baseline), _) => score.allow_bias(candidate.bias, baseline.bias),
-        (None, SetMetric::R2) => score.within(f64::NEG_INFINITY, 1.0),
-        (None, _) => score.allow_bias(candidate.bias, 0.0).within(0.0, f64::INFINITY),
+        (None, SetMetric::R2) => score.clamped_to(f64::NEG_INFINITY, 1.0),
+        (None, _) => score.allow_bias(candidate.bias, 0.0).clamped_to(0.0, f64::INFINITY),
     };
-    score_estimator(score, name, design.examples >= CONTINUOUS_VALUES_MIN as f64)
+    score_estimator(score, name, design.effective_examples >= CONTINUOUS_VALUES_MIN as f64)
 }

@@ -65,7 +65,7 @@ impl<'a> Scores<'a> {
         let value = self.metric.values[example];
         if self.table.dropped[example] || !self.metric.is_asked(example) {
             None
-        } else if self.table.errors[example] && !(self.is_zero_worst && value.is_finite()) {
+        } else if self.table.has_error_row[example] && !(self.is_zero_worst && value.is_finite()) {
             Some(None)
         } else {
             value.is_finite().then_some(Some(value))
@@ -193,8 +193,11 @@ impl<'a> Diff<'a> {
 
     pub(super) fn weight(&self, example: usize) -> f64 {
         // The candidate's error rows may lack a weight.
-        let side =
-            if self.candidate.table.errors[example] { self.baseline } else { self.candidate };
+        let side = if self.candidate.table.has_error_row[example] {
+            self.baseline
+        } else {
+            self.candidate
+        };
         side.table.weights.as_ref().map_or(1.0, |weights| weights[example])
     }
 

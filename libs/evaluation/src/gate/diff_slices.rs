@@ -42,13 +42,13 @@ struct SliceSums {
 impl Diff<'_> {
     /// Returns the names of the candidate's columns, without the ID.
     pub fn columns(&self) -> Vec<String> {
-        sample_columns(self.candidate.table).into_keys().collect()
+        sampled_value_counts(self.candidate.table).into_keys().collect()
     }
 
     /// Returns up to `limit` slices whose mean score got worse, the largest loss first. Every
     /// column with few values is searched, unless it is an output of the models.
     pub fn slices(&self, limit: usize) -> Vec<SliceChange> {
-        self.slices_of(&sample_columns(self.candidate.table), limit)
+        self.slices_of(&sampled_value_counts(self.candidate.table), limit)
     }
 
     /// Like [`Diff::slices`], for the given result of [`sampled_value_counts`].
@@ -88,7 +88,7 @@ impl Diff<'_> {
         for change in (0..candidate.len()).filter_map(|example| self.change(example)) {
             let example = change.example;
             // An error row may lack the example's other columns.
-            let value = match (candidate.errors[example], baseline.errors[example]) {
+            let value = match (candidate.has_error_row[example], baseline.has_error_row[example]) {
                 (true, false) => baseline_column.get(example),
                 // A column on which the models disagree is an output, such as the prediction.
                 (false, false) if candidate_column.get(example) != baseline_column.get(example) => {
@@ -130,7 +130,7 @@ impl Diff<'_> {
 }
 
 /// Returns a table's columns, each with the number of its values among evenly spaced examples.
-pub(super) fn sample_columns(table: &Table) -> BTreeMap<String, usize> {
+pub(super) fn sampled_value_counts(table: &Table) -> BTreeMap<String, usize> {
     let mut columns: BTreeMap<String, BTreeSet<[u8; 32]>> = BTreeMap::new();
     for example in (0..table.len()).step_by(table.len().div_ceil(SAMPLE_SIZE).max(1)) {
         for (column, value) in table.cells(example) {

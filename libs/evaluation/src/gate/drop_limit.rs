@@ -20,11 +20,11 @@ pub(super) fn reject_excess_drops(
     examples: &[usize],
     metric: Option<&SetMetric>,
 ) -> Result<(), String> {
-    if table.error_rows != ErrorRows::Drop {
+    if table.error_row_policy != ErrorRows::Drop {
         return Ok(());
     }
 
-    let limit = table.error_rows_max + 1e-9;
+    let limit = table.error_share_max + 1e-9;
     let (errors, rows) = (table.notes().error_rows, table.notes().rows);
     let has_classes =
         metric.is_some_and(|metric| !matches!(metric, SetMetric::Rmse | SetMetric::R2));
@@ -38,7 +38,7 @@ pub(super) fn reject_excess_drops(
         Err(format!(
             "the candidate has no answer for {description}, more than the {} % that `error-rows: \
              drop` allows; fix the cause, or raise the limit with `error-rows: drop <= N%`",
-            (table.error_rows_max * 1e6).round() / 1e4
+            (table.error_share_max * 1e6).round() / 1e4
         ))
     })
 }

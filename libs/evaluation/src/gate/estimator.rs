@@ -101,7 +101,7 @@ impl Estimator {
     }
 
     /// Returns the method's name and version, as stored in the record.
-    pub(crate) fn method(&self, tail: f64) -> &'static str {
+    pub(crate) fn method_name(&self, tail: f64) -> &'static str {
         match self {
             Self::Wilson { .. } => "wilson/1",
             Self::ClopperPearson { .. } => "clopper-pearson/1",

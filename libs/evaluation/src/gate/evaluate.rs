@@ -216,8 +216,8 @@ impl ConditionSpec<'_> {
         let p_value_of =
             |target| smallest_level(|tail| self.verdict(estimator.interval(tail)) == target);
         let counts =
-            if is_share { sample.values().and_then(|values| values.counts()) } else { None };
-        let (candidate, champion) = figures::values(check.stat, sample);
+            if is_share { sample.values().and_then(|values| values.paired_counts()) } else { None };
+        let (candidate, champion) = figures::model_values(check.stat, sample);
 
         let mut record = ConditionRecord {
             verdict,
@@ -229,17 +229,17 @@ impl ConditionSpec<'_> {
             estimate: finite(estimator.estimate()),
             low: finite(interval.low),
             high: finite(interval.high),
-            method: Some(estimator.method(self.alpha).to_owned()),
+            method: Some(estimator.method_name(self.alpha).to_owned()),
             t_interval: figures::t_interval(self, sample, &estimator),
             resamples: match &estimator {
                 Estimator::Bootstrap { bootstrap, .. } => Some(bootstrap.replicates() as u64),
                 _ => None,
             },
             discordant: counts.map(|counts| [counts.only_candidate, counts.only_champion]),
-            test: figures::test(self, sample, seed),
+            test: figures::significance_test(self, sample, seed),
             p_pass: Some(p_value_of(Verdict::Pass)),
             p_fail: Some(p_value_of(Verdict::Fail)),
-            detectable: figures::detectable(self, sample, &estimator),
+            detectable: figures::detectable_effect(self, sample, &estimator),
             examples_needed: (verdict == Verdict::Inconclusive)
                 .then(|| figures::examples_needed(self, sample.n(), &estimator))
                 .flatten(),
@@ -264,7 +264,7 @@ impl ConditionSpec<'_> {
         }
 
         let Estimator::Share { share, range_min, .. } = estimator else { return None };
-        let best_bound = range_min + share.best_bound(self.alpha) * (1.0 - range_min);
+        let best_bound = range_min + share.perfect_score_bound(self.alpha) * (1.0 - range_min);
         let is_capped = self.kind == ConditionKind::Min && best_bound < self.bound;
         let clusters = record.clusters?;
         (is_capped && record.verdict == Verdict::Inconclusive).then(|| {

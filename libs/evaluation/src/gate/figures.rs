@@ -20,7 +20,7 @@ const T_PAIRS_MIN: usize = 30;
 const T_SKEWNESS_MAX: f64 = 1.0;
 
 /// Returns the candidate's value and the baseline's.
-pub(super) fn values(stat: Stat, sample: &ConditionSample) -> (f64, Option<f64>) {
+pub(super) fn model_values(stat: Stat, sample: &ConditionSample) -> (f64, Option<f64>) {
     let values = match &sample.data {
         SampleData::Set { candidate, baseline, .. } => {
             return (candidate.value, baseline.as_ref().map(|baseline| baseline.value));
@@ -35,7 +35,7 @@ pub(super) fn values(stat: Stat, sample: &ConditionSample) -> (f64, Option<f64>)
             quantile.estimate
         }
         Stat::Mean => {
-            let (mean, _) = design.mean(values);
+            let (mean, _) = design.mean_and_influence(values);
             mean
         }
     };
@@ -67,7 +67,7 @@ pub(super) fn t_interval(
 }
 
 /// Runs the test of no difference that suits the data. Without a `seed`, nothing is resampled.
-pub(super) fn test(
+pub(super) fn significance_test(
     condition: &ConditionSpec<'_>,
     sample: &ConditionSample,
     seed: Option<u64>,
@@ -95,7 +95,7 @@ pub(super) fn test(
     if let Some((groups, count)) = &sample.clusters {
         return record("clustered-t/1", ClusteredMean::of(&differences, groups, *count)?.p()?);
     }
-    if let Some(counts) = values.counts() {
+    if let Some(counts) = values.paired_counts() {
         return record("mcnemar-mid-p/1", counts.mcnemar().mid_p);
     }
 
@@ -110,14 +110,14 @@ pub(super) fn test(
 
 /// Returns the minimum detectable effect (MDE): the smallest difference, or distance from the
 /// bound, that the sample would detect.
-pub(super) fn detectable(
+pub(super) fn detectable_effect(
     condition: &ConditionSpec<'_>,
     sample: &ConditionSample,
     estimator: &Estimator,
 ) -> Option<f64> {
     let alpha = condition.alpha;
     let bound = condition.bound;
-    let counts = sample.values().and_then(|values| values.counts());
+    let counts = sample.values().and_then(|values| values.paired_counts());
     if let Some(counts) = counts
         && sample.is_iid()
         && condition.check.stat == Stat::Mean

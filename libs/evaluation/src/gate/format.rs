@@ -4,7 +4,7 @@
 use super::record::{ConditionKind, ConditionRecord};
 
 /// Names the model that a condition compares the candidate with; `None` for an absolute bound.
-pub(crate) fn baseline(kind: ConditionKind) -> Option<&'static str> {
+pub(crate) fn baseline_role(kind: ConditionKind) -> Option<&'static str> {
     match kind {
         ConditionKind::Min | ConditionKind::Max => None,
         ConditionKind::Margin => Some("champion"),
@@ -14,7 +14,7 @@ pub(crate) fn baseline(kind: ConditionKind) -> Option<&'static str> {
 
 /// Formats a number in the unit of a condition's estimate: a value, or a difference.
 pub(crate) fn estimate(number: f64, condition: &ConditionRecord) -> String {
-    match baseline(condition.kind) {
+    match baseline_role(condition.kind) {
         Some(_) => difference(number, condition.is_share),
         None => value(number, condition.is_share),
     }
@@ -36,7 +36,7 @@ pub(crate) fn bound(condition: &ConditionRecord) -> String {
     let (key, format_share): (_, fn(f64, bool) -> String) = match condition.kind {
         ConditionKind::Min => ("min", value),
         ConditionKind::Max => ("max", value),
-        ConditionKind::Margin | ConditionKind::AnchorMargin => ("margin", size),
+        ConditionKind::Margin | ConditionKind::AnchorMargin => ("margin", magnitude),
     };
     if condition.is_share {
         format!("{key} {}", format_share(condition.bound, true))
@@ -83,7 +83,7 @@ pub(crate) fn difference(number: f64, is_share: bool) -> String {
 }
 
 /// Formats a margin or another unsigned magnitude.
-pub(crate) fn size(number: f64, is_share: bool) -> String {
+pub(crate) fn magnitude(number: f64, is_share: bool) -> String {
     if is_share { format!("{:.2} pt", number * 100.0) } else { four_digits(number) }
 }
 

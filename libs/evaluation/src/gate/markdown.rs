@@ -9,7 +9,7 @@ use super::changes::{ChangeSummary, ScoreChanges};
 use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
 use super::spec::OnFail;
-use super::summary::{severity_rank, slack};
+use super::summary::{severity_rank, slack_to_bound};
 use super::verdict::Verdict;
 use crate::results::without_cell_values;
 
@@ -109,12 +109,15 @@ impl Row<'_> {
     fn slack(&self) -> f64 {
         self.conditions
             .iter()
-            .map(|condition| slack(condition, self.check.goal))
+            .map(|condition| slack_to_bound(condition, self.check.goal))
             .fold(f64::INFINITY, f64::min)
     }
 
     fn comparison(&self) -> Option<&ConditionRecord> {
-        self.conditions.iter().copied().find(|condition| format::baseline(condition.kind).is_some())
+        self.conditions
+            .iter()
+            .copied()
+            .find(|condition| format::baseline_role(condition.kind).is_some())
     }
 
     fn cells(&self, has_baseline: bool, shows_level: bool) -> Vec<String> {
@@ -127,8 +130,10 @@ impl Row<'_> {
         };
 
         let comparison = self.comparison();
-        let mut absolute_bounds =
-            self.conditions.iter().filter(|condition| format::baseline(condition.kind).is_none());
+        let mut absolute_bounds = self
+            .conditions
+            .iter()
+            .filter(|condition| format::baseline_role(condition.kind).is_none());
         let value = |number: Option<f64>| Some(format::value(number?, comparison?.is_share));
         let candidate = absolute_bounds
             .find_map(|condition| estimate(condition))
@@ -158,7 +163,7 @@ impl Row<'_> {
 }
 
 fn write_verdict_table(out: &mut String, rows: &[Row<'_>], shows_level: bool) {
-    let baseline = rows.iter().find_map(|row| format::baseline(row.comparison()?.kind));
+    let baseline = rows.iter().find_map(|row| format::baseline_role(row.comparison()?.kind));
     let titles = match baseline {
         Some(baseline) => vec!["check", baseline, "candidate", "difference", "required", "verdict"],
         None => vec!["check", "candidate", "required", "verdict"],
@@ -201,7 +206,7 @@ fn detectable_item(check: &CheckRecord) -> Option<String> {
         "* {}: {} examples can detect a difference of {} or more (power 80 %)\n",
         escaped_name(&check.name),
         overall.n,
-        format::size(overall.detectable?, overall.is_share)
+        format::magnitude(overall.detectable?, overall.is_share)
     ))
 }
 

@@ -27,8 +27,8 @@ pub(crate) fn named_estimator(
     let estimator = match method {
         MethodName::Wilson => Some(Estimator::Wilson { successes, n }),
         MethodName::ClopperPearson => Some(Estimator::ClopperPearson { successes, n }),
-        MethodName::Newcombe => values.counts().map(Estimator::Newcombe),
-        MethodName::AgrestiMin => values.counts().map(Estimator::AgrestiMin),
+        MethodName::Newcombe => values.paired_counts().map(Estimator::Newcombe),
+        MethodName::AgrestiMin => values.paired_counts().map(Estimator::AgrestiMin),
         MethodName::T => match &sample.clusters {
             None => MeanSummary::of(&values.tested_values())
                 .filter(|summary| summary.sd > 0.0)

@@ -1,7 +1,7 @@
 //! Lists what a gate left out or read in a way that the user may not expect.
 
 use super::input::{Against, GateInput, Side};
-use super::selection::{Scores, select};
+use super::selection::{Scores, filter_examples};
 use crate::results::{ErrorRows, Results, Table, format_first_five_ids};
 
 /// Returns the notes on every model's results.
@@ -37,8 +37,8 @@ fn side_notes(input: &GateInput<'_>, side: &Side, role: &'static str) -> Vec<Str
 
     let mut notes = table.notes().warnings.clone();
     let crashed: Vec<usize> =
-        (0..table.len()).filter(|example| table.is_crashed(*example)).collect();
-    let effect = match (role, table.error_rows) {
+        (0..table.len()).filter(|example| table.is_hurt_by_errors(*example)).collect();
+    let effect = match (role, table.error_row_policy) {
         ("candidate", ErrorRows::Drop) => "`error-rows: drop` leaves them out",
         ("candidate", _) => "their error rows score 0",
         _ => "they have error rows, and are left out of the comparison",
@@ -56,9 +56,12 @@ fn side_notes(input: &GateInput<'_>, side: &Side, role: &'static str) -> Vec<Str
 /// Says which examples a check of this metric does not count, and why.
 fn left_out_notes(table: &Table, scores: &Scores<'_>, metric: &str) -> Vec<String> {
     let examples: Vec<usize> = (0..table.len()).collect();
-    let is_counted = |example: usize| scores.covers(example) && !table.dropped[example];
-    let uncovered = select(&examples, |example| !scores.covers(example) && !table.dropped[example]);
-    let missing = select(&examples, |example| is_counted(example) && scores.is_missing(example));
+    let is_counted = |example: usize| scores.has_metric_for(example) && !table.dropped[example];
+    let uncovered = filter_examples(&examples, |example| {
+        !scores.has_metric_for(example) && !table.dropped[example]
+    });
+    let missing =
+        filter_examples(&examples, |example| is_counted(example) && scores.is_missing(example));
 
     let uncovered_text =
         format!("not counted for `{metric}`, which {} lacks", table.files_of(&uncovered));

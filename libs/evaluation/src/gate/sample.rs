@@ -6,7 +6,7 @@ use runyard_types::SetMetric;
 
 use super::selection::{Scores, Selection, Source};
 use crate::set_metrics::{self, SetMetricError, SetScore};
-use crate::stats::{Design, PairedCounts};
+use crate::stats::{PairedCounts, SampleDesign};
 
 /// The examples for one condition, sorted by ID.
 #[derive(Debug, Clone)]
@@ -54,7 +54,7 @@ impl ConditionSample {
         selection: &Selection,
     ) -> Result<Self, SampleError> {
         let examples = &selection.examples;
-        let clusters = clusters.and_then(|clusters| renumber(clusters, examples));
+        let clusters = clusters.and_then(|clusters| renumber_clusters(clusters, examples));
         let too_few = |reason: &str| Err(SampleError::TooFew(reason.to_owned()));
         match (examples.len(), &clusters) {
             (0, _) => return too_few("no usable examples remain"),
@@ -137,8 +137,8 @@ impl ConditionSample {
     }
 
     /// Describes the sample's weights and clusters.
-    pub(crate) fn design(&self) -> Design {
-        Design::of(self.n(), self.weights.as_deref(), self.clusters.as_ref())
+    pub(crate) fn design(&self) -> SampleDesign {
+        SampleDesign::of(self.n(), self.weights.as_deref(), self.clusters.as_ref())
     }
 }
 
@@ -158,7 +158,7 @@ impl Values {
     }
 
     /// Returns the 2×2 contingency table if the data are paired 0/1 values.
-    pub(crate) fn counts(&self) -> Option<PairedCounts> {
+    pub(crate) fn paired_counts(&self) -> Option<PairedCounts> {
         if !self.binary {
             return None;
         }
@@ -170,7 +170,10 @@ impl Values {
 }
 
 /// Numbers the clusters of `examples` from 0. Returns `None` if every example is in its own.
-pub(super) fn renumber(clusters: &[u32], examples: &[usize]) -> Option<(Vec<usize>, usize)> {
+pub(super) fn renumber_clusters(
+    clusters: &[u32],
+    examples: &[usize],
+) -> Option<(Vec<usize>, usize)> {
     let mut numbers: BTreeMap<u32, usize> = BTreeMap::new();
     let mut groups = Vec::with_capacity(examples.len());
     for example in examples {

@@ -42,11 +42,11 @@ impl<'a> Scores<'a> {
     }
 
     /// Returns whether the example's file has the metric.
-    pub(crate) fn covers(&self, example: usize) -> bool {
+    pub(crate) fn has_metric_for(&self, example: usize) -> bool {
         match &self.source {
             Source::Column(metric) => metric.is_asked(example),
             Source::Set(_, predictions) => {
-                self.table.errors[example] || !predictions.rows(example).is_empty()
+                self.table.has_error_row[example] || !predictions.rows_of(example).is_empty()
             }
         }
     }
@@ -56,13 +56,13 @@ impl<'a> Scores<'a> {
         match &self.source {
             Source::Column(metric) => metric.values[example].is_nan(),
             Source::Set(metric, predictions) => {
-                !set_metrics::is_complete(metric, predictions, example)
+                !set_metrics::has_all_inputs(metric, predictions, example)
             }
         }
     }
 
     /// Lists the first few IDs of `examples` for a message.
-    pub(crate) fn ids(&self, examples: &[usize]) -> String {
+    pub(crate) fn format_ids(&self, examples: &[usize]) -> String {
         format_first_five_ids(examples.iter().map(|example| &self.table.ids()[*example]))
     }
 
@@ -78,12 +78,13 @@ impl<'a> Scores<'a> {
         lower_is_better: bool,
         has_negatives: bool,
     ) -> Result<(), String> {
-        if self.table.error_rows != ErrorRows::Zero {
+        if self.table.error_row_policy != ErrorRows::Zero {
             return Ok(());
         }
 
-        let scored_errors =
-            select(examples, |example| self.table.errors[example] && !self.is_missing(example));
+        let scored_errors = filter_examples(examples, |example| {
+            self.table.has_error_row[example] && !self.is_missing(example)
+        });
         let effect = match &self.source {
             _ if scored_errors.is_empty() => return Ok(()),
             Source::Column(_) if lower_is_better => {
@@ -101,20 +102,20 @@ impl<'a> Scores<'a> {
              drop` or `fail`",
             self.role,
             scored_errors.len(),
-            self.ids(&scored_errors),
+            self.format_ids(&scored_errors),
             self.name
         ))
     }
 
     fn reject_infinite(&self, examples: &[usize]) -> Result<(), String> {
         let Source::Column(metric) = &self.source else { return Ok(()) };
-        let infinite = select(examples, |example| metric.values[example].is_infinite());
+        let infinite = filter_examples(examples, |example| metric.values[example].is_infinite());
         if infinite.is_empty() {
             return Ok(());
         }
 
         let count = infinite.len();
-        let ids = self.ids(&infinite);
+        let ids = self.format_ids(&infinite);
         Err(format!("the {}'s `{}` is infinite for {count} examples: {ids}", self.role, self.name))
     }
 }
@@ -138,24 +139,27 @@ pub(crate) fn select_examples(
     has_negative_bound: bool,
 ) -> Result<Selection, String> {
     let sides = || std::iter::once(candidate).chain(baseline);
-    let covered = select(examples, |example| sides().any(|side| side.covers(example)));
+    let covered =
+        filter_examples(examples, |example| sides().any(|side| side.has_metric_for(example)));
     // A baseline's crash says nothing about the candidate, and must not flatter it.
-    let is_crashed = |example| baseline.is_some_and(|side| side.table.is_crashed(example));
-    let answered =
-        select(&covered, |example| !candidate.table.dropped[example] && !is_crashed(example));
+    let is_crashed = |example| baseline.is_some_and(|side| side.table.is_hurt_by_errors(example));
+    let answered = filter_examples(&covered, |example| {
+        !candidate.table.dropped[example] && !is_crashed(example)
+    });
     if let Some(side) = baseline
         && covered.iter().all(|example| is_crashed(*example))
     {
         return Err(format!("the {} has no answer for any of these examples", side.role));
     }
 
-    let one_sided = select(&answered, |example| !sides().all(|side| side.covers(example)));
+    let one_sided =
+        filter_examples(&answered, |example| !sides().all(|side| side.has_metric_for(example)));
     if !one_sided.is_empty() {
         return Err(format!(
             "only one of the two results has `{}` for {} examples: {}",
             candidate.name,
             one_sided.len(),
-            candidate.ids(&one_sided)
+            candidate.format_ids(&one_sided)
         ));
     }
 
@@ -169,7 +173,7 @@ pub(crate) fn select_examples(
         &covered,
         set_metric,
     )?;
-    if answered.iter().any(|example| candidate.table.errors[*example]) {
+    if answered.iter().any(|example| candidate.table.has_error_row[*example]) {
         let has_negatives = has_negative_bound || sides().any(Scores::has_negatives);
         candidate.reject_rewarded_errors(&answered, lower_is_better, has_negatives)?;
     }
@@ -185,11 +189,11 @@ pub(crate) fn select_examples(
 
 fn reject_missing(scores: &Scores<'_>, missing: &[usize], n: usize) -> Result<(), String> {
     let share = missing.len() as f64 / n.max(1) as f64;
-    let remedy = match scores.table.missing {
+    let remedy = match scores.table.missing_policy {
         _ if missing.is_empty() => return Ok(()),
         Missing::DropUpTo(allowed) if share <= allowed => return Ok(()),
         Missing::DropUpTo(allowed) => format!(", more than the {:.2} % allowed", allowed * 100.0),
-        Missing::Refuse if missing.iter().all(|example| scores.table.errors[*example]) => {
+        Missing::Refuse if missing.iter().all(|example| scores.table.has_error_row[*example]) => {
             "; they are error rows, so set `error-rows: drop` to tolerate a few".to_owned()
         }
         Missing::Refuse => "; set `missing: drop <= 1%` to tolerate a few".to_owned(),
@@ -199,11 +203,11 @@ fn reject_missing(scores: &Scores<'_>, missing: &[usize], n: usize) -> Result<()
         "`{}` is NaN or missing for {} of {n} examples ({}){remedy}",
         scores.name,
         missing.len(),
-        scores.ids(missing)
+        scores.format_ids(missing)
     ))
 }
 
 /// Returns the examples that satisfy `predicate`.
-pub(crate) fn select(examples: &[usize], predicate: impl Fn(usize) -> bool) -> Vec<usize> {
+pub(crate) fn filter_examples(examples: &[usize], predicate: impl Fn(usize) -> bool) -> Vec<usize> {
     examples.iter().copied().filter(|example| predicate(*example)).collect()
 }

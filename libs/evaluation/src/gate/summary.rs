@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_text::{plain, shorten};
+use runyard_text::{escape_controls, shorten};
 
 use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
@@ -38,7 +38,7 @@ impl DecisionRecord {
         });
 
         let lines = cause.into_iter().chain(checks.into_iter().map(check_line)).chain(notes);
-        lines.map(|line| plain(&line)).collect::<Vec<_>>().join("\n")
+        lines.map(|line| escape_controls(&line)).collect::<Vec<_>>().join("\n")
     }
 }
 
@@ -54,7 +54,7 @@ pub(super) fn severity_rank(verdict: Option<Verdict>) -> u8 {
 }
 
 /// Returns how far the estimate lies on the good side of the bound; infinite without an estimate.
-pub(super) fn slack(condition: &ConditionRecord, goal: Goal) -> f64 {
+pub(super) fn slack_to_bound(condition: &ConditionRecord, goal: Goal) -> f64 {
     condition.estimate.map_or(f64::INFINITY, |estimate| match (condition.kind, goal) {
         (ConditionKind::Min, _) => estimate - condition.bound,
         (ConditionKind::Max, _) | (_, Goal::Min) => condition.bound - estimate,
@@ -96,7 +96,9 @@ fn deciding_condition(check: &CheckRecord) -> Option<&ConditionRecord> {
         (differs_from_check, severity_rank(Some(condition.verdict)), kind)
     };
     check.conditions.iter().min_by(|a, b| {
-        order(a).cmp(&order(b)).then(slack(a, check.goal).total_cmp(&slack(b, check.goal)))
+        order(a)
+            .cmp(&order(b))
+            .then(slack_to_bound(a, check.goal).total_cmp(&slack_to_bound(b, check.goal)))
     })
 }
 
@@ -128,7 +130,7 @@ fn format_figures(condition: &ConditionRecord) -> String {
     };
 
     let interval = format::interval(condition).unwrap_or_else(|| "no interval".to_owned());
-    let against = format::baseline(condition.kind);
+    let against = format::baseline_role(condition.kind);
     let against = against.map(|model| format!(" against the {model}")).unwrap_or_default();
     let estimate = format::estimate(estimate, condition);
     format!("{estimate} ({interval}){against}, {}", format::bound(condition))

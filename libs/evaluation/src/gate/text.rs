@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use runyard_text::plain;
+use runyard_text::escape_controls;
 
 use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, SET_STAT};
@@ -13,7 +13,7 @@ use crate::results::replace_control_chars;
 /// Returns the human-readable reason for a condition's verdict.
 pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
     let is_share = record.is_share;
-    let is_difference = format::baseline(record.kind).is_some();
+    let is_difference = format::baseline_role(record.kind).is_some();
     let figures = format!(
         "{} is {} ({})",
         if is_difference { "the difference" } else { "the value" },
@@ -23,9 +23,9 @@ pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
         interval(record)
     );
 
-    let baseline = format::baseline(record.kind).unwrap_or_default();
+    let baseline = format::baseline_role(record.kind).unwrap_or_default();
     let bound = if is_difference {
-        format::size(record.bound, is_share)
+        format::magnitude(record.bound, is_share)
     } else {
         format::value(record.bound, is_share)
     };
@@ -70,7 +70,8 @@ impl DecisionRecord {
     pub fn render_text(&self) -> String {
         let mut out = String::new();
         // Writing to a string cannot fail.
-        let _ = writeln!(out, "gate: {}  {}", self.verdict, plain(&self.models_headline()));
+        let _ =
+            writeln!(out, "gate: {}  {}", self.verdict, escape_controls(&self.models_headline()));
         let notes = self.all_notes().into_iter().map(|note| format!("note: {note}"));
         for text in self.distinct_reasons().into_iter().map(str::to_owned).chain(notes) {
             let _ = writeln!(out, "  {}", text.replace('\n', "\n    "));
@@ -80,7 +81,11 @@ impl DecisionRecord {
             self.write_check_lines(&mut out, check);
         }
         if let Some(changes) = self.main_changes() {
-            let _ = writeln!(out, "{}; `runyard gate diff` lists them", plain(&changes.sentence()));
+            let _ = writeln!(
+                out,
+                "{}; `runyard gate diff` lists them",
+                escape_controls(&changes.sentence())
+            );
         }
 
         if self.set_uses > 0 {
@@ -103,11 +108,16 @@ impl DecisionRecord {
         let warn_suffix = if check.on_fail == OnFail::Warn { ", warn-only" } else { "" };
         let stat =
             if check.stat == SET_STAT { String::new() } else { format!("{} of ", check.stat) };
-        let _ =
-            writeln!(out, "{}  {stat}{}{warn_suffix}: {verdict}", check.name, plain(&check.metric));
+        let _ = writeln!(
+            out,
+            "{}  {stat}{}{warn_suffix}: {verdict}",
+            check.name,
+            escape_controls(&check.metric)
+        );
 
         for condition in &check.conditions {
-            let slice = condition.slice.as_ref().map(|slice| format!(" [{}]", plain(slice)));
+            let slice =
+                condition.slice.as_ref().map(|slice| format!(" [{}]", escape_controls(slice)));
             let anchor = if condition.kind == ConditionKind::AnchorMargin { "anchor " } else { "" };
             let slice = slice.unwrap_or_default();
             let bound = format::bound(condition);
@@ -129,7 +139,7 @@ fn figures(condition: &ConditionRecord) -> Option<Vec<String>> {
     let estimate = condition.estimate?;
     let interval = interval(condition);
 
-    let comparison = format::baseline(condition.kind).zip(condition.champion);
+    let comparison = format::baseline_role(condition.kind).zip(condition.champion);
     let values = match comparison {
         Some((baseline, value)) => format!(
             "{baseline} {}  candidate {candidate}  difference {}  {interval}",
@@ -142,7 +152,10 @@ fn figures(condition: &ConditionRecord) -> Option<Vec<String>> {
     let evidence = Some(format_evidence(condition)).filter(|line| !line.is_empty());
     let detectable = condition.detectable.map(|size| {
         let quantity = if comparison.is_some() { "difference" } else { "distance to the bound" };
-        format!("smallest detectable {quantity}: {} (power 80 %)", format::size(size, is_share))
+        format!(
+            "smallest detectable {quantity}: {} (power 80 %)",
+            format::magnitude(size, is_share)
+        )
     });
     Some([values].into_iter().chain(evidence).chain(detectable).collect())
 }
@@ -161,7 +174,7 @@ fn format_evidence(condition: &ConditionRecord) -> String {
     }
 
     if let Some([only_candidate, only_baseline]) = condition.discordant {
-        let baseline = format::baseline(condition.kind).unwrap_or_default();
+        let baseline = format::baseline_role(condition.kind).unwrap_or_default();
         parts.push(format!(
             "only candidate correct {only_candidate}, only {baseline} correct {only_baseline}"
         ));

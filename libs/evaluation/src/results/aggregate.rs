@@ -8,12 +8,12 @@ use std::sync::OnceLock;
 
 use runyard_types::SetMetric;
 
-use super::columns::{ColumnUsage, mark_errors, usage};
-use super::derive::{Derived, derive, mean};
+use super::columns::{ColumnUsage, classify_column, mark_error_rows};
+use super::derive::{DerivedPredictions, derive, mean};
 use super::error::{ResultsError, format_first_five_ids};
 use super::join::join;
 use super::labels::{LabelKind, number_label};
-use super::lookup::alias;
+use super::lookup::resolve_metric_alias;
 use super::merge::merge;
 use super::options::{ErrorRows, ResultsOptions};
 use super::raw::RawTable;
@@ -35,9 +35,9 @@ pub(crate) fn aggregate(
     let (mut rows, mut ids) = merge(tables, &mapping, &mut notes)?;
 
     let warnings = &mut notes.warnings;
-    mark_errors(&mut rows, mapping.has(Role::Error), warnings);
+    mark_error_rows(&mut rows, mapping.is_mapped(Role::Error), warnings);
     let usages: Vec<ColumnUsage> =
-        rows.columns.iter().map(|column| usage(&rows, column, warnings)).collect();
+        rows.columns.iter().map(|column| classify_column(&rows, column, warnings)).collect();
     let is_measured: Vec<bool> = rows
         .columns
         .iter()
@@ -45,7 +45,7 @@ pub(crate) fn aggregate(
         .map(|(column, usage)| is_measured(column, *usage))
         .collect();
     join(&mut rows, &ids, &is_measured, warnings)?;
-    let weights = attributes::weights(&mut rows, &mut ids, warnings)?;
+    let weights = attributes::read_weights_and_drop_zeros(&mut rows, &mut ids, warnings)?;
     let (errors, dropped) = flag_errors(&rows, &ids, options.error_rows, &mut notes)?;
 
     let mut metrics = BTreeMap::new();
@@ -58,7 +58,7 @@ pub(crate) fn aggregate(
 
         let ignore_reason = match usage {
             ColumnUsage::Text | ColumnUsage::Metric { has_text: true } => {
-                match slices::count(&rows, column) {
+                match slices::count_values(&rows, column) {
                     Ok(value_count) => {
                         slice_columns.insert(column.name.clone(), (index, value_count));
                         None
@@ -77,8 +77,8 @@ pub(crate) fn aggregate(
     }
     probabilities.sort_by_key(|column| &column.name);
 
-    let truth = rows.role(Role::Truth);
-    let kind = LabelKind::of(rows.order.iter().filter_map(|row_ref| truth?.get(*row_ref)));
+    let truth = rows.column_with_role(Role::Truth);
+    let kind = LabelKind::of(rows.sorted.iter().filter_map(|row_ref| truth?.get(*row_ref)));
     let targets = attributes::targets(&rows, &ids, kind, &mut notes.warnings)?;
     let clusters = attributes::clusters(&rows, &ids, &mut notes.warnings)?;
     let derived =
@@ -95,11 +95,11 @@ pub(crate) fn aggregate(
         targets,
         clusters,
         weights,
-        errors,
+        has_error_row: errors,
         dropped,
-        error_rows: options.error_rows,
-        error_rows_max: options.error_rows_max.unwrap_or(ERROR_ROWS_MAX),
-        missing: options.missing,
+        error_row_policy: options.error_rows,
+        error_share_max: options.error_rows_max.unwrap_or(ERROR_ROWS_MAX),
+        missing_policy: options.missing,
         notes,
         rows,
         derived,
@@ -124,7 +124,7 @@ fn flag_errors(
     let has_error = |row_refs: &[RowRef]| row_refs.iter().any(|row_ref| rows.is_error(*row_ref));
     let errors: Vec<bool> =
         rows.examples().map(|example| has_error(rows.example_rows(example))).collect();
-    notes.error_rows = rows.order.iter().filter(|row_ref| rows.is_error(**row_ref)).count();
+    notes.error_rows = rows.sorted.iter().filter(|row_ref| rows.is_error(**row_ref)).count();
     if policy == ErrorRows::Fail && notes.error_rows > 0 {
         let ids = ids.iter().zip(&errors).filter(|(_, error)| **error).map(|(id, _)| id);
         let ids = format_first_five_ids(ids);
@@ -149,7 +149,7 @@ fn column_metric(rows: &Rows, column: &Column, policy: ErrorRows) -> Metric {
             if is_error {
                 (policy != ErrorRows::Drop).then_some(error_score)
             } else {
-                Some(cell.value().unwrap_or(f64::NAN))
+                Some(cell.lenient_number().unwrap_or(f64::NAN))
             }
         }))
     };
@@ -159,8 +159,11 @@ fn column_metric(rows: &Rows, column: &Column, policy: ErrorRows) -> Metric {
 }
 
 /// Names the columns, such as `accuracy` or `f1`, that a check finds instead of a computed metric.
-fn shadowing_warnings(metrics: &BTreeMap<String, Metric>, derived: &Derived) -> Vec<String> {
-    let shadows = |(name, metric): &(&String, &Metric)| match alias(name) {
+fn shadowing_warnings(
+    metrics: &BTreeMap<String, Metric>,
+    derived: &DerivedPredictions,
+) -> Vec<String> {
+    let shadows = |(name, metric): &(&String, &Metric)| match resolve_metric_alias(name) {
         Some(derived_name) => metrics.get(derived_name).is_some_and(|derived_metric| {
             derived_metric.origin == Origin::Predictions && metric.differs_from(derived_metric)
         }),
@@ -178,8 +181,8 @@ fn shadowing_warnings(metrics: &BTreeMap<String, Metric>, derived: &Derived) -> 
 /// Says which files each metric leaves out, and which files have no metric.
 fn coverage_warnings(rows: &Rows, metrics: &BTreeMap<String, Metric>) -> Vec<String> {
     let mut by_coverage: BTreeMap<&[bool], Vec<String>> = BTreeMap::new();
-    for (name, metric) in metrics.iter().filter(|(_, metric)| !metric.uncovered.is_empty()) {
-        by_coverage.entry(&metric.uncovered).or_default().push(format!("`{name}`"));
+    for (name, metric) in metrics.iter().filter(|(_, metric)| !metric.not_applicable.is_empty()) {
+        by_coverage.entry(&metric.not_applicable).or_default().push(format!("`{name}`"));
     }
 
     let warning = |(uncovered, names): (&[bool], Vec<String>)| {
@@ -213,7 +216,8 @@ fn count_repeats(rows: &Rows, notes: &mut TableNotes) {
     notes.rows_per_example_max =
         rows.examples().map(|example| rows.answers(example).len()).max().unwrap_or(0);
 
-    let cells = rows.role(Role::Seed).into_iter().flat_map(Column::cells).map(|(_, cell)| cell);
+    let cells =
+        rows.column_with_role(Role::Seed).into_iter().flat_map(Column::cells).map(|(_, cell)| cell);
     let seed_cells = cells.filter(|cell| LabelKind::Numbers.has_label(*cell));
     // Inserting one by one needs no list of all cells.
     let mut seeds = BTreeSet::new();

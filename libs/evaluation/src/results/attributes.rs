@@ -15,19 +15,20 @@ fn has_error(rows: &Rows, example: usize) -> bool {
 }
 
 /// Removes the examples of weight 0. Returns the other weights, or `None` if they are all equal.
-pub(super) fn weights(
+pub(super) fn read_weights_and_drop_zeros(
     rows: &mut Rows,
     ids: &mut Vec<String>,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Vec<f64>>, ResultsError> {
-    let Some(column) = rows.role(Role::Weight) else { return Ok(None) };
+    let Some(column) = rows.column_with_role(Role::Weight) else { return Ok(None) };
 
-    let read =
-        |cell: Cell<'_>| (!cell.is_blank()).then(|| cell.value().unwrap_or(f64::NAN).to_bits());
+    let read = |cell: Cell<'_>| {
+        (!cell.is_blank()).then(|| cell.lenient_number().unwrap_or(f64::NAN).to_bits())
+    };
     let mut weights = Vec::with_capacity(ids.len());
     for (example, id) in ids.iter().enumerate() {
         let weight =
-            rows.constant_value(column, example, id, read)?.map_or(f64::NAN, f64::from_bits);
+            rows.example_value(column, example, id, read)?.map_or(f64::NAN, f64::from_bits);
         let is_valid = weight.is_finite() && weight >= 0.0;
         let is_unknown = weight.is_nan() && has_error(rows, example);
         if !is_valid && !is_unknown {
@@ -73,16 +74,17 @@ pub(super) fn targets(
     warnings: &mut Vec<String>,
 ) -> Result<Option<RawColumn>, ResultsError> {
     // Prefer `target_hash` if present: it represents a target that is too large to compare.
-    let (column, kind) = match (rows.role(Role::TargetHash), rows.role(Role::Truth)) {
-        (Some(hash), _) => (hash, LabelKind::Text),
-        (None, Some(truth)) => (truth, kind),
-        (None, None) => return Ok(None),
-    };
+    let (column, kind) =
+        match (rows.column_with_role(Role::TargetHash), rows.column_with_role(Role::Truth)) {
+            (Some(hash), _) => (hash, LabelKind::Text),
+            (None, Some(truth)) => (truth, kind),
+            (None, None) => return Ok(None),
+        };
 
     let mut targets = RawColumn::default();
     let read = |cell| if kind.has_label(cell) { kind.label(cell) } else { None };
     for (example, id) in ids.iter().enumerate() {
-        match rows.constant_value(column, example, id, read)? {
+        match rows.example_value(column, example, id, read)? {
             None if has_error(rows, example) => targets.push(Cell::null()),
             target => targets.push(Cell::new(CellKind::Text, &target.unwrap_or_default())),
         }
@@ -94,7 +96,7 @@ pub(super) fn targets(
         warnings.push(format!(
             "`{}`: {} is read as a class; leave the cell empty if the value is missing",
             column.name,
-            rows.quote(column, row_ref)
+            rows.quote_with_location(column, row_ref)
         ));
     }
     Ok(Some(targets))
@@ -106,7 +108,7 @@ pub(super) fn clusters(
     ids: &[String],
     warnings: &mut Vec<String>,
 ) -> Result<Option<Vec<u32>>, ResultsError> {
-    let Some(column) = rows.role(Role::Cluster) else { return Ok(None) };
+    let Some(column) = rows.column_with_role(Role::Cluster) else { return Ok(None) };
 
     let read = |cell| LabelKind::Numbers.has_label(cell).then(|| number_label(cell));
     let mut numbers: BTreeMap<Cow<'_, str>, u32> = BTreeMap::new();
@@ -114,7 +116,7 @@ pub(super) fn clusters(
     let mut singletons = 0;
     for (example, id) in ids.iter().enumerate() {
         let next_number = numbers.len() as u32 + singletons;
-        let name = rows.constant_value(column, example, id, read)?;
+        let name = rows.example_value(column, example, id, read)?;
         singletons += u32::from(name.is_none());
         clusters.push(name.map_or(next_number, |name| *numbers.entry(name).or_insert(next_number)));
     }

@@ -64,7 +64,7 @@ impl<'a> Cell<'a> {
     }
 
     /// Like [`Cell::number`], but also reads a number that was written as a JSON string.
-    pub(crate) fn value(&self) -> Option<f64> {
+    pub(crate) fn lenient_number(&self) -> Option<f64> {
         match self.kind {
             CellKind::Text => Self::new(CellKind::Untyped, self.text).number(),
             _ => self.number(),
@@ -75,7 +75,7 @@ impl<'a> Cell<'a> {
     pub(crate) fn marks_error(&self) -> bool {
         const NO_ERROR: [&str; 9] = ["no", "none", "null", "nil", "false", "ok", "-", "[]", "{}"];
         !NO_ERROR.iter().any(|word| word.eq_ignore_ascii_case(self.trimmed()))
-            && self.value().is_none_or(|number| number != 0.0 && !number.is_nan())
+            && self.lenient_number().is_none_or(|number| number != 0.0 && !number.is_nan())
     }
 }
 

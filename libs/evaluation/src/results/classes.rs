@@ -20,7 +20,7 @@ const OPPOSITES: [[&str; 2]; 4] = [["0", "1"], ["-1", "1"], ["false", "true"], [
 pub(super) struct ClassIndex(BTreeMap<String, u32>);
 
 impl ClassIndex {
-    pub(super) fn number(&mut self, class: &str) -> u32 {
+    pub(super) fn intern(&mut self, class: &str) -> u32 {
         let next_number = self.0.len() as u32;
         self.0.get(class).copied().unwrap_or_else(|| {
             self.0.insert(class.to_owned(), next_number);
@@ -29,7 +29,7 @@ impl ClassIndex {
     }
 
     /// Returns the classes that occur in the first `rows` rows of `labels`, sorted.
-    pub(super) fn names(&self, labels: &Labels, rows: usize) -> Vec<&str> {
+    pub(super) fn names_in(&self, labels: &Labels, rows: usize) -> Vec<&str> {
         let mut occurs = vec![false; self.0.len()];
         (0..rows).filter_map(|row| labels.get(row)).flatten().for_each(|class| {
             occurs[*class as usize] = true;
@@ -58,9 +58,9 @@ impl ClassIndex {
         let mut names = Vec::new();
         let mut numbers = Vec::new();
         for cell in cells {
-            let is_present = kind.classes(*cell, &mut names);
+            let is_present = kind.read_classes(*cell, &mut names);
             numbers.clear();
-            numbers.extend(names.iter().map(|name| self.number(name)));
+            numbers.extend(names.iter().map(|name| self.intern(name)));
             numbers.sort_unstable();
             numbers.dedup();
             labels.push(is_present.then_some(&numbers));
@@ -70,13 +70,14 @@ impl ClassIndex {
 }
 
 pub(super) fn read_truth(derivation: &mut Derivation<'_>) {
-    if let LabelKind::Lists(ListKind::Indicators(length)) = derivation.kind {
+    if let LabelKind::Lists(ListKind::Indicators(length)) = derivation.label_kind {
         for class in 0..length {
-            derivation.index.number(&class.to_string());
+            derivation.class_index.intern(&class.to_string());
         }
     }
-    derivation.predictions.multi_label = matches!(derivation.kind, LabelKind::Lists(_));
-    derivation.predictions.truth = Some(derivation.index.read(derivation.kind, &derivation.truth));
+    derivation.predictions.multi_label = matches!(derivation.label_kind, LabelKind::Lists(_));
+    derivation.predictions.truth =
+        Some(derivation.class_index.read(derivation.label_kind, &derivation.truth));
 }
 
 /// Derives the metric `correct`. Returns the explanation if no predicted label occurs in the ground
@@ -87,16 +88,17 @@ pub(super) fn compare(
     cells: &[Cell<'_>],
     has_correct_column: bool,
 ) -> Option<String> {
-    let kind = derivation.kind;
+    let kind = derivation.label_kind;
     let correct = derivation.truth.iter().zip(cells).map(|(truth, predicted)| {
         let pair = kind.label(*truth).zip(kind.label(*predicted));
         pair.map_or(f64::NAN, |(truth, predicted)| f64::from(u8::from(truth == predicted)))
     });
-    derivation.values.insert("correct", correct.collect());
+    derivation.metric_values.insert("correct", correct.collect());
 
-    let predicted = derivation.index.read(kind, cells);
-    let true_names = derivation.index.names(derivation.predictions.truth.as_ref()?, cells.len());
-    let predicted_names = derivation.index.names(&predicted, cells.len());
+    let predicted = derivation.class_index.read(kind, cells);
+    let true_names =
+        derivation.class_index.names_in(derivation.predictions.truth.as_ref()?, cells.len());
+    let predicted_names = derivation.class_index.names_in(&predicted, cells.len());
     let mismatch = match kind {
         LabelKind::Lists(ListKind::Indicators(length)) => {
             let has_label = |row: &usize| kind.has_label(cells[*row]);
@@ -118,7 +120,7 @@ pub(super) fn compare(
         _ => {
             let mismatch = mismatch(&true_names, &predicted_names);
             let is_quantity =
-                derivation.predictions.numbers.is_some() && true_names.len() > FEW_CLASSES;
+                derivation.predictions.numeric_columns.is_some() && true_names.len() > FEW_CLASSES;
             let warning =
                 mismatch.clone().or_else(|| partial_mismatch(&true_names, &predicted_names));
             if !has_correct_column && !is_quantity {

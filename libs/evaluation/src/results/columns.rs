@@ -22,7 +22,7 @@ pub(super) enum ColumnUsage {
 }
 
 /// Returns the class of a column named `proba_CLASS`.
-pub(super) fn class_of(name: &str) -> Option<&str> {
+pub(super) fn probability_class(name: &str) -> Option<&str> {
     let (prefix, class) = name.split_at_checked(CLASS_PREFIX.len())?;
     prefix.eq_ignore_ascii_case(CLASS_PREFIX).then_some(class)
 }
@@ -48,7 +48,7 @@ impl CellCounts {
         for (row_ref, cell) in column.cells().filter(|(_, cell)| !cell.is_blank()) {
             counts.has_content = true;
             counts.has_nested |= cell.kind == CellKind::Nested;
-            match cell.value() {
+            match cell.lenient_number() {
                 Some(value) if !value.is_nan() => {
                     counts.numbers += 1;
                     counts.has_strings |= cell.kind == CellKind::Text;
@@ -74,8 +74,9 @@ impl CellCounts {
     }
 
     /// Describes the cells of a numeric column that are not numbers, if there are any.
-    pub(super) fn warning(&self, rows: &Rows, column: &Column) -> Option<String> {
-        let first = rows.quote(column, self.first_non_number.or(self.first_placeholder)?);
+    pub(super) fn non_number_warning(&self, rows: &Rows, column: &Column) -> Option<String> {
+        let first =
+            rows.quote_with_location(column, self.first_non_number.or(self.first_placeholder)?);
         let name = &column.name;
         Some(match self.non_numbers + self.placeholders {
             1 => format!("`{name}`: {first} is not a number, and counts as missing"),
@@ -87,35 +88,39 @@ impl CellCounts {
 
     /// Explains why a column is not numeric.
     pub(super) fn non_numeric_reason(&self, rows: &Rows, column: &Column) -> Option<String> {
-        let first = rows.quote(column, self.first_non_number?);
+        let first = rows.quote_with_location(column, self.first_non_number?);
         Some(format!("`{}` is read as text: {first} is not a number", column.name))
     }
 }
 
-pub(super) fn usage(rows: &Rows, column: &Column, warnings: &mut Vec<String>) -> ColumnUsage {
+pub(super) fn classify_column(
+    rows: &Rows,
+    column: &Column,
+    warnings: &mut Vec<String>,
+) -> ColumnUsage {
     if column.role.is_some() {
         return ColumnUsage::Role;
     }
 
     let counts = CellCounts::of(rows, column);
-    let is_numeric = counts.is_numeric() && !column.is_descriptive;
-    let is_probability = class_of(&column.name).is_some();
+    let is_numeric = counts.is_numeric() && !column.is_metadata;
+    let is_probability = probability_class(&column.name).is_some();
     let only_in_errors =
         || column.cells().all(|(row_ref, cell)| cell.is_blank() || rows.is_error(row_ref));
 
     if is_numeric && is_probability {
-        warnings.extend(counts.warning(rows, column));
+        warnings.extend(counts.non_number_warning(rows, column));
         ColumnUsage::Probability
     } else if !counts.has_content {
         ColumnUsage::Ignored("empty")
     } else if is_numeric && (counts.numbers > 0 || !only_in_errors()) {
-        warnings.extend(counts.warning(rows, column));
+        warnings.extend(counts.non_number_warning(rows, column));
         ColumnUsage::Metric { has_text: counts.has_strings || counts.non_numbers > 0 }
     } else if counts.has_nested {
         ColumnUsage::Ignored("contains lists or objects")
     } else {
         let first = counts.first_non_number.and_then(|row_ref| column.get(row_ref));
-        if !column.is_descriptive && (is_probability || first.is_some_and(looks_like_a_number)) {
+        if !column.is_metadata && (is_probability || first.is_some_and(looks_like_a_number)) {
             let remedy = "; write plain numbers with a decimal point";
             warnings.extend(counts.non_numeric_reason(rows, column).map(|text| text + remedy));
         }
@@ -132,7 +137,7 @@ fn looks_like_a_number(cell: Cell<'_>) -> bool {
 
 /// Flags the error rows. Unless `columns:` names it (`is_mapped`), an `error` column of residuals
 /// becomes an ordinary column, in which only text marks an error row.
-pub(super) fn mark_errors(rows: &mut Rows, is_mapped: bool, warnings: &mut Vec<String>) {
+pub(super) fn mark_error_rows(rows: &mut Rows, is_mapped: bool, warnings: &mut Vec<String>) {
     let Some(index) = rows.columns.iter().position(|column| column.role == Some(Role::Error))
     else {
         return;
@@ -140,13 +145,17 @@ pub(super) fn mark_errors(rows: &mut Rows, is_mapped: bool, warnings: &mut Vec<S
 
     let column = &rows.columns[index];
     let is_unusual = |value: f64| value.is_finite() && value != 0.0 && value != 1.0;
-    let unusual_cell = column.cells().find(|(_, cell)| cell.value().is_some_and(is_unusual));
     let unusual_cell =
-        if is_mapped { None } else { unusual_cell.map(|(row_ref, _)| rows.quote(column, row_ref)) };
+        column.cells().find(|(_, cell)| cell.lenient_number().is_some_and(is_unusual));
+    let unusual_cell = if is_mapped {
+        None
+    } else {
+        unusual_cell.map(|(row_ref, _)| rows.quote_with_location(column, row_ref))
+    };
     let has_residuals = unusual_cell.is_some() && holds_residuals(rows, column);
 
     let name = &column.name;
-    let has_one = || column.cells().any(|(_, cell)| cell.value() == Some(1.0));
+    let has_one = || column.cells().any(|(_, cell)| cell.lenient_number() == Some(1.0));
     if !is_mapped && unusual_cell.is_none() && has_one() && holds_residuals(rows, column) {
         warnings.push(format!(
             "`{name}` is 1 exactly where the prediction is wrong, and marks those rows as without \
@@ -168,8 +177,8 @@ pub(super) fn mark_errors(rows: &mut Rows, is_mapped: bool, warnings: &mut Vec<S
     }));
 
     for (row_ref, cell) in column.cells() {
-        let is_residual = has_residuals && cell.value().is_some();
-        rows.files[row_ref.file as usize].errors[row_ref.row as usize] =
+        let is_residual = has_residuals && cell.lenient_number().is_some();
+        rows.files[row_ref.file as usize].is_error_row[row_ref.row as usize] =
             cell.marks_error() && !is_residual;
     }
     if has_residuals {
@@ -180,11 +189,18 @@ pub(super) fn mark_errors(rows: &mut Rows, is_mapped: bool, warnings: &mut Vec<S
 /// Returns whether the numbers cannot be status codes: some are fractions, or all are the distance
 /// between the prediction and the ground truth.
 fn holds_residuals(rows: &Rows, column: &Column) -> bool {
-    let numbers = column.cells().filter_map(|(row_ref, cell)| Some((row_ref, cell.value()?)));
+    let numbers =
+        column.cells().filter_map(|(row_ref, cell)| Some((row_ref, cell.lenient_number()?)));
     let mut numbers = numbers.filter(|(_, value)| value.is_finite());
-    let (truth, prediction) = (rows.role(Role::Truth), rows.role(Role::Prediction));
-    let distance =
-        |row_ref| Some((prediction?.get(row_ref)?.value()? - truth?.get(row_ref)?.value()?).abs());
+    let (truth, prediction) =
+        (rows.column_with_role(Role::Truth), rows.column_with_role(Role::Prediction));
+    let distance = |row_ref| {
+        Some(
+            (prediction?.get(row_ref)?.lenient_number()?
+                - truth?.get(row_ref)?.lenient_number()?)
+            .abs(),
+        )
+    };
     numbers.clone().any(|(_, value)| value.fract() != 0.0)
         || numbers.all(|(row_ref, value)| distance(row_ref) == Some(value.abs()))
 }

@@ -17,7 +17,7 @@ use super::table::{Metric, Origin};
 
 /// What follows from the ground truth and a model's output.
 #[derive(Debug, Clone)]
-pub(super) struct Derived {
+pub(super) struct DerivedPredictions {
     pub(super) predictions: Result<Predictions, String>,
     /// The reason the metric `correct` is absent or meaningless, if there are predictions.
     pub(super) no_correct_reason: Option<String>,
@@ -27,14 +27,14 @@ pub(super) struct Derived {
 /// judged by its prediction.
 pub(super) struct Derivation<'a> {
     pub(super) rows: &'a Rows,
-    pub(super) kind: LabelKind,
+    pub(super) label_kind: LabelKind,
     answers: Vec<u32>,
     /// Each row's ground truth.
     pub(super) truth: Vec<Cell<'a>>,
-    pub(super) index: ClassIndex,
+    pub(super) class_index: ClassIndex,
     pub(super) predictions: Predictions,
     /// The value of each derived metric in each row.
-    pub(super) values: BTreeMap<&'static str, Vec<f64>>,
+    pub(super) metric_values: BTreeMap<&'static str, Vec<f64>>,
     pub(super) no_correct_reason: Option<String>,
     pub(super) warnings: &'a mut Vec<String>,
 }
@@ -47,28 +47,29 @@ pub(super) fn derive(
     policy: ErrorRows,
     metrics: &mut BTreeMap<String, Metric>,
     warnings: &mut Vec<String>,
-) -> Derived {
-    let (prediction, score) = (rows.role(Role::Prediction), rows.role(Role::Score));
+) -> DerivedPredictions {
+    let (prediction, score) =
+        (rows.column_with_role(Role::Prediction), rows.column_with_role(Role::Score));
     let outputs: Vec<&Column> =
         prediction.into_iter().chain(score).chain(probabilities.iter().copied()).collect();
-    let (Some(truth), false) = (rows.role(Role::Truth), outputs.is_empty()) else {
+    let (Some(truth), false) = (rows.column_with_role(Role::Truth), outputs.is_empty()) else {
         let reason = "the results need the columns y_true and y_pred (or y_score, or proba_CLASS); \
                       name other columns with `columns: { y_true: NAME, y_pred: NAME }`";
         warnings.extend(
             outputs.first().map(|column| format!("`{}` yields no metric: {reason}", column.name)),
         );
-        return Derived { predictions: Err(reason.to_owned()), no_correct_reason: None };
+        return DerivedPredictions { predictions: Err(reason.to_owned()), no_correct_reason: None };
     };
 
     let mut new_warnings = Vec::new();
     let mut derivation = Derivation {
         rows,
-        kind,
+        label_kind: kind,
         answers: Vec::new(),
         truth: Vec::new(),
-        index: ClassIndex::default(),
+        class_index: ClassIndex::default(),
         predictions: Predictions::default(),
-        values: BTreeMap::new(),
+        metric_values: BTreeMap::new(),
         no_correct_reason: None,
         warnings: &mut new_warnings,
     };
@@ -76,7 +77,14 @@ pub(super) fn derive(
     let mismatch = derivation.compare(truth, prediction, metrics.contains_key("correct"));
     scores::derive(&mut derivation, score, probabilities);
 
-    let Derivation { mut predictions, values, index, no_correct_reason, truth, .. } = derivation;
+    let Derivation {
+        mut predictions,
+        metric_values: values,
+        class_index: index,
+        no_correct_reason,
+        truth,
+        ..
+    } = derivation;
     drop(truth);
     warnings.append(&mut new_warnings);
 
@@ -95,7 +103,7 @@ pub(super) fn derive(
     }
 
     index.sort_into(&mut predictions);
-    let has_other_input = predictions.numbers.is_some() || !predictions.scores.is_empty();
+    let has_other_input = predictions.numeric_columns.is_some() || !predictions.scores.is_empty();
     if mismatch.is_some() {
         predictions.predicted = None;
     }
@@ -103,7 +111,7 @@ pub(super) fn derive(
         Some(reason) if !has_other_input => Err(reason.clone()),
         _ => Ok(predictions),
     };
-    Derived { predictions, no_correct_reason: mismatch.or(no_correct_reason) }
+    DerivedPredictions { predictions, no_correct_reason: mismatch.or(no_correct_reason) }
 }
 
 impl<'a> Derivation<'a> {
@@ -116,11 +124,11 @@ impl<'a> Derivation<'a> {
         policy: ErrorRows,
     ) -> Vec<bool> {
         let rows = self.rows;
-        let kind = self.kind;
+        let kind = self.label_kind;
         let has_label = |cell: &Cell<'_>| kind.has_label(*cell);
 
         let mut uncovered = Vec::new();
-        self.predictions.starts.push(0);
+        self.predictions.example_starts.push(0);
         for example in rows.examples() {
             let example_truth = rows
                 .example_rows(example)
@@ -145,11 +153,11 @@ impl<'a> Derivation<'a> {
                         rows.answer_cell(truth, answer).map(|(cell, _)| cell).filter(has_label);
                     self.truth.push(answer_truth.or(example_truth).unwrap_or(Cell::null()));
                     self.answers.push(answer as u32);
-                    self.predictions.errors.push(is_error);
+                    self.predictions.is_error_row.push(is_error);
                 }
             }
 
-            self.predictions.starts.push(self.answers.len() as u32);
+            self.predictions.example_starts.push(self.answers.len() as u32);
             uncovered.push(!is_covered);
         }
         uncovered
@@ -179,9 +187,9 @@ impl<'a> Derivation<'a> {
             |cells: &[Cell<'_>]| cells.iter().find(is_fraction).map(|cell| quote_cell(cell.text));
 
         let predicted = prediction.map(|column| self.cells(column)).unwrap_or_default();
-        let has_text = self.kind != LabelKind::Numbers
+        let has_text = self.label_kind != LabelKind::Numbers
             || self.truth.iter().chain(&predicted).any(|cell| cell.number().is_none());
-        let measurement = match self.kind {
+        let measurement = match self.label_kind {
             LabelKind::Lists(ListKind::Vectors) => Some("lists of fractions".to_owned()),
             LabelKind::Numbers if !has_text => first_fraction(&self.truth),
             _ => None,
@@ -193,9 +201,9 @@ impl<'a> Derivation<'a> {
         let column = prediction?;
         let counts = CellCounts::of(self.rows, column);
         let is_regression = !has_text || first_fraction(&self.truth).is_some();
-        if self.truth.iter().all(|cell| cell.value().is_some()) && counts.is_numeric() {
+        if self.truth.iter().all(|cell| cell.lenient_number().is_some()) && counts.is_numeric() {
             if is_regression {
-                self.warnings.extend(counts.warning(self.rows, column));
+                self.warnings.extend(counts.non_number_warning(self.rows, column));
             }
             self.compare_numbers(&predicted);
         }
@@ -217,7 +225,7 @@ impl<'a> Derivation<'a> {
             return classes::compare(self, &predicted, has_correct_column);
         }
 
-        if self.predictions.numbers.is_none() {
+        if self.predictions.numeric_columns.is_none() {
             self.warnings.extend(self.no_correct_reason.clone());
         }
         None
@@ -226,12 +234,12 @@ impl<'a> Derivation<'a> {
     /// Finds a prediction that equals its target as a number but not as a code, such as `250.1` for
     /// `250.10`, and explains that there is no `correct`.
     fn ambiguous_code(&self, predicted: &[Cell<'_>]) -> Option<String> {
-        let kind = self.kind;
+        let kind = self.label_kind;
         let may_be_code = |cell: &Cell<'_>| match (kind, cell.kind) {
             (LabelKind::Lists(_), _) | (_, CellKind::Number) => false,
-            (LabelKind::Text, _) => cell.text.contains('.') && cell.value().is_some(),
+            (LabelKind::Text, _) => cell.text.contains('.') && cell.lenient_number().is_some(),
             (LabelKind::Numbers, _) => {
-                cell.value().is_some_and(|number| number.fract().abs() > 0.0)
+                cell.lenient_number().is_some_and(|number| number.fract().abs() > 0.0)
             }
         };
         let (target, prediction) = self.truth.iter().zip(predicted).find(|(a, b)| {
@@ -249,15 +257,15 @@ impl<'a> Derivation<'a> {
     fn compare_numbers(&mut self, predicted: &[Cell<'_>]) {
         let (truth, predicted) = (numbers(&self.truth), numbers(predicted));
         let errors = || truth.iter().zip(&predicted).map(|(truth, predicted)| predicted - truth);
-        self.values.insert("absolute_error", errors().map(f64::abs).collect());
-        self.values.insert("squared_error", errors().map(|error| error * error).collect());
-        self.predictions.numbers = Some((truth, predicted));
+        self.metric_values.insert("absolute_error", errors().map(f64::abs).collect());
+        self.metric_values.insert("squared_error", errors().map(|error| error * error).collect());
+        self.predictions.numeric_columns = Some((truth, predicted));
     }
 }
 
 /// Reads cells as numbers, with NaN for anything else.
 pub(super) fn numbers(cells: &[Cell<'_>]) -> Vec<f64> {
-    cells.iter().map(|cell| cell.value().unwrap_or(f64::NAN)).collect()
+    cells.iter().map(|cell| cell.lenient_number().unwrap_or(f64::NAN)).collect()
 }
 
 fn per_example(
@@ -268,8 +276,8 @@ fn per_example(
 ) -> Metric {
     // All other derived metrics are losses, in which 0 would reward an error row.
     let error_score = if name == "correct" { 0.0 } else { f64::NAN };
-    let value = |row: usize| if predictions.errors[row] { error_score } else { values[row] };
-    let means = (0..uncovered.len()).map(|example| mean(predictions.rows(example).map(value)));
+    let value = |row: usize| if predictions.is_error_row[row] { error_score } else { values[row] };
+    let means = (0..uncovered.len()).map(|example| mean(predictions.rows_of(example).map(value)));
     Metric::new(means.collect(), Origin::Predictions, uncovered.to_vec())
 }
 

@@ -14,7 +14,7 @@ use crate::stats::mcnemar_examples;
 pub(crate) const ASSUMED_DISCORDANCE: f64 = 0.10;
 /// The two-sided significance level and the power used for detectable-effect and sample-size
 /// estimates.
-pub(crate) const LEVEL: f64 = 0.05;
+pub(crate) const SIGNIFICANCE_LEVEL: f64 = 0.05;
 pub(crate) const POWER: f64 = 0.80;
 
 /// A summary of how a results file was interpreted, as shown by `results check`.
@@ -155,7 +155,7 @@ impl Description {
             discordance * 100.0
         );
         let one_point = 0.01;
-        if let Some(needed) = mcnemar_examples(one_point, discordance, LEVEL, POWER) {
+        if let Some(needed) = mcnemar_examples(one_point, discordance, SIGNIFICANCE_LEVEL, POWER) {
             let _ = writeln!(out, "    a margin of 1 point needs about {needed} examples");
         }
     }

@@ -34,7 +34,7 @@ impl Table {
         for column in &self.rows.columns {
             feed(&mut hasher, format!("{:?} {}", column.role, column.name).as_bytes());
             let format_cell = cell_formatter(column);
-            for cell in self.rows.order.iter().map(|row_ref| column.get(*row_ref)) {
+            for cell in self.rows.sorted.iter().map(|row_ref| column.get(*row_ref)) {
                 feed(&mut hasher, cell.map(format_cell).unwrap_or_default().as_bytes());
             }
         }
@@ -42,20 +42,25 @@ impl Table {
         for (name, metric) in &self.metrics {
             feed(&mut hasher, name.as_bytes());
             feed_numbers(&mut hasher, &metric.values);
-            feed_flags(&mut hasher, &metric.uncovered);
+            feed_flags(&mut hasher, &metric.not_applicable);
         }
 
         feed_numbers(&mut hasher, self.weights.as_deref().unwrap_or_default());
         feed_indices(&mut hasher, self.clusters.as_deref().unwrap_or_default());
         feed_indices(&mut hasher, &self.rows.answer_starts);
         feed_indices(&mut hasher, &self.rows.example_starts);
-        feed_flags(&mut hasher, &self.errors);
+        feed_flags(&mut hasher, &self.has_error_row);
         feed_flags(&mut hasher, &self.dropped);
         if let Ok(predictions) = &self.derived.predictions {
             feed_predictions(&mut hasher, predictions);
         }
 
-        let policies = (self.error_rows, self.error_rows_max, self.missing, self.notes.error_rows);
+        let policies = (
+            self.error_row_policy,
+            self.error_share_max,
+            self.missing_policy,
+            self.notes.error_rows,
+        );
         feed(&mut hasher, format!("{policies:?}").as_bytes());
         Digest::from_bytes(*hasher.finalize().as_bytes())
     }
@@ -63,11 +68,11 @@ impl Table {
 
 /// Hashes how the cells were read as labels. Scores and numbers follow from the cells.
 fn feed_predictions(hasher: &mut Hasher, predictions: &Predictions) {
-    feed_indices(hasher, &predictions.starts);
-    feed_flags(hasher, &predictions.errors);
+    feed_indices(hasher, &predictions.example_starts);
+    feed_flags(hasher, &predictions.is_error_row);
     predictions.classes.iter().for_each(|class| feed(hasher, class.as_bytes()));
     for labels in predictions.truth.iter().chain(&predictions.predicted) {
-        for row in 0..predictions.errors.len() {
+        for row in 0..predictions.is_error_row.len() {
             feed_indices(hasher, labels.get(row).unwrap_or(&[u32::MAX]));
         }
     }

@@ -3,7 +3,7 @@
 use super::aggregate::aggregate;
 use super::error::ResultsError;
 use super::flat::{self, FlatMetrics};
-use super::formats::{self, Budget, ParsedFile, Source};
+use super::formats::{self, LimitUsage, ParsedFile, Source};
 use super::lm_eval;
 use super::options::ResultsOptions;
 use super::table::Table;
@@ -33,7 +33,7 @@ pub fn parse_parts(
     let mut tables = Vec::new();
     let mut lm_eval_samples = Vec::new();
     let mut flat_files = Vec::new();
-    let mut budget = Budget::default();
+    let mut budget = LimitUsage::default();
     for part in parts {
         // If one task wrote nothing, the other tasks' examples must not pass for the whole
         // evaluation.
@@ -41,11 +41,11 @@ pub fn parse_parts(
             return Err(ResultsError::NoFile);
         }
         for &(file, bytes) in part.files {
-            match formats::read(&mut Source { file, options, budget: &mut budget }, bytes)? {
+            match formats::read(&mut Source { file, options, used: &mut budget }, bytes)? {
                 ParsedFile::Flat(flat) => flat_files.push((file, flat)),
                 ParsedFile::Rows(mut raw) => {
-                    raw.axes = part.axes.to_vec();
-                    let task = lm_eval::task(formats::without_gzip_suffix(file));
+                    raw.matrix_axes = part.axes.to_vec();
+                    let task = lm_eval::task_of_file(formats::without_gzip_suffix(file));
                     match task {
                         Some(task) if options.id.is_none() => {
                             lm_eval_samples.push((task.to_owned(), raw))
@@ -61,9 +61,7 @@ pub fn parse_parts(
     let Some(first_table) = tables.first_mut() else {
         return flat::merge(&flat_files).map(Results::Flat);
     };
-    first_table
-        .warnings
-        .extend(flat_files.iter().map(|(file, flat)| flat.warning_beside_rows(file)));
+    first_table.warnings.extend(flat_files.iter().map(|(file, flat)| flat.left_out_warning(file)));
     aggregate(tables, options).map(Results::Rows)
 }
 

@@ -45,7 +45,7 @@ impl FlatMetrics {
     }
 
     /// Says that these metrics are left out in favour of rows.
-    pub(super) fn warning_beside_rows(&self, file: &str) -> String {
+    pub(super) fn left_out_warning(&self, file: &str) -> String {
         let names = format_first_five_ids(self.numbers().map(|(name, _)| name));
         format!(
             "{file} is left out ({names}), because checks use the per-example rows; to check these \

@@ -8,7 +8,7 @@ mod source;
 #[cfg(test)]
 mod tests;
 
-pub(super) use source::{Budget, Source};
+pub(super) use source::{LimitUsage, Source};
 
 use super::error::ResultsError;
 use super::flat::FlatMetrics;
@@ -30,11 +30,11 @@ pub(super) fn read(source: &mut Source<'_>, bytes: &[u8]) -> Result<ParsedFile, 
     let parsed = match extension.as_str() {
         "parquet" | "pq" => ParsedFile::Rows(parquet::read(source, &bytes)?),
         "csv" | "tsv" => {
-            let text = encoding::text(source, &bytes)?;
+            let text = encoding::decode_text(source, &bytes)?;
             ParsedFile::Rows(delimited::read(source, &text, extension == "tsv")?)
         }
         "json" | "jsonl" | "ndjson" => {
-            let text = encoding::text(source, &bytes)?;
+            let text = encoding::decode_text(source, &bytes)?;
             json::read(source, &text, extension != "json")?
         }
         _ => return Err(ResultsError::Kind { file: source.file.to_owned(), hint: "" }),
@@ -46,7 +46,7 @@ pub(super) fn read(source: &mut Source<'_>, bytes: &[u8]) -> Result<ParsedFile, 
     };
     let mut table = table.finish()?;
     json::add_fields_of_objects(source, &mut table);
-    source.count_table(&table)?;
+    source.add_table_to_totals(&table)?;
     Ok(ParsedFile::Rows(table))
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 /// Returns the number of groups if the IDs look grouped (`doc7_0`, `doc7_1`, …). Examples from one
 /// document are not independent, and an interval that assumes independence is too narrow.
-pub(crate) fn looks_grouped(ids: &[String]) -> Option<usize> {
+pub(crate) fn apparent_group_count(ids: &[String]) -> Option<usize> {
     let mut stems = BTreeSet::new();
     for id in ids {
         let stem = id.trim_end_matches(|c: char| c.is_ascii_digit());
@@ -27,8 +27,8 @@ mod tests {
     #[test]
     fn grouping_is_detected_only_for_ids_with_group_and_part_numbers() {
         let ids = |make: &dyn Fn(usize) -> String| (0..60).map(make).collect::<Vec<_>>();
-        assert_eq!(looks_grouped(&ids(&|i| format!("doc{}_{}", i / 4, i % 4))), Some(15));
-        assert_eq!(looks_grouped(&ids(&|i| format!("gsm8k/{i}"))), None);
-        assert_eq!(looks_grouped(&ids(&|i| format!("{i}"))), None);
+        assert_eq!(apparent_group_count(&ids(&|i| format!("doc{}_{}", i / 4, i % 4))), Some(15));
+        assert_eq!(apparent_group_count(&ids(&|i| format!("gsm8k/{i}"))), None);
+        assert_eq!(apparent_group_count(&ids(&|i| format!("{i}"))), None);
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn join(
     let mut measured_by_file = vec![BTreeSet::new(); rows.files.len()];
     let mut columns_by_file = measured_by_file.clone();
     for (index, column) in rows.columns.iter().enumerate() {
-        for file in column.parts.keys() {
+        for file in column.by_file.keys() {
             columns_by_file[*file as usize].insert(index);
             measured_by_file[*file as usize].extend(is_measured[index].then_some(index));
         }
@@ -28,7 +28,7 @@ pub(super) fn join(
 
     let files = rows.files.iter().zip(&measured_by_file);
     let answered_column_sets: BTreeSet<&BTreeSet<usize>> = files
-        .filter(|(file, _)| file.errors.contains(&false))
+        .filter(|(file, _)| file.is_error_row.contains(&false))
         .map(|(_, measured)| measured)
         .collect();
     for (file, measured) in rows.files.iter_mut().zip(&measured_by_file) {
@@ -47,14 +47,14 @@ pub(super) fn join(
         .collect();
     reject_duplicates(rows, ids, &kind_of_file)?;
 
-    let has_one_row_per_answer = rows.order.len() + 1 == rows.answer_starts.len();
+    let has_one_row_per_answer = rows.sorted.len() + 1 == rows.answer_starts.len();
     if has_one_row_per_answer {
         return Ok(());
     }
 
     for (column, is_measured) in rows.columns.iter().zip(is_measured) {
-        let is_per_file = column.is_descriptive || column.role == Some(Role::Error);
-        if column.parts.len() < 2 || is_per_file {
+        let is_per_file = column.is_metadata || column.role == Some(Role::Error);
+        if column.by_file.len() < 2 || is_per_file {
             continue;
         }
         match find_conflict(rows, ids, column) {
@@ -75,7 +75,7 @@ fn reject_duplicates(rows: &Rows, ids: &[String], kinds: &[usize]) -> Result<(),
         let mut seen = BTreeSet::new();
         answer.len() > 1
             && answer.iter().any(|row_ref| {
-                rows.file(*row_ref).has_index_ids || !seen.insert(kinds[row_ref.file as usize])
+                rows.file(*row_ref).uses_index_as_id || !seen.insert(kinds[row_ref.file as usize])
             })
     };
     let first_duplicate = |example| {
@@ -89,7 +89,7 @@ fn reject_duplicates(rows: &Rows, ids: &[String], kinds: &[usize]) -> Result<(),
 
     let count = duplicates.len();
     let ids = format_first_five_ids(duplicates.iter().map(|(id, _)| id));
-    let remedy = if first.iter().any(|row_ref| rows.file(*row_ref).has_index_ids) {
+    let remedy = if first.iter().any(|row_ref| rows.file(*row_ref).uses_index_as_id) {
         "The unnamed index is used as the id, and it repeats; write an `id` column that is unique \
          across all files"
     } else if rows.files.len() == 1 {
@@ -117,8 +117,8 @@ fn find_conflict(rows: &Rows, ids: &[String], column: &Column) -> Option<Results
         Some(ResultsError::JoinConflict {
             id: shorten(&ids[example]),
             column: column.name.clone(),
-            first: rows.quote(column, first),
-            second: rows.quote(column, second),
+            first: rows.quote_with_location(column, first),
+            second: rows.quote_with_location(column, second),
         })
     })
 }

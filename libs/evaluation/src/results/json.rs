@@ -4,7 +4,7 @@ use serde_json::Value;
 
 /// Parses JSON as Python writes it, accepting bare `NaN` and `Infinity` (also `nan` and `inf`, from
 /// other writers) and numbers outside the range of a double.
-pub(crate) fn parse_value(text: &str) -> Result<Value, serde_json::Error> {
+pub(crate) fn parse_lenient_json(text: &str) -> Result<Value, serde_json::Error> {
     serde_json::from_str(text)
         .or_else(|error| serde_json::from_str(&quote_non_finite_numbers(text)).map_err(|_| error))
 }

@@ -44,7 +44,7 @@ impl LabelKind {
     }
 
     /// Returns the label of a single class, such as the one in a column's name.
-    pub(super) fn class(self, cell: Cell<'_>) -> Cow<'_, str> {
+    pub(super) fn class_label(self, cell: Cell<'_>) -> Cow<'_, str> {
         match self {
             Self::Numbers => number_label(cell),
             _ => text_label(cell).unwrap_or(cell.text.into()),
@@ -52,10 +52,10 @@ impl LabelKind {
     }
 
     /// Replaces `classes` with the classes in a cell. Returns false if the label is missing.
-    pub(super) fn classes<'a>(self, cell: Cell<'a>, classes: &mut Vec<Cow<'a, str>>) -> bool {
+    pub(super) fn read_classes<'a>(self, cell: Cell<'a>, classes: &mut Vec<Cow<'a, str>>) -> bool {
         classes.clear();
         match self {
-            Self::Lists(kind) => !is_missing(cell) && kind.classes(cell, classes),
+            Self::Lists(kind) => !is_missing(cell) && kind.append_classes(cell, classes),
             _ => {
                 classes.extend(self.label(cell));
                 !classes.is_empty()
@@ -111,7 +111,7 @@ pub(super) fn number_label(cell: Cell<'_>) -> Cow<'_, str> {
     if let Some(digits) = integer_digits(text) {
         return digits.into();
     }
-    match cell.value().filter(|value| !value.is_nan() && !has_leading_zero(text)) {
+    match cell.lenient_number().filter(|value| !value.is_nan() && !has_leading_zero(text)) {
         // Adding 0 turns -0 into 0.
         Some(value) => (value + 0.0).to_string().into(),
         None => text.into(),

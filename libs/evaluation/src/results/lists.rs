@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::cell::{Cell, CellKind};
-use super::json::parse_value;
+use super::json::parse_lenient_json;
 use super::labels::{number_label, text_label};
 
 /// What the lists of a ground-truth column mean. Only `Sets` are compared without their order.
@@ -78,7 +78,11 @@ impl ListKind {
     }
 
     /// Appends the classes that a cell names. Returns false for a malformed indicator vector.
-    pub(super) fn classes<'a>(self, cell: Cell<'a>, classes: &mut Vec<Cow<'a, str>>) -> bool {
+    pub(super) fn append_classes<'a>(
+        self,
+        cell: Cell<'a>,
+        classes: &mut Vec<Cow<'a, str>>,
+    ) -> bool {
         let items = items_or_single(cell);
         let Self::Indicators(length) = self else {
             classes.extend(items);
@@ -104,7 +108,7 @@ fn items(cell: Cell<'_>) -> Option<Vec<Cow<'_, str>>> {
     let set = between("{", "}").filter(|inner| !inner.is_empty()).or_else(|| between("set(", ")"));
     let tuple = between("(", ")").filter(|inner| inner.is_empty() || inner.contains(','));
     flat_items(between("[", "]").or(tuple).or(set)?).or_else(|| {
-        let Value::Array(values) = parse_value(text).ok()? else { return None };
+        let Value::Array(values) = parse_lenient_json(text).ok()? else { return None };
         Some(values.iter().map(|value| json_item(value).into()).collect())
     })
 }
@@ -166,7 +170,7 @@ fn json_item(value: &Value) -> String {
 
 /// Returns JSON with sorted keys, no spaces and the shortest spelling of each number.
 pub(super) fn canonical_json(text: &str) -> Option<String> {
-    parse_value(text).ok().map(|value| canonical(&value))
+    parse_lenient_json(text).ok().map(|value| canonical(&value))
 }
 
 fn canonical(value: &Value) -> String {

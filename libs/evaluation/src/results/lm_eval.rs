@@ -16,7 +16,7 @@ pub(super) const PERPLEXITY_ADVICE: &str = "lm-evaluation-harness writes each do
     byte perplexities also divide by the length";
 
 /// Extracts the task name from a `samples_<task>_<time>.jsonl` path in any directory.
-pub(crate) fn task(file: &str) -> Option<&str> {
+pub(crate) fn task_of_file(file: &str) -> Option<&str> {
     let name = file.rsplit('/').next()?;
     let stem = name.strip_prefix("samples_")?.strip_suffix(".jsonl")?;
     let (task, time) = stem.rsplit_once('_')?;
@@ -46,7 +46,8 @@ pub(crate) fn tables(files: Vec<(String, RawTable)>) -> Result<Vec<RawTable>, Re
     let mut tables = Vec::new();
     for (task, raw) in files {
         // The tasks of a Runyard matrix may each run a part of one harness task, or one seed.
-        if let Some(first) = file_by_task.insert((task.clone(), raw.axes.clone()), raw.file.clone())
+        if let Some(first) =
+            file_by_task.insert((task.clone(), raw.matrix_axes.clone()), raw.file.clone())
         {
             return Err(ResultsError::TwoTimes { task, first, second: raw.file });
         }
@@ -60,7 +61,7 @@ fn table(task: &str, mut raw: RawTable) -> Result<RawTable, ResultsError> {
     replace_perplexity_columns(&mut raw);
 
     let is_metric = |name: &str, cells: &RawColumn| {
-        Role::named(name).is_none()
+        Role::from_key(name).is_none()
             && !["target", "doc_hash", "prompt_hash"].contains(&name)
             && !name.starts_with("doc.")
             && cells.iter().filter(|cell| !cell.is_blank()).any(|cell| cell.number().is_some())
@@ -94,7 +95,7 @@ fn table(task: &str, mut raw: RawTable) -> Result<RawTable, ResultsError> {
     }
 
     table.warnings = raw.warnings;
-    table.axes = raw.axes;
+    table.matrix_axes = raw.matrix_axes;
     table.finish()
 }
 
@@ -152,7 +153,7 @@ fn replace_perplexity_columns(raw: &mut RawTable) {
         }
 
         // A task of the user's own may write real perplexities, which are positive.
-        if values.iter().any(|cell| cell.value().is_some_and(|value| value < 0.0)) {
+        if values.iter().any(|cell| cell.lenient_number().is_some_and(|value| value < 0.0)) {
             raw.columns.remove(&name);
             raw.columns.entry(LOG_LIKELIHOOD.to_owned()).or_insert(values);
             raw.warnings.push(PERPLEXITY_ADVICE.to_owned());
@@ -166,9 +167,12 @@ mod tests {
 
     #[test]
     fn task_name_is_parsed_from_lm_eval_sample_file_name() {
-        assert_eq!(task("out/m/samples_gsm8k_2024-05-01T12-00-00.123456.jsonl"), Some("gsm8k"));
-        assert_eq!(task("samples_arc_easy_2024-05-01T12-00-00.1.jsonl"), Some("arc_easy"));
-        assert_eq!(task("samples_mine.jsonl"), None);
-        assert_eq!(task("rows.jsonl"), None);
+        assert_eq!(
+            task_of_file("out/m/samples_gsm8k_2024-05-01T12-00-00.123456.jsonl"),
+            Some("gsm8k")
+        );
+        assert_eq!(task_of_file("samples_arc_easy_2024-05-01T12-00-00.1.jsonl"), Some("arc_easy"));
+        assert_eq!(task_of_file("samples_mine.jsonl"), None);
+        assert_eq!(task_of_file("rows.jsonl"), None);
     }
 }

@@ -10,7 +10,7 @@ use super::{lm_eval, slices};
 const NAMES_SHOWN_MAX: usize = 30;
 
 /// Returns the per-example metric whose mean has this name.
-pub(super) fn alias(name: &str) -> Option<&'static str> {
+pub(super) fn resolve_metric_alias(name: &str) -> Option<&'static str> {
     let aliases = [("accuracy", "correct"), ("mae", "absolute_error"), ("mse", "squared_error")];
     aliases
         .into_iter()
@@ -33,9 +33,9 @@ impl Table {
     fn matches(&self, name: &str) -> Vec<&str> {
         let rules: [&dyn Fn(&str) -> bool; 4] = [
             &|candidate| candidate == name,
-            &|candidate| alias(name) == Some(candidate),
+            &|candidate| resolve_metric_alias(name) == Some(candidate),
             &|candidate| {
-                [Some(name), alias(name)]
+                [Some(name), resolve_metric_alias(name)]
                     .iter()
                     .flatten()
                     .any(|spelling| spelling.eq_ignore_ascii_case(candidate))
@@ -94,10 +94,11 @@ impl Table {
             return reason.or_else(|| Some(format!("the column is ignored: {}", ignored()?)));
         }
 
-        if matches!(alias(name).unwrap_or(name), "absolute_error" | "squared_error") {
+        if matches!(resolve_metric_alias(name).unwrap_or(name), "absolute_error" | "squared_error")
+        {
             let mut columns = [Role::Truth, Role::Prediction].into_iter();
             let reason = columns.find_map(|role| {
-                let column = self.rows.role(role)?;
+                let column = self.rows.column_with_role(role)?;
                 CellCounts::of(&self.rows, column).non_numeric_reason(&self.rows, column)
             });
             if reason.is_some() {
@@ -105,7 +106,8 @@ impl Table {
             }
         }
 
-        (self.notes.error_rows == self.rows.order.len()).then(|| "every row is an error row".into())
+        (self.notes.error_rows == self.rows.sorted.len())
+            .then(|| "every row is an error row".into())
     }
 
     /// Finds a column by its name in any file, or else by its role.
@@ -114,11 +116,11 @@ impl Table {
             self.rows
                 .columns
                 .iter()
-                .find(|column| column.parts.values().any(|(candidate, _)| fits(candidate)))
+                .find(|column| column.by_file.values().any(|(candidate, _)| fits(candidate)))
         };
         find_by_name(&|candidate| candidate == name)
             .or_else(|| find_by_name(&|candidate| candidate.eq_ignore_ascii_case(name)))
-            .or_else(|| self.rows.role(Role::named(name)?))
+            .or_else(|| self.rows.column_with_role(Role::from_key(name)?))
     }
 
     /// Returns each example's value of the column `name`, or explains why it cannot be sliced by.

@@ -6,7 +6,7 @@ use super::cell::{Cell, CellKind};
 use super::error::{ResultsError, shorten};
 use super::lm_eval;
 use super::raw::{INDEX_COLUMN, RawColumn, RawTable};
-use super::roles::{Role, RoleMapping, spellings};
+use super::roles::{Role, RoleMapping, columns_named};
 use super::rows::{Column, RowRef, Rows, SourceFile};
 use super::table::TableNotes;
 
@@ -38,7 +38,7 @@ pub(super) fn merge(
         notes.rows += raw.rows;
         let mut roles = mapping.resolve(&raw, &mut notes.warnings)?;
         let axes = add_axes(&mut raw, &mut roles);
-        let is_lm_eval = lm_eval::task(&raw.file).is_some();
+        let is_lm_eval = lm_eval::task_of_file(&raw.file).is_some();
 
         for (name, cells) in raw.columns {
             let role = roles.get(&name).copied();
@@ -68,18 +68,18 @@ pub(super) fn merge(
             let column = columns.entry(key).or_insert_with(|| Column {
                 name: name.clone(),
                 role,
-                is_descriptive,
-                parts: BTreeMap::new(),
+                is_metadata: is_descriptive,
+                by_file: BTreeMap::new(),
             });
-            column.is_descriptive &= is_descriptive;
-            column.parts.insert(file, (name, cells));
+            column.is_metadata &= is_descriptive;
+            column.by_file.insert(file, (name, cells));
         }
 
         rows.files.push(SourceFile {
             name: raw.file,
-            errors: vec![false; raw.rows],
+            is_error_row: vec![false; raw.rows],
             has_no_metrics: false,
-            has_index_ids: roles.get(INDEX_COLUMN) == Some(&Role::Id),
+            uses_index_as_id: roles.get(INDEX_COLUMN) == Some(&Role::Id),
         });
     }
 
@@ -106,14 +106,14 @@ fn names_that_differ_only_by_case(tables: &[RawTable]) -> BTreeSet<String> {
 /// Adds a constant column for each matrix axis that the file lacks, and returns their names.
 fn add_axes(raw: &mut RawTable, roles: &mut BTreeMap<String, Role>) -> BTreeSet<String> {
     let mut added_names = BTreeSet::new();
-    for (name, value) in std::mem::take(&mut raw.axes) {
-        if spellings(raw, &name).next().is_some() {
+    for (name, value) in std::mem::take(&mut raw.matrix_axes) {
+        if columns_named(raw, &name).next().is_some() {
             continue;
         }
 
         let is_free = |role: &Role| !roles.values().any(|taken| taken == role);
         if let Some(role) =
-            Role::named(&name).filter(|role| AXIS_ROLES.contains(role) && is_free(role))
+            Role::from_key(&name).filter(|role| AXIS_ROLES.contains(role) && is_free(role))
         {
             roles.insert(name.clone(), role);
         }
@@ -153,7 +153,7 @@ fn sort(rows: &mut Rows, id_columns: &[RawColumn]) -> Vec<String> {
         rows_by_id.extend((0..).zip(cells.iter()).map(key));
     }
 
-    let repeat_columns = [rows.role(Role::Sample), rows.role(Role::Seed)];
+    let repeat_columns = [rows.column_with_role(Role::Sample), rows.column_with_role(Role::Seed)];
     let sample_and_seed =
         |row_ref: RowRef| repeat_columns.map(|column| column?.get(row_ref).map(Cell::trimmed));
     let sample_and_seed = |row_ref: RowRef| sample_and_seed(row_ref).map(Option::unwrap_or_default);
@@ -178,7 +178,7 @@ fn sort(rows: &mut Rows, id_columns: &[RawColumn]) -> Vec<String> {
         ids.push(id.to_owned());
     }
 
-    rows.order = rows_by_id.iter().map(|(_, row_ref)| *row_ref).collect();
+    rows.sorted = rows_by_id.iter().map(|(_, row_ref)| *row_ref).collect();
     rows.answer_starts = answer_starts;
     rows.example_starts = example_starts;
     ids

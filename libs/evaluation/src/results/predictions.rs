@@ -8,9 +8,9 @@ use std::ops::Range;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Predictions {
     /// The index of each example's first row, followed by the number of rows.
-    pub(crate) starts: Vec<u32>,
+    pub(crate) example_starts: Vec<u32>,
     /// Flags the error rows. Their predictions and scores are meaningless.
-    pub(crate) errors: Vec<bool>,
+    pub(crate) is_error_row: Vec<bool>,
     /// The normalized class labels, sorted. The positive class of a 0/1 problem is `1`.
     pub(crate) classes: Vec<String>,
     /// Whether rows hold lists of classes.
@@ -23,13 +23,13 @@ pub(crate) struct Predictions {
     /// class `1`, and need not be a probability.
     pub(crate) scores: Vec<(u32, Vec<f64>)>,
     /// The ground truth and the predictions as numbers (NaN if missing), if both are numeric.
-    pub(crate) numbers: Option<(Vec<f64>, Vec<f64>)>,
+    pub(crate) numeric_columns: Option<(Vec<f64>, Vec<f64>)>,
 }
 
 impl Predictions {
     /// Returns the rows of the example at this index.
-    pub(crate) fn rows(&self, example: usize) -> Range<usize> {
-        self.starts[example] as usize..self.starts[example + 1] as usize
+    pub(crate) fn rows_of(&self, example: usize) -> Range<usize> {
+        self.example_starts[example] as usize..self.example_starts[example + 1] as usize
     }
 }
 

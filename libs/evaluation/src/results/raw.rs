@@ -51,7 +51,7 @@ impl RawColumn {
     }
 
     /// Pads the column to `rows` cells with empty cells of this kind. Never shortens it.
-    pub(crate) fn resize(&mut self, rows: usize, kind: CellKind) {
+    pub(crate) fn pad_to(&mut self, rows: usize, kind: CellKind) {
         if rows > self.len() {
             self.ends.resize(rows, self.text.len() as u32);
             self.kinds.resize(rows, kind);
@@ -68,7 +68,7 @@ pub(crate) struct RawTable {
     /// Whatever was left out of the file or read in an unusual way, as sentences.
     pub(crate) warnings: Vec<String>,
     /// The matrix axes of the task that wrote the file, with their values.
-    pub(crate) axes: Vec<(String, String)>,
+    pub(crate) matrix_axes: Vec<(String, String)>,
 }
 
 impl RawTable {
@@ -85,16 +85,16 @@ impl RawTable {
             let name = name.as_ref();
             match self.columns.get_mut(name) {
                 Some(column) => {
-                    column.resize(self.rows, CellKind::Null);
+                    column.pad_to(self.rows, CellKind::Null);
                     column.push(cell);
                 }
                 None => {
-                    check_name(&self.file, name)?;
+                    check_column_name(&self.file, name)?;
                     if self.columns.len() == COLUMNS_MAX {
                         return Err(self.too_large());
                     }
                     let mut column = RawColumn::default();
-                    column.resize(self.rows, CellKind::Null);
+                    column.pad_to(self.rows, CellKind::Null);
                     column.push(cell);
                     self.columns.insert(name.to_owned(), column);
                 }
@@ -125,7 +125,7 @@ impl RawTable {
             return Err(ResultsError::Empty { file: self.file });
         }
         for column in self.columns.values_mut() {
-            column.resize(self.rows, CellKind::Null);
+            column.pad_to(self.rows, CellKind::Null);
         }
         Ok(self)
     }
@@ -143,7 +143,7 @@ impl RawTable {
 }
 
 /// Rejects a column name longer than `NAME_BYTES_MAX`.
-pub(crate) fn check_name(file: &str, name: &str) -> Result<(), ResultsError> {
+pub(crate) fn check_column_name(file: &str, name: &str) -> Result<(), ResultsError> {
     if name.len() <= NAME_BYTES_MAX {
         return Ok(());
     }

@@ -37,7 +37,7 @@ const ROLES: [(Role, &str, &[&str]); 10] = [
 
 impl Role {
     /// Looks up a role by its key in `columns:`.
-    pub(super) fn named(key: &str) -> Option<Self> {
+    pub(super) fn from_key(key: &str) -> Option<Self> {
         ROLES.iter().find(|(_, name, _)| name.eq_ignore_ascii_case(key)).map(|(role, ..)| *role)
     }
 
@@ -62,18 +62,18 @@ impl<'a> RoleMapping<'a> {
         let mut columns = BTreeMap::new();
         for (key, name) in options.columns.iter().map(|(key, name)| (key.as_str(), name)).chain(id)
         {
-            let role = Role::named(key).ok_or_else(|| ResultsError::UnknownRole {
+            let role = Role::from_key(key).ok_or_else(|| ResultsError::UnknownRole {
                 role: key.to_owned(),
                 roles: ROLES.map(|(_, key, _)| key).join(", "),
             })?;
-            let exists = tables.iter().any(|raw| spellings(raw, name).next().is_some());
+            let exists = tables.iter().any(|raw| columns_named(raw, name).next().is_some());
             columns.insert(role, (name.as_str(), exists));
         }
         Ok(Self { columns })
     }
 
     /// Returns whether the options name the role's column.
-    pub(super) fn has(&self, role: Role) -> bool {
+    pub(super) fn is_mapped(&self, role: Role) -> bool {
         self.columns.contains_key(&role)
     }
 
@@ -85,7 +85,7 @@ impl<'a> RoleMapping<'a> {
     ) -> Result<BTreeMap<String, Role>, ResultsError> {
         let mut roles = BTreeMap::new();
         for (role, (name, exists)) in &self.columns {
-            if let Some(column) = spellings(raw, name).next() {
+            if let Some(column) = columns_named(raw, name).next() {
                 if let Some(previous_role) = roles.insert(column.clone(), *role) {
                     let (first, second) = (previous_role.key(), role.key());
                     return Err(ResultsError::TwoRoles { column: column.clone(), first, second });
@@ -111,7 +111,7 @@ impl<'a> RoleMapping<'a> {
             }
         }
 
-        for (role, key, _) in ROLES.into_iter().filter(|(role, ..)| !self.has(*role)) {
+        for (role, key, _) in ROLES.into_iter().filter(|(role, ..)| !self.is_mapped(*role)) {
             let mut matches = candidates(raw, role);
             matches.retain(|name| !roles.contains_key(*name));
             let Some((chosen, alternatives)) = matches.split_first() else { continue };
@@ -146,13 +146,14 @@ impl<'a> RoleMapping<'a> {
 /// Returns the columns with one of the role's conventional names; lower-case names come first.
 fn candidates(raw: &RawTable, role: Role) -> Vec<&String> {
     let (_, _, names) = ROLES[role as usize];
-    let mut matches: Vec<&String> = names.iter().flat_map(|name| spellings(raw, name)).collect();
+    let mut matches: Vec<&String> =
+        names.iter().flat_map(|name| columns_named(raw, name)).collect();
     matches.sort_by_key(|column| !names.contains(&column.as_str()));
     matches
 }
 
 /// Returns the columns with this name in any letter case, starting with an exact match.
-pub(super) fn spellings<'a>(raw: &'a RawTable, name: &str) -> impl Iterator<Item = &'a String> {
+pub(super) fn columns_named<'a>(raw: &'a RawTable, name: &str) -> impl Iterator<Item = &'a String> {
     let exact = raw.columns.get_key_value(name).map(|(column, _)| column);
     let is_variant = move |column: &&String| *column != name && column.eq_ignore_ascii_case(name);
     exact.into_iter().chain(raw.columns.keys().filter(is_variant))

@@ -22,11 +22,11 @@ pub(super) struct RowRef {
 pub(super) struct SourceFile {
     pub(super) name: String,
     /// Flags the error rows.
-    pub(super) errors: Vec<bool>,
+    pub(super) is_error_row: Vec<bool>,
     /// Whether the file has no metric of its own. The other files' metrics then count as missing
     /// for its rows, rather than as not applicable.
     pub(super) has_no_metrics: bool,
-    pub(super) has_index_ids: bool,
+    pub(super) uses_index_as_id: bool,
 }
 
 /// The columns of several files that have the same role or name.
@@ -35,20 +35,20 @@ pub(super) struct Column {
     pub(super) name: String,
     pub(super) role: Option<Role>,
     /// Whether the column describes the examples, so that it is not a metric even if it is numeric.
-    pub(super) is_descriptive: bool,
+    pub(super) is_metadata: bool,
     /// The name and the cells in each file that has the column.
-    pub(super) parts: BTreeMap<u32, (String, RawColumn)>,
+    pub(super) by_file: BTreeMap<u32, (String, RawColumn)>,
 }
 
 impl Column {
     /// Returns `None` if the row's file does not have the column.
     pub(super) fn get(&self, row_ref: RowRef) -> Option<Cell<'_>> {
-        self.parts.get(&row_ref.file).map(|(_, cells)| cells.get(row_ref.row as usize))
+        self.by_file.get(&row_ref.file).map(|(_, cells)| cells.get(row_ref.row as usize))
     }
 
     /// Returns all cells, file by file.
     pub(super) fn cells(&self) -> impl Iterator<Item = (RowRef, Cell<'_>)> + Clone {
-        self.parts.iter().flat_map(|(file, (_, cells))| {
+        self.by_file.iter().flat_map(|(file, (_, cells))| {
             (0..).zip(cells.iter()).map(|(row, cell)| (RowRef { file: *file, row }, cell))
         })
     }
@@ -59,7 +59,7 @@ pub(super) struct Rows {
     pub(super) files: Vec<SourceFile>,
     pub(super) columns: Vec<Column>,
     /// All rows, sorted by ID, sample and seed.
-    pub(super) order: Vec<RowRef>,
+    pub(super) sorted: Vec<RowRef>,
     /// Each answer's start in `sorted`, followed by the number of rows.
     pub(super) answer_starts: Vec<u32>,
     /// Each example's first answer, followed by the number of answers.
@@ -67,7 +67,7 @@ pub(super) struct Rows {
 }
 
 impl Rows {
-    pub(super) fn role(&self, role: Role) -> Option<&Column> {
+    pub(super) fn column_with_role(&self, role: Role) -> Option<&Column> {
         self.columns.iter().find(|column| column.role == Some(role))
     }
 
@@ -89,7 +89,7 @@ impl Rows {
 
     fn rows_of_answers(&self, answers: Range<usize>) -> &[RowRef] {
         let start = |answer: usize| self.answer_starts[answer] as usize;
-        &self.order[start(answers.start)..start(answers.end)]
+        &self.sorted[start(answers.start)..start(answers.end)]
     }
 
     pub(super) fn file(&self, row_ref: RowRef) -> &SourceFile {
@@ -97,7 +97,7 @@ impl Rows {
     }
 
     pub(super) fn is_error(&self, row_ref: RowRef) -> bool {
-        self.file(row_ref).errors[row_ref.row as usize]
+        self.file(row_ref).is_error_row[row_ref.row as usize]
     }
 
     /// Returns an answer's cell and whether it is in an error row, or `None` if the answer is not
@@ -124,7 +124,7 @@ impl Rows {
     }
 
     /// Returns the one value that `read` finds in an example's rows, or fails if they disagree.
-    pub(super) fn constant_value<'a, T: PartialEq>(
+    pub(super) fn example_value<'a, T: PartialEq>(
         &self,
         column: &'a Column,
         example: usize,
@@ -159,7 +159,7 @@ impl Rows {
             example_starts.push(answer_starts.len() as u32 - 1);
         }
 
-        self.order = order;
+        self.sorted = order;
         self.answer_starts = answer_starts;
         self.example_starts = example_starts;
     }
@@ -174,7 +174,7 @@ impl Rows {
     }
 
     /// Quotes a cell and says where it is, for a message.
-    pub(super) fn quote(&self, column: &Column, row_ref: RowRef) -> String {
+    pub(super) fn quote_with_location(&self, column: &Column, row_ref: RowRef) -> String {
         let text = column.get(row_ref).map_or("", |cell| cell.text.trim());
         format!("{} in {}, row {}", quote_cell(text), self.file(row_ref).name, row_ref.row + 1)
     }

@@ -1,7 +1,7 @@
 //! Derives metrics from `y_score` and from the probabilities of several classes.
 
 use super::cell::{Cell, CellKind};
-use super::columns::{CellCounts, class_of};
+use super::columns::{CellCounts, probability_class};
 use super::derive::{Derivation, numbers};
 use super::error::{format_first_five_ids, quote_cell};
 use super::predictions::Labels;
@@ -48,7 +48,7 @@ fn no_metric_warning(column: &Column, reason: &str) -> String {
 }
 
 fn from_score<'a>(derivation: &mut Derivation<'a>, truth: &Labels, column: &'a Column) {
-    let classes = derivation.index.names(truth, derivation.truth.len());
+    let classes = derivation.class_index.names_in(truth, derivation.truth.len());
     let negative = if classes.contains(&"-1") { "-1" } else { "0" };
     if derivation.predictions.multi_label
         || classes.iter().any(|class| ![negative, "1"].contains(class))
@@ -66,10 +66,11 @@ fn from_score<'a>(derivation: &mut Derivation<'a>, truth: &Labels, column: &'a C
         let reason = counts.non_numeric_reason(derivation.rows, column);
         return derivation.warnings.extend(reason.map(|reason| no_metric_warning(column, &reason)));
     }
-    derivation.warnings.extend(counts.warning(derivation.rows, column));
+    derivation.warnings.extend(counts.non_number_warning(derivation.rows, column));
 
     let scores = numbers(&derivation.cells(column));
-    let (negative, positive) = (derivation.index.number(negative), derivation.index.number("1"));
+    let (negative, positive) =
+        (derivation.class_index.intern(negative), derivation.class_index.intern("1"));
     if let Some(score) = scores.iter().find(|score| **score < 0.0 || **score > 1.0) {
         derivation.warnings.push(format!(
             "`{}` has values outside 0 to 1, such as {}, so it yields roc_auc and average_precision, \
@@ -98,10 +99,10 @@ fn from_score<'a>(derivation: &mut Derivation<'a>, truth: &Labels, column: &'a C
 }
 
 fn from_probabilities<'a>(derivation: &mut Derivation<'a>, truth: &Labels, columns: &[&'a Column]) {
-    let true_classes = derivation.index.names(truth, derivation.truth.len());
+    let true_classes = derivation.class_index.names_in(truth, derivation.truth.len());
     let class_name = |column: &&Column| {
-        let cell = Cell::new(CellKind::Text, class_of(&column.name).unwrap_or_default());
-        let name = derivation.kind.class(cell);
+        let cell = Cell::new(CellKind::Text, probability_class(&column.name).unwrap_or_default());
+        let name = derivation.label_kind.class_label(cell);
         let variant = || true_classes.iter().find(|class| class.eq_ignore_ascii_case(&name));
         let exact =
             true_classes.binary_search(&name.as_ref()).ok().map(|index| &true_classes[index]);
@@ -128,7 +129,7 @@ fn from_probabilities<'a>(derivation: &mut Derivation<'a>, truth: &Labels, colum
 
     let mut scores = Scores::new();
     for (name, column) in names.iter().zip(columns) {
-        scores.push((derivation.index.number(name), numbers(&derivation.cells(column))));
+        scores.push((derivation.class_index.intern(name), numbers(&derivation.cells(column))));
     }
     // The probabilities of multi-label classes are independent, and yield only set metrics.
     if !derivation.predictions.multi_label {
@@ -212,8 +213,8 @@ fn store_outcomes(derivation: &mut Derivation<'_>, outcome_of: impl Fn(usize) ->
         );
     }
 
-    derivation.values.entry("correct").or_insert(correct);
-    derivation.values.extend([("brier", brier), ("log_loss", loss)]);
+    derivation.metric_values.entry("correct").or_insert(correct);
+    derivation.metric_values.extend([("brier", brier), ("log_loss", loss)]);
     derivation.predictions.predicted.get_or_insert(labels);
     derivation.no_correct_reason = None;
 }

@@ -35,7 +35,7 @@ fn values<'a>(
     let read = move |cell| Some(format_cell(cell)).filter(|text| !text.is_empty());
     // The ID only appears in the error, which is replaced here.
     let id = "";
-    rows.examples().map(move |example| match rows.constant_value(column, example, id, read) {
+    rows.examples().map(move |example| match rows.example_value(column, example, id, read) {
         Err(_) => Err("differs between the rows of an example"),
         Ok(Some(value)) if value.len() > BYTES_MAX => Err("long text"),
         Ok(value) => Ok(value.unwrap_or_default()),
@@ -43,7 +43,7 @@ fn values<'a>(
 }
 
 /// Returns the number of distinct values, or the reason the column is not listed as a slice.
-pub(super) fn count(rows: &Rows, column: &Column) -> Result<usize, &'static str> {
+pub(super) fn count_values(rows: &Rows, column: &Column) -> Result<usize, &'static str> {
     let mut distinct = BTreeSet::new();
     for value in values(rows, column) {
         distinct.insert(value?);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
 use super::cell::CellKind;
-use super::derive::Derived;
+use super::derive::DerivedPredictions;
 use super::options::{ErrorRows, Missing};
 use super::predictions::Predictions;
 use super::raw::RawColumn;
@@ -21,16 +21,16 @@ pub struct Table {
     pub(crate) clusters: Option<Vec<u32>>,
     pub(crate) weights: Option<Vec<f64>>,
     /// Flags the examples that have at least one error row.
-    pub(crate) errors: Vec<bool>,
+    pub(crate) has_error_row: Vec<bool>,
     /// Flags the examples whose rows were all removed by `error-rows: drop`.
     pub(crate) dropped: Vec<bool>,
-    pub(crate) error_rows: ErrorRows,
+    pub(crate) error_row_policy: ErrorRows,
     /// The largest share of rows that `error-rows: drop` may remove.
-    pub(crate) error_rows_max: f64,
-    pub(crate) missing: Missing,
+    pub(crate) error_share_max: f64,
+    pub(crate) missing_policy: Missing,
     pub(crate) notes: TableNotes,
     pub(super) rows: Rows,
-    pub(super) derived: Derived,
+    pub(super) derived: DerivedPredictions,
     /// Each text column's index in `rows`, and its number of distinct values.
     pub(super) slice_columns: BTreeMap<String, (usize, usize)>,
     pub(super) slices: OnceLock<BTreeMap<String, Vec<String>>>,
@@ -53,14 +53,14 @@ pub struct Metric {
     pub origin: Origin,
     /// Flags the examples from files without this metric, which belong to a different test suite.
     /// Empty if there are none.
-    pub(crate) uncovered: Vec<bool>,
+    pub(crate) not_applicable: Vec<bool>,
 }
 
 impl Metric {
     pub(super) fn new(values: Vec<f64>, origin: Origin, uncovered: Vec<bool>) -> Self {
         let binary = values.iter().all(|value| value.is_nan() || *value == 0.0 || *value == 1.0);
         let uncovered = if uncovered.contains(&true) { uncovered } else { Vec::new() };
-        Self { values, binary, origin, uncovered }
+        Self { values, binary, origin, not_applicable: uncovered }
     }
 
     /// Returns whether `other` has a value that this metric lacks, or that differs beyond rounding.
@@ -71,7 +71,7 @@ impl Metric {
 
     /// Returns whether the example at this index is expected to have the metric.
     pub fn is_asked(&self, example: usize) -> bool {
-        !self.uncovered.get(example).copied().unwrap_or(false)
+        !self.not_applicable.get(example).copied().unwrap_or(false)
     }
 }
 
@@ -138,8 +138,9 @@ impl Table {
     }
 
     /// Returns whether error rows leave the example without a score, or have lowered its score.
-    pub(crate) fn is_crashed(&self, example: usize) -> bool {
-        self.dropped[example] || (self.errors[example] && self.error_rows != ErrorRows::Drop)
+    pub(crate) fn is_hurt_by_errors(&self, example: usize) -> bool {
+        self.dropped[example]
+            || (self.has_error_row[example] && self.error_row_policy != ErrorRows::Drop)
     }
 
     /// Names the files that these examples came from, for a message.
@@ -155,7 +156,7 @@ impl Table {
             let rows = self.rows.example_rows(example).iter();
             let row_cells = rows.filter_map(|row_ref| Some((row_ref, column.get(*row_ref)?)));
             if let Some((row_ref, cell)) = row_cells.min_by_key(|(_, cell)| cell.is_blank()) {
-                let (name_in_file, _) = &column.parts[&row_ref.file];
+                let (name_in_file, _) = &column.by_file[&row_ref.file];
                 cells.insert(name_in_file.clone(), cell.text.to_owned());
             }
         }
@@ -182,7 +183,7 @@ impl Table {
     }
 
     /// Returns the names of [`Table::slices`], each with its number of distinct values.
-    pub(crate) fn slice_sizes(&self) -> BTreeMap<String, usize> {
+    pub(crate) fn slice_value_counts(&self) -> BTreeMap<String, usize> {
         self.slice_columns.iter().map(|(name, (_, values))| (name.clone(), *values)).collect()
     }
 

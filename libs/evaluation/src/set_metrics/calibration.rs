@@ -6,7 +6,7 @@ use std::f64::consts::TAU;
 use statrs::function::erf::erfc;
 
 use super::rows::{Row, Rows, WeightedSum};
-use super::{SetMetricError, SetScore, classes, unsuitable};
+use super::{SetMetricError, SetScore, classes, unsuitable_error};
 
 const BINS: usize = 10;
 
@@ -17,8 +17,8 @@ pub(super) fn ece(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     classes::require_scores(predictions)?;
     let suggested_metric = "average_precision_macro";
     classes::require_single_label(predictions, "ece", suggested_metric)?;
-    rows.refuse_errors("ece")?;
-    rows.require_any()?;
+    rows.refuse_error_rows("ece")?;
+    rows.require_non_empty()?;
     require_probabilities(rows)?;
 
     // Returns the row's bin, and its outcome minus its confidence.
@@ -36,14 +36,19 @@ pub(super) fn ece(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
         gaps[bin].add_times(row, residual);
     }
 
-    let total = rows.total();
+    let total = rows.total_weight();
     let value = gaps.iter().map(|gap| gap.sum.abs()).sum::<f64>() / total.sum;
     let influence = rows.influence(|row| {
         let (bin, residual) = residual(row);
         (gaps[bin].sum.signum() * residual - value) / total.sum
     });
     let bias = gaps.iter().map(noise_bias).sum::<f64>() / total.sum;
-    Ok(SetScore { value, influence, step: total.step(), bias: bias.min(value) })
+    Ok(SetScore {
+        value,
+        influence,
+        step_per_example: total.inverse_effective_size(),
+        bias: bias.min(value),
+    })
 }
 
 /// Returns how much noise inflates a bin's absolute gap: E|X| - |μ| for X ~ N(μ, σ²). Noise also
@@ -61,12 +66,12 @@ fn noise_bias(gap: &WeightedSum) -> f64 {
 fn require_probabilities(rows: &Rows<'_>) -> Result<(), SetMetricError> {
     let predictions = rows.predictions;
     let mut is_scored =
-        vec![classes::sole_scores(predictions).is_some(); predictions.classes.len()];
+        vec![classes::sole_score_column(predictions).is_some(); predictions.classes.len()];
     for (class, column) in &predictions.scores {
         is_scored[*class as usize] = true;
         let mut scores = rows.iter().map(|row| column[row.index()]);
         if let Some(score) = scores.find(|score| !(0.0..=1.0).contains(score)) {
-            return Err(unsuitable(format!(
+            return Err(unsuitable_error(format!(
                 "`ece` needs probabilities between 0 and 1, but a score is {score:?}; apply a \
                  sigmoid or softmax to the scores"
             )));
@@ -74,7 +79,7 @@ fn require_probabilities(rows: &Rows<'_>) -> Result<(), SetMetricError> {
     }
 
     match rows.iter().flat_map(|row| rows.truth(row)).find(|&&class| !is_scored[class as usize]) {
-        Some(&class) => Err(classes::unscored(predictions, class as usize)),
+        Some(&class) => Err(classes::no_scores_error(predictions, class as usize)),
         None => Ok(()),
     }
 }

@@ -2,7 +2,7 @@
 
 use runyard_types::Average;
 
-use super::{SetMetricError, undefined, unsuitable};
+use super::{SetMetricError, undefined_error, unsuitable_error};
 use crate::results::{Predictions, format_first_five_ids, quote_cells};
 
 /// Returns whether each row has one label, and the labels are 0 and 1, or -1 and 1.
@@ -14,7 +14,7 @@ pub(super) fn is_binary(predictions: &Predictions) -> bool {
 }
 
 /// Returns the one class that `average` selects, or `None` if it combines several.
-pub(super) fn selected(
+pub(super) fn selected_class(
     predictions: &Predictions,
     metric: &str,
     average: &Average,
@@ -25,7 +25,7 @@ pub(super) fn selected(
         Average::Class(name) => name,
         Average::Binary if is_binary(predictions) => "1",
         Average::Binary => {
-            return Err(unsuitable(format!(
+            return Err(unsuitable_error(format!(
                 "`{metric}` needs one label per row, 0 or 1, but the classes are {}; use \
                  `{metric}_macro`, or `{metric}:CLASS` for one class",
                 class_list()
@@ -36,8 +36,8 @@ pub(super) fn selected(
     let find = |name: &str| predictions.classes.iter().position(|class| class == name);
     match find(name).or_else(|| find(as_digit(name))) {
         Some(class) => Ok(Some(class)),
-        None if *average == Average::Binary => Err(undefined("no example has the class 1")),
-        None => Err(unsuitable(format!(
+        None if *average == Average::Binary => Err(undefined_error("no example has the class 1")),
+        None => Err(unsuitable_error(format!(
             "there is no class {}; the classes are {}",
             format_first_five_ids([name]),
             class_list()
@@ -62,7 +62,7 @@ pub(super) fn scores_of<'a>(predictions: &'a Predictions, name: &str) -> Option<
 }
 
 /// Returns the only score column of a problem with at most two classes, and its class.
-pub(super) fn sole_scores(predictions: &Predictions) -> Option<(u32, &[f64])> {
+pub(super) fn sole_score_column(predictions: &Predictions) -> Option<(u32, &[f64])> {
     match predictions.scores.as_slice() {
         [(class, column)] if predictions.classes.len() <= 2 && !predictions.multi_label => {
             Some((*class, column))
@@ -75,7 +75,7 @@ pub(super) fn sole_scores(predictions: &Predictions) -> Option<(u32, &[f64])> {
 pub(super) fn require_labels(predictions: &Predictions) -> Result<(), SetMetricError> {
     require_truth(predictions)?;
     if predictions.predicted.is_none() {
-        return Err(unsuitable(
+        return Err(unsuitable_error(
             "the results have no predicted labels; write a `y_pred` column, or name yours in \
              `results: { columns: { y_pred: NAME } }`",
         ));
@@ -87,7 +87,7 @@ pub(super) fn require_labels(predictions: &Predictions) -> Result<(), SetMetricE
 pub(super) fn require_scores(predictions: &Predictions) -> Result<(), SetMetricError> {
     require_truth(predictions)?;
     if predictions.scores.is_empty() {
-        return Err(unsuitable(
+        return Err(unsuitable_error(
             "the results have no scores; write a `y_score` column or one probability column per \
              class, or name yours in `results: { columns: { y_score: NAME } }`",
         ));
@@ -97,7 +97,7 @@ pub(super) fn require_scores(predictions: &Predictions) -> Result<(), SetMetricE
 
 fn require_truth(predictions: &Predictions) -> Result<(), SetMetricError> {
     if predictions.truth.is_none() {
-        return Err(unsuitable(
+        return Err(unsuitable_error(
             "the results have no true class labels; write a `y_true` column, or name yours in \
              `results: { columns: { y_true: NAME } }`",
         ));
@@ -112,7 +112,7 @@ pub(super) fn require_single_label(
     alternative: &str,
 ) -> Result<(), SetMetricError> {
     if predictions.multi_label {
-        return Err(unsuitable(format!(
+        return Err(unsuitable_error(format!(
             "`{metric}` needs one label per row, but the rows have lists; use `{alternative}`"
         )));
     }
@@ -120,13 +120,13 @@ pub(super) fn require_single_label(
 }
 
 /// Returns the error for a class that occurs in no example's ground truth.
-pub(super) fn no_positives(predictions: &Predictions, class: usize) -> SetMetricError {
-    undefined(format!("no example has the class {}", name(predictions, class)))
+pub(super) fn no_positives_error(predictions: &Predictions, class: usize) -> SetMetricError {
+    undefined_error(format!("no example has the class {}", name(predictions, class)))
 }
 
 /// Returns the error for a class that has no score column.
-pub(super) fn unscored(predictions: &Predictions, class: usize) -> SetMetricError {
-    unsuitable(format!(
+pub(super) fn no_scores_error(predictions: &Predictions, class: usize) -> SetMetricError {
+    unsuitable_error(format!(
         "the class {} has no scores; write one probability column per class",
         name(predictions, class)
     ))

@@ -13,7 +13,7 @@ pub(super) struct ClassCounts {
     /// The rows that have the class and predict it.
     pub(super) hits: f64,
     /// The error rows that do not have the class, and so could be its false positives.
-    pub(super) other_errors: f64,
+    pub(super) errors_of_other_classes: f64,
 }
 
 /// The counts of all classes. They take the place of a confusion matrix, which would be quadratic.
@@ -48,7 +48,7 @@ impl Confusion {
         }
 
         for (class, class_errors) in classes.iter_mut().zip(errors_by_class) {
-            class.other_errors = (error_weight - class_errors).max(0.0);
+            class.errors_of_other_classes = (error_weight - class_errors).max(0.0);
         }
         Self { classes, error_weight, error_rows }
     }
@@ -60,13 +60,16 @@ impl Confusion {
     /// more harmful mistake. The metrics are convex in each class's false positives, so at their
     /// minimum the marginal harm is equal. `line` gives a class's `(slope, offset)` such that it
     /// gets `slope * level - offset`, within 0 and its `errors_of_other_classes`.
-    pub(super) fn spread_errors(&self, line: impl Fn(usize) -> (f64, f64)) -> Vec<f64> {
+    pub(super) fn worst_case_false_positives(
+        &self,
+        line: impl Fn(usize) -> (f64, f64),
+    ) -> Vec<f64> {
         if self.error_rows == 0 {
             return vec![0.0; self.classes.len()];
         }
 
         let lines: Vec<(f64, f64, f64)> = (0..self.classes.len())
-            .map(|class| (line(class), self.classes[class].other_errors))
+            .map(|class| (line(class), self.classes[class].errors_of_other_classes))
             .map(|((slope, offset), capacity)| (slope, offset, capacity))
             .collect();
         let shares = |level: f64| {
@@ -120,7 +123,7 @@ impl TopTwo {
     }
 
     /// Returns the largest value of the other classes, or 0 if there are none.
-    pub(super) fn except(self, class: usize) -> f64 {
+    pub(super) fn max_except(self, class: usize) -> f64 {
         let value = if class == self.class { self.second } else { self.first };
         if value == f64::NEG_INFINITY { 0.0 } else { value }
     }

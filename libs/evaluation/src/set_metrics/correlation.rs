@@ -3,7 +3,7 @@
 
 use super::confusion::{ClassCounts, Confusion, TopTwo};
 use super::rows::Rows;
-use super::{SetMetricError, SetScore, classes, undefined};
+use super::{SetMetricError, SetScore, classes, undefined_error};
 
 /// The number of classes among which the most harmful predictions for error rows are searched.
 const SEARCHED_CLASSES: usize = 64;
@@ -18,7 +18,7 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     classes::require_labels(rows.predictions)?;
     let suggested_metric = "f1_macro";
     classes::require_single_label(rows.predictions, "mcc", suggested_metric)?;
-    rows.require_any()?;
+    rows.require_non_empty()?;
 
     let confusion = Confusion::new(rows);
     let counts = &confusion.classes;
@@ -26,7 +26,7 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     let total = truth.iter().sum::<f64>();
     let truth_variance = variance(&truth);
     if truth_variance <= 0.0 {
-        return Err(undefined("all examples have the same class"));
+        return Err(undefined_error("all examples have the same class"));
     }
 
     let (error_class, fallback_class) = most_negative(&confusion).unwrap_or_else(|| {
@@ -36,8 +36,9 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     let error_prediction =
         |class: usize| if class == error_class { fallback_class } else { error_class };
     let mut predicted: Vec<f64> = counts.iter().map(|class| class.predicted.sum).collect();
-    predicted[error_class] += counts[error_class].other_errors;
-    predicted[fallback_class] += confusion.error_weight - counts[error_class].other_errors;
+    predicted[error_class] += counts[error_class].errors_of_other_classes;
+    predicted[fallback_class] +=
+        confusion.error_weight - counts[error_class].errors_of_other_classes;
     let hits: f64 = counts.iter().map(|class| class.hits).sum();
     let covariance = hits * total - truth.iter().zip(&predicted).map(|(t, p)| t * p).sum::<f64>();
 
@@ -46,7 +47,7 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     if spreads_errors {
         // With equal slopes, the error rows fill up the least predicted classes first.
         let slope_and_offset = |class: usize| (1.0, counts[class].predicted.sum);
-        spread_predicted = confusion.spread_errors(slope_and_offset);
+        spread_predicted = confusion.worst_case_false_positives(slope_and_offset);
         spread_predicted
             .iter_mut()
             .zip(counts)
@@ -66,7 +67,12 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
         .fold(0.0, f64::max)
         .min(2.0);
     if predicted_variance <= 0.0 {
-        return Ok(SetScore { value: 0.0, influence: rows.no_influence(), step, bias: 0.0 });
+        return Ok(SetScore {
+            value: 0.0,
+            influence: rows.zero_influence(),
+            step_per_example: step,
+            bias: 0.0,
+        });
     }
 
     let scale = (truth_variance * predicted_variance).sqrt();
@@ -79,7 +85,7 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
             .first()
             .map_or(error_prediction(true_class), |&class| class as usize);
         let predicted_weight = if spreads_errors && rows.is_error(row) {
-            -smallest.except(true_class)
+            -smallest.max_except(true_class)
         } else {
             spread_predicted[predicted_class]
         };
@@ -90,7 +96,7 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
             + (total - predicted_weight) / predicted_variance;
         covariance_derivative / scale - value * scale_derivative
     });
-    Ok(SetScore { value: value.clamp(-1.0, 1.0), influence, step, bias: 0.0 })
+    Ok(SetScore { value: value.clamp(-1.0, 1.0), influence, step_per_example: step, bias: 0.0 })
 }
 
 /// Returns the class that error rows predict, and the one that its own error rows predict, such that
@@ -110,7 +116,7 @@ fn most_negative(confusion: &Confusion) -> Option<(usize, usize)> {
     let variance = total * total - sum(|class| class.predicted.sum * class.predicted.sum);
     let scaled_coefficient = |&(error_class, fallback_class): &(usize, usize)| {
         let (mut covariance, mut variance) = (covariance, variance);
-        let errors_of_others = counts[error_class].other_errors;
+        let errors_of_others = counts[error_class].errors_of_other_classes;
         for (class, extra) in [
             (error_class, errors_of_others),
             (fallback_class, confusion.error_weight - errors_of_others),

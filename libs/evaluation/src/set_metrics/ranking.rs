@@ -6,7 +6,7 @@
 use runyard_types::Average;
 
 use super::rows::{Row, Rows, WeightedSum};
-use super::{SetMetricError, SetScore, classes, undefined};
+use super::{SetMetricError, SetScore, classes, undefined_error};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Curve {
@@ -40,8 +40,8 @@ pub(super) fn score(
     let predictions = rows.predictions;
     classes::require_scores(predictions)?;
     let name = if curve == Curve::Roc { "roc_auc" } else { "average_precision" };
-    let selected = classes::selected(predictions, name, average)?;
-    rows.require_any()?;
+    let selected = classes::selected_class(predictions, name, average)?;
+    rows.require_non_empty()?;
 
     let mut class_rows = vec![0_usize; predictions.classes.len()];
     let mut support = vec![0.0; predictions.classes.len()];
@@ -52,12 +52,12 @@ pub(super) fn score(
         }
     }
     if let Some(class) = selected.filter(|&class| class_rows[class] == 0) {
-        return Err(classes::no_positives(predictions, class));
+        return Err(classes::no_positives_error(predictions, class));
     }
 
     // Negated scores rank a class's own rows correctly, but cannot be pooled with other scores.
     let is_pooled = *average == Average::Micro;
-    let sole_scores = if is_pooled { None } else { classes::sole_scores(predictions) };
+    let sole_scores = if is_pooled { None } else { classes::sole_score_column(predictions) };
     let mut scores_by_class = vec![sole_scores.map(|(_, scores)| (scores, -1.0)); support.len()];
     for (class, scores) in &predictions.scores {
         scores_by_class[*class as usize] = Some((scores.as_slice(), 1.0));
@@ -77,20 +77,25 @@ pub(super) fn score(
                 columns.push(Column { class: class as u32, scores, sign });
             }
             Some(_) if counts_all_classes && *average == Average::Macro => zero_area_classes += 1.0,
-            None if positives > 0 => return Err(classes::unscored(predictions, class)),
+            None if positives > 0 => return Err(classes::no_scores_error(predictions, class)),
             _ => {}
         }
     }
 
     let positives: usize = columns.iter().map(|column| class_rows[column.class as usize]).sum();
     if positives == 0 || positives == columns.len() * row_count {
-        return Err(undefined("all examples have the same class"));
+        return Err(undefined_error("all examples have the same class"));
     }
 
-    let mut influence = rows.no_influence();
+    let mut influence = rows.zero_influence();
     if is_pooled {
         let (value, step) = area(curve, &columns, rows, 1.0, &mut influence);
-        return Ok(SetScore { value: value.min(1.0), influence, step, bias: 0.0 });
+        return Ok(SetScore {
+            value: value.min(1.0),
+            influence,
+            step_per_example: step,
+            bias: 0.0,
+        });
     }
 
     let is_weighted = *average == Average::Weighted;
@@ -115,7 +120,7 @@ pub(super) fn score(
             row_areas.map(|class_area| (class_area - value) / total).sum()
         });
     }
-    Ok(SetScore { value: value.min(1.0), influence, step, bias: 0.0 })
+    Ok(SetScore { value: value.min(1.0), influence, step_per_example: step, bias: 0.0 })
 }
 
 /// Returns the area for the pooled `columns`, and the step by which one changed example moves it.
@@ -162,8 +167,13 @@ fn area(
 
     let totals = PerSide { positive: positives.sum, negative: negatives.sum };
     let (value, step) = match curve {
-        Curve::Roc => (roc_area(&mut ranks, totals), positives.step().max(negatives.step())),
-        Curve::PrecisionRecall => (average_precision(&mut ranks, totals), positives.step()),
+        Curve::Roc => (
+            roc_area(&mut ranks, totals),
+            positives.inverse_effective_size().max(negatives.inverse_effective_size()),
+        ),
+        Curve::PrecisionRecall => {
+            (average_precision(&mut ranks, totals), positives.inverse_effective_size())
+        }
     };
     rows.add_influence(influence, |row| {
         let row_ranks = columns.iter().map(|column| side_and_rank(column, row));

@@ -8,7 +8,7 @@ use runyard_types::Average;
 
 use super::confusion::{ClassCounts, Confusion, TopTwo};
 use super::rows::{Row, Rows, WeightedSum};
-use super::{SetMetricError, SetScore, classes, undefined};
+use super::{SetMetricError, SetScore, classes, undefined_error};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ratio {
@@ -54,27 +54,27 @@ pub(super) fn score(
     rows: &Rows<'_>,
 ) -> Result<SetScore, SetMetricError> {
     classes::require_labels(rows.predictions)?;
-    let selected = classes::selected(rows.predictions, ratio.name(), average)?;
-    rows.require_any()?;
+    let selected = classes::selected_class(rows.predictions, ratio.name(), average)?;
+    rows.require_non_empty()?;
 
     let confusion = Confusion::new(rows);
     let counts = &confusion.classes;
     if let Some(class) = selected {
         if counts[class].truth.sum == 0.0 {
-            return Err(classes::no_positives(rows.predictions, class));
+            return Err(classes::no_positives_error(rows.predictions, class));
         }
         let shares: Vec<f64> = (0..counts.len()).map(|other| f64::from(other == class)).collect();
         let (mut score, _) = mean(ratio, &shares, &confusion, rows);
         if ratio == Ratio::F1 {
             // A lost hit also leaves the denominator. In an average it enters another class's.
-            score.step *= 1.0 - score.value / 2.0;
+            score.step_per_example *= 1.0 - score.value / 2.0;
         }
         return Ok(score);
     }
 
     let support: f64 = counts.iter().map(|class| class.truth.sum).sum();
     if support == 0.0 {
-        return Err(undefined("no example has a true label"));
+        return Err(undefined_error("no example has a true label"));
     }
 
     Ok(match average {
@@ -103,7 +103,7 @@ pub(super) fn balanced_accuracy(rows: &Rows<'_>) -> Result<SetScore, SetMetricEr
     classes::require_labels(rows.predictions)?;
     let suggested_metric = "recall_macro";
     classes::require_single_label(rows.predictions, "balanced_accuracy", suggested_metric)?;
-    rows.require_any()?;
+    rows.require_non_empty()?;
 
     let confusion = Confusion::new(rows);
     let occurs = || confusion.classes.iter().map(|class| f64::from(class.truth.sum > 0.0));
@@ -139,9 +139,9 @@ fn mean(
     let (per_truth, per_prediction) = (ratio.denominator(1.0, 0.0), ratio.denominator(0.0, 1.0));
     // An error row has no prediction, so it counts as a false positive where that costs most.
     let false_positives = if multi_label || ratio == Ratio::Recall {
-        counts.iter().map(|class| class.other_errors).collect()
+        counts.iter().map(|class| class.errors_of_other_classes).collect()
     } else {
-        confusion.spread_errors(|class| {
+        confusion.worst_case_false_positives(|class| {
             let ClassCounts { truth, predicted, hits, .. } = counts[class];
             (
                 (shares[class] * hits).sqrt(),
@@ -170,13 +170,13 @@ fn mean(
         let truth = rows.truth(row);
         let predicted_cost = match truth {
             _ if !rows.is_error(row) => cost(rows.predicted(row)),
-            [class] if !multi_label => largest.except(*class as usize),
+            [class] if !multi_label => largest.max_except(*class as usize),
             _ => total_cost - cost(truth),
         };
         let gain: f64 = hits(rows, row).map(|class| gains[class]).sum();
         gain - per_truth * cost(truth) - per_prediction * predicted_cost
     });
-    (SetScore { value: value.min(1.0), influence, step, bias: 0.0 }, ratios)
+    (SetScore { value: value.min(1.0), influence, step_per_example: step, bias: 0.0 }, ratios)
 }
 
 /// Returns the ratio of the pooled counts of all classes.
@@ -209,7 +209,12 @@ fn pooled(ratio: Ratio, rows: &Rows<'_>) -> SetScore {
         let (hits, truth, predicted) = counts(row);
         divide(hits - value * ratio.denominator(truth, predicted), size)
     });
-    SetScore { value, influence, step: ratio.step(&total_truth, &total_predicted), bias: 0.0 }
+    SetScore {
+        value,
+        influence,
+        step_per_example: ratio.step(&total_truth, &total_predicted),
+        bias: 0.0,
+    }
 }
 
 /// Returns the classes that the row has and predicts.

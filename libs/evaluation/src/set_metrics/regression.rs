@@ -4,56 +4,56 @@
 //! which the interval is computed. They need no allowance for discrete steps or for bias.
 
 use super::rows::{Row, Rows};
-use super::{SetMetricError, SetScore, undefined, unsuitable};
+use super::{SetMetricError, SetScore, undefined_error, unsuitable_error};
 
 pub(super) fn rmse(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     let (truth, predicted) = numbers(rows, "rmse")?;
     let squared_error = |row: Row| (predicted[row.index()] - truth[row.index()]).powi(2);
-    let total = rows.total().sum;
+    let total = rows.total_weight().sum;
     let mean = weighted_sum(rows, squared_error) / total;
     let value = mean.sqrt();
 
     let influence = if value > 0.0 {
         rows.influence(|row| (squared_error(row) - mean) / (2.0 * value * total))
     } else {
-        rows.no_influence()
+        rows.zero_influence()
     };
-    Ok(SetScore { value, influence, step: 0.0, bias: 0.0 })
+    Ok(SetScore { value, influence, step_per_example: 0.0, bias: 0.0 })
 }
 
 pub(super) fn r2(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     let (truth, predicted) = numbers(rows, "r2")?;
     // Measured from one of its values, a constant truth has exactly no variance.
     let origin = rows.iter().next().map_or(0.0, |row| truth[row.index()]);
-    let mean = weighted_sum(rows, |row| truth[row.index()] - origin) / rows.total().sum;
+    let mean = weighted_sum(rows, |row| truth[row.index()] - origin) / rows.total_weight().sum;
     let squared_deviation = |row: Row| (truth[row.index()] - origin - mean).powi(2);
     let squared_error = |row: Row| (predicted[row.index()] - truth[row.index()]).powi(2);
 
     let total_deviation = weighted_sum(rows, squared_deviation);
     if total_deviation == 0.0 {
-        return Err(undefined("all examples have the same true value"));
+        return Err(undefined_error("all examples have the same true value"));
     }
     if total_deviation.is_infinite() {
-        return Err(undefined("the true values are too large to square"));
+        return Err(undefined_error("the true values are too large to square"));
     }
 
     let unexplained = weighted_sum(rows, squared_error) / total_deviation;
     let influence = rows.influence(|row| {
         (unexplained * squared_deviation(row) - squared_error(row)) / total_deviation
     });
-    Ok(SetScore { value: 1.0 - unexplained, influence, step: 0.0, bias: 0.0 })
+    Ok(SetScore { value: 1.0 - unexplained, influence, step_per_example: 0.0, bias: 0.0 })
 }
 
 /// Returns the true and the predicted values.
 fn numbers<'a>(rows: &Rows<'a>, metric: &str) -> Result<(&'a [f64], &'a [f64]), SetMetricError> {
-    let Some((truth, predicted)) = &rows.predictions.numbers else {
-        return Err(unsuitable(format!(
+    let Some((truth, predicted)) = &rows.predictions.numeric_columns else {
+        return Err(unsuitable_error(format!(
             "`{metric}` needs numbers in `y_true` and `y_pred`; write these columns, or name yours \
              in `results: {{ columns: {{ y_true: NAME, y_pred: NAME }} }}`"
         )));
     };
-    rows.refuse_errors(metric)?;
-    rows.require_any()?;
+    rows.refuse_error_rows(metric)?;
+    rows.require_non_empty()?;
     Ok((truth, predicted))
 }
 

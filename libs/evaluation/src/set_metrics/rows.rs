@@ -1,7 +1,7 @@
 //! The weighted rows of the examples that a metric is computed over. An example's *influence* is
 //! its weight times the metric's derivative by that weight; influences give the metric's variance.
 
-use super::{SetMetricError, undefined, unsuitable};
+use super::{SetMetricError, undefined_error, unsuitable_error};
 use crate::results::Predictions;
 
 /// A row and its share of its example's weight.
@@ -38,7 +38,7 @@ impl<'a> Rows<'a> {
 
         let mut rows = Vec::with_capacity(examples.len());
         for (position, &example) in examples.iter().enumerate() {
-            let range = predictions.rows(example);
+            let range = predictions.rows_of(example);
             let share = weights.map_or(1.0, |weights| weights[position] / largest);
             let example = position as u32;
             let weight = share / range.len() as f64;
@@ -55,7 +55,7 @@ impl<'a> Rows<'a> {
     }
 
     pub(super) fn is_error(&self, row: Row) -> bool {
-        self.predictions.errors[row.index()]
+        self.predictions.is_error_row[row.index()]
     }
 
     /// Returns the row's true classes.
@@ -74,21 +74,21 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns the weight of all rows.
-    pub(super) fn total(&self) -> WeightedSum {
+    pub(super) fn total_weight(&self) -> WeightedSum {
         let mut total = WeightedSum::default();
         self.iter().for_each(|row| total.add(row));
         total
     }
 
-    pub(super) fn require_any(&self) -> Result<(), SetMetricError> {
-        if self.rows.is_empty() { Err(undefined("there are no examples")) } else { Ok(()) }
+    pub(super) fn require_non_empty(&self) -> Result<(), SetMetricError> {
+        if self.rows.is_empty() { Err(undefined_error("there are no examples")) } else { Ok(()) }
     }
 
     /// Refuses error rows, for a metric in which a row has no worst value.
-    pub(super) fn refuse_errors(&self, metric: &str) -> Result<(), SetMetricError> {
+    pub(super) fn refuse_error_rows(&self, metric: &str) -> Result<(), SetMetricError> {
         match self.iter().filter(|&row| self.is_error(row)).count() {
             0 => Ok(()),
-            count => Err(unsuitable(format!(
+            count => Err(unsuitable_error(format!(
                 "`{metric}` has no worst value for an error row, and the results have {count}; \
                  fix the errors, or set `error-rows: drop` under `results`"
             ))),
@@ -96,13 +96,13 @@ impl<'a> Rows<'a> {
     }
 
     /// Returns an influence of 0 for each example.
-    pub(super) fn no_influence(&self) -> Vec<f64> {
+    pub(super) fn zero_influence(&self) -> Vec<f64> {
         vec![0.0; self.examples]
     }
 
     /// Returns each example's influence, given the value's derivative by each row's weight.
     pub(super) fn influence(&self, derivative: impl FnMut(Row) -> f64) -> Vec<f64> {
-        let mut influence = self.no_influence();
+        let mut influence = self.zero_influence();
         self.add_influence(&mut influence, derivative);
         influence
     }
@@ -157,7 +157,7 @@ impl WeightedSum {
     }
 
     /// Returns the reciprocal of Kish's effective number of examples.
-    pub(super) fn step(&self) -> f64 {
+    pub(super) fn inverse_effective_size(&self) -> f64 {
         self.typical_weight() / self.sum
     }
 }

@@ -57,14 +57,14 @@ impl Case {
             (!rows.is_empty()).then_some(labels)
         };
         Predictions {
-            starts: (0..=count as u32).collect(),
-            errors: (0..count).map(|row| self.error_rows.contains(&row)).collect(),
+            example_starts: (0..=count as u32).collect(),
+            is_error_row: (0..count).map(|row| self.error_rows.contains(&row)).collect(),
             classes: self.classes.clone(),
             multi_label: self.multi_label,
             truth: labels(&self.truth),
             predicted: labels(&self.predicted),
             scores: self.scores.clone(),
-            numbers: self.numbers.clone(),
+            numeric_columns: self.numbers.clone(),
         }
     }
 
@@ -96,7 +96,7 @@ fn score_all(
     predictions: &Predictions,
     weights: Option<&[f64]>,
 ) -> Result<SetScore, SetMetricError> {
-    let examples: Vec<usize> = (0..predictions.starts.len() - 1).collect();
+    let examples: Vec<usize> = (0..predictions.example_starts.len() - 1).collect();
     score(&metric(name), predictions, &examples, weights)
 }
 

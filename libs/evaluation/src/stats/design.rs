@@ -12,7 +12,7 @@ pub(crate) const PRIOR_ERRORS: f64 = 4.0;
 
 /// How a sample's examples are weighted and grouped into independent units.
 #[derive(Debug, Clone)]
-pub(crate) struct Design {
+pub(crate) struct SampleDesign {
     /// Each example's share of the total weight.
     shares: Vec<f64>,
     is_weighted: bool,
@@ -21,9 +21,9 @@ pub(crate) struct Design {
     /// Each unit's share of the total weight.
     unit_shares: Vec<f64>,
     /// Kish's effective number of examples.
-    pub(crate) examples: f64,
+    pub(crate) effective_examples: f64,
     /// Kish's effective number of units.
-    pub(crate) units: f64,
+    pub(crate) effective_units: f64,
     /// The degrees of freedom of a variance: one less than the number of units if they weigh the
     /// same, and fewer if a few dominate (Satterthwaite).
     pub(crate) df: f64,
@@ -35,13 +35,13 @@ pub(crate) struct Spread {
     /// The cluster-robust variance, with the small-sample correction CR2.
     pub(crate) variance: f64,
     /// The variance if all examples were independent.
-    pub(crate) independent: f64,
+    pub(crate) independent_variance: f64,
     /// The third moment of the units' influences divided by the second. For a mean, this is
     /// skewness × standard deviation / n.
     pub(crate) skew: f64,
 }
 
-impl Design {
+impl SampleDesign {
     /// Describes `n` examples. `weights` are positive, and `clusters` holds each example's cluster
     /// index and the number of clusters.
     pub(crate) fn of(
@@ -67,8 +67,8 @@ impl Design {
             |shares: &[f64], exponent| shares.iter().map(|share| share.powi(exponent)).sum::<f64>();
         let squares = power_sum(&unit_shares, 2);
         Self {
-            examples: 1.0 / power_sum(&shares, 2),
-            units: 1.0 / squares,
+            effective_examples: 1.0 / power_sum(&shares, 2),
+            effective_units: 1.0 / squares,
             df: (squares * squares / power_sum(&unit_shares, 4) - 1.0).max(1.0),
             unit_of: clusters.map(|(unit_of, _)| unit_of.clone()),
             is_weighted: weights.is_some(),
@@ -78,17 +78,17 @@ impl Design {
     }
 
     /// Returns each example's share of the total weight.
-    pub(crate) fn shares(&self) -> &[f64] {
+    pub(crate) fn weight_shares(&self) -> &[f64] {
         &self.shares
     }
 
     /// Returns the design effect if all examples of a cluster were copies of each other.
     pub(crate) fn cluster_size(&self) -> f64 {
-        (self.examples / self.units).max(1.0)
+        (self.effective_examples / self.effective_units).max(1.0)
     }
 
     /// Returns the weighted mean of `values` and each example's influence on it.
-    pub(crate) fn mean(&self, values: &[f64]) -> (f64, Vec<f64>) {
+    pub(crate) fn mean_and_influence(&self, values: &[f64]) -> (f64, Vec<f64>) {
         let pairs = || values.iter().zip(&self.shares);
         // Centre on a value of the sample, so that equal values have exactly no influence.
         let origin = values.first().copied().unwrap_or(0.0);
@@ -110,7 +110,7 @@ impl Design {
         let third_moment: f64 = units.iter().map(|u| u * u * u).sum();
         Spread {
             variance: corrected_products(&units, &units, &self.unit_shares),
-            independent: corrected_products(influence, influence, &self.shares),
+            independent_variance: corrected_products(influence, influence, &self.shares),
             skew: if second_moment > 0.0 { third_moment / second_moment } else { 0.0 },
         }
     }
@@ -145,7 +145,8 @@ impl Spread {
     /// about it, so [`PRIOR_ERRORS`] errors of size `step` with the design effect `prior` are added.
     pub(crate) fn design_effect(&self, step: f64, prior: f64) -> f64 {
         let prior_variance = PRIOR_ERRORS * step * step;
-        ((self.variance + prior_variance * prior) / (self.independent + prior_variance)).max(1.0)
+        ((self.variance + prior_variance * prior) / (self.independent_variance + prior_variance))
+            .max(1.0)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The interval of a proportion with weights or clusters, and of scores such as F1: the
 //! Clopper-Pearson interval at the effective sample size (Korn and Graubard 1998).
 
-use super::design::{Design, PRIOR_ERRORS, Spread};
+use super::design::{PRIOR_ERRORS, SampleDesign, Spread};
 use super::dist::beta_quantile;
 use super::interval::Interval;
 
@@ -13,18 +13,18 @@ pub(crate) struct EffectiveShare {
     size: f64,
     /// The same number if all examples of a cluster were copies of each other.
     size_of_copies: f64,
-    design: Design,
+    design: SampleDesign,
 }
 
 impl EffectiveShare {
     /// Describes an estimate that one example can change by `step`.
-    pub(crate) fn of(share: f64, spread: &Spread, step: f64, design: Design) -> Self {
+    pub(crate) fn of(share: f64, spread: &Spread, step: f64, design: SampleDesign) -> Self {
         let share = share.clamp(0.0, 1.0);
         let step = step.clamp(f64::EPSILON, 1.0);
         // `PRIOR_ERRORS` imagined errors set the size near 0 and 1, where the observed variance
         // vanishes.
         let prior_share = PRIOR_ERRORS * step;
-        let variance = spread.variance.max(spread.independent);
+        let variance = spread.variance.max(spread.independent_variance);
         let size = (share * (1.0 - share) + prior_share)
             / (variance + prior_share * step * design.cluster_size());
         Self { share, size, size_of_copies: 1.0 / (step * design.cluster_size()), design }
@@ -36,12 +36,12 @@ impl EffectiveShare {
         let size = size.max(self.size.min(self.size_of_copies));
         // A cluster that fails as a whole may be missing from the sample, so no score shows more
         // than a perfect one does.
-        let lower = |share: f64| lower_bound(share, size, tail).min(self.best_bound(tail));
+        let lower = |share: f64| lower_bound(share, size, tail).min(self.perfect_score_bound(tail));
         Interval { low: lower(self.share), high: 1.0 - lower(1.0 - self.share) }
     }
 
     /// Returns the lower bound that a perfect score would have.
-    pub(crate) fn best_bound(&self, tail: f64) -> f64 {
+    pub(crate) fn perfect_score_bound(&self, tail: f64) -> f64 {
         tail.powf(1.0 / self.size_of_copies)
     }
 }

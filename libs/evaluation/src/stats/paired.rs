@@ -4,7 +4,7 @@ use statrs::distribution::{Binomial, Discrete};
 
 use super::dist::{binomial_cdf, normal_quantile_upper};
 use super::interval::Interval;
-use super::proportion::wilson_at;
+use super::proportion::wilson_at_z;
 
 /// The 2×2 contingency table of two models' outcomes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,8 +80,8 @@ impl PairedCounts {
         // a to d are the table's cells, p1 and p2 the two accuracies, and phi their correlation.
         let (a, b) = (self.both as f64, self.only_candidate as f64);
         let (c, d, n) = (self.only_champion as f64, self.neither as f64, self.n() as f64);
-        let candidate_interval = wilson_at(self.both + self.only_candidate, self.n(), z);
-        let champion_interval = wilson_at(self.both + self.only_champion, self.n(), z);
+        let candidate_interval = wilson_at_z(self.both + self.only_candidate, self.n(), z);
+        let champion_interval = wilson_at_z(self.both + self.only_champion, self.n(), z);
         let (p1, p2) = ((a + b) / n, (a + c) / n);
 
         let product = (a + b) * (c + d) * (a + c) * (b + d);

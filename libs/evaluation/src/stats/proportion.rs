@@ -6,11 +6,11 @@ use super::interval::Interval;
 /// Returns Wilson's score interval (Wilson 1927) for `successes` out of `n` ≥ 1. Its bounds lie in
 /// `[0, 1]`, and it remains valid at 0 and n successes, where the Wald interval has zero width.
 pub fn wilson(successes: u64, n: u64, tail: f64) -> Interval {
-    wilson_at(successes, n, normal_quantile_upper(tail))
+    wilson_at_z(successes, n, normal_quantile_upper(tail))
 }
 
 /// Returns the [`wilson`] interval for a given z value.
-pub(crate) fn wilson_at(successes: u64, n: u64, z: f64) -> Interval {
+pub(crate) fn wilson_at_z(successes: u64, n: u64, z: f64) -> Interval {
     let (n, p) = (n as f64, successes as f64 / n as f64);
     if z.is_infinite() {
         return Interval { low: 0.0, high: 1.0 };

@@ -6,7 +6,7 @@
 //! δ takes δ / step more bad values, each of which moves the estimate by `step` (its *influence*).
 //! They add step · δ to the variance.
 
-use super::design::{Design, Spread};
+use super::design::{SampleDesign, Spread};
 use super::dist::{normal_quantile_upper, student_quantile_upper};
 use super::interval::Interval;
 
@@ -29,7 +29,7 @@ pub(crate) struct ScoreInterval {
 
 impl ScoreInterval {
     /// Creates Student's interval, which the other methods widen.
-    pub(crate) fn new(estimate: f64, spread: &Spread, design: &Design) -> Self {
+    pub(crate) fn new(estimate: f64, spread: &Spread, design: &SampleDesign) -> Self {
         Self {
             estimate,
             variance: spread.variance,
@@ -63,7 +63,7 @@ impl ScoreInterval {
     }
 
     /// Limits the interval to the values that the estimate can have.
-    pub(crate) fn within(self, low: f64, high: f64) -> Self {
+    pub(crate) fn clamped_to(self, low: f64, high: f64) -> Self {
         Self { range: Interval { low, high }, ..self }
     }
 

@@ -1,6 +1,6 @@
 //! Intervals for quantiles with weights or clusters, and for the difference of paired quantiles.
 
-use super::design::{Design, PRIOR_ERRORS};
+use super::design::{PRIOR_ERRORS, SampleDesign};
 use super::dist::beta_cdf;
 use super::interval::Interval;
 use super::order::quantile;
@@ -25,12 +25,12 @@ pub(crate) struct Quantile {
 impl Quantile {
     /// Estimates the `q` quantile. Also returns each example's influence on the share of values up
     /// to it. `values` must not be empty.
-    pub(crate) fn of(values: &[f64], q: f64, design: &Design) -> (Self, Vec<f64>) {
+    pub(crate) fn of(values: &[f64], q: f64, design: &SampleDesign) -> (Self, Vec<f64>) {
         let mut order: Vec<usize> = (0..values.len()).collect();
         order.sort_by(|a, b| values[*a].total_cmp(&values[*b]));
         let sorted: Vec<f64> = order.iter().map(|example| values[*example]).collect();
 
-        let shares = design.shares();
+        let shares = design.weight_shares();
         let is_weighted = shares.iter().any(|share| *share != shares[0]);
         let mut cumulative_shares = vec![0.0];
         for (count, example) in (1_u32..).zip(&order) {
@@ -53,7 +53,7 @@ impl Quantile {
 
         let indicators: Vec<f64> =
             values.iter().map(|value| f64::from(u8::from(*value <= estimate))).collect();
-        let (_, influence) = design.mean(&indicators);
+        let (_, influence) = design.mean_and_influence(&indicators);
         let size = if is_weighted || design.cluster_size() > 1.0 + 1e-9 {
             let ranks = ranks(&order, &sorted);
             effective_size(q, &influence, &ranks, design)
@@ -111,17 +111,18 @@ fn ranks(order: &[usize], sorted: &[f64]) -> Vec<f64> {
 
 /// Returns the effective sample size for the `q` quantile. Few values lie beyond a high quantile,
 /// so the ranks of all values are used to measure how alike a cluster's examples are.
-fn effective_size(q: f64, influence: &[f64], ranks: &[f64], design: &Design) -> f64 {
-    let (_, rank_influence) = design.mean(ranks);
+fn effective_size(q: f64, influence: &[f64], ranks: &[f64], design: &SampleDesign) -> f64 {
+    let (_, rank_influence) = design.mean_and_influence(ranks);
     let (prior_step, prior_effect) = (0.0, 1.0);
     let rank_design_effect = design.spread(&rank_influence).design_effect(prior_step, prior_effect);
 
-    let step = 1.0 / design.examples;
+    let step = 1.0 / design.effective_examples;
     let prior_share = PRIOR_ERRORS * step;
     let variance = design.spread(influence).variance + prior_share * step * rank_design_effect;
-    let size = ((q * (1.0 - q) + prior_share) / variance).min(design.examples / rank_design_effect);
+    let size = ((q * (1.0 - q) + prior_share) / variance)
+        .min(design.effective_examples / rank_design_effect);
     let tail = 0.05;
-    (size * design.few_units_factor(tail)).max(size.min(design.units))
+    (size * design.few_units_factor(tail)).max(size.min(design.effective_units))
 }
 
 /// The difference between the quantiles of two models on the same examples. Its interval combines
@@ -135,13 +136,13 @@ pub(crate) struct QuantileDifference {
 
 impl QuantileDifference {
     /// Estimates the candidate's `q` quantile minus the baseline's.
-    pub(crate) fn of(candidate: &[f64], baseline: &[f64], q: f64, design: &Design) -> Self {
+    pub(crate) fn of(candidate: &[f64], baseline: &[f64], q: f64, design: &SampleDesign) -> Self {
         let (candidate, candidate_influence) = Quantile::of(candidate, q, design);
         let (baseline, baseline_influence) = Quantile::of(baseline, q, design);
 
         // Imagine one example on which the models disagree, as a few values cannot show that they
         // never do.
-        let prior_variance = 1.0 / (design.examples * candidate.size.min(baseline.size));
+        let prior_variance = 1.0 / (design.effective_examples * candidate.size.min(baseline.size));
         let sd =
             |influence: &[f64]| (design.covariance(influence, influence) + prior_variance).sqrt();
         let correlation = design.covariance(&candidate_influence, &baseline_influence)
@@ -187,7 +188,7 @@ mod tests {
     fn plain_samples_get_the_exact_interval() {
         for (n, q) in [(2, 0.5), (58, 0.95), (59, 0.95), (301, 0.95), (301, 0.1), (5000, 0.5)] {
             let values: Vec<f64> = (0..n).map(|i| i as f64).collect();
-            let (found, _) = Quantile::of(&values, q, &Design::of(n, None, None));
+            let (found, _) = Quantile::of(&values, q, &SampleDesign::of(n, None, None));
             assert_eq!(found.interval(0.05), quantile_interval(&values, q, 0.05), "{n} {q}");
         }
     }

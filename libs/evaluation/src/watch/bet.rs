@@ -63,7 +63,7 @@ pub(super) struct RevisionCounts {
 /// nonnegative supermartingale that starts at 1, and the delay in detecting a change grows only
 /// with the logarithm of the observations before it.
 #[derive(Debug, Clone)]
-pub(super) struct Bet {
+pub(super) struct BettingTest {
     /// For each stake, its wealth and the counts when it was last ruined.
     accounts: [(f64, RevisionCounts); STAKES.len()],
     reserve: f64,
@@ -71,7 +71,7 @@ pub(super) struct Bet {
     e_value: f64,
 }
 
-impl Default for Bet {
+impl Default for BettingTest {
     fn default() -> Self {
         let counts = RevisionCounts::default();
         let accounts = [(1.0 - RESERVE, counts); STAKES.len()];
@@ -79,10 +79,10 @@ impl Default for Bet {
     }
 }
 
-impl Bet {
+impl BettingTest {
     /// Records an observation. `payoff` must be at least −1, and have a mean of at most 0 under the
     /// null hypothesis.
-    pub(super) fn settle(&mut self, payoff: f64, is_new: bool, is_event: bool) {
+    pub(super) fn observe(&mut self, payoff: f64, is_new: bool, is_event: bool) {
         let observations = self.counts.new.total + self.counts.old.total + 1;
         let reserve = RESERVE / (1.0 + observations as f64 / RESERVE_SPAN).sqrt();
         let deposit = self.reserve - reserve;
@@ -110,7 +110,7 @@ impl Bet {
     }
 
     /// Returns the counts over the latest observations, from which the evidence comes.
-    pub(super) fn recent(&self) -> RevisionCounts {
+    pub(super) fn recent_counts(&self) -> RevisionCounts {
         let richest = self
             .accounts
             .iter()
@@ -128,6 +128,6 @@ pub(super) fn capped_payoff(is_event: bool, probability: f64) -> f64 {
 }
 
 /// Scales an e-value so that 0 is no evidence and 1 is the threshold of a test at level `alpha`.
-pub(super) fn evidence(e_value: f64, alpha: f64) -> f64 {
+pub(super) fn scaled_evidence(e_value: f64, alpha: f64) -> f64 {
     if e_value > 1.0 { (e_value.ln() / -alpha.ln()).min(1.0) } else { 0.0 }
 }

@@ -4,7 +4,7 @@
 //! Each phase has a test that is fast when errors are there from the start, and a [`BettingTest`]
 //! for errors that begin *late*, after a long healthy period.
 
-use super::bet::{Bet, EventCount, capped_payoff, evidence};
+use super::bet::{BettingTest, EventCount, capped_payoff, scaled_evidence};
 use super::error_rate::ErrorRate;
 use super::error_ratio::ErrorRatio;
 use super::report::{SignalContext, WatchSignal};
@@ -28,11 +28,11 @@ pub(super) struct ErrorSignal {
     /// The old revision's errors at this gateway.
     pub(super) old: EventCount,
     /// The old revision's errors in the whole cluster.
-    pub(super) reported: EventCount,
+    pub(super) old_in_cluster: EventCount,
     /// The old revision's errors as known at the first request that the revision served alone.
     pub(super) baseline: Option<EventCount>,
-    split_tests: Option<(ErrorRatio, Bet)>,
-    solo_tests: Option<(ErrorRate, Bet)>,
+    split_tests: Option<(ErrorRatio, BettingTest)>,
+    solo_tests: Option<(ErrorRate, BettingTest)>,
     pub(super) alarm_reason: Option<String>,
 }
 
@@ -82,7 +82,7 @@ impl ErrorSignal {
     pub(super) fn report(&self, context: SignalContext) -> WatchSignal {
         let [fast, late] = self
             .e_values()
-            .map(|(e_value, alpha_share)| evidence(e_value, context.alpha * alpha_share));
+            .map(|(e_value, alpha_share)| scaled_evidence(e_value, context.alpha * alpha_share));
         let percent = self.new.share() * 100.0;
         let detail = match &self.solo_tests {
             _ if self.new.total == 0 => "no samples yet".into(),
@@ -121,12 +121,13 @@ impl ErrorSignal {
         weight: f64,
     ) -> Option<String> {
         let initial_test = ErrorRatio::new(weight, context.alpha * RATIO_ALPHA_SHARE).ok()?;
-        let (ratio, late_bet) = self.split_tests.get_or_insert((initial_test, Bet::default()));
+        let (ratio, late_bet) =
+            self.split_tests.get_or_insert((initial_test, BettingTest::default()));
         ratio.set_weight(weight).ok()?;
 
         // The bet sees one stream of errors, and its event is that the new revision caused one.
         let (counts_as_new, is_event) = (true, is_new);
-        late_bet.settle(capped_payoff(is_event, weight), counts_as_new, is_event);
+        late_bet.observe(capped_payoff(is_event, weight), counts_as_new, is_event);
         let has_crossed = ratio.observe(is_new);
         let counts = counts_if_crossed(context, has_crossed.then(|| ratio.counts()), late_bet)?;
         Some(format!(
@@ -138,20 +139,23 @@ impl ErrorSignal {
 
     fn observe_alone(&mut self, context: SignalContext, is_error: bool) -> Option<String> {
         let (rate, late_bet) = self.solo_tests.get_or_insert_with(|| {
-            let larger_sample =
-                if self.old.total > self.reported.total { self.old } else { self.reported };
+            let larger_sample = if self.old.total > self.old_in_cluster.total {
+                self.old
+            } else {
+                self.old_in_cluster
+            };
             let old = *self.baseline.get_or_insert(larger_sample);
             // A bound for a few requests without an error would let a broken revision pass.
             let risk = context.alpha * BASELINE_ALPHA_SHARE;
             let bound = if old.events == 0 { 0.0 } else { old.upper_bound(risk) };
             (
                 ErrorRate::new(bound.max(RATE_FLOOR), context.alpha * RATE_ALPHA_SHARE),
-                Bet::default(),
+                BettingTest::default(),
             )
         });
 
         let is_new = true;
-        late_bet.settle(capped_payoff(is_error, rate.limit()), is_new, is_error);
+        late_bet.observe(capped_payoff(is_error, rate.limit()), is_new, is_error);
         let has_crossed = rate.observe(is_error);
         let counts = counts_if_crossed(context, has_crossed.then(|| rate.counts()), late_bet)?;
         Some(format!(
@@ -167,13 +171,13 @@ impl ErrorSignal {
 fn counts_if_crossed(
     context: SignalContext,
     fast_counts: Option<(u64, u64)>,
-    late_bet: &Bet,
+    late_bet: &BettingTest,
 ) -> Option<String> {
     if fast_counts.is_none() && late_bet.e_value() * context.alpha * LATE_ALPHA_SHARE < 1.0 {
         return None;
     }
 
-    let recent = late_bet.recent().new;
+    let recent = late_bet.recent_counts().new;
     Some(match fast_counts {
         Some((events, total)) if total <= TOTAL_SHOWN_MAX => format!("{events} of {total}"),
         _ => format!("{} of the last {}", recent.events, recent.total),

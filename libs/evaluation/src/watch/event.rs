@@ -34,7 +34,7 @@ impl fmt::Display for WatchValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Missing => f.write_str("missing"),
-            Self::Number(number) => f.write_str(&rounded(*number)),
+            Self::Number(number) => f.write_str(&format_rounded(*number)),
             Self::Label(label) => write!(f, "{label:?}"),
         }
     }
@@ -77,7 +77,7 @@ impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Slow { new_ms, .. } => write!(f, "above {new_ms:.1} ms"),
-            Self::Below(limit) => write!(f, "below {}", rounded(*limit)),
+            Self::Below(limit) => write!(f, "below {}", format_rounded(*limit)),
             Self::Equal(value) => value.fmt(f),
             Self::RareLabel { .. } => f.write_str("a new or formerly rare label"),
         }
@@ -99,7 +99,7 @@ fn group_of(label: &str) -> u8 {
 }
 
 /// Formats a number of any magnitude briefly.
-pub(super) fn rounded(number: f64) -> String {
+pub(super) fn format_rounded(number: f64) -> String {
     if number != 0.0 && !(1e-2..1e12).contains(&number.abs()) {
         return format!("{number:.2e}");
     }

@@ -3,10 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::bet::{Bet, EventCount, RevisionCounts, capped_payoff};
+use super::bet::{BettingTest, EventCount, RevisionCounts, capped_payoff};
 use super::event::{Shift, WatchValue};
 use super::finding::Finding;
-use super::measure::{Measure, rank};
+use super::measure::{Measure, quantile_index};
 
 /// What the tests need to know of a sample.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -19,11 +19,11 @@ pub(super) struct FrozenSample {
 impl FrozenSample {
     pub(super) fn new(measure: &Measure, sample: &[&WatchValue]) -> Self {
         let size = sample.len();
-        let counts = if let Some(timing) = measure.timing() {
+        let counts = if let Some(timing) = measure.timing_settings() {
             // The binomial bound holds for an order statistic if it is counted by rank.
-            let events = (size - rank(size, timing.quantile_permille)) as u64;
+            let events = (size - quantile_index(size, timing.quantile_permille)) as u64;
             let count = EventCount { events, total: size as u64 };
-            measure.shifts(sample).into_iter().map(|shift| (shift, count)).collect()
+            measure.choose_shifts(sample).into_iter().map(|shift| (shift, count)).collect()
         } else {
             count_events(measure, sample)
         };
@@ -48,7 +48,7 @@ fn count_events(measure: &Measure, sample: &[&WatchValue]) -> Vec<(Shift, EventC
             holdout_values.iter().filter(|value| shift.event.occurs(value, is_new)).count();
         (shift, EventCount { events: events as u64, total: holdout_values.len() as u64 })
     };
-    measure.shifts(&selection_values).into_iter().map(count).collect()
+    measure.choose_shifts(&selection_values).into_iter().map(count).collect()
 }
 
 /// Tests whether any event's probability is beyond its confidence bound plus the tolerance.
@@ -56,7 +56,7 @@ fn count_events(measure: &Measure, sample: &[&WatchValue]) -> Vec<(Shift, EventC
 pub(super) struct FrozenTest {
     pub(super) sample: FrozenSample,
     /// For each shift, the highest accepted share of values that agree with it, and the bet.
-    bets: Vec<(f64, Bet)>,
+    bets: Vec<(f64, BettingTest)>,
     e_value: f64,
 }
 
@@ -68,7 +68,7 @@ impl FrozenTest {
             let non_events = count.total.saturating_sub(count.events);
             let agreeing =
                 if shift.rises { *count } else { EventCount { events: non_events, ..*count } };
-            (agreeing.upper_bound(risk) + measure.tolerance(), Bet::default())
+            (agreeing.upper_bound(risk) + measure.tolerance(), BettingTest::default())
         };
         Self { bets: sample.counts.iter().map(start_bet).collect(), sample, e_value: 1.0 }
     }
@@ -78,7 +78,7 @@ impl FrozenTest {
         let mut sum = 0.0;
         for ((shift, _), (limit, bet)) in self.sample.counts.iter().zip(&mut self.bets) {
             let occurs = shift.event.occurs(value, is_new);
-            bet.settle(capped_payoff(occurs == shift.rises, *limit), is_new, occurs);
+            bet.observe(capped_payoff(occurs == shift.rises, *limit), is_new, occurs);
             sum += bet.e_value();
         }
         self.e_value = sum / self.bets.len().max(1) as f64;
@@ -92,7 +92,7 @@ impl FrozenTest {
         let bets = self.bets.iter().map(|(_, bet)| bet).zip(&self.sample.counts);
         let (bet, (shift, old)) =
             bets.max_by(|(a, _), (b, _)| a.e_value().total_cmp(&b.e_value()))?;
-        let counts = RevisionCounts { new: bet.recent().new, old: *old };
+        let counts = RevisionCounts { new: bet.recent_counts().new, old: *old };
         Some(Finding { event: &shift.event, counts })
     }
 }

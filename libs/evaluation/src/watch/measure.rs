@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use runyard_types::{FeedbackWatch, FieldWatch, LatencyWatch, WatchSettings};
 use serde::{Deserialize, Serialize};
 
-use super::event::{Event, LABEL_GROUPS, Shift, WatchValue, rounded};
+use super::event::{Event, LABEL_GROUPS, Shift, WatchValue, format_rounded};
 
 /// A slowdown that is accepted in addition to the tolerance, because running on another node can
 /// cause it.
@@ -69,7 +69,7 @@ impl Measure {
     }
 
     /// Returns the settings if the signal is a time.
-    pub(super) fn timing(&self) -> Option<LatencyWatch> {
+    pub(super) fn timing_settings(&self) -> Option<LatencyWatch> {
         match self {
             Self::Latency(timing) | Self::FirstByte(timing) => Some(*timing),
             Self::Feedback(_) | Self::Field(_) => None,
@@ -86,7 +86,7 @@ impl Measure {
     }
 
     /// Chooses the shifts to test from a sample of the old revision.
-    pub(super) fn shifts(&self, sample: &[&WatchValue]) -> Vec<Shift> {
+    pub(super) fn choose_shifts(&self, sample: &[&WatchValue]) -> Vec<Shift> {
         let numbers = sorted_numbers(sample);
         let rising = |event| Shift { event, rises: true };
         match self {
@@ -110,13 +110,13 @@ impl Measure {
         let numbers = sorted_numbers(sample);
         let quantile_at = |permille| quantile(&numbers, permille).unwrap_or_default();
 
-        if let Some(LatencyWatch { quantile_permille, .. }) = self.timing() {
+        if let Some(LatencyWatch { quantile_permille, .. }) = self.timing_settings() {
             let percent = f64::from(quantile_permille) / 10.0;
             return format!("p{percent} {:.1} ms", quantile_at(quantile_permille));
         }
         if let Self::Feedback(_) = self {
             let mean = numbers.iter().map(|number| number / numbers.len() as f64).sum();
-            return format!("mean {}", rounded(mean));
+            return format!("mean {}", format_rounded(mean));
         }
 
         match by_frequency(sample).first() {
@@ -125,7 +125,7 @@ impl Measure {
             {
                 format!("{value} in {} %", count * 100 / sample.len())
             }
-            _ => format!("median {}", rounded(quantile_at(500))),
+            _ => format!("median {}", format_rounded(quantile_at(500))),
         }
     }
 }
@@ -162,12 +162,12 @@ fn below_deciles(sorted: &[f64], deciles: impl Iterator<Item = u16>) -> Vec<Even
 }
 
 /// Returns the index of a quantile among `len` sorted values.
-pub(super) fn rank(len: usize, permille: u16) -> usize {
+pub(super) fn quantile_index(len: usize, permille: u16) -> usize {
     (len * usize::from(permille) / 1_000).min(len.saturating_sub(1))
 }
 
 fn quantile(sorted: &[f64], permille: u16) -> Option<f64> {
-    sorted.get(rank(sorted.len(), permille)).copied()
+    sorted.get(quantile_index(sorted.len(), permille)).copied()
 }
 
 fn sorted_numbers(sample: &[&WatchValue]) -> Vec<f64> {

@@ -78,7 +78,7 @@ impl RevisionMonitor {
     /// heavy users in full.
     pub fn set_reported_errors(&mut self, errors: EventCount, is_sticky: bool) {
         let is_usable = !(is_sticky || self.counts_more_errors) || self.errors.old.total == 0;
-        self.errors.reported = if is_usable { errors } else { EventCount::default() };
+        self.errors.old_in_cluster = if is_usable { errors } else { EventCount::default() };
     }
 
     /// Records whether a request failed.

@@ -1,13 +1,13 @@
 //! Compares two revisions while each observation is assigned to one of them at random. A [`Shift`]
 //! is the claim that an event is more or less frequent for the new revision.
 
-use super::bet::Bet;
+use super::bet::BettingTest;
 use super::event::{Event, Shift, WatchValue};
 use super::finding::Finding;
 use super::measure::{LatestValues, Measure};
 
 /// The old revision's sample sizes at which the events are chosen and a new test starts.
-pub(super) const SPLIT_ROUNDS: [u64; 2] = [20, SAMPLE_MAX as u64];
+pub(super) const SPLIT_ROUND_SIZES: [u64; 2] = [20, SAMPLE_MAX as u64];
 const SAMPLE_MAX: usize = 500;
 /// A time's quantile is estimated again after this many observations, to follow the load.
 const QUANTILE_INTERVAL: u64 = 100;
@@ -34,7 +34,7 @@ struct SplitBet {
     shift: Shift,
     /// How often the old revision's recent values agreed with the shift: the estimate c.
     old_share: f64,
-    bet: Bet,
+    bet: BettingTest,
 }
 
 impl SplitTest {
@@ -60,7 +60,7 @@ impl SplitTest {
             } else {
                 ((1.0 - weight) * c).max(weight * (1.0 - c))
             };
-            bet.settle((centred_assignment * (y - c) - margin) / (scale + margin), is_new, occurs);
+            bet.observe((centred_assignment * (y - c) - margin) / (scale + margin), is_new, occurs);
             sum += bet.e_value();
             if !is_new {
                 *old_share += (y - c) / SHARE_MEMORY;
@@ -79,29 +79,29 @@ impl SplitTest {
 
     pub(super) fn finding(&self) -> Option<Finding<'_>> {
         let best = self.bets.iter().max_by(|a, b| a.bet.e_value().total_cmp(&b.bet.e_value()))?;
-        Some(Finding { event: &best.shift.event, counts: best.bet.recent() })
+        Some(Finding { event: &best.shift.event, counts: best.bet.recent_counts() })
     }
 
     fn sample_old(&mut self, measure: &Measure, value: &WatchValue) {
         self.old_values.push(value);
         self.old_count += 1;
 
-        if let (Some(_), [sole_bet]) = (measure.timing(), self.bets.as_mut_slice()) {
+        if let (Some(_), [sole_bet]) = (measure.timing_settings(), self.bets.as_mut_slice()) {
             if self.old_count.is_multiple_of(QUANTILE_INTERVAL)
-                && let Some(shift) = measure.shifts(&self.old_values.last(SAMPLE_MAX)).pop()
+                && let Some(shift) = measure.choose_shifts(&self.old_values.last(SAMPLE_MAX)).pop()
             {
                 sole_bet.shift = shift;
             }
-        } else if SPLIT_ROUNDS.contains(&self.old_count) {
+        } else if SPLIT_ROUND_SIZES.contains(&self.old_count) {
             let sample = self.old_values.last(SAMPLE_MAX);
             let is_new = false;
             let start_bet = |shift: Shift| {
                 let agreeing =
                     sample.iter().filter(|value| shift.event.occurs(value, is_new) == shift.rises);
                 let old_share = agreeing.count() as f64 / sample.len() as f64;
-                SplitBet { shift, old_share, bet: Bet::default() }
+                SplitBet { shift, old_share, bet: BettingTest::default() }
             };
-            self.bets = measure.shifts(&sample).into_iter().map(start_bet).collect();
+            self.bets = measure.choose_shifts(&sample).into_iter().map(start_bet).collect();
             self.e_value = 1.0;
         }
     }

@@ -4,13 +4,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::bet::evidence;
+use super::bet::scaled_evidence;
 use super::event::WatchValue;
 use super::frozen::{FrozenSample, FrozenTest};
 use super::measure::{LatestValues, Measure};
 use super::report::{SignalContext, WatchSignal};
 use super::sampler::SampleRole;
-use super::side_by_side::{SPLIT_ROUNDS, SplitTest};
+use super::side_by_side::{SPLIT_ROUND_SIZES, SplitTest};
 
 const SAMPLE_MAX: usize = 5_000;
 /// A smaller sample of the old revision is not used.
@@ -21,7 +21,7 @@ const OLD_SAMPLE_ENOUGH: usize = 1_000;
 const START_SAMPLE_SIZES: [usize; 3] = [100, 1_000, SAMPLE_MAX];
 /// The equal parts of a signal's false-alarm rate: one per side-by-side round, and for each frozen
 /// sample one for its sampling error and one for its test.
-const ALPHA_PARTS: f64 = (SPLIT_ROUNDS.len() + 2 * (1 + START_SAMPLE_SIZES.len())) as f64;
+const ALPHA_PARTS: f64 = (SPLIT_ROUND_SIZES.len() + 2 * (1 + START_SAMPLE_SIZES.len())) as f64;
 /// The number of latest values that a report summarizes.
 const SUMMARY_VALUES: usize = 200;
 
@@ -137,7 +137,7 @@ impl ValueSignal {
     pub(super) fn report(&self, context: SignalContext) -> WatchSignal {
         let frozen = self.against_old.iter().chain(&self.against_start);
         let e_value = frozen.map(FrozenTest::e_value).fold(self.split.e_value(), f64::max);
-        let evidence = evidence(e_value, context.alpha / ALPHA_PARTS);
+        let evidence = scaled_evidence(e_value, context.alpha / ALPHA_PARTS);
         let name = self.measure.key().name();
         let detail = self.detail();
         WatchSignal { name, samples: self.samples, evidence, detail }

@@ -118,7 +118,7 @@ fn check_condition(
     };
 
     for (reference, range) in expr.references() {
-        let reference_span = cx.inner_span(span, text, &range);
+        let reference_span = cx.substring_span(span, text, &range);
         if let Reference::Matrix(axis) = reference {
             let message = format!("`matrix.{}` is not available in `if`", excerpt(axis));
             cx.error(Code::UnknownName, &reference_span, message);
@@ -167,7 +167,7 @@ fn check_env_value(
     };
 
     for (reference, range) in template.references() {
-        let reference_span = cx.inner_span(span, text, &range);
+        let reference_span = cx.substring_span(span, text, &range);
         check_reference(cx, scope, stage, reference, reference_span);
     }
     check_types(cx, scope, &template, text, span);
@@ -189,7 +189,7 @@ fn check_concurrency_group(
     };
 
     for (reference, range) in template.references() {
-        let reference_span = cx.inner_span(span, text, &range);
+        let reference_span = cx.substring_span(span, text, &range);
         match reference {
             Reference::Param(name) => check_param(cx, scope, name, &reference_span),
             Reference::Git(name) => check_field(cx, "git", name, GIT_NAMES, &reference_span),
@@ -250,7 +250,7 @@ fn report_error(cx: &mut ReadContext<'_>, error: &ExprError, text: &str, span: &
         ExprErrorKind::Type | ExprErrorKind::Arithmetic => Code::ExpressionType,
     };
 
-    let error_span = cx.inner_span(span, text, &error.span);
+    let error_span = cx.substring_span(span, text, &error.span);
     cx.error(code, &error_span, format!("invalid expression: {}", error.message));
     if error.kind == ExprErrorKind::Type {
         cx.help("there are no implicit conversions: use the same type on both sides (`0.1` is a number, \
@@ -296,7 +296,7 @@ fn check_reference(
                 stage.links.push(StageLink {
                     to,
                     output: None,
-                    trials,
+                    trial_reference: trials,
                     span: reference_span,
                     kind,
                 });

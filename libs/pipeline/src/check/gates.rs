@@ -123,8 +123,10 @@ fn check_promoted_model(
         return;
     }
 
-    let is_best =
-        stage.links.iter().any(|link| link.kind == LinkKind::Promote && link.trials.is_some());
+    let is_best = stage
+        .links
+        .iter()
+        .any(|link| link.kind == LinkKind::Promote && link.trial_reference.is_some());
     let best_infix = if is_best { ".best" } else { "" };
     let message = format!(
         "the gate promotes `{}{best_infix}.{}`, but `{}` does not evaluate it",

@@ -26,11 +26,12 @@ pub(super) fn resolve(draft: &mut PipelineDraft) {
     };
 
     for stage in &mut draft.stages {
-        for link in stage.links.iter_mut().filter(|link| link.trials.is_none()) {
+        for link in stage.links.iter_mut().filter(|link| link.trial_reference.is_none()) {
             if let Some(output) =
                 link.output.as_ref().and_then(|name| best_trial_output(&link.to, name))
             {
-                (link.output, link.trials) = (Some(output), Some(TrialReference::BestOutput));
+                (link.output, link.trial_reference) =
+                    (Some(output), Some(TrialReference::BestOutput));
             }
         }
 
@@ -59,7 +60,7 @@ pub(super) fn check_link(cx: &mut ReadContext<'_>, link: &StageLink, target: &St
     let is_declared = link.output.as_ref().is_some_and(|output| target.declares_output(output));
 
     if !target.is_sweep() {
-        if link.trials.is_none() && (is_declared || !output.starts_with("best.")) {
+        if link.trial_reference.is_none() && (is_declared || !output.starts_with("best.")) {
             return true;
         }
 
@@ -73,7 +74,7 @@ pub(super) fn check_link(cx: &mut ReadContext<'_>, link: &StageLink, target: &St
     }
 
     let tune = target.stage.tune.as_deref();
-    let (message, help) = match &link.trials {
+    let (message, help) = match &link.trial_reference {
         None if matches!(link.kind, LinkKind::Needs | LinkKind::Results) => return true,
         None => {
             let message =

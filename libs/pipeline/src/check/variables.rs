@@ -194,6 +194,6 @@ pub(super) fn warn_unset(cx: &mut ReadContext<'_>, stage: &StageDraft, command: 
     let message = format!("`${word}` will not be set in `{}`", stage.stage.name);
     let offset = command.find(word).unwrap_or(0);
     let span =
-        cx.inner_span(&stage.span_of(&StagePart::Run), command, &(offset..offset + word.len()));
+        cx.substring_span(&stage.span_of(&StagePart::Run), command, &(offset..offset + word.len()));
     cx.warn(Code::UnknownVariable, &span, message);
 }

@@ -244,7 +244,7 @@ impl Ast {
         })
     }
 
-    pub(super) fn asks_status(&self) -> bool {
+    pub(super) fn calls_status_function(&self) -> bool {
         self.items.iter().any(|item| matches!(item.node, ExprNode::Status(_) | ExprNode::Always))
     }
 }

@@ -97,7 +97,7 @@ impl Distribution {
                 Some((*min..=*max).map(|value| value.to_string()).collect())
             }
             &Self::Uniform { min, max, log: false, step: Some(step) } => {
-                let (first, last) = multiple_range(min, max, step);
+                let (first, last) = step_index_range(min, max, step);
                 let indexes = (last - first < f64::from(Tune::TRIALS_MAX))
                     .then_some(first as i64..=last as i64)?;
                 Some(indexes.map(|index| format_multiple(index as f64, step)).collect())
@@ -139,7 +139,7 @@ impl Distribution {
 }
 
 /// Returns the factors of the first and the last multiple of `step` from `min` to `max`.
-pub(crate) fn multiple_range(min: f64, max: f64, step: f64) -> (f64, f64) {
+pub(crate) fn step_index_range(min: f64, max: f64, step: f64) -> (f64, f64) {
     ((min / step - 1e-9).ceil(), (max / step + 1e-9).floor())
 }
 

@@ -22,22 +22,22 @@ pub(super) fn read_checkpoint(cx: &mut ReadContext<'_>, node: &YamlNode) -> Opti
 
     let mut checkpoint = Checkpoint::default();
     if !matches!(node.value, YamlValue::Map(_)) {
-        checkpoint.path = cx.path(node, "`checkpoint`")?;
+        checkpoint.path = cx.workspace_path(node, "`checkpoint`")?;
         return Some(checkpoint);
     }
 
     let fields = cx.fields(node, &CHECKPOINT)?;
     if let Some(node) = fields.get("path") {
-        checkpoint.path = cx.path(node, "`path`")?;
+        checkpoint.path = cx.workspace_path(node, "`path`")?;
     }
     if let Some(node) = fields.get("keep") {
-        checkpoint.keep = cx.integer(node, "`keep`", 1, Checkpoint::KEEP_MAX)?;
+        checkpoint.keep = cx.integer_between(node, "`keep`", 1, Checkpoint::KEEP_MAX)?;
     }
     if let Some(node) = fields.get("signal") {
         checkpoint.signal = cx.choice(node, "`signal`", SIGNALS)?;
     }
     if let Some(node) = fields.get("grace") {
-        checkpoint.grace = cx.duration(node, "`grace`")?;
+        checkpoint.grace = cx.nonzero_duration(node, "`grace`")?;
         if checkpoint.grace > Checkpoint::GRACE_MAX {
             let message = format!("`grace` must be at most {}", Checkpoint::GRACE_MAX);
             cx.error(Code::OutOfRange, &node.span, message);

@@ -42,12 +42,12 @@ impl MapShape {
 pub(crate) struct ReadContext<'a> {
     pub(crate) source: SourceFile<'a>,
     /// The file's `version:`. The latest if it is missing or invalid, to avoid follow-up errors.
-    pub(crate) version: u32,
+    pub(crate) file_version: u32,
     diagnostics: Vec<Diagnostic>,
     /// The index of the diagnostic that was reported last, or `None` if it was dropped.
     last_index: Option<usize>,
     /// The local files that the pipeline refers to, each with the location of its first mention.
-    pub(crate) files: BTreeMap<String, Label>,
+    pub(crate) required_files: BTreeMap<String, Label>,
 }
 
 /// The entries of a map whose keys were checked against a [`MapShape`].
@@ -86,7 +86,13 @@ impl<'n> MapFields<'n> {
 impl<'a> ReadContext<'a> {
     pub(crate) fn new(source: SourceFile<'a>) -> Self {
         let version = Pipeline::LATEST_VERSION;
-        Self { source, version, diagnostics: Vec::new(), last_index: None, files: BTreeMap::new() }
+        Self {
+            source,
+            file_version: version,
+            diagnostics: Vec::new(),
+            last_index: None,
+            required_files: BTreeMap::new(),
+        }
     }
 
     /// Returns the collected diagnostics in file order, without duplicates.
@@ -101,7 +107,7 @@ impl<'a> ReadContext<'a> {
     /// Records that `path`, mentioned at `span`, must exist relative to the pipeline file.
     pub(crate) fn require_file(&mut self, path: &str, span: &Range<usize>) {
         let label = self.source.label(span.clone(), "");
-        self.files.entry(path.to_owned()).or_insert(label);
+        self.required_files.entry(path.to_owned()).or_insert(label);
     }
 
     /// Returns whether any error has been reported.
@@ -340,7 +346,7 @@ impl<'a> ReadContext<'a> {
     /// Maps `range`, a range within a scalar's `text`, to a byte range in the file. The result is
     /// exact if the scalar appears verbatim, and covers the whole scalar if it is escaped or
     /// folded.
-    pub(crate) fn inner_span(
+    pub(crate) fn substring_span(
         &self,
         span: &Range<usize>,
         text: &str,
@@ -353,9 +359,9 @@ impl<'a> ReadContext<'a> {
         }
     }
 
-    /// Like [`Self::inner_span`], but also exact in an indented `|` block. The result ends with the
+    /// Like [`Self::substring_span`], but also exact in an indented `|` block. The result ends with the
     /// line on which `range` starts.
-    pub(crate) fn inner_line_span(
+    pub(crate) fn substring_line_span(
         &self,
         span: &Range<usize>,
         text: &str,

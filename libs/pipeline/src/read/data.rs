@@ -64,7 +64,7 @@ fn read_input(
 
     let fields = cx.fields(node, &INPUT)?;
     let hashes_mount_contents = fields.get("digest").and_then(|node| cx.boolean(node, "`digest`"));
-    let workspace_path = fields.get("at").and_then(|node| cx.path(node, "`at`"));
+    let workspace_path = fields.get("at").and_then(|node| cx.workspace_path(node, "`at`"));
     let include = fields.get("include").map(|node| read_file_patterns(cx, node, "`include`"));
     let checks = fields.get("checks").map(|node| read_checks(cx, node));
     let sha256 = fields.get("sha256").and_then(|node| cx.non_blank(node, "`sha256`"));
@@ -208,7 +208,7 @@ pub(crate) fn read_output_ref(
     links.push(StageLink {
         to: stage.clone(),
         output: Some(output.clone()),
-        trials: None,
+        trial_reference: None,
         span,
         kind,
     });
@@ -268,7 +268,7 @@ fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option
 
     let kind = "files".to_owned();
     if !matches!(node.value, YamlValue::Map(_)) {
-        let path = cx.path(node, "an output's path")?;
+        let path = cx.workspace_path(node, "an output's path")?;
         return Some(Output {
             path,
             kind,
@@ -294,7 +294,7 @@ fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option
             cx.name(node, "`register`", DatasetName::new).map(RegisterAs::Dataset)
         }
     });
-    let path = fields.require(cx, "path").and_then(|node| cx.path(node, "`path`"))?;
+    let path = fields.require(cx, "path").and_then(|node| cx.workspace_path(node, "`path`"))?;
     Some(Output { path, kind, from: from.unwrap_or_default(), exclude, register })
 }
 

@@ -61,7 +61,7 @@ fn read_check(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DataCheck> {
     }
 
     let min_rows =
-        fields.get("min-rows").and_then(|node| cx.integer(node, "`min-rows`", 1, u32::MAX));
+        fields.get("min-rows").and_then(|node| cx.integer_between(node, "`min-rows`", 1, u32::MAX));
     Some(DataCheck {
         files: fields
             .get("files")

@@ -47,7 +47,7 @@ pub(crate) fn read_deploy(
 
     let has_image = draft.stage.image.is_some();
     let command = match (fields.get("run"), &preset) {
-        (None, Some(preset)) => Some(preset.run.clone()),
+        (None, Some(preset)) => Some(preset.command.clone()),
         // Use the image's default command.
         (None, None) if has_image => Some(String::new()),
         _ => fields.require(cx, "run").and_then(|node| {
@@ -116,7 +116,7 @@ pub(crate) fn read_deploy(
 /// Parses `port`, which requires an image. Two revisions run side by side during a rollout, so with
 /// a fixed port on the host's network the second could not start.
 fn read_port(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &StageDraft) -> Option<u16> {
-    let port = cx.integer(node, "`port`", 1, u16::MAX.into())?;
+    let port = cx.integer_between(node, "`port`", 1, u16::MAX.into())?;
     if draft.stage.image.is_none() {
         let message =
             "a fixed `port` is only allowed for a server in a container, which has its own network";
@@ -142,7 +142,7 @@ fn read_protocol(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Protocol> 
 
 /// Parses an optional key whose value is a nonzero duration.
 fn read_duration(cx: &mut ReadContext<'_>, fields: MapFields<'_>, key: &str) -> Option<DurationMs> {
-    cx.duration(fields.get(key)?, &format!("`{key}`"))
+    cx.nonzero_duration(fields.get(key)?, &format!("`{key}`"))
 }
 
 /// Parses an optional key whose value is a duration that may be zero.

@@ -72,7 +72,7 @@ pub(crate) struct StageLink {
     /// The output of that stage, if the reference names one.
     pub(crate) output: Option<Name>,
     /// What the reference selects, if it treats the stage as a sweep.
-    pub(crate) trials: Option<TrialReference>,
+    pub(crate) trial_reference: Option<TrialReference>,
     pub(crate) span: Range<usize>,
     pub(crate) kind: LinkKind,
 }

@@ -10,7 +10,8 @@ use crate::read::context::{MapFields, ReadContext};
 /// rest of the stage has been parsed.
 pub(super) fn read_exclusive(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: &mut Stage) {
     let is_exclusive = fields.get("exclusive").and_then(|node| cx.boolean(node, "`exclusive`"));
-    let lease = fields.get("lease").and_then(|node| Some((node, cx.duration(node, "`lease`")?)));
+    let lease =
+        fields.get("lease").and_then(|node| Some((node, cx.nonzero_duration(node, "`lease`")?)));
     if is_exclusive != Some(true) {
         if let Some(entry) = fields.entry("lease") {
             cx.error(

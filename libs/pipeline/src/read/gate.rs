@@ -42,7 +42,7 @@ pub(crate) fn read_gate(
         draft.links.push(StageLink {
             to: evaluation.clone(),
             output: None,
-            trials: None,
+            trial_reference: None,
             span,
             kind: LinkKind::Results,
         });

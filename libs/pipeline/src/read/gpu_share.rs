@@ -130,7 +130,12 @@ fn require_one_device(
 }
 
 /// Reports a part of a GPU in a stage with several nodes. `node` is the value of `nodes:`.
-pub(super) fn reject_gang(cx: &mut ReadContext<'_>, node: &YamlNode, nodes: u32, gpu: &GpuRequest) {
+pub(super) fn reject_partial_gpu_in_gang(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    nodes: u32,
+    gpu: &GpuRequest,
+) {
     if nodes > 1 && gpu.is_partial() {
         let message = format!("a stage on {nodes} nodes cannot request a part of a GPU");
         cx.error(Code::OutOfRange, &node.span, message);

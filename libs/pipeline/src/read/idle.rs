@@ -27,7 +27,7 @@ pub(super) fn read_idle(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Idl
         idle.below_permille = cx.permille(node, "`below`")?;
     }
     if let Some(node) = fields.get("after") {
-        idle.after = cx.duration(node, "`after`")?;
+        idle.after = cx.nonzero_duration(node, "`after`")?;
         if idle.after < Idle::AFTER_MIN {
             let message = format!("`after` must be at least {}", Idle::AFTER_MIN);
             cx.error(Code::OutOfRange, &node.span, message);

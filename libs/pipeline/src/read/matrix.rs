@@ -60,7 +60,7 @@ pub(crate) fn read_matrix(
         matrix.fail_fast = cx.boolean(node, "`fail-fast`").unwrap_or(false);
     }
     if let Some(node) = fields.get("max-parallel") {
-        matrix.max_parallel = cx.integer(node, "`max-parallel`", 1, 10_000);
+        matrix.max_parallel = cx.integer_between(node, "`max-parallel`", 1, 10_000);
     }
     Some(matrix)
 }

@@ -40,7 +40,7 @@ fn without_options(source: PythonSource) -> Python {
 
 fn read_environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
     if !matches!(node.value, YamlValue::Map(_)) {
-        let path = cx.path(node, "`python`")?;
+        let path = cx.workspace_path(node, "`python`")?;
         let file = path.rsplit('/').next().unwrap_or(&path);
         let source = if file == "pyproject.toml" {
             PythonSource::Project(path)
@@ -78,9 +78,11 @@ fn read_environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python>
     };
 
     let source = match entry.key.as_str() {
-        "requirements" => PythonSource::Requirements(cx.path(&entry.node, "`requirements`")?),
+        "requirements" => {
+            PythonSource::Requirements(cx.workspace_path(&entry.node, "`requirements`")?)
+        }
         "lock" => {
-            let path = cx.path(&entry.node, "`lock`")?;
+            let path = cx.workspace_path(&entry.node, "`lock`")?;
             PythonSource::Lock(check_lock_path(cx, &entry.node, path)?)
         }
         "project" => PythonSource::Project(read_project(cx, &entry.node)?),
@@ -116,7 +118,7 @@ fn is_yaml(path: &str) -> bool {
 
 /// Parses the path of a conda environment file. The agent recognizes one by its extension.
 fn read_conda_file(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
-    let path = cx.path(node, "`conda`")?;
+    let path = cx.workspace_path(node, "`conda`")?;
     if is_yaml(&path) {
         return Some(path);
     }
@@ -159,7 +161,7 @@ fn read_project(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     if matches!(&node.value, YamlValue::Text(text) if text == "." || text == "./") {
         return Some("pyproject.toml".into());
     }
-    cx.path(node, "`project`")
+    cx.workspace_path(node, "`project`")
 }
 
 fn read_venv(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {

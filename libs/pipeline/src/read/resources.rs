@@ -64,7 +64,7 @@ pub(crate) fn read_resources(
     if let Some(node) = fields.get("gpu") {
         resources.gpu = read_gpu(cx, node, &mut constraints).unwrap_or_default();
         // From version 2, model names match by whole words, so that `A10` does not select an A100.
-        resources.gpu.whole_words = cx.version >= 2 && !resources.gpu.models.is_empty();
+        resources.gpu.whole_words = cx.file_version >= 2 && !resources.gpu.models.is_empty();
     }
     if let Some(node) = fields.get("arch") {
         constraints.arch = cx.choice(node, "`arch`", ARCHS);
@@ -81,7 +81,7 @@ pub(crate) fn read_resources(
         resources.cpu = CpuMilli(milli);
     }
     if let Some(node) = fields.get("memory")
-        && let Some(memory) = cx.size(node, "`memory`")
+        && let Some(memory) = cx.nonzero_size(node, "`memory`")
     {
         resources.memory = memory;
     }

@@ -75,7 +75,7 @@ fn read_version(cx: &mut ReadContext<'_>, node: &YamlNode) {
     if let Some(version) =
         (1..=Pipeline::LATEST_VERSION).find(|version| version.to_string() == text)
     {
-        cx.version = version;
+        cx.file_version = version;
         return;
     }
 

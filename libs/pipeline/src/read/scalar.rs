@@ -167,7 +167,7 @@ impl ReadContext<'_> {
     }
 
     /// Parses an integer from `min` to `max`, inclusive.
-    pub(crate) fn integer(
+    pub(crate) fn integer_between(
         &mut self,
         node: &YamlNode,
         subject: &str,
@@ -214,13 +214,17 @@ impl ReadContext<'_> {
     }
 
     /// Parses a nonzero duration.
-    pub(crate) fn duration(&mut self, node: &YamlNode, subject: &str) -> Option<DurationMs> {
+    pub(crate) fn nonzero_duration(
+        &mut self,
+        node: &YamlNode,
+        subject: &str,
+    ) -> Option<DurationMs> {
         let value = self.quantity(node, subject, DurationMs::parse)?;
         self.require_above_zero(node, subject, value.get()).map(DurationMs)
     }
 
     /// Parses a nonzero size.
-    pub(crate) fn size(&mut self, node: &YamlNode, subject: &str) -> Option<ByteSize> {
+    pub(crate) fn nonzero_size(&mut self, node: &YamlNode, subject: &str) -> Option<ByteSize> {
         let value = self.quantity(node, subject, ByteSize::parse)?;
         self.require_above_zero(node, subject, value.get()).map(ByteSize)
     }
@@ -285,7 +289,7 @@ impl ReadContext<'_> {
     }
 
     /// Parses a path relative to the workspace, removing `./` and any trailing `/`.
-    pub(crate) fn path(&mut self, node: &YamlNode, subject: &str) -> Option<String> {
+    pub(crate) fn workspace_path(&mut self, node: &YamlNode, subject: &str) -> Option<String> {
         let text = self.text(node, subject)?;
         match relative_path(text) {
             Ok(path) => Some(path),
@@ -304,7 +308,7 @@ impl ReadContext<'_> {
     pub(crate) fn globs(&mut self, node: &YamlNode, subject: &str) -> Vec<String> {
         let mut globs = Vec::new();
         for item in self.items(node, subject) {
-            let Some(pattern) = self.path(item, subject) else { continue };
+            let Some(pattern) = self.workspace_path(item, subject) else { continue };
             match check_glob_syntax(&pattern) {
                 Ok(()) => globs.push(pattern),
                 Err(reason) => {

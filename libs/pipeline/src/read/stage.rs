@@ -107,7 +107,7 @@ fn read_common_settings(
     CommonSettings {
         resources: fields.get("resources").and_then(|node| resources::read_resources(cx, node)),
         retry: fields.get("retry").and_then(|node| read_retry(cx, node)),
-        timeout: fields.get("timeout").and_then(|node| cx.duration(node, "`timeout`")),
+        timeout: fields.get("timeout").and_then(|node| cx.nonzero_duration(node, "`timeout`")),
         cache: fields.get("cache").and_then(|node| cx.boolean(node, "`cache`")),
         code: fields.get("code").map(|node| cx.globs(node, "`code`")),
         python: fields.get("python").and_then(|node| python::read_python(cx, node)).or(conda),
@@ -119,7 +119,9 @@ fn read_common_settings(
                 &[("flags", Some(Args::Flags)), ("hydra", Some(Args::Hydra)), ("none", None)];
             cx.choice(node, "`args`", STYLES)
         }),
-        lost_after: fields.get("lost-after").and_then(|node| cx.duration(node, "`lost-after`")),
+        lost_after: fields
+            .get("lost-after")
+            .and_then(|node| cx.nonzero_duration(node, "`lost-after`")),
         idle: fields.get("idle").and_then(|node| idle::read_idle(cx, node)),
         priority: fields.get("priority").and_then(|node| {
             const CLASSES: &[(&str, Priority)] =
@@ -264,7 +266,7 @@ fn read_needs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut Stage
             draft.links.push(StageLink {
                 to,
                 output: None,
-                trials: None,
+                trial_reference: None,
                 span,
                 kind: LinkKind::Needs,
             });
@@ -346,8 +348,8 @@ fn read_task_settings(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &m
 
     let stage = &mut draft.stage;
     if let Some(node) = fields.get("nodes") {
-        stage.nodes = cx.integer(node, "`nodes`", 1, NODES_MAX).unwrap_or(1);
-        super::gpu_share::reject_gang(cx, node, stage.nodes, &stage.resources.gpu);
+        stage.nodes = cx.integer_between(node, "`nodes`", 1, NODES_MAX).unwrap_or(1);
+        super::gpu_share::reject_partial_gpu_in_gang(cx, node, stage.nodes, &stage.resources.gpu);
     }
     if let Some(node) = fields.get("launch") {
         draft.spans.insert(StagePart::Launch, node.span.clone());
@@ -389,7 +391,7 @@ pub(crate) fn read_command_text(
     let text = cx.non_blank(node, subject)?;
     if let Some(start) = text.find("${{") {
         let end = text[start..].find("}}").map_or(text.len(), |end| start + end + 2);
-        let span = cx.inner_span(&node.span, text, &(start..end));
+        let span = cx.substring_span(&node.span, text, &(start..end));
         let message = format!(
             "`{}` is not allowed in a command, because its value would run as shell code",
             excerpt(&text[start..end])
@@ -435,13 +437,13 @@ fn read_retry(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Retry> {
     let all_outcomes = BTreeSet::from([RetryOn::Error, RetryOn::Failure]);
     let backoff = Retry::default().backoff;
     if !matches!(node.value, YamlValue::Map(_)) {
-        let max = cx.integer(node, "`retry`", 0, RETRIES_MAX)?;
+        let max = cx.integer_between(node, "`retry`", 0, RETRIES_MAX)?;
         return Some(Retry { max, on: all_outcomes, backoff });
     }
 
     let fields = cx.fields(node, &RETRY)?;
     let max = match fields.get("max") {
-        Some(node) => cx.integer(node, "`max`", 0, RETRIES_MAX)?,
+        Some(node) => cx.integer_between(node, "`max`", 0, RETRIES_MAX)?,
         None => Retry::default().max,
     };
     let mut outcomes = all_outcomes;

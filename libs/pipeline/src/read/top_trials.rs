@@ -33,7 +33,7 @@ pub(super) fn read_top_trials(
     links.push(StageLink {
         to: stage.clone(),
         output: output.clone(),
-        trials: Some(TrialReference::Top(count)),
+        trial_reference: Some(TrialReference::Top(count)),
         span: node.span.clone(),
         kind: LinkKind::Input,
     });

@@ -89,7 +89,7 @@ pub(crate) fn read_tune(
         fields.require(cx, "parameters").and_then(|node| space::read_space(cx, node, spans));
 
     let mut parse_integer = |key: &str, min, max| {
-        fields.get(key).and_then(|node| cx.integer(node, &format!("`{key}`"), min, max))
+        fields.get(key).and_then(|node| cx.integer_between(node, &format!("`{key}`"), min, max))
     };
     let trials = parse_integer("trials", 1, Tune::TRIALS_MAX);
     let parallel = parse_integer("parallel", 1, Tune::TRIALS_MAX).unwrap_or(PARALLEL_DEFAULT);

@@ -42,7 +42,7 @@ pub(crate) fn args_obstacle(script: &str) -> Option<ArgsObstacle> {
         let description = match &token.kind {
             _ if command.is_empty() && token.is_keyword(COMPOUND_KEYWORDS) => "a compound command",
             TokenKind::Word(word) => {
-                runs_substitution |= word.runs_command;
+                runs_substitution |= word.has_command_substitution;
                 if !(command.is_empty() && word.is_assignment()) {
                     command.push(word);
                 }

@@ -22,7 +22,7 @@ const CLOSING_KEYWORDS: &[&str] = &["then", "elif", "else", "fi", "do", "done", 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct IgnoredFailure {
     /// The byte range of the command's program in the script.
-    pub(crate) program: Range<usize>,
+    pub(crate) program_span: Range<usize>,
     /// Whether a pipe hides the failure. Otherwise a later command does.
     pub(crate) is_piped: bool,
 }
@@ -43,7 +43,7 @@ pub(crate) fn ignored_failures(script: &str) -> Vec<IgnoredFailure> {
         return Vec::new();
     }
 
-    finder.failures.sort_by_key(|failure| failure.program.start);
+    finder.failures.sort_by_key(|failure| failure.program_span.start);
     finder.failures
 }
 
@@ -93,7 +93,7 @@ impl<'t> FailureFinder<'t> {
         if !self.sets_errexit
             && let Some(program) = program
         {
-            self.failures.push(IgnoredFailure { program, is_piped: false });
+            self.failures.push(IgnoredFailure { program_span: program, is_piped: false });
         }
     }
 
@@ -171,7 +171,7 @@ impl<'t> FailureFinder<'t> {
                 && !is_negated
                 && let Some(program) = deciding_program
             {
-                self.failures.push(IgnoredFailure { program, is_piped: true });
+                self.failures.push(IgnoredFailure { program_span: program, is_piped: true });
             }
             self.skip_newlines();
             deciding_program = self.command()?;
@@ -265,7 +265,9 @@ impl<'t> FailureFinder<'t> {
         let mut command = words().skip_while(|(word, _)| word.is_assignment());
         let Some((program, span)) = command.next() else {
             // An assignment has the status of its command substitution.
-            return Ok(words().find(|(word, _)| word.runs_command).map(|(_, span)| span));
+            return Ok(words()
+                .find(|(word, _)| word.has_command_substitution)
+                .map(|(_, span)| span));
         };
 
         if program.text == "set" {

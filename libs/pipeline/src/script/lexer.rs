@@ -35,7 +35,7 @@ pub(super) struct ShellWord {
     /// Whether any part is quoted or escaped, so that the word cannot be a keyword.
     pub(super) is_quoted: bool,
     /// Whether the word contains a command substitution.
-    pub(super) runs_command: bool,
+    pub(super) has_command_substitution: bool,
 }
 
 /// A construct that the script starts at byte `offset` and does not complete.
@@ -244,7 +244,8 @@ impl<'s> ShellLexer<'s> {
 
             let source_text = &self.script[start..self.offset];
             let is_arithmetic = source_text == "(" || self.rest().starts_with('(');
-            word.runs_command |= closer == Some('`') || closer == Some(')') && !is_arithmetic;
+            word.has_command_substitution |=
+                closer == Some('`') || closer == Some(')') && !is_arithmetic;
             if open_constructs.is_empty() && matches!(closer, Some('\'' | '"' | '$')) {
                 word.is_quoted = true;
             } else {

@@ -112,7 +112,7 @@ fn shell_changes(stage: &Stage, command: &str) -> Vec<String> {
     let mut changes = vec!["it runs with `bash -eo pipefail`, not `/bin/sh -c`".to_owned()];
     let mut programs = Vec::new();
     for failure in ignored_failures(command) {
-        let program = command[failure.program].to_owned();
+        let program = command[failure.program_span].to_owned();
         if programs.len() <= NAMES_SHOWN_MAX && !programs.contains(&program) {
             programs.push(program);
         }

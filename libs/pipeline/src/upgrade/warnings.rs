@@ -26,7 +26,7 @@ pub fn version_1_warnings(
     let Ok(node) = yaml::read(source) else { return Vec::new() };
     let mut first_pass = ReadContext::new(SourceFile::new(file_name, source));
     let draft = read::read_root(&mut first_pass, &node);
-    if first_pass.version != 1 {
+    if first_pass.file_version != 1 {
         return Vec::new();
     }
 
@@ -56,21 +56,21 @@ fn warn_shell(cx: &mut ReadContext<'_>, stage: &StageDraft) {
     let is_plain_sh = |line: &str| interpreter_name(line) == "sh" && !line.contains(" -");
     if shebang(command).is_some_and(|line| !is_plain_sh(line)) {
         let message = format!("stage `{name}` runs with /bin/sh, because version 1 ignores `#!`");
-        let span = cx.inner_line_span(&span, command, &(0..command.len()));
+        let span = cx.substring_line_span(&span, command, &(0..command.len()));
         cx.warn(Code::ShebangIgnored, &span, message);
         cx.help("version 2 runs the interpreter that the line names");
         return;
     }
 
     let Some(failure) = ignored_failures(command).into_iter().next() else { return };
-    let program = excerpt(&command[failure.program.clone()]);
+    let program = excerpt(&command[failure.program_span.clone()]);
     let (reason, help) = if failure.is_piped {
         ("its pipe has no `pipefail`", "version 2 runs commands with `bash -eo pipefail`")
     } else {
         ("its script has no `set -e`", "begin the script with `set -e`, as version 2 does")
     };
     let message = format!("stage `{name}` can succeed although `{program}` fails: {reason}");
-    let span = cx.inner_line_span(&span, command, &failure.program);
+    let span = cx.substring_line_span(&span, command, &failure.program_span);
     cx.warn(Code::FailureIgnored, &span, message);
     cx.help(help);
 }
@@ -86,7 +86,7 @@ fn warn_args(cx: &mut ReadContext<'_>, draft: &PipelineDraft, stage: &StageDraft
             "`args` may not reach the program of stage `{name}`, whose command has {}",
             obstacle.description
         );
-        let span = cx.inner_line_span(&stage.span_of(&StagePart::Run), command, &obstacle.span);
+        let span = cx.substring_line_span(&stage.span_of(&StagePart::Run), command, &obstacle.span);
         cx.warn(Code::ArgsMayBeLost, &span, message);
         cx.help("make `run` a single command with nothing after it, as version 2 requires");
     }

@@ -146,11 +146,11 @@ impl CommandTemplate {
     ) -> (Vec<String>, Option<Args>) {
         let macros: Vec<_> = self.macros().collect();
         if macros.is_empty() && !self.0.is_empty() {
-            remarks.gaps.push(
+            remarks.action_items.push(
                 "the command passes no hyperparameters: add `args: flags`, or read `$RUNYARD_PARAM_NAME`".into(),
             );
         } else if macros.len() > 1 {
-            remarks.gaps.push(
+            remarks.action_items.push(
                 "the command has several `${args…}` macros: check the values in `run`".into(),
             );
         }
@@ -217,7 +217,7 @@ fn expand_macro(
                 |value| matches!(value, YamlValue::Text(text) if text == "True" || text == "False"),
             )
         {
-            remarks.gaps.push(format!(
+            remarks.action_items.push(format!(
                 "`{name}` has values other than booleans, so it is never passed as a switch: check `run`"
             ));
         }
@@ -266,7 +266,7 @@ fn json_field(
         .iter()
         .all(|value| matches!(value, YamlValue::Text(text) if !text.contains(['"', '\\'])))
     {
-        remarks.gaps.push(format!(
+        remarks.action_items.push(format!(
             "every value of `{name}` is put into the JSON as a string, without escaping: check `run`"
         ));
     }
@@ -285,14 +285,14 @@ fn convert_word(word: &str, remarks: &mut ConversionRemarks) -> String {
         let before = if before.is_empty() { String::new() } else { quote_word(before) };
         shell_code += &format!("{before}\"${name}\"");
         remarks
-            .gaps
+            .action_items
             .push(format!("the command reads `${name}`: set it under `env:` or `secrets:`"));
         rest = after;
     }
 
     if rest.contains("${") {
         remarks
-            .gaps
+            .action_items
             .push(format!("`{}` has no known macro, so it is passed as written", excerpt(word)));
     }
     if shell_code.is_empty() || !rest.is_empty() {

@@ -16,7 +16,11 @@ pub(super) enum ValueSpelling {
 
 /// Returns a `parameters` map with its listed values in the given spelling. Whatever is invalid is
 /// kept for the reader of `tune:` to report. The limit on YAML nesting bounds the recursion.
-pub(super) fn respelled(source: &str, parameters: &YamlNode, spelling: ValueSpelling) -> YamlNode {
+pub(super) fn with_value_spelling(
+    source: &str,
+    parameters: &YamlNode,
+    spelling: ValueSpelling,
+) -> YamlNode {
     let mut parameters = parameters.clone();
     respell_group(source, &mut parameters, spelling);
     parameters
@@ -123,7 +127,7 @@ pub(super) fn flattened<'n>(
             .into_iter()
             .map(|(name, node)| (format!("{key}.{name}"), node))
             .collect();
-        remarks.gaps.extend(nested_parameters.first().map(|(name, _)| {
+        remarks.action_items.extend(nested_parameters.first().map(|(name, _)| {
             format!(
                 "W&B passes the nested `{key}` as one dictionary, whereas a trial gets separate values \
                  such as `{name}`: check that the program reads them"

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::{ConversionRemarks, entry, field};
+use super::{ConversionRemarks, field, new_entry};
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::model::Tune;
@@ -24,7 +24,9 @@ pub(super) fn settings(
     let method = match field(root_entries, "method") {
         Some(node) => cx.choice(node, "`method`", METHODS),
         None => {
-            remarks.gaps.push("the file has no `method`: check that `tpe` suits the sweep".into());
+            remarks
+                .action_items
+                .push("the file has no `method`: check that `tpe` suits the sweep".into());
             None
         }
     };
@@ -35,28 +37,28 @@ pub(super) fn settings(
     }
 
     let method = method.unwrap_or("tpe");
-    let mut tune = vec![entry("method", root_span, text_value(method))];
+    let mut tune = vec![new_entry("method", root_span, text_value(method))];
     tune.extend(metric(cx, field(root_entries, "metric"), root_span, remarks));
 
-    let run_cap =
-        field(root_entries, "run_cap").and_then(|node| cx.integer(node, "`run_cap`", 1, u32::MAX));
+    let run_cap = field(root_entries, "run_cap")
+        .and_then(|node| cx.integer_between(node, "`run_cap`", 1, u32::MAX));
     let trials = match run_cap {
         Some(run_cap) if run_cap > Tune::TRIALS_MAX => {
-            remarks.gaps.push(format!(
+            remarks.action_items.push(format!(
                 "`run_cap` is {run_cap}, but a sweep has at most {} trials: check `trials`",
                 Tune::TRIALS_MAX
             ));
             Some(Tune::TRIALS_MAX)
         }
         None if method != "grid" => {
-            remarks.gaps.push(format!(
+            remarks.action_items.push(format!(
                 "without `run_cap`, W&B searches until it is stopped: check `trials: {TRIALS_DEFAULT}`"
             ));
             Some(TRIALS_DEFAULT)
         }
         run_cap => run_cap,
     };
-    tune.extend(trials.map(|trials| entry("trials", root_span, number_value(trials))));
+    tune.extend(trials.map(|trials| new_entry("trials", root_span, number_value(trials))));
 
     tune.extend(
         field(root_entries, "early_terminate").and_then(|node| early_stop(cx, node, remarks)),
@@ -84,7 +86,7 @@ fn report_unconverted(
             "target" => "end the sweep with `runyard sweep stop` once a trial is good enough",
             _ => "check whether you need it",
         };
-        remarks.gaps.push(format!(
+        remarks.action_items.push(format!(
             "`{parent}.{}` was not carried over: {remedy}",
             excerpt(&unconverted.key)
         ));
@@ -107,17 +109,17 @@ fn metric(
     let goal = field(entries, "goal").and_then(|node| cx.choice(node, "`goal`", GOALS));
     if name.is_none() {
         remarks
-            .gaps
+            .action_items
             .push("the file names no metric: replace `loss` under `metric` with yours".into());
     } else if goal.is_none() {
         remarks
-            .gaps
+            .action_items
             .push("the metric has no `goal`, so it is minimized as in W&B: check that".into());
     }
 
     let fields = [("name", name.unwrap_or("loss")), ("goal", goal.unwrap_or("min"))];
-    let fields = fields.map(|(key, text)| entry(key, span, text_value(text)));
-    Some(entry("metric", span, YamlValue::Map(fields.into())))
+    let fields = fields.map(|(key, text)| new_entry(key, span, text_value(text)));
+    Some(new_entry("metric", span, YamlValue::Map(fields.into())))
 }
 
 /// Converts Hyperband. W&B compares runs at `min_iter * eta^k`, or, given `max_iter` and `s`, at
@@ -139,7 +141,7 @@ fn early_stop(
     );
 
     let mut parse_integer = |key: &str, max| {
-        field(entries, key).and_then(|node| cx.integer(node, &format!("`{key}`"), 1, max))
+        field(entries, key).and_then(|node| cx.integer_between(node, &format!("`{key}`"), 1, max))
     };
     let min_iter = parse_integer("min_iter", u32::MAX);
     let max_iter = parse_integer("max_iter", u32::MAX);
@@ -148,7 +150,7 @@ fn early_stop(
     let original_eta = field(entries, "eta").map_or(Some(3.0), |node| cx.number(node, "`eta`"))?;
     let eta = original_eta.round().clamp(2.0, 100.0) as u32;
     if f64::from(eta) != original_eta {
-        remarks.gaps.push(format!(
+        remarks.action_items.push(format!(
             "`eta` must be an integer from 2 to 100, so {original_eta} became {eta}"
         ));
     }
@@ -180,18 +182,18 @@ fn early_stop(
         }
     };
 
-    remarks.gaps.push(format!(
+    remarks.action_items.push(format!(
         "Hyperband became ASHA, which first compares trials at step {first_step}. W&B counts a metric's \
          reports, whereas `early-stop` reads their `step`: report the steps 1, 2, 3 and so on, or \
          scale `min-step` and `max-step`"
     ));
 
     let steps = [("min-step", Some(first_step)), ("max-step", max_iter), ("eta", Some(eta))];
-    let mut rule = vec![entry("type", &node.span, text_value("asha"))];
+    let mut rule = vec![new_entry("type", &node.span, text_value("asha"))];
     rule.extend(
         steps
             .iter()
-            .filter_map(|(key, value)| Some(entry(key, &node.span, number_value((*value)?)))),
+            .filter_map(|(key, value)| Some(new_entry(key, &node.span, number_value((*value)?)))),
     );
-    Some(entry("early-stop", &node.span, YamlValue::Map(rule)))
+    Some(new_entry("early-stop", &node.span, YamlValue::Map(rule)))
 }

@@ -28,7 +28,7 @@ async fn url_is_pinned_by_strong_etag_or_else_by_content() {
     let client = client_with(&[]);
     let server = answering(vec![hello("\"1\""), hello("\"1\""), hello("\"2\"")]);
     let manifest = pin(&client, &format!("{}/d/a%20b.txt?key=hidden", server.url)).await.unwrap();
-    assert_eq!((&*manifest.files[0].path, &*manifest.pin()), ("a b.txt", "etag:1"));
+    assert_eq!((&*manifest.files[0].path, &*manifest.content_id()), ("a b.txt", "etag:1"));
     assert_eq!(fetch(&client, &manifest).await.unwrap(), ["hello"]);
     assert_fails(fetch(&client, &manifest).await, "a%20b.txt has changed");
 
@@ -69,7 +69,10 @@ async fn token_does_not_follow_a_redirect_to_another_origin() {
 
     let secure = "https://a-b.example/f";
     assert_eq!(variables_for(&secure.parse().unwrap()), ["HTTPS_TOKEN_A__B_EXAMPLE"]);
-    assert!(crate::web::follow(&secure.parse().unwrap(), "http://a-b.example/f", "f").is_err());
+    assert!(
+        crate::web::resolve_server_link(&secure.parse().unwrap(), "http://a-b.example/f", "f")
+            .is_err()
+    );
 }
 
 /// Starts a hub with the dataset `o/n`: one file in git, and on a second page one in LFS.

@@ -58,7 +58,7 @@ impl<'a> CheckTally<'a> {
                 (Some(_), Some(_)) => vec!["appears twice".to_owned()],
                 (Some(column), None) => {
                     *self.nulls.entry(name).or_default() +=
-                        table.rows.saturating_sub(column.values);
+                        table.rows.saturating_sub(column.non_null_count);
                     self.column_problems(column, table.is_untyped)
                 }
             };
@@ -149,8 +149,10 @@ fn type_problem(column: &ColumnProfile, expected: ColumnType, is_untyped: bool) 
         _ => expected == kind,
     };
 
-    let wrong_types =
-        column.types.iter().filter(|(kind, example)| !is_allowed(**kind, example.is_some()));
+    let wrong_types = column
+        .example_by_type
+        .iter()
+        .filter(|(kind, example)| !is_allowed(**kind, example.is_some()));
     let (kind, example) =
         wrong_types.min_by_key(|(_, example)| example.as_ref().map(|(_, position)| *position))?;
     Some(match example {
@@ -161,7 +163,7 @@ fn type_problem(column: &ColumnProfile, expected: ColumnType, is_untyped: bool) 
 
 fn range_problems(column: &ColumnProfile, range: &ValueRange) -> Vec<String> {
     // Only Parquet columns have types without an example value, and Parquet has no lines.
-    let unit = if column.types.values().all(Option::is_none) { "row" } else { "line" };
+    let unit = if column.example_by_type.values().all(Option::is_none) { "row" } else { "line" };
     let below_min = column.min.zip(range.min).filter(|((value, _), CheckLimit(min))| value < min);
     let above_max = column.max.zip(range.max).filter(|((value, _), CheckLimit(max))| value > max);
 

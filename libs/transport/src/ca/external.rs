@@ -12,7 +12,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::{Ca, CaError, since_epoch};
 use crate::pem::{self, PemError};
-use crate::{PinError, TlsIdentity, provider};
+use crate::{PinError, TlsIdentity, crypto_provider};
 
 /// Minimum remaining validity of an external CA.
 const REMAINING_VALIDITY_MIN: Duration = Duration::from_secs(90 * 86_400);
@@ -120,7 +120,7 @@ impl Ca {
             CaError::Unusable(_) => ExternalCaError::Name { subject: name },
             error => error.into(),
         })?;
-        ca.issuers = issuers.collect();
+        ca.parent_certificates = issuers.collect();
 
         ca.check_issuer_name()?;
         let no_hosts = &[];
@@ -160,7 +160,9 @@ pub(super) fn verify_server_trusted(
     now: SystemTime,
 ) -> Result<(), rustls::Error> {
     verify_server_against_anchor(&ca.certificate, server, now)?;
-    ca.issuers.last().map_or(Ok(()), |top| verify_server_against_anchor(top, server, now))
+    ca.parent_certificates
+        .last()
+        .map_or(Ok(()), |top| verify_server_against_anchor(top, server, now))
 }
 
 fn verify_server_against_anchor(
@@ -170,7 +172,7 @@ fn verify_server_against_anchor(
 ) -> Result<(), rustls::Error> {
     let mut roots = RootCertStore::empty();
     roots.add(anchor.clone())?;
-    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
+    let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto_provider())
         .build()
         .map_err(|error| rustls::Error::General(error.to_string()))?;
 
@@ -295,7 +297,8 @@ mod tests {
 
     /// Returns the parameters of a typical external CA, modified by `change`.
     fn params(name: &str, change: impl FnOnce(&mut CertificateParams)) -> CertificateParams {
-        let mut params = super::super::params(name, now(), Duration::from_secs(400 * 86_400));
+        let mut params =
+            super::super::certificate_params(name, now(), Duration::from_secs(400 * 86_400));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         change(&mut params);
@@ -318,7 +321,7 @@ mod tests {
     fn unsuitable_external_ca_is_rejected_with_reason() {
         let (certificate, key) = root(|_| {});
         let ca = Ca::from_external_pem(&certificate, &key, now()).expect("it will do");
-        assert!(ca.issuers.is_empty() && ca.permits("gpu.example", now()));
+        assert!(ca.parent_certificates.is_empty() && ca.permits_host("gpu.example", now()));
         let no_ca = refused(root(|params| params.is_ca = IsCa::ExplicitNoCa));
         assert!(no_ca.contains("CN=root") && no_ca.contains("CA:TRUE"), "{no_ca}");
         let no_signer =
@@ -353,7 +356,7 @@ mod tests {
         assert!(all.contains("name constraints") && all.contains("`runyard`"), "{all}");
         let (certificate, key) = root(only(&["example.org", "runyard"]));
         let ca = Ca::from_external_pem(&certificate, &key, now()).expect("it will do");
-        let permits = |host| ca.permits(host, now());
+        let permits = |host| ca.permits_host(host, now());
         assert!(permits("gpu.example.org") && permits("10.0.0.7"));
         assert!(!permits("gpu.example.com") && !permits("localhost"));
     }
@@ -382,9 +385,9 @@ mod tests {
         let key = own_key.serialize_pem();
         let given = |chain: &str| Ca::from_external_pem(chain, &key, now());
         let ca = given(&chain(1, &[1, 0])).expect("the topmost may be missing");
-        assert_eq!(ca.issuers.len(), 1);
+        assert_eq!(ca.parent_certificates.len(), 1);
         let again = Ca::from_pem(&ca.to_pem(), ca.key_der()).expect("as it was stored");
-        assert_eq!((again.issuers.len(), again.pin()), (1, ca.pin()));
+        assert_eq!((again.parent_certificates.len(), again.pin()), (1, ca.pin()));
         let short = given(&chain(0, &[0, 1])).expect_err("too short").to_string();
         assert!(short.contains("CN=middle") && short.contains("allows 0"), "{short}");
         // The root allows one intermediate CA, but there are two.

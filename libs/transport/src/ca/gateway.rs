@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use rcgen::ExtendedKeyUsagePurpose;
 use runyard_proto::USER_SERVER_NAME;
 
-use super::{AGENT_LIFETIME, Ca, CaError, host_san, params, requested_key};
+use super::{AGENT_LIFETIME, Ca, CaError, certificate_params, host_san, requested_key};
 use crate::pem;
 
 impl Ca {
@@ -30,7 +30,7 @@ impl Ca {
             return Err(CaError::Reserved(host.into()));
         }
 
-        let mut params = params("Runyard gateway", now, AGENT_LIFETIME);
+        let mut params = certificate_params("Runyard gateway", now, AGENT_LIFETIME);
         params.subject_alt_names = vec![host_san(host)?];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
 

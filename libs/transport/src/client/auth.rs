@@ -31,12 +31,12 @@ impl AuthInterceptor {
             .expect("a token contains only letters, digits and underscores");
         // Keeps the value out of logs and the HPACK compression table.
         header.set_sensitive(true);
-        Self { header: Some(header), ..Self::none() }
+        Self { header: Some(header), ..Self::without_token() }
     }
 
     /// Creates an interceptor that sends no token, so that agents and unauthenticated users can use
     /// the same client type.
-    pub fn none() -> Self {
+    pub fn without_token() -> Self {
         Self { header: None, allows_stale_reads: false, idempotency_key: None }
     }
 
@@ -63,7 +63,7 @@ impl Interceptor for AuthInterceptor {
             request.metadata_mut().insert("runyard-stale", MetadataValue::from_static("1"));
         }
         if let Some(idempotency_key) = &self.idempotency_key {
-            idempotency_key.write(request.metadata_mut());
+            idempotency_key.add_to_metadata(request.metadata_mut());
         }
         Ok(request)
     }

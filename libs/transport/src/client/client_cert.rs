@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use rustls::{Error, SignatureScheme};
 
-use crate::provider;
+use crate::crypto_provider;
 
 #[derive(Debug)]
 pub(super) struct ClientCertResolver {
@@ -39,7 +39,7 @@ fn certified_key(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<CertifiedKey>, Error> {
-    CertifiedKey::from_der(chain, key, &provider()).map(Arc::new)
+    CertifiedKey::from_der(chain, key, &crypto_provider()).map(Arc::new)
 }
 
 impl ResolvesClientCert for ClientCertResolver {

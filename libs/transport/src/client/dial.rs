@@ -115,16 +115,16 @@ pub(super) struct Dialer {
     /// The TLS server names to request, never empty. The first is tried on all addresses, then the
     /// next. If there is only one host to choose from, only the last name is used. A coordinator
     /// without a leader may refuse a user's first name, so that another one wins.
-    pub(super) names: Vec<ServerName<'static>>,
+    pub(super) server_names: Vec<ServerName<'static>>,
     pub(super) config: Arc<ClientConfig>,
     /// Whether to use HTTP proxies. Coordinators connect to each other directly.
     pub(super) uses_proxies: bool,
     /// Total connect timeout for one address.
     pub(super) connect_timeout: Duration,
     /// Index of the address that last responded, which is tried first.
-    pub(super) preferred: AtomicUsize,
+    pub(super) preferred_index: AtomicUsize,
     /// The connection opened by a successful failover probe, kept for the next dial.
-    pub(super) spare: Mutex<Option<(Instant, DialledConnection)>>,
+    pub(super) spare_connection: Mutex<Option<(Instant, DialledConnection)>>,
 }
 
 /// A connection and the index of its address.
@@ -156,18 +156,18 @@ impl Dialer {
 
     /// Connects to the address that last responded, or to another if that one fails or is slow.
     pub(super) async fn dial(&self) -> Result<DialledConnection, DialError> {
-        let spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let spare = self.spare_connection.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some((_, spare)) =
             spare.filter(|(opened_at, _)| opened_at.elapsed() < SPARE_CONNECTION_TTL)
         {
             return Ok(spare);
         }
 
-        let preferred = self.preferred.load(Ordering::Relaxed);
+        let preferred = self.preferred_index.load(Ordering::Relaxed);
         let mut order = vec![preferred];
         order.extend(self.other_indexes(preferred));
         let winner = self.race(&order).await?;
-        self.preferred.store(winner.address_index, Ordering::Relaxed);
+        self.preferred_index.store(winner.address_index, Ordering::Relaxed);
         Ok(winner)
     }
 
@@ -183,10 +183,14 @@ impl Dialer {
 
     /// Returns the TLS server names to try. A single DNS name counts as a choice of hosts, because
     /// it may resolve to several.
-    fn names(&self) -> &[ServerName<'static>] {
+    fn server_names_to_try(&self) -> &[ServerName<'static>] {
         let has_choice =
             self.has_multiple_addresses() || self.addresses().iter().any(DialAddress::is_dns_name);
-        if has_choice { &self.names } else { &self.names[self.names.len() - 1..] }
+        if has_choice {
+            &self.server_names
+        } else {
+            &self.server_names[self.server_names.len() - 1..]
+        }
     }
 
     /// Dials the addresses in `order`, starting the next when one fails or after a delay. The first
@@ -194,7 +198,7 @@ impl Dialer {
     async fn race(&self, order: &[usize]) -> Result<DialledConnection, DialError> {
         let addresses = &self.addresses();
         let attempts = self
-            .names()
+            .server_names_to_try()
             .iter()
             .flat_map(|name| order.iter().map(move |address_index| (name, address_index)));
         let attempts: Vec<_> = attempts.collect();
@@ -263,7 +267,8 @@ impl Dialer {
         }
 
         let started_at = Instant::now();
-        let mut current_dial = std::pin::pin!(self.dial_one(address, &self.names()[0]));
+        let mut current_dial =
+            std::pin::pin!(self.dial_one(address, &self.server_names_to_try()[0]));
         let mut fallback_dial = std::pin::pin!(self.race(&other_indexes));
         let mut has_failed = false;
         let winner = loop {
@@ -292,8 +297,8 @@ impl Dialer {
         // Read the addresses again, because the winner may have been discovered in the meantime.
         let fallback_address = self.addresses().get(winner.address_index).map(ToString::to_string);
         tracing::info!(silent = %address, answers = fallback_address, "failing over to another coordinator");
-        self.preferred.store(winner.address_index, Ordering::Relaxed);
-        let mut spare = self.spare.lock().unwrap_or_else(PoisonError::into_inner);
+        self.preferred_index.store(winner.address_index, Ordering::Relaxed);
+        let mut spare = self.spare_connection.lock().unwrap_or_else(PoisonError::into_inner);
         *spare = Some((connected_at, winner));
         true
     }
@@ -384,7 +389,7 @@ impl Dialer {
         tcp: TcpStream,
         name: &ServerName<'static>,
     ) -> Result<TlsStream<TcpStream>, DialError> {
-        crate::socket::prepare(&tcp).map_err(|source| connect_failed_error(address, source))?;
+        crate::socket::set_options(&tcp).map_err(|source| connect_failed_error(address, source))?;
         let connected = TlsConnector::from(self.config.clone()).connect(name.clone(), tcp).await;
         connected.map_err(|error| classify_handshake_error(address, error))
     }

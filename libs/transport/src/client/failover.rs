@@ -226,7 +226,7 @@ mod tests {
     use super::super::verify::{ClusterCertVerifier, TrustAnchor};
     use super::*;
     use crate::ca::Ca;
-    use crate::{Audience, TlsListener, listen, provider};
+    use crate::{Audience, TlsListener, crypto_provider, listen};
 
     /// A timeout that no expected event reaches, even on a slow machine.
     const LONG: Duration = Duration::from_secs(60);
@@ -253,7 +253,7 @@ mod tests {
 
     fn dialer(ca: &Ca, addresses: Vec<DialAddress>, limit: Duration) -> Arc<Dialer> {
         let trust = TrustAnchor::Ca(ca.certificate().clone());
-        let config = ClientConfig::builder_with_provider(provider())
+        let config = ClientConfig::builder_with_provider(crypto_provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("ring has it")
             .dangerous()
@@ -261,12 +261,12 @@ mod tests {
             .with_no_client_auth();
         Arc::new(Dialer {
             addresses: Arc::new(RwLock::new(addresses)),
-            names: vec![ServerName::try_from(USER_SERVER_NAME).expect("a name")],
+            server_names: vec![ServerName::try_from(USER_SERVER_NAME).expect("a name")],
             config: Arc::new(config),
             uses_proxies: false,
             connect_timeout: limit,
-            preferred: AtomicUsize::new(0),
-            spare: Mutex::default(),
+            preferred_index: AtomicUsize::new(0),
+            spare_connection: Mutex::default(),
         })
     }
 
@@ -309,7 +309,8 @@ mod tests {
             is_unresponsive = dialer.is_unresponsive(0) => assert!(is_unresponsive),
             ended = slowly => panic!("it is not kept: {ended:?}"),
         }
-        let (made, _) = dialer.spare.lock().expect("no panic").take().expect("it is kept");
+        let (made, _) =
+            dialer.spare_connection.lock().expect("no panic").take().expect("it is kept");
         assert!(made.elapsed() >= SLOW, "the silent one was given a multiple of that");
     }
 
@@ -358,6 +359,6 @@ mod tests {
         let ((_one, first), (_two, second)) = (stopped().await, stopped().await);
         let dialer = dialer(&ca, vec![first, second], Duration::from_millis(200));
         assert!(!dialer.is_unresponsive(0).await);
-        assert!(dialer.spare.lock().expect("no panic").is_none());
+        assert!(dialer.spare_connection.lock().expect("no panic").is_none());
     }
 }

@@ -20,7 +20,7 @@ use super::connector::connector;
 use super::dial::Dialer;
 use super::verify::{ClusterCertVerifier, TrustAnchor};
 use super::{DialError, PEER_SERVER_NAME};
-use crate::{AgentIdentity, CaPin, TlsIdentity, limits, provider};
+use crate::{AgentIdentity, CaPin, TlsIdentity, crypto_provider, limits};
 
 /// The maximum HTTP/2 flow-control window (RFC 9113, 6.9.1).
 const WINDOW_BYTES_MAX: u32 = (1 << 31) - 1;
@@ -39,23 +39,23 @@ pub struct ClusterTarget {
 impl ClusterTarget {
     /// Creates a target without a client certificate, for a user or an agent that has not joined
     /// yet.
-    pub fn user(addresses: &[String], trust: TrustAnchor) -> Result<Self, DialError> {
+    pub fn for_user(addresses: &[String], trust: TrustAnchor) -> Result<Self, DialError> {
         // The roaming name tells a coordinator that the client has others to try.
         let client_cert = None;
         Self::new(addresses, &[ROAMING_SERVER_NAME, USER_SERVER_NAME], trust, client_cert)
     }
 
     /// Creates a target that authenticates as the agent `identity`.
-    pub fn agent(addresses: &[String], identity: &AgentIdentity) -> Result<Self, DialError> {
-        let trust = TrustAnchor::Any(identity.authorities().to_vec());
+    pub fn for_agent(addresses: &[String], identity: &AgentIdentity) -> Result<Self, DialError> {
+        let trust = TrustAnchor::AnyOf(identity.trusted_cas().to_vec());
         let client_cert = (identity.chain(), identity.key());
         Self::new(addresses, &[AGENT_SERVER_NAME], trust, Some(client_cert))
     }
 
     /// Creates a target for one coordinator to reach others. They must present peer certificates
     /// too.
-    pub fn peer(addresses: &[String], identity: &TlsIdentity) -> Result<Self, DialError> {
-        let trust = TrustAnchor::Any(identity.client_roots.clone());
+    pub fn for_peer(addresses: &[String], identity: &TlsIdentity) -> Result<Self, DialError> {
+        let trust = TrustAnchor::AnyOf(identity.client_roots.clone());
         let client_cert = (identity.chain.clone(), identity.key.clone_key());
         Self::new(addresses, &[PEER_SERVER_NAME], trust, Some(client_cert))
     }
@@ -78,7 +78,7 @@ impl ClusterTarget {
             .collect();
         let is_peer = names == [PEER_SERVER_NAME];
         let verifier = Arc::new(ClusterCertVerifier::new(trust, is_peer));
-        let builder = ClientConfig::builder_with_provider(provider())
+        let builder = ClientConfig::builder_with_provider(crypto_provider())
             .with_protocol_versions(&[&TLS13])
             .map_err(DialError::Identity)?
             .dangerous()
@@ -98,12 +98,12 @@ impl ClusterTarget {
 
         let dialer = Dialer {
             addresses: Arc::new(RwLock::new(addresses)),
-            names: server_names,
+            server_names,
             config: Arc::new(config),
             uses_proxies: !is_peer,
             connect_timeout: limits::CONNECT_TIMEOUT,
-            preferred: AtomicUsize::new(0),
-            spare: Mutex::default(),
+            preferred_index: AtomicUsize::new(0),
+            spare_connection: Mutex::default(),
         };
         Ok(Self { dialer: Arc::new(dialer), client_cert, verifier })
     }
@@ -126,7 +126,7 @@ impl ClusterTarget {
 
     /// Replaces the trusted CAs of this target and all its clones.
     pub fn replace_trusted_cas(&self, authorities: Vec<CertificateDer<'static>>) {
-        self.verifier.replace(TrustAnchor::Any(authorities));
+        self.verifier.replace(TrustAnchor::AnyOf(authorities));
     }
 
     /// Replaces the client certificate and trusted CAs of this target and all its clones with those
@@ -141,22 +141,22 @@ impl ClusterTarget {
             ))
         })?;
         client_cert.replace(identity.chain(), identity.key()).map_err(DialError::Identity)?;
-        self.replace_trusted_cas(identity.authorities().to_vec());
+        self.replace_trusted_cas(identity.trusted_cas().to_vec());
         Ok(())
     }
 
     /// Sets the connect timeout per address, instead of [`limits::CONNECT_TIMEOUT`].
     #[must_use]
-    pub fn connect_timeout(self, connect_timeout: Duration) -> Self {
+    pub fn with_connect_timeout(self, connect_timeout: Duration) -> Self {
         let old = &self.dialer;
         let dialer = Dialer {
             addresses: old.addresses.clone(),
-            names: old.names.clone(),
+            server_names: old.server_names.clone(),
             config: old.config.clone(),
             uses_proxies: old.uses_proxies,
             connect_timeout,
-            preferred: AtomicUsize::new(0),
-            spare: Mutex::default(),
+            preferred_index: AtomicUsize::new(0),
+            spare_connection: Mutex::default(),
         };
         Self { dialer: Arc::new(dialer), ..self }
     }
@@ -177,7 +177,7 @@ impl ClusterTarget {
 
     /// Returns a channel that connects on its first request. A connection failure fails that
     /// request with `Unavailable`.
-    pub fn lazy(&self) -> Channel {
+    pub fn lazy_channel(&self) -> Channel {
         endpoint().connect_with_connector_lazy(connector(
             self.dialer.clone(),
             /* initial_connection */ None,
@@ -219,7 +219,7 @@ impl ClusterTarget {
 
 /// Connects as a user to the first of `addresses` that responds.
 pub async fn connect_user(addresses: &[String], trust: TrustAnchor) -> Result<Channel, DialError> {
-    ClusterTarget::user(addresses, trust)?.connect().await
+    ClusterTarget::for_user(addresses, trust)?.connect().await
 }
 
 /// Connects as an agent to the first of `addresses` that responds.
@@ -227,7 +227,7 @@ pub async fn connect_agent(
     addresses: &[String],
     identity: &AgentIdentity,
 ) -> Result<Channel, DialError> {
-    ClusterTarget::agent(addresses, identity)?.connect().await
+    ClusterTarget::for_agent(addresses, identity)?.connect().await
 }
 
 /// Fetches the cluster's CA certificate that matches `pin`. The pin is verified during the
@@ -236,7 +236,7 @@ pub async fn fetch_ca(
     addresses: &[String],
     pin: CaPin,
 ) -> Result<CertificateDer<'static>, DialError> {
-    let stream = ClusterTarget::user(addresses, TrustAnchor::Pin(pin))?.dial().await?;
+    let stream = ClusterTarget::for_user(addresses, TrustAnchor::Pin(pin))?.dial().await?;
     let (_, tls_session) = stream.get_ref();
     let chain = tls_session.peer_certificates().unwrap_or_default();
     let ca = pin.find(chain).expect("the handshake verified the pin against this chain");

@@ -13,7 +13,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
 };
 
-use crate::{CaPin, CertRole, provider};
+use crate::{CaPin, CertRole, crypto_provider};
 
 /// The CA that a client trusts for its cluster.
 #[derive(Debug, Clone)]
@@ -21,7 +21,7 @@ pub enum TrustAnchor {
     /// A CA certificate.
     Ca(CertificateDer<'static>),
     /// Any of several CA certificates, as during CA rotation.
-    Any(Vec<CertificateDer<'static>>),
+    AnyOf(Vec<CertificateDer<'static>>),
     /// The SHA-256 digest of the CA's public key. The server supplies the certificate.
     Pin(CaPin),
 }
@@ -62,7 +62,7 @@ impl ClusterCertVerifier {
         };
         match &*self.trust.read().unwrap_or_else(PoisonError::into_inner) {
             TrustAnchor::Ca(ca) => pins(std::slice::from_ref(ca)),
-            TrustAnchor::Any(authorities) => pins(authorities),
+            TrustAnchor::AnyOf(authorities) => pins(authorities),
             TrustAnchor::Pin(pin) => vec![*pin],
         }
     }
@@ -73,7 +73,7 @@ impl ClusterCertVerifier {
     ) -> Result<Vec<CertificateDer<'static>>, Error> {
         match &*self.trust.read().unwrap_or_else(PoisonError::into_inner) {
             TrustAnchor::Ca(ca) => Ok(vec![ca.clone()]),
-            TrustAnchor::Any(authorities) => Ok(authorities.clone()),
+            TrustAnchor::AnyOf(authorities) => Ok(authorities.clone()),
             TrustAnchor::Pin(pin) => match pin.find(chain) {
                 Some(ca) => Ok(vec![ca.clone().into_owned()]),
                 None => {
@@ -109,7 +109,7 @@ impl ServerCertVerifier for ClusterCertVerifier {
             roots.add(authority)?;
         }
         let chain_verifier =
-            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto_provider())
                 .build()
                 .map_err(|error| Error::General(error.to_string()))?;
 
@@ -134,7 +134,7 @@ impl ServerCertVerifier for ClusterCertVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = provider().signature_verification_algorithms;
+        let algorithms = crypto_provider().signature_verification_algorithms;
         verify_tls12_signature(message, certificate, signature, &algorithms)
     }
 
@@ -144,11 +144,11 @@ impl ServerCertVerifier for ClusterCertVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = provider().signature_verification_algorithms;
+        let algorithms = crypto_provider().signature_verification_algorithms;
         verify_tls13_signature(message, certificate, signature, &algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
+        crypto_provider().signature_verification_algorithms.supported_schemes()
     }
 }

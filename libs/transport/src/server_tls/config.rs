@@ -7,7 +7,7 @@ use rustls::server::{NoServerSessionStorage, ServerConfig};
 use rustls::version::TLS13;
 
 use super::verify::RoleVerifier;
-use crate::{TlsIdentity, provider};
+use crate::{TlsIdentity, crypto_provider};
 
 /// The kind of clients that a port serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl ListenerTlsConfigs {
 }
 
 fn builder() -> Result<rustls::ConfigBuilder<ServerConfig, rustls::WantsVerifier>, TlsConfigError> {
-    ServerConfig::builder_with_provider(provider())
+    ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(TlsConfigError::Identity)
 }

@@ -82,7 +82,7 @@ fn lock_drain_signal(signal: &DrainSignal) -> MutexGuard<'_, CancellationToken> 
 
 impl ListenerControl {
     /// Uses `identity` for new connections. Open connections are unaffected.
-    pub fn replace(&self, identity: &TlsIdentity) -> Result<(), TlsConfigError> {
+    pub fn replace_identity(&self, identity: &TlsIdentity) -> Result<(), TlsConfigError> {
         let configs = ListenerTlsConfigs::new(self.audience, identity)?;
         self.configs.send_replace(Arc::new(configs));
         Ok(())
@@ -290,7 +290,7 @@ async fn handshake(
     configs: Arc<ListenerTlsConfigs>,
     drain_token: CancellationToken,
 ) -> io::Result<TlsConn> {
-    crate::socket::prepare(&stream)?;
+    crate::socket::set_options(&stream)?;
 
     let mut pending_hello = pin!(read_client_hello(stream));
     let start = match timeout(EXPECTED_HANDSHAKE_TIME, pending_hello.as_mut()).await {

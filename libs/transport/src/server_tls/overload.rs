@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::TlsConn;
-use crate::retry::busy;
+use crate::retry::busy_status;
 
 /// Timeout for delivering the rejection.
 const REJECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,7 +55,7 @@ fn overload_response<B>(request: &Request<B>) -> Response<String> {
     if content_type
         .is_some_and(|content_type| content_type.as_bytes().starts_with(b"application/grpc"))
     {
-        return busy(OVERLOAD_MESSAGE).into_http();
+        return busy_status(OVERLOAD_MESSAGE).into_http();
     }
 
     let mut response = Response::new(format!("{OVERLOAD_MESSAGE}\n"));

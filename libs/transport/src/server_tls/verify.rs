@@ -14,7 +14,7 @@ use rustls::{
 };
 
 use super::config::{Audience, TlsConfigError};
-use crate::{CertRole, CertValidity, provider};
+use crate::{CertRole, CertValidity, crypto_provider};
 
 /// Accepts certificates from the cluster's CAs that have the role required by the port.
 ///
@@ -38,7 +38,7 @@ impl RoleVerifier {
         }
 
         let chain_verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider())
+            WebPkiClientVerifier::builder_with_provider(Arc::new(store), crypto_provider())
                 .build()
                 .map_err(TlsConfigError::Roots)?;
         Ok(Self { audience, chain_verifier })

@@ -60,7 +60,7 @@ async fn f42_an_expired_server_is_refused() {
     assert!(matches!(refused, Err(DialError::Clock { .. })), "{refused:?}");
     // Replace the certificate without a restart.
     let new = group.ca.issue_server(&[], SystemTime::now()).expect("issued");
-    group.reloader.replace(&new).expect("replaced");
+    group.reloader.replace_identity(&new).expect("replaced");
     connect_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin())).await.expect("connected");
 }
 
@@ -82,7 +82,7 @@ async fn f42_expired_ca_is_still_trusted_by_clients_configured_with_it() {
 async fn f21_not_yet_valid_certificate_error_shows_validity_and_current_time() {
     let group = Group::start().await;
     let ahead = group.ca.issue_server(&[], SystemTime::now() + 3 * DAY).expect("issued");
-    group.reloader.replace(&ahead).expect("replaced");
+    group.reloader.replace_identity(&ahead).expect("replaced");
     let refused = connect_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin())).await;
     let said = refused.expect_err("it is not good yet").to_string();
     let times: Vec<&str> = said.split([' ', ',', ';']).filter(|word| word.ends_with('Z')).collect();
@@ -101,7 +101,8 @@ async fn f21_peers_detect_clock_skew_whichever_side_rejects_the_certificate() {
     let shown = ca.issue_peer(1, now).expect("issued");
     let group = Group::with(ca, Audience::Peers, &shown).await;
     let call = async |caller: &TlsIdentity| {
-        who(ClusterTarget::peer(&group.addresses(), caller).expect("usable").lazy()).await
+        who(ClusterTarget::for_peer(&group.addresses(), caller).expect("usable").lazy_channel())
+            .await
     };
     let right = group.ca.issue_peer(2, now).expect("issued");
     assert_eq!(call(&right).await.expect("answered"), "peer 2");
@@ -113,7 +114,7 @@ async fn f21_peers_detect_clock_skew_whichever_side_rejects_the_certificate() {
         assert!(refusals.len() < 50, "{refusals:?}");
         refusals.push(call(&ahead).await.expect_err("it is not good yet"));
     }
-    group.reloader.replace(&ahead).expect("replaced");
+    group.reloader.replace_identity(&ahead).expect("replaced");
     let refusal = call(&right).await.expect_err("it is not good yet");
     assert!(is_cert_time_error(&refusal), "{refusal:?}");
 }
@@ -136,7 +137,7 @@ async fn f42_two_cas_overlap_without_a_gap() {
         };
     let show = |identity: TlsIdentity, client_roots: &[CertificateDer<'static>]| {
         let identity = TlsIdentity { client_roots: client_roots.to_vec(), ..identity };
-        group.reloader.replace(&identity).expect("replaced");
+        group.reloader.replace_identity(&identity).expect("replaced");
     };
     show(group.ca.issue_server(&[], now).expect("issued"), &both);
     for agent in [&behind, &old, &new] {

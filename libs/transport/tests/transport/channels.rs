@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use runyard_proto::agent::JoinRequest;
 use runyard_proto::agent::enrol_client::EnrolClient;
 use runyard_transport::ca::Ca;
-use runyard_transport::retry::{Backoff, RetryDecision, classify, request, retry};
+use runyard_transport::retry::{Backoff, RetryDecision, classify, request_with_timeout, retry};
 use runyard_transport::token::UserToken;
 use runyard_transport::{
     Audience, AuthInterceptor, ClusterTarget, DialError, TrustAnchor, connect_user, listen, task,
@@ -91,8 +91,8 @@ async fn f12_learned_address_is_shared_by_all_target_clones_for_failover() {
     let (_kept, dead) = dead_address();
     let dead = dead.to_string();
     let trust = TrustAnchor::Pin(group.ca.pin());
-    let target = ClusterTarget::user(std::slice::from_ref(&dead), trust).expect("an address");
-    let heartbeats = target.clone().connect_timeout(Duration::from_secs(9));
+    let target = ClusterTarget::for_user(std::slice::from_ref(&dead), trust).expect("an address");
+    let heartbeats = target.clone().with_connect_timeout(Duration::from_secs(9));
     assert!(heartbeats.connect().await.is_err());
     let learned = [dead.clone(), "no address".into(), group.addr.to_string()];
     target.add_addresses(&learned);
@@ -109,15 +109,16 @@ async fn f12_connect_does_not_wait_for_silent_address_when_another_responds() {
     let silent = mute.local_addr().expect("bound").to_string();
     let mut addresses = vec![silent; 6];
     addresses.push(group.addr.to_string());
-    let target = ClusterTarget::user(&addresses, TrustAnchor::Pin(group.ca.pin())).expect("usable");
+    let target =
+        ClusterTarget::for_user(&addresses, TrustAnchor::Pin(group.ca.pin())).expect("usable");
     // A client that waited for the first address would exceed the test's timeout.
-    let target = target.connect_timeout(LONG * 10);
+    let target = target.with_connect_timeout(LONG * 10);
     let channel = tokio::time::timeout(LONG, target.connect()).await.expect("it waits for nobody");
     let channel = channel.expect("one answers");
     assert_eq!(who(channel).await.expect("answered"), "anonymous");
-    let alone = ClusterTarget::user(&addresses[..1], TrustAnchor::Pin(group.ca.pin()))
+    let alone = ClusterTarget::for_user(&addresses[..1], TrustAnchor::Pin(group.ca.pin()))
         .expect("usable")
-        .connect_timeout(Duration::from_millis(300));
+        .with_connect_timeout(Duration::from_millis(300));
     assert!(matches!(alone.dial().await, Err(DialError::Timeout { .. })));
 }
 
@@ -128,7 +129,7 @@ async fn f18_clients_switch_coordinator_when_redirected() {
     let ca = Ca::from_der(group.ca.certificate(), group.ca.key_der()).expect("the same");
     let other = Group::with(ca, Audience::UsersAndAgents, &identity).await;
     let addresses = [group.addr.to_string(), other.addr.to_string()];
-    let target = ClusterTarget::agent(&addresses, &group.agent("gpu-1")).expect("usable");
+    let target = ClusterTarget::for_agent(&addresses, &group.agent("gpu-1")).expect("usable");
     let channel = target.connect().await.expect("connected");
     let open = task::spawn("call", {
         let channel = channel.clone();
@@ -145,7 +146,7 @@ async fn f18_clients_switch_coordinator_when_redirected() {
     let again = retry(Backoff::default(), || who(channel.clone())).await;
     assert_eq!(again.expect("the other one takes it"), "agent gpu-1");
     let trust = TrustAnchor::Ca(group.ca.certificate().clone());
-    let user = ClusterTarget::user(&addresses, trust.clone()).expect("usable").dial().await;
+    let user = ClusterTarget::for_user(&addresses, trust.clone()).expect("usable").dial().await;
     let answers = user.expect("the other one takes users, too").get_ref().0.peer_addr();
     assert_eq!(answers.expect("connected"), other.addr);
     let user = connect_user(&group.addresses(), trust.clone()).await.expect("he knows no other");
@@ -164,7 +165,7 @@ async fn auth_interceptor_attaches_token_to_requests() {
     let mut client = EnrolClient::with_interceptor(channel.clone(), AuthInterceptor::new(&token));
     let answer = client.join(JoinRequest::default()).await.expect("answered").into_inner();
     assert_eq!(answer.node, token.id.as_str());
-    let mut client = EnrolClient::with_interceptor(channel, AuthInterceptor::none());
+    let mut client = EnrolClient::with_interceptor(channel, AuthInterceptor::without_token());
     let answer = client.join(JoinRequest::default()).await.expect("answered").into_inner();
     assert_eq!(answer.node, "");
 }
@@ -206,7 +207,7 @@ async fn request_times_out_at_its_deadline() {
     let trust = TrustAnchor::Pin(group.ca.pin());
     let channel = connect_user(&group.addresses(), trust).await.expect("connected");
     let mut client = EnrolClient::new(channel);
-    let call = client.join(request(hang(), Duration::from_millis(200)));
+    let call = client.join(request_with_timeout(hang(), Duration::from_millis(200)));
     let call = tokio::time::timeout(LONG, call).await.expect("it is given up");
     let status = call.expect_err("cut");
     assert_eq!(classify(&status), RetryDecision::Final, "{status:?}");
@@ -249,9 +250,9 @@ async fn f15_a_silent_connection_is_given_up_within_five_seconds() {
 async fn lazy_channel_reports_connect_error_on_first_request() {
     let group = Group::start().await;
     let other = Group::start().await;
-    let target =
-        ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(other.ca.pin())).expect("usable");
-    let status = who(target.lazy()).await.expect_err("another group's");
+    let target = ClusterTarget::for_user(&group.addresses(), TrustAnchor::Pin(other.ca.pin()))
+        .expect("usable");
+    let status = who(target.lazy_channel()).await.expect_err("another group's");
     assert_eq!(status.code(), tonic::Code::Unavailable);
     assert!(status.message().contains("different cluster"), "{status:?}");
 }

@@ -86,7 +86,7 @@ impl Group {
         let service = EnrolServer::new(WhoAmI).max_decoding_message_size(limits::MESSAGE_BYTES_MAX);
         task::spawn(
             "test-server",
-            limits::server().add_service(service).serve_with_incoming(listener),
+            limits::server_builder().add_service(service).serve_with_incoming(listener),
         );
         Self { ca, addr, reloader }
     }

@@ -28,7 +28,7 @@ async fn port() -> (TlsListener, ClusterTarget) {
     let any = "127.0.0.1:0".parse().expect("an address");
     let listener = listen(any, Audience::UsersAndAgents, &identity).await.expect("a port");
     let user =
-        ClusterTarget::user(&[listener.local_addr().to_string()], TrustAnchor::Pin(ca.pin()));
+        ClusterTarget::for_user(&[listener.local_addr().to_string()], TrustAnchor::Pin(ca.pin()));
     (listener, user.expect("a target"))
 }
 
@@ -46,8 +46,9 @@ async fn a_dial_is_left(then: impl AsyncFnOnce(TcpStream, &Group)) {
     let group = Group::start().await;
     let front = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = front.local_addr().expect("bound").to_string();
-    let channel =
-        ClusterTarget::user(&[address], TrustAnchor::Pin(group.ca.pin())).expect("a target").lazy();
+    let channel = ClusterTarget::for_user(&[address], TrustAnchor::Pin(group.ca.pin()))
+        .expect("a target")
+        .lazy_channel();
     let (left, _) = tokio::select! {
         accepted = front.accept() => accepted.expect("it dials"),
         answer = who(channel.clone()) => panic!("nobody is there: {answer:?}"),
@@ -90,11 +91,12 @@ async fn f15_connection_completed_after_its_request_was_abandoned_is_closed() {
 #[tokio::test]
 async fn f15_agent_or_peer_silent_after_tls_handshake_is_disconnected() {
     let group = Group::start().await;
-    let agent = ClusterTarget::agent(&group.addresses(), &group.agent("gpu-7")).expect("a target");
+    let agent =
+        ClusterTarget::for_agent(&group.addresses(), &group.agent("gpu-7")).expect("a target");
     let ca = Ca::create("test", SystemTime::now()).expect("a CA");
     let [one, two] = [1, 2].map(|id| ca.issue_peer(id, SystemTime::now()).expect("issued"));
     let peers = Group::with(ca, Audience::Peers, &one).await;
-    let peer = ClusterTarget::peer(&peers.addresses(), &two).expect("a target");
+    let peer = ClusterTarget::for_peer(&peers.addresses(), &two).expect("a target");
 
     let begun = Instant::now();
     let silent =
@@ -110,7 +112,7 @@ async fn f15_agent_or_peer_silent_after_tls_handshake_is_disconnected() {
 async fn f15_client_that_ignores_pings_is_disconnected() {
     const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     let group = Group::start().await;
-    let user = ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
+    let user = ClusterTarget::for_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
         .expect("a target");
     let begun = Instant::now();
     let mut stream = user.dial().await.expect("connected");
@@ -162,7 +164,7 @@ async fn f15_client_stalled_during_long_response_is_disconnected() {
     let stopped = stop.clone().cancelled_owned();
     let server = task::spawn(
         "server",
-        limits::server().serve_with_incoming_shutdown(endless, listener, stopped),
+        limits::server_builder().serve_with_incoming_shutdown(endless, listener, stopped),
     );
 
     // Simulate a stopped client: its windows exceed any socket buffer, and it reads nothing.

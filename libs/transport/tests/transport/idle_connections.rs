@@ -19,7 +19,7 @@ use crate::common::{Group, LONG, cut_after, who};
 #[tokio::test]
 async fn a38_connection_without_a_request_times_out_despite_partial_preface() {
     let group = Group::start().await;
-    let user = ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
+    let user = ClusterTarget::for_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
         .expect("a target");
     let begun = Instant::now();
     let silent = user.dial().await.expect("connected");
@@ -49,7 +49,7 @@ async fn idle(stream: TlsStream<TcpStream>) -> Option<SendRequest<Full<Bytes>>> 
 async fn a38_user_connection_flood_leaves_capacity_for_agents_and_frees_permits() {
     let room = limits::ListenerLimits::for_descriptor_limit(raise_descriptor_limit());
     let group = Group::start().await;
-    let user = ClusterTarget::user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
+    let user = ClusterTarget::for_user(&group.addresses(), TrustAnchor::Pin(group.ca.pin()))
         .expect("a target");
     let mut crowd = Vec::new();
     loop {

@@ -65,7 +65,8 @@ async fn a20_agent_certificate_is_not_accepted_in_other_roles() {
     assert!(!can_call(&peers, "peer.runyard", None).await);
     let peer = group.ca.issue_peer(2, SystemTime::now()).expect("issued");
     assert!(can_call(&peers, "peer.runyard", Some(&peer)).await);
-    let channel = ClusterTarget::peer(&peers.addresses(), &peer).expect("usable").connect().await;
+    let channel =
+        ClusterTarget::for_peer(&peers.addresses(), &peer).expect("usable").connect().await;
     assert_eq!(who(channel.expect("connected")).await.expect("answered"), "peer 2");
 }
 
@@ -96,6 +97,7 @@ async fn a20_agent_server_name_accepts_only_agent_certificates() {
 async fn a20_peer_rejects_server_without_peer_certificate() {
     let group = Group::start().await;
     let peer = group.ca.issue_peer(2, SystemTime::now()).expect("issued");
-    let refused = ClusterTarget::peer(&group.addresses(), &peer).expect("usable").connect().await;
+    let refused =
+        ClusterTarget::for_peer(&group.addresses(), &peer).expect("usable").connect().await;
     assert!(matches!(refused, Err(DialError::Certificate { .. })), "{refused:?}");
 }

@@ -48,7 +48,7 @@ impl<'de> Decoder<'de> {
         expected: &dyn serde::de::Expected,
     ) -> Result<Entries<'_, 'de>> {
         let (Token::Array(remaining) | Token::Map(remaining)) = header else {
-            return Err(header.mismatch(expected));
+            return Err(header.mismatch_error(expected));
         };
 
         self.depth += 1;
@@ -76,7 +76,7 @@ impl<'de> Decoder<'de> {
             Token::Binary(bytes) => {
                 bytes.try_into().map(i128::from_be_bytes).map_err(SyntaxError::custom)
             }
-            token => Err(token.mismatch(&"a 128-bit integer")),
+            token => Err(token.mismatch_error(&"a 128-bit integer")),
         }
     }
 }
@@ -118,7 +118,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         match self.tokens.read()? {
             Token::Text(name) => visitor.visit_borrowed_str(name),
             Token::Unsigned(index) => visitor.visit_u64(index),
-            token => Err(token.mismatch(&"the name of a field or variant")),
+            token => Err(token.mismatch_error(&"the name of a field or variant")),
         }
     }
 
@@ -133,7 +133,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value> {
         match self.tokens.read()? {
             Token::Nil | Token::Array(0) => visitor.visit_unit(),
-            token => Err(token.mismatch(&visitor)),
+            token => Err(token.mismatch_error(&visitor)),
         }
     }
 

@@ -35,7 +35,7 @@ pub(super) enum Token<'de> {
 
 impl Token<'_> {
     /// Returns the error for finding this token instead of `expected`. It quotes no content.
-    pub(super) fn mismatch(self, expected: &dyn Expected) -> SyntaxError {
+    pub(super) fn mismatch_error(self, expected: &dyn Expected) -> SyntaxError {
         let kind = match self {
             Self::Nil => "nil",
             Self::Bool(_) => "boolean",

@@ -156,8 +156,9 @@ fn a43_test_only_features_are_not_enabled_by_default() {
 /// Cargo builds a crate again, with all that depend on it, if the tests give it other features.
 #[test]
 fn tests_reuse_the_build_of_the_product() {
-    let product = crates_with_features(&["--package", "runyard", "--edges", "normal,build"]);
-    let with_tests = crates_with_features(&["--workspace"]);
+    let product =
+        crates_with_features(&["--package", "runyard", "--edges", "normal,no-proc-macro"]);
+    let with_tests = crates_with_features(&["--workspace", "--edges", "normal,dev,no-proc-macro"]);
 
     assert!(product.iter().any(|line| line.starts_with("runyard-state ")), "{product:?}");
     let rebuilt: Vec<_> = product.difference(&with_tests).collect();

@@ -80,8 +80,8 @@ impl PassedCheck {
                 (self.needs_approval, self.approved_deployer) = (false, None);
             }
             Command::ControlRollout(control) if control.deployment.as_str() == PRODUCTION => {
-                self.may_follow |=
-                    control.action == RolloutAction::Promote && control.expected.is_none();
+                self.may_follow |= control.action == RolloutAction::Promote
+                    && control.expected_revision_and_step.is_none();
             }
             _ => {}
         }

@@ -16,8 +16,16 @@ pub(super) fn check(
     counts: &mut ReleaseCounts,
 ) -> Result<(), String> {
     for (key, old) in &seen.before.deployments {
-        if seen.after.deployments.get(key).is_none_or(|new| new.latch < old.latch) {
-            return Err(format!("the latch of {} went back from {}", old.name, old.latch));
+        if seen
+            .after
+            .deployments
+            .get(key)
+            .is_none_or(|new| new.highest_rolled_back < old.highest_rolled_back)
+        {
+            return Err(format!(
+                "the latch of {} went back from {}",
+                old.name, old.highest_rolled_back
+            ));
         }
     }
     for change in &seen.revisions {
@@ -72,7 +80,9 @@ fn check_change(
         }
         (Some(RevisionState::Warm), RevisionState::Serving) => is_way_back,
         (Some(was), RevisionState::Canary | RevisionState::Serving) => {
-            was.is_rolling() && new.number > deployment.latch && advances(seen.command, change)
+            was.is_rolling()
+                && new.number > deployment.highest_rolled_back
+                && advances(seen.command, change)
         }
         (Some(_), _) => true,
     };

@@ -40,7 +40,7 @@ fn answer_gate(state: &State, run: &Run, approve: bool) -> Option<Command> {
     let task = state.tasks_of(run).find(|task| {
         task.gate.as_ref().is_some_and(|gate| gate.decision == GateDecision::Waiting)
     })?;
-    let StageKind::Gate(gate) = state.kind_of(&task.key)? else { return None };
+    let StageKind::Gate(gate) = state.stage_kind_of(&task.key)? else { return None };
     Some(Command::ApproveGate(ApproveGate {
         task: task.key.clone(),
         approve,
@@ -77,7 +77,7 @@ pub(crate) fn control_rollout(deployment: &Deployment, action: RolloutAction) ->
         project: deployment.project.clone(),
         deployment: deployment.name.clone(),
         action,
-        expected: deployment
+        expected_revision_and_step: deployment
             .rolling_revision()
             .map(|rolling| (rolling.number, rolling.progress.step)),
         expected_version: None,

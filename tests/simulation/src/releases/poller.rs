@@ -32,11 +32,11 @@ pub(crate) fn connect() -> Command {
         credential: None,
         ssh_key: None,
         webhook_secret: None,
-        poll: DurationMs(30_000),
+        poll_interval: DurationMs(30_000),
         files: vec![PIPELINE_FILE.to_owned()],
-        release: Vec::new(),
+        release_refs: Vec::new(),
         branch_secrets: Default::default(),
-        link: String::new(),
+        web_ui_url: String::new(),
     };
     Command::ChangeRepository(Box::new(ChangeRepository {
         repository: repository_ref(),
@@ -72,7 +72,7 @@ pub(crate) fn poll(
             TriggerOwner::Repository { .. } => {
                 let mut submission = run_of_head();
                 submission.pinned = state.pins_of_firing(project, firing);
-                submission.policy.firing = Some(Box::new(firing.clone()));
+                submission.policy.data_firing = Some(Box::new(firing.clone()));
                 submission.data_trigger = Some(DataTriggerChange::Fire(owner.clone()));
                 triggered(submission, RELEASE_REF, TriggerEvent::Data(firing.clone()))
             }
@@ -111,7 +111,7 @@ pub(crate) fn triggered(mut submission: SubmitRun, git_ref: &str, event: Trigger
         git_ref: git_ref.to_owned(),
         commit: submission.git.commit.clone(),
         event,
-        context: "runyard/ship".to_owned(),
+        status_name: "runyard/ship".to_owned(),
         withheld_secrets: Default::default(),
         warnings: Vec::new(),
     }));

@@ -9,7 +9,7 @@ use runyard_blobs::RelPath;
 use runyard_blobs::files::{FileError, FileListing, FileStat, RootDir, ScanLimits, ScannedFile};
 use runyard_support::error_chain;
 
-use super::manifest::{FileVersion, FolderManifest, MANIFEST};
+use super::manifest::{FileVersion, FolderManifest, MANIFEST_FILE};
 use super::names::FileRole;
 use super::tracker::FolderSnapshot;
 use crate::checkpoints::pin::PinnedCheckpoint;
@@ -75,9 +75,12 @@ impl CapturedSnapshot {
         }
 
         captured.manifest.normalize();
-        fs::write(captured.pinned.path().join(MANIFEST), serde_json::to_vec(&captured.manifest)?)?;
+        fs::write(
+            captured.pinned.path().join(MANIFEST_FILE),
+            serde_json::to_vec(&captured.manifest)?,
+        )?;
         let executable = false;
-        captured.add_to_listing(MANIFEST, executable)?;
+        captured.add_to_listing(MANIFEST_FILE, executable)?;
         Ok(Some(captured))
     }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::manifest::{FolderManifest, ancestors};
-use super::names::{self, FileRole, group_of};
+use super::names::{self, FileRole, step_group_of};
 use super::scan::FolderScan;
 use super::state_rules::StateRules;
 use super::verdict::WriterState;
@@ -30,17 +30,17 @@ pub(super) fn snapshot_contents<'a>(
 ) -> FolderManifest {
     let mut frozen_groups = frozen_groups.clone();
     let awaited_shapes: BTreeSet<String> =
-        frozen_groups.iter().map(|dir| names::shape(dir)).collect();
+        frozen_groups.iter().map(|dir| names::path_shape(dir)).collect();
     for path in saved.files.keys().filter(|path| !scan.files.contains_key(*path)) {
-        let dir = group_of(path);
+        let dir = step_group_of(path);
         let keeps_saved = match scan.dirs.get(dir) {
             Some(modified_ms) => {
                 writer == WriterState::Interrupted || modified_ms + REMOVAL_MS > scan.at_ms
             }
             // Accelerate removes the old directory before it writes the new one.
             None => {
-                let shape = names::shape(dir);
-                awaited_shapes.contains(&shape) && names::shape(newest) != shape
+                let shape = names::path_shape(dir);
+                awaited_shapes.contains(&shape) && names::path_shape(newest) != shape
             }
         };
         frozen_groups.extend(keeps_saved.then_some(dir));
@@ -54,7 +54,7 @@ pub(super) fn snapshot_contents<'a>(
         };
         let version = is_current.then_some(&entry.version).or(saved.files.get(path));
         if let Some(version) = version
-            && !frozen_groups.contains(group_of(path))
+            && !frozen_groups.contains(step_group_of(path))
         {
             manifest.files.insert(path.clone(), *version);
         }
@@ -62,16 +62,16 @@ pub(super) fn snapshot_contents<'a>(
 
     // A step directory in which no training state has appeared yet has only just been begun.
     let rules = StateRules::from_scan(scan);
-    let state = scan.files.iter().filter(|(path, entry)| rules.is_state(path, entry));
-    let groups_with_state: BTreeSet<&str> = state.map(|(path, _)| group_of(path)).collect();
+    let state = scan.files.iter().filter(|(path, entry)| rules.is_training_state(path, entry));
+    let groups_with_state: BTreeSet<&str> = state.map(|(path, _)| step_group_of(path)).collect();
     let is_just_started = |dir: &str| {
         let is_old = scan.dirs.get(dir).is_some_and(|ms| ms + REMOVAL_MS <= saved_ms);
         !dir.is_empty() && !groups_with_state.contains(dir) && !is_old && !saved.dirs.contains(dir)
     };
-    manifest.files.retain(|path, _| !is_just_started(group_of(path)));
+    manifest.files.retain(|path, _| !is_just_started(step_group_of(path)));
 
     for (path, version) in
-        saved.files.iter().filter(|(path, _)| frozen_groups.contains(group_of(path)))
+        saved.files.iter().filter(|(path, _)| frozen_groups.contains(step_group_of(path)))
     {
         manifest.files.insert(path.clone(), *version);
         for ancestor in ancestors(path) {
@@ -88,9 +88,11 @@ pub(super) fn snapshot_contents<'a>(
 
     let exists = |path: &str| manifest.files.contains_key(path) || manifest.dirs.contains(path);
     let mut links = saved.links.clone();
-    links.retain(|path, _| frozen_groups.contains(group_of(path)) || scan.links.contains_key(path));
+    links.retain(|path, _| {
+        frozen_groups.contains(step_group_of(path)) || scan.links.contains_key(path)
+    });
     for (path, link) in &scan.links {
-        let dir = group_of(path);
+        let dir = step_group_of(path);
         let is_included = dir.is_empty() || !(frozen_groups.contains(dir) || is_just_started(dir));
         if let Some(link) = link.as_ref().filter(|link| is_included && exists(&link.target)) {
             links.insert(path.clone(), link.clone());

@@ -31,7 +31,7 @@ pub(super) struct SaveCycle {
 
 impl SaveCycle {
     /// Starts with the pattern of an earlier attempt's last save.
-    pub(super) fn after(previous: SavePattern) -> Self {
+    pub(super) fn with_previous(previous: SavePattern) -> Self {
         Self { previous, ..Self::default() }
     }
 
@@ -64,18 +64,18 @@ impl SaveCycle {
 
         self.intervals_ms.push_front(write.at_ms.saturating_sub(self.current[index].at_ms));
         self.intervals_ms.truncate(INTERVALS_MAX);
-        self.previous = self.current();
+        self.previous = self.current_pattern();
         self.current = vec![write];
         true
     }
 
     /// Returns what the current save has written so far.
-    pub(super) fn current(&self) -> SavePattern {
+    pub(super) fn current_pattern(&self) -> SavePattern {
         self.current.iter().map(|write| (write.shape.clone(), write.size)).collect()
     }
 
     /// Returns what the previous save wrote; empty if there was none.
-    pub(super) fn previous(&self) -> &SavePattern {
+    pub(super) fn previous_pattern(&self) -> &SavePattern {
         &self.previous
     }
 

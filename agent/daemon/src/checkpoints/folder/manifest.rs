@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::names::parent;
 
 /// The manifest's name in the tree. Scans skip hidden names, so no stage's file collides with it.
-pub(super) const MANIFEST: &str = ".runyard-checkpoint";
+pub(super) const MANIFEST_FILE: &str = ".runyard-checkpoint";
 
 /// Identifies the content of a file. A restored file keeps its version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

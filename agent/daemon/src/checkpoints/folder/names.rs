@@ -8,7 +8,7 @@ pub(super) enum FileRole {
     /// Any other file that a program may need to resume, such as `state.json`.
     Data,
     /// Settings, reports and pictures. They are saved with a checkpoint, but do not make one.
-    Note,
+    Auxiliary,
     /// A file that grows while the stage runs. It is saved as far as it has been written.
     Log,
 }
@@ -81,7 +81,7 @@ pub(super) fn role(path: &str, is_renamed: bool) -> FileRole {
         || has_word(&name, AUXILIARY_WORDS)
         || is_in_logs
     {
-        FileRole::Note
+        FileRole::Auxiliary
     } else {
         FileRole::Data
     }
@@ -96,16 +96,16 @@ pub(super) fn step_dir(dir: &str) -> Option<&str> {
             matches(name).then(|| &dir[..end - 1])
         })
     };
-    first_matching(is_trainer_name).or_else(|| first_matching(is_step_name))
+    first_matching(is_hf_checkpoint_name).or_else(|| first_matching(is_step_name))
 }
 
 /// Returns the step directory that contains a file, or `""`.
-pub(super) fn group_of(path: &str) -> &str {
+pub(super) fn step_group_of(path: &str) -> &str {
     step_dir(parent(path)).unwrap_or_default()
 }
 
 /// Returns whether `name` is what Hugging Face Trainer calls its checkpoints.
-pub(super) fn is_trainer_name(name: &str) -> bool {
+pub(super) fn is_hf_checkpoint_name(name: &str) -> bool {
     name.strip_prefix("checkpoint-").is_some_and(is_number)
 }
 
@@ -129,7 +129,7 @@ fn is_step_name(name: &str) -> bool {
 
 /// Returns `path` with each number replaced by `#`, so that the files of successive saves compare
 /// equal. Numbers that distinguish the shards of one save are kept.
-pub(super) fn shape(path: &str) -> String {
+pub(super) fn path_shape(path: &str) -> String {
     let mut shape = String::with_capacity(path.len());
     for name in path.split_inclusive('/') {
         let is_shard = name.contains("-of-") || name.ends_with(".distcp");
@@ -148,7 +148,7 @@ pub(super) fn shape(path: &str) -> String {
 }
 
 /// Returns the numbers in `path`, which order the step directories of one series.
-pub(super) fn numbers(path: &str) -> Vec<u64> {
+pub(super) fn numbers_in(path: &str) -> Vec<u64> {
     path.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse().ok()).collect()
 }
 
@@ -160,7 +160,7 @@ pub(super) fn is_model_file(path: &str) -> bool {
 }
 
 /// Returns whether a file is named like a part of a finished model, from which no training resumes.
-pub(super) fn is_export(path: &str) -> bool {
+pub(super) fn is_model_export(path: &str) -> bool {
     is_model_file(path)
         || file_name(path) == "training_args.bin"
         || has_word(path, "final")
@@ -168,7 +168,7 @@ pub(super) fn is_export(path: &str) -> bool {
 }
 
 /// Returns whether a file is written only when a score improves, and so not by every save.
-pub(super) fn is_best(path: &str) -> bool {
+pub(super) fn is_best_model(path: &str) -> bool {
     has_word(path, "best")
 }
 
@@ -200,9 +200,9 @@ mod tests {
 
     #[test]
     fn shape_hides_step_numbers_and_keeps_shard_numbers() {
-        assert_eq!(shape("v1/epoch=12-step=300.ckpt"), "v#/epoch=#-step=#.ckpt");
-        assert_eq!(shape("step-5/rank_12.pt"), "step-#/rank_12.pt");
-        assert_eq!(shape("model-01-of-02.safetensors"), "model-01-of-02.safetensors");
+        assert_eq!(path_shape("v1/epoch=12-step=300.ckpt"), "v#/epoch=#-step=#.ckpt");
+        assert_eq!(path_shape("step-5/rank_12.pt"), "step-#/rank_12.pt");
+        assert_eq!(path_shape("model-01-of-02.safetensors"), "model-01-of-02.safetensors");
     }
 
     #[test]
@@ -211,7 +211,7 @@ mod tests {
             ("runs/a/events.out.tfevents.1.host", FileRole::Log),
             ("lightning_logs/version_0/metrics.csv", FileRole::Log),
             ("lightning_logs/version_0/checkpoints/last.ckpt", FileRole::Weights),
-            ("config.json", FileRole::Note),
+            ("config.json", FileRole::Auxiliary),
             ("step-1/rows.csv", FileRole::Data),
             ("state.json", FileRole::Data),
         ] {

@@ -15,7 +15,7 @@ use super::integrity::{self, FileIntegrity};
 use super::manifest::{FileVersion, SavedLink};
 use super::names::{self, FileRole};
 use super::open_files::open_for_writing;
-use crate::checkpoints::directory::watch;
+use crate::checkpoints::directory::watch_renames;
 
 /// Maximum number of entries in a checkpoint directory.
 const ENTRIES_MAX: usize = 200_000;
@@ -50,7 +50,7 @@ pub(super) struct ScannedEntry {
     /// When a scan first found this version closed, in Unix ms.
     pub(super) closed_ms: Option<u64>,
     /// Whether the stage went on running after it had closed this version.
-    pub(super) is_outlived: bool,
+    pub(super) writer_outlived_close: bool,
 }
 
 impl ScannedEntry {
@@ -62,7 +62,9 @@ impl ScannedEntry {
     /// Returns whether there is evidence that the file's writer finished it.
     pub(super) fn is_finished(&self) -> bool {
         !self.is_partial()
-            && (self.integrity == FileIntegrity::Complete || self.is_renamed || self.is_outlived)
+            && (self.integrity == FileIntegrity::Complete
+                || self.is_renamed
+                || self.writer_outlived_close)
     }
 }
 
@@ -88,7 +90,8 @@ impl FolderScanner {
             renamed_ms: BTreeMap::new(),
             previous: BTreeMap::new(),
         };
-        scanner.renames = scanner.open().ok().and_then(|root| watch(&root.proc_fd_path()).ok());
+        scanner.renames =
+            scanner.open().ok().and_then(|root| watch_renames(&root.proc_fd_path()).ok());
         scanner
     }
 
@@ -145,7 +148,7 @@ impl FolderScanner {
         inspect(&root, &unchecked, &mut scan);
         if is_running() {
             for entry in scan.files.values_mut() {
-                entry.is_outlived |=
+                entry.writer_outlived_close |=
                     entry.closed_ms.is_some_and(|at| at + OUTLIVED_MS <= scan.at_ms);
             }
         }
@@ -172,7 +175,7 @@ impl FolderScanner {
                 is_renamed,
                 is_dir_renamed: false,
                 closed_ms: None,
-                is_outlived: false,
+                writer_outlived_close: false,
             },
         }
     }
@@ -191,7 +194,7 @@ impl FolderScanner {
 
     fn read_renames(&mut self, root: &RootDir) {
         if self.renames.is_none() {
-            self.renames = watch(&root.proc_fd_path()).ok();
+            self.renames = watch_renames(&root.proc_fd_path()).ok();
         }
 
         while let Some(Ok(events)) = self.renames.as_ref().map(Inotify::read_events) {

@@ -14,7 +14,7 @@ use runyard_blobs::{
 };
 use runyard_types::Digest;
 
-use super::manifest::{FolderManifest, MANIFEST, ancestors};
+use super::manifest::{FolderManifest, MANIFEST_FILE, ancestors};
 
 /// The directory into which manifests are downloaded, within the worker's directory.
 const SCRATCH: &str = "checkpoint-manifest";
@@ -36,15 +36,14 @@ pub(super) async fn load(
     let mut trees = Vec::new();
     let mut parts = Vec::new();
     let scratch = worker_dir.join(SCRATCH);
-    let name = relative(MANIFEST)?;
+    let name = relative(MANIFEST_FILE)?;
     for root in roots {
         let tree = downloader.tree(*root).await?;
         // Remove the previous part's manifest, if any.
-        let _ = std::fs::remove_file(scratch.join(MANIFEST));
+        let _ = std::fs::remove_file(scratch.join(MANIFEST_FILE));
         downloader.fetch_tree(&tree, &name, &scratch).await?;
-        let bytes = fs_err::read(scratch.join(MANIFEST)).map_err(|source| TransferError::Io {
-            operation: "read the checkpoint's manifest",
-            source,
+        let bytes = fs_err::read(scratch.join(MANIFEST_FILE)).map_err(|source| {
+            TransferError::Io { operation: "read the checkpoint's manifest", source }
         })?;
         let manifest = serde_json::from_slice(&bytes).map_err(|_| malformed(*root))?;
         parts.push((root.to_string(), manifest));
@@ -79,7 +78,7 @@ pub(super) async fn store(
     let mut builder = TreeBuilder::new();
     let mut reused = Vec::new();
     published.bytes = 0;
-    for path in manifest.files.keys().map(String::as_str).chain([MANIFEST]) {
+    for path in manifest.files.keys().map(String::as_str).chain([MANIFEST_FILE]) {
         let path = relative(path)?;
         let unchanged = if uploaded.file(&path).is_none() {
             previous.and_then(|tree| tree.file(&path))
@@ -88,7 +87,7 @@ pub(super) async fn store(
         };
         reused.extend(unchanged.iter().flat_map(|file| &file.chunks).map(|chunk| chunk.id));
         let file = unchanged.or(uploaded.file(&path)).ok_or_else(|| malformed(uploaded.root))?;
-        builder.file(&path, file.executable, &file.chunks)?;
+        builder.add_file(&path, file.executable, &file.chunks)?;
         published.bytes += file.size;
     }
     if let Some(chunk) = remote.find_missing(&reused).await?.pop() {

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::contents::snapshot_contents;
 use super::cycle::{FileWrite, SaveCycle};
 use super::manifest::{FileVersion, FolderManifest, SavePattern};
-use super::names::{self, FileRole, group_of, is_within, parent};
+use super::names::{self, FileRole, is_within, parent, step_group_of};
 use super::scan::{FolderScan, ScannedEntry};
 use super::state_rules::StateRules;
 use super::verdict::{PendingSave, WriterState};
@@ -81,7 +81,7 @@ impl FolderTracker {
     pub(super) fn new(saved: FolderManifest, position: GangPosition) -> Self {
         Self {
             position,
-            cycle: SaveCycle::after(saved.patterns.get("").cloned().unwrap_or_default()),
+            cycle: SaveCycle::with_previous(saved.patterns.get("").cloned().unwrap_or_default()),
             seen: saved.files.clone(),
             rewritten: BTreeSet::new(),
             open_for_saves: BTreeMap::new(),
@@ -92,7 +92,7 @@ impl FolderTracker {
         }
     }
 
-    pub(super) fn saved(&self) -> &FolderManifest {
+    pub(super) fn saved_manifest(&self) -> &FolderManifest {
         &self.saved
     }
 
@@ -102,12 +102,12 @@ impl FolderTracker {
     }
 
     /// Returns whether the stage has begun to write any training state.
-    pub(super) fn has_written(&self) -> bool {
+    pub(super) fn has_written_state(&self) -> bool {
         self.has_written
     }
 
     /// Returns the shortest recent time between saves outside step directories; 0 if unknown.
-    pub(super) fn interval_ms(&self, now_ms: u64) -> u64 {
+    pub(super) fn save_interval_ms(&self, now_ms: u64) -> u64 {
         self.cycle.interval_ms(now_ms)
     }
 
@@ -120,7 +120,7 @@ impl FolderTracker {
             .retain(|path, _| scan.files.get(path).is_some_and(|entry| entry.is_open));
 
         for (path, entry) in changed_files {
-            let is_state = rules.is_state(path, entry);
+            let is_state = rules.is_training_state(path, entry);
             self.has_written |= is_state;
             if entry.is_partial() {
                 if entry.is_open && entry.role == FileRole::Data && !self.seen.contains_key(path) {
@@ -134,9 +134,9 @@ impl FolderTracker {
             }
             // A model that every save writes belongs to it, although it makes no checkpoint alone.
             let is_regular = is_state || entry.role == FileRole::Data || names::is_model_file(path);
-            if is_regular && group_of(path).is_empty() && !names::is_best(path) {
+            if is_regular && step_group_of(path).is_empty() && !names::is_best_model(path) {
                 let write = FileWrite {
-                    shape: names::shape(path),
+                    shape: names::path_shape(path),
                     size: entry.version.size,
                     at_ms: entry.written_ms,
                     is_state,
@@ -173,7 +173,7 @@ impl FolderTracker {
         let mut newest: Option<(&str, u64)> = None;
 
         for (dir, changed) in self.changed_groups(scan) {
-            let state = changed.iter().filter(|(path, entry)| rules.is_state(path, entry));
+            let state = changed.iter().filter(|(path, entry)| rules.is_training_state(path, entry));
             let Some((file, last)) = state.max_by_key(|(_, entry)| entry.written_ms).copied()
             else {
                 continue;
@@ -182,7 +182,7 @@ impl FolderTracker {
             let name = if dir.is_empty() { file } else { dir };
             let save = self.pending_save(scan, dir, changed, last.written_ms, &patterns);
             let is_in_step_dir = newest.is_some_and(|(name, _)| scan.dirs.contains_key(name));
-            let checked = match save.check(scan, writer) {
+            let checked = match save.check_complete(scan, writer) {
                 // The leader pairs a gang's parts by name, so each step needs its own snapshot.
                 Ok(()) if self.position == GangPosition::Secondary && is_in_step_dir => {
                     Err("an earlier checkpoint is being uploaded".to_owned())
@@ -204,7 +204,7 @@ impl FolderTracker {
                 continue;
             }
 
-            patterns.insert(names::shape(dir), save.written);
+            patterns.insert(names::path_shape(dir), save.written);
             newest = Some((name, newest.map_or(0, |(_, ms)| ms).max(last.written_ms)));
         }
 
@@ -233,16 +233,16 @@ impl FolderTracker {
     fn changed_groups<'a>(&self, scan: &'a FolderScan) -> Vec<(&'a str, ChangedFiles<'a>)> {
         let mut groups: BTreeMap<&str, ChangedFiles<'_>> = BTreeMap::new();
         for (path, entry) in differing_files(scan, &self.saved.files) {
-            let dir = group_of(path);
+            let dir = step_group_of(path);
             // A file that stays open from one save to the next is not a part of either.
             let is_stream = self.open_for_saves.get(path).is_some_and(|saves| *saves > 0);
-            if !dir.is_empty() || !(is_stream || entry.role == FileRole::Note) {
+            if !dir.is_empty() || !(is_stream || entry.role == FileRole::Auxiliary) {
                 groups.entry(dir).or_default().push((path, entry));
             }
         }
 
         let mut groups: Vec<_> = groups.into_iter().collect();
-        groups.sort_by_cached_key(|(dir, _)| names::numbers(dir));
+        groups.sort_by_cached_key(|(dir, _)| names::numbers_in(dir));
         groups
     }
 
@@ -254,9 +254,9 @@ impl FolderTracker {
         written_ms: u64,
         patterns: &BTreeMap<String, SavePattern>,
     ) -> PendingSave<'a> {
-        let shape = names::shape(dir);
+        let shape = names::path_shape(dir);
         let (written, expected) = if dir.is_empty() {
-            (self.cycle.current(), self.cycle.previous().clone())
+            (self.cycle.current_pattern(), self.cycle.previous_pattern().clone())
         } else {
             // Files that are added to a saved directory complete it. If any is overwritten, the
             // directory is being saved again.
@@ -267,17 +267,18 @@ impl FolderTracker {
                     && matches!(entry.role, FileRole::Weights | FileRole::Data)
                     && !(is_overwritten && self.saved.files.get(*path) == Some(&entry.version))
             });
-            let written = files.map(|(path, entry)| (names::shape(path), entry.version.size));
+            let written = files.map(|(path, entry)| (names::path_shape(path), entry.version.size));
             let mut expected = patterns.get(&shape).cloned().unwrap_or_default();
-            expected
-                .retain(|(path, _)| !(is_overwritten && names::is_best(names::file_name(path))));
+            expected.retain(|(path, _)| {
+                !(is_overwritten && names::is_best_model(names::file_name(path)))
+            });
             (written.collect(), expected)
         };
 
         let is_later = |(other, modified_ms): (&String, &u64)| {
             *modified_ms >= written_ms
-                && names::shape(other) == shape
-                && names::numbers(other) > names::numbers(dir)
+                && names::path_shape(other) == shape
+                && names::numbers_in(other) > names::numbers_in(dir)
         };
         let is_superseded = !dir.is_empty() && scan.dirs.iter().any(is_later);
         let is_secondary = self.position == GangPosition::Secondary;
@@ -310,7 +311,7 @@ impl FolderTracker {
         let name = names::file_name(path);
         let is_reused = self.saved.dirs.contains(path)
             || self.rewritten.contains(path)
-            || !names::shape(name).contains('#');
+            || !names::path_shape(name).contains('#');
         if self.position != GangPosition::Alone && is_reused {
             format!("{}@{saved_ms}", name.chars().take(50).collect::<String>())
         } else {

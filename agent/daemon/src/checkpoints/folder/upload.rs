@@ -8,8 +8,8 @@ use runyard_types::Digest;
 use super::capture::CapturedSnapshot;
 use super::store;
 use crate::checkpoints::CheckpointContext;
-use crate::checkpoints::restore::is_lost;
-use crate::checkpoints::status::UploadWarning;
+use crate::checkpoints::restore::is_checkpoint_lost;
+use crate::checkpoints::status::UploadFailureReporter;
 use crate::fault::WorkerFailure;
 
 /// Stores a captured snapshot, which takes its unchanged files from the trees `previous_roots` of
@@ -21,11 +21,11 @@ pub(super) async fn publish(
     previous_roots: Vec<Digest>,
 ) -> Result<Option<PublishedTree>, WorkerFailure> {
     let label = format!("checkpoint {step}");
-    let remote = ctx.blobs.remote();
+    let remote = ctx.blobs.remote_store();
     let downloader = ctx.blobs.downloader(&label);
     let worker_dir = ctx.worker_dir.clone();
     let (listing, manifest) = (captured.listing.clone(), captured.manifest.clone());
-    let warning = UploadWarning::new(ctx, step);
+    let warning = UploadFailureReporter::new(ctx, step);
     let previous_lost = Arc::new(OnceLock::new());
     let lost_flag = previous_lost.clone();
 
@@ -37,10 +37,10 @@ pub(super) async fn publish(
             }
             Err(error) => Err(error),
         };
-        if !previous_roots.is_empty() && stored.as_ref().is_err_and(is_lost) {
+        if !previous_roots.is_empty() && stored.as_ref().is_err_and(is_checkpoint_lost) {
             lost_flag.get_or_init(|| ());
             // Unlike an error of the store, this one is not retried.
-            return Err(TransferError::Stopped);
+            return Err(TransferError::Aborted);
         }
         stored.inspect_err(|error| warning.report(error))
     };

@@ -64,7 +64,11 @@ enum CompletionEvidence {
 
 impl PendingSave<'_> {
     /// Returns `Ok` if the save is complete, and otherwise the reason to wait.
-    pub(super) fn check(&self, scan: &FolderScan, writer: WriterState) -> Result<(), String> {
+    pub(super) fn check_complete(
+        &self,
+        scan: &FolderScan,
+        writer: WriterState,
+    ) -> Result<(), String> {
         if let Some((path, entry)) = self.changed.iter().find(|(_, entry)| entry.is_partial()) {
             let problem = if entry.is_open { "still open for writing" } else { "truncated" };
             return Err(format!("`{path}` is {problem}"));
@@ -148,7 +152,7 @@ impl PendingSave<'_> {
     }
 
     fn state_files(&self) -> impl Iterator<Item = &(&str, &ScannedEntry)> {
-        self.changed.iter().filter(|(_, entry)| entry.role != FileRole::Note)
+        self.changed.iter().filter(|(_, entry)| entry.role != FileRole::Auxiliary)
     }
 
     /// Lightning writes `last.ckpt` after the other checkpoint of the same step, if there is one.
@@ -196,7 +200,7 @@ impl PendingSave<'_> {
             scan.files.get(&path).map(|entry| entry.version.modified_ns)
         };
 
-        let is_trainer = names::is_trainer_name(file_name(self.dir))
+        let is_trainer = names::is_hf_checkpoint_name(file_name(self.dir))
             && (self.has_file_named(|name| name == "training_args.bin")
                 || is_expected(TRAINER_STATE));
         if is_trainer

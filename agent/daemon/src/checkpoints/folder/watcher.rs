@@ -94,7 +94,7 @@ impl FolderWatcher {
         index: SnapshotIndex,
         manifest: FolderManifest,
     ) -> Self {
-        let scanner = FolderScanner::new(&ctx.work, path);
+        let scanner = FolderScanner::new(&ctx.work_dir, path);
         Self {
             scanner: Arc::new(Mutex::new(scanner)),
             tracker: FolderTracker::new(manifest, position(ctx)),
@@ -109,12 +109,12 @@ impl FolderWatcher {
     }
 
     /// Returns the pause before the next scan. Scans of a large directory use a tenth of the time.
-    pub(in crate::checkpoints) fn pause(&self) -> Duration {
+    pub(in crate::checkpoints) fn scan_interval(&self) -> Duration {
         (self.scan_time * 10).clamp(SCAN_INTERVAL, Duration::from_secs(10))
     }
 
     /// Returns whether there is no save worth waiting for, for a stop that began at `since_ms`.
-    pub(in crate::checkpoints) fn is_settled(&self, since_ms: u64) -> bool {
+    pub(in crate::checkpoints) fn is_ready_to_stop(&self, since_ms: u64) -> bool {
         let is_active = |(save, _): &(IncompleteSave, u64)| {
             self.planned_ms.saturating_sub(save.written_ms) < 15_000
         };
@@ -174,7 +174,7 @@ impl FolderWatcher {
             let is_running = || writer_state(&ctx) == WriterState::Running;
             let scan = scanner.lock().unwrap_or_else(PoisonError::into_inner).scan(is_running);
             Ok((
-                scan.map_err(|error| WorkerFailure::failure(error.to_string()))?,
+                scan.map_err(|error| WorkerFailure::user_failure(error.to_string()))?,
                 started_at.elapsed(),
             ))
         });
@@ -203,13 +203,13 @@ impl FolderWatcher {
         let saved_ms = snapshot.saved_ms;
         let scanner = self.scanner.clone();
         let worker_dir = ctx.worker_dir.clone();
-        let previous = self.tracker.saved().clone();
+        let previous = self.tracker.saved_manifest().clone();
         let copy_all = self.copy_all;
         let captured = blocking(move || {
             let root = scanner.lock().unwrap_or_else(PoisonError::into_inner).open();
-            let root = root.map_err(|error| WorkerFailure::failure(error_chain(&error)))?;
+            let root = root.map_err(|error| WorkerFailure::user_failure(error_chain(&error)))?;
             CapturedSnapshot::new(&root, &snapshot, &previous, &worker_dir, copy_all)
-                .map_err(|error| WorkerFailure::with_cause_chain(&error))
+                .map_err(|error| WorkerFailure::system_error_from(&error))
         });
         let Some(captured) = captured.await?? else { return Ok(false) };
 
@@ -217,7 +217,7 @@ impl FolderWatcher {
         // Keep scanning, since the tracker learns from every save. Cancel-safe: the upload is only
         // borrowed.
         let published = loop {
-            match tokio::time::timeout(self.pause(), &mut upload).await {
+            match tokio::time::timeout(self.scan_interval(), &mut upload).await {
                 Ok(published) => break published,
                 Err(_) => drop(self.scan(ctx).await),
             }
@@ -230,7 +230,7 @@ impl FolderWatcher {
         }
         let Some(tree) = published? else {
             tracing::warn!(worker = %ctx.key, "previous checkpoint is lost; uploading all files again");
-            let patterns = self.tracker.saved().patterns.clone();
+            let patterns = self.tracker.saved_manifest().patterns.clone();
             self.tracker.commit(FolderManifest { patterns, ..FolderManifest::default() });
             self.index.roots.clear();
             return Ok(false);
@@ -259,7 +259,7 @@ impl FolderWatcher {
 
     /// Persists the index. If this fails, the next agent process only uploads more.
     fn persist(&self, worker_dir: &Path) {
-        let written = serde_json::to_vec(&(&self.index, self.tracker.saved()))
+        let written = serde_json::to_vec(&(&self.index, self.tracker.saved_manifest()))
             .map_err(std::io::Error::from)
             .and_then(|bytes| replace_file(&worker_dir.join(INDEX_FILE), &bytes));
         if let Err(error) = written {
@@ -276,21 +276,21 @@ impl FolderWatcher {
 
     fn report_status(&self, ctx: &CheckpointContext) {
         let now_ms = wall_ms();
-        let is_unwritten = !self.tracker.has_written() && self.index.saved.is_empty();
+        let is_unwritten = !self.tracker.has_written_state() && self.index.saved.is_empty();
         let is_overdue = |(_, since_ms): &&(IncompleteSave, u64)| {
             now_ms.saturating_sub(*since_ms) >= INCOMPLETE_WARNING_MS
         };
         let overdue = self.incomplete.as_ref().filter(is_overdue).map(|(save, _)| {
             format!("checkpoint `{}` has not been saved: {}", save.name, save.reason)
         });
-        let empty = || if is_unwritten { status::nothing_written(ctx) } else { None };
+        let empty = || if is_unwritten { status::nothing_written_warning(ctx) } else { None };
         let warning = self.final_warning().or(overdue).or_else(empty).unwrap_or_default();
 
         let mut status = CheckpointStatus { warning, ..CheckpointStatus::default() };
         if position(ctx) != GangPosition::Alone {
             // Rounded down, so that the report does not change with every scan.
             let rounded = |ms: u64| if ms < 2_000 { ms - ms % 250 } else { ms - ms % 2_000 };
-            status.interval_ms = rounded(self.tracker.interval_ms(now_ms).min(900_000));
+            status.interval_ms = rounded(self.tracker.save_interval_ms(now_ms).min(900_000));
             // Until when this worker is known to have written no training state; 0 if it has.
             status.unwritten_until_ms = match writer_state(ctx) {
                 _ if !is_unwritten => 0,

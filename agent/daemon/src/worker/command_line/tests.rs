@@ -29,7 +29,7 @@ fn torchrun(pipeline_version: u32, command: &str) -> WorkerSpec {
 fn run(spec: &WorkerSpec, env: &[(&str, &str)]) -> (Option<i32>, String) {
     let dir = tempfile::tempdir().expect("a folder");
     let space = Workspace::create(&dir.path().join("it's a space")).expect("made");
-    fs_err::write(space.work().join("helper.py"), "NAME = 'helper'").expect("written");
+    fs_err::write(space.work_dir().join("helper.py"), "NAME = 'helper'").expect("written");
     let marker = dir.path().join("asked");
     let CommandLine { argv, script } = command_line(spec, &space, &marker);
     if let Some(script) = script {
@@ -40,7 +40,7 @@ fn run(spec: &WorkerSpec, env: &[(&str, &str)]) -> (Option<i32>, String) {
     let file = std::fs::File::create(&path).expect("made");
     let status = std::process::Command::new(&argv[0])
         .args(&argv[1..])
-        .current_dir(space.work())
+        .current_dir(space.work_dir())
         .env_remove("OMP_NUM_THREADS")
         .envs([("TMPDIR", &space.tmp()), ("ASKED", &marker)])
         .envs([("NPROC_PER_NODE", "3"), ("NODE_RANK", "1"), ("NNODES", "2")])

@@ -69,20 +69,20 @@ impl ShareMonitor {
             let jobs: Vec<_> =
                 info.shares.iter().filter_map(|share| ctx.registry.get(&share.worker)).collect();
             let attribution = attribute_sample(ctx, sample, &jobs);
-            self.0.insert(info.uuid.clone(), (sample.at, attribution.foreign));
+            self.0.insert(info.uuid.clone(), (sample.at, attribution.foreign_pid));
 
             let mut reading = SharedDeviceReading::default();
             for (index, (job, pids)) in jobs.iter().zip(attribution.pids).enumerate() {
-                let used = attribution.used.as_ref().map(|used| used[index]);
+                let used = attribution.used_bytes.as_ref().map(|used| used[index]);
                 if check_worker(ctx, info, sample, job, pids, used) {
                     to_stop.push(job.clone());
                 }
                 reading.memory_used.extend(used.map(|used| (job.key.clone(), ByteSize(used))));
-                reading.is_unchecked |= job.with_share(|share| share.is_unchecked());
+                reading.is_memory_unattributed |= job.with_gpu_share(|share| share.is_unchecked());
             }
 
             // One sample may catch a short-lived process.
-            let foreign = if foreign_before.is_some() { attribution.foreign } else { None };
+            let foreign = if foreign_before.is_some() { attribution.foreign_pid } else { None };
             // The cluster does not count an orphan's share, and would give it to another worker.
             let orphan = jobs.iter().find(|job| ctx.outbox.is_orphan(&job.key));
             reading.occupant = foreign
@@ -101,16 +101,16 @@ fn attribute_sample(
     jobs: &[Arc<WorkerHandle>],
 ) -> MemoryAttribution {
     let previous_pids: Vec<_> =
-        jobs.iter().map(|job| job.with_share(|share| share.pids.clone())).collect();
+        jobs.iter().map(|job| job.with_gpu_share(|share| share.pids.clone())).collect();
     let Some(processes) = sample.processes.as_deref() else {
-        return MemoryAttribution { pids: previous_pids, used: None, foreign: None };
+        return MemoryAttribution { pids: previous_pids, used_bytes: None, foreign_pid: None };
     };
 
     // A worker that is still being prepared has no shim directory.
     let shims = jobs
         .iter()
         .enumerate()
-        .filter_map(|(index, job)| Some((index, job.shim(&ctx.paths).ok()??)));
+        .filter_map(|(index, job)| Some((index, job.open_shim_dir(&ctx.paths).ok()??)));
     let (positions, shims): (Vec<usize>, Vec<WorkerDir>) = shims.unzip();
     let has_container = jobs.iter().any(|job| !job.spec().image.is_empty());
     let mut attribution =
@@ -122,8 +122,8 @@ fn attribute_sample(
         });
 
     // Memory in use without any listed process means that the driver hides the processes.
-    if processes.is_empty() && ctx.devices.leftover_processes(&sample.uuid).is_some() {
-        attribution.used = None;
+    if processes.is_empty() && ctx.devices.occupying_processes(&sample.uuid).is_some() {
+        attribution.used_bytes = None;
     }
     attribution
 }
@@ -144,9 +144,9 @@ fn check_worker(
     // The driver keeps some memory for itself, so a full device alone leaves a little less.
     let is_crowded =
         |(used, free): (u64, u64)| used.saturating_add(free) < share.memory_bytes / 10 * 9;
-    let (is_over_limit, is_stopping) = job.with_share(|state| {
+    let (is_over_limit, is_stopping) = job.with_gpu_share(|state| {
         state.pids = pids;
-        state.add(used, share.memory_bytes);
+        state.add_sample(used, share.memory_bytes);
         if used.zip(free).is_some_and(is_crowded) {
             state.crowded_at_ms = Some(sample.at.get());
         }
@@ -160,31 +160,32 @@ fn check_worker(
     match used {
         Some(used) if is_over_limit => {
             tracing::warn!(worker = %job.key, used, share = share.memory_bytes, "worker exceeded its GPU memory share");
-            if let Err(error) =
-                directory::save_over_share(&folder, &over_share_message(used, &share, info.index))
-            {
+            if let Err(error) = directory::save_over_share_reason(
+                &folder,
+                &over_share_message(used, &share, info.index),
+            ) {
                 tracing::warn!(worker = %job.key, %error, "failed to record why the worker is stopped");
             }
         }
         // An earlier agent decided to stop the worker, and may have exited before it could.
-        _ if job.is_adopted() && directory::load_over_share(&folder).is_some() => {}
+        _ if job.is_adopted() && directory::load_over_share_reason(&folder).is_some() => {}
         _ => return false,
     }
-    job.with_share(|state| state.is_stopping = true);
+    job.with_gpu_share(|state| state.is_stopping = true);
     true
 }
 
 /// Describes the processes of an ended worker that the driver still lists on its shared device.
 /// Returns `None` if there are none. Its neighbours' processes, and memory without an owner, do
 /// not count. May block.
-pub(in crate::worker) fn own_processes_left(
+pub(in crate::worker) fn describe_own_leftovers(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     uuid: &str,
 ) -> Option<String> {
-    let (processes, _) = ctx.devices.leftover_processes(uuid)?;
-    let previous_pids = job.with_share(|share| share.pids.clone());
-    let shim = job.shim(&ctx.paths).ok().flatten();
+    let (processes, _) = ctx.devices.occupying_processes(uuid)?;
+    let previous_pids = job.with_gpu_share(|share| share.pids.clone());
+    let shim = job.open_shim_dir(&ctx.paths).ok().flatten();
     let belongs_to_worker = |pid: &u32| {
         previous_pids.contains(pid)
             || process_owner(*pid, shim.as_slice()) == ProcessOwner::Worker(0)

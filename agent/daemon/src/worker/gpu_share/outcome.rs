@@ -32,9 +32,9 @@ pub(in crate::worker) fn adjust_outcome(
     if job.spec().gpu_share.is_none() {
         return outcome;
     }
-    let crowded_at_ms = job.with_share(|share| share.crowded_at_ms);
+    let crowded_at_ms = job.with_gpu_share(|share| share.crowded_at_ms);
     let was_crowded = crowded_at_ms.is_some_and(|at| at + CROWDED_WITHIN_MS >= ended_ms);
-    adjusted(outcome, directory::load_over_share(&job.folder(paths)), was_crowded)
+    adjusted(outcome, directory::load_over_share_reason(&job.folder(paths)), was_crowded)
 }
 
 fn adjusted(outcome: Outcome, over_share: Option<String>, was_crowded: bool) -> Outcome {
@@ -52,7 +52,7 @@ fn adjusted(outcome: Outcome, over_share: Option<String>, was_crowded: bool) -> 
 
 /// Returns a warning if the worker's memory share could not be checked.
 pub(in crate::worker) fn unchecked_warning(job: &WorkerHandle) -> Option<String> {
-    job.with_share(|share| share.was_unchecked).then(|| {
+    job.with_gpu_share(|share| share.was_unchecked).then(|| {
         "GPU memory shares were not enforced, because the node could not attribute device memory to processes".to_owned()
     })
 }

@@ -19,7 +19,7 @@ impl Operator {
 
     fn host(&self) -> LibraryHost<'_> {
         LibraryHost {
-            settings: &self.settings,
+            operator_settings: &self.settings,
             stage_user: None,
             is_stage_user: true,
             project_cache: Some("/project".into()),
@@ -60,7 +60,9 @@ fn process_keeps_the_operators_directories_without_their_token() {
     ];
     assert_eq!(operator.lines(&setup.variables), expected);
     assert!(
-        setup.hidden.contains(&operator.dir.path().join("token").canonicalize().expect("real"))
+        setup
+            .hidden_token_files
+            .contains(&operator.dir.path().join("token").canonicalize().expect("real"))
     );
 }
 
@@ -70,7 +72,7 @@ fn version_1_process_of_the_agents_user_keeps_its_caches_and_login() {
     let setup = library_setup(&version(1), &LibraryHost { project_cache: None, ..operator.host() });
     let expected = ["FI_PROVIDER_PATH=/opt/fi", "HF_HOME=/operator", "NCCL_DEBUG=INFO"];
     assert_eq!(operator.lines(&setup.variables), expected);
-    assert!(setup.hidden.is_empty());
+    assert!(setup.hidden_token_files.is_empty());
 }
 
 #[test]

@@ -109,11 +109,11 @@ async fn code_and_inputs_are_staged_and_gang_waits_for_start_signal() {
     std::fs::write(code.join("run.sh"), "cat $RUNYARD_INPUT_DATA/x.csv $RUNYARD_INPUT_ONE")
         .expect("written");
     std::fs::write(code.join("data/x.csv"), "1,2\n").expect("written");
-    let target = runyard_transport::ClusterTarget::user(
+    let target = runyard_transport::ClusterTarget::for_user(
         std::slice::from_ref(&group.address),
         runyard_transport::TrustAnchor::Pin(group.token.pin),
     );
-    let remote = RemoteStore::new(target.expect("a target").lazy(), common::project());
+    let remote = RemoteStore::new(target.expect("a target").lazy_channel(), common::project());
     let uploader = Uploader::new(remote);
     let path = |text: &str| RelPath::parse(text).expect("a path");
     let data = uploader.publish_dir(&code, &path("data")).await.expect("published");

@@ -163,7 +163,7 @@ async fn f25_killed_shim_ends_worker_with_error_and_leaves_nothing_behind() {
     let dirs = runyard_runtime::WorkerDir::scan(&workers).expect("listed");
     // Output that the shim has not read from its pipe is lost with it; output that it has read must
     // survive.
-    let written = || dirs[0].output().poll_new(1 << 20).expect("readable");
+    let written = || dirs[0].output_reader().poll_new(1 << 20).expect("readable");
     group.wait("its output in the spool", |_| (!written().is_empty()).then_some(())).await;
     let shim = dirs[0].shim_pid().expect("readable").expect("it began");
     let shim = nix::unistd::Pid::from_raw(i32::try_from(shim).expect("a pid"));
@@ -181,9 +181,9 @@ async fn tombstone_stops_worker_but_graceful_agent_shutdown_does_not() {
     let group = Group::start().await;
     let node = "a".parse().expect("a name");
     let mut config = AgentConfig::new(group.state_dir("a"), vec![group.address.clone()], node);
-    config.join = Some(group.token.clone());
+    config.join_token = Some(group.token.clone());
     config.simulated_devices = Some(1);
-    config.exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
+    config.shim_exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
     let worker = group.worker("train", "trap 'exit 0' TERM; echo up; while :; do sleep 0.02; done");
     group.heard.want(|set| set.workers = vec![worker.clone()]).await;
     let run = |config: AgentConfig, stop: &CancellationToken| {
@@ -196,13 +196,13 @@ async fn tombstone_stops_worker_but_graceful_agent_shutdown_does_not() {
     let second = runyard_daemon::run(config.clone(), stop.clone());
     let second = task::spawn("agent", second).await.expect("no panic");
     let second = second.expect_err("taken");
-    assert!(matches!(second, AgentError::Locked(_)), "{second}");
+    assert!(matches!(second, AgentError::StateDirLocked(_)), "{second}");
     stop.cancel();
     first.await.expect("no panic").expect("an orderly end");
     let dirs = runyard_runtime::WorkerDir::scan(&group.state_dir("a").join("workers"));
     assert!(dirs.expect("listed")[0].is_alive().expect("looked"), "the worker died with its agent");
     let stop = CancellationToken::new();
-    let again = run(AgentConfig { join: None, ..config }, &stop);
+    let again = run(AgentConfig { join_token: None, ..config }, &stop);
     let tombstone = Tombstone {
         project: "default".into(),
         key: worker.key.clone(),
@@ -326,9 +326,9 @@ async fn in_flight_gateway_response_survives_agent_shutdown() {
         vec![group.address.clone()],
         "a".parse().expect("a name"),
     );
-    config.join = Some(group.token.clone());
+    config.join_token = Some(group.token.clone());
     config.simulated_devices = Some(1);
-    config.exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
+    config.shim_exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
     config.gateway = Some("127.0.0.1:0".parse().expect("an address"));
     let stop = CancellationToken::new();
     let agent = task::spawn("agent", run_when_free(config, stop.clone()));
@@ -359,12 +359,12 @@ async fn agent_announces_host_shutdown_and_exits_after_drain() {
     let group = Group::start().await;
     let node = "a".parse().expect("a name");
     let mut config = AgentConfig::new(group.state_dir("a"), vec![group.address.clone()], node);
-    config.join = Some(group.token.clone());
+    config.join_token = Some(group.token.clone());
     config.simulated_devices = Some(1);
-    config.exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
+    config.shim_exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
     let worker = group.worker("train", "echo up; while :; do sleep 0.02; done");
     group.heard.want(|set| set.workers = vec![worker.clone()]).await;
-    let leave = config.leave.clone();
+    let leave = config.drain_and_exit.clone();
     let agent = run_when_free(config, CancellationToken::new());
     let agent = task::spawn("agent", agent);
     group.phase(&worker.key, Phase::Running).await;

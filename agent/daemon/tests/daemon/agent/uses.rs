@@ -16,9 +16,9 @@ async fn worker_gpu_usage_survives_agent_restart_and_shim_loss() {
     let group = Group::start().await;
     let node = "a".parse().expect("a name");
     let mut config = AgentConfig::new(group.state_dir("a"), vec![group.address.clone()], node);
-    config.join = Some(group.token.clone());
+    config.join_token = Some(group.token.clone());
     config.simulated_devices = Some(1);
-    config.exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
+    config.shim_exe = Some(env!("CARGO_BIN_EXE_runyard-agent-test").into());
     let run = |config: AgentConfig, stop: &CancellationToken| {
         task::spawn("agent", run_when_free(config, stop.clone()))
     };
@@ -49,7 +49,7 @@ async fn worker_gpu_usage_survives_agent_restart_and_shim_loss() {
     group.heard.want(|set| set.workers[0].started = true).await;
     let hellos = group.heard.hellos().len();
     let stop = CancellationToken::new();
-    let again = run(AgentConfig { join: None, ..config }, &stop);
+    let again = run(AgentConfig { join_token: None, ..config }, &stop);
     group.wait("the next agent", |heard| heard.hellos().get(hellos).map(drop)).await;
     let shim = dir.shim_pid().expect("readable").expect("it runs");
     kill(Pid::from_raw(i32::try_from(shim).expect("a pid")), Signal::SIGKILL).expect("killed");

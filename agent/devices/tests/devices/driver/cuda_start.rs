@@ -40,6 +40,9 @@ fn holder_is_excused_if_cuda_stops_being_ready() {
     scene.gpus[0].compute = ComputeBehavior::NoCuda(802);
     host.play(&scene);
     devices.probe_cuda(&uuids);
-    assert_eq!(devices.workload_impact(&worker()).expect("it is hit").0, WorkloadImpact::Excused);
+    assert_eq!(
+        devices.workload_impact(&worker()).expect("it is hit").0,
+        WorkloadImpact::FailureExcused
+    );
     assert!(faulty(&devices.inventory()[0]).is_some());
 }

@@ -62,7 +62,7 @@ fn recovery_action_of_driver_withholds_device_until_it_is_none() {
         assert_eq!(state(&devices), expected, "{action}");
         assert_eq!(
             devices.workload_impact(&worker()).expect("it is hit").0,
-            WorkloadImpact::Excused
+            WorkloadImpact::FailureExcused
         );
         host.play(&with(0));
         devices.poll_now();
@@ -78,7 +78,7 @@ fn wrong_results_survive_agent_restart_without_persistence_mode() {
         ..FakeGpu::new(0)
     }]);
     let host = Host::new(&scene);
-    host.open().check(&scene.gpus[0].uuid);
+    host.open().run_self_test(&scene.gpus[0].uuid);
     // The driver shut the device down when the agent closed it.
     scene.gpus[0].millijoules = Some(17);
     host.play(&scene);

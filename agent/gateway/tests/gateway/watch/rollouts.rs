@@ -34,7 +34,7 @@ async fn slow_end_and_slow_start_of_a_stream_are_told_apart() {
         let watch = WatchSettings { latency: TIMING, first_byte: TIMING, ..Default::default() };
         let env = start(&canary(&old, &new, 300, watch)).await;
         let report = send_until_crossed(&env, 2).await;
-        assert!(report.reason.starts_with(reason), "{report:?}");
+        assert!(report.rollback_reason.starts_with(reason), "{report:?}");
     };
     tokio::join!(
         check([0, 0], [0, 120], "latency was above"),
@@ -51,7 +51,10 @@ async fn canary_that_no_client_waits_for_is_rolled_back() {
         let _ = tokio::time::timeout(Duration::from_millis(120), send(&env, 1)).await;
     };
     let report = until_crossed(&env, 2, impatient).await;
-    assert!(report.reason.starts_with("latency was above") && report.errors == 0, "{report:?}");
+    assert!(
+        report.rollback_reason.starts_with("latency was above") && report.errors == 0,
+        "{report:?}"
+    );
 }
 
 #[tokio::test]
@@ -66,7 +69,7 @@ async fn lower_scores_roll_back_and_negative_scores_are_no_errors() {
         assert_eq!(env.post("/digits/-/feedback", &feedback).await.status, 200);
     };
     let report = until_crossed(&env, 2, rate).await;
-    assert!(report.reason.starts_with("the feedback score was below -2 in"), "{report:?}");
+    assert!(report.rollback_reason.starts_with("the feedback score was below -2 in"), "{report:?}");
     assert_eq!(
         (report.errors, report.signals[1].detail.as_str()),
         (0, "mean -7.5 against mean -2")
@@ -91,7 +94,10 @@ async fn shadow_is_rolled_back_for_errors_fields_and_latency() {
         let mut route = canary(&old, &new, 0, watch);
         route.revisions[1].mirror_permille = 500;
         let report = send_until_crossed(&start(&route).await, 2).await;
-        assert!(report.reason.contains(reason) && report.affected == 0, "{report:?}");
+        assert!(
+            report.rollback_reason.contains(reason) && report.affected_requests == 0,
+            "{report:?}"
+        );
     }
 }
 
@@ -102,8 +108,8 @@ async fn shifted_field_rolls_back_after_a_switch_to_full_traffic() {
     send(&env, 100).await;
     apply(&env, &canary(&old, &new, 1_000, watch_field("label"))).await;
     let report = send_until_crossed(&env, 2).await;
-    assert!(report.reason.starts_with("field `label` was missing in"), "{report:?}");
-    assert!(report.reason.ends_with("0.0 % for the last 100 of revision 1"), "{report:?}");
+    assert!(report.rollback_reason.starts_with("field `label` was missing in"), "{report:?}");
+    assert!(report.rollback_reason.ends_with("0.0 % for the last 100 of revision 1"), "{report:?}");
     assert_eq!((report.alarm.as_str(), env.get("/digits/").await.body.as_str()), ("", CAT));
 }
 
@@ -129,5 +135,5 @@ async fn errors_of_one_sticky_user_count_once() {
         status_for(user).await;
     };
     let report = until_crossed(&env, 2, next_user).await;
-    assert!(report.reason.starts_with("4 of 4 errors"), "{report:?}");
+    assert!(report.rollback_reason.starts_with("4 of 4 errors"), "{report:?}");
 }

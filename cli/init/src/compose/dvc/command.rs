@@ -6,7 +6,7 @@ use runyard_pipeline::variable_suffix;
 
 use super::super::yaml;
 use super::stage::{DvcImporter, ImportedStage};
-use crate::dvc::{CommandPart, DvcStage, DvcValue, DvcVariable, resolve};
+use crate::dvc::{CommandPart, DvcStage, DvcValue, DvcVariable, resolve_path};
 use crate::options::{OptionType, ScriptOption};
 use crate::python::PyValue;
 use crate::repository::{folder_of, is_within, quote_path_for_shell, read_text};
@@ -43,10 +43,10 @@ impl DvcImporter<'_> {
         let words: Vec<&str> =
             text.split(|c: char| c.is_whitespace() || "=;&|<>()'\"".contains(c)).collect();
 
-        let paths = words.iter().filter_map(|word| resolve(&stage.folder, word));
+        let paths = words.iter().filter_map(|word| resolve_path(&stage.working_dir, word));
         let modules = words.windows(2).filter(|pair| pair[0] == "-m").filter_map(|pair| {
             let in_stage_folder =
-                resolve(&stage.folder, &format!("{}.py", pair[1].replace('.', "/")));
+                resolve_path(&stage.working_dir, &format!("{}.py", pair[1].replace('.', "/")));
             in_stage_folder.filter(|path| files.has(path)).or_else(|| files.resolve_module(pair[1]))
         });
 
@@ -64,7 +64,7 @@ impl DvcImporter<'_> {
                 [] => true,
                 ["python" | "python3", "-m", module] => files.resolve_module(module).is_some(),
                 ["python" | "python3", script, ..] => {
-                    resolve(&stage.folder, script).is_some_and(|path| files.has(&path))
+                    resolve_path(&stage.working_dir, script).is_some_and(|path| files.has(&path))
                 }
                 [program, ..] => PLAIN_PROGRAMS.contains(&program),
             }
@@ -80,7 +80,7 @@ impl DvcImporter<'_> {
     pub(super) fn choose_params(&self) -> Vec<(DvcVariable, ScriptOption)> {
         let stages = &self.project.stages;
         let fixed_keys: BTreeSet<&String> =
-            stages.iter().flat_map(|stage| &stage.fixed_keys).collect();
+            stages.iter().flat_map(|stage| &stage.fixed_variable_keys).collect();
         let file_params: BTreeSet<_> = stages.iter().flat_map(|stage| &stage.file_params).collect();
 
         let mut candidates: Vec<(&DvcVariable, bool)> = Vec::new();
@@ -90,7 +90,7 @@ impl DvcImporter<'_> {
             let command = command_text(stage);
             let source = sources.collect::<String>() + &command;
 
-            for variable in variables(stage).filter(|variable| variable.shared) {
+            for variable in variables(stage).filter(|variable| variable.is_global) {
                 let existing_index =
                     candidates.iter().position(|(candidate, _)| *candidate == variable);
                 if existing_index.is_none() && candidates.len() == PARAMS_MAX {
@@ -137,7 +137,7 @@ impl DvcImporter<'_> {
         let DvcValue::Text(text) = value else { return false };
 
         let mut paths = stage.dependencies.iter().chain(&stage.outputs);
-        resolve(&stage.folder, text).is_some_and(|path| {
+        resolve_path(&stage.working_dir, text).is_some_and(|path| {
             self.repository.snapshot_contains(&path)
                 || paths.any(|stage_path| {
                     is_within(&path, stage_path)
@@ -151,7 +151,7 @@ impl DvcImporter<'_> {
     pub(super) fn write_command(&self, stage: &DvcStage, imported: &mut ImportedStage) {
         let mut lines = Vec::new();
         // Git has no empty directories, and DVC's users may have created these by hand.
-        let parents = stage.outputs.iter().map(|path| folder_of(path)).chain([&*stage.folder]);
+        let parents = stage.outputs.iter().map(|path| folder_of(path)).chain([&*stage.working_dir]);
         let missing_folders: BTreeSet<String> = parents
             .filter(|path| !path.is_empty() && !self.repository.files.has_folder(path))
             .filter(|path| !stage.outputs.iter().any(|output| is_within(path, output)))
@@ -160,8 +160,8 @@ impl DvcImporter<'_> {
         if !missing_folders.is_empty() {
             lines.push(format!("mkdir -p {}", Vec::from_iter(missing_folders).join(" ")));
         }
-        if !stage.folder.is_empty() {
-            lines.push(format!("cd {}", shell_path(&stage.folder)));
+        if !stage.working_dir.is_empty() {
+            lines.push(format!("cd {}", shell_path(&stage.working_dir)));
         }
 
         let mut copied_variables = BTreeSet::new();
@@ -202,7 +202,7 @@ impl DvcImporter<'_> {
 
         for (file, key) in copied_variables {
             let text = format!("`{key}` is copied from {file}; change it in both places.");
-            imported.write_line(&format!("# {}", yaml::comment(&text)));
+            imported.write_line(&format!("# {}", yaml::comment_text(&text)));
         }
 
         let command = lines.join("\n");
@@ -244,14 +244,14 @@ fn declare_parameter(
 
     Some(ScriptOption {
         flag: String::new(),
-        name: yaml::unique(&yaml::identifier(&variable.key, "param"), taken_names),
+        name: yaml::claim_unique_name(&yaml::identifier(&variable.key, "param"), taken_names),
         kind,
         default: Some(default),
         required: false,
         choices: Vec::new(),
         help: String::new(),
         is_switch: false,
-        has_documented_value: false,
+        is_default_from_invocation: false,
     })
 }
 

@@ -49,7 +49,7 @@ impl DvcImporter<'_> {
                 BTreeSet::from([dependency.clone()])
             };
             if files.len() > FILES_MAX {
-                imported.add_gap(&format!(
+                imported.add_todo(&format!(
                     "`{dependency}` holds {} paths that git does not track: move them to their own directory \
                      and declare it as a `file:` input",
                     files.len()
@@ -69,8 +69,8 @@ impl DvcImporter<'_> {
         for (path, source) in inputs {
             self.check_input(&path, source.is_none(), imported);
             let source = source.unwrap_or_else(|| format!("file:{path}"));
-            let name = yaml::text(&yaml::allocate_unique_name(&path, &mut names));
-            let (source, path) = (yaml::text(&source), yaml::text(&path));
+            let name = yaml::string(&yaml::allocate_unique_name(&path, &mut names));
+            let (source, path) = (yaml::string(&source), yaml::string(&path));
             lines.push(format!("  {name}: {{ from: {source}, at: {path} }}"));
         }
         if !lines.is_empty() {
@@ -87,7 +87,7 @@ impl DvcImporter<'_> {
                     part.starts_with('.') || part.ends_with(".egg-info") || part == "__pycache__"
                 })
         };
-        let ignored = self.repository.ignored.iter().map(|path| path.trim_end_matches('/'));
+        let ignored = self.repository.git_ignored.iter().map(|path| path.trim_end_matches('/'));
         let tracked = self.project.tracked_data.iter().map(String::as_str);
         let overlaps_output = |path: &&str| {
             self.outputs
@@ -108,7 +108,7 @@ impl DvcImporter<'_> {
         let is_file =
             full_path.is_file() || self.project.file_outputs.iter().any(|file| file == path);
         if is_file && std::path::Path::new(path).extension().is_none() {
-            imported.add_gap(&format!(
+            imported.add_todo(&format!(
                 "the file `{path}` has no extension, so it arrives inside a directory of that name: give it \
                  an extension"
             ));
@@ -123,7 +123,7 @@ impl DvcImporter<'_> {
         }
 
         let is_tracked = self.project.tracked_data.iter().any(|data| is_within(path, data));
-        imported.add_gap(&if is_tracked {
+        imported.add_todo(&if is_tracked {
             format!("DVC tracks `{path}`, but it is not here: run `dvc pull`")
         } else {
             format!("`{path}` does not exist, and no imported stage writes it: create it")

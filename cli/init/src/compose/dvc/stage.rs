@@ -32,22 +32,22 @@ impl ImportedStage {
         self.body.push(line.to_owned());
     }
 
-    pub(super) fn add_gap(&mut self, message: &str) {
+    pub(super) fn add_todo(&mut self, message: &str) {
         self.gaps.push(PipelineGap::new(Some(&self.name), message));
     }
 
     /// Comments the stage out because of a validation error.
     pub(super) fn disable(&mut self, error: &str) {
         if std::mem::take(&mut self.enabled) {
-            self.add_gap(&format!("the stage is commented out: {error}"));
+            self.add_todo(&format!("the stage is commented out: {error}"));
         }
     }
 
     pub(super) fn text(&self) -> String {
         let prefix = if self.enabled { "  " } else { "  # " };
         let indent = 2;
-        let mut text: String = self.gaps.iter().map(|gap| gap.comment(indent)).collect();
-        text.push_str(&format!("{prefix}{}:\n", yaml::text(&self.name)));
+        let mut text: String = self.gaps.iter().map(|gap| gap.todo_comment(indent)).collect();
+        text.push_str(&format!("{prefix}{}:\n", yaml::string(&self.name)));
         for line in &self.body {
             text.push_str(&format!("{prefix}  {line}\n"));
         }
@@ -84,7 +84,7 @@ impl<'a> DvcImporter<'a> {
         for (index, stage) in project.stages.iter().enumerate() {
             // A dot separates the stage from the output in a reference.
             let name = yaml::identifier(&stage.name.replace('.', "_"), "stage");
-            names.push(yaml::unique(&name, &mut taken_stage_names));
+            names.push(yaml::claim_unique_name(&name, &mut taken_stage_names));
 
             let mut taken_output_names = BTreeSet::new();
             for (position, path) in stage.outputs.iter().enumerate() {
@@ -127,9 +127,9 @@ impl<'a> DvcImporter<'a> {
             ..ImportedStage::default()
         };
 
-        stage.untranslated.iter().for_each(|message| imported.add_gap(message));
+        stage.unsupported_notes.iter().for_each(|message| imported.add_todo(message));
         for line in stage.description.iter().flat_map(|text| text.lines()) {
-            imported.write_line(&format!("# {}", yaml::comment(line)));
+            imported.write_line(&format!("# {}", yaml::comment_text(line)));
         }
         self.write_command(stage, &mut imported);
         self.write_inputs(index, stage, &mut imported);
@@ -142,15 +142,16 @@ impl<'a> DvcImporter<'a> {
             // The script's paths are relative to its working directory, and `dvc.yaml` may override
             // them. Only a checkpoint directory inside a declared output is certainly right.
             let is_declared = |folder: &String| {
-                stage.folder.is_empty() && stage.outputs.iter().any(|path| is_within(folder, path))
+                stage.working_dir.is_empty()
+                    && stage.outputs.iter().any(|path| is_within(folder, path))
             };
             match advice {
-                Some(CheckpointAdvice { folder: Some(folder), gap }) if is_declared(&folder) => {
-                    imported.write_line(&format!("checkpoint: {}", yaml::text(&folder)));
-                    gap.iter().for_each(|message| imported.add_gap(message));
+                Some(CheckpointAdvice { folder: Some(folder), todo: gap }) if is_declared(&folder) => {
+                    imported.write_line(&format!("checkpoint: {}", yaml::string(&folder)));
+                    gap.iter().for_each(|message| imported.add_todo(message));
                     break;
                 }
-                Some(_) => imported.add_gap(&format!(
+                Some(_) => imported.add_todo(&format!(
                     "{script} saves checkpoints: to resume after an interruption, declare their directory as \
                      `checkpoint:` and load from it at the start"
                 )),
@@ -166,7 +167,7 @@ impl<'a> DvcImporter<'a> {
         } else if self.runs_only_known_programs(stage)
             && let Some(patterns) = code.patterns(&needed_paths, &command)
         {
-            imported.write_line(&yaml::code(&patterns));
+            imported.write_line(&yaml::code_line(&patterns));
         }
         imported
     }
@@ -179,7 +180,7 @@ impl<'a> DvcImporter<'a> {
 
         for output in outputs {
             let artifact = self.project.artifacts.iter().find(|(path, _)| *path == output.path);
-            let (name, path) = (yaml::text(&output.name), yaml::text(&output.path));
+            let (name, path) = (yaml::string(&output.name), yaml::string(&output.path));
             imported.write_line(&match artifact.map(|(_, kind)| kind.as_str()) {
                 Some(kind @ ("model" | "dataset")) => {
                     format!("  {name}: {{ path: {path}, type: {kind} }}")

@@ -9,7 +9,7 @@ use crate::role::{OptionRole, WRITES_NO_MODEL, role};
 
 impl PipelineComposer<'_> {
     pub(super) fn write_eval(&mut self, script: &Script) {
-        self.stage = "eval";
+        self.current_stage = "eval";
         let model_option =
             script.options.iter().find(|option| role(option, WRITES_NO_MODEL) == OptionRole::Model);
         let folder = self.model_folder.clone().unwrap_or_else(|| DEFAULT_MODEL_DIR.into());
@@ -21,7 +21,7 @@ impl PipelineComposer<'_> {
                 line.pass_option(script, option, &self.model_path(script, option, &folder))
             }
             // The script hard-codes the model's path, so the model is placed there.
-            None if folder == DEFAULT_MODEL_DIR && !script.mentions(DEFAULT_MODEL_DIR) => {
+            None if folder == DEFAULT_MODEL_DIR && !script.mentions_path(DEFAULT_MODEL_DIR) => {
                 command_prefix = "cp -r \"$RUNYARD_INPUT_MODEL\"/. . && ".to_owned();
             }
             None => model_destination = folder,
@@ -39,37 +39,37 @@ impl PipelineComposer<'_> {
         let input = match model_destination.as_str() {
             "" => "train.model".to_owned(),
             model_destination => {
-                format!("{{ from: train.model, at: {} }}", yaml::text(model_destination))
+                format!("{{ from: train.model, at: {} }}", yaml::string(model_destination))
             }
         };
         self.write_line("    # This stage can also evaluate any other version of the model.");
         self.write_line(&format!("    evaluates: {{ model: {input} }}"));
         self.write_line(&format!("    run: {}", yaml::command(&command)));
         self.write_inputs(script);
-        self.write_code(script, &command);
+        self.write_code_patterns(script, &command);
 
-        if results_format == ResultsFormat::Examples
+        if results_format == ResultsFormat::PerExample
             && let Some(columns) = metric::column_mapping(script)
         {
-            self.add_gap(
+            self.add_todo(
                 KEY_INDENT,
                 &format!("check the guessed columns of the results: {columns}"),
             );
             self.write_line("    results:");
             if let Some(results) = &results {
-                self.write_line(&format!("      files: {}", yaml::text(results)));
+                self.write_line(&format!("      files: {}", yaml::string(results)));
             }
             self.write_line(&format!("      columns: {{ {columns} }}"));
             return;
         }
 
         match results {
-            Some(results) => self.write_line(&format!("    results: {}", yaml::text(&results))),
+            Some(results) => self.write_line(&format!("    results: {}", yaml::string(&results))),
             // The script writes to `$RUNYARD_RESULTS`. A stage with `evaluates:` needs no
             // `results:` key for that.
-            None if results_format == ResultsFormat::Examples => {}
+            None if results_format == ResultsFormat::PerExample => {}
             None => {
-                self.add_gap(KEY_INDENT, &format!(
+                self.add_todo(KEY_INDENT, &format!(
                     "{} does not write per-example results, which a gate needs: add the three lines shown in \
                      runyard.yaml, then uncomment the gate",
                     script.path

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use runyard_pipeline::variable_suffix;
 
 use super::super::command::ScriptCommandLine;
-use super::super::{MOUNT_BYTES, yaml};
-use super::{KEY_INDENT, PipelineComposer, is_file, last_component, paths_overlap};
+use super::super::{MOUNT_THRESHOLD_BYTES, yaml};
+use super::{KEY_INDENT, PipelineComposer, last_component, looks_like_file, paths_overlap};
 use crate::options::{OptionType, ScriptOption};
-use crate::paths::is_relative;
+use crate::paths::is_plain_relative;
 use crate::python::PyValue;
 use crate::repository::{DataPath, MODEL_EXTENSIONS, MissingData, Script, is_within};
 use crate::role::{OptionRole, WRITES_NO_MODEL, is_path_option, role};
@@ -34,7 +34,7 @@ impl PipelineComposer<'_> {
 
         let file = match (default, &self.model_file) {
             _ if takes_folder => None,
-            (Some(path), _) if is_file(path) => Some(relative_to_folder(path)),
+            (Some(path), _) if looks_like_file(path) => Some(relative_to_folder(path)),
             (Some(_), None) => None,
             (_, Some(file)) => Some(file.clone()),
             // Use the file name hard-coded in the training script, unless this script appends that
@@ -44,8 +44,11 @@ impl PipelineComposer<'_> {
                     name.rsplit_once('.')
                         .is_some_and(|(_, extension)| MODEL_EXTENSIONS.contains(&extension))
                 };
-                let candidates =
-                    train.writes.iter().chain(&train.literals).filter(|name| is_relative(name));
+                let candidates = train
+                    .writes
+                    .iter()
+                    .chain(&train.literals)
+                    .filter(|name| is_plain_relative(name));
                 let name = candidates
                     .filter(has_model_extension)
                     .map(|path| relative_to_folder(path))
@@ -77,19 +80,19 @@ impl PipelineComposer<'_> {
                 OptionRole::Value if option.is_switch => switches.push(option.flag.clone()),
                 OptionRole::Value => self.pass_as_parameter(script, option, &mut line),
                 OptionRole::Data => self.pass_data_option(script, option, &mut line),
-                OptionRole::Path if option.required => {
+                OptionRole::OtherPath if option.required => {
                     self.pass_as_parameter(script, option, &mut line)
                 }
-                OptionRole::Path if option.has_documented_value => {
+                OptionRole::OtherPath if option.is_default_from_invocation => {
                     if let Some(PyValue::Text(path)) = &option.default {
                         line.pass_option(script, option, path);
                     }
                 }
-                OptionRole::Out
+                OptionRole::Output
                 | OptionRole::Model
                 | OptionRole::Port
                 | OptionRole::Host
-                | OptionRole::Path => {}
+                | OptionRole::OtherPath => {}
             }
         }
 
@@ -112,12 +115,12 @@ impl PipelineComposer<'_> {
             return;
         }
         // Only click converts "false" to a boolean.
-        if option.kind == OptionType::Bool && !option.required && !script.contains("click") {
+        if option.kind == OptionType::Bool && !option.required && !script.source_contains("click") {
             return;
         }
         // A parameter used only by a commented-out stage would count as unused.
         if self.is_commented_out {
-            if option.required || option.has_documented_value {
+            if option.required || option.is_default_from_invocation {
                 let value = option.default.as_ref().and_then(yaml::scalar);
                 line.pass_option(
                     script,
@@ -142,7 +145,7 @@ impl PipelineComposer<'_> {
             None => {
                 if option.required && option.default.is_none() {
                     let name = &option.name;
-                    self.add_pipeline_gap(&format!(
+                    self.add_pipeline_todo(&format!(
                         "the parameter `{name}` has no default: add one, or pass `-p {name}=…` to each run"
                     ));
                 }
@@ -170,7 +173,9 @@ impl PipelineComposer<'_> {
         };
 
         match (&option.default, self.repository.data.first()) {
-            (Some(PyValue::Text(path)), _) if option.has_documented_value && is_relative(path) => {
+            (Some(PyValue::Text(path)), _)
+                if option.is_default_from_invocation && is_plain_relative(path) =>
+            {
                 line.pass_option(script, option, path);
             }
             (Some(PyValue::Text(path)), _)
@@ -196,7 +201,7 @@ impl PipelineComposer<'_> {
         });
 
         match only_entry {
-            Some(name) if data.is_folder && wants_file && is_relative(&name) => {
+            Some(name) if data.is_folder && wants_file && is_plain_relative(&name) => {
                 format!("{}/{name}", data.path)
             }
             _ => data.path.clone(),
@@ -222,12 +227,12 @@ impl PipelineComposer<'_> {
         let prepared: Vec<_> = self
             .prepared_outputs
             .iter()
-            .filter(|(_, path)| script.mentions(path))
+            .filter(|(_, path)| script.mentions_path(path))
             .cloned()
             .collect();
         let written_paths = self.written_paths(script);
         let missing = self.repository.missing_data.iter().filter(|missing| {
-            script.mentions(&missing.path)
+            script.mentions_path(&missing.path)
                 && !prepared.iter().any(|(_, path)| *path == missing.path)
                 && !written_paths.iter().any(|path| paths_overlap(path, &missing.path))
         });
@@ -243,13 +248,13 @@ impl PipelineComposer<'_> {
         for (name, path) in &prepared {
             self.write_line(&format!(
                 "      {name}: {{ from: prepare.{name}, at: {} }}",
-                yaml::text(path)
+                yaml::string(path)
             ));
         }
         for missing in missing {
             let file = serde_json::Value::from(format!("file:{}", missing.path));
             let (name, destination) =
-                (yaml::name_from_path(&missing.path), yaml::text(&missing.path));
+                (yaml::name_from_path(&missing.path), yaml::string(&missing.path));
             self.write_line(&format!("    #   {name}: {{ from: {file}, at: {destination} }}"));
         }
 
@@ -268,19 +273,20 @@ impl PipelineComposer<'_> {
             if !self.is_commented_out {
                 self.uploads.insert(path.clone());
             }
-            self.add_gap(KEY_INDENT, &format!(
+            self.add_todo(KEY_INDENT, &format!(
                 "`{path}` does not exist, but {name} reads it: unless the script downloads it, create it and \
                  uncomment its input"
             ));
         }
 
-        let is_outside =
-            |path: &&String| path.starts_with("../") && is_relative(path.trim_start_matches("../"));
+        let is_outside = |path: &&String| {
+            path.starts_with("../") && is_plain_relative(path.trim_start_matches("../"))
+        };
         // A script in a subdirectory may resolve such a path against its own location.
         if !name.contains('/')
             && let Some(path) = script.literals.iter().find(is_outside)
         {
-            self.add_gap(KEY_INDENT, &format!(
+            self.add_todo(KEY_INDENT, &format!(
                 "{name} uses `{path}`, which is outside the working directory of a stage: use a path inside \
                  it, with an input if the data must exist"
             ));
@@ -289,17 +295,17 @@ impl PipelineComposer<'_> {
 
     fn write_data_input(&mut self, name: &str, data: &DataPath) {
         let size = runyard_output::bytes(data.bytes);
-        let destination = yaml::text(&data.path);
+        let destination = yaml::string(&data.path);
         let file = serde_json::Value::from(format!("file:{}", data.path));
 
-        if data.bytes < MOUNT_BYTES {
+        if data.bytes < MOUNT_THRESHOLD_BYTES {
             if !self.is_commented_out {
                 self.uploads.insert(data.path.clone());
             }
             let link = data
                 .link_target
                 .as_ref()
-                .map(|link| format!(" via a symlink to {}", yaml::comment(link)));
+                .map(|link| format!(" via a symlink to {}", yaml::comment_text(link)));
             let link = link.unwrap_or_default();
             self.write_line(&format!(
                 "      {name}: {{ from: {file}, at: {destination} }}   # {size}{link}; only changes are uploaded"
@@ -319,7 +325,7 @@ impl PipelineComposer<'_> {
             "      # To upload it instead: {{ from: {file}, at: {destination} }}"
         ));
         self.write_line(&format!("      {name}: {{ from: {mount}, at: {destination} }}"));
-        self.add_gap(KEY_INDENT + 2, &format!(
+        self.add_todo(KEY_INDENT + 2, &format!(
             "`{}` ({size}) is mounted: make it available at the same path on the nodes, or upload it with \
              `file:`",
             data.path

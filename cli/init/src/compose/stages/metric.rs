@@ -100,20 +100,21 @@ pub(super) fn choose(repository: &Repository, format: ResultsFormat) -> Option<&
         METRICS.iter().copied().filter(|name| eval_literals.iter().any(|text| text == name));
 
     let scripts = || [&repository.train, &repository.eval].into_iter().flatten();
-    let is_regression =
-        REGRESSION_MARKERS.iter().any(|marker| scripts().any(|script| script.contains(marker)));
+    let is_regression = REGRESSION_MARKERS
+        .iter()
+        .any(|marker| scripts().any(|script| script.source_contains(marker)));
     let derived_metric = if is_regression { "absolute_error" } else { "correct" };
     let has_predictions = TRUTH.column(eval).is_some() && PREDICTION.column(eval).is_some();
     let has_scores = TRUTH.column(eval).is_some() && SCORE.column(eval).is_some();
 
     match format {
         ResultsFormat::Flat => mentioned_metrics.next(),
-        ResultsFormat::Examples if has_predictions => Some(derived_metric),
-        ResultsFormat::Examples if has_literal(&"correct") => Some("correct"),
-        ResultsFormat::Examples if has_scores => Some("roc_auc"),
+        ResultsFormat::PerExample if has_predictions => Some(derived_metric),
+        ResultsFormat::PerExample if has_literal(&"correct") => Some("correct"),
+        ResultsFormat::PerExample if has_scores => Some("roc_auc"),
         // In rows, `error` marks an example without a prediction, and a metric of the whole data set
         // is printed rather than written to each row.
-        ResultsFormat::Examples => mentioned_metrics.find(|name| {
+        ResultsFormat::PerExample => mentioned_metrics.find(|name| {
             !["error", "accuracy", "macro_f1", "auc"].contains(name)
                 && SetMetric::parse(name).is_none()
         }),

@@ -1,9 +1,9 @@
 //! Infers where the training script writes its model, and adapts the command so that the model ends
 //! up in one directory.
 
-use super::{DEFAULT_MODEL_DIR, KEY_INDENT, PipelineComposer, is_file, last_component};
+use super::{DEFAULT_MODEL_DIR, KEY_INDENT, PipelineComposer, last_component, looks_like_file};
 use crate::options::ScriptOption;
-use crate::paths::is_relative;
+use crate::paths::is_plain_relative;
 use crate::python::{PyValue, calls};
 use crate::repository::{MODEL_EXTENSIONS, Script};
 use crate::role::{OptionRole, WRITES_MODEL, WRITES_NO_MODEL, role};
@@ -46,8 +46,8 @@ impl PipelineComposer<'_> {
     /// Infers the model's location. Tries an output option, the paths that the script writes, the
     /// paths in its modules and configuration, and finally the path that the evaluation reads.
     pub(super) fn infer_model_location(&mut self, script: &Script) -> ModelLocation {
-        let uses_hydra = script.contains("hydra.main");
-        if uses_hydra && script.contains("HydraConfig") {
+        let uses_hydra = script.source_contains("hydra.main");
+        if uses_hydra && script.source_contains("HydraConfig") {
             return ModelLocation {
                 command_suffix: format!(" hydra.run.dir={DEFAULT_MODEL_DIR}"),
                 folder: Some(DEFAULT_MODEL_DIR.into()),
@@ -58,7 +58,7 @@ impl PipelineComposer<'_> {
         let mut location = match script
             .options
             .iter()
-            .find(|option| role(option, WRITES_MODEL) == OptionRole::Out)
+            .find(|option| role(option, WRITES_MODEL) == OptionRole::Output)
         {
             Some(option) => location_from_option(script, option),
             None => self.infer_model_location_from_paths(script),
@@ -90,11 +90,11 @@ impl PipelineComposer<'_> {
         if let Some(path) = direct_write {
             return match path.rsplit_once('/') {
                 Some((folder, name)) => {
-                    ModelLocation::with_mkdir(folder, is_file(path).then_some(name))
+                    ModelLocation::with_mkdir(folder, looks_like_file(path).then_some(name))
                 }
                 None => ModelLocation {
                     folder: Some(DEFAULT_MODEL_DIR.into()),
-                    file: is_file(path).then(|| path.clone()),
+                    file: looks_like_file(path).then(|| path.clone()),
                     command_suffix: format!(
                         " && mkdir -p {DEFAULT_MODEL_DIR} && mv {path} {DEFAULT_MODEL_DIR}/"
                     ),
@@ -116,7 +116,7 @@ impl PipelineComposer<'_> {
                     return ModelLocation::default();
                 };
                 let name = &script.path;
-                self.add_gap(
+                self.add_todo(
                     KEY_INDENT,
                     &format!("check that {name} writes to `{path}`, which {eval} reads"),
                 );
@@ -125,7 +125,7 @@ impl PipelineComposer<'_> {
         };
 
         let path = path.trim_end_matches('/');
-        match (is_file(path), path.rsplit_once('/')) {
+        match (looks_like_file(path), path.rsplit_once('/')) {
             (true, Some((folder, name))) => ModelLocation::with_mkdir(folder, Some(name)),
             (true, None) => ModelLocation {
                 folder: Some(DEFAULT_MODEL_DIR.into()),
@@ -159,7 +159,7 @@ impl PipelineComposer<'_> {
 
         // A path in the code snapshot was not written by this run. A bare name may identify a model
         // that is not a local file.
-        let is_plausible = is_relative(path)
+        let is_plausible = is_plain_relative(path)
             && (path.contains('/') || has_model_extension(&path))
             && !self.repository.snapshot_contains(path);
         is_plausible.then(|| (path.to_owned(), eval.path.clone()))
@@ -168,12 +168,14 @@ impl PipelineComposer<'_> {
     /// Returns all paths that a script writes, whether hard-coded or as option defaults.
     pub(super) fn written_paths(&self, script: &Script) -> Vec<String> {
         let options = script.options.iter().filter_map(|option| match &option.default {
-            Some(PyValue::Text(path)) if role(option, WRITES_MODEL) == OptionRole::Out => {
+            Some(PyValue::Text(path)) if role(option, WRITES_MODEL) == OptionRole::Output => {
                 Some(path.clone())
             }
             // The positional arguments of a data preparation script are often an input path and an
             // output path.
-            Some(PyValue::Text(path)) if option.flag.is_empty() && self.stage == "prepare" => {
+            Some(PyValue::Text(path))
+                if option.flag.is_empty() && self.current_stage == "prepare" =>
+            {
                 Some(path.clone())
             }
             _ => None,
@@ -189,12 +191,12 @@ fn location_from_option(script: &Script, option: &ScriptOption) -> ModelLocation
         Some(PyValue::Text(path)) => path.trim_start_matches("./").trim_end_matches('/'),
         _ => "",
     };
-    let has_usable_default = is_relative(default) && default != ".";
+    let has_usable_default = is_plain_relative(default) && default != ".";
     let wants_file = takes_file(script, option)
         || option.name.contains("file")
         || option.help.to_ascii_lowercase().contains(" file");
 
-    if has_usable_default && (is_file(default) || wants_file) {
+    if has_usable_default && (looks_like_file(default) || wants_file) {
         let (folder, name) = default.rsplit_once('/').unwrap_or((DEFAULT_MODEL_DIR, default));
         return ModelLocation::with_mkdir(folder, Some(name))
             .with_argument(option, format!("{folder}/{name}"));
@@ -235,6 +237,6 @@ fn model_extension(script: &Script) -> &'static str {
         [("joblib", ".joblib"), ("torch", ".pt"), ("keras", ".keras"), ("pickle", ".pkl")];
     extensions
         .iter()
-        .find(|(library, _)| script.contains(library))
+        .find(|(library, _)| script.source_contains(library))
         .map_or("", |(_, extension)| extension)
 }

@@ -9,7 +9,7 @@ use crate::role::{OptionRole, WRITES_NO_MODEL, role};
 impl PipelineComposer<'_> {
     pub(super) fn write_gate(&mut self) {
         let name = self.name;
-        self.stage = "gate";
+        self.current_stage = "gate";
 
         let chosen_metric = metric::choose(self.repository, self.results_format);
         let metric = chosen_metric.unwrap_or("accuracy");
@@ -29,12 +29,12 @@ impl PipelineComposer<'_> {
         match (self.results_format, chosen_metric) {
 // The `TODO` in the `eval` stage already says what to do.
             (ResultsFormat::Nothing, _) => {}
-            (_, None) => self.add_gap(
+            (_, None) => self.add_todo(
                 STAGE_INDENT,
                 "cannot determine which metrics the results have: list them with `runyard results check \
                  FILE`, set the check to one of them, then uncomment the gate",
             ),
-            (_, Some(metric)) => self.add_gap(
+            (_, Some(metric)) => self.add_todo(
                 STAGE_INDENT,
                 &format!(
                     "the bounds on `{metric}` are placeholders: set the value that a model must reach{}",
@@ -47,19 +47,20 @@ impl PipelineComposer<'_> {
 
     pub(super) fn write_serve(&mut self, script: &Script) {
         let name = self.name;
-        self.stage = "serve";
+        self.current_stage = "serve";
 
         let has_option = |option_role| {
             script.options.iter().any(|option| role(option, WRITES_NO_MODEL) == option_role)
         };
-        let listens_on_port = script.contains("PORT")
+        let listens_on_port = script.source_contains("PORT")
             || script.launch_command.contains("$PORT")
             || has_option(OptionRole::Port);
-        let model_prefix = if script.contains("RUNYARD_MODEL") || has_option(OptionRole::Model) {
-            Some(String::new())
-        } else {
-            self.copy_model_prefix(script)
-        };
+        let model_prefix =
+            if script.source_contains("RUNYARD_MODEL") || has_option(OptionRole::Model) {
+                Some(String::new())
+            } else {
+                self.copy_model_prefix(script)
+            };
         let obstacle = match (listens_on_port, &model_prefix, self.has_gate) {
             (false, ..) => Some("must listen on $PORT"),
             (_, None, _) => Some("must load its model from $RUNYARD_MODEL"),
@@ -98,10 +99,10 @@ impl PipelineComposer<'_> {
         self.write_line("\n  # Serves the champion behind the gateway. Rolls back automatically if the error rate is \
              too high.");
         if readiness_path(script).is_none() {
-            self.add_gap(STAGE_INDENT, "no health endpoint was found: set `ready:` to a path that answers GET with status 200");
+            self.add_todo(STAGE_INDENT, "no health endpoint was found: set `ready:` to a path that answers GET with status 200");
         }
         let Some(obstacle) = obstacle else { return self.text.push_str(&block) };
-        self.add_gap(
+        self.add_todo(
             STAGE_INDENT,
             &format!("{} {obstacle}; then uncomment the stage `serve`", script.path),
         );
@@ -112,7 +113,7 @@ impl PipelineComposer<'_> {
     /// or `None` if that path is unknown.
     fn copy_model_prefix(&self, script: &Script) -> Option<String> {
         let folder = self.model_folder.as_ref()?;
-        if script.mentions(folder) {
+        if script.mentions_path(folder) {
             return Some(format!("mkdir -p {folder} && cp -r \"$RUNYARD_MODEL\"/. {folder} && "));
         }
 

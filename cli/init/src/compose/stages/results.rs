@@ -4,7 +4,7 @@
 use super::super::command::ScriptCommandLine;
 use super::ResultsFormat;
 use crate::options::ScriptOption;
-use crate::paths::is_relative;
+use crate::paths::is_plain_relative;
 use crate::python::PyValue;
 use crate::repository::Script;
 use crate::role::{OptionRole, WRITES_NO_MODEL, is_per_example_name, role};
@@ -25,7 +25,7 @@ pub(super) fn infer_location(script: &Script, line: &mut ScriptCommandLine) -> R
     let output_options: Vec<&ScriptOption> = script
         .options
         .iter()
-        .filter(|option| role(option, WRITES_NO_MODEL) == OptionRole::Out)
+        .filter(|option| role(option, WRITES_NO_MODEL) == OptionRole::Output)
         .collect();
     // Prefer per-example rows to flat metrics: of several output options, choose one that suggests
     // rows.
@@ -51,21 +51,21 @@ pub(super) fn infer_location(script: &Script, line: &mut ScriptCommandLine) -> R
     {
         return ResultsLocation {
             pattern: Some(path.clone()),
-            format: ResultsFormat::Examples,
+            format: ResultsFormat::PerExample,
             folder_to_create: None,
         };
     }
-    if script.contains("RUNYARD_RESULTS") {
+    if script.source_contains("RUNYARD_RESULTS") {
         return ResultsLocation {
             pattern: None,
-            format: ResultsFormat::Examples,
+            format: ResultsFormat::PerExample,
             folder_to_create: None,
         };
     }
     if let Some(path) = mentioned_rows_file(script) {
         return ResultsLocation {
             pattern: Some(path),
-            format: ResultsFormat::Examples,
+            format: ResultsFormat::PerExample,
             folder_to_create: None,
         };
     }
@@ -89,8 +89,9 @@ fn location_from_option(
     line: &mut ScriptCommandLine,
 ) -> ResultsLocation {
     let is_file = |path: &str| path.rsplit('/').next().is_some_and(|name| name.contains('.'));
-    let usable_default =
-        default_path(option).filter(|path| is_relative(path) && *path != ".").map(str::to_owned);
+    let usable_default = default_path(option)
+        .filter(|path| is_plain_relative(path) && *path != ".")
+        .map(str::to_owned);
     // A hard-coded file name without a directory is assumed to be joined to the option's directory.
     let rows_file_name = mentioned_rows_file(script).filter(|name| !name.contains('/'));
     let takes_folder = ["dir", "folder", "outdir"].iter().any(|word| option.name.contains(word));
@@ -106,7 +107,7 @@ fn location_from_option(
         let pattern = Some(format!("{folder}/{name}"));
         return ResultsLocation {
             pattern,
-            format: ResultsFormat::Examples,
+            format: ResultsFormat::PerExample,
             folder_to_create: Some(folder),
         };
     }
@@ -123,7 +124,8 @@ fn location_from_option(
         let folder = value.trim_end_matches('/').to_owned();
         (format!("{folder}/*.{}", rows_extension(script)), Some(folder))
     };
-    let format = if is_rows_file(&pattern) { ResultsFormat::Examples } else { ResultsFormat::Flat };
+    let format =
+        if is_rows_file(&pattern) { ResultsFormat::PerExample } else { ResultsFormat::Flat };
     ResultsLocation { pattern: Some(pattern), format, folder_to_create }
 }
 
@@ -138,16 +140,16 @@ fn guess_file_name(option: &ScriptOption, script: &Script) -> String {
 
 /// Guesses the extension of the rows file: `parquet`, `jsonl` or `csv`.
 fn rows_extension(script: &Script) -> &'static str {
-    if (script.contains("to_parquet") || script.contains("write_parquet"))
-        && !script.contains("to_csv")
+    if (script.source_contains("to_parquet") || script.source_contains("write_parquet"))
+        && !script.source_contains("to_csv")
     {
         return "parquet";
     }
 
-    let writes_json_lines = script.contains("jsonl")
-        || script.contains("jsonlines")
-        || script.contains("lines=True")
-        || script.contains("json.dumps") && !script.contains("csv");
+    let writes_json_lines = script.source_contains("jsonl")
+        || script.source_contains("jsonlines")
+        || script.source_contains("lines=True")
+        || script.source_contains("json.dumps") && !script.source_contains("csv");
     if writes_json_lines { "jsonl" } else { "csv" }
 }
 
@@ -174,7 +176,7 @@ fn mentioned_rows_file(script: &Script) -> Option<String> {
     let mut candidates = paths.filter(|path| {
         is_rows_file(path)
             && is_per_example_name(path)
-            && is_relative(path)
+            && is_plain_relative(path)
             && !script.reads.iter().any(|read| read.trim_start_matches("./") == *path)
     });
     candidates.next().map(str::to_owned)

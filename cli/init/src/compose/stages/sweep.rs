@@ -12,12 +12,12 @@ const ONE_LINE_BYTES_MAX: usize = 100;
 impl PipelineComposer<'_> {
     pub(in crate::compose) fn write_sweep(&mut self, sweep: &WandbSweep) {
         let script = self.repository.train.as_ref();
-        self.stage = "search";
+        self.current_stage = "search";
         self.notes.extend(sweep.notes.iter().cloned());
 
         self.write_line("  search:");
         for message in &sweep.gaps {
-            self.add_gap(KEY_INDENT, message);
+            self.add_todo(KEY_INDENT, message);
         }
         self.report_wandb_calls(sweep, script);
         self.write_sweep_command(sweep);
@@ -27,11 +27,12 @@ impl PipelineComposer<'_> {
 
         let environment = &self.repository.environment;
         let needs_gpu = environment.uses_gpu
-            || environment.file.is_none() && script.is_some_and(|script| script.contains("cuda"));
+            || environment.dependency_file.is_none()
+                && script.is_some_and(|script| script.source_contains("cuda"));
         let gpu = if needs_gpu { "gpu: 1, " } else { "" };
         self.write_line(&format!("    resources: {{ {gpu}cpu: 1 }}"));
 
-        self.add_gap(KEY_INDENT, "a trial's files are discarded: declare its model under `outputs:` to use `search.best.model`");
+        self.add_todo(KEY_INDENT, "a trial's files are discarded: declare its model under `outputs:` to use `search.best.model`");
         self.write_line("    # outputs: { model: { path: out, type: model } }");
         self.write_line("    tune:");
         for line in &sweep.tune {
@@ -42,22 +43,23 @@ impl PipelineComposer<'_> {
     /// Adds `TODO` comments for what a script expects from the W&B agent and server.
     fn report_wandb_calls(&mut self, sweep: &WandbSweep, script: Option<&Script>) {
         if let (Some(program), None) = (&sweep.program, script) {
-            self.add_gap(KEY_INDENT, &format!(
+            self.add_todo(KEY_INDENT, &format!(
                 "cannot read {program} in this directory, so its data was not detected: check its path, and \
                  declare the data under `inputs:`"
             ));
         }
 
-        let script_contains = |word: &str| script.is_some_and(|script| script.contains(word));
+        let script_contains =
+            |word: &str| script.is_some_and(|script| script.source_contains(word));
         if !script_contains("RUNYARD_METRICS") {
-            self.add_gap(
+            self.add_todo(
                 KEY_INDENT,
                 "`wandb.log` does not reach Runyard: also append the metric to the file `$RUNYARD_METRICS` as \
                  JSON lines, such as {\"loss\": 0.1, \"step\": 3}",
             );
         }
         if script.is_none() || script_contains("wandb.config") || script_contains("run.config") {
-            self.add_gap(
+            self.add_todo(
                 KEY_INDENT,
                 "no W&B agent fills in `wandb.config`: the program must take its values from its arguments \
                  or from `$RUNYARD_PARAM_NAME`",
@@ -68,7 +70,7 @@ impl PipelineComposer<'_> {
     fn write_sweep_command(&mut self, sweep: &WandbSweep) {
         let command = sweep.run.join(" ");
         if sweep.run.is_empty() {
-            self.add_gap(KEY_INDENT, "the sweep has no `program` or `command`: put your command in `run:`, and add `args: flags`");
+            self.add_todo(KEY_INDENT, "the sweep has no `program` or `command`: put your command in `run:`, and add `args: flags`");
             self.write_line("    run: echo \"put your command in runyard.yaml\" >&2 && exit 1");
         } else if command.len() <= ONE_LINE_BYTES_MAX
             || command.contains(|c: char| !c.is_ascii() || c.is_control())

@@ -9,7 +9,7 @@ use crate::saving::checkpoint_advice;
 
 impl PipelineComposer<'_> {
     pub(super) fn write_train(&mut self, script: &Script) {
-        self.stage = "train";
+        self.current_stage = "train";
         self.write_line("  train:");
 
         let mut location = self.infer_model_location(script);
@@ -34,15 +34,15 @@ impl PipelineComposer<'_> {
             format!("{}{}{}", location.command_prefix, line.text(script), location.command_suffix);
         self.write_line(&format!("    run: {}", yaml::command(&command)));
         if script.options.is_empty() {
-            self.notes.push(if script.contains("hydra.main") {
+            self.notes.push(if script.source_contains("hydra.main") {
 "to set Hydra's values with `-p`, declare them under `params:` and add `args: hydra`".into()
 } else { format!("no options were recognised in {}, so it has no parameters", script.path) });
         }
         self.write_inputs(script);
 
         let environment = &self.repository.environment;
-        let needs_gpu =
-            environment.uses_gpu || environment.file.is_none() && script.contains("cuda");
+        let needs_gpu = environment.uses_gpu
+            || environment.dependency_file.is_none() && script.source_contains("cuda");
         // One CPU is what each agent of `runyard dev` offers on a two-core host. Memory is left
         // unset, because a low guess would kill the stage.
         self.write_line(&format!(
@@ -50,19 +50,19 @@ impl PipelineComposer<'_> {
             if needs_gpu { "gpu: 1, " } else { "" }
         ));
         self.write_checkpoint(script, &location);
-        self.write_code(script, &command);
+        self.write_code_patterns(script, &command);
 
         if let Some(folder) = &location.folder {
-            let path = yaml::text(folder);
+            let path = yaml::string(folder);
             self.write_line(&format!("    outputs: {{ model: {{ path: {path}, type: model }} }}"));
         } else {
             let name = &script.path;
-            self.add_gap(KEY_INDENT, &match conflicting_folder {
+            self.add_todo(KEY_INDENT, &match conflicting_folder {
                 Some(folder) => format!(
                     "{name} writes its model to `{folder}`, which also holds code or data, and a stage starts \
                      with its output paths empty: declare the model's own file or directory under `outputs:`"
                 ),
-                None if script.contains("hydra.main") => format!(
+                None if script.source_contains("hydra.main") => format!(
                     "cannot determine where {name} writes its model: declare it under `outputs:`; if it is in \
                      Hydra's run directory, set `hydra.run.dir=out`"
                 ),
@@ -80,7 +80,7 @@ impl PipelineComposer<'_> {
         let repository = self.repository;
         let is_needed = |path: &str| {
             path.ends_with(".py")
-                || script.mentions(path)
+                || script.mentions_path(path)
                     && !script
                         .writes
                         .iter()
@@ -111,7 +111,7 @@ impl PipelineComposer<'_> {
             self.repository.data.iter().any(|data| paths_overlap(&data.path, folder))
         };
         match advice.folder {
-            Some(folder) if self.is_in_use(script, &folder) || overlaps_data(&folder) => self.add_gap(
+            Some(folder) if self.is_in_use(script, &folder) || overlaps_data(&folder) => self.add_todo(
                 KEY_INDENT,
                 &format!(
                     "`{folder}` holds both checkpoints and code or data: save the checkpoints in a directory \
@@ -119,8 +119,8 @@ impl PipelineComposer<'_> {
                 ),
             ),
             folder => {
-                advice.gap.iter().for_each(|message| self.add_gap(KEY_INDENT, message));
-                folder.iter().for_each(|path| self.write_line(&format!("    checkpoint: {}", yaml::text(path))));
+                advice.todo.iter().for_each(|message| self.add_todo(KEY_INDENT, message));
+                folder.iter().for_each(|path| self.write_line(&format!("    checkpoint: {}", yaml::string(path))));
             }
         }
     }

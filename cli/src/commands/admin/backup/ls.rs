@@ -20,7 +20,7 @@ pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()>
         let empty_message = format!("No backups in {}.", folder.display());
         return env
             .printer
-            .show(&BackupList { list: IndexedList { index: 0, items }, empty_message });
+            .show(&BackupList { list: IndexedList { raft_index: 0, items }, empty_message });
     }
 
     let client = env.read_only_client().await?;
@@ -30,7 +30,7 @@ pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()>
     });
     let response = read.await?;
 
-    let list = IndexedList { index: response.index, items: response.items };
+    let list = IndexedList { raft_index: response.index, items: response.items };
     env.printer
         .show(&BackupList { list, empty_message: "No scheduled backups yet.".to_owned() })?;
     env.printer.note(&response.schedule.as_ref().map(describe_schedule).unwrap_or_default());
@@ -129,8 +129,8 @@ impl Printable for BackupList {
             Column::new("AGE"),
             Column::new("SIZE"),
             Column::new("RUNS"),
-            Column::wide("ENTRY"),
-            Column::wide("GENERATION"),
+            Column::wide_only("ENTRY"),
+            Column::wide_only("GENERATION"),
             Column::new("FILE"),
         ];
 
@@ -143,7 +143,7 @@ impl Printable for BackupList {
             table.row([
                 saved,
                 Cell::age(options, backup.saved_ms),
-                Cell::with_raw(bytes(backup.bytes), backup.bytes),
+                Cell::with_csv(bytes(backup.bytes), backup.bytes),
                 Cell::new(backup.runs),
                 Cell::new(backup.index),
                 Cell::new(backup.generation),

@@ -4,7 +4,7 @@ use runyard_client::{CommandContext, files, retry};
 use runyard_errors::{CliError, Result};
 use runyard_proto::v1;
 
-use super::list;
+use super::list_certificates;
 use crate::commands::external_ca::ExternalCaArgs;
 
 #[derive(Debug, clap::Args)]
@@ -55,7 +55,7 @@ pub(super) async fn rotate(env: &CommandContext, args: Args) -> Result<()> {
     });
     let response = response.await?;
 
-    let mut authorities = list(env, &client).await?;
+    let mut authorities = list_certificates(env, &client).await?;
     authorities.items.retain(|cert| cert.kind == "authority");
     env.printer.show(&authorities)?;
     let is_only_ca = response.is_alone;

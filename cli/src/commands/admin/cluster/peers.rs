@@ -134,7 +134,7 @@ struct PeerList(v1::StatusResponse);
 impl Printable for PeerList {
     fn json(&self) -> Result<Value> {
         let status = &self.0;
-        let peers = IndexedList { index: status.applied_index, items: status.peers.clone() };
+        let peers = IndexedList { raft_index: status.applied_index, items: status.peers.clone() };
         let mut value = peers.to_json("PeerView")?;
 
         // The Raft term, which increases with each election.
@@ -180,15 +180,18 @@ impl Printable for PeerList {
         let columns = [
             Column::untruncated("ID"),
             Column::new("ROLE"),
-            Column::wide_if("HEARD", all_reachable),
-            Column::wide("ADDRESS"),
+            Column::wide_only_if("HEARD", all_reachable),
+            Column::wide_only("ADDRESS"),
             Column::new("FOR USERS AND AGENTS"),
-            Column::wide("APPLIED"),
+            Column::wide_only("APPLIED"),
             Column::new("BEHIND"),
             Column::new("DISK FREE"),
-            Column::wide_if("VERSION", common_value(peers, |peer| peer.version.clone()).is_some()),
-            Column::wide_if("STATE VERSION", all_at_state_version),
-            Column::wide_if("CLOCK", clocks_agree),
+            Column::wide_only_if(
+                "VERSION",
+                common_value(peers, |peer| peer.version.clone()).is_some(),
+            ),
+            Column::wide_only_if("STATE VERSION", all_at_state_version),
+            Column::wide_only_if("CLOCK", clocks_agree),
         ];
 
         let mut table = Table::new(columns, "");
@@ -198,8 +201,8 @@ impl Printable for PeerList {
                 role_cell(peer),
                 // Time since the last contact; absent while the coordinator is in contact.
                 match peer.silent_ms {
-                    Some(ms) if peer.addresses.is_empty() => Cell::with_raw("never", ms),
-                    Some(ms) => Cell::with_raw(format!("{} s ago", ms / 1_000), ms),
+                    Some(ms) if peer.addresses.is_empty() => Cell::with_csv("never", ms),
+                    Some(ms) => Cell::with_csv(format!("{} s ago", ms / 1_000), ms),
                     None if matches!(peer.role.as_str(), "removed" | "halted") => Cell::new(""),
                     None => Cell::new("now"),
                 },
@@ -217,7 +220,7 @@ impl Printable for PeerList {
                 }),
                 match peer.clock_off_ms {
                     Some(skew_ms) => {
-                        Cell::with_raw(format!("{:+.1} s", skew_ms as f64 / 1_000.0), skew_ms)
+                        Cell::with_csv(format!("{:+.1} s", skew_ms as f64 / 1_000.0), skew_ms)
                     }
                     None => Cell::new(""),
                 },
@@ -243,7 +246,7 @@ fn role_cell(peer: &v1::PeerView) -> Cell {
 fn addresses_cell(options: &RenderOptions, peer: &v1::PeerView) -> Cell {
     let joined = peer.addresses.join(",");
     match peer.addresses.first() {
-        Some(first) if !options.wide => Cell::with_raw(first, joined),
+        Some(first) if !options.wide => Cell::with_csv(first, joined),
         _ => Cell::new(joined),
     }
 }
@@ -253,7 +256,7 @@ fn disk_cell(disk: Option<&v1::DiskRoom>) -> Cell {
         None => Cell::new(""),
         Some(disk) if disk.state == "ok" => Cell::bytes(disk.free_bytes),
         Some(disk) => {
-            Cell::with_raw(format!("{} ({})", bytes(disk.free_bytes), disk.state), disk.free_bytes)
+            Cell::with_csv(format!("{} ({})", bytes(disk.free_bytes), disk.state), disk.free_bytes)
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, minute};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, time_to_minute};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 use serde_json::{Value, json};
@@ -91,7 +91,7 @@ async fn list(client: &Client) -> Result<IndexedList<v1::Maintenance>> {
         async move { fleet.list_maintenance(v1::ListMaintenanceRequest {}).await }
     });
     let response = read.await?;
-    Ok(IndexedList { index: response.index, items: response.items })
+    Ok(IndexedList { raft_index: response.index, items: response.items })
 }
 
 async fn schedule(client: &Client, env: &CommandContext, args: MaintenanceArgs) -> Result<()> {
@@ -128,8 +128,8 @@ async fn schedule(client: &Client, env: &CommandContext, args: MaintenanceArgs) 
         "scheduled maintenance window {} from {} to {}{repetition}; work that is unlikely to finish before it \
          starts will not be placed on {}",
         window.number,
-        minute(window.from_ms),
-        minute(window.until_ms),
+        time_to_minute(window.from_ms),
+        time_to_minute(window.until_ms),
         describe_nodes(&window)
     ));
     env.printer.suggest_command(&format!("runyard nodes maintenance cancel {}", window.number));
@@ -177,13 +177,13 @@ impl Printable for MaintenanceList {
             Column::untruncated("STATE"),
             Column::untruncated("FROM"),
             Column::untruncated("UNTIL"),
-            Column::wide_if("EVERY", self.0.items.iter().all(|window| window.every_ms == 0)),
-            Column::wide_if(
+            Column::wide_only_if("EVERY", self.0.items.iter().all(|window| window.every_ms == 0)),
+            Column::wide_only_if(
                 "DRAINED BEFORE",
                 self.0.items.iter().all(|window| window.lead_ms == 0),
             ),
             Column::new("REASON"),
-            Column::wide("BY"),
+            Column::wide_only("BY"),
         ];
 
         let mut table = Table::new(columns, "No maintenance is scheduled.");
@@ -195,8 +195,8 @@ impl Printable for MaintenanceList {
                 Cell::state(&window.state),
                 Cell::time(options, window.from_ms),
                 Cell::time(options, window.until_ms),
-                Cell::with_raw(duration(window.every_ms), window.every_ms),
-                Cell::with_raw(duration(window.lead_ms), window.lead_ms),
+                Cell::with_csv(duration(window.every_ms), window.every_ms),
+                Cell::with_csv(duration(window.lead_ms), window.lead_ms),
                 Cell::new(&window.reason),
                 Cell::new(&window.principal),
             ]);

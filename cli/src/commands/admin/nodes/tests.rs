@@ -52,7 +52,7 @@ fn node() -> v1::Node {
 
 #[test]
 fn liveness_eligibility_and_health_are_three_columns() {
-    let nodes = NodeList(IndexedList { index: 3, items: vec![node()] });
+    let nodes = NodeList(IndexedList { raft_index: 3, items: vec![node()] });
     insta::assert_snapshot!(nodes.table(&look()).render(&look()));
 }
 
@@ -73,7 +73,7 @@ fn node_details_move_below_row_on_narrow_terminal() {
         reason: String::new(),
         ..ill.clone()
     };
-    let nodes = NodeList(IndexedList { index: 3, items: vec![ill, well] });
+    let nodes = NodeList(IndexedList { raft_index: 3, items: vec![ill, well] });
     let look = RenderOptions { width: Some(80), ..look() };
     let shown = nodes.table(&look).render(&look);
     assert!(
@@ -87,7 +87,7 @@ fn node_details_move_below_row_on_narrow_terminal() {
 fn node_list_names_gpus_needing_attention() {
     let mut node = node();
     node.devices[1].sign = "XID 63: a bad row of its memory will be replaced".into();
-    let nodes = NodeList(IndexedList { index: 3, items: vec![node] });
+    let nodes = NodeList(IndexedList { raft_index: 3, items: vec![node] });
     let listed = nodes.table(&look()).render(&look());
     assert!(listed.contains("! see GPU 1 "), "{listed}");
 }
@@ -98,7 +98,7 @@ fn a_node_whose_clock_is_wrong_is_warned_of_and_not_ill() {
     let shown =
         crate::commands::inspect::describe::NodeView(node.clone()).text(&look()).expect("text");
     let listed =
-        NodeList(IndexedList { index: 3, items: vec![node] }).table(&look()).render(&look());
+        NodeList(IndexedList { raft_index: 3, items: vec![node] }).table(&look()).render(&look());
     assert!(listed.contains("! its clock is 12s behind"), "{listed}");
     assert!(shown.contains("problems\n  its clock is 12s behind"), "{shown}");
 }

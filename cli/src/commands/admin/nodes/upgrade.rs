@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, Progress, RenderOptions, Table, json_of, plain};
+use runyard_output::{
+    Cell, Column, Printable, Progress, RenderOptions, Table, escape_controls, json_of,
+};
 use runyard_proto::v1;
 use serde_json::Value;
 
@@ -259,13 +261,13 @@ async fn follow(
         for node in &upgrade.items {
             let status = node_status(node);
             if node.state != "waiting" && printed_statuses.get(&node.name) != Some(&status) {
-                env.printer.note(&format!("{}: {status}", plain(&node.name)));
+                env.printer.note(&format!("{}: {status}", escape_controls(&node.name)));
                 printed_statuses.insert(node.name.clone(), status);
             }
         }
 
         if upgrade.state != state && upgrade.state == "paused" {
-            env.printer.note(&format!("paused: {}", plain(&upgrade.reason)));
+            env.printer.note(&format!("paused: {}", escape_controls(&upgrade.reason)));
             env.printer.suggest_command("runyard nodes upgrade resume");
         }
         state.clone_from(&upgrade.state);
@@ -293,7 +295,7 @@ async fn follow(
         "cancelled" => ExitOutcome::of(CliErrorKind::Cancelled),
         _ => ExitOutcome::of(CliErrorKind::Failed),
     };
-    let halt_reason = (state == "halted").then(|| plain(&upgrade.reason));
+    let halt_reason = (state == "halted").then(|| escape_controls(&upgrade.reason));
     env.printer.show(&UpgradeView(upgrade))?;
     if let Some(reason) = halt_reason {
         env.printer.warn(&format!("upgrade halted; no more nodes will be upgraded: {reason}"));
@@ -306,7 +308,7 @@ async fn follow(
 fn node_status(node: &v1::NodeUpgrade) -> String {
     match node.reason.as_str() {
         "" => node.state.clone(),
-        reason => format!("{}: {}", node.state, plain(reason)),
+        reason => format!("{}: {}", node.state, escape_controls(reason)),
     }
 }
 
@@ -342,12 +344,15 @@ impl Printable for UpgradeView {
 
     fn text(&self, options: &RenderOptions) -> Option<String> {
         let v1::NodesUpgrade { version, state, reason, principal, max_unavailable, .. } = &self.0;
-        let reason_suffix =
-            if reason.is_empty() { String::new() } else { format!(": {}", plain(reason)) };
+        let reason_suffix = if reason.is_empty() {
+            String::new()
+        } else {
+            format!(": {}", escape_controls(reason))
+        };
         Some(format!(
             "upgrade to {} by {}, {max_unavailable} at a time: {state}{reason_suffix}\n\n{}",
-            plain(version),
-            plain(principal),
+            escape_controls(version),
+            escape_controls(principal),
             self.table(options).render(options)
         ))
     }

@@ -2,7 +2,9 @@
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, bytes, count, json_of, plain};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, bytes, count, escape_controls, json_of,
+};
 use runyard_proto::v1;
 use serde_json::Value;
 
@@ -104,6 +106,6 @@ impl Printable for CheckView {
                 _ => {}
             }
         }
-        Some(lines.iter().map(|line| plain(line) + "\n").collect())
+        Some(lines.iter().map(|line| escape_controls(line) + "\n").collect())
     }
 }

@@ -47,7 +47,7 @@ pub(super) async fn run(args: Args, project: String, env: &CommandContext) -> Re
         .map(|item| format!("failed to collect project {}: {}", item.project, item.error))
         .collect();
     let freed_nothing = !items.is_empty() && items.iter().all(|item| item.freed_bytes == 0);
-    env.printer.show(&IndexedList { index: 0, items })?;
+    env.printer.show(&IndexedList { raft_index: 0, items })?;
 
     if !failures.is_empty() {
         // With a structured format, the result above is the only document.
@@ -83,8 +83,8 @@ impl ListItem for v1::ProjectCollection {
             Column::new(if is_dry_run { "WOULD FREE" } else { "FREED" }),
             Column::new("LIVE"),
             Column::new("SPARED"),
-            Column::wide("PACKS DELETED"),
-            Column::wide("PACKS WRITTEN"),
+            Column::wide_only("PACKS DELETED"),
+            Column::wide_only("PACKS WRITTEN"),
         ];
 
         let mut table = Table::new(columns, "Nothing was collected.");

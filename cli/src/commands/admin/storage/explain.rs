@@ -21,7 +21,7 @@ pub(super) async fn run(target: String, env: &CommandContext) -> Result<ExitOutc
     .await?
     .items;
 
-    env.printer.show(&IndexedList { index: 0, items })?;
+    env.printer.show(&IndexedList { raft_index: 0, items })?;
     Ok(ExitOutcome::OK)
 }
 
@@ -37,7 +37,7 @@ impl ListItem for v1::StoredItem {
             Column::untruncated("DATA"),
             Column::untruncated("KEPT BY"),
             Column::new("UNTIL"),
-            Column::wide("DIGEST"),
+            Column::wide_only("DIGEST"),
         ];
 
         let mut table = Table::new(columns, "It has no data in the store.");
@@ -48,7 +48,7 @@ impl ListItem for v1::StoredItem {
             let mut name = item.name.as_str();
             let mut add_row = |keeper: &str, until: &str| {
                 // Only an item's first row shows its name.
-                let data = Cell::with_raw(std::mem::take(&mut name), &item.name);
+                let data = Cell::with_csv(std::mem::take(&mut name), &item.name);
                 table.row([data, Cell::new(keeper), Cell::new(until), Cell::new(&item.digest)]);
             };
 

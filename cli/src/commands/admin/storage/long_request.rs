@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, CliErrorKind, Result};
-use runyard_output::{ByteProgress, Progress, plain};
+use runyard_output::{ByteProgress, Progress, escape_controls};
 use runyard_proto::v1::StorageProgress;
 use tonic::{Code, Response, Status, Streaming};
 
@@ -48,7 +48,7 @@ where
         let update = update.unwrap_or_default();
         if update.step != step {
             bar.iter().for_each(ByteProgress::finish);
-            progress.line(&format!("{}…", plain(&update.step)));
+            progress.print_line(&format!("{}…", escape_controls(&update.step)));
             bar = (update.total_bytes > 0).then(|| progress.byte_bar(""));
             step = update.step;
         }

@@ -2,7 +2,7 @@
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, minute};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, time_to_minute};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 use serde_json::Value;
@@ -119,7 +119,7 @@ impl Printable for RetentionView {
             Column::new("KIND"),
             Column::new("EXPIRES"),
             Column::new("SET FOR"),
-            Column::wide_if("EXPIRED BEFORE", has_none_expired),
+            Column::wide_only_if("EXPIRED BEFORE", has_none_expired),
         ];
 
         let mut table = Table::new(columns, "");
@@ -127,7 +127,7 @@ impl Printable for RetentionView {
             table.row([
                 Cell::new(&rule.kind),
                 rule.keep_ms.map_or(Cell::new("never"), |ms| {
-                    Cell::with_raw(format!("after {}", format_period(ms)), ms)
+                    Cell::with_csv(format!("after {}", format_period(ms)), ms)
                 }),
                 if rule.is_default {
                     Cell::new("all projects")
@@ -137,7 +137,7 @@ impl Printable for RetentionView {
                 Cell::new(if rule.expired_before_ms == 0 {
                     String::new()
                 } else {
-                    minute(rule.expired_before_ms)
+                    time_to_minute(rule.expired_before_ms)
                 }),
             ]);
         }

@@ -21,7 +21,7 @@ pub(super) async fn run(project: String, env: &CommandContext) -> Result<ExitOut
     .items;
 
     let total = items.iter().map(|item| item.bytes).sum();
-    env.printer.show(&IndexedList { index: 0, items })?;
+    env.printer.show(&IndexedList { raft_index: 0, items })?;
     env.printer.note(&format!(
         "{} in all; shared bytes count for the first kind that has them",
         bytes(total)

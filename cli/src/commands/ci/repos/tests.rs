@@ -90,7 +90,9 @@ fn details_show_problems_and_decisions_without_control_characters() {
         ..Default::default()
     };
     let look = RenderOptions { now_ms: 4_000, wide: false, width: None, color: false };
-    let text = |limit| RepositoryView { repository: &repository, limit }.text(&look).expect("text");
+    let text = |limit| {
+        RepositoryView { repository: &repository, decision_limit: limit }.text(&look).expect("text")
+    };
     let shown = text(2);
     assert!(!shown.contains(|c: char| c.is_control() && c != '\n'), "{shown:?}");
     for expected in [

@@ -3,7 +3,7 @@
 
 use runyard_errors::Result;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, age, count, json_of, plain, time,
+    Cell, Column, Printable, RenderOptions, Table, age, count, escape_controls, json_of, time,
     wrap_with_indent,
 };
 use runyard_proto::v1;
@@ -18,14 +18,14 @@ use crate::commands::list::ListItem;
 pub(super) struct RepositoryView<'a> {
     pub(super) repository: &'a v1::Repository,
     /// Maximum number of decisions in the table; 0 for all. JSON always has all.
-    pub(super) limit: usize,
+    pub(super) decision_limit: usize,
 }
 
 /// Returns the URL to which the forge sends webhooks.
 pub(super) fn webhook_url(repository: &v1::Repository) -> String {
     let link = repository.settings.as_ref().map(|settings| settings.link.as_str());
     let base = link.filter(|link| !link.is_empty()).unwrap_or("https://COORDINATOR");
-    plain(&format!("{base}/hooks/{}/{}", repository.project, repository.name))
+    escape_controls(&format!("{base}/hooks/{}/{}", repository.project, repository.name))
 }
 
 fn state(repository: &v1::Repository) -> &'static str {
@@ -43,7 +43,7 @@ fn state(repository: &v1::Repository) -> &'static str {
 impl RepositoryView<'_> {
     fn decisions(&self) -> &[v1::TriggerDecision] {
         let decisions = self.repository.decisions.as_slice();
-        decisions.get(..self.limit).filter(|shown| !shown.is_empty()).unwrap_or(decisions)
+        decisions.get(..self.decision_limit).filter(|shown| !shown.is_empty()).unwrap_or(decisions)
     }
 
     fn header(&self, options: &RenderOptions) -> String {
@@ -112,7 +112,7 @@ impl Printable for RepositoryView<'_> {
             Column::new("REF"),
             Column::untruncated("COMMIT"),
             Column::new("SUBJECT"),
-            Column::wide_if("FILE", has_one_file),
+            Column::wide_only_if("FILE", has_one_file),
             Column::untruncated("RUN"),
             Column::new("REASON"),
         ];
@@ -123,7 +123,7 @@ impl Printable for RepositoryView<'_> {
             table.row([
                 Cell::age(options, decision.at_ms),
                 Cell::new(short_ref(&decision.r#ref)),
-                Cell::with_raw(commit, plain(&decision.commit)),
+                Cell::with_csv(commit, escape_controls(&decision.commit)),
                 Cell::new(&decision.subject),
                 Cell::new(&decision.file),
                 Cell::new(&decision.run),
@@ -137,9 +137,12 @@ impl Printable for RepositoryView<'_> {
         let mut out = self.header(options);
         for problem in &self.repository.problems {
             out.push('\n');
-            out.push_str(&wrap_with_indent(&format!("✗ {}", plain(&problem.error)), options.width));
             out.push_str(&wrap_with_indent(
-                &format!("  help: {}", plain(&problem.remedy)),
+                &format!("✗ {}", escape_controls(&problem.error)),
+                options.width,
+            ));
+            out.push_str(&wrap_with_indent(
+                &format!("  help: {}", escape_controls(&problem.remedy)),
                 options.width,
             ));
         }
@@ -151,7 +154,7 @@ impl Printable for RepositoryView<'_> {
 
         let hidden = self.repository.decisions.len() - self.decisions().len();
         if hidden > 0 {
-            let name = plain(&self.repository.name);
+            let name = escape_controls(&self.repository.name);
             out.push_str(&format!(
                 "… and {hidden} older; `runyard repos get {name} -n 0` shows all\n"
             ));
@@ -174,8 +177,8 @@ impl ListItem for v1::Repository {
             Column::new("FORGE"),
             Column::new("POLLED"),
             Column::new("URL"),
-            Column::wide_if("PROBLEM", items.iter().all(|item| item.problems.is_empty())),
-            Column::wide("UNDELIVERED"),
+            Column::wide_only_if("PROBLEM", items.iter().all(|item| item.problems.is_empty())),
+            Column::wide_only("UNDELIVERED"),
         ];
 
         let mut table =

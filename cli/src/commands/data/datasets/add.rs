@@ -2,7 +2,7 @@
 
 use runyard_client::CommandContext;
 use runyard_errors::Result;
-use runyard_output::{Progress, json_of, plain};
+use runyard_output::{Progress, escape_controls, json_of};
 use runyard_proto::v1;
 use serde_json::json;
 
@@ -52,7 +52,7 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
     let progress = Progress::new(&env.printer);
     let data = source.prepare(env, &progress).await?;
     let register = async |root| send(root, &data.origin, /* check_only */ false).await;
-    let (response, upload) = data.add(&client, env, &progress, register).await?;
+    let (response, upload) = data.upload_and_register(&client, env, &progress, register).await?;
 
     let version = response.version.unwrap_or_default();
     let mut document = json_of("DatasetVersion", &version)?;
@@ -63,12 +63,12 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
         existed: response.existed,
         files: version.files,
         bytes: version.bytes,
-        in_place: &version.in_place,
+        in_place_location: &version.in_place,
         upload: &upload,
     };
     added.print(env, document)?;
     if !response.triggered.is_empty() {
-        env.printer.note(&format!("it starts {}", plain(&response.triggered.join(", "))));
+        env.printer.note(&format!("it starts {}", escape_controls(&response.triggered.join(", "))));
         env.printer.suggest_command("runyard triggers ls");
     }
     Ok(())

@@ -37,9 +37,9 @@ pub(super) struct FileChange<'l> {
     /// The file in the old and in the new version.
     pub(super) files: [Option<ListedFile<'l>>; 2],
     /// For a table that was read: its old and new summary.
-    pub(super) tables: [Option<TableSummary>; 2],
+    pub(super) table_summaries: [Option<TableSummary>; 2],
     /// Why a table was not compared.
-    pub(super) note: String,
+    pub(super) skip_reason: String,
 }
 
 impl ChangeKind {
@@ -121,7 +121,13 @@ pub(super) fn changes<'l>(old: &'l VersionListing, new: &'l VersionListing) -> V
             [None, _] => ChangeKind::Added,
             [_, None] => ChangeKind::Removed,
         };
-        changes.push(FileChange { path, kind, files, tables: [None, None], note: String::new() });
+        changes.push(FileChange {
+            path,
+            kind,
+            files,
+            table_summaries: [None, None],
+            skip_reason: String::new(),
+        });
     }
     changes
 }

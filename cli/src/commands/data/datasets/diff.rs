@@ -12,7 +12,7 @@ use runyard_types::ByteSize;
 
 use super::changes::{FileChange, ListedFile, VersionListing, changes};
 use super::diff_view::DiffView;
-use crate::commands::data::remote::{fetch, read_manifest, temporary_dir};
+use crate::commands::data::remote::{fetch_remote_files, read_manifest, temporary_dir};
 
 /// Arguments of `runyard datasets diff`.
 #[derive(Debug, clap::Args)]
@@ -58,12 +58,12 @@ pub(super) async fn run(args: DiffArgs, env: &CommandContext) -> Result<()> {
 
         for change in tables
             .iter_mut()
-            .filter(|change| change.files[side].is_some() && change.note.is_empty())
+            .filter(|change| change.files[side].is_some() && change.skip_reason.is_empty())
         {
             let Some(format) = TableFormat::of_path(change.path) else { continue };
             match tokio::task::block_in_place(|| summarize(&dir.path().join(change.path), format)) {
-                Ok(summary) => change.tables[side] = Some(summary),
-                Err(error) => change.note = format!("unreadable in {name}: {error}"),
+                Ok(summary) => change.table_summaries[side] = Some(summary),
+                Err(error) => change.skip_reason = format!("unreadable in {name}: {error}"),
             }
         }
     }
@@ -87,7 +87,7 @@ async fn fetch_listing(
     client: &Client,
     reference: &DatasetRef,
 ) -> Result<(String, VersionListing)> {
-    let version = super::resolve(client, reference).await?;
+    let version = super::resolve_version(client, reference).await?;
     let listing = match version.in_place.as_str() {
         "" => VersionListing::Stored(client.tree_listing(&version.root).await?),
         location => VersionListing::InPlace(read_manifest(client, &version.root, location).await?),
@@ -115,7 +115,7 @@ fn tables_within<'c, 'l>(
                 tables.push(change);
             }
             None => {
-                change.note = "not read: over --max-download".to_owned();
+                change.skip_reason = "not read: over --max-download".to_owned();
                 skipped += 1;
             }
         }
@@ -134,20 +134,20 @@ async fn fetch_in_place(
 ) {
     // A failure that every further file would have too, such as missing credentials.
     let mut common_failure = None::<String>;
-    for change in tables.iter_mut().filter(|change| change.note.is_empty()) {
+    for change in tables.iter_mut().filter(|change| change.skip_reason.is_empty()) {
         let Some(ListedFile::InPlace(file)) = change.files[side] else { continue };
         if let Some(note) = &common_failure {
-            change.note.clone_from(note);
+            change.skip_reason.clone_from(note);
             continue;
         }
 
         let (source, is_file) = (manifest.source.clone(), manifest.is_file);
         let single_file =
             RemoteManifest { source, is_file, revision: None, files: vec![file.clone()] };
-        if let Err(error) = fetch(&single_file, dir, progress).await {
-            change.note = format!("not read: {}", error.message());
+        if let Err(error) = fetch_remote_files(&single_file, dir, progress).await {
+            change.skip_reason = format!("not read: {}", error.message());
             let is_common = !matches!(error.kind, CliErrorKind::Conflict | CliErrorKind::NotFound);
-            common_failure = is_common.then(|| change.note.clone());
+            common_failure = is_common.then(|| change.skip_reason.clone());
         }
     }
 }

@@ -35,11 +35,11 @@ fn sizes(change: &FileChange<'_>) -> [Option<u64>; 2] {
 }
 
 fn row_counts(change: &FileChange<'_>) -> [Option<u64>; 2] {
-    change.tables.each_ref().map(|table| Some(table.as_ref()?.rows))
+    change.table_summaries.each_ref().map(|table| Some(table.as_ref()?.rows))
 }
 
 fn changed_columns<'c>(change: &'c FileChange<'_>) -> Vec<ColumnChange<'c>> {
-    match &change.tables {
+    match &change.table_summaries {
         [Some(old), Some(new)] => column_changes(old, new),
         _ => Vec::new(),
     }
@@ -72,7 +72,7 @@ impl Printable for DiffView<'_> {
                 "old_rows": old_rows,
                 "new_rows": new_rows,
                 "columns": changed_columns(change).into_iter().map(column_json).collect::<Vec<_>>(),
-                "note": change.note,
+                "note": change.skip_reason,
             })
         });
 
@@ -95,7 +95,10 @@ impl Printable for DiffView<'_> {
             Column::new("SIZE"),
             Column::new("ROWS"),
             Column::new("COLUMNS"),
-            Column::wide_if("NOTE", self.changes.iter().all(|change| change.note.is_empty())),
+            Column::wide_only_if(
+                "NOTE",
+                self.changes.iter().all(|change| change.skip_reason.is_empty()),
+            ),
         ];
 
         let mut table =
@@ -114,7 +117,7 @@ impl Printable for DiffView<'_> {
                 Cell::new(old_to_new(change, sizes(change), bytes)),
                 Cell::new(old_to_new(change, row_counts(change), |rows| rows.to_string())),
                 Cell::new(columns.collect::<Vec<_>>().join(", ")),
-                Cell::new(&change.note),
+                Cell::new(&change.skip_reason),
             ]);
         }
         table

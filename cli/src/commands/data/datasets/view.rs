@@ -28,7 +28,7 @@ fn aliases_of(dataset: &v1::Dataset, version: u64) -> String {
 }
 
 fn message_cell(version: &v1::DatasetVersion) -> Cell {
-    Cell::with_raw(shorten(&join_lines(&version.message), MESSAGE_CHARS_MAX), &version.message)
+    Cell::with_csv(shorten(&join_lines(&version.message), MESSAGE_CHARS_MAX), &version.message)
 }
 
 impl Printable for DatasetView {
@@ -54,8 +54,11 @@ impl Printable for DatasetView {
             Column::new("BY"),
             Column::new("AGE"),
             Column::new("MESSAGE"),
-            Column::wide_if("IN PLACE", versions.iter().all(|version| version.in_place.is_empty())),
-            Column::wide("ROOT"),
+            Column::wide_only_if(
+                "IN PLACE",
+                versions.iter().all(|version| version.in_place.is_empty()),
+            ),
+            Column::wide_only("ROOT"),
         ];
 
         let mut table = Table::new(columns, format!("`{}` has no versions.", self.dataset.name));

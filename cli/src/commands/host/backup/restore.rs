@@ -48,14 +48,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let value = json!({
         "group": cluster.cluster_id,
         "generation": restored.generation,
-        "pin": cluster.pin,
-        "admin_token_file": cluster.admin_file,
+        "pin": cluster.ca_pin,
+        "admin_token_file": cluster.admin_token_file,
         "dir": dir,
         "ca_pem": cluster.ca_pem,
         "from": summary,
     });
     env.printer.show_if_structured(&value)?;
-    let as_of = time(summary.saved_ms.saturating_sub(summary.age_ms));
+    let as_of = time(summary.saved_ms.saturating_sub(summary.staleness_ms));
     if !env.printer.is_structured_format() {
         let text = format!(
             "cluster      {}\ngeneration   {}\nas of        {}\ndirectory    {dir_display}\npin          \
@@ -63,19 +63,19 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             cluster.cluster_id,
             restored.generation,
             as_of,
-            cluster.pin,
-            cluster.admin_file.display()
+            cluster.ca_pin,
+            cluster.admin_token_file.display()
         );
         env.printer.write_stdout(text.as_bytes())?;
     }
 
     env.printer.warn(&reverted_changes_warning(&as_of));
     if !keeps_ca {
-        env.printer.warn(&new_ca_warning(&cluster.pin, has_key));
+        env.printer.warn(&new_ca_warning(&cluster.ca_pin, has_key));
     }
 
     let store = &summary.store;
-    match &restored.blobs {
+    match &restored.shared_blob_store {
         Some(blobs) => env
             .printer
             .suggest_command(&format!("runyard server --dir {dir_display} --blobs {blobs}")),

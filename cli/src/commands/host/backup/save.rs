@@ -15,7 +15,7 @@ use serde_json::json;
 use tonic::Status;
 use ulid::Ulid;
 
-use super::{COLLECTION_NOTICE, backup_error, show};
+use super::{COLLECTION_NOTICE, backup_error, show_summary};
 
 /// Timeout for receiving the next chunk from the coordinator.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,7 +33,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let Args { file } = args;
     let (summary, blobs_kept_until) = save(&file, env).await?;
     let size = fs_err::metadata(&file).map_or(0, |meta| meta.len());
-    let age = match summary.age_ms {
+    let age = match summary.staleness_ms {
         0 => String::new(),
         ms => format!("; its contents may be {} s out of date", ms.div_ceil(1_000)),
     };
@@ -51,7 +51,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     let extra_fields =
         json!({ "file": file, "bytes": size, "blobs_kept_until_ms": blobs_kept_until.ok() });
-    show(&summary, extra_fields, env)?;
+    show_summary(&summary, extra_fields, env)?;
     Ok(ExitOutcome::OK)
 }
 

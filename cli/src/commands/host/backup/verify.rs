@@ -39,7 +39,7 @@ fn show_verification(verified: &VerifiedBackup, env: &CommandContext) -> Result<
     } else {
         env.printer.write_stdout(summary_text(&verified.summary).as_bytes())?;
 
-        let key_note = if verified.opened {
+        let key_note = if verified.is_authenticated {
             "it has not been tampered with, and the sealing key decrypts it"
         } else {
             "use --key FILE to check for tampering"

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use runyard_client::{Client, CommandContext, retry};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
-use runyard_output::{Progress, plain};
+use runyard_output::{Progress, escape_controls};
 use runyard_proto::v1;
 
 use super::files::Change;
@@ -26,12 +26,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The state of a running demo.
 pub(super) struct DemoContext<'a> {
     pub(super) env: &'a CommandContext,
-    pub(super) handle: DevClusterHandle,
+    pub(super) cluster: DevClusterHandle,
     pub(super) client: Client,
     pub(super) narrator: Narrator,
     pub(super) predictor: PredictionClient,
     /// The example's pipeline file.
-    pub(super) file: PathBuf,
+    pub(super) pipeline_file: PathBuf,
     /// `None` if git is not available.
     pub(super) repository: Option<DemoRepository>,
 }
@@ -50,7 +50,8 @@ impl DemoContext<'_> {
         let commit = repository.push(change, |line| self.narrator.event("running", line)).await?;
         self.connect(repository).await?;
         let run = self.triggered_run(&commit).await?;
-        self.narrator.event("ok", &format!("commit {commit:.7} started run {}", plain(&run)))?;
+        self.narrator
+            .event("ok", &format!("commit {commit:.7} started run {}", escape_controls(&run)))?;
         Ok(run)
     }
 
@@ -115,26 +116,27 @@ impl DemoContext<'_> {
     async fn submit(&self, change: &Change) -> Result<String> {
         let params = change.params.iter().map(|(name, value)| format!("{name}={value}"));
         let params: Vec<String> = params.collect();
-        let file = self.file.with_file_name(change.pipeline()).display().to_string();
+        let file =
+            self.pipeline_file.with_file_name(change.pipeline_file_name()).display().to_string();
         let mut flags = vec!["demo", "-f", &file];
         flags.extend(params.iter().flat_map(|param| ["-p", param.as_str()]));
 
         let param_flags: String = flags[3..].iter().map(|flag| format!(" {flag}")).collect();
-        let file_flag = change.is_sweep.then(|| format!(" -f {}", change.pipeline()));
+        let file_flag = change.is_sweep.then(|| format!(" -f {}", change.pipeline_file_name()));
         let file_flag = file_flag.unwrap_or_default();
         self.narrator.event("running", &format!("$ runyard run{file_flag}{param_flags}"))?;
 
         let source = DemoSubmitArgs::try_parse_from(&flags)
             .context(CliErrorKind::Internal, || "failed to parse the demo's run arguments".into())?
             .source;
-        let file = source.load(self.env)?;
+        let file = source.load_pipeline(self.env)?;
         let progress = Progress::new(&self.env.printer);
         let request = prepare_submission(&self.client, self.env, &progress, &file, &source).await?;
         progress.clear();
 
         let response = self.client.submit(request).await?;
         for warning in &response.warnings {
-            self.narrator.event("warn", &plain(warning))?;
+            self.narrator.event("warn", &escape_controls(warning))?;
         }
         Ok(response.run)
     }
@@ -188,19 +190,22 @@ impl DemoContext<'_> {
 
     /// Prints the decision and the report of a run's gate.
     pub(super) async fn show_gate(&self, run: &str) -> Result<v1::GateView> {
-        let gate = self.client.gate(&format!("{run}/gate")).await?;
-        self.narrator
-            .event(&gate.decision, &format!("gate decision: {}", plain(&gate.decision)))?;
+        let gate = self.client.get_gate(&format!("{run}/gate")).await?;
+        self.narrator.event(
+            &gate.decision,
+            &format!("gate decision: {}", escape_controls(&gate.decision)),
+        )?;
         self.narrator.block(&gate.text)?;
         Ok(gate)
     }
 
     /// Prints a `runyard` command and its output.
     pub(super) async fn show_command(&self, args: &[&str]) -> Result<()> {
-        self.narrator.event("running", &format!("$ runyard {}", plain(&args.join(" "))))?;
+        self.narrator
+            .event("running", &format!("$ runyard {}", escape_controls(&args.join(" "))))?;
 
         let args: Vec<String> = args.iter().map(ToString::to_string).collect();
-        let output = self.handle.try_with(move |cluster| {
+        let output = self.cluster.try_with(move |cluster| {
             cluster.run_cli(&args.iter().map(String::as_str).collect::<Vec<_>>())
         });
         self.narrator.block(&output.await?)
@@ -209,7 +214,7 @@ impl DemoContext<'_> {
     /// Prints the request statistics.
     pub(super) fn print_traffic_stats(&self, stats: &TrafficStats) -> Result<()> {
         let versions: Vec<String> = stats
-            .versions
+            .succeeded_by_version
             .iter()
             .map(|(version, count)| format!("{count} from version {version}"))
             .collect();

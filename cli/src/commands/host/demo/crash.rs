@@ -27,12 +27,12 @@ pub(super) fn sweep_under_way(run: &v1::Run) -> Option<&v1::SweepProgress> {
 }
 
 /// Kills the coordinator, waits, and restarts it.
-pub(super) async fn crash(
+pub(super) async fn crash_coordinator(
     demo: &DemoContext<'_>,
     sweep: &v1::SweepProgress,
 ) -> Result<CrashReport> {
     let killed_at = Instant::now();
-    let pid = demo.handle.try_with(|cluster| cluster.kill(COORDINATOR)).await?;
+    let pid = demo.cluster.try_with(|cluster| cluster.kill(COORDINATOR)).await?;
     let pid = pid.ok_or_else(|| failed_expectation("there was no coordinator to kill"))?;
     demo.narrator.event(
         "failed",
@@ -43,7 +43,7 @@ pub(super) async fn crash(
     )?;
 
     tokio::time::sleep(DOWNTIME).await;
-    demo.handle.try_with(|cluster| cluster.start_process(COORDINATOR)).await?;
+    demo.cluster.try_with(|cluster| cluster.start_process(COORDINATOR)).await?;
     let downtime = killed_at.elapsed();
     demo.narrator.event(
         "ok",

@@ -23,7 +23,7 @@ const FILES: &[(&str, &str)] = example![
     "warmup.jsonl",
 ];
 /// The digits shown by the images in the warm-up request.
-pub(super) const DIGITS: [u64; 3] = [4, 2, 7];
+pub(super) const EXPECTED_DIGITS: [u64; 3] = [4, 2, 7];
 
 #[derive(Deserialize)]
 struct WarmUpSample {
@@ -49,7 +49,7 @@ pub(super) fn prediction_request() -> Result<String> {
 }
 
 /// Writes the example to `dir/digits` and returns the path of its pipeline file.
-pub(super) fn write(dir: &Path) -> Result<PathBuf> {
+pub(super) fn write_example(dir: &Path) -> Result<PathBuf> {
     let folder = dir.join("digits");
     fs_err::create_dir_all(&folder)
         .context(CliErrorKind::Failed, || "failed to create the example directory".into())?;
@@ -82,13 +82,13 @@ pub(super) struct Change {
 
 impl Change {
     /// Returns the name of the pipeline file that the step starts from.
-    pub(super) fn pipeline(&self) -> &'static str {
+    pub(super) fn pipeline_file_name(&self) -> &'static str {
         if self.is_sweep { "sweep.yaml" } else { "runyard.yaml" }
     }
 }
 
 /// Returns the example's pipeline file `text` with a new default for `param`.
-pub(super) fn with_default(text: &str, param: &str, value: &str) -> Result<String> {
+pub(super) fn with_param_default(text: &str, param: &str, value: &str) -> Result<String> {
     let edited = || {
         let (before, rest) = text.split_once(&format!("\n  {param}:\n"))?;
         let (between, rest) = rest.split_once("default: ")?;
@@ -126,7 +126,7 @@ mod tests {
         let body: serde_json::Value =
             serde_json::from_str(&prediction_request().expect("a request")).expect("json");
         let pixels = body["pixels"].as_array().expect("a list");
-        assert_eq!(pixels.len(), DIGITS.len());
+        assert_eq!(pixels.len(), EXPECTED_DIGITS.len());
         assert!(pixels.iter().all(|row| row.as_array().is_some_and(|row| row.len() == 64)));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use anstyle::{AnsiColor, Style};
 use runyard_errors::Result;
-use runyard_output::{Printer, glyph, plain, tone};
+use runyard_output::{Printer, escape_controls, glyph, tone};
 
 /// Prints the narration. It goes to stdout because it is the command's main output.
 #[derive(Debug, Clone)]
@@ -30,35 +30,39 @@ impl Narrator {
     }
 
     pub(super) fn heading(&self, text: &str) -> Result<()> {
-        self.raw(&format!("\n{}\n", self.styled(text, Style::new().bold())))
+        self.print_verbatim(&format!("\n{}\n", self.styled(text, Style::new().bold())))
     }
 
     /// Prints explanatory text.
     pub(super) fn say(&self, text: &str) -> Result<()> {
         let lines = text.lines().map(|line| format!("  {line}\n"));
-        self.raw(&lines.collect::<String>())
+        self.print_verbatim(&lines.collect::<String>())
     }
 
     /// Prints an event with the elapsed time and the glyph for `state`.
     pub(super) fn event(&self, state: &str, text: &str) -> Result<()> {
         let style = if self.color { tone(state).style() } else { Style::new() };
         let timestamp = self.dim(&format!("{:6.1} s", self.elapsed_seconds()));
-        self.raw(&format!("{timestamp}  {style}{}{style:#} {text}\n", glyph(state)))
+        self.print_verbatim(&format!("{timestamp}  {style}{}{style:#} {text}\n", glyph(state)))
     }
 
     /// Prints a line of output from a stage or a node.
     pub(super) fn quote(&self, source: &str, line: &str) -> Result<()> {
         let timestamp = format!("{:6.1} s", self.elapsed_seconds());
-        self.raw(&format!("{}\n", self.dim(&format!("{timestamp}    {source} │ {}", plain(line)))))
+        self.print_verbatim(&format!(
+            "{}\n",
+            self.dim(&format!("{timestamp}    {source} │ {}", escape_controls(line)))
+        ))
     }
 
     /// Prints an indented block of text.
     pub(super) fn block(&self, text: &str) -> Result<()> {
-        let lines = text.trim_end().lines().map(|line| format!("      {}\n", plain(line)));
-        self.raw(&lines.collect::<String>())
+        let lines =
+            text.trim_end().lines().map(|line| format!("      {}\n", escape_controls(line)));
+        self.print_verbatim(&lines.collect::<String>())
     }
 
-    pub(super) fn raw(&self, text: &str) -> Result<()> {
+    pub(super) fn print_verbatim(&self, text: &str) -> Result<()> {
         self.printer.write_stdout(text.as_bytes())
     }
 

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 
-use super::files::{self, Change, with_default};
+use super::files::{self, Change, with_param_default};
 
 /// The bare repository, relative to the work tree.
 const ORIGIN: &str = "../digits.git";
@@ -60,12 +60,12 @@ impl DemoRepository {
             _ => {}
         }
 
-        let mut text = files::text(change.pipeline())?.to_owned();
+        let mut text = files::text(change.pipeline_file_name())?.to_owned();
         for (param, value) in change.params {
-            if !with_default(&old_text, param, value).is_ok_and(|edited| edited == old_text) {
+            if !with_param_default(&old_text, param, value).is_ok_and(|edited| edited == old_text) {
                 show(&format!("edit runyard.yaml: `{param}` now defaults to `{value}`"))?;
             }
-            text = with_default(&text, param, value)?;
+            text = with_param_default(&text, param, value)?;
         }
         fs_err::write(&file, text).context(CliErrorKind::Failed, error_message)?;
 
@@ -113,7 +113,7 @@ mod tests {
     #[tokio::test]
     async fn each_change_is_pushed_as_a_commit_that_sets_parameter_defaults() {
         let dir = tempfile::tempdir().expect("a folder");
-        let file = files::write(dir.path()).expect("written");
+        let file = files::write_example(dir.path()).expect("written");
         let Some(repository) = DemoRepository::create(file.parent().expect("a folder")).await
         else {
             return runyard_testkit::skip("git is not installed");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use runyard_client::{Client, RunUpdate, RunUpdateStream};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{
-    bytes, describe_sweep_progress, duration, join_lines, number, percent, plain,
+    bytes, describe_sweep_progress, duration, escape_controls, join_lines, number, percent,
 };
 use runyard_proto::v1;
 
@@ -75,7 +75,7 @@ impl RunFollower {
     }
 
     /// Returns whether a stage has a result. A skipped stage has none.
-    pub(super) fn is_decided(&self, stage: &str) -> bool {
+    pub(super) fn has_result(&self, stage: &str) -> bool {
         self.stage(stage).is_some_and(is_final)
     }
 
@@ -86,7 +86,7 @@ impl RunFollower {
 
     /// Prints events up to the next change of the run's state. Returns `false` once the run has
     /// finished and its logs are complete.
-    pub(super) async fn next(&mut self) -> Result<bool> {
+    pub(super) async fn narrate_next_change(&mut self) -> Result<bool> {
         loop {
             tokio::select! {
                 // Cancel-safe: an unreceived update stays in the channel.
@@ -150,18 +150,24 @@ impl RunFollower {
             let Some(task) = stage.tasks.first() else { continue };
             let summary = match &stage.sweep {
                 Some(sweep) if is_final(stage) => {
-                    format!("{}: {}", plain(&stage.state), describe_sweep_progress(sweep))
+                    format!("{}: {}", escape_controls(&stage.state), describe_sweep_progress(sweep))
                 }
                 Some(sweep) => {
-                    format!("{}: a sweep of {} trials", plain(&stage.state), sweep.planned)
+                    format!(
+                        "{}: a sweep of {} trials",
+                        escape_controls(&stage.state),
+                        sweep.planned
+                    )
                 }
                 None => stage_summary(stage, task),
             };
             let previous = self.printed_summaries.insert(stage.name.clone(), summary.clone());
             let is_pending = matches!(stage.state.as_str(), "waiting" | "queued");
             if !is_pending && previous.as_ref() != Some(&summary) {
-                self.narrator
-                    .event(&stage.state, &format!("{:<8} {summary}", plain(&stage.name)))?;
+                self.narrator.event(
+                    &stage.state,
+                    &format!("{:<8} {summary}", escape_controls(&stage.name)),
+                )?;
             }
 
             let worker = task.attempts.last().and_then(|attempt| attempt.workers.first());
@@ -232,9 +238,12 @@ fn is_final(stage: &v1::Stage) -> bool {
 
 /// Summarizes a stage in one line, without a running timer.
 fn stage_summary(stage: &v1::Stage, task: &v1::Task) -> String {
-    let mut summary = plain(&stage.state);
+    let mut summary = escape_controls(&stage.state);
     if task.cached {
-        summary.push_str(&format!(", restored from the cache: {}", plain(&task.cache_reason)));
+        summary.push_str(&format!(
+            ", restored from the cache: {}",
+            escape_controls(&task.cache_reason)
+        ));
         return summary;
     }
 
@@ -244,7 +253,7 @@ fn stage_summary(stage: &v1::Stage, task: &v1::Task) -> String {
             summary.push_str(&format!(" in {elapsed}"));
         }
     } else if let Some(worker) = task.attempts.last().and_then(|attempt| attempt.workers.first()) {
-        summary.push_str(&format!(" on {}", plain(&worker.node)));
+        summary.push_str(&format!(" on {}", escape_controls(&worker.node)));
     }
 
     let reason = if stage.reason.is_empty() { &task.reason } else { &stage.reason };

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use runyard_errors::Result;
-use runyard_output::plain;
+use runyard_output::escape_controls;
 use runyard_proto::v1;
 
 use super::context::{DemoContext, MODEL, ensure, failed_expectation};
@@ -49,7 +49,7 @@ pub(super) async fn deploy_first_model(demo: &DemoContext<'_>) -> Result<StepSum
         .await?;
     let mut follower = RunFollower::new(&demo.client, &demo.narrator, &run);
     let mut gate = None;
-    while follower.next().await? {
+    while follower.narrate_next_change().await? {
         show_gate(demo, &follower, &mut gate).await?;
     }
 
@@ -75,14 +75,17 @@ pub(super) async fn deploy_first_model(demo: &DemoContext<'_>) -> Result<StepSum
             prediction.version
         ),
     )?;
-    ensure(prediction.version == "1" && prediction.digits == super::files::DIGITS, || {
-        format!(
-            "version {} predicted {:?}, expected {:?}",
-            prediction.version,
-            prediction.digits,
-            super::files::DIGITS
-        )
-    })?;
+    ensure(
+        prediction.version == "1" && prediction.digits == super::files::EXPECTED_DIGITS,
+        || {
+            format!(
+                "version {} predicted {:?}, expected {:?}",
+                prediction.version,
+                prediction.digits,
+                super::files::EXPECTED_DIGITS
+            )
+        },
+    )?;
 
     Ok(StepSummary {
         title: "first model",
@@ -108,13 +111,13 @@ pub(super) async fn tune_better_model(demo: &DemoContext<'_>) -> Result<StepSumm
     let mut gate = None;
     let mut is_sweep_shown = false;
     let mut traffic: Option<TrafficGenerator> = None;
-    while follower.next().await? {
+    while follower.narrate_next_change().await? {
         if let Some(sweep) = crash::sweep_under_way(follower.run())
             && crash.is_none()
         {
-            crash = Some(crash::crash(demo, sweep).await?);
+            crash = Some(crash::crash_coordinator(demo, sweep).await?);
         }
-        if !is_sweep_shown && follower.is_decided("train") {
+        if !is_sweep_shown && follower.has_result("train") {
             demo.show_command(&["sweep", "show", &run]).await?;
             is_sweep_shown = true;
         }
@@ -139,9 +142,16 @@ pub(super) async fn tune_better_model(demo: &DemoContext<'_>) -> Result<StepSumm
     let stats = traffic.finish().await;
     demo.print_traffic_stats(&stats)?;
     ensure(stats.succeeded == stats.sent, || describe_traffic(&stats))?;
-    ensure(stats.versions.contains_key("1") && stats.versions.contains_key("2"), || {
-        format!("responses came from versions {:?}, expected both 1 and 2", stats.versions.keys())
-    })?;
+    ensure(
+        stats.succeeded_by_version.contains_key("1")
+            && stats.succeeded_by_version.contains_key("2"),
+        || {
+            format!(
+                "responses came from versions {:?}, expected both 1 and 2",
+                stats.succeeded_by_version.keys()
+            )
+        },
+    )?;
 
     let (champion, serving) = (demo.champion_version().await?, demo.serving_version().await?);
     ensure((champion, serving) == (2, 2), || {
@@ -186,7 +196,7 @@ pub(super) async fn reject_worse_model(demo: &DemoContext<'_>) -> Result<StepSum
     let run = demo.start_run(&change).await?;
     let mut follower = RunFollower::new(&demo.client, &demo.narrator, &run);
     let mut gate = None;
-    while follower.next().await? {
+    while follower.narrate_next_change().await? {
         show_gate(demo, &follower, &mut gate).await?;
     }
 
@@ -221,7 +231,7 @@ pub(super) async fn roll_back_faulty_model(demo: &DemoContext<'_>) -> Result<Ste
     let mut follower = RunFollower::new(&demo.client, &demo.narrator, &run);
     let mut gate = None;
     let mut traffic: Option<TrafficGenerator> = None;
-    while follower.next().await? {
+    while follower.narrate_next_change().await? {
         if traffic.is_none() && has_started(&follower, "serve") {
             demo.narrator.event(
                 "running",
@@ -244,7 +254,11 @@ pub(super) async fn roll_back_faulty_model(demo: &DemoContext<'_>) -> Result<Ste
     let stats = traffic.finish().await;
     demo.narrator.event(
         "rolled_back",
-        &format!("revision {} was rolled back: {}", revision.number, plain(&revision.reason)),
+        &format!(
+            "revision {} was rolled back: {}",
+            revision.number,
+            escape_controls(&revision.reason)
+        ),
     )?;
     demo.print_traffic_stats(&stats)?;
 
@@ -252,7 +266,7 @@ pub(super) async fn roll_back_faulty_model(demo: &DemoContext<'_>) -> Result<Ste
         .first_error_at
         .zip(stats.last_error_at)
         .map_or(Duration::ZERO, |(first, last): (Instant, Instant)| last - first);
-    let failed_requests = stats.errors;
+    let failed_requests = stats.error_responses;
     demo.narrator.event(
         "ok",
         &format!(
@@ -262,9 +276,12 @@ pub(super) async fn roll_back_faulty_model(demo: &DemoContext<'_>) -> Result<Ste
         ),
     )?;
 
-    ensure(stats.lost == 0 && failed_requests > 0, || describe_traffic(&stats))?;
-    ensure(stats.errors == stats_at_rollback.errors, || {
-        format!("{} requests failed after the rollback", stats.errors - stats_at_rollback.errors)
+    ensure(stats.lost_or_wrong == 0 && failed_requests > 0, || describe_traffic(&stats))?;
+    ensure(stats.error_responses == stats_at_rollback.error_responses, || {
+        format!(
+            "{} requests failed after the rollback",
+            stats.error_responses - stats_at_rollback.error_responses
+        )
     })?;
     ensure(window <= ROLLBACK_MAX, || format!("the rollback took {:.1} s", window.as_secs_f64()))?;
     let (champion, serving) = (demo.champion_version().await?, demo.serving_version().await?);
@@ -294,7 +311,10 @@ pub(super) async fn keep_faulty_model_out(demo: &DemoContext<'_>) -> Result<Step
     let revisions_before = demo.deployment().await?.revisions.len();
 
     demo.narrator.event("running", "edit README.md")?;
-    super::files::write_readme(&demo.file, "# Digits\n\nClassifies handwritten digits.\n")?;
+    super::files::write_readme(
+        &demo.pipeline_file,
+        "# Digits\n\nClassifies handwritten digits.\n",
+    )?;
     let run = demo.start_run(&Change { subject: "Describe the project", ..FAULTY_CHANGE }).await?;
     let gate = follow_until_gate_waits(demo, &run).await?;
     ensure(gate.verdict == "pass" && !gate.objections.is_empty(), || {
@@ -318,13 +338,13 @@ pub(super) async fn keep_faulty_model_out(demo: &DemoContext<'_>) -> Result<Step
 /// Follows a run until its gate waits for an approver.
 async fn follow_until_gate_waits(demo: &DemoContext<'_>, run: &str) -> Result<v1::GateView> {
     let mut follower = RunFollower::new(&demo.client, &demo.narrator, run);
-    while follower.next().await? {
+    while follower.narrate_next_change().await? {
         if !has_started(&follower, "gate") {
             continue;
         }
 
         // Once the reasons match, the follower has printed why the gate waits.
-        let gate = demo.client.gate(&format!("{run}/gate")).await?;
+        let gate = demo.client.get_gate(&format!("{run}/gate")).await?;
         let task = follower.stage("gate").and_then(|stage| stage.tasks.first());
         if gate.decision == "waiting" && task.is_some_and(|task| task.reason == gate.reason) {
             return Ok(gate);
@@ -378,7 +398,7 @@ async fn show_gate(
     follower: &RunFollower,
     shown: &mut Option<v1::GateView>,
 ) -> Result<()> {
-    if shown.is_none() && follower.is_decided("gate") {
+    if shown.is_none() && follower.has_result("gate") {
         *shown = Some(demo.show_gate(&follower.run().name).await?);
     }
     Ok(())
@@ -403,6 +423,6 @@ fn ensure_succeeded(run: &v1::Run) -> Result<()> {
 fn describe_traffic(stats: &TrafficStats) -> String {
     format!(
         "of {} requests, {} succeeded, {} returned an HTTP error, and {} got no response or a wrong one ({})",
-        stats.sent, stats.succeeded, stats.errors, stats.lost, stats.last_loss
+        stats.sent, stats.succeeded, stats.error_responses, stats.lost_or_wrong, stats.last_loss
     )
 }

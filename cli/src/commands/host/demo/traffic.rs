@@ -45,11 +45,11 @@ pub(super) struct TrafficStats {
     /// Successful responses with the correct digits.
     pub(super) succeeded: u64,
     /// Responses with an error status.
-    pub(super) errors: u64,
+    pub(super) error_responses: u64,
     /// Requests with no response or a wrong one.
-    pub(super) lost: u64,
+    pub(super) lost_or_wrong: u64,
     /// Correct responses by model version.
-    pub(super) versions: BTreeMap<String, u64>,
+    pub(super) succeeded_by_version: BTreeMap<String, u64>,
     /// When the first error status arrived. `last_error_at` is the latest.
     pub(super) first_error_at: Option<Instant>,
     pub(super) last_error_at: Option<Instant>,
@@ -188,23 +188,25 @@ impl Drop for TrafficGenerator {
 impl TrafficStats {
     fn add(&mut self, outcome: RequestOutcome) {
         match outcome {
-            RequestOutcome::Success(prediction) if prediction.digits == super::files::DIGITS => {
+            RequestOutcome::Success(prediction)
+                if prediction.digits == super::files::EXPECTED_DIGITS =>
+            {
                 self.succeeded += 1;
-                *self.versions.entry(prediction.version).or_default() += 1;
+                *self.succeeded_by_version.entry(prediction.version).or_default() += 1;
             }
             RequestOutcome::Success(prediction) => {
-                self.lost += 1;
+                self.lost_or_wrong += 1;
                 self.last_loss =
                     format!("version {} predicted {:?}", prediction.version, prediction.digits);
             }
             RequestOutcome::ErrorStatus(_) => {
-                self.errors += 1;
+                self.error_responses += 1;
                 let now = Instant::now();
                 self.first_error_at.get_or_insert(now);
                 self.last_error_at = Some(now);
             }
             RequestOutcome::Lost(reason) => {
-                self.lost += 1;
+                self.lost_or_wrong += 1;
                 self.last_loss = reason;
             }
         }

@@ -45,7 +45,7 @@ impl DevClusterHandle {
 
     /// Connects a client with the admin token.
     pub(crate) async fn client(&self, env: &CommandContext) -> Result<Client> {
-        let path = self.with(|cluster| cluster.layout().credentials()).await?;
+        let path = self.with(|cluster| cluster.layout().credentials_file()).await?;
         let credentials = CredentialsFile::load(&path)?;
         let connection = ConnectionConfig {
             addresses: credentials.addresses,
@@ -54,7 +54,7 @@ impl DevClusterHandle {
             origin: format!("`{}`", path.display()),
             context: None,
             is_dev: true,
-            is_stopped: false,
+            is_stopped_dev: false,
         };
         Client::connect(&connection, &env.project).await
     }

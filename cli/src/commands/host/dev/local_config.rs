@@ -16,7 +16,7 @@ const GENERATED_HEADER: &str = "# Written by `runyard dev`.";
 /// Writes the configuration that makes commands in and below the working directory use the dev
 /// cluster.
 pub(super) async fn write(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
-    let credentials = handle.with(|cluster| cluster.layout().credentials()).await?;
+    let credentials = handle.with(|cluster| cluster.layout().credentials_file()).await?;
     write_folder_config(Path::new(""), &credentials, env)?;
 
     let name =

@@ -12,7 +12,7 @@ use super::{ModelView, format_fields};
 pub(crate) struct ModelVersionView(pub(crate) ModelView);
 
 /// Formats tags or parameters as `KEY=VALUE KEY`.
-pub(super) fn key_values(pairs: &std::collections::BTreeMap<String, String>) -> String {
+pub(super) fn format_key_values(pairs: &std::collections::BTreeMap<String, String>) -> String {
     let pair = |(key, value): (&String, &String)| {
         if value.is_empty() { key.clone() } else { format!("{key}={value}") }
     };
@@ -20,14 +20,14 @@ pub(super) fn key_values(pairs: &std::collections::BTreeMap<String, String>) -> 
 }
 
 /// Returns the suffix for an alias whose version has yet to reach production.
-pub(crate) fn pending_mark(alias: &v1::Alias) -> &'static str {
+pub(crate) fn pending_alias_suffix(alias: &v1::Alias) -> &'static str {
     if alias.pending { " (pending)" } else { "" }
 }
 
 /// Returns the cell for the number of a model's or a dataset's version.
 pub(crate) fn version_cell(number: u64, outdated: bool) -> Cell {
     let mark = if outdated { " (outdated)" } else { "" };
-    Cell::with_raw(format!("{number}{mark}"), number)
+    Cell::with_csv(format!("{number}{mark}"), number)
 }
 
 /// Returns the field that explains an outdated version of a model or a dataset.
@@ -53,7 +53,7 @@ impl Printable for ModelVersionView {
         let ModelView(model, _) = &self.0;
         let version = model.versions.first()?;
         let aliases = model.aliases.iter().filter(|alias| alias.version == version.version);
-        let aliases = aliases.map(|alias| format!("{}{}", alias.name, pending_mark(alias)));
+        let aliases = aliases.map(|alias| format!("{}{}", alias.name, pending_alias_suffix(alias)));
         let size = (version.files > 0)
             .then(|| format!("{}, {}", count(version.files, "file"), bytes(version.bytes)));
 
@@ -63,14 +63,14 @@ impl Printable for ModelVersionView {
             ("status", self.0.status_label(version).to_owned()),
             outdated_field(version.outdated),
             ("description", join_lines(&version.description)),
-            ("tags", key_values(&version.tags)),
+            ("tags", format_key_values(&version.tags)),
             ("size", size.unwrap_or_default()),
             ("created", time(version.created_ms)),
             ("by", version.principal.clone()),
             ("source", version.source.clone()),
             ("task", version.task.clone()),
             ("commit", version.commit.clone()),
-            ("tuned", key_values(&version.tuned_params)),
+            ("tuned", format_key_values(&version.tuned_params)),
             ("made from", version.made_from.join(", ")),
             ("gate record", version.gate_record.clone()),
             ("root", version.root.clone()),

@@ -2,8 +2,8 @@
 
 use runyard_errors::Result;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, Tone, age, bytes, cpus, glyph, gpu_amount,
-    json_of, minute, percent, plain, wrap_text,
+    Cell, Column, Printable, RenderOptions, Table, Tone, age, bytes, cpus, escape_controls, glyph,
+    gpu_amount, json_of, percent, time_to_minute, wrap_text,
 };
 use runyard_proto::v1;
 use runyard_types::DurationMs;
@@ -99,16 +99,16 @@ impl Printable for NodeView {
         let columns = [
             Column::new("GPU"),
             // If all devices are identical, the header shows the model once.
-            Column::wide_if("MODEL", summarize_identical(&self.0.devices).is_some()),
+            Column::wide_only_if("MODEL", summarize_identical(&self.0.devices).is_some()),
             Column::new("MEMORY"),
             Column::new("BUSY"),
             Column::new("TEMP"),
             Column::new("POWER"),
             Column::new("HEALTH"),
             Column::new("HELD BY"),
-            Column::wide("CHECKED"),
-            Column::wide("TO OTHERS"),
-            Column::wide("UUID"),
+            Column::wide_only("CHECKED"),
+            Column::wide_only("TO OTHERS"),
+            Column::wide_only("UUID"),
         ];
 
         let mut table = Table::new(columns, "");
@@ -138,9 +138,9 @@ impl Printable for NodeView {
                 match (device.health.as_str(), device.warning.as_str()) {
                     ("" | "ok", "") => Cell::state("ok"),
                     ("" | "ok", warning) => {
-                        Cell::with_raw("! warn", warning).with_tone(Tone::Waiting)
+                        Cell::with_csv("! warn", warning).with_tone(Tone::Waiting)
                     }
-                    (problem, _) => Cell::with_raw("✗ bad", problem).with_tone(Tone::Bad),
+                    (problem, _) => Cell::with_csv("✗ bad", problem).with_tone(Tone::Bad),
                 },
                 // `held_by` names a worker; `busy` describes use from outside Runyard.
                 match (device.held_by.as_str(), device.busy.as_str()) {
@@ -231,7 +231,11 @@ fn header(node: &v1::Node, options: &RenderOptions) -> String {
             // For a window in progress, the node's eligibility shows the end time.
             match node.maintenance_ms {
                 start_ms if start_ms > options.now_ms => {
-                    format!("in {}, {}", DurationMs(start_ms - options.now_ms), minute(start_ms))
+                    format!(
+                        "in {}, {}",
+                        DurationMs(start_ms - options.now_ms),
+                        time_to_minute(start_ms)
+                    )
                 }
                 _ => String::new(),
             },
@@ -262,7 +266,7 @@ fn section(title: &str, items: &[String], options: &RenderOptions) -> String {
     }
 
     let text_width = options.width.map_or(usize::MAX, |width| usize::from(width).max(40) - 4);
-    let wrap = |item: &String| wrap_text(&plain(item), text_width).join("\n    ");
+    let wrap = |item: &String| wrap_text(&escape_controls(item), text_width).join("\n    ");
     let lines: String = items.iter().map(|item| format!("  {}\n", wrap(item))).collect();
     format!("\n{title}\n{lines}")
 }
@@ -270,7 +274,11 @@ fn section(title: &str, items: &[String], options: &RenderOptions) -> String {
 /// Names a worker, and says why it is still present if it cannot be killed or a drain waits for it.
 fn describe_worker(node: &v1::Node, key: &str) -> String {
     if let Some(unkillable) = node.wedged.iter().find(|worker| worker.key == key) {
-        format!("{key}: unkillable since {}: {}", minute(unkillable.since_ms), unkillable.why)
+        format!(
+            "{key}: unkillable since {}: {}",
+            time_to_minute(unkillable.since_ms),
+            unkillable.why
+        )
     } else if let Some(awaited) = node.awaited.iter().find(|worker| worker.key == key) {
         format!("{key}: {}", awaited.why)
     } else {

@@ -7,7 +7,7 @@ use runyard_output::{Cell, Column, RenderOptions, Table, age};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 
-pub(super) fn status(rollout: &v1::Rollout) -> String {
+pub(super) fn describe_status(rollout: &v1::Rollout) -> String {
     match rollout.hold_left_ms {
         0 => rollout.status.clone(),
         remaining_ms => {
@@ -17,7 +17,7 @@ pub(super) fn status(rollout: &v1::Rollout) -> String {
 }
 
 /// Lists the steps, such as `5% for 10m00s → operator's approval → 100%`.
-pub(super) fn steps(rollout: &v1::Rollout) -> String {
+pub(super) fn describe_steps(rollout: &v1::Rollout) -> String {
     let percent = |permille| format!("{}%", f64::from(permille) / 10.0);
     let mut parts = Vec::new();
     for step in &rollout.steps {
@@ -37,12 +37,15 @@ pub(super) fn steps(rollout: &v1::Rollout) -> String {
     if parts.is_empty() { String::new() } else { format!("{} → 100%", parts.join(" → ")) }
 }
 
-pub(super) fn alarm(deployment: &v1::Deployment, options: &RenderOptions) -> Option<String> {
+pub(super) fn describe_alarm(
+    deployment: &v1::Deployment,
+    options: &RenderOptions,
+) -> Option<String> {
     let alarm = revision(deployment, deployment.serving_revision)?.alarm.as_ref()?;
     Some(format!("{}; {} ({})", alarm.reason, alarm.action, age(options.now_ms, alarm.at_ms)))
 }
 
-pub(super) fn autoscaling(deployment: &v1::Deployment) -> Option<String> {
+pub(super) fn describe_autoscaling(deployment: &v1::Deployment) -> Option<String> {
     let serving = revision(deployment, deployment.serving_revision)?;
     let v1::Autoscaling { min, max, target_concurrency, replicas } = serving.autoscaling?;
     Some(format!(
@@ -52,7 +55,10 @@ pub(super) fn autoscaling(deployment: &v1::Deployment) -> Option<String> {
 }
 
 /// Renders the tests of the revision that is rolling out, or else of the serving one.
-pub(super) fn signals(deployment: &v1::Deployment, options: &RenderOptions) -> Option<String> {
+pub(super) fn render_signals(
+    deployment: &v1::Deployment,
+    options: &RenderOptions,
+) -> Option<String> {
     let rollout_revision = deployment.rollout.as_ref().map(|rollout| rollout.revision);
     let watched = revision(deployment, rollout_revision.unwrap_or(deployment.serving_revision))
         .filter(|watched| !watched.signals.is_empty())?;

@@ -5,13 +5,13 @@ use std::borrow::Cow;
 use runyard_client::RunTarget;
 use runyard_errors::{CliError, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, bytes, count, duration, energy, format_money,
-    glyph, json_of, number, plain, time,
+    Cell, Column, Printable, RenderOptions, Table, bytes, count, duration, energy, escape_controls,
+    format_money, glyph, json_of, number, time,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-use super::sweep::{listed_tasks, sweep_details};
+use super::sweep::{sweep_details, task_rows};
 use super::{format_fields, git_line, trigger_facts};
 
 /// Maximum number of tasks per stage that are shown in detail.
@@ -38,7 +38,7 @@ impl RunView {
     }
 
     /// Creates a view of the stage or task that `target` names. Fails if the run has no such task.
-    pub(crate) fn part(mut run: v1::Run, target: &RunTarget) -> Result<Self> {
+    pub(crate) fn for_target(mut run: v1::Run, target: &RunTarget) -> Result<Self> {
         if target.subpath.is_empty() {
             return Ok(Self::new(run));
         }
@@ -47,7 +47,7 @@ impl RunView {
             if Some(stage.name.as_str()) != target.stage() {
                 stage.tasks.clear();
             }
-            stage.tasks.retain(|task| target.covers(&task.key));
+            stage.tasks.retain(|task| target.overlaps_task(&task.key));
         }
         // A sweep has no tasks until it starts.
         let is_named_sweep =
@@ -74,7 +74,7 @@ impl RunView {
     fn rows(&self) -> impl Iterator<Item = (&v1::Stage, Cow<'_, v1::Task>)> {
         self.run.stages.iter().flat_map(|stage| {
             let tasks = if self.is_whole_sweep(stage) {
-                listed_tasks(&self.run, stage)
+                task_rows(&self.run, stage)
             } else {
                 stage.tasks.iter().map(Cow::Borrowed).collect()
             };
@@ -123,7 +123,7 @@ impl RunView {
     fn price(&self) -> Option<String> {
         let total = format_money(&self.run.cost_micros)?;
         let stage_cost = |stage: &v1::Stage| {
-            Some(format!("{} {}", plain(&stage.name), format_money(&stage.cost_micros)?))
+            Some(format!("{} {}", escape_controls(&stage.name), format_money(&stage.cost_micros)?))
         };
         let stages: Vec<String> = self.run.stages.iter().filter_map(stage_cost).collect();
 
@@ -161,9 +161,9 @@ impl RunView {
                 out.push_str(&format!(
                     "\n{}: {omitted}{more} {tasks}; `runyard describe {}` shows one in detail, `runyard metrics \
                      {}` shows their metrics\n",
-                    plain(&stage.name),
-                    plain(&task.key),
-                    plain(&self.run.name)
+                    escape_controls(&stage.name),
+                    escape_controls(&task.key),
+                    escape_controls(&self.run.name)
                 ));
             }
         }
@@ -197,7 +197,7 @@ impl RunView {
         let hides_attempts = task.attempts.len() < 2 && self.part.is_empty();
         let sole_attempt = if hides_attempts { task.attempts.last() } else { None };
         let facts = format_fields(&[
-            ("  warning", plain(&task.warning)),
+            ("  warning", escape_controls(&task.warning)),
             ("  checkpoints", sole_attempt.map(describe_checkpoints).unwrap_or_default()),
             ("  metrics", format_pairs(metrics)),
             ("  values", format_pairs(values)),
@@ -213,11 +213,13 @@ impl RunView {
         };
 
         if !facts.is_empty() || !attempts.is_empty() {
-            out.push_str(&format!("\n{}\n{facts}{attempts}", plain(&task.key)));
+            out.push_str(&format!("\n{}\n{facts}{attempts}", escape_controls(&task.key)));
         }
         if !task.summary.is_empty() && !self.part.is_empty() {
             out.push('\n');
-            task.summary.lines().for_each(|line| out.push_str(&format!("  {}\n", plain(line))));
+            task.summary
+                .lines()
+                .for_each(|line| out.push_str(&format!("  {}\n", escape_controls(line))));
         }
         out
     }
@@ -230,13 +232,13 @@ fn describe_attempt(attempt: &v1::Attempt, options: &RenderOptions) -> String {
     let mut out = format!(
         "  {} {} {} {}{release_note}{}\n",
         glyph(state),
-        plain(&attempt.key),
-        plain(state),
+        escape_controls(&attempt.key),
+        escape_controls(state),
         duration(options.now_ms, attempt.started_ms, attempt.ended_ms),
         if attempt.reason.is_empty() {
             String::new()
         } else {
-            format!(": {}", plain(&attempt.reason))
+            format!(": {}", escape_controls(&attempt.reason))
         },
     );
 
@@ -246,7 +248,7 @@ fn describe_attempt(attempt: &v1::Attempt, options: &RenderOptions) -> String {
     }
 
     for worker in &attempt.workers {
-        let mut facts = vec![format!("on {}", plain(&worker.node))];
+        let mut facts = vec![format!("on {}", escape_controls(&worker.node))];
         if let Some(code) = worker.exit_code {
             facts.push(format!("exit {code}"));
         }
@@ -267,7 +269,7 @@ fn describe_attempt(attempt: &v1::Attempt, options: &RenderOptions) -> String {
         if worker.log_bytes > 0 {
             facts.push(format!("log {}", bytes(worker.log_bytes)));
         }
-        out.push_str(&format!("      {}: {}\n", plain(&worker.key), facts.join(", ")));
+        out.push_str(&format!("      {}: {}\n", escape_controls(&worker.key), facts.join(", ")));
     }
     out
 }
@@ -277,13 +279,17 @@ fn describe_attempt(attempt: &v1::Attempt, options: &RenderOptions) -> String {
 fn describe_checkpoints(attempt: &v1::Attempt) -> String {
     let mut facts = Vec::new();
     if let Some(from) = &attempt.from {
-        facts.push(format!("resumed from {} of {}", plain(&from.step), plain(&from.attempt)));
+        facts.push(format!(
+            "resumed from {} of {}",
+            escape_controls(&from.step),
+            escape_controls(&from.attempt)
+        ));
     }
     match &attempt.saved {
         Some(saved) => {
             facts.push(format!(
                 "last checkpoint {} at {}",
-                plain(&saved.step),
+                escape_controls(&saved.step),
                 time(saved.saved_ms)
             ));
         }
@@ -320,9 +326,9 @@ impl Printable for RunView {
             Column::new("NODE"),
             Column::new("TRY"),
             Column::new("REASON"),
-            Column::wide("KIND"),
-            Column::wide("LABEL"),
-            Column::wide("NEEDS"),
+            Column::wide_only("KIND"),
+            Column::wide_only("LABEL"),
+            Column::wide_only("NEEDS"),
         ];
 
         let mut table = Table::new(columns, "The run has no stages.");

@@ -2,13 +2,13 @@
 
 use runyard_errors::Result;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, age, glyph, join_lines, json_of, plain, shorten,
-    tone,
+    Cell, Column, Printable, RenderOptions, Table, age, escape_controls, glyph, join_lines,
+    json_of, shorten, tone,
 };
 use runyard_proto::v1;
 use serde_json::Value;
 
-use super::model_version::{key_values, version_cell};
+use super::model_version::{format_key_values, version_cell};
 use super::{format_fields, rollout};
 
 /// Printable details of a model and its versions, given its releases, newest first.
@@ -55,10 +55,13 @@ impl Printable for ModelView {
             Column::new("RUN"),
             Column::new("COMMIT"),
             Column::new("AGE"),
-            Column::wide("ROOT"),
-            Column::wide("GATE RECORD"),
-            Column::wide_if("TAGS", self.0.versions.iter().all(|version| version.tags.is_empty())),
-            Column::wide_if(
+            Column::wide_only("ROOT"),
+            Column::wide_only("GATE RECORD"),
+            Column::wide_only_if(
+                "TAGS",
+                self.0.versions.iter().all(|version| version.tags.is_empty()),
+            ),
+            Column::wide_only_if(
                 "DESCRIPTION",
                 self.0.versions.iter().all(|version| version.description.is_empty()),
             ),
@@ -77,15 +80,15 @@ impl Printable for ModelView {
             table.row([
                 version_cell(version.version, version.outdated),
                 Cell::new(aliases.join(",")),
-                Cell::with_raw(format!("{} {status}", glyph(status)), &version.status)
+                Cell::with_csv(format!("{} {status}", glyph(status)), &version.status)
                     .with_tone(tone(status)),
                 Cell::new(&version.run),
                 Cell::new(version.commit.chars().take(8).collect::<String>()),
                 Cell::age(options, version.created_ms),
                 Cell::new(&version.root),
                 Cell::new(&version.gate_record),
-                Cell::new(key_values(&version.tags)),
-                Cell::with_raw(
+                Cell::new(format_key_values(&version.tags)),
+                Cell::with_csv(
                     shorten(&join_lines(&version.description), 60),
                     &version.description,
                 ),
@@ -158,11 +161,11 @@ impl Printable for DeploymentView {
             Column::new("ERRORS"),
             Column::new("AGE"),
             Column::new("REASON"),
-            Column::wide("E-VALUE"),
-            Column::wide("RUN"),
-            Column::wide("IMAGE"),
-            Column::wide("GIT"),
-            Column::wide_if(
+            Column::wide_only("E-VALUE"),
+            Column::wide_only("RUN"),
+            Column::wide_only("IMAGE"),
+            Column::wide_only("GIT"),
+            Column::wide_only_if(
                 "REJECTED",
                 self.0.revisions.iter().all(|revision| revision.rejected == 0),
             ),
@@ -177,7 +180,7 @@ impl Printable for DeploymentView {
                 Cell::new(revision.number),
                 Cell::state(&revision.state),
                 Cell::new(format!("{}@{}", self.0.model, revision.model_version)),
-                Cell::with_raw(
+                Cell::with_csv(
                     format!("{}%", f64::from(revision.weight_permille) / 10.0),
                     revision.weight_permille,
                 ),
@@ -218,10 +221,13 @@ impl Printable for DeploymentView {
             ),
             ("waiting", waiting.unwrap_or_default()),
             ("last rollout", describe_failed_rollout(deployment).unwrap_or_default()),
-            ("rollout", deployment.rollout.as_ref().map(rollout::status).unwrap_or_default()),
-            ("steps", deployment.rollout.as_ref().map(rollout::steps).unwrap_or_default()),
-            ("alarm", rollout::alarm(deployment, options).unwrap_or_default()),
-            ("autoscaling", rollout::autoscaling(deployment).unwrap_or_default()),
+            (
+                "rollout",
+                deployment.rollout.as_ref().map(rollout::describe_status).unwrap_or_default(),
+            ),
+            ("steps", deployment.rollout.as_ref().map(rollout::describe_steps).unwrap_or_default()),
+            ("alarm", rollout::describe_alarm(deployment, options).unwrap_or_default()),
+            ("autoscaling", rollout::describe_autoscaling(deployment).unwrap_or_default()),
             ("addresses", deployment.addresses.join(", ")),
             ("hosts", deployment.hosts.join(", ")),
             ("API key", if deployment.requires_key { "required" } else { "" }.to_owned()),
@@ -237,14 +243,14 @@ impl Printable for DeploymentView {
             replicas.push_str(&format!(
                 "  {} {}{} ({})\n",
                 glyph(state),
-                plain(&replica.task),
-                plain(location.trim_end()),
-                plain(state)
+                escape_controls(&replica.task),
+                escape_controls(location.trim_end()),
+                escape_controls(state)
             ));
         }
 
         let replicas_title = if replicas.is_empty() { "" } else { "\nreplicas\n" };
-        let watch = rollout::signals(deployment, options).unwrap_or_default();
+        let watch = rollout::render_signals(deployment, options).unwrap_or_default();
         Some(format!(
             "{header}\n{}{watch}{replicas_title}{replicas}",
             self.table(options).render(options)

@@ -2,17 +2,19 @@
 
 use std::borrow::Cow;
 
-use runyard_output::{best_trial_facts, describe_sweep_progress, plain, stage_span};
+use runyard_output::{
+    best_trial_facts, describe_sweep_progress, escape_controls, stage_start_and_end_ms,
+};
 use runyard_proto::v1;
 
 use super::format_fields;
 
 /// Returns the tasks to show as a stage's table rows. A sweep gets one synthetic task, with the
 /// stage's state and progress and the best trial's metrics and outputs.
-pub(crate) fn listed_tasks<'a>(run: &v1::Run, stage: &'a v1::Stage) -> Vec<Cow<'a, v1::Task>> {
+pub(crate) fn task_rows<'a>(run: &v1::Run, stage: &'a v1::Stage) -> Vec<Cow<'a, v1::Task>> {
     let Some(sweep) = &stage.sweep else { return stage.tasks.iter().map(Cow::Borrowed).collect() };
     let best = stage.tasks.iter().find(|task| task.key == sweep.best_task);
-    let (started_ms, ended_ms) = stage_span(stage);
+    let (started_ms, ended_ms) = stage_start_and_end_ms(stage);
     let progress =
         if stage.tasks.is_empty() { String::new() } else { describe_sweep_progress(sweep) };
     let cached = !stage.tasks.is_empty() && stage.tasks.iter().all(|task| task.cached);
@@ -38,7 +40,7 @@ pub(super) fn sweep_details(run: &v1::Run, stage: &v1::Stage) -> String {
         return String::new();
     }
 
-    let name = plain(&format!("{}/{}", run.name, stage.name));
+    let name = escape_controls(&format!("{}/{}", run.name, stage.name));
     let mut facts = best_trial_facts(sweep);
     if let Some(task) = stage.tasks.iter().find(|task| !task.warning.is_empty()) {
         facts.push(("warning", format!("{}: {}", task.key, task.warning)));

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use runyard_client::{Client, CommandContext, once};
+use runyard_client::{Client, CommandContext, request_once};
 use runyard_errors::CliErrorKind;
 use runyard_output::{age, bytes, duration};
 use runyard_proto::v1::{self, HostCheck};
@@ -63,13 +63,15 @@ pub(super) async fn run_all(env: &CommandContext) -> Vec<HostCheck> {
 
 async fn check_coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<HostCheck>) {
     let mut started_at = Instant::now();
-    let mut result = once(client.fleet().status(v1::StatusRequest {})).await;
+    let mut result = request_once(client.fleet().status(v1::StatusRequest {})).await;
     if result.as_ref().is_err_and(|error| error.kind == CliErrorKind::Unreachable) {
         // Without a leader, a stale read still reports the coordinators' status. Restart the timer
         // so that the wait for a leader does not count as latency.
         let retried_at = Instant::now();
-        let stale_result =
-            once(client.clone().accepting_stale().fleet().status(v1::StatusRequest {})).await;
+        let stale_result = request_once(
+            client.clone().accepting_stale_reads().fleet().status(v1::StatusRequest {}),
+        )
+        .await;
         if stale_result.is_ok() {
             (result, started_at) = (stale_result, retried_at);
         }
@@ -227,7 +229,7 @@ fn check_backups(backups: &v1::BackupSchedule, now_ms: u64) -> HostCheck {
 }
 
 async fn check_nodes(client: &Client, checks: &mut Vec<HostCheck>) {
-    let nodes = match once(client.fleet().list_nodes(v1::ListNodesRequest {})).await {
+    let nodes = match request_once(client.fleet().list_nodes(v1::ListNodesRequest {})).await {
         Ok(response) => response.items,
         Err(error) => {
             let remedy = match error.kind {

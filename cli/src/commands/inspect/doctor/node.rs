@@ -1,7 +1,7 @@
 //! The checks of `runyard doctor --node`: the coordinator's view of the node, and the agent's
 //! checks of its host.
 
-use runyard_client::{Client, once};
+use runyard_client::{Client, request_once};
 use runyard_errors::{CliErrorKind, Result};
 use runyard_output::{age, bytes, count};
 use runyard_proto::v1::{self, HostCheck};
@@ -10,7 +10,7 @@ use runyard_proto::v1::{self, HostCheck};
 /// last report.
 pub(super) async fn host_checks(client: &Client, node: &v1::Node) -> Result<Vec<HostCheck>> {
     let request = v1::CheckNodeRequest { name: node.name.clone() };
-    match once(client.fleet().check_node(request)).await {
+    match request_once(client.fleet().check_node(request)).await {
         Ok(response) => Ok(response.items),
         Err(error) if error.kind == CliErrorKind::Conflict => {
             let mut checks = vec![check_isolation(node)];

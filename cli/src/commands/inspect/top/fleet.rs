@@ -27,7 +27,7 @@ const WIDE_TERMINAL_COLUMNS: u16 = 110;
 pub(super) struct FleetSnapshot {
     /// Raft log index at which the nodes were read.
     index: u64,
-    pub(super) read_ms: u64,
+    pub(super) read_at_ms: u64,
     /// Sorted so that nodes that need attention come first.
     nodes: Vec<v1::Node>,
     /// Unfinished runs.
@@ -65,7 +65,7 @@ impl FleetSnapshot {
 
     fn new(index: u64, read_ms: u64, mut nodes: Vec<v1::Node>, runs: Vec<v1::Run>) -> Self {
         nodes.sort_by_key(is_healthy_and_open);
-        Self { index, read_ms, nodes, runs, deployments: Vec::new() }
+        Self { index, read_at_ms: read_ms, nodes, runs, deployments: Vec::new() }
     }
 
     /// Summarizes nodes, GPUs and runs in one line.
@@ -91,9 +91,9 @@ impl FleetSnapshot {
         let mut columns = vec![Column::new("NODE")];
         columns.extend(DEVICE_TITLES[..device_columns].iter().copied().map(Column::new));
         columns.extend([
-            Column::wide_if("CPUS", is_narrow),
-            Column::wide_if("MEMORY", is_narrow),
-            Column::wide_if("STATE", self.nodes.iter().all(is_fully_schedulable)),
+            Column::wide_only_if("CPUS", is_narrow),
+            Column::wide_only_if("MEMORY", is_narrow),
+            Column::wide_only_if("STATE", self.nodes.iter().all(is_fully_schedulable)),
         ]);
 
         let mut table = Table::new(
@@ -234,7 +234,7 @@ impl FleetSnapshot {
     }
 
     /// Renders the snapshot for a terminal with `rows` lines.
-    pub(super) fn screen(&self, options: &RenderOptions, rows: usize, note: &str) -> String {
+    pub(super) fn render_screen(&self, options: &RenderOptions, rows: usize, note: &str) -> String {
         let parts =
             [self.nodes_table(options), self.running_table(options), self.waiting_table(options)];
         let parts = parts.map(|part| part.render(options));

@@ -3,7 +3,8 @@
 use runyard_errors::Result;
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, count, json_of, number, plain, wrap_with_indent,
+    Cell, Column, Printable, RenderOptions, Table, count, escape_controls, json_of, number,
+    wrap_with_indent,
 };
 use runyard_proto::v1;
 use serde_json::Value;
@@ -66,9 +67,9 @@ impl Printable for LineageView {
             for data in &lineage.data {
                 out.push_str(&format!(
                     "  {}.{}  {}  {}\n",
-                    plain(&data.stage),
-                    plain(&data.name),
-                    plain(&data.source),
+                    escape_controls(&data.stage),
+                    escape_controls(&data.name),
+                    escape_controls(&data.source),
                     short_digest(&data.root)
                 ));
             }
@@ -88,7 +89,7 @@ impl Printable for LineageView {
 
 /// Abbreviates a digest to 12 characters.
 fn short_digest(digest: &str) -> String {
-    plain(&digest.chars().take(12).collect::<String>())
+    escape_controls(&digest.chars().take(12).collect::<String>())
 }
 
 /// Formats the names and figures of the checks in a gate's decision record. Falls back to generic
@@ -96,11 +97,11 @@ fn short_digest(digest: &str) -> String {
 fn format_checks(record: &str) -> String {
     if let Ok(record) = DecisionRecord::from_bytes(record.as_bytes()) {
         let lines = record.checks.iter().flat_map(|check| {
-            let name = plain(&check.name);
+            let name = escape_controls(&check.name);
             check
                 .conditions
                 .iter()
-                .map(move |condition| format!("  {name}: {}\n", plain(&condition.reason)))
+                .map(move |condition| format!("  {name}: {}\n", escape_controls(&condition.reason)))
         });
         return lines.collect();
     }
@@ -116,7 +117,7 @@ fn format_checks(record: &str) -> String {
     };
     named_checks
         .into_iter()
-        .map(|(name, check)| format!("  {}: {}\n", plain(&name), format_figures(check)))
+        .map(|(name, check)| format!("  {}: {}\n", escape_controls(&name), format_figures(check)))
         .collect()
 }
 
@@ -126,7 +127,7 @@ fn format_figures(check: &Value) -> String {
     let entries = map.iter().filter(|(key, _)| *key != "name").filter_map(|(key, value)| {
         let value = match value {
             Value::Number(value) => number(value.as_f64()?),
-            Value::String(text) if !text.is_empty() => plain(text),
+            Value::String(text) if !text.is_empty() => escape_controls(text),
             Value::Bool(value) => value.to_string(),
             Value::Array(pair) if pair.len() == 2 && pair.iter().all(Value::is_number) => {
                 let [low, high] = [pair[0].as_f64()?, pair[1].as_f64()?];

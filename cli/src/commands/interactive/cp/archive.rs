@@ -11,7 +11,7 @@ use tar::{Archive, Builder, EntryType};
 const TOP_ENTRY_NAME: &str = "x";
 
 /// Writes an archive of a file or a directory tree. Symlinks are not followed.
-pub(super) fn write(writer: impl Write, from: &Path) -> Result<()> {
+pub(super) fn pack(writer: impl Write, from: &Path) -> Result<()> {
     let mut archive = Builder::new(writer);
     archive.follow_symlinks(false);
     let written = if from.is_dir() {
@@ -35,7 +35,7 @@ pub(super) struct UnpackedArchive {
 
 impl UnpackedArchive {
     /// Unpacks an archive of `name` next to `destination`. Fails if any entry lies outside `name`.
-    pub(super) fn read(reader: impl Read, name: &str, destination: &Path) -> Result<Self> {
+    pub(super) fn unpack(reader: impl Read, name: &str, destination: &Path) -> Result<Self> {
         let parent_dir = destination.parent().filter(|parent| !parent.as_os_str().is_empty());
         let folder = parent_dir
             .unwrap_or(Path::new("."))
@@ -144,9 +144,9 @@ mod tests {
         fs_err::write(from.join("a/b/c"), "text").expect("written");
         std::os::unix::fs::symlink("a/b/c", from.join("link")).expect("linked");
         let mut bytes = Vec::new();
-        write(&mut bytes, &from).expect("packed");
+        pack(&mut bytes, &from).expect("packed");
         let to = here.path().join("to");
-        UnpackedArchive::read(&bytes[..], TOP_ENTRY_NAME, &to)
+        UnpackedArchive::unpack(&bytes[..], TOP_ENTRY_NAME, &to)
             .expect("unpacked")
             .move_to(&to)
             .expect("placed");
@@ -169,7 +169,7 @@ mod tests {
             ("out/device", EntryType::Char, ""),
             ("out/disk", EntryType::Block, ""),
         ]);
-        let unpacked = UnpackedArchive::read(&bytes[..], "out", &copy).expect("unpacked");
+        let unpacked = UnpackedArchive::unpack(&bytes[..], "out", &copy).expect("unpacked");
         unpacked.move_to(&copy).expect("placed");
         let mut names: Vec<_> = fs_err::read_dir(&copy)
             .expect("listed")
@@ -194,7 +194,7 @@ mod tests {
             &[("out", EntryType::Symlink, &*folder), ("out", EntryType::Directory, "")],
         ] {
             let read =
-                UnpackedArchive::read(&archive(entries)[..], "out", &here.path().join("other"));
+                UnpackedArchive::unpack(&archive(entries)[..], "out", &here.path().join("other"));
             assert!(read.is_err(), "{entries:?}");
         }
         let (folder, key) = (fs_err::metadata(&outside), fs_err::metadata(outside.join("key")));
@@ -220,7 +220,7 @@ mod tests {
         let here = tempfile::tempdir().expect("a folder");
         let copy = here.path().join("copy");
         let bytes = outer.into_inner().expect("whole");
-        UnpackedArchive::read(&bytes[..], "out", &copy)
+        UnpackedArchive::unpack(&bytes[..], "out", &copy)
             .expect("unpacked")
             .move_to(&copy)
             .expect("placed");
@@ -243,7 +243,7 @@ mod tests {
             &[("out", EntryType::Symlink, "/"), ("out/evil", file, "x")],
         ] {
             let copy = inner.join("copy");
-            let read = UnpackedArchive::read(&archive(entries)[..], "out", &copy);
+            let read = UnpackedArchive::unpack(&archive(entries)[..], "out", &copy);
             assert!(read.is_err(), "{entries:?}");
             drop(read);
             assert_eq!(fs_err::read_dir(&inner).expect("listed").count(), 0, "{entries:?}");

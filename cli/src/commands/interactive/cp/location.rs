@@ -28,7 +28,7 @@ impl CopyEndpoint {
 }
 
 /// Splits a path into its parent directory and file name. The name is `.` if the path has none.
-pub(super) fn split(path: &str) -> (&str, &str) {
+pub(super) fn split_parent_and_name(path: &str) -> (&str, &str) {
     let trimmed = path.trim_end_matches('/');
     let (folder, name) = match trimmed.rsplit_once('/') {
         Some(("", name)) => ("/", name),
@@ -76,7 +76,7 @@ mod tests {
             ("", (".", ".")),
             ("a/..", ("a/..", ".")),
         ] {
-            assert_eq!(split(path), parts, "{path}");
+            assert_eq!(split_parent_and_name(path), parts, "{path}");
         }
     }
 }

@@ -8,7 +8,7 @@ use runyard_evaluation::gate::{
     CheckSpec, DecisionRecord, Diff, ResultsSource, SideRecord, find_column,
 };
 use runyard_evaluation::results::{Results, ResultsOptions, ResultsPart, Table, parse_parts};
-use runyard_output::{join_lines, plain};
+use runyard_output::{escape_controls, join_lines};
 use runyard_proto::v1;
 
 use super::diff_view::DiffView;
@@ -39,7 +39,7 @@ pub(super) struct Args {
 
 /// Runs `runyard gate diff`.
 pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
-    let gate = client.gate(&client.resolve_target(&args.name).await?.key()).await?;
+    let gate = client.get_gate(&client.resolve_target(&args.name).await?.key()).await?;
     let record = decision_record(&gate)?;
     let checks = select_checks(&record, args.check.as_deref())?;
     let (role, baseline) = select_baseline(&gate.task, &record, args.anchor)?;
@@ -181,7 +181,7 @@ async fn read_results(
     if table.digest().to_string() != side.results_digest {
         env.printer.warn(&format!(
             "this version reads the results of {} differently than the gate did, so figures may differ",
-            plain(label)
+            escape_controls(label)
         ));
     }
     Ok(table)
@@ -190,7 +190,7 @@ async fn read_results(
 /// Returns the error for results that could not be read because they have expired, if they have.
 async fn expiry_error(client: &Client, source: &ResultsSource) -> Option<CliError> {
     let (run_name, _) = source.task.split_once('/')?;
-    let run = client.run(run_name).await.ok()?;
+    let run = client.get_run(run_name).await.ok()?;
     let mut outputs =
         run.stages.iter().flat_map(|stage| &stage.tasks).flat_map(|task| &task.outputs);
     let reason = outputs.find(|output| output.root == source.root)?.expired.as_ref()?;
@@ -206,7 +206,7 @@ fn chosen_columns(available: &[String], requested: &[String]) -> Result<Vec<Stri
     let find = |name: &String| {
         find_column(available, name).map(str::to_owned).ok_or_else(|| {
             CliError::not_found(format!("the results have no column `{name}`"))
-                .help(format!("available columns: {}", plain(&available.join(", "))))
+                .help(format!("available columns: {}", escape_controls(&available.join(", "))))
         })
     };
     requested.iter().map(find).collect()

@@ -7,7 +7,7 @@ use runyard_errors::Result;
 use runyard_evaluation::gate::{CheckSpec, Diff, DiffReport, ExampleChange, SliceChange};
 use runyard_evaluation::results::Table as Rows;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, escape_markdown, plain, shorten,
+    Cell, Column, Printable, RenderOptions, Table, escape_controls, escape_markdown, shorten,
     wrap_with_indent,
 };
 use serde_json::Value;
@@ -59,7 +59,9 @@ impl DiffView<'_> {
         let [before, after] = self.cells(change, columns);
         let abbreviate = |text: &str| match text {
             "" => "–".to_owned(),
-            text => plain(&shorten(text, if is_wide { usize::MAX } else { VALUE_CHARS_MAX })),
+            text => {
+                escape_controls(&shorten(text, if is_wide { usize::MAX } else { VALUE_CHARS_MAX }))
+            }
         };
         let line = |column: &String| {
             let values =
@@ -69,7 +71,7 @@ impl DiffView<'_> {
                 [before, after] if before == after => abbreviate(after),
                 [before, after] => format!("{} → {}", abbreviate(before), abbreviate(after)),
             };
-            Some(format!("{}: {text}", plain(column)))
+            Some(format!("{}: {text}", escape_controls(column)))
         };
 
         let non_score_columns = columns.iter().filter(|column| *column != self.diff.score());
@@ -115,7 +117,7 @@ impl DiffView<'_> {
                 Column::untruncated(if change == "worse" { "GOT WORSE" } else { "GOT BETTER" }),
                 self.baseline_column(),
                 Column::untruncated("CANDIDATE"),
-                Column::wide_if("COLUMNS", lines.iter().all(String::is_empty)),
+                Column::wide_only_if("COLUMNS", lines.iter().all(String::is_empty)),
             ];
             let mut table = Table::new(titles, "");
             for (example, lines) in list.iter().zip(lines) {
@@ -179,8 +181,10 @@ impl Printable for DiffView<'_> {
     }
 
     fn text(&self, options: &RenderOptions) -> Option<String> {
-        let header =
-            self.header().map(|line| wrap_with_indent(&plain(&line), options.width)).concat();
+        let header = self
+            .header()
+            .map(|line| wrap_with_indent(&escape_controls(&line), options.width))
+            .concat();
         let tables = self.sections(&self.columns, &self.columns, options);
         let parts = std::iter::once(header).chain(tables.iter().map(|table| table.render(options)));
         Some(parts.collect::<Vec<_>>().join("\n"))

@@ -86,7 +86,7 @@ pub(super) async fn add(args: AddArgs, env: &CommandContext) -> Result<()> {
     let progress = Progress::new(&env.printer);
     let data = source.prepare(env, &progress).await?;
     let register = async |root| send(root, &data.origin, /* check_only */ false).await;
-    let (response, upload) = data.add(&client, env, &progress, register).await?;
+    let (response, upload) = data.upload_and_register(&client, env, &progress, register).await?;
 
     let version = response.version.unwrap_or_default();
     let added = AddedVersion {
@@ -95,7 +95,7 @@ pub(super) async fn add(args: AddArgs, env: &CommandContext) -> Result<()> {
         existed: response.existed,
         files: upload.files,
         bytes: upload.bytes,
-        in_place: "",
+        in_place_location: "",
         upload: &upload,
     };
     added.print(env, json_of("ModelVersion", &version)?)?;
@@ -113,7 +113,7 @@ pub(super) async fn update(args: UpdateArgs, env: &CommandContext) -> Result<()>
         let request = v1::UpdateModelRequest {
             project: client.project,
             name: name.to_string(),
-            selector: super::selector(&args.name),
+            selector: super::version_selector(&args.name),
             description: args.notes.description.clone(),
             tags: args.notes.tags(),
             remove_tags: args.remove_tags.clone(),

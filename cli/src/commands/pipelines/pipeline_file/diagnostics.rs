@@ -3,7 +3,7 @@
 use miette::{GraphicalReportHandler, GraphicalTheme, LabeledSpan, MietteDiagnostic, Report};
 use runyard_client::CommandContext;
 use runyard_errors::Result;
-use runyard_output::plain;
+use runyard_output::escape_controls;
 use runyard_pipeline::{Diagnostic, Severity};
 use serde_json::{Value, json};
 
@@ -44,7 +44,7 @@ pub(super) fn print(
             Ok(())
         }
         DiagnosticFormat::Json => {
-            env.printer.write_stdout(format!("{:#}\n", json_list(diagnostics)).as_bytes())
+            env.printer.write_stdout(format!("{:#}\n", diagnostics_json(diagnostics)).as_bytes())
         }
         DiagnosticFormat::Github => {
             let lines: String = diagnostics
@@ -60,7 +60,7 @@ pub(super) fn print(
 }
 
 /// Returns the JSON document that lists diagnostics.
-pub(crate) fn json_list(diagnostics: &[Diagnostic]) -> Value {
+pub(crate) fn diagnostics_json(diagnostics: &[Diagnostic]) -> Value {
     json!({ "api_version": "runyard.v1", "index": 0, "items": diagnostics })
 }
 
@@ -84,18 +84,19 @@ fn render_annotated(
     let lines = diagnostic.labels.iter().map(|label| label.line + 1).max().unwrap_or(1);
     // Leave space for the gutter: the line number, a vertical rule and padding.
     let columns = width.saturating_sub(lines.to_string().len() + 6);
-    let source = ClippedSource::new(&plain(name), &mask_control_chars(text), &spans, columns);
+    let source =
+        ClippedSource::new(&escape_controls(name), &mask_control_chars(text), &spans, columns);
     let labels: Vec<LabeledSpan> = diagnostic
         .labels
         .iter()
         .zip(&source.spans)
         .map(|(label, span)| {
-            let text = (!label.text.is_empty()).then(|| plain(&label.text));
+            let text = (!label.text.is_empty()).then(|| escape_controls(&label.text));
             LabeledSpan::new(text, span.start, span.len())
         })
         .collect();
 
-    let mut annotated = MietteDiagnostic::new(plain(&diagnostic.message))
+    let mut annotated = MietteDiagnostic::new(escape_controls(&diagnostic.message))
         .with_code(diagnostic.code.to_string())
         .with_severity(match diagnostic.severity {
             Severity::Error => miette::Severity::Error,
@@ -103,7 +104,7 @@ fn render_annotated(
         })
         .with_labels(labels);
     if let Some(help) = &diagnostic.help {
-        annotated = annotated.with_help(plain(help));
+        annotated = annotated.with_help(escape_controls(help));
     }
     let report = Report::new(annotated).with_source_code(source);
 
@@ -127,8 +128,9 @@ fn mask_control_chars(text: &str) -> String {
     text.chars()
         .flat_map(|c| {
             // The escaping function leaves every other character unchanged.
-            let is_control =
-                c != '\n' && c != '\t' && !plain(c.encode_utf8(&mut [0; 4])).starts_with(c);
+            let is_control = c != '\n'
+                && c != '\t'
+                && !escape_controls(c.encode_utf8(&mut [0; 4])).starts_with(c);
             let width = if is_control { c.len_utf8() } else { 1 };
             std::iter::repeat_n(if is_control { '?' } else { c }, width)
         })

@@ -1,7 +1,7 @@
 //! Warns where a pipeline file in format version 1 is exposed to a fault that version 2 fixes.
 
 use runyard_client::{CommandContext, files};
-use runyard_output::plain;
+use runyard_output::escape_controls;
 use runyard_pipeline::Diagnostic;
 
 use super::PipelineFile;
@@ -23,10 +23,14 @@ impl PipelineFile {
     pub(crate) fn print_version_1_warnings(&self, env: &CommandContext, remedy: &str) {
         let warnings = self.version_1_warnings();
         for warning in &warnings {
-            env.printer.warn(&format!("warning: {} ({})", plain(&warning.message), warning.code));
+            env.printer.warn(&format!(
+                "warning: {} ({})",
+                escape_controls(&warning.message),
+                warning.code
+            ));
         }
         if !warnings.is_empty() {
-            env.printer.warn(&format!("  help: {}", plain(remedy)));
+            env.printer.warn(&format!("  help: {}", escape_controls(remedy)));
         }
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use runyard_client::{CommandContext, files};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
-use runyard_output::plain;
+use runyard_output::escape_controls;
 use runyard_pipeline::{StageChange, UpgradedFile};
 use serde_json::{Value, json};
 
@@ -73,7 +73,7 @@ impl PendingUpgrade {
             .context(CliErrorKind::Failed, error_message)
     }
 
-    pub(super) fn json(&self, file: &PipelineFile) -> Value {
+    pub(super) fn report_json(&self, file: &PipelineFile) -> Value {
         json!({
             "file": file.name(),
             "from_version": self.from_version,
@@ -84,8 +84,8 @@ impl PendingUpgrade {
     }
 
     /// Returns what was done, followed by the changes under their stages' names.
-    pub(super) fn text(&self, file: &PipelineFile) -> String {
-        let (name, version) = (plain(&file.name()), file.pipeline.version);
+    pub(super) fn report_text(&self, file: &PipelineFile) -> String {
+        let (name, version) = (escape_controls(&file.name()), file.pipeline.version);
         if !self.rewrites(file) {
             return format!("{name} already has version {version}\n");
         }
@@ -97,7 +97,9 @@ impl PendingUpgrade {
         );
         for changes in self.changes.chunk_by(|a, b| a.stage == b.stage) {
             text.extend(changes.first().map(|change| format!("\n{}\n", change.stage)));
-            text.extend(changes.iter().map(|change| format!("  - {}\n", plain(&change.message))));
+            text.extend(
+                changes.iter().map(|change| format!("  - {}\n", escape_controls(&change.message))),
+            );
         }
         text
     }

@@ -15,9 +15,9 @@ pub(super) struct RunComparison {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RunCurve<'a> {
     /// The run's position in the comparison.
-    pub(super) index: usize,
+    pub(super) run_index: usize,
     pub(super) curve: &'a MetricCurve,
-    pub(super) last: Option<f64>,
+    pub(super) last_value: Option<f64>,
 }
 
 impl RunCurve<'_> {
@@ -63,7 +63,11 @@ impl RunComparison {
         for (index, ComparedRun { summary, curves, .. }) in self.response.items.iter().enumerate() {
             for curve in curves {
                 let last = summary.as_ref().and_then(|run| run.metrics.get(&curve.key)).copied();
-                groups.entry(group(curve)).or_default().push(RunCurve { index, curve, last });
+                groups.entry(group(curve)).or_default().push(RunCurve {
+                    run_index: index,
+                    curve,
+                    last_value: last,
+                });
             }
         }
         groups
@@ -83,7 +87,7 @@ fn is_same(a: Option<&str>, b: Option<&str>) -> bool {
 }
 
 /// Returns whether `name`, such as `loss`, `train:loss` or `train[2]:loss`, means `curve`.
-pub(super) fn is_named(curve: &MetricCurve, name: &str) -> bool {
+pub(super) fn curve_matches_name(curve: &MetricCurve, name: &str) -> bool {
     let task = curve.task.split_once('/').map_or("", |(_, task)| task);
     let names_task = |prefix: &str| prefix == task || Some(prefix) == task.split('[').next();
     name == curve.name

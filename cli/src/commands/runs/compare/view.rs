@@ -2,7 +2,7 @@
 
 use runyard_errors::Result;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, count, json_of, number, plain,
+    Cell, Column, Printable, RenderOptions, Table, count, escape_controls, json_of, number,
 };
 use serde_json::Value;
 
@@ -34,19 +34,21 @@ impl Printable for RunComparison {
             |key| ["last", "min", "max"].map(|part| format!("metrics.{key}.{part}"));
         let titles = titles.chain(metrics.keys().flat_map(metric_titles));
 
-        let mut table =
-            Table::new(Vec::from_iter(titles.map(|title| Column::named(&title, &title))), "");
+        let mut table = Table::new(
+            Vec::from_iter(titles.map(|title| Column::with_csv_title(&title, &title))),
+            "",
+        );
         for (index, item) in self.response.items.iter().enumerate() {
             let Some(run) = &item.summary else { continue };
             let mut cells =
                 vec![Cell::new(&run.target), Cell::new(&run.label), Cell::state(&run.state)];
             cells.extend(params.iter().map(|(_, values)| Cell::new(values[index].unwrap_or(""))));
             for curves in metrics.values() {
-                let run_curve = curves.iter().find(|run_curve| run_curve.index == index);
+                let run_curve = curves.iter().find(|run_curve| run_curve.run_index == index);
                 let extremes = run_curve.map_or([None; 2], |run_curve| {
                     [run_curve.curve.lowest, run_curve.curve.highest]
                 });
-                cells.push(number_cell(run_curve.and_then(|run_curve| run_curve.last)));
+                cells.push(number_cell(run_curve.and_then(|run_curve| run_curve.last_value)));
                 cells.extend(extremes.map(|point| number_cell(point.map(|point| point.value))));
             }
             table.row(cells);
@@ -96,7 +98,7 @@ impl RunComparison {
             }
         };
         let value = |value: Option<&str>| Cell::new(value.unwrap_or("–"));
-        let named_column = |title: &str| Column::named(title, title);
+        let named_column = |title: &str| Column::with_csv_title(title, title);
 
         if labels.len() > RUN_COLUMNS_MAX.max(params.len()) {
             let columns = [Column::untruncated("RUN"), Column::new("STATE")].into_iter();
@@ -136,8 +138,8 @@ impl RunComparison {
             Column::untruncated("LAST"),
             Column::untruncated("BEST"),
             Column::new("AT STEP"),
-            Column::wide_if("MIN", has_direction),
-            Column::wide_if("MAX", has_direction),
+            Column::wide_only_if("MIN", has_direction),
+            Column::wide_only_if("MAX", has_direction),
             Column::new("POINTS"),
         ];
 
@@ -148,8 +150,8 @@ impl RunComparison {
         {
             table.row([
                 Cell::new(key),
-                Cell::new(&labels[run_curve.index]),
-                number_cell(run_curve.last),
+                Cell::new(&labels[run_curve.run_index]),
+                number_cell(run_curve.last_value),
                 number_cell(run_curve.best().map(|best| best.value)),
                 Cell::new(run_curve.best().map(|best| best.step.to_string()).unwrap_or_default()),
                 number_cell(run_curve.curve.lowest.map(|point| point.value)),
@@ -195,8 +197,11 @@ fn titled_chart(
             .strip_suffix(&run_curve.curve.name)
             .unwrap_or("")
             .trim_end_matches(':');
-        let mut words =
-            vec![labels[run_curve.index].clone(), task.to_owned(), run_curve.curve.label.clone()];
+        let mut words = vec![
+            labels[run_curve.run_index].clone(),
+            task.to_owned(),
+            run_curve.curve.label.clone(),
+        ];
         words.retain(|word| !word.is_empty());
         let steps: Vec<String> =
             run_curve.curve.resumed_at.iter().map(ToString::to_string).collect();
@@ -204,7 +209,7 @@ fn titled_chart(
         let mut points = run_curve.curve.steps.iter().zip(&run_curve.curve.values);
         let first_non_finite = points.find(|(_, value)| !value.is_finite());
         words.extend(first_non_finite.map(|(step, value)| format!("({value} at step {step})")));
-        plain(&words.join(" "))
+        escape_controls(&words.join(" "))
     };
 
     let drawn = curves.iter().filter(|run_curve| !run_curve.curve.steps.is_empty());
@@ -214,9 +219,9 @@ fn titled_chart(
     } else {
         String::new()
     };
-    Some(format!("{}{limit_note}\n{}", plain(name), chart::draw(&drawn, options)?))
+    Some(format!("{}{limit_note}\n{}", escape_controls(name), chart::draw(&drawn, options)?))
 }
 
 fn number_cell(value: Option<f64>) -> Cell {
-    value.map(|value| Cell::with_raw(number(value), value)).unwrap_or_default()
+    value.map(|value| Cell::with_csv(number(value), value)).unwrap_or_default()
 }

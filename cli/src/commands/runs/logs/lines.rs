@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use runyard_client::RunTarget;
-use runyard_output::{Printer, Sanitiser, bytes, plain, time};
+use runyard_output::{Printer, Sanitiser, bytes, escape_controls, time};
 use runyard_proto::v1;
 
 /// When to prefix lines with their task's name.
@@ -52,12 +52,12 @@ impl LogFormatter {
             prefix: PrefixMode::WhenSeveral,
             timestamps: false,
             grep_text: None,
-            sanitise: printer.stdout_tty && !printer.raw,
+            sanitise: printer.stdout_tty && !printer.keeps_escapes,
             workers: BTreeMap::new(),
             mid_line: false,
             width: 0,
             whole_lines: false,
-            resets_colors: printer.stdout_tty && printer.raw,
+            resets_colors: printer.stdout_tty && printer.keeps_escapes,
         }
     }
 
@@ -69,7 +69,7 @@ impl LogFormatter {
             .stages
             .iter()
             .flat_map(|stage| &stage.tasks)
-            .filter(|task| part.is_none_or(|target| target.covers(&task.key)));
+            .filter(|task| part.is_none_or(|target| target.overlaps_task(&task.key)));
 
         let mut task_count = 0;
         for task in tasks {
@@ -101,7 +101,7 @@ impl LogFormatter {
     }
 
     /// Sets whether output is buffered until a line is complete.
-    pub(crate) fn whole_lines(self, whole_lines: bool) -> Self {
+    pub(crate) fn only_whole_lines(self, whole_lines: bool) -> Self {
         Self { whole_lines, ..self }
     }
 
@@ -111,7 +111,7 @@ impl LogFormatter {
     }
 
     /// Keeps only lines that contain `grep_text`, if it is given.
-    pub(crate) fn containing(self, grep_text: Option<String>) -> Self {
+    pub(crate) fn only_lines_containing(self, grep_text: Option<String>) -> Self {
         Self { grep_text, ..self }
     }
 
@@ -279,7 +279,7 @@ fn label(worker: &str) -> String {
     if !matches!(rank, "" | "0") {
         label.push_str(&format!(":{rank}"));
     }
-    plain(&label)
+    escape_controls(&label)
 }
 
 #[cfg(test)]

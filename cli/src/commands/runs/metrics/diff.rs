@@ -134,7 +134,7 @@ impl Printable for MetricsDiff {
 
         let mut table = Table::new(columns, "No metrics.");
         let value_cell = |value: Option<f64>| {
-            Cell::with_raw(
+            Cell::with_csv(
                 value.map(number).unwrap_or_default(),
                 value.map(|value| value.to_string()).unwrap_or_default(),
             )
@@ -149,7 +149,7 @@ impl Printable for MetricsDiff {
                 Cell::new(metric),
                 value_cell(row.a),
                 value_cell(row.b),
-                Cell::with_raw(change.unwrap_or_default(), raw.unwrap_or_default()),
+                Cell::with_csv(change.unwrap_or_default(), raw.unwrap_or_default()),
             ]);
         }
         table

@@ -41,21 +41,21 @@ pub(super) fn table(usages: &[v1::DeviceUse]) -> Table {
             Cell::new(&usage.node),
             match usage.share_thousandths.map(|share| runyard_output::gpu_amount(share.into())) {
                 Some(share) => {
-                    Cell::with_raw(format!("{share} of {}", usage.device), usage.device.clone())
+                    Cell::with_csv(format!("{share} of {}", usage.device), usage.device.clone())
                 }
                 None => Cell::new(&usage.device),
             },
-            Cell::with_raw(time, usage.time_ms.to_string()),
-            Cell::with_raw(utilization, raw(usage.utilization_ratio)),
-            Cell::with_raw(
+            Cell::with_csv(time, usage.time_ms.to_string()),
+            Cell::with_csv(utilization, raw(usage.utilization_ratio)),
+            Cell::with_csv(
                 usage.memory_peak_bytes.map(bytes).unwrap_or_default(),
                 usage.memory_peak_bytes.map(|bytes| bytes.to_string()).unwrap_or_default(),
             ),
-            Cell::with_raw(
+            Cell::with_csv(
                 usage.energy_joules.map(energy).unwrap_or_default(),
                 raw(usage.energy_joules),
             ),
-            Cell::with_raw(
+            Cell::with_csv(
                 throttled_ms.map(|ms| DurationMs(ms).to_string()).unwrap_or_default(),
                 usage.slowed_ms.map(|ms| ms.to_string()).unwrap_or_default(),
             ),

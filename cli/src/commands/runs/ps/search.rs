@@ -45,7 +45,7 @@ impl SearchArgs {
     }
 
     /// Returns up to `limit` runs, or all of them if `limit` is 0.
-    pub(super) async fn find(
+    pub(super) async fn find_runs(
         &self,
         client: &Client,
         include_finished: bool,
@@ -152,9 +152,9 @@ impl Printable for FoundRuns {
         columns.extend(default_titles.iter().map(|title| Column::new(title)));
         columns.extend(fields.iter().map(|field| {
             if field.contains('.') {
-                Column::named(field, field)
+                Column::with_csv_title(field, field)
             } else {
-                Column::named(&field.to_uppercase(), field)
+                Column::with_csv_title(&field.to_uppercase(), field)
             }
         }));
 
@@ -192,13 +192,13 @@ fn default_cell(title: &str, item: &v1::ExperimentRun, options: &RenderOptions) 
 /// Formats the coordinator's text for a field.
 fn field_cell(field: &str, text: &str, options: &RenderOptions) -> Cell {
     match (field, text.parse::<u64>()) {
-        ("commit", _) => Cell::with_raw(text.get(..8).unwrap_or(text), text),
+        ("commit", _) => Cell::with_csv(text.get(..8).unwrap_or(text), text),
         ("created", Ok(ms)) => Cell::time(options, ms),
         // `duration` treats a start time of 0 as unknown, so shift both ends by 1 ms.
-        ("age" | "duration", Ok(ms)) => Cell::with_raw(duration(0, 1, ms.saturating_add(1)), ms),
+        ("age" | "duration", Ok(ms)) => Cell::with_csv(duration(0, 1, ms.saturating_add(1)), ms),
         _ if field.starts_with("metrics.") => {
             let numbers: Vec<String> = text.split(", ").flat_map(str::parse).map(number).collect();
-            Cell::with_raw(numbers.join(", "), text)
+            Cell::with_csv(numbers.join(", "), text)
         }
         _ => Cell::new(text),
     }

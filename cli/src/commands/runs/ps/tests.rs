@@ -36,7 +36,7 @@ fn runs() -> RunList {
         stages: vec![stage("failed")],
         ..Default::default()
     };
-    RunList { list: IndexedList { index: 77, items: vec![running, failed] }, all: true }
+    RunList { list: IndexedList { raft_index: 77, items: vec![running, failed] }, all: true }
 }
 
 #[test]

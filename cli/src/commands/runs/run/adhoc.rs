@@ -11,7 +11,7 @@ use super::RunSourceArgs;
 
 /// Returns the text of the pipeline file. It is written as JSON, a subset of YAML, so that no value
 /// can be misinterpreted.
-pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> {
+pub(super) fn pipeline_text(source: &RunSourceArgs, folder: &Path) -> Result<String> {
     let name = match &source.name {
         Some(name) => name.clone(),
         None => pipeline_name_for_dir(folder),
@@ -125,7 +125,7 @@ mod tests {
 
     fn written(arguments: &[&str]) -> String {
         let line = SourceParser::try_parse_from([&["run"], arguments].concat()).expect("parses");
-        pipeline(&line.source, Path::new("/home/me/My Project!")).expect("is written")
+        pipeline_text(&line.source, Path::new("/home/me/My Project!")).expect("is written")
     }
 
     #[test]
@@ -177,7 +177,7 @@ mod tests {
             stage_timeout: Some("2h".into()),
             ..RunSourceArgs::default()
         };
-        let text = pipeline(&source, Path::new("/x/y")).expect("is written");
+        let text = pipeline_text(&source, Path::new("/x/y")).expect("is written");
         let parsed = runyard_pipeline::parse("(command)", &text).expect("parses");
         assert_eq!(parsed.pipeline.stages[0].timeout.map(|limit| limit.0), Some(7_200_000));
     }

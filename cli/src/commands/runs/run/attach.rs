@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, RunUpdate, is_finished};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
-use runyard_output::{Progress, duration, glyph, plain, run_state_label};
+use runyard_output::{Progress, duration, escape_controls, glyph, run_state_label};
 use runyard_proto::v1;
 
 use crate::commands::runs::logs::LogFormatter;
@@ -72,14 +72,14 @@ async fn follow_run(
     shows_logs: bool,
 ) -> Result<v1::Run> {
     let mut stages = progress.stage_bars();
-    let mut formatter = LogFormatter::new(&env.printer).whole_lines(progress.is_live());
+    let mut formatter = LogFormatter::new(&env.printer).only_whole_lines(progress.is_live());
 
     // Settle the prefixes before the first line, so that all lines have the same layout.
-    let initial = client.run(run).await?;
+    let initial = client.get_run(run).await?;
     formatter.fit_prefixes_to(&initial, /* part */ None);
     for stage in initial.stages.iter().filter(|stage| shows_logs && stage.sweep.is_some()) {
-        let (run, stage) = (plain(run), plain(&stage.name));
-        progress.line(&format!(
+        let (run, stage) = (escape_controls(run), escape_controls(&stage.name));
+        progress.print_line(&format!(
             "  {stage} is a sweep; `runyard logs {run}/{stage}` shows its trials' logs"
         ));
     }
@@ -106,7 +106,7 @@ async fn follow_run(
     progress.write_stdout(&formatter.finish())?;
     match latest {
         Some(run) if is_finished(&run.state) => Ok(run),
-        _ => client.wait(run, /* timeout */ None).await,
+        _ => client.wait_for_run(run, /* timeout */ None).await,
     }
 }
 
@@ -126,13 +126,16 @@ pub(super) fn start_time_ms(run: &v1::Run) -> u64 {
 
 /// Summarizes a finished run in one line: its state, duration and reason.
 pub(super) fn summary_line(run: &v1::Run) -> String {
-    let reason =
-        if run.reason.is_empty() { String::new() } else { format!(": {}", plain(&run.reason)) };
+    let reason = if run.reason.is_empty() {
+        String::new()
+    } else {
+        format!(": {}", escape_controls(&run.reason))
+    };
     format!(
         "{} {} {} in {}{reason}",
         glyph(&run.state),
-        plain(&run.name),
-        plain(run_state_label(run)),
+        escape_controls(&run.name),
+        escape_controls(run_state_label(run)),
         duration(run.ended_ms, start_time_ms(run), run.ended_ms)
     )
 }

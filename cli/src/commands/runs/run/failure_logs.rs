@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use runyard_client::Client;
-use runyard_output::{Sanitiser, code_block, plain};
+use runyard_output::{Sanitiser, code_block, escape_controls};
 use runyard_proto::v1;
 
 use crate::commands::runs::logs::TailFilter;
@@ -39,7 +39,7 @@ pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<FailureLogTai
     let mut tails = Vec::new();
     for (_, task) in tasks_with_logs.take(TASKS_MAX) {
         let first_failure = task.first_failure.as_ref();
-        let (heading, text) = match first_failure.and_then(first_error) {
+        let (heading, text) = match first_failure.and_then(describe_first_rank_error) {
             Some((heading, lines)) => (heading, truncate_start(&lines.join("\n"))),
             None => {
                 let target = first_failure.map_or(&task.key, |first_failure| &first_failure.worker);
@@ -54,13 +54,17 @@ pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<FailureLogTai
 }
 
 /// Returns a heading and the sanitized lines of the first failing rank's error, if it is known.
-pub(crate) fn first_error(failure: &v1::FirstFailure) -> Option<(String, Vec<String>)> {
+pub(crate) fn describe_first_rank_error(
+    failure: &v1::FirstFailure,
+) -> Option<(String, Vec<String>)> {
     let v1::FirstFailure { worker, node, rank, lines } = failure;
     let heading = match rank {
         Some(rank) => format!("rank {rank} on {node} failed first ({worker})"),
         None => format!("{worker} on {node} failed first"),
     };
-    (!lines.is_empty()).then(|| (plain(&heading), lines.iter().map(|line| plain(line)).collect()))
+    (!lines.is_empty()).then(|| {
+        (escape_controls(&heading), lines.iter().map(|line| escape_controls(line)).collect())
+    })
 }
 
 /// Returns the tasks that made a stage fail. For a failed sweep, returns only its first failed trial.

@@ -22,7 +22,7 @@ pub(crate) fn snapshot_warnings(
     let paths = listing.tree_paths();
     let paths: Vec<&str> = paths.iter().map(RelPath::as_str).collect();
 
-    let mut warnings = listing.gap_warnings("the code snapshot", FileOrigin::WorkTree);
+    let mut warnings = listing.missing_content_warnings("the code snapshot", FileOrigin::WorkTree);
     warnings.extend(runyard_pipeline::snapshot_warnings(
         &file.pipeline,
         only,
@@ -36,7 +36,7 @@ pub(crate) fn snapshot_warnings(
 pub(super) fn input_warnings(file: &PipelineFile, paths: &BTreeSet<String>) -> Vec<String> {
     let warnings_for = |path: &String| {
         let listing = scan_user_path(&file.folder().join(path), ScanLimits::default()).ok()?;
-        Some(listing.gap_warnings(&format!("`file:{path}`"), FileOrigin::WorkTree))
+        Some(listing.missing_content_warnings(&format!("`file:{path}`"), FileOrigin::WorkTree))
     };
     paths.iter().filter_map(warnings_for).flatten().collect()
 }

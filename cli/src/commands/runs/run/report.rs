@@ -14,7 +14,7 @@ use runyard_text::{disarm_commands, markdown_facts, markdown_table};
 use serde_json::{Value, json};
 
 use super::failure_logs::{self, FailureLogTail};
-use crate::commands::inspect::describe::{RunView, listed_tasks, short_commit, trigger_facts};
+use crate::commands::inspect::describe::{RunView, short_commit, task_rows, trigger_facts};
 
 /// A finished run with its gate decisions and failure logs.
 pub(super) struct RunReport {
@@ -30,7 +30,7 @@ impl RunReport {
         let mut gates = Vec::new();
         let stages = run.stages.iter().filter(|stage| stage.kind == "gate");
         for stage in stages.filter(|stage| stage.state != "skipped") {
-            match client.gate(&format!("{}/{}", run.name, stage.name)).await {
+            match client.get_gate(&format!("{}/{}", run.name, stage.name)).await {
                 Ok(gate) => gates.push(gate),
                 // A gate that was never reached has no decision.
                 Err(error) if error.kind == CliErrorKind::NotFound => {}
@@ -190,7 +190,7 @@ impl RunReport {
     /// Returns the run's tasks, with one in place of the trials of each sweep.
     fn tasks(&self) -> impl Iterator<Item = (&v1::Stage, Cow<'_, v1::Task>)> {
         self.run.stages.iter().flat_map(|stage| {
-            listed_tasks(&self.run, stage).into_iter().map(move |task| (stage, task))
+            task_rows(&self.run, stage).into_iter().map(move |task| (stage, task))
         })
     }
 }

@@ -139,7 +139,7 @@ impl RunSourceArgs {
 
     /// Reads and parses the pipeline file, or generates one for the command, and checks that the
     /// files it references exist.
-    pub(crate) fn load(&self, env: &CommandContext) -> Result<PipelineFile> {
+    pub(crate) fn load_pipeline(&self, env: &CommandContext) -> Result<PipelineFile> {
         let human = DiagnosticFormat::Human;
         let file = if self.command.is_empty() {
             pipeline_file::load(env, self.file.as_deref(), human)?
@@ -149,7 +149,7 @@ impl RunSourceArgs {
 
         let only = submission::select_stages(&file.pipeline, self)?;
         let missing_input_severity = Severity::Error;
-        file.report(env, human, &file.findings(&only, missing_input_severity))?;
+        file.report_findings(env, human, &file.findings(&only, missing_input_severity))?;
 
         if self.command.is_empty() {
             let upgrade = file.command_line("validate --upgrade");
@@ -164,7 +164,7 @@ impl RunSourceArgs {
         let folder = std::env::current_dir().map_err(|error| {
             CliError::failed("failed to get the current directory").because(error)
         })?;
-        let text = adhoc::pipeline(self, &folder)?;
+        let text = adhoc::pipeline_text(self, &folder)?;
         pipeline_file::parse(env, PathBuf::from("(command)"), text, DiagnosticFormat::Human)
     }
 }

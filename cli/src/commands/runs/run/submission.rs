@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use prost_reflect::prost::Message as _;
 use runyard_client::{Client, CommandContext, new_idempotency_key, retry};
 use runyard_errors::{CliError, CliErrorKind, Result};
-use runyard_output::{Progress, bytes, count, plain};
+use runyard_output::{Progress, bytes, count, escape_controls};
 use runyard_pipeline::{ParamError, Pipeline, Selection};
 use runyard_proto::{MESSAGE_BYTES_MAX, v1};
 
@@ -37,7 +37,7 @@ pub(crate) async fn prepare_submission(
         request.files.insert(path, input.root);
     }
 
-    progress.line(&format!(
+    progress.print_line(&format!(
         "● {} of code ({}), {} uploaded",
         count(snapshot.files, "file"),
         bytes(snapshot.bytes),
@@ -136,7 +136,7 @@ async fn build_request_without_files(
         }
     };
     for warning in warnings {
-        env.printer.warn(&format!("warning: {}", plain(&warning)));
+        env.printer.warn(&format!("warning: {}", escape_controls(&warning)));
     }
 
     let request = v1::SubmitRequest {

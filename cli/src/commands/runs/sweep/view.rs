@@ -113,7 +113,7 @@ impl SweepView {
     /// Lists the trials that were the best when they finished. Of many, it picks evenly from the
     /// first to the last.
     fn history(&self, options: &RenderOptions) -> Table {
-        let score = Column::named(&self.progress.metric, "value");
+        let score = Column::with_csv_title(&self.progress.metric, "value");
         let columns = [Column::new("AFTER TRIALS"), Column::new("TIME"), score, Column::new("BY")];
         let mut table = Table::new(columns, "");
 
@@ -167,14 +167,16 @@ impl SweepView {
         params: &[String],
         options: &RenderOptions,
     ) -> Table {
-        let score = Column::named(&self.progress.metric, "value");
+        let score = Column::with_csv_title(&self.progress.metric, "value");
         let mut columns = vec![Column::untruncated("TRIAL"), Column::untruncated("STATUS"), score];
-        columns.extend(params.iter().map(|name| Column::named(name, &format!("params.{name}"))));
+        columns.extend(
+            params.iter().map(|name| Column::with_csv_title(name, &format!("params.{name}"))),
+        );
         columns.extend([
             Column::new("TOOK"),
-            Column::wide("GPU HOURS"),
-            Column::wide("STOPPED STEP"),
-            Column::wide_if("REASON", trials.iter().all(|trial| reason(trial).is_empty())),
+            Column::wide_only("GPU HOURS"),
+            Column::wide_only("STOPPED STEP"),
+            Column::wide_only_if("REASON", trials.iter().all(|trial| reason(trial).is_empty())),
         ]);
 
         let mut table = Table::new(columns, "No trials yet.");
@@ -187,15 +189,15 @@ impl SweepView {
             };
 
             let mut cells = vec![
-                Cell::with_raw(without_run(&trial.task), &trial.task),
+                Cell::with_csv(without_run(&trial.task), &trial.task),
                 Cell::state_with_details(&trial.status, &details),
-                trial.value.map(|value| Cell::with_raw(number(value), value)).unwrap_or_default(),
+                trial.value.map(|value| Cell::with_csv(number(value), value)).unwrap_or_default(),
             ];
             let value = |name: &String| trial.params.get(name).map(Cell::new).unwrap_or_default();
             cells.extend(params.iter().map(value));
             cells.extend([
                 Cell::duration(options, trial.started_ms, trial.ended_ms),
-                Cell::with_raw(hours(trial.gpu_ms), trial.gpu_ms as f64 / HOUR_MS),
+                Cell::with_csv(hours(trial.gpu_ms), trial.gpu_ms as f64 / HOUR_MS),
                 Cell::new(step),
                 Cell::lines(reason(trial)),
             ]);

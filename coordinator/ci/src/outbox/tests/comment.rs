@@ -111,7 +111,7 @@ fn warning_comes_before_all_sections_and_names_the_approver() {
 #[test]
 fn hostile_text_stays_text() {
     let mut report = with_run(RunState::Cancelled, |run| {
-        run.cancelled = Some(HOSTILE.into());
+        run.cancel_reason = Some(HOSTILE.into());
         run.changed_gates = vec![name("gate")];
         run.gates = vec![gate(GateDecision::Refused, "")];
         run.gates[0].outcome.reason = HOSTILE.into();
@@ -119,7 +119,7 @@ fn hostile_text_stays_text() {
         run.failures[0].name = HOSTILE.into();
         run.skipped_releases = Some((vec![HOSTILE.into()], HOSTILE.into()));
     });
-    (report.check.file, report.check.context) = (HOSTILE.into(), HOSTILE.into());
+    (report.check.file, report.check.status_name) = (HOSTILE.into(), HOSTILE.into());
     report.check.outcome = follows_run(Some(HOSTILE));
     let body = shown(&[report, without_run(CheckOutcome::Failed(HOSTILE.into()))]);
     assert!(!body.contains(['\u{1b}', '\u{202e}']), "{body}");

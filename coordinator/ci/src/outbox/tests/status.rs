@@ -80,7 +80,7 @@ fn unsuccessful_run_names_its_cause() {
         Error,
         "train ended in an error: lost",
     );
-    let cancelled = with_run(RunState::Cancelled, |run| run.cancelled = Some("by\nops".into()));
+    let cancelled = with_run(RunState::Cancelled, |run| run.cancel_reason = Some("by\nops".into()));
     assert_status(&cancelled, Error, "by ops");
 }
 

@@ -153,7 +153,7 @@ impl Net {
             }
             self.in_flight.push((from, envelope));
         }
-        self.changes.extend(effects.changes);
+        self.changes.extend(effects.membership_changes);
         self.reads.extend(effects.reads.into_iter().map(|(id, read)| (id, (who, read))));
         for (id, reply) in effects.replies {
             match reply {
@@ -172,7 +172,7 @@ impl Net {
                 self.trace.push(format!("{} took snapshot {}", self.members[who].id, mark.index));
                 self.go_on(who, done);
             } else {
-                self.step(who, RaftInput::SnapshotLost { index: mark.index });
+                self.step(who, RaftInput::SnapshotDownloadFailed { index: mark.index });
                 if is_reached {
                     self.step(at, RaftInput::SnapshotDamaged { index: mark.index });
                 }
@@ -306,7 +306,7 @@ impl Net {
 pub(crate) fn rot_snapshot(disk: &SimDisk) {
     let files = disk.files().into_iter().map(|(path, _)| path);
     let newest = files.filter(|path| path.extension().is_some_and(|kind| kind == "snap")).max();
-    disk.flip(&newest.expect("there is one"), 300, 1).expect("it is that long");
+    disk.flip_bit(&newest.expect("there is one"), 300, 1).expect("it is that long");
 }
 
 pub(crate) fn start_member(id: PeerId, disk: &SimDisk) -> LockstepPeer<Ledger> {

@@ -5,7 +5,7 @@ use runyard_proto::agent::{DesiredWorker, WorkerSpec};
 use runyard_state::RevisionUpdate;
 
 use super::*;
-use crate::deploy::autoscale::scale;
+use crate::deploy::autoscale::scale_command;
 use crate::old_agents::hide_serving_features;
 
 fn autoscaled(states: &[RevisionState]) -> Deployment {
@@ -18,8 +18,13 @@ fn autoscaled(states: &[RevisionState]) -> Deployment {
 
 /// Returns the number of replicas that each revision is to have.
 fn replicas(live: &LeaderSoftState, deployment: &Deployment) -> Vec<u32> {
-    let decide = |it| match scale(live, DurationMs(LONG_AFTER), &state(deployment), deployment, it)
-    {
+    let decide = |it| match scale_command(
+        live,
+        DurationMs(LONG_AFTER),
+        &state(deployment),
+        deployment,
+        it,
+    ) {
         Some(Command::UpdateRevision(command)) => match command.update {
             RevisionUpdate::Scale { replicas, .. } => replicas,
             other => panic!("{other:?}"),
@@ -53,7 +58,7 @@ fn revision_scales_to_zero_only_when_every_gateway_reports_no_load() {
 
 #[test]
 fn old_agent_gets_neither_a_route_with_keys_nor_deployment_variables() {
-    let deployment = Deployment { keys: Some(BTreeMap::new()), ..promoted() };
+    let deployment = Deployment { api_keys: Some(BTreeMap::new()), ..promoted() };
     let mut set = desired_set::desired_set(&state(&deployment), 9, 1, &gateway());
     let env = ["A", "RUNYARD_DEPLOYMENT_A", "RUNYARD_REVISION_A"].map(|it| (it.into(), "1".into()));
     let spec = Some(WorkerSpec { env: env.into(), ..Default::default() });

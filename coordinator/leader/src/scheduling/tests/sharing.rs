@@ -24,7 +24,7 @@ struct SharedCluster {
 
 fn new_leader() -> LeaderSoftState {
     let live = LeaderSoftState::with_clock(|| 0);
-    let can = AgentCapabilities { new_pipelines: true, ..AgentCapabilities::default() };
+    let can = AgentCapabilities { supports_pipeline_v2: true, ..AgentCapabilities::default() };
     live.open_session(&"n1".parse().expect("a name"), tokio::sync::mpsc::channel(1).0, can);
     live
 }
@@ -205,8 +205,12 @@ fn trials_give_gpus_back_down_to_their_owners_share() {
     let mut cluster = SharedCluster::new(4, STATE_VERSION);
     let tune = "tune: { metric: { name: loss, goal: min }, trials: 4, parallel: 4, parameters: { x: { min: 0.0, max: 1.0 } } }";
     cluster.submit("ann", "sweep", &format!("{ONE_GPU}, checkpoint: c, {tune}"));
-    let trial =
-        NewTrial { point: Default::default(), seed: 0, confirms: None, stopped_before: None };
+    let trial = NewTrial {
+        point: Default::default(),
+        seed: 0,
+        confirms: None,
+        rungs_of_earlier_stop: None,
+    };
     let items = vec![(task("sweep-1/s"), Resolution::Begin { inputs: Vec::new() })];
     cluster.env.ok(Command::ResolveTasks(ResolveTasks { items }));
     for step in [SweepStep::Start(SweepOrigin::default()), SweepStep::AddTrials(vec![trial; 4])] {
@@ -219,7 +223,7 @@ fn trials_give_gpus_back_down_to_their_owners_share() {
     let running = cluster
         .env
         .state
-        .active
+        .active_tasks
         .iter()
         .find(|key| key.index.is_some())
         .expect("a trial")

@@ -9,7 +9,11 @@ use super::*;
 const LATER: &str = "  use: { run: x, inputs: { best: s.best.model } }\n";
 
 fn stop(now: bool) -> Command {
-    Command::StopSweep(StopSweep { task: task("p-1/s"), now, principal: "ann".into() })
+    Command::StopSweep(StopSweep {
+        task: task("p-1/s"),
+        is_immediate: now,
+        principal: "ann".into(),
+    })
 }
 
 fn extend(trials: u32) -> Command {
@@ -31,7 +35,7 @@ fn stop_lets_running_trials_finish_and_confirms_the_winner() {
     assert_eq!(it.statuses(), "running abandoned");
     it.succeed(running, "loss", 1.0);
     it.complete(10_000, 2.0);
-    let again = crate::sweep::with_final_limits(&it.env.state, it.run());
+    let again = crate::sweep::with_final_sweep_limits(&it.env.state, it.run());
     assert_eq!(again.pipeline.stages[0].tune.as_ref().expect("a sweep").trials, 2);
     assert_eq!(it.task("use").state, TaskState::Queued);
     assert!(it.refusal(stop(true)).contains("already finished"));
@@ -56,7 +60,7 @@ fn extension_of_a_stopped_sweep_adds_only_the_requested_trials() {
     it.complete(0, 1.0);
     it.apply(stop(false));
     it.apply(extend(2));
-    assert_eq!(it.summary().sweep.trials, 4);
+    assert_eq!(it.summary().sweep.trials_max, 4);
 }
 
 #[test]

@@ -19,7 +19,7 @@ impl SweepCluster {
     }
 
     fn points(&self) -> Vec<SearchPoint> {
-        self.summary().trials.iter().map(|trial| trial.task.point()).collect()
+        self.summary().trials.iter().map(|trial| trial.task.search_point()).collect()
     }
 }
 

@@ -23,16 +23,16 @@ fn bad_trials_do_not_fail_the_stage_and_later_stages_get_the_confirmed_winner() 
     assert_eq!(it.task("use").state, TaskState::Waiting, "it waits for the confirmation");
     let seed = |name| it.task(name).trial().expect("a trial").seed;
     assert!(seed("s[3]") != seed("s[10000]") && seed("s[10000]") != seed("s[10001]"));
-    assert_eq!(it.task("s[10001]").point(), it.task("s[3]").point());
+    assert_eq!(it.task("s[10001]").search_point(), it.task("s[3]").search_point());
     it.complete(10_000, 1.0);
     it.complete(10_001, 0.5);
 
     let later = it.task("use");
-    assert_eq!(Some(later.env["X"].as_str()), it.task("s[3]").values_in.get("x"));
+    assert_eq!(Some(later.env["X"].as_str()), it.task("s[3]").param_values.get("x"));
     assert_eq!(later.env["SCORE"], "0.75");
     let model = |task: &str| ResolvedSource::Tree(Digest::of(task.as_bytes()));
     let inputs: Vec<_> =
-        later.inputs.iter().map(|it| (it.at.as_deref(), it.source.clone())).collect();
+        later.inputs.iter().map(|it| (it.workspace_path.as_deref(), it.source.clone())).collect();
     let expected = [
         (Some("inputs/all/1/model"), model("p-1/s[3]")),
         (None, model("p-1/s[3]")),
@@ -64,8 +64,8 @@ fn worker_gets_the_trials_values_as_parameters_and_its_rungs() {
 #[test]
 fn unfinalized_cluster_refuses_a_sweep() {
     let text = file(&format!("{RANDOM}, trials: 2"), "");
-    let refusal =
-        State::default().admits(&submission(&text, Uid::parse(&"0".repeat(26)).expect("a key")));
+    let refusal = State::default()
+        .check_version_allows(&submission(&text, Uid::parse(&"0".repeat(26)).expect("a key")));
     let refusal = refusal.expect_err("version 1").to_string();
     assert!(refusal.contains("`tune:`") && refusal.contains("cluster finalize"), "{refusal}");
 }
@@ -211,8 +211,8 @@ fn trial_that_resumed_after_its_last_report_does_not_count_against_its_point() {
         it.succeed(attempt, "other", 0.1);
     }
     let from = CheckpointRef { attempt: 1, step: "last".into(), saved_at: TimestampMs(0) };
-    let progress = CheckpointProgress { from: Some(from), ..CheckpointProgress::default() };
+    let progress = CheckpointProgress { resumed_from: Some(from), ..CheckpointProgress::default() };
     let resumed = it.env.state.tasks.get_mut(&task("p-1/s[1]")).expect("a trial");
-    std::sync::Arc::make_mut(resumed).attempts[0].progress = Some(Box::new(progress));
+    std::sync::Arc::make_mut(resumed).attempts[0].checkpoints = Some(Box::new(progress));
     assert_eq!(it.statuses(), "failed abandoned pending");
 }

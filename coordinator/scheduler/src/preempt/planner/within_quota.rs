@@ -6,7 +6,7 @@ use super::{PreemptionPlanner, Preemptor};
 use crate::accounts::GPU;
 use crate::candidates::first_gang;
 use crate::pass::SchedulingPass;
-use crate::reserve::is_only_busy;
+use crate::reserve::fits_when_idle;
 
 impl PreemptionPlanner<'_> {
     /// Returns the nodes for a demand that lacks `lacking` thousandths of its project's quota, and
@@ -19,7 +19,7 @@ impl PreemptionPlanner<'_> {
     ) -> Option<(Vec<usize>, Vec<usize>)> {
         let victims = self.trials_that_free(pass, preemptor, lacking)?;
         let fitting = (0..pass.view.nodes.len()).filter(|&node_index| {
-            is_only_busy(&pass.view, node_index, preemptor.class)
+            fits_when_idle(&pass.view, node_index, preemptor.class)
                 && self.would_fit(&pass.view, node_index, preemptor, &victims)
         });
         Some((first_gang(&pass.view, preemptor.class, fitting)?, victims))
@@ -37,12 +37,14 @@ impl PreemptionPlanner<'_> {
         // Sorts by the reason for preempting a trial, then by the work that it would lose.
         let ranked = self.by_node.values().flatten().filter_map(|&trial| {
             let attempt = &self.running[trial];
-            if attempt.trial.is_none() || attempt.attempt.task.project != preemptor.task.project {
+            if attempt.trial_behavior.is_none()
+                || attempt.attempt.task.project != preemptor.task.project
+            {
                 return None;
             }
             Some((
                 self.victim_reason(preemptor, trial)?,
-                attempt.loss,
+                attempt.lost_work,
                 trial,
                 self.candidates[trial].user?,
             ))

@@ -143,7 +143,7 @@ pub(super) fn paths_to_probe(state: &State) -> BTreeSet<NetworkPath> {
                     };
                     paths.insert(path("", &to.address));
                     paths.extend(
-                        to.reach.networks.get(network).map(|address| path(network, address)),
+                        to.reachability.networks.get(network).map(|address| path(network, address)),
                     );
                 }
             }
@@ -159,7 +159,7 @@ fn is_present(node: &Node) -> bool {
 /// Returns the networks on which gangs may use `node`, by the same rule as the scheduler.
 fn networks(node: &Node) -> Vec<&str> {
     if node.networks.is_empty() {
-        return vec![node.reach.nat_address.as_deref().unwrap_or(DEFAULT_NETWORK)];
+        return vec![node.reachability.nat_address.as_deref().unwrap_or(DEFAULT_NETWORK)];
     }
     node.networks.iter().map(String::as_str).collect()
 }

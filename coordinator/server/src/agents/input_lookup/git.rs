@@ -7,7 +7,7 @@ use runyard_leader::secrets::delivery::secrets_for_git_lookup;
 use runyard_pipeline::SecretName;
 use runyard_proto::agent::{GitLookup, Secret};
 use runyard_requests::audit::AuditRecord;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_state::RunRef;
 use runyard_support::{error_chain, wall_ms};
 use runyard_types::NodeName;
@@ -27,7 +27,7 @@ pub(crate) struct GitSubject {
 }
 
 /// Returns the request for `node`.
-pub(super) async fn request(
+pub(super) async fn build_lookup_request(
     ctx: &InputLookupContext,
     subject: &GitSubject,
     node: &NodeName,
@@ -47,7 +47,7 @@ async fn decrypt_secrets(
     node: &NodeName,
 ) -> Result<Vec<Secret>, Status> {
     // A deposed leader may not know of a revoked role, so use a linearizable read.
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let (project, run_name) = &subject.run;
     let run =
         view.state.run(project, run_name).ok_or_else(|| Status::not_found("run not found"))?;

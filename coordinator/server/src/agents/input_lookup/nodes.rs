@@ -205,7 +205,7 @@ fn candidates(
     query: &LookupQuery,
 ) -> BTreeMap<NodeName, AgentAvailability> {
     let supports = |capabilities: AgentCapabilities| match query.subject {
-        FingerprintSubject::Git(_) => capabilities.new_pipelines,
+        FingerprintSubject::Git(_) => capabilities.supports_pipeline_v2,
         FingerprintSubject::Mount { .. } | FingerprintSubject::Image(_) => {
             capabilities.fingerprints_mounts
         }
@@ -233,7 +233,7 @@ fn candidates(
 fn feasible_nodes(state: &State, demand: &Demand) -> Vec<NodeName> {
     // Each worker of a gang reads from its own node, so consider nodes individually.
     let demand = Demand { nodes: 1, ..demand.clone() };
-    let options = PassOptions { reasons: false, ..PassOptions::default() };
+    let options = PassOptions { computes_wait_reasons: false, ..PassOptions::default() };
     let fits_demand = |snapshot: &ClusterSnapshot| {
         !schedule(snapshot, std::slice::from_ref(&demand), &options).placements.is_empty()
     };
@@ -267,7 +267,7 @@ async fn look_up_on_node(
         }
         FingerprintSubject::Image(image) => lookup_request.image = image.to_string(),
         FingerprintSubject::Git(subject) => {
-            let lookup = git::request(ctx, subject, node).await.map_err(|status| {
+            let lookup = git::build_lookup_request(ctx, subject, node).await.map_err(|status| {
                 failure(status.message().to_owned(), status.code() == tonic::Code::Unavailable)
             })?;
             let (project, _) = &subject.run;
@@ -284,7 +284,7 @@ async fn look_up_on_node(
         .await
         .ok_or_else(disconnected)?;
     loop {
-        let report = match tokio::time::timeout(PROGRESS_TIMEOUT, ticket.parts.recv()).await {
+        let report = match tokio::time::timeout(PROGRESS_TIMEOUT, ticket.responses.recv()).await {
             Ok(Some(report)) => report,
             Ok(None) | Err(_) => return Err(disconnected()),
         };

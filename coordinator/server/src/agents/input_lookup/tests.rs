@@ -86,7 +86,7 @@ impl LookupFixture {
         for name in names {
             let [_, _, mut hello] = node(name, &["/data"]);
             if let Command::NodeHello(hello) = &mut hello {
-                hello.containers = "podman 5.0".into();
+                hello.container_runtime = "podman 5.0".into();
             }
             self.stage.propose(hello).await;
         }
@@ -157,7 +157,7 @@ impl LookupFixture {
             .expect("taken in");
         let over = self.until(key, |task| task.state.is_final()).await;
         assert_eq!((over.state, over.cached), (TaskState::Succeeded, false));
-        assert_eq!(over.result.mounts_unsure.is_empty(), mounts_held);
+        assert_eq!(over.result.unverified_mounts.is_empty(), mounts_held);
     }
 
     async fn plan(&self, pipeline: &str) -> PlanResponse {

@@ -21,7 +21,7 @@ use crate::agents::context::LogReaderContext;
 #[derive(Debug, Clone)]
 pub(crate) struct LogReadPlan {
     pub(crate) worker: WorkerKey,
-    pub(crate) from: u64,
+    pub(crate) from_offset: u64,
     pub(crate) since_ms: u64,
     /// Whether to wait for new output.
     pub(crate) follow: bool,
@@ -51,7 +51,7 @@ pub(super) struct LogReadCursor<'a> {
 /// log is complete.
 ///
 /// Returns `false` if the reader has disconnected.
-pub(crate) async fn follow(
+pub(crate) async fn follow_worker_log(
     ctx: &LogReaderContext,
     plan: &LogReadPlan,
     sink: &LogSink,
@@ -59,7 +59,7 @@ pub(crate) async fn follow(
     let mut cursor = LogReadCursor {
         log_name: plan.worker.to_string(),
         since_ms: plan.since_ms,
-        offset: plan.from,
+        offset: plan.from_offset,
         sink,
     };
     let mut changes = ctx.replicated.watch();
@@ -134,7 +134,11 @@ pub(crate) async fn follow(
 /// Returns the log's current sealed offset. Earlier data may already be gone from the agent's
 /// spool.
 fn sealed_to(ctx: &LogReaderContext, plan: &LogReadPlan) -> u64 {
-    ctx.replicated.local_view().state.worker(&plan.worker).map_or(0, |(_, worker)| worker.log.to)
+    ctx.replicated
+        .local_view()
+        .state
+        .worker(&plan.worker)
+        .map_or(0, |(_, worker)| worker.log.sealed_to)
 }
 
 async fn read_sealed(
@@ -143,20 +147,20 @@ async fn read_sealed(
     sealed: &SealProgress,
     cursor: &mut LogReadCursor<'_>,
 ) -> Result<bool, Status> {
-    if cursor.offset >= sealed.to {
+    if cursor.offset >= sealed.sealed_to {
         return Ok(true);
     }
 
     let project = plan.worker.attempt.task.project.clone();
     let segments = segments_from(&ctx.store, &project, sealed.manifest, cursor.offset);
-    for segment_ref in segments.map_err(grpc_status::manifest_chain)? {
+    for segment_ref in segments.map_err(grpc_status::manifest_chain_status)? {
         let store = ctx.store.clone();
         let project = project.clone();
         let digest = segment_ref.digest;
         let bytes = blocking(move || store.get_blob(&project, &digest))
             .await
             .map_err(grpc_status::task_failed("read a log segment"))?
-            .map_err(grpc_status::store)?;
+            .map_err(grpc_status::store_status)?;
 
         let segment = Segment::open(bytes).map_err(|error| Status::data_loss(error.to_string()))?;
         for record in segment.records_from(cursor.offset) {
@@ -193,14 +197,14 @@ pub(super) async fn read_live(
         while idle_timeouts < idle_timeouts_max || tail.is_claimed() {
             tokio::select! {
                 // Cancel-safe: a part that was not received stays in the channel.
-                part = tail.parts.recv() => {
+                part = tail.responses.recv() => {
                     let Some(part) = part else { return true };
                     let record = SegmentRecord {
                         offset: part.offset,
                         at_ms: part.at_ms,
                         stderr: part.stderr,
                         data: part.data,
-                        cut_bytes: part.cut_bytes,
+                        dropped_bytes: part.cut_bytes,
                     };
                     if !cursor.send(record).await {
                         return false;
@@ -231,11 +235,11 @@ impl LogReadCursor<'_> {
         let cursor_offset = self.offset;
         let end = record.end();
         self.offset = cursor_offset.max(end);
-        if record.at_ms < self.since_ms || end <= cursor_offset && record.cut_bytes == 0 {
+        if record.at_ms < self.since_ms || end <= cursor_offset && record.dropped_bytes == 0 {
             return !self.sink.is_closed();
         }
 
-        if record.offset < cursor_offset && record.cut_bytes == 0 {
+        if record.offset < cursor_offset && record.dropped_bytes == 0 {
             let skip = usize::try_from(cursor_offset - record.offset).unwrap_or(usize::MAX);
             record.data = record.data.slice(skip.min(record.data.len())..);
             record.offset = cursor_offset;
@@ -246,7 +250,7 @@ impl LogReadCursor<'_> {
             at_ms: record.at_ms,
             stderr: record.stderr,
             data: record.data,
-            cut_bytes: record.cut_bytes,
+            cut_bytes: record.dropped_bytes,
             end: false,
         };
         self.sink.send(Ok(record)).await.is_ok()
@@ -283,17 +287,17 @@ mod tests {
             attempt: attempt.clone(),
             outcome: Outcome::Succeeded,
             exit: None,
-            decisive: None,
+            decisive_rank: None,
             result: TaskResult::default(),
             log_ends: vec![350],
-            used: Vec::new(),
+            device_usage: Vec::new(),
         })));
         then(&mut env, "n1".parse().expect("a name"));
         let mut stage =
             TestServer::start_with_state(env.state, tempfile::tempdir().expect("a folder")).await;
         stage.ctx.soft_state = Arc::new(LeaderSoftState::with_clock(|| 0));
         let worker = WorkerKey { attempt, rank: 0 };
-        (stage, LogReadPlan { worker, from: 0, since_ms: 0, follow: true })
+        (stage, LogReadPlan { worker, from_offset: 0, since_ms: 0, follow: true })
     }
 
     #[tokio::test]
@@ -306,7 +310,8 @@ mod tests {
         })
         .await;
         let (sink, reader) = mpsc::channel(4);
-        let followed = poll!(pin!(follow(&stage.ctx.log_reader_context(), &plan, &sink)));
+        let followed =
+            poll!(pin!(follow_worker_log(&stage.ctx.log_reader_context(), &plan, &sink)));
         assert!(matches!(followed, std::task::Poll::Ready(Ok(true))), "{followed:?}");
         assert!(reader.is_empty(), "it is not said to be complete");
     }
@@ -319,7 +324,7 @@ mod tests {
         .await;
         let (sink, reader) = mpsc::channel(4);
         let ctx = stage.ctx.log_reader_context();
-        let mut following = pin!(follow(&ctx, &plan, &sink));
+        let mut following = pin!(follow_worker_log(&ctx, &plan, &sink));
         assert!(poll!(&mut following).is_pending(), "the log's end is still to come");
         drop(reader);
         let followed = tokio::time::timeout(Duration::from_secs(20), following).await;

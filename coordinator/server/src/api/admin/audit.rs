@@ -32,13 +32,13 @@ pub(crate) fn serve(
     ctx: &ServerContext,
     request: AuditRequest,
 ) -> Result<AuditEntryReceiver, Status> {
-    let local_entries = stream_dir(ctx.audit.dir(), ctx.identity.peer, &request)?;
+    let local_entries = stream_dir(ctx.audit.dir(), ctx.identity.peer_id, &request)?;
     let transport = match &ctx.peer_transport {
         Some(transport) if request.group => transport.clone(),
         _ => return Ok(local_entries),
     };
 
-    let local_peer = ctx.identity.peer;
+    let local_peer = ctx.identity.peer_id;
     let other_peers: Vec<(u64, bool)> = {
         let view = ctx.replicated.local_view();
         let other_peers = view.state.peers.iter().filter(|(id, _)| **id != local_peer);
@@ -46,7 +46,7 @@ pub(crate) fn serve(
     };
 
     let (sender, receiver) = mpsc::channel(BUFFERED_ENTRIES_MAX);
-    let store = ctx.store.side_files().clone();
+    let store = ctx.store.raw_files().clone();
     drop(task::spawn("audit-of-all", async move {
         let limit = request.limit as usize;
         let opening = other_peers.into_iter().map(|(peer, is_removed)| {

@@ -7,7 +7,7 @@ use runyard_proto::v1::{
     ScheduleBackupsRequest,
 };
 use runyard_requests::auth::authentication::{self, Principal};
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::{Command, SetSettings, State, entity};
 use runyard_support::error_chain;
@@ -23,9 +23,9 @@ use crate::cluster::follower_reads::STALE_READ_HEADER;
 use crate::context::ServerContext;
 
 /// Returns the backup schedule and the outcome of the last scheduled backup.
-pub(super) fn schedule(state: &State) -> BackupSchedule {
+pub(super) fn schedule_message(state: &State) -> BackupSchedule {
     let entity::BackupSchedule { every, keep } = state.settings.backups;
-    let entity::BackupStatus { last_completed: last_backup, trouble } = &state.backups;
+    let entity::BackupStatus { last_completed: last_backup, failure: trouble } = &state.backups;
     let needs_finalize =
         "scheduled backups start once `runyard cluster finalize` completes the upgrade";
     BackupSchedule {
@@ -41,17 +41,19 @@ pub(super) fn schedule(state: &State) -> BackupSchedule {
 }
 
 pub(crate) async fn list(ctx: &ServerContext) -> Result<ListBackupsResponse, Status> {
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let store = Arc::clone(&ctx.store);
     let backups = blocking(move || runyard_backup::list_in_store(&store).map_err(Box::new))
         .await
-        .map_err(|error| Status::aborted(grpc_status::task_failure("list the backups", &error)))?
+        .map_err(|error| {
+            Status::aborted(grpc_status::describe_task_failure("list the backups", &error))
+        })?
         .map_err(|error| Status::internal(error_chain(&*error)))?;
 
     Ok(ListBackupsResponse {
         index: view.index,
         items: backups.into_iter().map(BackupFile::from).collect(),
-        schedule: Some(schedule(&view.state)),
+        schedule: Some(schedule_message(&view.state)),
     })
 }
 
@@ -61,7 +63,8 @@ pub(crate) async fn set_schedule(
     request: ScheduleBackupsRequest,
 ) -> Result<BackupSchedule, Status> {
     let ScheduleBackupsRequest { every_ms, keep, off } = request;
-    let settings = ctx.replicated.linearizable_view().await.map_err(status)?.state.settings;
+    let settings =
+        ctx.replicated.linearizable_view().await.map_err(proposal_status)?.state.settings;
     let backups = entity::BackupSchedule {
         every: if off { None } else { every_ms.map(DurationMs).or(settings.backups.every) },
         keep: keep.unwrap_or(settings.backups.keep),
@@ -77,12 +80,12 @@ pub(crate) async fn set_schedule(
     };
     propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::SetSettings(command))
         .await?;
-    Ok(schedule(&ctx.replicated.local_view().state))
+    Ok(schedule_message(&ctx.replicated.local_view().state))
 }
 
 /// Maximum number of concurrent backup streams. Each occupies a thread for as long as its client
 /// takes.
-pub(crate) const BACKUPS_MAX: usize = 4;
+pub(crate) const CONCURRENT_BACKUPS_MAX: usize = 4;
 
 /// Streams a backup of the current state. `permits` limits the number of concurrent backups.
 pub(crate) async fn save(
@@ -93,7 +96,7 @@ pub(crate) async fn save(
     let principal = authentication::request_principal(&ctx.replicated, &request)?;
     let permit = Arc::clone(permits).try_acquire_owned().map_err(|_| {
         Status::resource_exhausted(format!(
-            "{BACKUPS_MAX} backups are already in progress on this coordinator; try again when one finishes"
+            "{CONCURRENT_BACKUPS_MAX} backups are already in progress on this coordinator; try again when one finishes"
         ))
     })?;
 
@@ -104,8 +107,8 @@ pub(crate) async fn save(
         CollectionHold::acquire(&ctx.cluster_context()).await
     };
     // Unless this is a stale read, this peer has caught up to the leader's read index.
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let age_ms = if is_stale_read { ctx.replicated.age_ms() } else { 0 };
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+    let age_ms = if is_stale_read { ctx.replicated.staleness_ms() } else { 0 };
 
     tracing::info!(principal = principal.name, index = view.index, "backup started");
     let chunks = backup_stream::save(ctx.clone(), view, age_ms, permit, hold);

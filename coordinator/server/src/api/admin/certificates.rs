@@ -9,7 +9,7 @@ use runyard_proto::v1::{
     Certificate, ListCertificatesResponse, RotateAuthorityRequest, RotateAuthorityResponse,
     RotateCertificateRequest, RotateCertificateResponse,
 };
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::{Command, SetCaBundle, State, entity};
 use runyard_support::{error_chain, format_rfc3339, wall_ms};
@@ -31,7 +31,7 @@ const NAMED_MAX: usize = 5;
 
 /// Lists the certificates of the CAs, the coordinators and the nodes.
 pub(crate) async fn list(ctx: &ServerContext) -> Result<ListCertificatesResponse, Status> {
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let authorities = authorities(ctx, &view.state)?;
     let mut items: Vec<Certificate> = authorities.trusted().map(ca_certificate).collect();
 
@@ -61,7 +61,7 @@ pub(crate) async fn list(ctx: &ServerContext) -> Result<ListCertificatesResponse
     let newest_pin = authorities.newest().pin().to_string();
     items.extend(view.state.nodes.values().map(|node| {
         // A node that trusts the newest CA got its certificate from that CA.
-        let trusted_pins = ctx.soft_state.authorities(&node.name).unwrap_or_default();
+        let trusted_pins = ctx.soft_state.trusted_authorities(&node.name).unwrap_or_default();
         Certificate {
             kind: "node".to_owned(),
             name: node.name.to_string(),
@@ -108,7 +108,7 @@ pub(crate) async fn rotate(
         rotation.begin(&request).await?;
     }
 
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let ca_set = authorities(ctx, &view.state)?;
     let fingerprint = ca_set.newest().pin().to_string();
     Ok(RotateAuthorityResponse { fingerprint, is_alone: ca_set.trusted().count() == 1 })
@@ -123,7 +123,7 @@ struct CaRotation<'a> {
 impl CaRotation<'_> {
     /// Adds the new CA, after which both CAs are trusted.
     async fn begin(&self, request: &RotateAuthorityRequest) -> Result<(), Status> {
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let ca_set = authorities(self.ctx, &view.state)?;
         let supplied_ca = match request.certificates_pem.as_str() {
             "" => None,
@@ -186,7 +186,7 @@ impl CaRotation<'_> {
 
     /// Switches the coordinators to certificates from the new CA, then stops trusting the old CA.
     async fn finish(&self, force: bool) -> Result<(), Status> {
-        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let ca_set = authorities(self.ctx, &view.state)?;
         if let Some(next) = &ca_set.next {
             let state = &view.state;
@@ -217,7 +217,7 @@ impl CaRotation<'_> {
     fn create_ca(&self) -> Result<Ca, Status> {
         let now = SystemTime::now();
         let since = format_rfc3339(TimestampMs(wall_ms()));
-        let ca = Ca::create(&format!("{} since {since}", self.ctx.identity.id), now);
+        let ca = Ca::create(&format!("{} since {since}", self.ctx.identity.cluster_id), now);
         ca.map_err(|error| Status::internal(error_chain(&error)))
     }
 
@@ -233,7 +233,7 @@ impl CaRotation<'_> {
     ) -> Result<(), Status> {
         let command = SetCaBundle {
             authorities,
-            key: state.encryption_key_number(),
+            encryption_key_number: state.encryption_key_number(),
             principal: self.principal.clone(),
         };
         let idempotency_key = None;
@@ -271,12 +271,13 @@ impl CaRotation<'_> {
             )));
         }
 
-        let lag_reason = |node: &entity::Node| match self.ctx.soft_state.authorities(&node.name) {
-            None => Some("not connected"),
-            Some(pins) if pins.is_empty() => Some("its agent is too old: upgrade it"),
-            Some(pins) if !pins.iter().any(|pin| pin == new_pin) => Some("renewal pending"),
-            Some(_) => None,
-        };
+        let lag_reason =
+            |node: &entity::Node| match self.ctx.soft_state.trusted_authorities(&node.name) {
+                None => Some("not connected"),
+                Some(pins) if pins.is_empty() => Some("its agent is too old: upgrade it"),
+                Some(pins) if !pins.iter().any(|pin| pin == new_pin) => Some("renewal pending"),
+                Some(_) => None,
+            };
         let nodes = state.nodes.values();
         let nodes = nodes.filter_map(|node| Some(format!("{} ({})", node.name, lag_reason(node)?)));
         let nodes: Vec<String> = nodes.collect();
@@ -341,7 +342,7 @@ pub(crate) async fn renew(
     }
 
     let name = node_name(name)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
     let until_ms = view::node(ctx, &view.state, node).certificate_until_ms;
 

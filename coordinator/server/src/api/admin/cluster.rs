@@ -19,7 +19,7 @@ pub(crate) async fn cluster_status(
     request: Request<StatusRequest>,
 ) -> Result<StatusResponse, Status> {
     let principal = authentication::request_principal(&ctx.replicated, &request)?;
-    let consensus = ctx.replicated.status();
+    let consensus = ctx.replicated.raft_status();
     let view = ctx.replicated.local_view();
     let cluster = &ctx.identity;
     let (version_supported_by_all, _) = versions::supported_state_versions(&view.state);
@@ -27,9 +27,9 @@ pub(crate) async fn cluster_status(
     Ok(StatusResponse {
         version: VERSION.to_owned(),
         commit: ctx.commit.to_owned(),
-        group: cluster.id.clone(),
+        group: cluster.cluster_id.clone(),
         generation: cluster.generation,
-        peer: cluster.peer,
+        peer: cluster.peer_id,
         role: format!("{:?}", consensus.role).to_lowercase(),
         term: consensus.term,
         commit_index: consensus.commit,
@@ -41,9 +41,9 @@ pub(crate) async fn cluster_status(
         disk: disks::state_label(consensus.disk).to_owned(),
         started_ms: cluster.started_ms,
         peers: admin::peer_views(&ctx.cluster_context()),
-        age_ms: ctx.replicated.age_ms(),
+        age_ms: ctx.replicated.staleness_ms(),
         known_state_version: version_supported_by_all,
-        grants: users::grants(&principal.grants),
+        grants: users::grant_messages(&principal.grants),
         log_disk: ctx.disks.wal_status(consensus.disk),
         blobs_disk: ctx.disks.blob_status(),
         awaited: invitations::invited_peers(&view.state),
@@ -59,7 +59,7 @@ pub(crate) async fn cluster_status(
             &principal.grants,
             wall_ms(),
         ),
-        backups: Some(backups::schedule(&view.state)),
+        backups: Some(backups::schedule_message(&view.state)),
         trouble: admin::quorum_loss_message(&ctx.replicated).unwrap_or_default(),
         authorities_der: cluster
             .authorities()

@@ -8,7 +8,7 @@ use runyard_proto::v1::{
 };
 use runyard_replication::ProposalError;
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::{refused, status};
+use runyard_requests::grpc_status::{proposal_status, refusal_status};
 use runyard_state::entity::{Peer, Token, TokenKind};
 use runyard_state::{Command, ReplacePeer, State};
 use runyard_support::wall_ms;
@@ -65,7 +65,7 @@ pub(crate) async fn add(
     set_allow_two_voters(&ctx.cluster_context(), request.two, &principal.name).await?;
 
     let host = request.host.trim().to_owned();
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let is_member_on_host = |peer: &&Peer| {
         !peer.removed && peer.addresses.iter().any(|address| host_of(address) == host)
     };
@@ -93,7 +93,7 @@ pub(crate) async fn replace(
 ) -> Result<AddPeerResponse, Status> {
     check_uses_shared_blob_dir(ctx)?;
     let peer = parse_peer_id(&request.id)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let old_peer = view.state.peers.get(&peer).ok_or_else(|| {
         Status::not_found(format!(
             "coordinator `{}` not found; list coordinators with `runyard cluster status`",
@@ -101,7 +101,9 @@ pub(crate) async fn replace(
         ))
     })?;
 
-    if let Some(successor) = old_peer.replacement.as_ref().and_then(|replacement| replacement.by) {
+    if let Some(successor) =
+        old_peer.replacement.as_ref().and_then(|replacement| replacement.new_peer)
+    {
         return Ok(AddPeerResponse { peer: format!("{successor:016x}"), ..Default::default() });
     }
     if old_peer.removed {
@@ -116,7 +118,9 @@ pub(crate) async fn replace(
     };
     // Validate before creating the token, which would otherwise admit a coordinator that replaces
     // no other.
-    view.state.admits(&command(String::new())).map_err(|refusal| refused(&refusal))?;
+    view.state
+        .check_version_allows(&command(String::new()))
+        .map_err(|refusal| refusal_status(&refusal))?;
 
     let host = match request.host.trim() {
         "" => old_peer.addresses.first().map_or("", |address| host_of(address)),
@@ -133,7 +137,7 @@ pub(crate) async fn replace(
         if matches!(error, ProposalError::Refused(_)) {
             revoke(ctx, &principal, invitation.id).await?;
         }
-        return Err(status(error));
+        return Err(proposal_status(error));
     }
     Ok(invitation)
 }

@@ -7,7 +7,7 @@
 use runyard_encryption::reencrypt_ca_bundle;
 use runyard_proto::v1::RotateSealingKeyResponse;
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::{internal, status};
+use runyard_requests::grpc_status::{internal, proposal_status};
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::Ciphertext;
 use runyard_state::{Command, SetEncryptionKey};
@@ -20,15 +20,15 @@ pub(crate) async fn rotate(
     ctx: &ServerContext,
     principal: Principal,
 ) -> Result<RotateSealingKeyResponse, Status> {
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let cluster = &ctx.identity;
     let old_key =
         cluster.encryption_key_for_state(&view.state).map_err(|error| internal(&error))?;
     let (new_key, encrypted_new_key) =
-        old_key.rotate(&cluster.id).map_err(|error| internal(&error))?;
+        old_key.rotate(&cluster.cluster_id).map_err(|error| internal(&error))?;
     let ca_bundle = view.state.authorities.as_deref();
     let authorities = ca_bundle
-        .map(|ca_bundle| reencrypt_ca_bundle(ca_bundle, &cluster.id, &old_key, &new_key))
+        .map(|ca_bundle| reencrypt_ca_bundle(ca_bundle, &cluster.cluster_id, &old_key, &new_key))
         .transpose()?;
 
     let command = SetEncryptionKey {
@@ -89,7 +89,7 @@ mod tests {
     fn opened(stage: &TestServer, key: &EncryptionKey) -> Vec<Option<String>> {
         let view = stage.ctx.replicated.local_view();
         let open = view.state.secrets.iter().map(|((project, name), secret)| {
-            let value = decrypt_secret(key, project, name, &secret.sealed)?;
+            let value = decrypt_secret(key, project, name, &secret.ciphertext)?;
             String::from_utf8(value).ok()
         });
         open.collect()
@@ -113,7 +113,8 @@ mod tests {
             .encrypt_ca(&stage.ctx.replicated.local_view().state, &group.authorities().current);
         let shown = shown.expect("sealed");
         let authorities = CaBundle { revision: 1, active: shown, next: None, previous: None };
-        let command = SetCaBundle { authorities, key: 0, principal: "ada".into() };
+        let command =
+            SetCaBundle { authorities, encryption_key_number: 0, principal: "ada".into() };
         stage.propose(Command::SetAuthorities(Box::new(command))).await;
         let old = key();
         let values = opened(&stage, &old);
@@ -127,7 +128,7 @@ mod tests {
         assert!(opened(&stage, &old).iter().all(Option::is_none));
         let state = stage.ctx.replicated.local_view().state.clone();
         let ca_bundle = state.authorities.as_deref().expect("they are there");
-        assert_eq!(old.decrypt(&group.id, &ca_bundle.active.key.0), None);
+        assert_eq!(old.decrypt(&group.cluster_id, &ca_bundle.active.key.0), None);
         let held = group.ca_set_for_state(&state).expect("they open");
         assert_eq!(held.current.pin(), group.authorities().current.pin());
 
@@ -157,7 +158,7 @@ mod tests {
             let old = group
                 .encryption_key_for_state(&stage.ctx.replicated.local_view().state)
                 .expect("it has it");
-            let (_, handed_on) = old.rotate(&group.id).expect("made");
+            let (_, handed_on) = old.rotate(&group.cluster_id).expect("made");
             let (handed_on, principal) = (Ciphertext(handed_on), "ada".to_owned());
             let command =
                 SetEncryptionKey { number, wrapped_key: handed_on, authorities: None, principal };
@@ -178,7 +179,7 @@ mod tests {
             .identity
             .encryption_key_for_state(&stage.ctx.replicated.local_view().state)
             .expect("it has it");
-        let (new, handed_on) = old.rotate(&stage.ctx.identity.id).expect("made");
+        let (new, handed_on) = old.rotate(&stage.ctx.identity.cluster_id).expect("made");
         let (handed_on, principal) = (Ciphertext(handed_on), "ada".to_owned());
         let command =
             SetEncryptionKey { number: 1, wrapped_key: handed_on, authorities: None, principal };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use runyard_proto::v1::{CompareRunsRequest, CompareRunsResponse, ComparedRun};
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::names;
 use runyard_tracking::TrackingSnapshot;
 use runyard_transport::task::blocking;
@@ -24,9 +24,9 @@ pub(super) async fn compare(
     ctx: &ServerContext,
     request: CompareRunsRequest,
 ) -> Result<CompareRunsResponse, Status> {
-    let project = names::project(&request.project)?;
+    let project = names::parse_project(&request.project)?;
     let query = CurveQuery::new(&request)?;
-    ctx.replicated.linearizable_view().await.map_err(status)?;
+    ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let tracking_data = mlflow_runs::snapshot_or_note(&ctx.tracking.project(&project)).await;
 
     let read = |target: String| read_target(ctx, &project, target, &query, &tracking_data);

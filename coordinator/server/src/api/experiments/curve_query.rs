@@ -27,7 +27,7 @@ pub(super) struct CurveQuery {
     /// Maximum number of curves that were not asked for by name.
     pub(super) curves_max: usize,
     /// Maximum number of tasks per stage.
-    pub(super) tasks_max: usize,
+    pub(super) tasks_per_stage_max: usize,
     pub(super) mlflow_runs_max: usize,
     /// Maximum size of the series that are parsed again for a range of steps.
     pub(super) detail_bytes_max: u64,
@@ -64,14 +64,14 @@ impl CurveQuery {
             points_max: 250_000 / target_count,
             gpu_points_max: 50_000 / target_count,
             curves_max: 50_000 / target_count,
-            tasks_max: (1_000 / target_count).min(200),
+            tasks_per_stage_max: (1_000 / target_count).min(200),
             mlflow_runs_max: (1_000 / target_count).min(100),
             detail_bytes_max: (128 << 20) / target_count as u64,
         })
     }
 
     /// Returns whether the request names this metric of `task`, as `loss` or as `train:loss`.
-    pub(super) fn is_named(&self, task: &str, name: &str) -> bool {
+    pub(super) fn is_requested_by_name(&self, task: &str, name: &str) -> bool {
         let stage = task.split('[').next().unwrap_or(task);
         self.names.iter().filter(|requested| requested.ends_with(name)).any(|requested| {
             requested == name
@@ -82,7 +82,7 @@ impl CurveQuery {
     }
 
     pub(super) fn wants_points(&self, task: &str, name: &str) -> bool {
-        !self.is_summary_only && (self.names.is_empty() || self.is_named(task, name))
+        !self.is_summary_only && (self.names.is_empty() || self.is_requested_by_name(task, name))
     }
 
     /// Returns how many points each of `curves` gets if they have `points` in all.

@@ -35,7 +35,7 @@ pub(super) fn is_run_id(target: &str) -> bool {
 pub(super) async fn snapshot_or_note(data: &ProjectTracking) -> Result<TrackingSnapshot, String> {
     let reason = match tokio::time::timeout(LOAD_TIMEOUT, data.snapshot()).await {
         Ok(Ok(snapshot)) => return Ok(snapshot),
-        Ok(Err(error)) => grpc_status::tracking(error).message().to_owned(),
+        Ok(Err(error)) => grpc_status::tracking_status(error).message().to_owned(),
         Err(_) => "the blob store is slow; try again".to_owned(),
     };
     Err(format!("parameters that were logged through MLflow are left out: {reason}"))
@@ -44,7 +44,7 @@ pub(super) async fn snapshot_or_note(data: &ProjectTracking) -> Result<TrackingS
 /// Adds the parameters that the tasks behind `values` logged in their top-level MLflow runs. Each
 /// task contributes those of its last attempt that logged any.
 pub(super) fn add_logged_params(snapshot: &TrackingSnapshot, values: &mut RunValues) {
-    for (name, source) in &values.sources {
+    for (name, source) in &values.mlflow_param_sources {
         let mut runs = snapshot.active_runs_of_task(source);
         // As for metrics, a run counts as nested only in a run of the same task.
         let is_of_same_task =
@@ -119,7 +119,7 @@ pub(super) async fn compared_run(
     id: &str,
     query: &CurveQuery,
 ) -> Result<ComparedRun, Status> {
-    let snapshot = data.snapshot().await.map_err(grpc_status::tracking)?;
+    let snapshot = data.snapshot().await.map_err(grpc_status::tracking_status)?;
     let run = snapshot.active_run(id).map_err(|_| {
         Status::not_found(format!(
             "MLflow run `{id}` not found; list them with `runyard ps --mlflow`"
@@ -127,8 +127,9 @@ pub(super) async fn compared_run(
     })?;
 
     let names = run.metrics.keys().enumerate();
-    let names =
-        names.filter(|(index, name)| *index < query.curves_max || query.is_named(NO_TASK, name));
+    let names = names.filter(|(index, name)| {
+        *index < query.curves_max || query.is_requested_by_name(NO_TASK, name)
+    });
     let names: Vec<String> = names.map(|(_, name)| name.clone()).collect();
     let children = snapshot.active_children(id).into_iter().take(query.mlflow_runs_max);
     let mut compared = ComparedRun {
@@ -142,7 +143,7 @@ pub(super) async fn compared_run(
     let curves_with_points = names.iter().filter(|name| query.wants_points(NO_TASK, name)).count();
     let limit = query.points_per_curve(query.points_max, curves_with_points);
     for names in names.chunks(METRICS_PER_READ) {
-        let series = data.points(id, names).await.map_err(grpc_status::tracking)?;
+        let series = data.points(id, names).await.map_err(grpc_status::tracking_status)?;
         let query = query.clone();
         let curves = blocking(move || {
             series

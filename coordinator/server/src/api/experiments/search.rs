@@ -7,7 +7,7 @@ use runyard_history::read_model::error::ReadModelError;
 use runyard_history::run_values::RunValues;
 use runyard_history::search::{RunSearch, SearchError, SearchRow};
 use runyard_proto::v1::{SearchRunsRequest, SearchRunsResponse};
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::names;
 use runyard_state::State;
 use runyard_support::wall_ms;
@@ -17,7 +17,7 @@ use runyard_types::ProjectName;
 use tonic::Status;
 
 use super::mlflow_runs;
-use super::target::last_values;
+use super::target::last_metric_values;
 use crate::api::runs::listed_run;
 use crate::context::ServerContext;
 
@@ -29,14 +29,14 @@ pub(super) async fn search(
     ctx: &ServerContext,
     request: SearchRunsRequest,
 ) -> Result<SearchRunsResponse, Status> {
-    let project = names::project(&request.project)?;
+    let project = names::parse_project(&request.project)?;
     let mut search = RunSearch::new(&request, wall_ms()).map_err(invalid)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
 
     let project_tracking = ctx.tracking.project(&project);
     let mut notes = Vec::new();
     let tracking_data = if request.mlflow {
-        Some(project_tracking.snapshot().await.map_err(grpc_status::tracking)?)
+        Some(project_tracking.snapshot().await.map_err(grpc_status::tracking_status)?)
     } else {
         mlflow_runs::snapshot_or_note(&project_tracking).await.map_err(|note| notes.push(note)).ok()
     };
@@ -93,8 +93,9 @@ impl ProjectRuns<'_> {
         for run in self.state.runs.values().filter(|run| run.project == *self.project) {
             if !run.state.is_final() || search.needs_finished_runs() {
                 let tasks = self.state.tasks_of(run).map(|task| &**task);
-                let values =
-                    RunValues::of_run(run, tasks, |task| last_values(&self.ctx.soft_state, task));
+                let values = RunValues::of_run(run, tasks, |task| {
+                    last_metric_values(&self.ctx.soft_state, task)
+                });
                 self.offer(SearchRow::of_run(listed_run(self.state, run), values), search);
             }
         }

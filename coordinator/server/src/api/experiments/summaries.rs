@@ -81,7 +81,8 @@ impl EndedTasks {
             let Some(task) = state.tasks.get(key) else { return false };
             let is_open = awaits_seal(task) && since.elapsed() < SEAL_TIMEOUT;
             let workers = task.attempts.iter().flat_map(|attempt| &attempt.workers);
-            if !is_open && workers.map(|worker| worker.metrics.to).sum::<u64>() >= SERIES_BYTES_MIN
+            if !is_open
+                && workers.map(|worker| worker.metrics.sealed_to).sum::<u64>() >= SERIES_BYTES_MIN
             {
                 ready.push(key.clone());
             }
@@ -96,6 +97,6 @@ impl EndedTasks {
 fn awaits_seal(task: &Task) -> bool {
     let workers = task.attempts.last().map_or(&[][..], |attempt| &attempt.workers);
     let sealed_series = || workers.iter().map(|worker| &worker.metrics);
-    sealed_series().any(|series| series.to > 0 && !series.complete)
-        || !task.result.metrics.is_empty() && sealed_series().all(|series| series.to == 0)
+    sealed_series().any(|series| series.sealed_to > 0 && !series.complete)
+        || !task.result.metrics.is_empty() && sealed_series().all(|series| series.sealed_to == 0)
 }

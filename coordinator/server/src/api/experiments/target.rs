@@ -39,7 +39,7 @@ impl CurveTarget {
         text: &str,
     ) -> Result<Self, Status> {
         let view = ctx.with_archived(project.as_str(), text).await?.replicated.local_view();
-        let runs: BTreeSet<RunName> = names::target(&view.state, project, text)?
+        let runs: BTreeSet<RunName> = names::resolve_target(&view.state, project, text)?
             .tasks(&view.state)
             .into_iter()
             .filter(|task| !task.result.metrics.is_empty())
@@ -62,7 +62,7 @@ impl CurveTarget {
     }
 
     pub(in crate::api) fn resolve(&self) -> Result<ResolvedTarget<'_>, Status> {
-        names::target(self.state(), &self.project, &self.text)
+        names::resolve_target(self.state(), &self.project, &self.text)
     }
 
     pub(in crate::api) fn reader(&self) -> CurveReader<'_> {
@@ -91,8 +91,8 @@ impl CurveTarget {
             _ => (self.state(), task, selection),
         };
 
-        let curves = self.reader().read(state, source, selection).map_err(curve_status)?;
-        let note = curves.expiry.as_ref().map(|reason| {
+        let curves = self.reader().read(state, source, selection).map_err(curve_error_to_status)?;
+        let note = curves.expiry_reason.as_ref().map(|reason| {
             if curves.metrics.is_empty() {
                 format!("the metric series of {} have {reason}", source.key)
             } else {
@@ -111,7 +111,7 @@ impl CurveTarget {
 }
 
 /// Returns the attempts whose series a target means.
-pub(in crate::api) fn attempts_of(target: &ResolvedTarget<'_>) -> AttemptSelection {
+pub(in crate::api) fn attempt_selection(target: &ResolvedTarget<'_>) -> AttemptSelection {
     match target {
         ResolvedTarget::Attempt(_, number) => AttemptSelection::Only(*number),
         ResolvedTarget::Worker(_, number, rank) => AttemptSelection::Worker(*number, *rank),
@@ -120,7 +120,7 @@ pub(in crate::api) fn attempts_of(target: &ResolvedTarget<'_>) -> AttemptSelecti
 }
 
 /// Returns whether the task's own last values belong to `selection`.
-pub(in crate::api) fn has_last_values(task: &Task, selection: AttemptSelection) -> bool {
+pub(in crate::api) fn selection_has_last_values(task: &Task, selection: AttemptSelection) -> bool {
     let last = if task.cached { None } else { task.attempts.last() };
     match selection {
         AttemptSelection::Latest => true,
@@ -134,7 +134,7 @@ pub(in crate::api) fn has_last_values(task: &Task, selection: AttemptSelection) 
 }
 
 /// Returns a task's last value of each metric: from its agents while it runs, or else its result.
-pub(super) fn last_values<'a>(
+pub(super) fn last_metric_values<'a>(
     soft_state: &LeaderSoftState,
     task: &'a Task,
 ) -> Cow<'a, BTreeMap<String, f64>> {
@@ -142,7 +142,8 @@ pub(super) fn last_values<'a>(
         return Cow::Borrowed(&task.result.metrics);
     };
 
-    let has_resumed = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());
+    let has_resumed =
+        attempt.checkpoints.as_ref().is_some_and(|progress| progress.resumed_from.is_some());
     let mut values = if has_resumed { task.result.metrics.clone() } else { BTreeMap::new() };
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     // The lowest rank that reports a metric counts, so it comes last.
@@ -154,10 +155,10 @@ pub(super) fn last_values<'a>(
     Cow::Owned(values)
 }
 
-pub(in crate::api) fn curve_status(error: CurveError) -> Status {
+pub(in crate::api) fn curve_error_to_status(error: CurveError) -> Status {
     match error {
-        CurveError::Manifest(error) => grpc_status::manifest_chain(error),
-        CurveError::Store(error) => grpc_status::store(error),
+        CurveError::Manifest(error) => grpc_status::manifest_chain_status(error),
+        CurveError::Store(error) => grpc_status::store_status(error),
         CurveError::Segment(error) => Status::data_loss(error.to_string()),
     }
 }

@@ -15,7 +15,10 @@ use tonic::Status;
 
 use super::curve_query::{CurveQuery, curve_message};
 use super::mlflow_runs;
-use super::target::{CurveTarget, attempts_of, curve_status, has_last_values, last_values};
+use super::target::{
+    CurveTarget, attempt_selection, curve_error_to_status, last_metric_values,
+    selection_has_last_values,
+};
 use crate::api::runs::listed_run;
 
 /// Returns a target's parameters and curves. Every metric's key includes its task. Blocks.
@@ -55,20 +58,20 @@ pub(super) fn compared_tasks(
     let mut included_tasks = Vec::new();
     for mut tasks in stages {
         tasks.retain(|named_task| may_have_curves(named_task.task));
-        if let Some(first_omitted) = tasks.get(query.tasks_max) {
+        if let Some(first_omitted) = tasks.get(query.tasks_per_stage_max) {
             compared.notes.push(format!(
                 "the curves of {} more tasks of {} are left out; compare fewer targets, or name tasks",
-                tasks.len() - query.tasks_max,
+                tasks.len() - query.tasks_per_stage_max,
                 first_omitted.task.key.parent
             ));
         }
-        included_tasks.extend(tasks.into_iter().take(query.tasks_max));
+        included_tasks.extend(tasks.into_iter().take(query.tasks_per_stage_max));
     }
 
     let mut builder = ComparedRunBuilder {
         target,
         query,
-        selection: attempts_of(&resolved),
+        selection: attempt_selection(&resolved),
         task_count: included_tasks.len(),
         omitted_curves: 0,
         summary,
@@ -157,8 +160,8 @@ impl ComparedRunBuilder<'_> {
         let (curves, note) = target.curves(task, self.selection)?;
         self.compared.notes.extend(note);
 
-        let reported_values = if has_last_values(task, self.selection) {
-            last_values(&target.ctx.soft_state, task).into_owned()
+        let reported_values = if selection_has_last_values(task, self.selection) {
+            last_metric_values(&target.ctx.soft_state, task).into_owned()
         } else {
             BTreeMap::new()
         };
@@ -176,13 +179,13 @@ impl ComparedRunBuilder<'_> {
             .filter(|(_, curve)| may_read_detail && curve.sample.is_too_coarse(&steps, limit));
         let coarse_names: Vec<&str> = coarse_names.map(|(name, _)| name.as_str()).collect();
         let detail = target.reader().read_detail(&curves, &coarse_names, &steps, limit);
-        let detail = detail.map_err(curve_status)?;
+        let detail = detail.map_err(curve_error_to_status)?;
 
         let with_task =
             |curve| MetricCurve { task: task.key.to_string(), label: task.label.clone(), ..curve };
-        let objective = target.state().tune_of(task).map(|(_, tune)| &tune.metric);
+        let objective = target.state().run_and_tune_of(task).map(|(_, tune)| &tune.metric);
         for name in names {
-            if !query.is_named(&named_task.name, name) && !self.admit_curve() {
+            if !query.is_requested_by_name(&named_task.name, name) && !self.admit_curve() {
                 continue;
             }
 

@@ -42,7 +42,7 @@ fn train(env: &mut StateFixture, store: &BlobStore, run: &str, loss: f64) {
     let text = (0..POINTS).map(line).collect::<String>() + "{\"runyard/gpu0/utilization\":1}\n";
     let mut writer = SegmentWriter::new(0).expect("a writer");
     let record =
-        SegmentRecord { offset: 0, at_ms: 7, stderr: false, data: text.into(), cut_bytes: 0 };
+        SegmentRecord { offset: 0, at_ms: 7, stderr: false, data: text.into(), dropped_bytes: 0 };
     writer.push(&record).expect("a record");
     let (project, to, lines) = (&attempt.task.project, writer.end(), writer.lines());
     let digest = store.put_blob(project, writer.finish().expect("a segment")).expect("stored");

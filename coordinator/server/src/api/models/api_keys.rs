@@ -3,7 +3,7 @@
 use runyard_leader::routes::check_gateways_support;
 use runyard_proto::v1;
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::RateLimit;
@@ -20,14 +20,14 @@ pub(super) async fn list(
     project: &str,
     deployment: &str,
 ) -> Result<Response<v1::ApiKeys>, Status> {
-    let project = names::project(project)?;
-    let name = names::deployment(deployment)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let project = names::parse_project(project)?;
+    let name = names::parse_deployment(deployment)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let deployment = view.state.deployment(&project, &name).ok_or_else(|| {
         Status::not_found(format!("deployment `{name}` not found; see `runyard deploy ls`"))
     })?;
 
-    let items = deployment.keys.iter().flatten().map(|(name, key)| v1::ApiKey {
+    let items = deployment.api_keys.iter().flatten().map(|(name, key)| v1::ApiKey {
         name: name.to_string(),
         rate: key
             .rate
@@ -35,7 +35,7 @@ pub(super) async fn list(
         principal: key.principal.clone(),
         created_ms: key.created_at.0,
     });
-    let required = deployment.keys.is_some();
+    let required = deployment.api_keys.is_some();
     Ok(Response::new(v1::ApiKeys { index: view.index, items: items.collect(), required }))
 }
 
@@ -76,8 +76,8 @@ pub(super) async fn change(
     change: ApiKeyChange,
 ) -> Result<Response<v1::ApiKeys>, Status> {
     let command = ChangeApiKeys {
-        project: names::project(project)?,
-        deployment: names::deployment(deployment)?,
+        project: names::parse_project(project)?,
+        deployment: names::parse_deployment(deployment)?,
         change,
         principal: principal.name,
     };

@@ -69,7 +69,7 @@ pub(super) fn deployment(
                 status: state.describe_next_release(deployment).unwrap_or_default(),
             }
         }),
-        requires_key: deployment.keys.is_some(),
+        requires_key: deployment.api_keys.is_some(),
     }
 }
 
@@ -84,7 +84,7 @@ fn rollout(deployment: &Deployment, revision: &Revision, now: DurationMs) -> v1:
     });
 
     let current_step = revision.step();
-    let held_ms = now.0.saturating_sub(revision.since.0);
+    let held_ms = now.0.saturating_sub(revision.state_since.0);
     v1::Rollout {
         revision: revision.number,
         steps: steps.collect(),
@@ -163,7 +163,7 @@ fn revision(
         replicas: state
             .replicas(&deployment.project, &deployment.name, revision.number)
             .filter(|task| revision.wants_replica(task) || !task.state.is_final())
-            .map(|task| replica(state, task, is_ready && revision.has_passed_check(task)))
+            .map(|task| replica(state, task, is_ready && revision.has_passed_ready_check(task)))
             .collect(),
         requests: reports.iter().map(|report| report.requests).sum::<u64>().max(revision.requests),
         errors: reports.iter().map(|report| report.errors).sum::<u64>().max(revision.errors),

@@ -24,8 +24,8 @@ pub(crate) fn lineage(
     state: &State,
     request: &LineageRequest,
 ) -> Result<LineageResponse, Status> {
-    let project = names::project(&request.project)?;
-    let name = names::model(&request.model)?;
+    let project = names::parse_project(&request.project)?;
+    let name = names::parse_model(&request.model)?;
     let model = state.model(&project, &name).ok_or_else(|| {
         Status::not_found(format!("model `{name}` not found; list models with `runyard models ls`"))
     })?;
@@ -207,7 +207,7 @@ fn fill_run(state: &State, run: &Run, version: &ModelVersion, response: &mut Lin
 
 /// Describes one input of a task. The digest is empty if it is unknown.
 fn data_input(task: &Task, input: &ResolvedInput) -> DataInput {
-    let may_have_changed = task.result.mounts_unsure.contains(&input.name);
+    let may_have_changed = task.result.unverified_mounts.contains(&input.name);
     let root = match &input.source {
         ResolvedSource::Tree(root) => Some(root.to_string()),
         ResolvedSource::Mount { .. } if may_have_changed => None,
@@ -216,9 +216,9 @@ fn data_input(task: &Task, input: &ResolvedInput) -> DataInput {
         ResolvedSource::Git { commit, .. } => Some(commit.clone()),
     };
     let source = if may_have_changed {
-        format!("{} (may have changed, or differ on its node)", input.from)
+        format!("{} (may have changed, or differ on its node)", input.declared_source)
     } else {
-        input.from.clone()
+        input.declared_source.clone()
     };
 
     DataInput {
@@ -246,19 +246,20 @@ mod tests {
         );
         let mount = |name: &str| ResolvedInput {
             name: name.into(),
-            from: format!("mount:/data/{name}"),
+            declared_source: format!("mount:/data/{name}"),
             source: ResolvedSource::Mount {
                 path: format!("/data/{name}"),
                 digest: false,
                 fingerprint: Some(Digest::of(name.as_bytes())),
             },
-            at: None,
-            folder: None,
+            workspace_path: None,
+            matrix_dir: None,
             arch: None,
         };
         env.queue("digits-1/train", vec![mount("rows"), mount("words")]);
         let attempt = env.place("digits-1/train", &["n1"]);
-        let result = TaskResult { mounts_unsure: ["rows".into()].into(), ..TaskResult::default() };
+        let result =
+            TaskResult { unverified_mounts: ["rows".into()].into(), ..TaskResult::default() };
         env.finish(attempt, Outcome::Succeeded, 0, result);
         env.model();
 

@@ -17,12 +17,16 @@ pub(super) fn list(
     request: &v1::ListReleasesRequest,
 ) -> Result<v1::ListReleasesResponse, Status> {
     let state = &view.state;
-    let project = names::project(&request.project)?;
+    let project = names::parse_project(&request.project)?;
     let name = &request.name;
     let (model, deployment, noun) = match request.kind.as_str() {
-        "" => (names::model(name).ok(), names::deployment(name).ok(), "model or deployment"),
-        "model" => (Some(names::model(name)?), None, "model"),
-        "deployment" => (None, Some(names::deployment(name)?), "deployment"),
+        "" => (
+            names::parse_model(name).ok(),
+            names::parse_deployment(name).ok(),
+            "model or deployment",
+        ),
+        "model" => (Some(names::parse_model(name)?), None, "model"),
+        "deployment" => (None, Some(names::parse_deployment(name)?), "deployment"),
         _ => return Err(Status::invalid_argument("unknown kind; use model or deployment")),
     };
     if !state.has_release_policy() {

@@ -17,8 +17,8 @@ pub(super) async fn control(
     principal: Principal,
     request: &ControlRolloutRequest,
 ) -> Result<(), Status> {
-    let project = names::project(&request.project)?;
-    let deployment = names::deployment(&request.deployment)?;
+    let project = names::parse_project(&request.project)?;
+    let deployment = names::parse_deployment(&request.deployment)?;
     let action = match request.action.as_str() {
         "promote" => RolloutAction::Promote,
         "promote-full" => RolloutAction::PromoteFully,
@@ -61,7 +61,7 @@ pub(super) async fn control(
         project,
         deployment,
         action,
-        expected: (request.revision != 0)
+        expected_revision_and_step: (request.revision != 0)
             .then(|| (request.revision, request.step.saturating_sub(1))),
         expected_version: (request.model_version != 0).then_some(request.model_version),
         principal: principal.name,

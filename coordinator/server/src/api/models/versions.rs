@@ -2,7 +2,7 @@
 
 use runyard_proto::v1::{self, AddModelRequest, AddModelResponse, UpdateModelRequest};
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_requests::new_version::NewVersion;
 use runyard_requests::proposals::propose_idempotent;
@@ -31,8 +31,8 @@ pub(super) async fn add(
 ) -> Result<AddModelResponse, Status> {
     let AddModelRequest { project, name, root, source, description, tags, alias, check_only } =
         request;
-    let project = names::project(&project)?;
-    let name = names::model(&name)?;
+    let project = names::parse_project(&project)?;
+    let name = names::parse_model(&name)?;
     let alias = (!alias.is_empty()).then(|| AliasName::new(&alias)).transpose();
     let alias = alias.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let notes = ModelNotes {
@@ -43,9 +43,9 @@ pub(super) async fn add(
     let new_version = NewVersion {
         project: &project,
         root: &root,
-        in_place: None,
+        in_place_location: None,
         check_only,
-        key: principal.idempotency_key,
+        idempotency_key: principal.idempotency_key,
     };
     let command = |content| {
         Command::AddModelVersion(Box::new(AddModelVersion {
@@ -76,9 +76,9 @@ pub(super) async fn update(
     request: UpdateModelRequest,
 ) -> Result<v1::ModelVersion, Status> {
     let UpdateModelRequest { project, name, selector, description, tags, remove_tags } = request;
-    let project = names::project(&project)?;
-    let name = names::model(&name)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let project = names::parse_project(&project)?;
+    let name = names::parse_model(&name)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let version =
         names::select_version(names::find_model(&view.state, &project, &name)?, &selector)?.number;
 

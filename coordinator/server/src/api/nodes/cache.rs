@@ -31,7 +31,7 @@ pub(super) async fn list_or_prune(
         .await
         .ok_or_else(not_connected)?;
 
-    match tokio::time::timeout(TIMEOUT, ticket.parts.recv()).await {
+    match tokio::time::timeout(TIMEOUT, ticket.responses.recv()).await {
         Ok(Some(report)) if report.refused.is_empty() => Ok(report.found.unwrap_or_default()),
         Ok(Some(report)) => Err(Status::internal(format!("node {node}: {}", report.refused))),
         Ok(None) | Err(_) => Err(Status::failed_precondition(format!(

@@ -33,7 +33,7 @@ pub(super) async fn run_host_checks(
         .await
         .ok_or_else(not_connected)?;
 
-    let report = match tokio::time::timeout(TIMEOUT, ticket.parts.recv()).await {
+    let report = match tokio::time::timeout(TIMEOUT, ticket.responses.recv()).await {
         Ok(Some(report)) => report,
         Ok(None) | Err(_) => {
             return Err(Status::failed_precondition(format!(

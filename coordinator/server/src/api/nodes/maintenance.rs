@@ -2,7 +2,7 @@
 
 use runyard_proto::v1::{self, ListMaintenanceResponse, PlanMaintenanceRequest};
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{Maintenance, NodeSelector};
 use runyard_state::{CancelMaintenance, Command, CommandReply, PlanMaintenance, State};
@@ -12,7 +12,7 @@ use tonic::Status;
 use crate::context::ServerContext;
 
 pub(crate) async fn list(ctx: &ServerContext) -> Result<ListMaintenanceResponse, Status> {
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let windows = view.state.maintenance.iter();
     let items = windows.map(|(number, window)| to_message(&view.state, *number, window)).collect();
     Ok(ListMaintenanceResponse { index: view.index, items })
@@ -41,7 +41,7 @@ pub(crate) async fn plan(
         selector,
         from: TimestampMs(from_ms),
         duration: DurationMs(lasts_ms),
-        lead: DurationMs(lead_ms),
+        drain_lead_time: DurationMs(lead_ms),
         reason,
         principal: principal.name,
         every: (every_ms > 0).then_some(DurationMs(every_ms)),
@@ -91,7 +91,7 @@ fn to_message(state: &State, number: u64, window: &Maintenance) -> v1::Maintenan
         label,
         from_ms: window.from.0,
         until_ms: window.until.0,
-        lead_ms: window.lead.0,
+        lead_ms: window.drain_lead_time.0,
         reason: window.reason.clone(),
         principal: window.principal.clone(),
         closed: window.drained.iter().flatten().map(ToString::to_string).collect(),

@@ -7,7 +7,7 @@ use runyard_proto::v1::{
     AgentProgram, NodeUpgrade, NodesUpgrade, SteerUpgradeRequest, UpgradeNodesRequest,
 };
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{AgentBinary, Node};
 use runyard_state::{BeginUpgrade, Command, ControlUpgrade, State, UpgradeAction};
@@ -44,9 +44,9 @@ pub(crate) async fn begin(
         ));
     }
 
-    let _collection_guard = ctx.store.guard();
+    let _collection_guard = ctx.store.guard_against_collection();
     let binaries = check_binaries(ctx, request.programs.clone()).await?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let nodes = select_nodes(&view.state, &request)?;
     let batch = match (request.max_unavailable, request.max_unavailable_percent) {
         (0, 0) => batch_size(nodes.len(), DEFAULT_BATCH_PERCENT),
@@ -58,15 +58,15 @@ pub(crate) async fn begin(
     let Principal { name: principal, idempotency_key: key, .. } = principal;
     let command = BeginUpgrade {
         version,
-        programs: binaries,
+        binaries,
         nodes,
-        batch,
-        settle: settle_time,
-        within: timeout,
+        batch_size: batch,
+        settle_time,
+        takeover_timeout: timeout,
         principal,
     };
     propose_idempotent(&ctx.replicated, key, Command::BeginUpgrade(command)).await?;
-    ctx.soft_state.notify();
+    ctx.soft_state.wake_controllers();
     get(ctx).await
 }
 
@@ -101,14 +101,16 @@ async fn check_binaries(
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
             let tree = store.tree(&project, root).map_err(|error| {
                 if error.is_transient() {
-                    return runyard_requests::grpc_status::store(error);
+                    return runyard_requests::grpc_status::store_status(error);
                 }
                 Status::failed_precondition(format!(
                     "the binary for {platform} is not in the store: {error}; upload it again"
                 ))
             })?;
             if tree.files.len() != 1
-                || !store.has_tree(&project, root).map_err(runyard_requests::grpc_status::store)?
+                || !store
+                    .has_tree(&project, root)
+                    .map_err(runyard_requests::grpc_status::store_status)?
             {
                 return Err(Status::failed_precondition(format!(
                     "the binary for {platform} is incomplete in the store or is not a single file; upload \
@@ -167,15 +169,15 @@ pub(crate) async fn steer(
         }
     };
 
-    let command = ControlUpgrade { to: action, reason: request.reason, principal: principal.name };
+    let command = ControlUpgrade { action, reason: request.reason, principal: principal.name };
     propose_idempotent(&ctx.replicated, principal.idempotency_key, Command::SteerUpgrade(command))
         .await?;
-    ctx.soft_state.notify();
+    ctx.soft_state.wake_controllers();
     get(ctx).await
 }
 
 pub(crate) async fn get(ctx: &ServerContext) -> Result<NodesUpgrade, Status> {
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let state = &view.state;
     let upgrade = state.upgrade.as_deref().ok_or_else(|| {
         Status::not_found(
@@ -196,9 +198,9 @@ pub(crate) async fn get(ctx: &ServerContext) -> Result<NodesUpgrade, Status> {
         reason: upgrade.reason.clone(),
         principal: upgrade.principal.clone(),
         begun_ms: upgrade.begun_at.0,
-        max_unavailable: upgrade.batch,
-        settle_ms: upgrade.settle.0,
-        within_ms: upgrade.within.0,
+        max_unavailable: upgrade.batch_size,
+        settle_ms: upgrade.settle_time.0,
+        within_ms: upgrade.takeover_timeout.0,
         items: items.collect(),
     })
 }

@@ -36,7 +36,7 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
                 .map(|(key, _)| worker_name(key))
                 .unwrap_or_default(),
             shares: shares(state, node, device, &reported.shares),
-            busy: match (&device.busy, reported.busy.as_str()) {
+            busy: match (&device.occupied_by, reported.busy.as_str()) {
                 (None, _) => String::new(),
                 (Some(user), "") => user.clone(),
                 (Some(_), current_user) => current_user.to_owned(),
@@ -50,19 +50,19 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
     let maintenance_window = state.next_maintenance_window(node);
     let reason = match maintenance_window {
         Some((_, until)) if state.is_draining_for_maintenance(node) => {
-            format!("{}, until {}", node.reason, format_utc_minute(until))
+            format!("{}, until {}", node.eligibility_reason, format_utc_minute(until))
         }
-        _ => node.reason.clone(),
+        _ => node.eligibility_reason.clone(),
     };
 
     let silent_ms = soft_state.silence(&node.name).map_or(0, |silence| silence.silent_ms);
     let speed = ctx.connectivity.bandwidth(&node.name);
-    let wedged: Vec<_> = node.wedged.keys().filter_map(|key| wedged(state, key)).collect();
+    let wedged: Vec<_> = node.wedged.keys().filter_map(|key| wedged_worker(state, key)).collect();
     v1::Node {
         name: node.name.to_string(),
         liveness: node.liveness.as_str().to_owned(),
         eligibility: eligibility(node).to_owned(),
-        health: health(node, &soft_state.disk_owners(&node.name), &wedged),
+        health: health(node, &soft_state.largest_disk_users(&node.name), &wedged),
         warning: clock_warning(soft_state.clock_ahead_ms(&node.name)).unwrap_or_default(),
         cpu_milli: node.cpu.0,
         cpu_milli_used: node.used.cpu.0,
@@ -92,11 +92,11 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
         empty_in_ms: node
             .drain_deadline
             .map(|deadline| deadline.0.saturating_sub(ctx.replicated.elapsed(state).0)),
-        until_ms: node.until.map_or(0, |until| until.0),
+        until_ms: node.ends_at.map_or(0, |until| until.0),
         taints: node.all_taints().into_iter().map(ToString::to_string).collect(),
         maintenance_ms: maintenance_window.map_or(0, |(from, _)| from.0),
         wedged,
-        behind_nat: node.reach.nat_address.is_some(),
+        behind_nat: node.reachability.nat_address.is_some(),
         apart: node
             .gang_exclusions
             .iter()
@@ -145,7 +145,7 @@ fn eligibility(node: &Node) -> &'static str {
 }
 
 /// Describes a wedged worker, which cannot be killed. Returns `None` for any other worker.
-pub(crate) fn wedged(state: &State, key: &WorkerKey) -> Option<v1::WedgedWorker> {
+pub(crate) fn wedged_worker(state: &State, key: &WorkerKey) -> Option<v1::WedgedWorker> {
     let (_, worker) = state.worker(key)?;
     let since = state.nodes.get(&worker.node).and_then(|node| node.wedged.get(key));
     Some(v1::WedgedWorker {

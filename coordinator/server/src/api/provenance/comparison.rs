@@ -6,7 +6,7 @@ use runyard_blobs::{BlobStore, Tree};
 use runyard_proto::v1::{
     CompareReproductionRequest, ComparedMetric, ComparedOutput, ReproductionReport,
 };
-use runyard_requests::grpc_status::{status, task_failed};
+use runyard_requests::grpc_status::{proposal_status, task_failed};
 use runyard_requests::names;
 use runyard_state::entity::{Reproduction, ResolvedSource, Task, TaskResult, TaskState};
 use runyard_transport::task::blocking;
@@ -24,10 +24,10 @@ pub(super) async fn compare(
     ctx: &ServerContext,
     request: CompareReproductionRequest,
 ) -> Result<ReproductionReport, Status> {
-    let project = names::project(&request.project)?;
+    let project = names::parse_project(&request.project)?;
     let run_ctx = ctx.with_archived(&request.project, &request.run).await?;
-    let view = run_ctx.replicated.linearizable_view().await.map_err(status)?;
-    let run = names::run(&view.state, &project, &request.run)?;
+    let view = run_ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+    let run = names::resolve_run(&view.state, &project, &request.run)?;
     let reproduction = run.policy.reproduces.as_deref().ok_or_else(|| {
         Status::invalid_argument(format!(
             "run {} does not reproduce a version; start one with `runyard reproduce NAME@VERSION`",
@@ -35,11 +35,12 @@ pub(super) async fn compare(
         ))
     })?;
 
-    let (producer, root) = reference::origin(&view.state, &project, &reproduction.version)?;
+    let (producer, root) =
+        reference::producer_and_root(&view.state, &project, &reproduction.version)?;
     let original_run = reproduction.original_run.to_string();
     let original_view =
         ctx.with_archived(&request.project, &original_run).await?.replicated.local_view();
-    names::run(&original_view.state, &project, &original_run)?;
+    names::resolve_run(&original_view.state, &project, &original_run)?;
 
     let mut report = ReproductionReport {
         run: run.name.to_string(),
@@ -158,7 +159,7 @@ fn mounts(task: &Task) -> BTreeMap<&str, Option<Digest>> {
         let ResolvedSource::Mount { path, fingerprint, .. } = &input.source else {
             return None;
         };
-        let may_have_changed = task.result.mounts_unsure.contains(&input.name);
+        let may_have_changed = task.result.unverified_mounts.contains(&input.name);
         Some((path.as_str(), if may_have_changed { None } else { *fingerprint }))
     });
     mounts.collect()

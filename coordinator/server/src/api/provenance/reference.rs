@@ -92,7 +92,7 @@ fn revision(state: &State, project: &ProjectName, text: &str) -> Result<LineageI
 }
 
 /// Returns the task that made a version, and the version's tree.
-pub(super) fn origin(
+pub(super) fn producer_and_root(
     state: &State,
     project: &ProjectName,
     subject: &Ancestor,

@@ -5,7 +5,7 @@
 use runyard_history::stage_approval::approve_command;
 use runyard_proto::v1::{ApproveRunRequest, ApproveRunResponse};
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_requests::proposals::{already_applied, propose_idempotent};
 use runyard_state::entity::{CheckOutcome, GateDecision, Run, RunHold, TaskState};
@@ -19,12 +19,12 @@ pub(super) async fn approve(
     principal: Principal,
     request: ApproveRunRequest,
 ) -> Result<ApproveRunResponse, Status> {
-    let project = names::project(&request.project)?;
+    let project = names::parse_project(&request.project)?;
     let is_retry = already_applied(&ctx.replicated, principal.idempotency_key).await?;
     let run_ctx = ctx.with_archived(&request.project, &request.run).await?;
-    let view = run_ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = run_ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let state = &*view.state;
-    let run = names::run(state, &project, &request.run)?;
+    let run = names::resolve_run(state, &project, &request.run)?;
     let Some((trigger, pull_request)) = run.policy.trigger.as_ref().zip(run.policy.pull_request())
     else {
         return Err(nothing_to_approve(state, run));
@@ -71,7 +71,7 @@ pub(super) async fn approve(
 
 /// Returns the operator who approved the gate changes of the run's commit.
 fn gate_approver<'a>(state: &'a State, run: &Run) -> Option<&'a str> {
-    match &state.current_check(run)?.outcome {
+    match &state.current_commit_check(run)?.outcome {
         CheckOutcome::Run { gate_approver, .. } => gate_approver.as_deref(),
         CheckOutcome::Skipped(_) | CheckOutcome::Waiting(_) | CheckOutcome::Failed(_) => None,
     }
@@ -102,7 +102,7 @@ fn nothing_to_approve(state: &State, run: &Run) -> Status {
         ),
         (None, None, _) => "it was not started by a pull request".to_owned(),
         (None, Some(_), Some(user)) => format!("{user} has already approved its changed gates"),
-        (None, Some(pull_request), None) if state.current_check(run).is_none() => format!(
+        (None, Some(pull_request), None) if state.current_commit_check(run).is_none() => format!(
             "it is not the current run of open pull request #{}; approve the run that the pull \
              request's comment names",
             pull_request.number

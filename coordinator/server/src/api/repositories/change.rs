@@ -8,7 +8,7 @@ use runyard_git::{UrlKind, check_url};
 use runyard_proto::v1::SetRepositoryRequest;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::auth::authorization::{AuthzContext, AuthzScope};
-use runyard_requests::grpc_status::{refused, status};
+use runyard_requests::grpc_status::{proposal_status, refusal_status};
 use runyard_requests::proposals::{already_applied, propose_idempotent};
 use runyard_state::entity::{RepositoryRef, RepositorySettings, Role};
 use runyard_state::{ChangeRepository, Command, RepositoryChange, State};
@@ -74,7 +74,7 @@ async fn store_settings(
         return Ok(key);
     }
 
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let state = &*view.state;
     let settings = settings::parse(request.settings.unwrap_or_default())?;
     principal.audit_details.set_text(format!("url {:?}", settings.url));
@@ -84,7 +84,9 @@ async fn store_settings(
         RepositoryChange::Update(settings.clone())
     };
 
-    state.admits(&command(&principal, &key, change.clone())).map_err(|error| refused(&error))?;
+    state
+        .check_version_allows(&command(&principal, &key, change.clone()))
+        .map_err(|error| refusal_status(&error))?;
     if is_new || find(state, &key)?.settings.url != settings.url {
         authorize_url(state, &principal, &settings.url)?;
     }
@@ -107,9 +109,9 @@ fn authorize_url(state: &State, principal: &Principal, url: &str) -> Result<(), 
         return Ok(());
     }
 
-    let token = principal.token.clone();
+    let token = principal.token_id.clone();
     let requirement =
-        AuthzContext { token, role: Some(Role::Admin), scope: AuthzScope::AllProjects };
+        AuthzContext { token_id: token, role: Some(Role::Admin), scope: AuthzScope::AllProjects };
     requirement.authorize(state).map_err(|refusal| {
         let message = format!("cannot use a path on the coordinator: {}", refusal.message());
         Status::new(refusal.code(), message)
@@ -151,7 +153,7 @@ async fn probe(
     };
     let pull_requests = async {
         if let Some(forge) = &forge {
-            let listing = timeout(PROBE_TIMEOUT, forge.open_pull_requests()).await;
+            let listing = timeout(PROBE_TIMEOUT, forge.list_open_pull_requests()).await;
             listing.map_err(|_| timed_out("the forge's API"))??;
         }
         Ok::<_, Problem>(())

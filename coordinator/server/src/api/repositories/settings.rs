@@ -3,9 +3,9 @@
 //! No error quotes a URL or an invalid secret name, because either can hold a mistyped credential.
 
 use axum::http::Uri;
-use runyard_forge::{default_api, guess_forge};
+use runyard_forge::{default_api_url, guess_forge};
 use runyard_git::check_url;
-use runyard_leader::run_policy::check_not_reserved;
+use runyard_leader::run_policy::check_secret_not_reserved;
 use runyard_pipeline::SecretName;
 use runyard_proto::v1;
 use runyard_state::State;
@@ -57,11 +57,11 @@ pub(super) fn parse(requested: v1::RepositorySettings) -> Result<RepositorySetti
         credential,
         ssh_key: optional_secret("--ssh-key", &requested.ssh_key)?,
         webhook_secret: optional_secret("--webhook-secret", &requested.webhook_secret)?,
-        poll: poll_interval(requested.poll_ms)?,
+        poll_interval: poll_interval(requested.poll_ms)?,
         files: files(requested.files)?,
-        release: requested.release,
+        release_refs: requested.release,
         branch_secrets: branch_secrets.collect::<Result<_, _>>()?,
-        link: if requested.link.is_empty() {
+        web_ui_url: if requested.link.is_empty() {
             requested.link
         } else {
             base_url("--link", &requested.link)?
@@ -107,7 +107,7 @@ pub(super) fn check_secrets(
         if state.secret_reservation(project, name)
             != Some(SecretReservation::Repository(repository))
         {
-            check_not_reserved(state, project, name)
+            check_secret_not_reserved(state, project, name)
                 .map_err(|reason| invalid("--branch-secret", reason))?;
         }
     }
@@ -138,7 +138,7 @@ fn forge_and_api(
     };
 
     let api = match requested.api.as_str() {
-        "" => default_api(kind, &requested.url)
+        "" => default_api_url(kind, &requested.url)
             .map_err(|error| Status::invalid_argument(format!("{error}; {}", error.remedy())))?,
         api => base_url("--api", api)?,
     };

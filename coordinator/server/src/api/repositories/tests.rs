@@ -42,14 +42,14 @@ async fn store(server: &TestServer, given: RepositorySettings) {
 #[test]
 fn empty_settings_get_defaults_and_a_known_host_gets_its_forge() {
     let plain = settings::parse(with_url("https://git.example/o/r.git")).expect("valid");
-    assert_eq!((plain.forge, plain.api.as_str(), plain.poll.0), (None, "", 30_000));
+    assert_eq!((plain.forge, plain.api.as_str(), plain.poll_interval.0), (None, "", 30_000));
     assert_eq!(plain.files, ["runyard.yaml"]);
     let files = ["./a.yaml", "a.yaml", "ci/b.yaml"].map(String::from).to_vec();
     let given = RepositorySettings { files, link: "https://gpu.example/".into(), ..on_github() };
     let github = settings::parse(given).expect("valid");
     assert_eq!((github.forge, &*github.api), (Some(ForgeKind::GitHub), "https://api.github.com"));
     assert_eq!(github.files, ["a.yaml", "ci/b.yaml"]);
-    assert_eq!(github.link, "https://gpu.example");
+    assert_eq!(github.web_ui_url, "https://gpu.example");
 }
 
 #[test]
@@ -155,10 +155,14 @@ async fn poll_waits_for_the_poller_and_is_refused_while_paused() {
         let request = RepositoryRequest { name: "ml".into(), ..Default::default() };
         service.poll_repository(server.request(request))
     };
-    let statuses = server.ctx.repositories.channel(&parse_key("", "ml").expect("a name"));
+    let statuses = server.ctx.repositories.status_channel(&parse_key("", "ml").expect("a name"));
     let poller = async {
-        statuses.subscribe().wait_for(|status| status.requested == 1).await.expect("a request");
-        statuses.send_modify(|status| (status.served, status.polled_ms) = (1, 7));
+        statuses
+            .subscribe()
+            .wait_for(|status| status.polls_requested == 1)
+            .await
+            .expect("a request");
+        statuses.send_modify(|status| (status.poll_requests_served, status.polled_ms) = (1, 7));
     };
     let polled = tokio::join!(poll(), poller).0.expect("polled").into_inner();
     assert_eq!((polled.polled_ms, polled.polling), (7, false));
@@ -203,7 +207,7 @@ async fn fork_that_changes_a_gate_is_explained_and_needs_two_approvals() {
             approval: Approval::Pending,
             changed_gates: vec!["gate".parse().expect("a name")],
         }),
-        context: "runyard/digits".into(),
+        status_name: "runyard/digits".into(),
         withheld_secrets: Default::default(),
         warnings: Vec::new(),
     }));

@@ -15,7 +15,7 @@ pub(super) fn summary(
     let key = (repository.project.clone(), repository.name.clone());
     let undelivered = state.ci.outbox.keys().filter(|item| item.repository() == Some(&key)).count();
     let problems = status.problems.into_iter().chain(status.delivery_problem);
-    let has_pending_poll = status.served < status.requested;
+    let has_pending_poll = status.poll_requests_served < status.polls_requested;
 
     v1::Repository {
         project: repository.project.to_string(),
@@ -72,10 +72,10 @@ fn settings(settings: &RepositorySettings) -> v1::RepositorySettings {
         credential: name(&settings.credential),
         ssh_key: name(&settings.ssh_key),
         webhook_secret: name(&settings.webhook_secret),
-        poll_ms: settings.poll.0,
+        poll_ms: settings.poll_interval.0,
         files: settings.files.clone(),
-        release: settings.release.clone(),
+        release: settings.release_refs.clone(),
         branch_secrets: settings.branch_secrets.iter().map(ToString::to_string).collect(),
-        link: settings.link.clone(),
+        link: settings.web_ui_url.clone(),
     }
 }

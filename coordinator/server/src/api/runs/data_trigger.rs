@@ -40,7 +40,7 @@ pub(super) fn requested_change(
 
 /// Drops a change that has no effect or that `principal` may not make. Returns a warning if the
 /// user may not expect the result.
-pub(super) fn review(
+pub(super) fn drop_change_unless_allowed(
     state: &State,
     principal: &Principal,
     project: &ProjectName,

@@ -51,7 +51,7 @@ pub(super) fn first_failure(task: &Task) -> Option<v1::FirstFailure> {
         return None;
     }
 
-    let rank = attempt.decisive?;
+    let rank = attempt.decisive_rank?;
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     Some(v1::FirstFailure {
         worker: WorkerKey { attempt: key, rank }.to_string(),

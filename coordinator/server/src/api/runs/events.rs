@@ -37,7 +37,7 @@ pub(super) async fn events(
     request: EventsRequest,
     sender: mpsc::Sender<Result<Event, Status>>,
 ) {
-    let project = match names::project(&request.project) {
+    let project = match names::parse_project(&request.project) {
         Ok(project) => project,
         Err(error) => return drop(sender.send(Err(error)).await),
     };
@@ -209,7 +209,7 @@ mod tests {
         let (send, _unread) = mpsc::channel(1);
         send.try_send(Ok(Event::default())).expect("there is room for one");
         let request = EventsRequest { follow: true, ..EventsRequest::default() };
-        let watch = events(stage.ctx.clone(), stage.pass().token, request, send);
+        let watch = events(stage.ctx.clone(), stage.pass().token_id, request, send);
         let mut watch = std::pin::pin!(watch);
         assert!(futures::poll!(&mut watch).is_pending());
         stage.wait_for_old_state_dropped().await;

@@ -15,7 +15,7 @@ pub(crate) fn describe_unreachable_attempt(
     timeouts: NodeTimeouts,
     task: &Task,
 ) -> Option<String> {
-    let lease = state.lease_of(&task.key)?;
+    let lease = state.exclusive_lease_of(&task.key)?;
     let attempt = task.attempts.last().filter(|attempt| !attempt.is_lease_expired)?;
     let node = state.nodes.get(&attempt.workers.first()?.node)?;
     let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
@@ -33,7 +33,7 @@ pub(crate) fn describe_unreachable_attempt(
 
 /// Describes the earlier attempt that blocks the next one even though it has ended.
 pub(crate) fn describe_blocking_attempt(state: &State, task: &Task) -> Option<String> {
-    let lease = state.lease_of(&task.key)?;
+    let lease = state.exclusive_lease_of(&task.key)?;
     let attempt = state.blocking_attempt(task)?;
     let worker = attempt.workers.iter().find(|worker| worker.phase != WorkerPhase::Released)?;
     let wedged_detail =

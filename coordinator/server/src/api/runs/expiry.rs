@@ -7,7 +7,7 @@ use runyard_types::{ProjectName, TaskKey};
 use tonic::Status;
 
 /// Marks the outputs in `view` that are no longer kept.
-pub(super) fn mark_outputs(view: &mut v1::Run, state: &State, run: &Run) {
+pub(super) fn mark_expired_outputs(view: &mut v1::Run, state: &State, run: &Run) {
     if !state.is_past_retention(run, RetainedData::Outputs) {
         return;
     }
@@ -19,7 +19,9 @@ pub(super) fn mark_outputs(view: &mut v1::Run, state: &State, run: &Run) {
     for task_view in view.stages.iter_mut().flat_map(|stage| &mut stage.tasks) {
         let task =
             TaskKey::parse(&run.project, &task_view.key).ok().and_then(|key| state.tasks.get(&key));
-        if task.is_some_and(|task| matches!(retention.outputs(task), BlobLifetime::Expired(_))) {
+        if task
+            .is_some_and(|task| matches!(retention.output_lifetime(task), BlobLifetime::Expired(_)))
+        {
             task_view.outputs.iter_mut().for_each(|output| output.expired = Some(reason.clone()));
         }
     }

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::{Code, Status};
 
 use crate::agents::logs::agent_log::follow_agent_log;
-use crate::agents::logs::reader::{LogReadPlan, follow};
+use crate::agents::logs::reader::{LogReadPlan, follow_worker_log};
 use crate::context::ServerContext;
 
 /// Maximum number of logs that one request reads concurrently.
@@ -25,13 +25,16 @@ const CONCURRENT_LOGS_MAX: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Checks that the request's target exists, so that the error is returned before the stream starts.
-pub(super) fn check(ctx: &ServerContext, request: &LogsRequest) -> Result<(), Status> {
-    let project = names::project(&request.project)?;
+pub(super) fn check_target_exists(
+    ctx: &ServerContext,
+    request: &LogsRequest,
+) -> Result<(), Status> {
+    let project = names::parse_project(&request.project)?;
     let view = ctx.replicated.local_view();
     if request.system {
         selected_nodes(&view.state, &project, request).map(drop)
     } else {
-        names::target(&view.state, &project, &request.target).map(drop)
+        names::resolve_target(&view.state, &project, &request.target).map(drop)
     }
 }
 
@@ -58,7 +61,7 @@ async fn send_worker_logs(
     request: &LogsRequest,
     sender: &mpsc::Sender<Result<LogRecord, Status>>,
 ) -> Result<(), Status> {
-    let project = names::project(&request.project)?;
+    let project = names::parse_project(&request.project)?;
     let mut changes = ctx.replicated.watch();
     let mut started_workers: BTreeSet<WorkerKey> = BTreeSet::new();
     let mut active_reads = FuturesUnordered::new();
@@ -69,7 +72,7 @@ async fn send_worker_logs(
     loop {
         changes.mark_unchanged();
         let view = ctx.replicated.local_view();
-        let target = names::target(&view.state, &project, &request.target)?;
+        let target = names::resolve_target(&view.state, &project, &request.target)?;
         let is_run_target = target.tasks(&view.state).iter().any(|task| task.key.run().is_some());
         let mut selected = selected_workers(&view.state, &target, request);
         // After a retry, expired logs must not hide those that are kept.
@@ -156,13 +159,14 @@ async fn send_worker_log(
         0 => request.from_offset,
         lines => tail_offset(ctx, &worker, lines)?,
     };
-    let plan = LogReadPlan { worker, from, since_ms: request.since_ms, follow: follows };
-    Ok((follow(&ctx.log_reader_context(), &plan, sender).await?, has_ended))
+    let plan =
+        LogReadPlan { worker, from_offset: from, since_ms: request.since_ms, follow: follows };
+    Ok((follow_worker_log(&ctx.log_reader_context(), &plan, sender).await?, has_ended))
 }
 
 fn check_retained(state: &State, worker: &WorkerKey) -> Result<(), Status> {
     let attempt = state.worker(worker).map(|(attempt, _)| attempt);
-    match attempt.and_then(|attempt| state.log_expiry(&worker.attempt.task, attempt)) {
+    match attempt.and_then(|attempt| state.log_expiry_reason(&worker.attempt.task, attempt)) {
         Some(reason) => {
             Err(Status::not_found(format!("the log of {} has {reason}", worker.attempt)))
         }
@@ -176,7 +180,7 @@ async fn send_agent_logs(
     request: &LogsRequest,
     sender: &mpsc::Sender<Result<LogRecord, Status>>,
 ) -> Result<(), Status> {
-    let project = names::project(&request.project)?;
+    let project = names::parse_project(&request.project)?;
     let nodes = selected_nodes(&ctx.replicated.local_view().state, &project, request)?;
     let reader = ctx.log_reader_context();
     let read = |node| follow_agent_log(&reader, node, request.since_ms, request.follow, sender);
@@ -209,14 +213,15 @@ fn selected_nodes(
         return Ok(vec![name]);
     }
 
-    let target =
-        names::target(state, project, &request.target).map_err(|error| match error.code() {
+    let target = names::resolve_target(state, project, &request.target).map_err(
+        |error| match error.code() {
             Code::NotFound => Status::not_found(format!(
                 "node or run `{}` not found; list them with `runyard nodes ls` and `runyard ps -a`",
                 request.target
             )),
             _ => error,
-        })?;
+        },
+    )?;
 
     let mut nodes: Vec<NodeName> = Vec::new();
     for key in selected_workers(state, &target, request) {
@@ -279,7 +284,7 @@ fn tasks_including_replicas<'a>(
 /// Returns whether a task failed or ended in an error. A trial also fails if it has no finite score.
 fn has_failed(state: &State, task: &Task) -> bool {
     let trial = || {
-        let (_, tune) = state.tune_of(task)?;
+        let (_, tune) = state.run_and_tune_of(task)?;
         TrialSummary::from_task(task, tune, state.clock.wall)
     };
     matches!(task.state, TaskState::Failed | TaskState::Error)
@@ -331,7 +336,7 @@ fn tail_offset(ctx: &ServerContext, worker: &WorkerKey, lines: u64) -> Result<u6
     let mut line_count = 0;
     for segment in newest_first(&ctx.store, &worker.attempt.task.project, worker_state.log.manifest)
     {
-        let segment = segment.map_err(grpc_status::manifest_chain)?;
+        let segment = segment.map_err(grpc_status::manifest_chain_status)?;
         line_count += segment.lines;
         if line_count >= lines {
             return Ok(segment.from);
@@ -362,7 +367,7 @@ mod tests {
         let attempt = env.place("digits@1/replica[0]", &["n1"]);
         let logs = |env: &StateFixture, name: &str| {
             let project = ProjectName::default_project();
-            let target = names::target(&env.state, &project, name).expect("it is there");
+            let target = names::resolve_target(&env.state, &project, name).expect("it is there");
             let found = selected_workers(&env.state, &target, &LogsRequest::default());
             found.iter().map(ToString::to_string).collect::<Vec<_>>()
         };

@@ -5,14 +5,16 @@ use std::ops::RangeInclusive;
 
 use runyard_history::curves::{AttemptSelection, TaskCurves};
 use runyard_proto::v1::{DeviceSeries, DeviceUse, MetricsRequest, MetricsResponse, Point, Series};
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::names;
 use runyard_state::entity::{Attempt, Task};
 use runyard_transport::task::blocking;
 use runyard_types::{AttemptKey, WorkerKey};
 use tonic::Status;
 
-use crate::api::experiments::target::{CurveTarget, attempts_of, curve_status, has_last_values};
+use crate::api::experiments::target::{
+    CurveTarget, attempt_selection, curve_error_to_status, selection_has_last_values,
+};
 use crate::context::ServerContext;
 
 /// Default limit on the points returned per series.
@@ -28,8 +30,8 @@ pub(super) async fn metrics(
     ctx: &ServerContext,
     request: MetricsRequest,
 ) -> Result<MetricsResponse, Status> {
-    let project = names::project(&request.project)?;
-    ctx.replicated.linearizable_view().await.map_err(status)?;
+    let project = names::parse_project(&request.project)?;
+    ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let target = CurveTarget::load(ctx, &project, &request.target).await?;
     blocking(move || read_metrics(&target, &request))
         .await
@@ -40,8 +42,8 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
     let state = target.state();
     let resolved = target.resolve()?;
     let tasks = resolved.tasks(state);
-    let selection = attempts_of(&resolved);
-    let expiry = |task: &Task| state.log_expiry(&task.key, task.attempts.last()?);
+    let selection = attempt_selection(&resolved);
+    let expiry = |task: &Task| state.log_expiry_reason(&task.key, task.attempts.last()?);
     let has_retained_series =
         tasks.iter().any(|task| !task.attempts.is_empty() && expiry(task).is_none());
 
@@ -53,7 +55,7 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
         let (curves, note) = target.curves(task, selection)?;
         // After a retry, some tasks may have expired series and others not. Fail only if none is
         // retained; otherwise an expired series is shown as its last value.
-        let has_expired_series = curves.expiry.is_some() && !task.result.metrics.is_empty();
+        let has_expired_series = curves.expiry_reason.is_some() && !task.result.metrics.is_empty();
         if has_expired_series
             && !has_retained_series
             && let Some(reason) = expiry(task)
@@ -108,7 +110,7 @@ fn select_points(
     let detail = target
         .reader()
         .read_detail(curves, &coarse_names, &ALL_STEPS, limit)
-        .map_err(curve_status)?;
+        .map_err(curve_error_to_status)?;
 
     let selected = requested().map(|(name, curve)| {
         let points = detail.get(name).unwrap_or(&curve.sample).select(&ALL_STEPS, limit);
@@ -130,7 +132,7 @@ fn add_last_values(
 ) {
     // While an attempt runs, the task's result is that of the attempt before it.
     let is_running = task.attempts.last().is_some_and(|attempt| attempt.outcome.is_none());
-    if !is_running && has_last_values(task, selection) {
+    if !is_running && selection_has_last_values(task, selection) {
         let at_ms = task.ended_at.map_or(0, |at| at.0);
         for (name, &value) in &task.result.metrics {
             series.entry(name.clone()).or_insert_with(|| vec![Point { step: 0, at_ms, value }]);
@@ -164,7 +166,7 @@ fn device_series(ctx: &ServerContext, task: &Task) -> Vec<DeviceSeries> {
 fn device_usage(task: &Task) -> Vec<DeviceUse> {
     let attempt_usage = |attempt: &Attempt| {
         let key = AttemptKey { task: task.key.clone(), number: attempt.number };
-        let uses = attempt.used.iter().map(|usage| {
+        let uses = attempt.device_usage.iter().map(|usage| {
             let worker = WorkerKey { attempt: key.clone(), rank: usage.rank };
             let node =
                 attempt.workers.get(usage.rank as usize).map(|worker| worker.node.to_string());
@@ -178,7 +180,7 @@ fn device_usage(task: &Task) -> Vec<DeviceUse> {
                     .busy_permille
                     .map(|permille| f64::from(permille) / 1_000.0),
                 utilization_parts: usage
-                    .parts_percent
+                    .busy_percent_by_interval
                     .iter()
                     .map(|percent| percent.map_or(f64::NAN, |percent| f64::from(percent) / 100.0))
                     .collect(),
@@ -188,7 +190,7 @@ fn device_usage(task: &Task) -> Vec<DeviceUse> {
                 share_thousandths: attempt
                     .workers
                     .get(usage.rank as usize)
-                    .and_then(|worker| worker.share),
+                    .and_then(|worker| worker.gpu_share),
             }
         });
         uses.collect::<Vec<_>>()

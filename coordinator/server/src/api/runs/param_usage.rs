@@ -81,7 +81,7 @@ fn text_if_uses_params(
         return None;
     }
 
-    let source = store.source(project);
+    let source = store.chunk_source(project);
     let mut bytes = Vec::new();
     for chunk in &file.chunks {
         bytes.extend_from_slice(&source.chunk(&Digest::parse(chunk).ok()?).ok()?);

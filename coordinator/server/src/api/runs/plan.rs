@@ -8,9 +8,9 @@ use runyard_leader::scheduling::placement::{cluster_snapshot, without_allocation
 use runyard_leader::stage_spec;
 use runyard_pipeline::{Input, Source};
 use runyard_proto::v1::{PlanResponse, PlannedStage, SubmitRequest};
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_scheduler::{Demand, PassOptions, schedule};
-use runyard_state::stage_uses_new_features;
+use runyard_state::stage_uses_v4_features;
 use runyard_transport::task::blocking;
 use tonic::Status;
 
@@ -22,7 +22,7 @@ pub(super) async fn plan(
     ctx: &ServerContext,
     request: SubmitRequest,
 ) -> Result<PlanResponse, Status> {
-    ctx.replicated.linearizable_view().await.map_err(status)?;
+    ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let ctx = ctx.clone();
     blocking(move || build_plan(&ctx, &request))
         .await
@@ -30,7 +30,7 @@ pub(super) async fn plan(
 }
 
 fn build_plan(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, Status> {
-    let mut submission = submit::check(ctx, request, BlobRequirement::DigestOnly)?;
+    let mut submission = submit::validate_submission(ctx, request, BlobRequirement::DigestOnly)?;
     let view = ctx.replicated.local_view();
     let prediction = grpc_status::with_available_store(|| {
         predict(ctx, &view.state, view.index, &submission, request)
@@ -85,8 +85,8 @@ fn build_plan(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanRespon
                 nodes: stage.nodes,
                 network: stage.network.clone(),
                 mounts: stage.inputs.values().filter_map(mount_path).collect(),
-                container: stage.image.is_some(),
-                needs_new_agent: stage_uses_new_features(&submission.pipeline, stage),
+                needs_container: stage.image.is_some(),
+                needs_new_agent: stage_uses_v4_features(&submission.pipeline, stage),
                 max_duration_ms: max_duration_ms(stage),
                 ..Demand::new(key, stage.resources.clone())
             };

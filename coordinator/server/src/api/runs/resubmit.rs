@@ -45,7 +45,7 @@ pub(super) async fn resubmit(
     }
 
     storage_quota::check_storage_quota(&ctx.replicated, &ctx.store, &run.project)?;
-    let _collection_guard = ctx.store.guard();
+    let _collection_guard = ctx.store.guard_against_collection();
     let submission = blocking({
         let ctx = ctx.clone();
         let run = Arc::clone(&run);
@@ -90,7 +90,7 @@ pub(crate) fn check_still_stored(ctx: &ServerContext, run: &Run) -> Result<(), S
     let pinned = run.pinned.iter().map(|(source, pin)| (format!("input `{source}`"), pin.root));
 
     for (description, root) in code.into_iter().chain(files).chain(pinned) {
-        if !ctx.store.has_tree(&run.project, root).map_err(grpc_status::store)? {
+        if !ctx.store.has_tree(&run.project, root).map_err(grpc_status::store_status)? {
             return Err(Status::failed_precondition(format!(
                 "the {} of run {} is no longer in the store; submit the pipeline again with \
                  `runyard run`",
@@ -109,7 +109,7 @@ pub(super) fn full_submission(run: &Run) -> ValidatedSubmission {
         params: run.params.clone(),
         code_root: run.code_root,
         files: run.files.clone(),
-        param_usage: run.readers.clone(),
+        param_usage: run.param_readers.clone(),
         cached_upstream: Default::default(),
         code_files: Vec::new(),
         warnings: Vec::new(),

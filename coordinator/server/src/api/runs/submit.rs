@@ -12,7 +12,7 @@ use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
 use runyard_requests::admission::storage_quota;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::auth::authorization;
-use runyard_requests::grpc_status::{self, refused, status};
+use runyard_requests::grpc_status::{self, proposal_status, refusal_status};
 use runyard_requests::names;
 use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
 use runyard_state::entity::{CommitAncestry, GitInfo, PinnedVersion, RunPolicy};
@@ -72,11 +72,11 @@ pub(super) async fn submit(
     let SubmitRequest { no_cache, priority, .. } = request;
 
     // Keeps the code and files from being garbage-collected until the run is committed.
-    let _guard = ctx.store.guard();
+    let _guard = ctx.store.guard_against_collection();
     let blocking_ctx = ctx.clone();
     // Parse on a blocking thread: a hostile file takes a bounded but significant time.
     let check_request = move || {
-        let submission = check(&blocking_ctx, &request, BlobRequirement::Stored)?;
+        let submission = validate_submission(&blocking_ctx, &request, BlobRequirement::Stored)?;
         match describe_uncached_upstream(&blocking_ctx, &submission, &request)? {
             Some(message) => Err(Status::failed_precondition(message)),
             None => Ok(submission),
@@ -94,13 +94,13 @@ pub(super) async fn submit(
             &submission.pipeline,
         )?;
     }
-    if !ctx.replicated.local_view().state.has_accepted(&principal.name, key) {
+    if !ctx.replicated.local_view().state.has_accepted_submission(&principal.name, key) {
         check_earlier_sweeps(&ctx.history_context(), &submission.project, &submission.pipeline)
             .await?;
         storage_quota::check_storage_quota(&ctx.replicated, &ctx.store, &submission.project)?;
     }
 
-    submission.warnings.extend(data_trigger::review(
+    submission.warnings.extend(data_trigger::drop_change_unless_allowed(
         &ctx.replicated.local_view().state,
         &principal,
         &submission.project,
@@ -113,9 +113,13 @@ pub(super) async fn submit(
     let mut command = submission.into_command(idempotency, git, no_cache, priority);
     command.policy.groups = concurrency_groups(&command).map_err(Status::invalid_argument)?;
     let command = Command::SubmitRun(Box::new(command));
-    ctx.replicated.local_view().state.admits(&command).map_err(|refusal| refused(&refusal))?;
+    ctx.replicated
+        .local_view()
+        .state
+        .check_version_allows(&command)
+        .map_err(|refusal| refusal_status(&refusal))?;
 
-    match ctx.replicated.propose(command).await.map_err(status)? {
+    match ctx.replicated.propose(command).await.map_err(proposal_status)? {
         CommandReply::Run { name, uid, existed } => {
             principal.audit_details.set_subject(name.to_string());
             Ok(SubmitResponse {
@@ -154,7 +158,7 @@ impl ValidatedSubmission {
             params: self.params,
             code_root: self.code_root,
             files: self.files,
-            readers: self.param_usage,
+            param_readers: self.param_usage,
             git: GitInfo {
                 commit: git.commit,
                 branch: git.branch,
@@ -176,24 +180,24 @@ impl ValidatedSubmission {
 }
 
 /// Validates a user's submission, including its secrets, without changing anything.
-pub(super) fn check(
+pub(super) fn validate_submission(
     ctx: &ServerContext,
     request: &SubmitRequest,
     blobs: BlobRequirement,
 ) -> Result<ValidatedSubmission, Status> {
     let no_pins = BTreeMap::new();
-    check_pinned(ctx, request, blobs, &no_pins)
+    validate_with_pins(ctx, request, blobs, &no_pins)
 }
 
 /// Like [`validate_submission`], with the versions of some inputs given in `pins`, as for a run that
 /// new data starts.
-pub(crate) fn check_pinned(
+pub(crate) fn validate_with_pins(
     ctx: &ServerContext,
     request: &SubmitRequest,
     blobs: BlobRequirement,
     pins: &BTreeMap<String, PinnedVersion>,
 ) -> Result<ValidatedSubmission, Status> {
-    let submission = validate(ctx, request, blobs, pins)?;
+    let submission = validate_except_secrets(ctx, request, blobs, pins)?;
     let view = ctx.replicated.local_view();
     secrets::check_available(
         &view.state,
@@ -210,13 +214,13 @@ fn file_name(request: &SubmitRequest) -> &str {
 }
 
 /// Validates everything about a submission except its secrets, without changing anything.
-pub(crate) fn validate(
+pub(crate) fn validate_except_secrets(
     ctx: &ServerContext,
     request: &SubmitRequest,
     blobs: BlobRequirement,
     pins: &BTreeMap<String, PinnedVersion>,
 ) -> Result<ValidatedSubmission, Status> {
-    let project = names::project(&request.project)?;
+    let project = names::parse_project(&request.project)?;
     let Parsed { mut pipeline, warnings, .. } = parse(file_name(request), &request.pipeline)
         .map_err(|diagnostics| {
             Status::invalid_argument(render_diagnostics(&diagnostics, &request.pipeline))
@@ -241,7 +245,7 @@ pub(crate) fn validate(
         selected => select_stages(pipeline, selected)?,
     };
     let pinned = ctx.replicated.local_view().state.resolve_pins(&project, &pipeline, pins);
-    let pinned = pinned.map_err(|refusal| refused(&refusal))?;
+    let pinned = pinned.map_err(|refusal| refusal_status(&refusal))?;
     pipeline.add_preparation_stages(|source| pinned.get(&source.to_string())?.in_place.as_deref());
     pipeline.reuse_preparations_of(&cached_upstream);
 

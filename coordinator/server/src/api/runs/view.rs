@@ -74,7 +74,7 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
     }
 
     add_usage_and_cost(&mut view, state, run);
-    expiry::mark_outputs(&mut view, state, run);
+    expiry::mark_expired_outputs(&mut view, state, run);
     view
 }
 
@@ -124,7 +124,7 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
         metrics: task.result.metrics.clone(),
         values: task.result.values.clone(),
         content_key: task.content_key.map(|key| key.to_string()).unwrap_or_default(),
-        reason: match (state.replaceable.get(&task.key), last_attempt) {
+        reason: match (state.replaceable_tasks.get(&task.key), last_attempt) {
             (Some(lost), _) => format!(
                 "{lost}; a new attempt will replace it when capacity is available, unless the node returns \
                  first"
@@ -167,7 +167,7 @@ fn checkpoint_warning(
     task: &Task,
     attempt: &Attempt,
 ) -> Option<String> {
-    if attempt.outcome.is_some() || state.checkpoint_parts(&task.key, attempt) == 0 {
+    if attempt.outcome.is_some() || state.checkpoint_part_count(&task.key, attempt) == 0 {
         return None;
     }
 
@@ -255,7 +255,7 @@ fn attempt(
         (None, None) => "preparing",
     };
 
-    let progress = attempt.progress.as_deref();
+    let progress = attempt.checkpoints.as_deref();
     v1::Attempt {
         state: phase.to_owned(),
         outcome: outcome.to_owned(),
@@ -274,9 +274,9 @@ fn attempt(
         ended_ms: attempt.ended_at.map_or(0, |at| at.0),
         released: attempt.is_released(),
         key: key.to_string(),
-        from: progress.and_then(|progress| checkpoint(task, progress.from.as_ref()?)),
-        saved: progress.and_then(|progress| checkpoint(task, progress.last.as_ref()?)),
-        lost_ms: progress.and_then(|progress| Some(progress.lost?.0)),
+        from: progress.and_then(|progress| checkpoint(task, progress.resumed_from.as_ref()?)),
+        saved: progress.and_then(|progress| checkpoint(task, progress.newest_complete.as_ref()?)),
+        lost_ms: progress.and_then(|progress| Some(progress.lost_work?.0)),
     }
 }
 
@@ -324,7 +324,7 @@ fn worker(
         key: key.to_string(),
         node: worker.node.to_string(),
         devices: worker.devices.clone(),
-        share_thousandths: worker.share,
+        share_thousandths: worker.gpu_share,
         phase: if worker.wedged.is_some() { "wedged" } else { phase }.to_owned(),
         exit_code: reported_exit
             .map_or_else(|| stored_exit.and_then(|exit| exit.code), |exit| exit.code),
@@ -340,8 +340,8 @@ fn worker(
             .map_or_else(|| stored_exit.map_or(0, |exit| exit.cpu.0), |exit| exit.cpu_ms),
         log_bytes: report
             .as_ref()
-            .map_or(worker.log.to, |report| report.log_end.max(worker.log.to)),
-        log_sealed_bytes: worker.log.to,
+            .map_or(worker.log.sealed_to, |report| report.log_end.max(worker.log.sealed_to)),
+        log_sealed_bytes: worker.log.sealed_to,
         detail: worker
             .wedged
             .clone()

@@ -17,7 +17,7 @@ use runyard_leader::permissions::check_owner_may_submit;
 use runyard_leader::scheduling::demands::queue_including_task;
 use runyard_leader::scheduling::placement::{cluster_snapshot, devices};
 use runyard_leader::scheduling::queue_report::queue_report;
-use runyard_leader::scheduling::sharing::add_sharing;
+use runyard_leader::scheduling::sharing::add_sharing_snapshot;
 use runyard_leader::{LeaderSoftState, git_requirements};
 use runyard_pipeline::Source;
 use runyard_proto::v1::{Reason, WhyRequest, WhyResponse};
@@ -50,8 +50,8 @@ pub(super) fn why(
     ctx: WhyContext<'_>,
     request: &WhyRequest,
 ) -> Result<WhyResponse, Status> {
-    let project = names::project(&request.project)?;
-    let target = names::target(state, &project, &request.target)?;
+    let project = names::parse_project(&request.project)?;
+    let target = names::resolve_target(state, &project, &request.target)?;
     let tasks = target.tasks(state);
 
     // Pick the task that holds up the others: the first queued one, else one that needs approval, else
@@ -119,12 +119,13 @@ fn cluster_snapshot_with_holders(state: &State, grants: &Grants) -> ClusterSnaps
 
     for node in state.nodes.values() {
         let Some(entry) = cluster.nodes.get_mut(&node.name) else { continue };
-        entry.devices = devices(node, visible_name, |worker| match view::wedged(state, worker) {
-            Some(wedged) if visible_name(worker) != ANOTHER_PROJECT => {
-                format!("{worker} {}", view::describe_wedged(&wedged))
-            }
-            _ => format!("a process of {} cannot be killed", visible_name(worker)),
-        });
+        entry.devices =
+            devices(node, visible_name, |worker| match view::wedged_worker(state, worker) {
+                Some(wedged) if visible_name(worker) != ANOTHER_PROJECT => {
+                    format!("{worker} {}", view::describe_wedged(&wedged))
+                }
+                _ => format!("a process of {} cannot be killed", visible_name(worker)),
+            });
 
         let allocations = node.workers.iter().filter_map(|worker| {
             let (task, attempt) = state.attempt(&worker.attempt)?;
@@ -143,7 +144,7 @@ fn cluster_snapshot_with_holders(state: &State, grants: &Grants) -> ClusterSnaps
 fn describe_wedged_worker(state: &State, task: &Task, attempt: &Attempt) -> Option<String> {
     (0..).zip(&attempt.workers).find_map(|(rank, worker)| {
         let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
-        let wedged = view::wedged(state, &WorkerKey { attempt, rank })?;
+        let wedged = view::wedged_worker(state, &WorkerKey { attempt, rank })?;
         Some(format!("its process on {} {}", worker.node, view::describe_wedged(&wedged)))
     })
 }
@@ -207,7 +208,7 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
 
     let mut cluster = cluster_snapshot_with_holders(state, grants);
     mark_old_agents(soft_state, &mut cluster);
-    add_sharing(soft_state, state, now, &mut cluster);
+    add_sharing_snapshot(soft_state, state, now, &mut cluster);
     let queue = queue_including_task(state, now, &task.key);
     let now_ms = state.clock.wall.0.saturating_add(now.0.saturating_sub(state.clock.elapsed.0));
     let options = PassOptions { now_ms, ..PassOptions::default() };
@@ -227,9 +228,10 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
     response.nodes_total = explanation.nodes_total as u32;
     response.position = explanation.position.unwrap_or(0) as u32;
     // A pass considers a limited number of tasks, but the position counts all that are ahead.
-    if response.position > 0 && queue.len() < state.queued.size() {
+    if response.position > 0 && queue.len() < state.queued_tasks.size() {
         let report = queue_report(soft_state, state, now);
-        let index = report.waiting.iter().skip(report.starting).position(|key| *key == task.key);
+        let index =
+            report.waiting.iter().skip(report.starting_count).position(|key| *key == task.key);
         response.position = index.map_or(response.position, |index| index as u32 + 1);
     }
     if response.position > 1 {
@@ -237,7 +239,7 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
     }
 
     let hidden_tasks = OtherProjectTasks::new(&queue, grants);
-    let change = explanation.change.as_ref();
+    let change = explanation.suggested_change.as_ref();
     response.cheapest_change =
         change.map(|change| hidden_tasks.redact_change(change)).unwrap_or_default();
 
@@ -247,11 +249,11 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
         main_reason.and_then(|count| describe_quota_wait(&task.key.project, &count.reason))
     {
         response.sentence = sentence;
-        holders.add_quota_of(&task.key.project);
-        return holders.report(response);
+        holders.add_quota_holders(&task.key.project);
+        return holders.write_largest_to(response);
     }
-    explanation.contended.iter().for_each(|node| holders.add_node(node));
-    holders.report(response);
+    explanation.contended_nodes.iter().for_each(|node| holders.add_node_holders(node));
+    holders.write_largest_to(response);
 
     response.reasons = explanation
         .reasons
@@ -340,7 +342,8 @@ fn describe_waiting(state: &State, task: &Task) -> String {
 
     let unpinned_image = stage.image.as_ref().filter(|image| image.digest().is_none());
     if let Some(image) = unpinned_image {
-        let can_resolve = |node: &Arc<Node>| node.accepts_new_work() && !node.containers.is_empty();
+        let can_resolve =
+            |node: &Arc<Node>| node.accepts_new_work() && !node.container_runtime.is_empty();
         if state.nodes.values().any(can_resolve) {
             return format!("an agent is resolving image {image} to a digest");
         }

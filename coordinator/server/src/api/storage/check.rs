@@ -26,12 +26,12 @@ pub(super) fn check(
     projects: &[ProjectName],
 ) -> Result<StorageCheckReport, Status> {
     let store = &ctx.store;
-    job.begin("probing the store".to_owned(), UNKNOWN_SIZE)?;
+    job.begin_step("probing the store".to_owned(), UNKNOWN_SIZE)?;
     let mut report =
         StorageCheckReport { location: store.location().to_string(), ..Default::default() };
 
     // The packs of a store that cannot be reached would all seem to be lost.
-    if let Err(error) = store.check_reachable().and_then(|()| store.side_files().probe()) {
+    if let Err(error) = store.check_reachable().and_then(|()| store.raw_files().probe()) {
         report.probe = "failed".to_owned();
         report.items.push(problem(None, "store", error_chain(&error)));
         return Ok(report);
@@ -53,7 +53,7 @@ fn check_project(
     project: &ProjectName,
     report: &mut StorageCheckReport,
 ) -> Result<(), Status> {
-    job.begin(format!("reading the packs of project {project}"), UNKNOWN_SIZE)?;
+    job.begin_step(format!("reading the packs of project {project}"), UNKNOWN_SIZE)?;
     let verification = match ctx.store.verify_packs(project) {
         Ok(verification) => verification,
         Err(error) => {
@@ -63,7 +63,7 @@ fn check_project(
     };
 
     // Otherwise, uploading the same content again would skip the lost chunks.
-    if let Err(error) = ctx.store.forget_lost(project, &verification) {
+    if let Err(error) = ctx.store.unindex_lost_chunks(project, &verification) {
         report.items.push(problem(Some(project), "store", error_chain(&error)));
     }
     report.packs += verification.packs;
@@ -72,7 +72,7 @@ fn check_project(
     let mut problem_by_chunk: HashMap<Digest, usize> = HashMap::new();
     let mut problems = Vec::new();
     for (index, pack) in verification.problems.into_iter().enumerate() {
-        problem_by_chunk.extend(pack.chunks.iter().map(|chunk| (*chunk, index)));
+        problem_by_chunk.extend(pack.lost_chunks.iter().map(|chunk| (*chunk, index)));
         problems.push(StorageProblem {
             subject: pack.pack,
             ..problem(Some(project), "pack", pack.reason)
@@ -87,7 +87,7 @@ fn check_project(
         "referenced data is in no pack".to_owned(),
     ));
 
-    job.begin(format!("looking up the data of project {project}"), UNKNOWN_SIZE)?;
+    job.begin_step(format!("looking up the data of project {project}"), UNKNOWN_SIZE)?;
     let mut roots = BTreeSet::new();
     let mut listing = current_roots(ctx, project, &mut |root| {
         roots.insert((root.digest, root.shape));
@@ -99,7 +99,7 @@ fn check_project(
             .or_else(|| stored_size.is_none().then_some(missing_data_index))
     });
     // Stop if the client has disconnected, rather than report that as damage.
-    job.advance(0)?;
+    job.record_progress(0)?;
     let damaged_roots = damaged_roots.unwrap_or_else(|status| {
         report.items.push(problem(Some(project), "references", status.message().to_owned()));
         HashMap::new()

@@ -22,7 +22,7 @@ pub(super) async fn collect(
 
     let mut items = Vec::new();
     for project in projects {
-        job.begin(format!("collecting project {project}"), UNKNOWN_SIZE)?;
+        job.begin_step(format!("collecting project {project}"), UNKNOWN_SIZE)?;
         let item =
             ProjectCollection { project: project.to_string(), dry_run, ..Default::default() };
         items.push(match collect_now(&ctx, &project, CollectOptions { dry_run, grace }).await {

@@ -16,7 +16,7 @@ use runyard_types::{AliasName, Digest, ProjectName};
 use tonic::Status;
 
 use super::job::{StorageJob, UNKNOWN_SIZE};
-use super::walk::{roots_containing, roots_failed};
+use super::walk::{roots_containing, roots_error_to_status};
 use crate::context::ServerContext;
 use crate::storage_roots::{RootKeeper, RootSources, StorageRoot};
 
@@ -61,7 +61,7 @@ pub(super) async fn resolve(
         .filter(|(head, output)| head.contains('/') && !output.contains(']'));
     let (name, output) = output.map_or((target, None), |(head, output)| (head, Some(output)));
     let view = ctx.with_archived(project.as_str(), name).await?.replicated.local_view();
-    let resolved = names::target(&view.state, project, name).map_err(|status| {
+    let resolved = names::resolve_target(&view.state, project, name).map_err(|status| {
         if name.contains('/') {
             return status;
         }
@@ -230,10 +230,10 @@ pub(super) fn explain(
     project: &ProjectName,
     items: ExplainedItems,
 ) -> Result<StorageExplanation, Status> {
-    let sources = RootSources::load(state, store).map_err(|error| roots_failed(&error))?;
-    job.begin(format!("listing the references of project {project}"), UNKNOWN_SIZE)?;
+    let sources = RootSources::load(state, store).map_err(|error| roots_error_to_status(&error))?;
+    job.begin_step(format!("listing the references of project {project}"), UNKNOWN_SIZE)?;
     let visit_roots = |visit: &mut dyn FnMut(StorageRoot<'_>)| {
-        sources.visit_roots(project, visit).map_err(|error| roots_failed(&error))
+        sources.visit_roots(project, visit).map_err(|error| roots_error_to_status(&error))
     };
 
     let items = match items {

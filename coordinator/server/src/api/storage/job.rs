@@ -28,14 +28,14 @@ pub(super) struct StorageJob {
 
 impl StorageJob {
     /// Starts a step. `total_bytes` may be [`UNKNOWN_SIZE`].
-    pub(super) fn begin(&self, step: String, total_bytes: u64) -> Result<(), Status> {
+    pub(super) fn begin_step(&self, step: String, total_bytes: u64) -> Result<(), Status> {
         *self.progress.lock().unwrap_or_else(PoisonError::into_inner) =
             StorageProgress { step, done_bytes: 0, total_bytes };
-        self.advance(0)
+        self.record_progress(0)
     }
 
     /// Records progress. Fails if the client has gone, so that the work stops.
-    pub(super) fn advance(&self, bytes: u64) -> Result<(), Status> {
+    pub(super) fn record_progress(&self, bytes: u64) -> Result<(), Status> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner).done_bytes += bytes;
         if self.is_abandoned.load(Ordering::Relaxed) {
             return Err(Status::cancelled("the client has disconnected"));
@@ -49,12 +49,12 @@ impl StorageJob {
         scan_permits: Arc<Semaphore>,
         work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
-        self.begin("waiting for other storage requests".to_owned(), UNKNOWN_SIZE)?;
+        self.begin_step("waiting for other storage requests".to_owned(), UNKNOWN_SIZE)?;
         let permit = scan_permits.acquire_owned().await;
 
         let scan = blocking(move || {
             let _permit = permit;
-            self.begin("reading the kept backups".to_owned(), UNKNOWN_SIZE)?;
+            self.begin_step("reading the kept backups".to_owned(), UNKNOWN_SIZE)?;
             work(&self)
         });
         scan.await.map_err(grpc_status::task_failed("scan the blob store"))?

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use runyard_proto::v1::{RetentionPolicy, RetentionRule, SetRetentionRequest};
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::status;
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::RetainedData;
@@ -16,7 +16,7 @@ use crate::context::ServerContext;
 
 pub(super) async fn get(ctx: &ServerContext, project: &str) -> Result<RetentionPolicy, Status> {
     let project = project_or_all(project)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     Ok(policy(&view.state, project.as_ref()))
 }
 
@@ -50,7 +50,7 @@ pub(super) async fn set(
 /// Refuses an unknown project. Its name may be a typo, which would leave the intended project's
 /// data to expire.
 async fn check_project_exists(ctx: &ServerContext, project: &ProjectName) -> Result<(), Status> {
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     if view.state.knows_project(project) || ctx.store.project_names().contains(project) {
         return Ok(());
     }
@@ -61,7 +61,7 @@ async fn check_project_exists(ctx: &ServerContext, project: &ProjectName) -> Res
 }
 
 fn project_or_all(text: &str) -> Result<Option<ProjectName>, Status> {
-    (!text.is_empty()).then(|| names::project(text)).transpose()
+    (!text.is_empty()).then(|| names::parse_project(text)).transpose()
 }
 
 fn policy(state: &State, project: Option<&ProjectName>) -> RetentionPolicy {

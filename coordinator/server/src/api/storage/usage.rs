@@ -10,7 +10,7 @@ use runyard_types::ProjectName;
 use tonic::Status;
 
 use super::job::StorageJob;
-use super::walk::{RootKey, roots_failed, visit_chunks};
+use super::walk::{RootKey, roots_error_to_status, visit_chunks};
 use crate::storage_roots::RootSources;
 
 /// Counts each stored chunk once, for the first kind that has it.
@@ -20,17 +20,17 @@ pub(super) fn measure(
     store: &BlobStore,
     projects: &[ProjectName],
 ) -> Result<StorageUsageReport, Status> {
-    let sources = RootSources::load(state, store).map_err(|error| roots_failed(&error))?;
+    let sources = RootSources::load(state, store).map_err(|error| roots_error_to_status(&error))?;
     let mut items = Vec::new();
     for project in projects {
         let mut unreferenced = store.stored_bytes(project);
-        job.begin(format!("measuring project {project}"), unreferenced)?;
+        job.begin_step(format!("measuring project {project}"), unreferenced)?;
 
         let mut by_kind: BTreeMap<StorageKind, BTreeSet<RootKey>> = BTreeMap::new();
         let listing = sources.visit_roots(project, &mut |root| {
             by_kind.entry(root.kind).or_default().insert((root.digest, root.shape));
         });
-        listing.map_err(|error| roots_failed(&error))?;
+        listing.map_err(|error| roots_error_to_status(&error))?;
 
         let mut walk = ChunkWalk::new(store, project);
         let mut counted_chunks = ChunkSet::default();
@@ -51,7 +51,7 @@ pub(super) fn measure(
                         bytes += u64::from(size);
                     }
                 })?;
-                job.advance(bytes - bytes_before)?;
+                job.record_progress(bytes - bytes_before)?;
             }
             unreferenced = unreferenced.saturating_sub(bytes);
             items.extend((bytes > 0).then(|| usage(kind.as_str(), bytes)));

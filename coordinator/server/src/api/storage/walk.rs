@@ -16,7 +16,7 @@ use crate::storage_roots::RootsError;
 /// Identifies a root: a digest may be both a blob and, say, the root of a tree.
 pub(super) type RootKey = (Digest, BlobKind);
 
-pub(super) fn roots_failed(error: &RootsError) -> Status {
+pub(super) fn roots_error_to_status(error: &RootsError) -> Status {
     Status::failed_precondition(format!(
         "cannot list what the store must keep: {}; `runyard storage check` looks for damage",
         error_chain(error)
@@ -59,7 +59,7 @@ pub(super) fn roots_containing<C: Ord>(
     let mut has_match = false;
     for root in roots {
         // Fails if the client has disconnected.
-        job.advance(0)?;
+        job.record_progress(0)?;
         visit_chunks(&mut shared_walk, *root, |chunk, stored_size| {
             has_match |= classify(chunk, stored_size).is_some()
         })?;
@@ -73,7 +73,7 @@ pub(super) fn roots_containing<C: Ord>(
 
     let mut classes_by_root = HashMap::new();
     for root in roots {
-        job.advance(0)?;
+        job.record_progress(0)?;
         let mut classes = BTreeSet::new();
         let mut root_walk = ChunkWalk::new(store, project);
         visit_chunks(&mut root_walk, *root, |chunk, stored_size| {

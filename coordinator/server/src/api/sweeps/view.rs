@@ -65,7 +65,7 @@ pub(crate) fn progress(summary: &SweepSummary<'_>) -> v1::SweepProgress {
     v1::SweepProgress {
         metric: metric.name.clone(),
         goal: if metric.goal == Goal::Max { "max" } else { "min" }.to_owned(),
-        planned: summary.sweep.trials,
+        planned: summary.sweep.trials_max,
         finished: count_ended(&summary.trials),
         running: count(TrialStatus::Running),
         complete: count(TrialStatus::Complete),
@@ -105,7 +105,7 @@ pub(crate) fn reason(summary: &SweepSummary<'_>) -> String {
         }
         Some(stop) => format!("stopped by {}", stop.principal),
         None if summary.is_over_budget() => "the GPU budget is used up".to_owned(),
-        None if state == TaskState::Succeeded && sweep.trials_created < sweep.trials => {
+        None if state == TaskState::Succeeded && sweep.trials_created < sweep.trials_max => {
             "the grid has no more points".to_owned()
         }
         None => String::new(),
@@ -136,7 +136,12 @@ fn confirmed_score(summary: &SweepSummary<'_>) -> Option<v1::ConfirmedScore> {
 }
 
 fn params(trial: &TrialSummary<'_>) -> BTreeMap<String, String> {
-    trial.task.values_in.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    trial
+        .task
+        .param_values
+        .iter()
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect()
 }
 
 fn trial_message(summary: &SweepSummary<'_>, trial: &TrialSummary<'_>) -> v1::Trial {

@@ -8,7 +8,7 @@ use runyard_proto::agent::EnterOutput;
 use runyard_proto::v1::{OpenRequest, WorkerInput, WorkerOutput, worker_input, worker_output};
 use runyard_requests::audit::AuditRecord;
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::auth::revocation::POLL_INTERVAL;
+use runyard_requests::auth::revocation::ACCESS_RECHECK_INTERVAL;
 use runyard_support::wall_ms;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -47,9 +47,9 @@ impl ExecSession {
     /// keeps checking the token, but not who owns the worker.
     async fn wait_for_lost_access(&self, ctx: &ServerContext) -> Status {
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(ACCESS_RECHECK_INTERVAL).await;
             let view = ctx.replicated.local_view();
-            let Principal { name, token, .. } = &self.principal;
+            let Principal { name, token_id: token, .. } = &self.principal;
             if let Err(status) = target::authorize(&view.state, name, token, &self.location) {
                 return status;
             }
@@ -65,7 +65,7 @@ impl ExecSession {
         AuditRecord {
             at_ms: wall_ms(),
             user: self.principal.name,
-            token: self.principal.token,
+            token: self.principal.token_id,
             address: self.address.map(|ip| ip.to_canonical().to_string()).unwrap_or_default(),
             call: "Workers/Open".to_owned(),
             project: self.location.worker.attempt.task.project.to_string(),

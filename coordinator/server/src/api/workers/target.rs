@@ -25,7 +25,7 @@ pub(super) fn find(
     text: &str,
     rank: Option<u32>,
 ) -> Result<Option<WorkerLocation>, Status> {
-    let target = names::target(state, project, text)?;
+    let target = names::resolve_target(state, project, text)?;
 
     let mut running = Vec::new();
     let mut is_starting = false;
@@ -97,7 +97,7 @@ pub(super) fn authorize(
 
     let role = if is_owner { Role::Submitter } else { Role::Operator };
     let scope = authorization::AuthzScope::Project(task.project.clone());
-    let requirement = AuthzContext { token: token.to_owned(), role: Some(role), scope };
+    let requirement = AuthzContext { token_id: token.to_owned(), role: Some(role), scope };
     requirement.authorize(state).map_err(|status| {
         if is_owner {
             return status;

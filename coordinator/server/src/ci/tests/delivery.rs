@@ -42,7 +42,13 @@ async fn set_secret(server: &TestServer, name: &str, value: &str) {
     let sealed = encrypt_secret_with_nonce(nonce, &key, &project, &name, value.as_bytes());
     let (sealed, principal) = (sealed.expect("it is encrypted"), "ops".to_owned());
     server
-        .propose(Command::SetSecret(SetSecret { project, name, sealed, key: 0, principal }))
+        .propose(Command::SetSecret(SetSecret {
+            project,
+            name,
+            ciphertext: sealed,
+            key_number: 0,
+            principal,
+        }))
         .await;
 }
 
@@ -68,11 +74,11 @@ async fn status_and_one_comment_follow_the_run_once_the_token_is_right() {
         credential: SecretName::new("TOKEN").ok(),
         ssh_key: None,
         webhook_secret: None,
-        poll: DurationMs(30_000),
+        poll_interval: DurationMs(30_000),
         files: vec!["runyard.yaml".into()],
-        release: Vec::new(),
+        release_refs: Vec::new(),
         branch_secrets: Default::default(),
-        link: String::new(),
+        web_ui_url: String::new(),
     };
     let repository = (project(), "ml".parse().expect("a name"));
     let mut env = StateFixture::new();
@@ -90,7 +96,7 @@ async fn status_and_one_comment_follow_the_run_once_the_token_is_right() {
         git_ref: format!("refs/pull/{number}/head"),
         commit: commit.clone(),
         event: TriggerEvent::PullRequest(PullRequestOrigin { number, ..Default::default() }),
-        context: "runyard/digits".into(),
+        status_name: "runyard/digits".into(),
         withheld_secrets: Default::default(),
         warnings: Vec::new(),
     }));

@@ -36,11 +36,11 @@ async fn server() -> TestServer {
             credential: None,
             ssh_key: None,
             webhook_secret: secret.and_then(|name| runyard_pipeline::SecretName::new(name).ok()),
-            poll: DurationMs(30_000),
+            poll_interval: DurationMs(30_000),
             files: vec!["runyard.yaml".into()],
-            release: Vec::new(),
+            release_refs: Vec::new(),
             branch_secrets: Default::default(),
-            link: String::new(),
+            web_ui_url: String::new(),
         });
         let add = ChangeRepository { repository: key(name), change, principal: "ada".into() };
         server.propose(Command::ChangeRepository(Box::new(add))).await;
@@ -66,7 +66,7 @@ async fn signed_webhook_requests_a_poll_without_token_origin_or_known_host() {
     let response =
         deliver(&server, "signed", ("x-hub-signature-256", SIGNATURE), BODY.into()).await;
     assert_eq!(response.status, 202, "{}", response.text);
-    assert_eq!(server.ctx.repositories.status(&key("signed")).requested, 1);
+    assert_eq!(server.ctx.repositories.status(&key("signed")).polls_requested, 1);
 }
 
 #[tokio::test]
@@ -84,7 +84,7 @@ async fn all_refusals_look_the_same_and_request_no_poll() {
         assert_eq!(response.json()["error"]["message"], REFUSAL);
     }
     for name in ["signed", "unsigned", "unknown"] {
-        assert_eq!(server.ctx.repositories.status(&key(name)).requested, 0);
+        assert_eq!(server.ctx.repositories.status(&key(name)).polls_requested, 0);
     }
 }
 

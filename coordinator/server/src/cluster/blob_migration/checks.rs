@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use runyard_blobs::store::{BlobLocation, StoreFiles};
-use runyard_datadir::blob_dir::{contains, parse_location, prepare};
+use runyard_datadir::blob_dir::{location_contains, parse_location, prepare_location_record};
 use runyard_datadir::shared_blob_dir::connect;
 use runyard_proto::peer::{CheckBlobsRequest, CheckedBlobs};
 use runyard_support::error_chain;
@@ -40,12 +40,12 @@ pub(super) async fn check_locally(
     target: &BlobLocation,
 ) -> Result<(), Status> {
     let source = ctx.store.location();
-    if contains(source, target) {
+    if location_contains(source, target) {
         return Err(Status::invalid_argument(format!(
             "`{target}` is inside the current blob directory; specify a directory outside it"
         )));
     }
-    if ctx.store.is_shared() && contains(target, source) {
+    if ctx.store.is_shared() && location_contains(target, source) {
         return Err(Status::invalid_argument(format!(
             "`{target}` contains the current blob store {source}; specify a location beside it"
         )));
@@ -86,18 +86,23 @@ pub(super) async fn check_locally(
         }
 
         // The local disk may be full now, or by the time everything is copied.
-        prepare(&migration.data_dir, &target).map_err(|error| error_chain(&error))?;
-        target.folder().map_or(Ok(()), |_| claim(&ctx, &target).map(drop))
+        prepare_location_record(&migration.data_dir, &target)
+            .map_err(|error| error_chain(&error))?;
+        target.folder().map_or(Ok(()), |_| claim_target(&ctx, &target).map(drop))
     });
     check.await.map_err(Status::failed_precondition)
 }
 
 /// Probes `target` and marks it as the target of a move. Idempotent. Blocks.
-pub(super) fn claim(ctx: &ClusterContext, target: &BlobLocation) -> Result<StoreFiles, String> {
+pub(super) fn claim_target(
+    ctx: &ClusterContext,
+    target: &BlobLocation,
+) -> Result<StoreFiles, String> {
     let move_number = 0;
-    let setup = ctx.blob_migration.setup(&ctx.identity.id, move_number);
-    let claimed = connect(target)
-        .and_then(|target| setup.claim(ctx.store.location(), &target).map(|()| target));
+    let setup = ctx.blob_migration.shared_dir_setup(&ctx.identity.cluster_id, move_number);
+    let claimed = connect(target).and_then(|target| {
+        setup.claim_migration_target(ctx.store.location(), &target).map(|()| target)
+    });
     claimed.map_err(|error| error_chain(&error))
 }
 
@@ -111,7 +116,7 @@ pub(super) async fn check_peers(
         let view = ctx.replicated.local_view();
         let started_peers =
             view.state.peers.iter().filter(|(_, peer)| !peer.removed && !peer.address.is_empty());
-        let other_peers = started_peers.filter(|(id, _)| **id != ctx.identity.peer);
+        let other_peers = started_peers.filter(|(id, _)| **id != ctx.identity.peer_id);
         other_peers.map(|(id, peer)| (*id, peer.address.clone())).collect()
     };
 
@@ -148,7 +153,7 @@ pub(crate) async fn answer_check(
         let check = run_step("check the new blob store", move || {
             let location = parse_location(target.as_ref()).map_err(|error| error_chain(&error))?;
             let move_number = 0;
-            let setup = ctx.blob_migration.setup(&ctx.identity.id, move_number);
+            let setup = ctx.blob_migration.shared_dir_setup(&ctx.identity.cluster_id, move_number);
             connect(&location)
                 .and_then(|files| setup.check_claimed(&files))
                 .map_err(|error| error_chain(&error))

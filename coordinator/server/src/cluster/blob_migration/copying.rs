@@ -7,7 +7,7 @@ use runyard_datadir::blob_dir::record_location;
 use runyard_state::{Command, RecordBlobMove};
 use runyard_support::error_chain;
 
-use super::checks::{check_peers, claim};
+use super::checks::{check_peers, claim_target};
 use super::run_step;
 use crate::cluster::context::ClusterContext;
 
@@ -31,7 +31,7 @@ struct MoveAttempt {
 
 /// Moves the blobs to `target`, and leaves the reason of a failure for the next request.
 pub(super) async fn run_move(ctx: ClusterContext, target: BlobLocation) {
-    let attempt = MoveAttempt { term: ctx.replicated.status().term, ctx, target };
+    let attempt = MoveAttempt { term: ctx.replicated.raft_status().term, ctx, target };
     let migration = &attempt.ctx.blob_migration;
     let _collection_pause = attempt.ctx.store.pause_collection().await;
     match attempt.run().await {
@@ -51,9 +51,10 @@ impl MoveAttempt {
     /// On success, a restart is on its way. After an error, the blobs are in use where they were.
     async fn run(&self) -> Result<(), String> {
         let attempt = self.clone();
-        let target_files =
-            run_step("check the new blob store", move || claim(&attempt.ctx, &attempt.target))
-                .await?;
+        let target_files = run_step("check the new blob store", move || {
+            claim_target(&attempt.ctx, &attempt.target)
+        })
+        .await?;
         check_peers(&self.ctx, Some(&self.target)).await?;
 
         let is_source_in_use = true;
@@ -88,7 +89,7 @@ impl MoveAttempt {
     }
 
     fn is_current(&self) -> bool {
-        let status = self.ctx.replicated.status();
+        let status = self.ctx.replicated.raft_status();
         let is_leader = status.term == self.term && status.leader == Some(status.identity.peer);
         !self.ctx.blob_migration.stop.is_cancelled() && (is_leader || !self.ctx.store.is_shared())
     }
@@ -101,8 +102,11 @@ impl MoveAttempt {
             // A store that is not mounted would look empty.
             attempt.ctx.store.check_reachable().map_err(|error| error_chain(&error))?;
 
-            let store_copy =
-                StoreCopy { from: attempt.ctx.store.side_files(), to: &target_files, in_use };
+            let store_copy = StoreCopy {
+                from: attempt.ctx.store.raw_files(),
+                to: &target_files,
+                is_source_in_use: in_use,
+            };
             let was_stopped = std::cell::Cell::new(false);
             let result = store_copy.run(|copied| {
                 if let Some(progress) = attempt.ctx.blob_migration.progress().as_mut() {
@@ -124,7 +128,8 @@ impl MoveAttempt {
     async fn switch(&self, target_files: &StoreFiles) -> Result<(), String> {
         let store = &self.ctx.store;
         let attempt = self.clone();
-        let flush = move || attempt.ctx.store.flush_actions().map_err(|error| error_chain(&error));
+        let flush =
+            move || attempt.ctx.store.flush_stage_cache().map_err(|error| error_chain(&error));
         if let Err(reason) = run_step("upload the stage cache", flush).await {
             tracing::warn!(why = %reason, "the newest entries of the stage cache are not moved");
         }

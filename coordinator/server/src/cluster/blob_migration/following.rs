@@ -4,7 +4,7 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use runyard_datadir::blob_dir::{parse_location, record_move};
+use runyard_datadir::blob_dir::{parse_location, record_blob_migration};
 use runyard_datadir::shared_blob_dir::connect;
 use runyard_state::entity::BlobMoveStatus;
 use runyard_support::error_chain;
@@ -16,11 +16,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs until the coordinator stops.
-pub(crate) async fn follow_moves(ctx: ClusterContext) {
+pub(crate) async fn follow_blob_migrations(ctx: ClusterContext) {
     let migration = &ctx.blob_migration;
     let follow_loop = async {
         loop {
-            while !migration.is_outdated(&ctx.replicated.local_view().state) {
+            while !migration.is_open_store_outdated(&ctx.replicated.local_view().state) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
 
@@ -49,12 +49,14 @@ pub(crate) async fn follow_moves(ctx: ClusterContext) {
 /// Marks the new store as complete, and records it for the next start. Blocks.
 fn adopt_new_store(ctx: &ClusterContext, blob_move: &BlobMoveStatus) -> Result<(), String> {
     let target = parse_location(blob_move.to.as_ref()).map_err(|error| error_chain(&error))?;
-    let setup = ctx.blob_migration.setup(&ctx.identity.id, blob_move.number);
+    let setup = ctx.blob_migration.shared_dir_setup(&ctx.identity.cluster_id, blob_move.number);
     connect(&target)
-        .and_then(|files| setup.check_claimed(&files).and_then(|()| setup.finish(&files)))
+        .and_then(|files| {
+            setup.check_claimed(&files).and_then(|()| setup.mark_as_cluster_store(&files))
+        })
         .map_err(|error| error_chain(&error))?;
 
-    record_move(setup.data_dir, ctx.store.location(), &target, blob_move.number)
+    record_blob_migration(setup.data_dir, ctx.store.location(), &target, blob_move.number)
         .map_err(|error| error_chain(&error))?;
     tracing::info!(to = %target, "the blobs have been moved; restarting with the new blob store");
     Ok(())

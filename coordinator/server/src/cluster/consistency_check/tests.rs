@@ -81,7 +81,7 @@ async fn three(root: &TempDir) -> Vec<(ServerContext, Option<RunningServer>)> {
     })
     .await;
     for number in ["2", "3"] {
-        let token = JoinToken::generate(made.pin.parse().expect("a pin"));
+        let token = JoinToken::generate(made.ca_pin.parse().expect("a pin"));
         write(&peers, token.id.as_str(), TokenKind::PeerJoin, token.hash()).await;
         let home = root.path().join(number);
         join(&home, &token, &addresses).await.expect("enters");
@@ -89,8 +89,9 @@ async fn three(root: &TempDir) -> Vec<(ServerContext, Option<RunningServer>)> {
         peers.push((started.ctx(), Some(started)));
     }
     until("three that vote", || {
-        let all =
-            peers.iter().all(|(ctx, _)| ctx.replicated.status().members.quorum_voters().len() == 3);
+        let all = peers
+            .iter()
+            .all(|(ctx, _)| ctx.replicated.raft_status().members.quorum_voters().len() == 3);
         all.then_some(())
     })
     .await;
@@ -102,12 +103,12 @@ async fn check_one_peer_diverging(is_leader: bool) {
     let mut peers = three(&root).await;
     let at = until("a leader", || {
         let leads =
-            |(ctx, _): &(ServerContext, _)| ctx.replicated.status().role == RaftRole::Leader;
+            |(ctx, _): &(ServerContext, _)| ctx.replicated.raft_status().role == RaftRole::Leader;
         peers.iter().position(|one| leads(one) == is_leader)
     })
     .await;
     let (ctx, started) = &mut peers[at];
-    let (odd, started) = (ctx.identity.peer, started.take().expect("it runs"));
+    let (odd, started) = (ctx.identity.peer_id, started.take().expect("it runs"));
     ctx.replicated.inject_divergence();
     write(&peers, "one", TokenKind::AgentJoin, Digest::of(b"one")).await;
     let ended = timeout(DEADLINE, started.wait()).await.expect("it stops");

@@ -108,7 +108,7 @@ impl PeerTransport {
         let mut is_outage_logged = false;
         // Connect only when there is a message to send.
         while let Some(first_message) = queue.recv().await {
-            if self.removed().is_cancelled() || self.0.rolled_back.is_cancelled() {
+            if self.removal_signal().is_cancelled() || self.0.rolled_back.is_cancelled() {
                 continue;
             }
 
@@ -148,7 +148,10 @@ impl PeerTransport {
             }
             self.probe_failed_peer(peer).await;
 
-            if timeout(RECONNECT_BACKOFF.ceiling(retries), peer_started.changed()).await.is_ok() {
+            if timeout(RECONNECT_BACKOFF.delay_without_jitter(retries), peer_started.changed())
+                .await
+                .is_ok()
+            {
                 // If this is the peer that started, it serves no clients until it hears from its
                 // leader, so send the queued heartbeats right away.
                 continue;
@@ -172,7 +175,7 @@ impl PeerTransport {
         // A keepalive ping would time out behind a large entry, so the entries stream ends with the
         // heartbeat stream instead.
         let (channel, heartbeats_ended) = match lane {
-            RaftLane::Heartbeats => (target.lazy(), CancellationToken::new()),
+            RaftLane::Heartbeats => (target.lazy_channel(), CancellationToken::new()),
             RaftLane::Entries => {
                 let heartbeats_ended =
                     locked(&self.0.heartbeat_streams).entry(peer).or_default().clone();
@@ -186,7 +189,8 @@ impl PeerTransport {
         let progress = PeerProgress::from(&self.consensus().ok_or_else(stopping)?.status());
         // In the protocol, the heartbeat stream is the first, and the entries stream the second.
         let is_second = lane != RaftLane::Heartbeats;
-        let mut hello = peer::Envelope { is_second, ..self.0.local_peer.hello(peer, progress) };
+        let mut hello =
+            peer::Envelope { is_second, ..self.0.local_peer.hello_message(peer, progress) };
         if is_second {
             // Only the first stream's index is validated. This hello may arrive later with a lower
             // index, which older versions would mistake for a disk rollback.

@@ -100,7 +100,7 @@ async fn f19_snapshot_transfer_resumes_after_repeated_disconnects() {
         let (id, note) = (format!("note-{number}"), note(number));
         create(&id, TokenKind::AgentJoin, Digest::of(id.as_bytes()), note).await;
     }
-    let token = JoinToken::generate(made.pin.parse().expect("a pin"));
+    let token = JoinToken::generate(made.ca_pin.parse().expect("a pin"));
     create(token.id.as_str(), TokenKind::PeerJoin, token.hash(), String::new()).await;
     let home = root.path().join("2");
     join(&home, &token, &[first.address.to_string()]).await.expect("enters");

@@ -73,7 +73,7 @@ async fn purge_deleted_runs(
         }
         // The archive has grown in the meantime.
         Err(ProposalError::Refused(_)) => Ok(Some(RETRY_INTERVAL)),
-        Err(error) => Err(grpc_status::status(error)),
+        Err(error) => Err(grpc_status::proposal_status(error)),
     }
 }
 

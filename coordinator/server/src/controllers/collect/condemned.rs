@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use runyard_blobs::store::PackName;
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_state::{Command, PackList, State};
 use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
@@ -47,12 +47,12 @@ pub(super) async fn delete(
     }
     // A new leader that is still indexing the store may have indexed these packs, and needs the
     // record to drop them.
-    ctx.store.check_caught_up().map_err(grpc_status::store)?;
+    ctx.store.check_caught_up().map_err(grpc_status::store_status)?;
 
     let (store, name) = (Arc::clone(&ctx.store), project.clone());
     let deleting = blocking(move || store.delete_condemned(&name, &packs).map(|()| packs));
     let deleted = deleting.await.map_err(grpc_status::task_failed("delete packs"))?;
-    let packs = deleted.map_err(grpc_status::store)?;
+    let packs = deleted.map_err(grpc_status::store_status)?;
 
     pause_point::wait("deleted").await;
     propose(ctx, Command::ForgetPacks, project, &packs).await
@@ -71,7 +71,7 @@ pub(super) async fn delete_all(
 pub(super) async fn finish_deletions(ctx: &ControllerContext) {
     let condemned = by_project(&ctx.replicated.local_view().state);
     for (project, packs) in condemned {
-        let Ok(_permit) = ctx.store.collection_turn().await else { return };
+        let Ok(_permit) = ctx.store.acquire_collection_permit().await else { return };
         if let Err(status) = delete(ctx, &project, packs).await {
             tracing::warn!(%project, error = status.message(), "failed to delete condemned packs");
         }
@@ -87,7 +87,7 @@ async fn propose(
     for packs in packs.chunks(NAMES_MAX) {
         let packs = packs.iter().map(ToString::to_string).collect();
         let list = PackList { project: project.clone(), packs };
-        ctx.replicated.propose(command(list)).await.map_err(status)?;
+        ctx.replicated.propose(command(list)).await.map_err(proposal_status)?;
     }
     Ok(())
 }

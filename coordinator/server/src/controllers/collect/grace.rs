@@ -29,10 +29,11 @@ pub(super) fn grace_period(
     let mut grace = GracePeriod { duration: requested, assumes_use_at_takeover: false };
 
     // Replicas have no outputs, and agents upload a lost log segment again.
-    let keys = state.active.iter().filter(|key| key.project == *project && key.run().is_some());
+    let keys =
+        state.active_tasks.iter().filter(|key| key.project == *project && key.run().is_some());
     for task in keys.filter_map(|key| state.tasks.get(key)) {
         for attempt in task.attempts.iter().filter(|attempt| attempt.outcome.is_none()) {
-            let age = attempt.placed.map(|placed| now.0.saturating_sub(placed.0));
+            let age = attempt.placed_at_elapsed.map(|placed| now.0.saturating_sub(placed.0));
             let age = age.map_or(DEFAULT_GRACE, Duration::from_millis);
             grace.duration = grace.duration.max(age.min(DEFAULT_GRACE));
 

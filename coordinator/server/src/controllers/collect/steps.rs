@@ -9,7 +9,7 @@ use std::time::Duration;
 use runyard_blobs::store::{
     CollectError, CollectReport, Collection, CollectionMode, RootShape, WalkError,
 };
-use runyard_requests::grpc_status::{self, status};
+use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_state::{BlobKind, RetentionRules, State};
 use runyard_support::{error_chain, wall_ms};
 use runyard_transport::task::blocking;
@@ -32,14 +32,14 @@ pub(super) async fn run(
     mode: CollectionMode,
     grace: Duration,
 ) -> Result<CollectReport, Status> {
-    let permit = ctx.store.collection_turn().await.map_err(collect_error_status)?;
+    let permit = ctx.store.acquire_collection_permit().await.map_err(collect_error_status)?;
     if mode != CollectionMode::DryRun {
         condemned::delete_all(ctx, project).await?;
         // A full disk rejects this command. What has expired earlier can still be collected.
         if let Err(error) = storage_roots::expire(&ctx.replicated, project).await {
             tracing::warn!(%project, error = error.message(), "failed to expire old data");
         }
-        let keep_deleted = if grace.is_zero() { grace } else { tracking::KEEP_DELETED };
+        let keep_deleted = if grace.is_zero() { grace } else { tracking::DELETED_DATA_RETENTION };
         tracking::purge(&ctx.tracking, project, keep_deleted).await;
     }
 
@@ -118,7 +118,7 @@ async fn state_to_mark(
 ) -> Result<Arc<State>, Status> {
     // A cancelled request drops its guard while its command may still commit.
     ctx.replicated.wait_for_proposals().await;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     if mode != CollectionMode::DryRun {
         return Ok(Arc::clone(&view.state));
     }
@@ -169,7 +169,7 @@ async fn run_step<T: Send + 'static>(
 fn collect_error_status(error: CollectError) -> Status {
     match error {
         CollectError::Store(error) | CollectError::Walk(WalkError::Store(error)) => {
-            grpc_status::store(error)
+            grpc_status::store_status(error)
         }
         CollectError::Interrupted => Status::unavailable(error.to_string()),
         CollectError::Paused | CollectError::Incomplete(_) | CollectError::Walk(_) => {

@@ -31,7 +31,7 @@ async fn collection_waits_for_finalize_and_spares_what_an_open_guard_has_used() 
     assert_eq!(refused.code(), Code::FailedPrecondition);
     drop(pause);
 
-    let guard = ctx.store.guard();
+    let guard = ctx.store.guard_against_collection();
     let checked = ctx.store.put_blob(&project, "about to be a root").expect("written");
     collect_now(&ctx, &project, AT_ONCE).await.expect("collected");
     assert_eq!(ctx.store.find_missing(&project, &[garbage, checked]), [garbage]);
@@ -56,7 +56,7 @@ async fn new_leader_finishes_deletions_and_earlier_term_cannot_condemn() {
     let name = path.file_stem().and_then(|stem| PackName::parse(stem.to_str()?)).expect("a name");
     let condemn =
         Command::CondemnPacks(PackList { project: project.clone(), packs: vec![name.to_string()] });
-    let term = ctx.replicated.status().term;
+    let term = ctx.replicated.raft_status().term;
     let late = ctx.replicated.in_term(term - 1).propose(condemn.clone()).await;
     assert!(matches!(late, Err(ProposalError::Propose(_))), "{late:?}");
     ctx.replicated.in_term(term).propose(condemn).await.expect("committed");
@@ -65,7 +65,7 @@ async fn new_leader_finishes_deletions_and_earlier_term_cannot_condemn() {
     condemned::finish_deletions(&ctx).await;
     let condemned = condemned::by_project(&ctx.replicated.local_view().state);
     assert_eq!(condemned, [(project.clone(), vec![name])], "the takeover still needs the record");
-    ctx.store.drop_condemned(&condemned).expect("dropped");
+    ctx.store.unindex_condemned_packs(&condemned).expect("dropped");
     ctx.store.finish_catching_up(term);
     assert_eq!(ctx.store.find_missing(&project, &[blob]), [blob]);
     condemned::finish_deletions(&ctx).await;

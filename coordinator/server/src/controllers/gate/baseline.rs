@@ -46,7 +46,7 @@ pub(super) enum Baseline<'a> {
 
 impl<'a> Evaluation<'a> {
     /// Returns the name of the input that holds the model under test.
-    pub(super) fn swapped_input(&self) -> Option<&'a str> {
+    pub(super) fn model_input_name(&self) -> Option<&'a str> {
         self.stage.evaluates.iter().next().map(Name::as_str)
     }
 
@@ -72,7 +72,7 @@ impl<'a> Evaluation<'a> {
             return Ok(Baseline::Stored(JobSide { label, model, evaluation_key, parts }));
         }
 
-        let input = self.swapped_input().ok_or_else(|| {
+        let input = self.model_input_name().ok_or_else(|| {
             format!(
                 "stage {} has no model input to swap; add `evaluates:` so that it can evaluate {model}",
                 stage.name
@@ -129,7 +129,7 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Lists the results that `tasks` produced for one model.
-    pub(super) fn side(
+    pub(super) fn job_side(
         &self,
         label: String,
         model: String,
@@ -155,7 +155,7 @@ impl<'a> Evaluation<'a> {
         for task in tasks {
             let env = TaskEnv { state, run, stage, task }.variables()?;
             let mut inputs = task.inputs.clone();
-            inputs.retain(|input| Some(input.name.as_str()) != self.swapped_input());
+            inputs.retain(|input| Some(input.name.as_str()) != self.model_input_name());
             for input in &mut inputs {
                 // Ignore mount fingerprints, which may be unknown for one side. The rows show
                 // whether the examples are the same.

@@ -86,16 +86,20 @@ pub(super) fn prepare(
             Baseline::Broken(reason) => JobBaseline::Broken(reason),
             Baseline::Stored(side) => JobBaseline::Model(side),
             Baseline::Evaluated { label, root, tasks } => {
-                JobBaseline::Model(evaluation.side(label, root.to_string(), &tasks)?)
+                JobBaseline::Model(evaluation.job_side(label, root.to_string(), &tasks)?)
             }
         })
     };
 
-    let model = evaluation.swapped_input().and_then(|input| input_root(first_candidate, input));
+    let model = evaluation.model_input_name().and_then(|input| input_root(first_candidate, input));
     Ok(GateStep::Judge(Box::new(GateJob {
         spec,
         options: results_options(stage),
-        candidate: evaluation.side(run.name.to_string(), model.unwrap_or_default(), &candidates)?,
+        candidate: evaluation.job_side(
+            run.name.to_string(),
+            model.unwrap_or_default(),
+            &candidates,
+        )?,
         champion: load(champion)?,
         anchor: load(anchor)?,
         // Seed from the task key, so that the same gate of the same run draws the same resamples.
@@ -153,7 +157,7 @@ mod tests {
 
     use super::*;
     use crate::controllers::gate::gate_of;
-    use crate::controllers::gate::rows::RESULTS;
+    use crate::controllers::gate::rows::RESULTS_OUTPUT;
     use crate::testing::TestServer;
 
     const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: x, outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: x, results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
@@ -167,7 +171,7 @@ mod tests {
         env.submit(GATED);
         env.work("digits-1/train", "n1", "model");
         // The results are not in the store, so any attempt to read them fails.
-        env.work("digits-1/eval", "n1", RESULTS);
+        env.work("digits-1/eval", "n1", RESULTS_OUTPUT);
         let step = |env: &StateFixture| {
             let gate = &env.state.tasks[&task("digits-1/gate")];
             let (run, rule) = gate_of(&env.state, gate).expect("a gate");
@@ -179,7 +183,7 @@ mod tests {
         };
         env.ok(*command);
         assert!(matches!(step(&env), Ok(GateStep::Wait)), "its evaluation has not begun");
-        env.work("digits-1/eval.champion", "n1", RESULTS);
+        env.work("digits-1/eval.champion", "n1", RESULTS_OUTPUT);
         assert!(step(&env).is_err(), "now they are read");
     }
 

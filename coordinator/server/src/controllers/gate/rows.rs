@@ -19,7 +19,7 @@ use super::job::{GateJob, JobFile, JobPart};
 /// Maximum size of one model's results files, in bytes.
 const ROWS_BYTES_MAX: u64 = 256 << 20;
 /// The name of the output that holds an evaluation's results.
-pub(super) const RESULTS: &str = "results";
+pub(super) const RESULTS_OUTPUT: &str = "results";
 
 /// Returns the results of `task`. A task that did not succeed has none, because its files may lack
 /// rows.
@@ -32,7 +32,7 @@ pub(super) fn results(task: &Task) -> Result<&OutputRoot, String> {
             key = task.key
         ));
     }
-    task.result.outputs.get(RESULTS).ok_or_else(|| no_results(task))
+    task.result.outputs.get(RESULTS_OUTPUT).ok_or_else(|| no_results(task))
 }
 
 fn no_results(task: &Task) -> String {
@@ -81,7 +81,7 @@ fn part(store: &BlobStore, task: &Task) -> Result<JobPart, String> {
     });
     let files = files.collect();
 
-    let axes = task.values_in.iter().map(|(axis, value)| (axis.to_owned(), value.to_owned()));
+    let axes = task.param_values.iter().map(|(axis, value)| (axis.to_owned(), value.to_owned()));
     let source = ResultsSource {
         task: task.key.to_string(),
         root: root.to_string(),
@@ -117,7 +117,7 @@ pub(super) fn child_input<'a>(
 }
 
 fn read_chunk(store: &BlobStore, project: &ProjectName, chunk: ChunkRef) -> Result<Bytes, String> {
-    let bytes = store.source(project).chunk(&chunk.id).map_err(|error| error.to_string())?;
+    let bytes = store.chunk_source(project).chunk(&chunk.id).map_err(|error| error.to_string())?;
     // The child splits its input by the listed sizes.
     if bytes.len() != chunk.len as usize {
         return Err(format!("the length of chunk {} does not match the chunk list", chunk.id));

@@ -67,7 +67,7 @@ pub(super) fn stored_results(
     let record = DecisionRecord::from_bytes(&bytes).ok()?;
 
     let gate_key = version.gate.as_ref()?;
-    let StageKind::Gate(gate) = state.kind_of(gate_key)? else { return None };
+    let StageKind::Gate(gate) = state.stage_kind_of(gate_key)? else { return None };
     let tasks: Vec<&Task> =
         state.stage_tasks(project, gate_key.run()?, &gate.results).map(|task| &**task).collect();
     let rows = rows::list(store, &tasks)

@@ -95,7 +95,7 @@ impl BuiltInResolver {
 
         // The fingerprint tells the stages that use a mount whether it is still what was verified.
         if step == PreparationStep::Verify
-            && mount_policy.fill(ctx, history, state, task, &mut inputs)
+            && mount_policy.fill_fingerprints(ctx, history, state, task, &mut inputs)
                 == FingerprintStatus::InProgress
         {
             return Ok(None);

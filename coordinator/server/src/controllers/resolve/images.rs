@@ -90,7 +90,7 @@ fn resolved_in_run<'a>(
     tasks.find_map(|task| {
         let is_same_image = |input: &&ResolvedInput| {
             matches!(input.source, ResolvedSource::Image(_))
-                && input.from == name
+                && input.declared_source == name
                 && (required_arch.is_none() || input.arch.is_none() || input.arch == required_arch)
         };
         task.inputs.iter().find(is_same_image)
@@ -113,7 +113,7 @@ fn local_image_demand(state: &State, run: &Run, task: &Task) -> Demand {
         | Source::Remote(_)
         | Source::Model(_) => None,
     });
-    Demand { mounts: mounts.collect(), container: true, ..demand(state, task) }
+    Demand { mounts: mounts.collect(), needs_container: true, ..demand(state, task) }
 }
 
 /// Returns the lookup demand for a registry image. Any node with podman or docker can query the
@@ -123,5 +123,9 @@ fn any_node_demand(task: &Task) -> Demand {
     // A tag may name a different image per architecture, so ask a node with an architecture that
     // the stage allows.
     resources.constraints.clone_from(&task.resources.constraints);
-    Demand { container: true, max_duration_ms: Some(0), ..Demand::new(task.key.clone(), resources) }
+    Demand {
+        needs_container: true,
+        max_duration_ms: Some(0),
+        ..Demand::new(task.key.clone(), resources)
+    }
 }

@@ -50,7 +50,7 @@ impl FingerprintStatus {
 
 impl MountPolicy {
     /// Fills in the fingerprints of the mounts in `inputs`, and returns their combined status.
-    pub(super) fn fill(
+    pub(super) fn fill_fingerprints(
         self,
         ctx: &ControllerContext,
         history: &mut CacheKeyHistory,
@@ -96,9 +96,9 @@ impl MountPolicy {
             {
                 status = match status {
                     FingerprintStatus::Assumed(names) => {
-                        FingerprintStatus::Assumed(format!("{names}, {}", input.from))
+                        FingerprintStatus::Assumed(format!("{names}, {}", input.declared_source))
                     }
-                    _ => FingerprintStatus::Assumed(input.from.clone()),
+                    _ => FingerprintStatus::Assumed(input.declared_source.clone()),
                 };
             }
             if let ResolvedSource::Mount { fingerprint: slot, .. } = &mut input.source {
@@ -132,7 +132,7 @@ pub(super) fn check_still_as_verified(
             Cause::Failure,
             format!(
                 "the mounted data of {} has changed since this run verified it; start a new run, which names any changed file",
-                inputs[changed].from
+                inputs[changed].declared_source
             ),
         )),
     }
@@ -172,7 +172,7 @@ fn previous_fingerprint(
     let previous_inputs = history.get(ctx, &task.key);
     let previous_inputs =
         previous_inputs.ok_or_else(|| unknown("it has not run before".to_owned()))?;
-    previous_inputs
-        .mount_fingerprint(input)
-        .ok_or_else(|| unknown(format!("`{}` is checked for changes at run time", input.from)))
+    previous_inputs.mount_fingerprint(input).ok_or_else(|| {
+        unknown(format!("`{}` is checked for changes at run time", input.declared_source))
+    })
 }

@@ -65,7 +65,9 @@ impl CacheKeyHistory {
         for ((project, key), (object, _)) in
             self.objects.into_iter().filter(|(_, (_, is_dirty))| *is_dirty)
         {
-            if let Err(error) = ctx.store.put_action(&project, &key, &encode_compressed(&object)) {
+            if let Err(error) =
+                ctx.store.put_stage_cache_entry(&project, &key, &encode_compressed(&object))
+            {
                 tracing::debug!(%project, %error, "failed to store cache key inputs");
             }
         }
@@ -75,7 +77,7 @@ impl CacheKeyHistory {
         let (object_key, _) = store_location(task);
         let key = (task.project.clone(), object_key);
         self.objects.entry(key).or_insert_with_key(|(project, key)| {
-            let bytes = ctx.store.get_action(project, key);
+            let bytes = ctx.store.get_stage_cache_entry(project, key);
             let object = bytes.and_then(|bytes| decode_compressed(&bytes));
             (object.unwrap_or_default(), false)
         })
@@ -171,9 +173,11 @@ mod tests {
             kept.rebase(&before.to_stored_form());
             kept.set(0, &before.to_stored_form());
             store
-                .put_action(&project, &key, &encode_compressed(&kept))
+                .put_stage_cache_entry(&project, &key, &encode_compressed(&kept))
                 .expect("it is not too large");
-            let read = decode_compressed(&store.get_action(&project, &key).expect("it is there"));
+            let read = decode_compressed(
+                &store.get_stage_cache_entry(&project, &key).expect("it is there"),
+            );
             let read = read.expect("it reads").get(0).expect("the task ran");
             assert_eq!(before.describe_changes_since(&read), Vec::<String>::new());
             let mut now = before.clone();

@@ -20,7 +20,7 @@ impl SelectedFiles {
     ///
     /// # Errors
     /// Fails if an input's patterns select nothing.
-    pub(super) fn for_key<'a>(
+    pub(super) fn cache_key_inputs<'a>(
         &mut self,
         store: &BlobStore,
         project: &ProjectName,
@@ -45,7 +45,7 @@ impl SelectedFiles {
                     selection_digest(tree, include).map_err(|reason| {
                         (
                             Cause::Failure,
-                            format!("input `{}` ({}): {reason}", input.name, input.from),
+                            format!("input `{}` ({}): {reason}", input.name, input.declared_source),
                         )
                     })?
                 }

@@ -20,7 +20,7 @@ async fn a21_each_mlflow_call_requires_its_role_in_the_project_of_the_path() {
         tokens.push((role, world.user(role.as_str(), role, "vision").await));
     }
     for policy in MLFLOW_CALLS {
-        let (call, method) = (policy.rule.path, policy.method());
+        let (call, method) = (policy.rpc_policy.path, policy.method());
         let bare = policy.path().replace(['{', '*', '}'], "");
         let path = format!("/mlflow/vision{bare}");
         assert_eq!(world.http(method, &path, &[], Body::empty()).await.status, 401, "{call}");

@@ -137,10 +137,10 @@ async fn tunnel_serves_only_a_live_attempt_on_the_calling_node() {
         attempt,
         outcome: Outcome::Succeeded,
         exit: None,
-        decisive: Some(0),
+        decisive_rank: Some(0),
         result: TaskResult::default(),
         log_ends: vec![0],
-        used: Vec::new(),
+        device_usage: Vec::new(),
     };
     world.server.propose(Command::FinishAttempt(Box::new(finish))).await;
     let refusal = world.send(Stage(TRAIN), "GET", &get, "").await.is_denied();

@@ -405,9 +405,9 @@ fn printed() -> String {
     text += "\n| MLflow call | Requires, in the project | A stage may call it | Audited |\n";
     text += "|---|---|---|---|\n";
     for policy in runyard_mlflow::policy::MLFLOW_CALLS {
-        let [stages, noted] =
-            [policy.allows_stages, policy.rule.is_audited].map(|is| if is { "yes" } else { "" });
-        let (call, role) = (policy.rule.path, policy.role.as_str());
+        let [stages, noted] = [policy.allows_stages, policy.rpc_policy.is_audited]
+            .map(|is| if is { "yes" } else { "" });
+        let (call, role) = (policy.rpc_policy.path, policy.role.as_str());
         text += &format!("| `{call}` | {role} | {stages} | {noted} |\n");
     }
     text + "\n"

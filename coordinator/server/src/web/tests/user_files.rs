@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use runyard_blobs::RelPath;
-use runyard_blobs::chunk::{Chunk, cut_bytes};
+use runyard_blobs::chunk::{Chunk, split_into_chunks};
 use runyard_blobs::tree::TreeBuilder;
 use runyard_state::entity::{OutputRoot, TaskResult};
 use runyard_test_state::StateFixture;
@@ -17,9 +17,9 @@ const SOURCE: &str = "source=output:one-1/a:out";
 async fn server_with(files: &[(String, Vec<u8>)]) -> TestServer {
     let (mut builder, mut chunks) = (TreeBuilder::new(), Vec::new());
     for (path, data) in files {
-        let own = cut_bytes(Bytes::from(data.clone()));
+        let own = split_into_chunks(Bytes::from(data.clone()));
         let parts: Vec<_> = own.iter().map(Chunk::reference).collect();
-        builder.file(&RelPath::parse(path).expect("a path"), false, &parts).expect("a file");
+        builder.add_file(&RelPath::parse(path).expect("a path"), false, &parts).expect("a file");
         chunks.extend(own);
     }
     let tree = builder.finish().expect("a tree");

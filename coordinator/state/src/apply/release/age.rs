@@ -12,7 +12,7 @@ use crate::state::State;
 
 impl State {
     /// Says why `rival` is newer than `origin`, or returns `None` if it is not.
-    pub(super) fn describe_newer(
+    pub(super) fn describe_newer_run(
         &self,
         project: &ProjectName,
         origin: &RunOrigin,
@@ -33,7 +33,7 @@ impl State {
                     .datasets
                     .get(*name)
                     .is_some_and(|origin_version| (*version).cmp(origin_version) == ordering)
-                    && !self.is_removed(project, &dataset)
+                    && !self.is_removed_dataset_version(project, &dataset)
             })
         };
         match (find_dataset_ordered(Ordering::Greater), find_dataset_ordered(Ordering::Less)) {
@@ -45,8 +45,8 @@ impl State {
                 // Runs from before state version 5 have no submission number.
                 let has_higher_number =
                     run.pipeline == origin.run.pipeline && run.number > origin.run.number;
-                let is_later = rival.submission > origin.submission
-                    || origin.submission == 0 && has_higher_number;
+                let is_later = rival.submission_number > origin.submission_number
+                    || origin.submission_number == 0 && has_higher_number;
                 is_later.then(|| format!("{run}, which was submitted later"))
             }
         }
@@ -55,7 +55,7 @@ impl State {
     /// Returns the runs whose releases the deployment serves or is rolling out. On a staging
     /// deployment, a release that went no further or was rolled back elsewhere is left out, so that
     /// it does not block older runs.
-    pub(super) fn origins_in<'a>(
+    pub(super) fn deployed_run_origins<'a>(
         &'a self,
         deployment: &'a Deployment,
     ) -> impl Iterator<Item = &'a RunOrigin> {
@@ -63,7 +63,7 @@ impl State {
             let release = self.release_of(&deployment.project, serving);
             let has_stopped = serving.is_staging()
                 && release.is_some_and(|release| {
-                    release.has_stopped_short() || !release.rollbacks.is_empty()
+                    release.has_ended_unreleased() || !release.rollbacks.is_empty()
                 });
             deployment.rolling_back_from != Some(serving.number) && !has_stopped
         });
@@ -73,20 +73,21 @@ impl State {
     }
 
     /// Describes the newer run because of which a version from `run` may not become the latest.
-    pub(in crate::apply) fn newer_registrar(
+    pub(in crate::apply) fn newer_registering_run(
         &self,
         run: &Run,
         target: &RegisterAs,
     ) -> Option<String> {
-        let newest = self.releases.registrars.get(&(run.project.clone(), target.clone()))?;
-        self.describe_newer(&run.project, &run.origin(), newest)
+        let newest =
+            self.releases.newest_registering_runs.get(&(run.project.clone(), target.clone()))?;
+        self.describe_newer_run(&run.project, &run.origin(), newest)
     }
 
     /// Records that `run` has made or confirmed a version of `target`, unless a newer run has.
-    pub(in crate::apply) fn record_registrar(&mut self, run: &Run, target: &RegisterAs) {
-        if self.has_release_policy() && self.newer_registrar(run, target).is_none() {
+    pub(in crate::apply) fn record_registering_run(&mut self, run: &Run, target: &RegisterAs) {
+        if self.has_release_policy() && self.newer_registering_run(run, target).is_none() {
             let key = (run.project.clone(), target.clone());
-            self.releases.registrars.insert_mut(key, Arc::new(run.origin()));
+            self.releases.newest_registering_runs.insert_mut(key, Arc::new(run.origin()));
         }
     }
 }

@@ -103,7 +103,7 @@ impl State {
                 let retired = self
                     .retired_rollback_target(deployment, number, requested_target)
                     .map(|earlier| earlier.number);
-                match deployment.successor(number).or(retired) {
+                match deployment.rollback_successor(number).or(retired) {
                     target @ Some(_)
                         if target == retired && deployment.rolling_revision().is_some() =>
                     {

@@ -53,13 +53,13 @@ impl State {
             Ruling::Refuse(message) => return Err(CommandError::Denied { what: message }),
         }
         if version.is_none() && self.alias(project, model, alias).is_none() {
-            return Err(CommandError::not_found("alias", change.reference()));
+            return Err(CommandError::not_found("alias", change.model_ref()));
         }
 
         let changed_servers = &[];
-        let rolled_back = change
-            .root
-            .filter(|root| self.describe_rollback(project, *root, changed_servers).is_some());
+        let rolled_back = change.root.filter(|root| {
+            self.describe_blocking_rollback(project, *root, changed_servers).is_some()
+        });
         let moved_by = match (task, reason) {
             (Some(task), _) => format!("stage {task}"),
             (None, Some(reason)) if rolled_back.is_some() => {
@@ -75,11 +75,11 @@ impl State {
         let settled = version
             .map(|version| self.record_alias_release(change, &version, principal, run.as_deref()));
         let targets = AliasTargets { settled, pending: Vec::new() };
-        let causes = Some(run.as_ref().map(|run| run.causes()).unwrap_or_default());
+        let causes = Some(run.as_ref().map(|run| run.causing_pipelines()).unwrap_or_default());
         self.write_alias(
             ctx,
             (project, model, alias),
-            AliasWrite { targets, by: moved_by, is_explicit: true, causes },
+            AliasWrite { targets, moved_by, is_explicit: true, causing_pipelines: causes },
         );
 
         let warning = run.and_then(|run| self.describe_unfollowed_move(&run, change));
@@ -129,7 +129,7 @@ impl State {
     ) -> AliasTarget {
         let gate = None;
         let will_deploy =
-            run.is_some_and(|run| !run.release_stages(&change.reference(), gate).is_empty());
+            run.is_some_and(|run| !run.release_deploy_stages(&change.model_ref(), gate).is_empty());
         let release = (self.has_release_policy() && !will_deploy).then(|| {
             let known_sources = self.known_sources(change.project, change.model, version.root);
             let model = known_sources
@@ -139,7 +139,7 @@ impl State {
                 run: run.map(|run| run.name.clone()),
                 // The leader finds a run's sources when a stage deploys the model.
                 sources: run.is_none().then(|| Arc::new(sources)),
-                ..self.next_release(change.project, change.reference(), version, principal)
+                ..self.next_release(change.project, change.model_ref(), version, principal)
             };
             let (_, _, release_number) = self.store_release(release);
             release_number
@@ -147,7 +147,7 @@ impl State {
 
         // A person's move keeps the previous origin, so that runs which were too old to move the
         // alias before still are.
-        let previous = self.targets_of((change.project, change.model, change.alias)).settled;
+        let previous = self.alias_targets((change.project, change.model, change.alias)).settled;
         AliasTarget {
             version: version.number,
             at: self.clock.wall,
@@ -158,11 +158,11 @@ impl State {
     }
 
     fn describe_unfollowed_move(&self, run: &Run, change: AliasChange<'_>) -> Option<String> {
-        let alias = change.reference();
+        let alias = change.model_ref();
         let deployment = self.deployments_in(change.project).find(|deployment| {
             deployment
                 .serving_or_displaced()
-                .is_some_and(|serving| serving.spec.reference() == alias)
+                .is_some_and(|serving| serving.spec.model_ref() == alias)
                 && run.deploy_stages().all(|(_, deploy)| deploy.name != deployment.name)
         })?;
         Some(format!(

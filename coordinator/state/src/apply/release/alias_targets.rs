@@ -22,12 +22,12 @@ pub(super) struct AliasWrite {
     /// Without any target, the alias is removed.
     pub(super) targets: AliasTargets,
     /// Who or what causes the write. Empty for an upgrade of the state.
-    pub(super) by: String,
+    pub(super) moved_by: String,
     /// Whether the write counts as a move even if the version stays.
     pub(super) is_explicit: bool,
     /// The pipelines whose runs led to the write, for data triggers. `None` keeps those of the last
     /// move.
-    pub(super) causes: Option<Vec<PipelineName>>,
+    pub(super) causing_pipelines: Option<Vec<PipelineName>>,
 }
 
 impl Release {
@@ -38,7 +38,7 @@ impl Release {
 }
 
 impl State {
-    pub(super) fn targets_of(&self, (project, model, alias): AliasKey<'_>) -> AliasTargets {
+    pub(super) fn alias_targets(&self, (project, model, alias): AliasKey<'_>) -> AliasTargets {
         self.alias(project, model, alias).map(Alias::targets).unwrap_or_default()
     }
 
@@ -50,8 +50,8 @@ impl State {
         write: AliasWrite,
     ) {
         let (project, model, name) = key;
-        let AliasWrite { targets, by, is_explicit, causes } = write;
-        let before = self.targets_of(key);
+        let AliasWrite { targets, moved_by: by, is_explicit, causing_pipelines: causes } = write;
+        let before = self.alias_targets(key);
         let [from, to] =
             [&before, &targets].map(|targets| targets.current().map(|target| target.version));
         let [settled_from, settled_to] = [&before, &targets]
@@ -111,14 +111,14 @@ impl State {
 
     /// Adds the pending move of a release, behind those of newer releases, if its gate or one of its
     /// stages asked for the move. Does nothing if it has one, or if a newer release is final.
-    pub(super) fn add_pending_move(
+    pub(super) fn add_pending_alias_move(
         &mut self,
         ctx: &mut ApplyContext,
         run: &Run,
         release: &Release,
     ) {
         let (Some(key), Some(version)) = (release.alias_key(), release.version) else { return };
-        let mut targets = self.targets_of(key);
+        let mut targets = self.alias_targets(key);
         let is_settled = targets.settled.as_ref().is_some_and(|target| target.version == version);
         let by = match &release.gate {
             Some((gate, _)) => format!("gate {}/{gate}", run.name),
@@ -130,7 +130,8 @@ impl State {
 
         let is_newer = |target: &AliasTarget| {
             let unnamed_target = "";
-            self.rule_on_age(run, unnamed_target, target.origin.as_deref()) != Ok(Vec::new())
+            self.older_run_objections(run, unnamed_target, target.origin.as_deref())
+                != Ok(Vec::new())
         };
         if targets.settled.as_ref().is_some_and(is_newer)
             || targets.pending.iter().any(|target| target.release == Some(release.number))
@@ -148,21 +149,25 @@ impl State {
         };
         targets.pending.insert(position, target);
 
-        self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: false, causes: None });
+        self.write_alias(
+            ctx,
+            key,
+            AliasWrite { targets, moved_by: by, is_explicit: false, causing_pipelines: None },
+        );
         if release.gate.is_some() {
             self.protect_alias(key, &run.name.pipeline);
         }
     }
 
     /// Makes the release's pending move final, which ends those before it. Returns whether it had one.
-    pub(super) fn settle_move(
+    pub(super) fn finalize_alias_move(
         &mut self,
         ctx: &mut ApplyContext,
         run: &Run,
         release: &Release,
     ) -> bool {
         let Some(key) = release.alias_key() else { return false };
-        let mut targets = self.targets_of(key);
+        let mut targets = self.alias_targets(key);
         let position =
             targets.pending.iter().position(|target| target.release == Some(release.number));
         let Some(target) = position.and_then(|index| targets.pending.drain(..=index).next_back())
@@ -178,23 +183,36 @@ impl State {
         });
 
         let by = run.name.to_string();
-        let causes = Some(run.causes());
-        self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: false, causes });
+        let causes = Some(run.causing_pipelines());
+        self.write_alias(
+            ctx,
+            key,
+            AliasWrite { targets, moved_by: by, is_explicit: false, causing_pipelines: causes },
+        );
         true
     }
 
     /// Takes back the release's pending move, if it has one.
-    pub(super) fn withdraw_move(&mut self, ctx: &mut ApplyContext, release: &Release, by: String) {
+    pub(super) fn withdraw_alias_move(
+        &mut self,
+        ctx: &mut ApplyContext,
+        release: &Release,
+        by: String,
+    ) {
         let Some(key) = release.alias_key() else { return };
-        let mut targets = self.targets_of(key);
+        let mut targets = self.alias_targets(key);
         targets.pending.retain(|target| target.release != Some(release.number));
-        self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: false, causes: None });
+        self.write_alias(
+            ctx,
+            key,
+            AliasWrite { targets, moved_by: by, is_explicit: false, causing_pipelines: None },
+        );
     }
 
     /// Moves an alias that a stage of `run` moved back to what the deployment serves. A stage's MLflow
     /// call comes before the release's sources are known, so only its deploy stage finds that they
     /// were rolled back.
-    pub(super) fn withdraw_stage_move(
+    pub(super) fn withdraw_stage_alias_move(
         &mut self,
         ctx: &mut ApplyContext,
         run: &Run,
@@ -202,19 +220,23 @@ impl State {
     ) -> Option<()> {
         let ModelAt::Alias(alias) = &deploy.model.at else { return None };
         let key = (&run.project, &deploy.model.name, alias);
-        let mut targets = self.targets_of(key);
+        let mut targets = self.alias_targets(key);
         let settled = targets.settled.as_mut()?;
         let serving = self.deployment(&run.project, &deploy.name)?.serving_or_displaced()?;
         if settled.by_hand
             || settled.version != run.moved_alias_to(&deploy.model)?
-            || serving.spec.reference() != deploy.model
+            || serving.spec.model_ref() != deploy.model
         {
             return None;
         }
 
         *settled = AliasTarget::of_revision(serving, self.clock.wall);
         let by = format!("{}, which a rollback keeps out", run.name);
-        self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: false, causes: None });
+        self.write_alias(
+            ctx,
+            key,
+            AliasWrite { targets, moved_by: by, is_explicit: false, causing_pipelines: None },
+        );
         Some(())
     }
 
@@ -235,7 +257,7 @@ impl State {
         }
 
         let key = (project, &bad.spec.model, alias);
-        let mut targets = self.targets_of(key);
+        let mut targets = self.alias_targets(key);
         let pending_count = targets.pending.len();
         let number = bad.release.as_ref().map(|release| release.number);
         targets.pending.retain(|target| target.release != number);
@@ -245,7 +267,7 @@ impl State {
             if !self.has_release_policy() {
                 return settled.version == bad.spec.model_version;
             }
-            self.root_of(project, &bad.spec.model, settled.version) == Some(bad.spec.model_root)
+            self.model_root(project, &bad.spec.model, settled.version) == Some(bad.spec.model_root)
                 && production.is_none_or(|serving| serving.spec.model_root != bad.spec.model_root)
         });
         if points_to_bad {
@@ -257,7 +279,7 @@ impl State {
             self.write_alias(
                 ctx,
                 key,
-                AliasWrite { targets, by, is_explicit: false, causes: None },
+                AliasWrite { targets, moved_by: by, is_explicit: false, causing_pipelines: None },
             );
         }
     }
@@ -277,17 +299,17 @@ impl State {
 
         let release = self.releases_of(project, &bad.spec.model).find(|release| {
             is_released(release)
-                && release.model == bad.spec.reference()
+                && release.model == bad.spec.model_ref()
                 && release.root != bad.spec.model_root
                 && release.rollbacks.is_empty()
-                && self.open_rollbacks(project, release.root).next().is_none()
+                && self.blocking_rollbacks(project, release.root).next().is_none()
         })?;
         Some(AliasTarget {
             version: release.version?,
             at: self.clock.wall,
             by_hand: false,
             release: Some(release.number),
-            origin: self.earlier_origin(release),
+            origin: self.origin_of_release(release),
         })
     }
 
@@ -300,7 +322,7 @@ impl State {
         good: &Revision,
     ) -> Option<&Revision> {
         if !bad.is_staging()
-            && !self.release_of(project, good).is_some_and(Release::has_stopped_short)
+            && !self.release_of(project, good).is_some_and(Release::has_ended_unreleased)
         {
             return None;
         }
@@ -312,7 +334,7 @@ impl State {
         });
         (siblings.filter_map(|sibling| sibling.serving_or_displaced()))
             .filter(|serving| {
-                !serving.is_staging() && serving.spec.reference() == bad.spec.reference()
+                !serving.is_staging() && serving.spec.model_ref() == bad.spec.model_ref()
             })
             .max_by_key(|serving| serving.spec.model_root == bad.spec.model_root)
     }

@@ -31,7 +31,7 @@ impl State {
         if let Some(task) = &task {
             let entity =
                 self.tasks.get(task).ok_or_else(|| CommandError::not_found("task", task))?;
-            let is_deploy = matches!(self.kind_of(task), Some(StageKind::Deploy(_)));
+            let is_deploy = matches!(self.stage_kind_of(task), Some(StageKind::Deploy(_)));
             if !is_deploy || entity.state != TaskState::Active || entity.revision.is_some() {
                 return Err(CommandError::precondition(format!(
                     "{task} is not a deploy stage waiting for a revision"
@@ -79,13 +79,13 @@ impl State {
         if let (Some(task), Some(number)) =
             (&task, self.identical_serving_revision(deployment_key, &spec, server_code))
         {
-            return self.finish_unchanged(ctx, task, &name, number);
+            return self.finish_unchanged_deploy(ctx, task, &name, number);
         }
-        Ok(CommandReply::Revision(self.new_revision(ctx, deployment_key, spec, task, release)?))
+        Ok(CommandReply::Revision(self.start_revision(ctx, deployment_key, spec, task, release)?))
     }
 
     /// Ends a deploy stage whose deployment already serves what it asks for.
-    pub(super) fn finish_unchanged(
+    pub(super) fn finish_unchanged_deploy(
         &mut self,
         ctx: &mut ApplyContext,
         task: &TaskKey,
@@ -131,7 +131,7 @@ impl State {
 
     /// Starts the deployment's next revision and returns its number. Creates the deployment if it
     /// does not exist.
-    pub(super) fn new_revision(
+    pub(super) fn start_revision(
         &mut self,
         ctx: &mut ApplyContext,
         (project, name): DeploymentKey<'_>,
@@ -145,18 +145,18 @@ impl State {
             |deployment| Deployment::clone(deployment),
         );
 
-        let number = self.next_revision(&deployment);
+        let number = self.next_revision_number(&deployment);
         deployment.revisions.push(Revision {
             number,
             spec: spec.clone(),
             state: RevisionState::Starting,
-            since: self.clock.elapsed,
+            state_since: self.clock.elapsed,
             created_at: self.clock.wall,
             task: task.clone(),
             requests: 0,
             errors: 0,
             reason: String::new(),
-            archived: Vec::new(),
+            archived_replicas: Vec::new(),
             progress: Default::default(),
             release,
         });
@@ -199,7 +199,10 @@ impl State {
         if let Some(release) = &serving.release {
             // A cached run may register the same files as another version.
             requested.model_version = serving.spec.model_version;
-            if code.is_some() && code == release.code && !planted(Bug::UnchangedReleaseDeploys) {
+            if code.is_some()
+                && code == release.server_code
+                && !planted(Bug::UnchangedReleaseDeploys)
+            {
                 requested.code_root = serving.spec.code_root;
             }
             if deployment.is_restart(serving)
@@ -243,7 +246,7 @@ impl State {
         }
 
         let entity = self.deployment_mut(project, name)?;
-        entity.removed = entity.newest_revision_number();
+        entity.removed_up_to = entity.newest_revision_number();
         entity.set_serving(None);
         entity.rolling_back_from = None;
         entity.approval = None;

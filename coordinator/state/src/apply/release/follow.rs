@@ -22,7 +22,7 @@ impl State {
     /// Each move is tried once. A failed rollout may leave the alias in place if the serving revision
     /// is no better, and would otherwise be retried forever. Setting the alias again, even to the same
     /// version, triggers another try.
-    pub fn move_to_follow(&self, deployment: &Deployment) -> Option<AliasTarget> {
+    pub fn alias_move_to_follow(&self, deployment: &Deployment) -> Option<AliasTarget> {
         let serving = deployment.revision(deployment.serving?)?;
         let project = &deployment.project;
         let model = &serving.spec.model;
@@ -41,14 +41,14 @@ impl State {
             && current.any(|revision| revision.task.is_some() && revision.created_at > target.at);
         let is_served = target.version == serving.spec.model_version
             || self.has_release_policy()
-                && self.root_of(project, model, target.version) == Some(serving.spec.model_root);
+                && self.model_root(project, model, target.version) == Some(serving.spec.model_root);
 
         (!was_tried && !is_overtaken && !is_served).then_some(target)
     }
 
     fn follow_request<'a>(&self, deployment: &'a Deployment) -> Option<&'a FollowRequest> {
         let request = deployment.follow_request.as_ref()?;
-        let target = self.move_to_follow(deployment)?;
+        let target = self.alias_move_to_follow(deployment)?;
         ((request.version, request.moved_at) == (target.version, target.at)).then_some(request)
     }
 
@@ -99,8 +99,9 @@ impl State {
             (serving.spec.code_root, &serving.spec.command, &serving.spec.env)
                 == (spec.code_root, &spec.command, &spec.env)
         });
-        let target =
-            self.move_to_follow(&deployment).filter(|target| target.version == spec.model_version);
+        let target = self
+            .alias_move_to_follow(&deployment)
+            .filter(|target| target.version == spec.model_version);
         let (serving, target) = serving.zip(target).ok_or_else(stale)?;
 
         let objections = match self.may_serve(deployment_key, &spec, ServeCause::FollowedAlias) {
@@ -110,7 +111,7 @@ impl State {
                 return Err(CommandError::precondition(reason));
             }
         };
-        let newer = format!("the move of {}", spec.reference());
+        let newer = format!("the move of {}", spec.model_ref());
         let has_superseded_rollout = self.supersede_rollout(ctx, deployment_key, &newer)?;
         if has_superseded_rollout {
             return Ok(CommandReply::Done);
@@ -134,7 +135,7 @@ impl State {
         let release = (serving.release.clone().zip(target.release))
             .map(|(serving, number)| RevisionRelease { number, ..serving });
         let deploy_task = None;
-        Ok(CommandReply::Revision(self.new_revision(
+        Ok(CommandReply::Revision(self.start_revision(
             ctx,
             deployment_key,
             spec,
@@ -185,7 +186,8 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let ControlRollout { project, deployment: name, principal, reason, .. } = command;
         let refuse = |message: String| Err(CommandError::precondition(message));
-        if command.action != RolloutAction::Promote || command.expected.is_some() {
+        if command.action != RolloutAction::Promote || command.expected_revision_and_step.is_some()
+        {
             let status = self.describe_next_release(deployment).unwrap_or_default();
             return refuse(format!("{name} has no rollout in progress; {status}"));
         }
@@ -196,7 +198,7 @@ impl State {
             return refuse("an approval needs a reason; add `--reason TEXT`".to_owned());
         }
 
-        let release = self.move_to_follow(deployment).and_then(|target| {
+        let release = self.alias_move_to_follow(deployment).and_then(|target| {
             Some((
                 project.clone(),
                 deployment.serving_or_displaced()?.spec.model.clone(),

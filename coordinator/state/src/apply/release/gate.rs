@@ -40,9 +40,12 @@ impl State {
         let is_rejected = decision == GateDecision::Rejected;
         let objections = self.gate_objections(&key, verdict, is_rejected, sources.as_ref());
         let hold = match &promote {
-            Some(promotion) if !self.has_release_policy() && !is_rejected => {
-                self.describe_rollback(&key.project, promotion.root, &promotion.changed_servers)
-            }
+            Some(promotion) if !self.has_release_policy() && !is_rejected => self
+                .describe_blocking_rollback(
+                    &key.project,
+                    promotion.root,
+                    &promotion.changed_servers,
+                ),
             _ => (!objections.is_empty()).then(|| Objection::describe_all(&objections)),
         };
         let (decision, summary) = match &hold {
@@ -80,7 +83,7 @@ impl State {
             }
             GateDecision::Rejected => self.transition_task(ctx, &key, TaskState::Failed, &summary),
             GateDecision::Waiting | GateDecision::Approved | GateDecision::Refused => {
-                self.record_asking_run(&key);
+                self.record_run_asking_approval(&key);
                 let advice = if self.has_release_policy() {
                     ""
                 } else {
@@ -202,7 +205,7 @@ impl State {
         }
 
         let stage = run.stage_of(key)?;
-        let candidate = self.model_version_of(&promotion.from, promotion.root);
+        let candidate = self.unnumbered_model_version(&promotion.from, promotion.root);
         Some(self.open_or_update_release(
             run,
             &promoted_alias(stage)?,
@@ -221,7 +224,8 @@ impl State {
         is_rejected: bool,
         sources: Option<&ReleaseSources>,
     ) -> Vec<Objection> {
-        let (Ok(run), Some(StageKind::Gate(gate))) = (self.run_of(key), self.kind_of(key)) else {
+        let (Ok(run), Some(StageKind::Gate(gate))) = (self.run_of(key), self.stage_kind_of(key))
+        else {
             return Vec::new();
         };
         let Some(promote) = &gate.promote else { return Vec::new() };
@@ -239,7 +243,7 @@ impl State {
 
         let mut objections = Vec::new();
         if is_rejected {
-            match sources.and_then(|sources| self.restored_release(run, change, sources)) {
+            match sources.and_then(|sources| self.restore_objection(run, change, sources)) {
                 Some(objection) => objections.push(objection),
                 None => return objections,
             }
@@ -259,7 +263,7 @@ impl State {
     fn unshown_objection(&self, key: &TaskKey, outcome: &GateOutcome) -> Option<Objection> {
         let run = self.run_of(key).ok()?;
         let stage = run.stage_of(key)?;
-        let release = self.open_release(run, &promoted_alias(stage)?, Some(&stage.name));
+        let release = self.find_open_release(run, &promoted_alias(stage)?, Some(&stage.name));
         let sources = release.and_then(|release| release.sources.as_deref());
 
         let is_rejected = false;
@@ -291,8 +295,8 @@ impl State {
 
     fn check_undecided(&self, key: &TaskKey) -> Result<(), CommandError> {
         let task = self.tasks.get(key).ok_or_else(|| CommandError::not_found("task", key))?;
-        let is_gate = matches!(self.kind_of(key), Some(StageKind::Gate(_)));
-        if !is_gate || task.state != TaskState::Active || !self.is_undecided(task) {
+        let is_gate = matches!(self.stage_kind_of(key), Some(StageKind::Gate(_)));
+        if !is_gate || task.state != TaskState::Active || !self.needs_verdict(task) {
             return Err(CommandError::precondition(format!(
                 "{key} is not a gate waiting for a verdict"
             )));
@@ -302,7 +306,7 @@ impl State {
 
     /// Returns whether the gate needs a verdict: it has none, or it awaits approval of a verdict
     /// that a new champion or a new objection has outdated.
-    pub fn is_undecided(&self, gate: &Task) -> bool {
+    pub fn needs_verdict(&self, gate: &Task) -> bool {
         gate.gate.as_ref().is_none_or(|outcome| {
             outcome.decision == GateDecision::Waiting
                 && (outcome.champion != self.champion_of(&gate.key)
@@ -313,7 +317,7 @@ impl State {
     /// Returns the digest of the model that the gate currently compares against. `None` if the gate
     /// has no comparison or that model does not exist yet.
     pub fn champion_of(&self, gate: &TaskKey) -> Option<Digest> {
-        let Some(StageKind::Gate(definition)) = self.kind_of(gate) else { return None };
+        let Some(StageKind::Gate(definition)) = self.stage_kind_of(gate) else { return None };
         let against = &definition.against.as_ref()?.model;
         let model = self.model(&gate.project, &against.name)?;
         let number = match &against.at {

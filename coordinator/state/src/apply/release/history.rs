@@ -67,7 +67,7 @@ impl State {
     }
 
     /// Returns the run's unfinished release of `model` that goes through `gate`, or through no gate.
-    pub(super) fn open_release(
+    pub(super) fn find_open_release(
         &self,
         run: &Run,
         model: &ModelRef,
@@ -123,14 +123,14 @@ impl State {
             outcome: ReleaseOutcome::Open,
             ..self.next_release(&run.project, model.clone(), version, run.owner())
         };
-        let mut release = match self.open_release(run, model, gate.map(|gate| &gate.name)) {
+        let mut release = match self.find_open_release(run, model, gate.map(|gate| &gate.name)) {
             Some(open) if open.root == version.root => open.clone(),
             // The alias has moved while the stage waited. The sources are those of another model.
             Some(open) => Release { number: open.number, ..new_release },
             None => new_release,
         };
 
-        let stages = run.release_stages(model, gate);
+        let stages = run.release_deploy_stages(model, gate);
         release.deployments.extend(stages.iter().map(|(_, deploy)| deploy.name.clone()));
         release.datasets.extend(dataset_names(&run.dataset_versions()));
         release.sources = sources.map(Arc::new).or(release.sources);

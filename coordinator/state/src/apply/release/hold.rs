@@ -83,7 +83,8 @@ impl RollbackHold {
 
 impl State {
     fn holds_in<'a>(&'a self, project: &'a ProjectName) -> impl Iterator<Item = &'a RollbackHold> {
-        let holds = self.releases.holds.iter().filter(move |((owner, _), _)| owner == project);
+        let holds =
+            self.releases.rollback_holds.iter().filter(move |((owner, _), _)| owner == project);
         holds.map(|(_, hold)| &**hold)
     }
 
@@ -116,7 +117,7 @@ impl State {
 
         // The rolled-back weights are also blocked without a hold: under another model name, or
         // after their hold was lifted for other weights.
-        for rollback in self.open_rollbacks(project, root) {
+        for rollback in self.blocking_rollbacks(project, root) {
             let kind = ObjectionKind::RolledBack(rollback.revision_ref());
             let has_new_server = self.holds_in(project).any(|hold| {
                 (&hold.rollback.deployment, hold.root) == (&rollback.deployment, root)
@@ -143,7 +144,7 @@ impl State {
 
     /// Blocks the sources in which the rolled-back revision `bad` differs from the restored revision
     /// `good`, or all of them without a `good`.
-    pub(super) fn add_hold(
+    pub(super) fn add_rollback_hold(
         &mut self,
         deployment: &Deployment,
         bad: &Revision,
@@ -182,7 +183,7 @@ impl State {
                     == sources
         });
         for revision in Vec::from_iter(replaced.map(|hold| hold.rollback.revision_ref())) {
-            self.releases.holds.remove_mut(&(deployment.project.clone(), revision));
+            self.releases.rollback_holds.remove_mut(&(deployment.project.clone(), revision));
         }
 
         self.mark_release_rolled_back(deployment, bad, Some(&rollback.cause));
@@ -198,7 +199,7 @@ impl State {
             model_suspects,
             server_suspects,
         };
-        self.releases.holds.insert_mut(key, Arc::new(hold));
+        self.releases.rollback_holds.insert_mut(key, Arc::new(hold));
     }
 
     /// Records the `cause` of a rollback with the revision's release, or removes it.
@@ -223,7 +224,7 @@ impl State {
             .filter(|sibling| sibling.release_key(project) == revision.release_key(project));
         for sibling in same_release {
             self.releases
-                .holds
+                .rollback_holds
                 .remove_mut(&(project.clone(), (deployment.name.clone(), sibling.number)));
         }
         let no_cause = None;
@@ -239,7 +240,7 @@ impl State {
     ) {
         for objection in approved {
             if let ObjectionKind::RolledBack(revision) = objection {
-                self.releases.holds.remove_mut(&(project.clone(), revision.clone()));
+                self.releases.rollback_holds.remove_mut(&(project.clone(), revision.clone()));
                 self.forget_model_rollback(project, root, revision);
             }
         }
@@ -255,17 +256,17 @@ impl State {
         for hold in cleared.cloned().collect::<Vec<_>>() {
             let key = (project.clone(), hold.rollback.revision_ref());
             if hold.server_suspects.is_empty() {
-                self.releases.holds.remove_mut(&key);
+                self.releases.rollback_holds.remove_mut(&key);
             } else {
                 let model_suspects = SuspectSources::default();
                 let hold = RollbackHold { blames_model: false, model_suspects, ..hold };
-                self.releases.holds.insert_mut(key, Arc::new(hold));
+                self.releases.rollback_holds.insert_mut(key, Arc::new(hold));
             }
         }
     }
 
     /// Stops suspecting the model of a revision that now serves it with a corrected server.
-    pub(super) fn clear_model_of(&mut self, deployment: &Deployment, revision: &Revision) {
+    pub(super) fn stop_blaming_model_of(&mut self, deployment: &Deployment, revision: &Revision) {
         let project = &deployment.project;
         let spec = &revision.spec;
         let sources =

@@ -6,7 +6,7 @@ use runyard_pipeline::{ModelAt, ModelRef, Stage, StageKind};
 use runyard_types::{AliasName, RunName, TimestampMs};
 
 use super::alias_targets::AliasWrite;
-use super::rolled_back_model::predecessor;
+use super::rolled_back_model::last_served_before;
 use crate::entity::{
     AliasTarget, Deployment, Model, ModelRollback, Objection, ObjectionKind, Release,
     ReleaseOutcome, Revision, RevisionRelease, RevisionState, Run, RunOrigin, TaskState,
@@ -50,10 +50,10 @@ impl State {
     }
 
     /// Returns the origin of a run that may have been archived.
-    pub(super) fn earlier_origin(&self, release: &Release) -> Option<Arc<RunOrigin>> {
+    pub(super) fn origin_of_release(&self, release: &Release) -> Option<Arc<RunOrigin>> {
         let archived = |run: &RunName| RunOrigin {
             run: run.clone(),
-            submission: 0,
+            submission_number: 0,
             commit: release.commit.clone(),
             ancestry: Default::default(),
             datasets: Default::default(),
@@ -103,7 +103,7 @@ impl State {
         let model = self.model(project, &spec.model)?;
         let mut release = self.earlier_release(
             model,
-            spec.reference(),
+            spec.model_ref(),
             spec.model_version,
             revision.created_at,
             run,
@@ -115,10 +115,10 @@ impl State {
             run.as_ref().and_then(|run| Some((run, run.stage_of(revision.task.as_ref()?)?)));
         let record = RevisionRelease {
             number: release.number,
-            origin: self.earlier_origin(&release),
-            code: None,
+            origin: self.origin_of_release(&release),
+            server_code: None,
             is_staging: stage.is_some_and(|(run, stage)| {
-                !run.release_stages(&release.model, Some(stage)).is_empty()
+                !run.release_deploy_stages(&release.model, Some(stage)).is_empty()
             }),
         };
 
@@ -126,7 +126,7 @@ impl State {
         let entity = self.deployment_mut(project, &deployment.name).ok()?;
         entity.revision_mut(revision.number)?.release = Some(record);
         if let Some((run, stage)) = stage
-            && revision.number > deployment.removed
+            && revision.number > deployment.removed_up_to
         {
             self.record_required_approval(run, stage, &deployment.name).ok()?;
         }
@@ -144,14 +144,14 @@ impl State {
             }
 
             let key = (deployment.name.clone(), bad.number);
-            let recorded = (self.open_rollbacks(&deployment.project, bad.spec.model_root))
+            let recorded = (self.blocking_rollbacks(&deployment.project, bad.spec.model_root))
                 .find(|rollback| rollback.revision_ref() == key)
                 .cloned();
             let was_allowed = recorded.is_none()
-                && predecessor(deployment, bad)
+                && last_served_before(deployment, bad)
                     .is_none_or(|previous| previous.spec.model_root != bad.spec.model_root);
             let rollback = recorded.unwrap_or_else(|| {
-                let age = self.clock.elapsed.0.saturating_sub(bad.since.0);
+                let age = self.clock.elapsed.0.saturating_sub(bad.state_since.0);
                 let at = TimestampMs(self.clock.wall.0.saturating_sub(age));
                 let (name, number) = key;
                 ModelRollback::new(name, number, at, format!("({})", bad.reason))
@@ -161,12 +161,17 @@ impl State {
                 later.number > bad.number
                     && !deployment.is_restart(later)
                     && (later.state.has_served() || later.state.is_rolling())
-                    && (later.state.wants_replicas() || later.since > bad.since)
+                    && (later.state.wants_replicas() || later.state_since > bad.state_since)
             });
             if was_allowed || has_successor {
                 self.mark_release_rolled_back(deployment, bad, Some(&rollback.cause));
             } else {
-                self.add_hold(deployment, bad, predecessor(deployment, bad), rollback);
+                self.add_rollback_hold(
+                    deployment,
+                    bad,
+                    last_served_before(deployment, bad),
+                    rollback,
+                );
             }
         }
     }
@@ -186,14 +191,19 @@ impl State {
         let any_run = None;
         let release = self.earlier_release(model, reference, target.version, target.at, any_run)?;
         if !target.by_hand {
-            target.origin = self.earlier_origin(&release);
+            target.origin = self.origin_of_release(&release);
         }
         let (_, _, release_number) = self.store_release(release);
         target.release = Some(release_number);
         self.write_alias(
             ctx,
             key,
-            AliasWrite { targets, by: String::new(), is_explicit: false, causes: None },
+            AliasWrite {
+                targets,
+                moved_by: String::new(),
+                is_explicit: false,
+                causing_pipelines: None,
+            },
         );
 
         let mut versions =
@@ -204,7 +214,7 @@ impl State {
 
     /// Opens the releases of a run that is between a gate and production.
     fn migrate_run(&mut self, ctx: &mut ApplyContext, run: &Run) {
-        self.releases.asking_runs.insert_mut((run.project.clone(), run.name.clone()));
+        self.releases.runs_asking_approval.insert_mut((run.project.clone(), run.name.clone()));
 
         for (stage, deploy) in
             run.deploy_stages().filter(|(stage, _)| !run.stage_state(stage).is_final())
@@ -238,10 +248,10 @@ impl State {
         let summary = &task.gate.as_ref()?.summary;
         let root = self.gate_candidate(run, stage)?;
         let producer = self.result_task(run, &gate.promote.as_ref()?.stage)?;
-        let candidate = self.model_version_of(&producer.key, root);
+        let candidate = self.unnumbered_model_version(&producer.key, root);
 
         let objections =
-            Vec::from_iter(self.open_rollbacks(&run.project, root).filter_map(|rollback| {
+            Vec::from_iter(self.blocking_rollbacks(&run.project, root).filter_map(|rollback| {
                 let message = self.describe_model_rollback(&run.project, rollback)?;
                 let kind = ObjectionKind::RolledBack(rollback.revision_ref());
                 summary.starts_with(&message).then_some(Objection { kind, message })
@@ -262,9 +272,9 @@ impl State {
     ) -> Option<()> {
         let (key, _) = release.alias_key().zip(release.gate.as_ref())?;
         let gate = None;
-        let (_, production) = run.release_stages(&release.model, gate).pop()?;
+        let (_, production) = run.release_deploy_stages(&release.model, gate).pop()?;
         let serving = self.deployment(&run.project, &production.name)?.serving_or_displaced()?;
-        let mut targets = self.targets_of(key);
+        let mut targets = self.alias_targets(key);
         let release_target = targets
             .settled
             .take()
@@ -278,7 +288,12 @@ impl State {
         self.write_alias(
             ctx,
             key,
-            AliasWrite { targets, by: String::new(), is_explicit: false, causes: None },
+            AliasWrite {
+                targets,
+                moved_by: String::new(),
+                is_explicit: false,
+                causing_pipelines: None,
+            },
         );
         Some(())
     }

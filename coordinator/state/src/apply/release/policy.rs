@@ -26,7 +26,7 @@ pub(super) struct AliasChange<'a> {
 }
 
 impl AliasChange<'_> {
-    pub(super) fn reference(&self) -> ModelRef {
+    pub(super) fn model_ref(&self) -> ModelRef {
         ModelRef { name: self.model.clone(), at: ModelAt::Alias(self.alias.clone()) }
     }
 }
@@ -82,12 +82,13 @@ impl State {
     /// Decides whether `cause` may move an alias.
     pub(super) fn may_move_alias(&self, change: AliasChange<'_>, cause: AliasCause<'_>) -> Ruling {
         let project = change.project;
-        let name = change.reference();
+        let name = change.model_ref();
         let alias = self.alias(project, change.model, change.alias);
         let is_protected = alias.is_some_and(|alias| alias.protected);
         let changed_servers = &[];
-        let rollback =
-            change.root.and_then(|root| self.describe_rollback(project, root, changed_servers));
+        let rollback = change
+            .root
+            .and_then(|root| self.describe_blocking_rollback(project, root, changed_servers));
 
         match cause {
             AliasCause::Override => Ruling::Allow,
@@ -115,8 +116,8 @@ impl State {
                 }
 
                 let holder = alias.and_then(|alias| alias.targets().settled?.origin);
-                let newer =
-                    holder.and_then(|holder| self.describe_newer(project, &run.origin(), &holder));
+                let newer = holder
+                    .and_then(|holder| self.describe_newer_run(project, &run.origin(), &holder));
                 let newer = newer.map(|newer| format!("it was set by {newer}"));
                 rollback.or(newer).map_or(Ruling::Allow, Ruling::Skip)
             }
@@ -126,7 +127,8 @@ impl State {
                 let holder = settled.as_ref().and_then(|target| target.origin.as_deref());
                 let is_champion =
                     self.model_at(project, &name).is_some_and(|current| current.root == root);
-                let mut objections = match self.rule_on_age(run, &name.to_string(), holder) {
+                let mut objections = match self.older_run_objections(run, &name.to_string(), holder)
+                {
                     // Nothing moves. Whether the server may change is up to the deploy stage.
                     _ if is_champion && alias.is_some_and(|alias| !alias.is_pending()) => {
                         return Ruling::Allow;
@@ -166,10 +168,11 @@ impl State {
 
         match cause {
             ServeCause::Rollback => {
-                if !self.is_kept_out_of((project, name), spec.model_root) {
+                if !self.is_model_blocked_in((project, name), spec.model_root) {
                     return Ruling::Allow;
                 }
-                let rollback = self.describe_rollback(project, spec.model_root, changed_servers);
+                let rollback =
+                    self.describe_blocking_rollback(project, spec.model_root, changed_servers);
                 rollback.map_or(Ruling::Allow, Ruling::Refuse)
             }
             ServeCause::FollowedAlias => {
@@ -187,8 +190,10 @@ impl State {
             }
             ServeCause::DeployStage { run, stage, deploy, sources } => {
                 let mut objections = Vec::new();
-                for holder in deployment.iter().flat_map(|deployment| self.origins_in(deployment)) {
-                    match self.rule_on_age(run, name.as_str(), Some(holder)) {
+                for holder in
+                    deployment.iter().flat_map(|deployment| self.deployed_run_origins(deployment))
+                {
+                    match self.older_run_objections(run, name.as_str(), Some(holder)) {
                         Ok(age_objections) => objections.extend(age_objections),
                         Err(reason) => return Ruling::Skip(reason),
                     }
@@ -230,29 +235,29 @@ impl State {
     ///
     /// # Errors
     /// Fails if no person can have meant to replace the newer release.
-    pub(super) fn rule_on_age(
+    pub(super) fn older_run_objections(
         &self,
         run: &Run,
         target: &str,
         holder: Option<&RunOrigin>,
     ) -> Result<Vec<Objection>, String> {
         let Some((holder, newer)) = holder.and_then(|holder| {
-            Some((holder, self.describe_newer(&run.project, &run.origin(), holder)?))
+            Some((holder, self.describe_newer_run(&run.project, &run.origin(), holder)?))
         }) else {
             return Ok(Vec::new());
         };
 
         let message = format!("{target} has the release of {newer}");
-        let is_by_hand = run.policy.trigger.is_none() && run.policy.firing.is_none();
-        if !is_by_hand || run.policy.submission <= holder.submission {
+        let is_by_hand = run.policy.trigger.is_none() && run.policy.data_firing.is_none();
+        if !is_by_hand || run.policy.submission_number <= holder.submission_number {
             return Err(message);
         }
 
         // One approval covers the alias and all deployments, as they were when it was asked for.
         let is_approved = (self.approved_objections(run, &run.pipeline.stages).iter()).any(
-            |kind| matches!(kind, ObjectionKind::Older(newest) if *newest >= holder.submission),
+            |kind| matches!(kind, ObjectionKind::Older(newest) if *newest >= holder.submission_number),
         );
-        let objection = Objection { kind: ObjectionKind::Older(holder.submission), message };
+        let objection = Objection { kind: ObjectionKind::Older(holder.submission_number), message };
         Ok(if is_approved { Vec::new() } else { vec![objection] })
     }
 
@@ -275,7 +280,7 @@ impl State {
 
     /// Returns the objection with which a gate waits instead of rejecting, if its commit goes back
     /// from the champion to the model of an earlier release.
-    pub(super) fn restored_release(
+    pub(super) fn restore_objection(
         &self,
         run: &Run,
         change: AliasChange<'_>,
@@ -289,7 +294,7 @@ impl State {
         let unnamed_target = "";
         let is_earlier_commit_by_hand = holder.descends_from(&run.origin())
             && run.policy.no_promote.is_none()
-            && self.rule_on_age(run, unnamed_target, Some(&holder)).is_ok();
+            && self.older_run_objections(run, unnamed_target, Some(&holder)).is_ok();
         if Some(champion_root) == change.root || !(is_later_commit || is_earlier_commit_by_hand) {
             return None;
         }
@@ -304,7 +309,7 @@ impl State {
             })
         };
         let restored = self.releases_of(change.project, change.model).find(|release| {
-            release.model == change.reference()
+            release.model == change.model_ref()
                 && release.outcome == ReleaseOutcome::Released
                 && release.rollbacks.is_empty()
                 && (Some(release.root) == change.root
@@ -326,10 +331,12 @@ impl State {
         run: &RunName,
         policy: &RunPolicy,
     ) -> Result<(), CommandError> {
-        let Some(trigger) = policy.release() else { return Ok(()) };
+        let Some(trigger) = policy.release_trigger() else { return Ok(()) };
 
         let repository = self.repository(project, &trigger.repository);
-        match repository.and_then(|repository| repository.releases.get(&trigger.release_line())) {
+        match repository
+            .and_then(|repository| repository.newest_release_runs.get(&trigger.release_line()))
+        {
             Some((newer, commit)) if *commit != trigger.commit && !policy.was_superseded => {
                 Err(CommandError::precondition(format!(
                     "cannot retry {run}: {newer} has started for a newer commit, and an older commit \

@@ -28,13 +28,13 @@ impl State {
     ) -> Option<String> {
         let Promotion { model, alias, root, .. } = promotion;
         let key = (&run.project, model, alias);
-        let before = self.targets_of(key);
+        let before = self.alias_targets(key);
 
         // A run that was restored from the cache causes no new version.
         let mut versions =
             before.pending.iter().rev().chain(&before.settled).map(|target| target.version);
         let existing =
-            versions.find(|number| self.root_of(&run.project, model, *number) == Some(*root));
+            versions.find(|number| self.model_root(&run.project, model, *number) == Some(*root));
         let version_of_earlier_try = || {
             let mut versions = self.model(&run.project, model)?.versions.iter().rev();
             let promoted = versions
@@ -44,12 +44,12 @@ impl State {
         let version = existing
             .or_else(version_of_earlier_try)
             .unwrap_or_else(|| self.register_promoted_version(ctx, run, gate, promotion));
-        self.record_registrar(run, &RegisterAs::Model(model.clone()));
+        self.record_registering_run(run, &RegisterAs::Model(model.clone()));
 
         if let Some(release) = release.and_then(|key| self.release_mut(key)) {
             release.version = Some(version);
             let release = release.clone();
-            self.add_pending_move(ctx, run, &release);
+            self.add_pending_alias_move(ctx, run, &release);
         } else if existing.is_none() {
             let target = AliasTarget {
                 version,
@@ -60,8 +60,12 @@ impl State {
             };
             let targets = AliasTargets { settled: Some(target), pending: Vec::new() };
             let by = format!("gate {gate}");
-            let causes = Some(run.causes());
-            self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: true, causes });
+            let causes = Some(run.causing_pipelines());
+            self.write_alias(
+                ctx,
+                key,
+                AliasWrite { targets, moved_by: by, is_explicit: true, causing_pipelines: causes },
+            );
         }
         self.protect_alias(key, &run.name.pipeline);
 
@@ -69,10 +73,10 @@ impl State {
             return Some(format!("; it is {model}@{alias} already (version {version})"));
         }
 
-        let after = self.targets_of(key);
+        let after = self.alias_targets(key);
         let holder =
             after.current().filter(|champion| champion.version != version)?.origin.as_ref()?;
-        let newer = self.describe_newer(&run.project, &run.origin(), holder);
+        let newer = self.describe_newer_run(&run.project, &run.origin(), holder);
         let reason =
             format!("it has the release of {}", newer.unwrap_or_else(|| holder.run.to_string()));
         let suffix =
@@ -91,10 +95,11 @@ impl State {
     ) -> u64 {
         let key = (run.project.clone(), promotion.model.clone());
         let mut model = self.model_or_new(&key);
-        let outdated = self.newer_registrar(run, &RegisterAs::Model(model.name.clone())).is_some();
+        let outdated =
+            self.newer_registering_run(run, &RegisterAs::Model(model.name.clone())).is_some();
         let number = self.registered_by_own_run(&model, promotion).unwrap_or_else(|| {
             let number = model.versions.len() as u64 + 1;
-            let version = self.model_version_of(&promotion.from, promotion.root);
+            let version = self.unnumbered_model_version(&promotion.from, promotion.root);
             model.versions.push_back_mut(ModelVersion { number, outdated, ..version });
             number
         });
@@ -124,11 +129,11 @@ impl State {
         version: u64,
     ) -> Option<bool> {
         let gate = self.model(project, model)?.version(version)?.gate.as_ref()?;
-        let Some(StageKind::Gate(definition)) = self.kind_of(gate) else { return None };
-        let targets = self.targets_of((project, model, &definition.promote.as_ref()?.alias));
+        let Some(StageKind::Gate(definition)) = self.stage_kind_of(gate) else { return None };
+        let targets = self.alias_targets((project, model, &definition.promote.as_ref()?.alias));
         let holder = targets.current()?.origin.as_deref();
         let unnamed_target = "";
-        Some(self.rule_on_age(self.run_of(gate).ok()?, unnamed_target, holder).is_err())
+        Some(self.older_run_objections(self.run_of(gate).ok()?, unnamed_target, holder).is_err())
     }
 
     /// Returns why the gate's run may not promote, if so.
@@ -138,7 +143,7 @@ impl State {
 
     /// Formats the suffix of a gate's summary for a promotion that its run may not make.
     pub(super) fn promotion_skipped_suffix(&self, gate: &TaskKey) -> Option<String> {
-        let Some(StageKind::Gate(definition)) = self.kind_of(gate) else { return None };
+        let Some(StageKind::Gate(definition)) = self.stage_kind_of(gate) else { return None };
         let promote = definition.promote.as_ref()?;
         let reason = self.no_promote_reason(gate)?;
         Some(format!("; promotion to {}@{} skipped: {reason}", promote.model, promote.alias))
@@ -151,7 +156,7 @@ impl State {
         gate: &TaskKey,
         promotion: &Promotion,
     ) -> Result<(), CommandError> {
-        let Some(StageKind::Gate(definition)) = self.kind_of(gate) else {
+        let Some(StageKind::Gate(definition)) = self.stage_kind_of(gate) else {
             return Err(CommandError::precondition(format!("{gate} is not a gate")));
         };
         if let Some(reason) = self.no_promote_reason(gate) {

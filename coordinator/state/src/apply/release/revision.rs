@@ -34,10 +34,10 @@ impl State {
         let revision = deployment
             .revision(*number)
             .ok_or_else(|| CommandError::not_found("revision", format!("{number} of {name}")))?;
-        if *number <= deployment.latch && *to != RevisionStep::Retire {
+        if *number <= deployment.highest_rolled_back && *to != RevisionStep::Retire {
             return Err(CommandError::precondition(format!(
                 "{name} revision {number} was rolled back; revisions up to {} cannot be advanced",
-                deployment.latch
+                deployment.highest_rolled_back
             )));
         }
 
@@ -117,7 +117,7 @@ impl State {
         self.set_model_version_status(project, name, number, VersionStatus::Served);
         let has_served = true;
         self.set_served_since_rollback((project, name), revision.spec.model_root, has_served);
-        self.clear_model_of(deployment, revision);
+        self.stop_blaming_model_of(deployment, revision);
 
         if let Some(task) = &revision.task
             && self.is_waiting_for_revision(task, number)
@@ -268,7 +268,7 @@ impl State {
     ) -> Result<(), CommandError> {
         let (project, name) = deployment_key;
         let deploy_task = None;
-        let number = self.new_revision(
+        let number = self.start_revision(
             ctx,
             deployment_key,
             next.spec.for_restart(),
@@ -283,7 +283,7 @@ impl State {
         if was_rolling_back && is_same {
             // There is no better revision, so carry the rolled-back status over to the new number.
             entity.rolling_back_from = Some(number);
-            entity.latch = entity.latch.max(number);
+            entity.highest_rolled_back = entity.highest_rolled_back.max(number);
         }
 
         let reason = self.wording().revision_restarted();
@@ -371,7 +371,7 @@ impl State {
         task: &TaskKey,
         reason: &str,
     ) {
-        let Some(StageKind::Deploy(deploy)) = self.kind_of(task) else { return };
+        let Some(StageKind::Deploy(deploy)) = self.stage_kind_of(task) else { return };
         let name = deploy.name.clone();
         let Some(number) = self.tasks.get(task).and_then(|task| task.revision) else { return };
         let Some(deployment) = self.deployment(&task.project, &name).cloned() else { return };
@@ -405,7 +405,7 @@ impl State {
         let Ok(deployment) = self.deployment_mut(project, name) else { return };
         let Some(revision) = deployment.revision_mut(number) else { return };
         revision.state = state;
-        revision.since = elapsed;
+        revision.state_since = elapsed;
         revision.reason = reason.to_owned();
 
         let kind = EventKind::RevisionMoved {

@@ -106,7 +106,7 @@ impl State {
 
         let deployment_key = (project, name);
         let details = RollbackDetails { by: principal, reason, affected_requests: 0 };
-        let successor = deployment.successor(from);
+        let successor = deployment.rollback_successor(from);
         let is_running = |number: u32| {
             let is_warm = deployment
                 .revision(number)
@@ -162,14 +162,14 @@ impl State {
         // With a running fallback, the gateway has already chosen the target.
         if self
             .deployment(project, name)
-            .is_some_and(|deployment| deployment.successor(from).is_none())
+            .is_some_and(|deployment| deployment.rollback_successor(from).is_none())
         {
             self.skip_revisions_with_same_sources(ctx, deployment_key, by, reason);
         }
 
         let Some(deployment) = self.deployment(project, name).cloned() else { return Ok(()) };
         let Some(bad) = deployment.revision(from) else { return Ok(()) };
-        if let Some(to) = deployment.successor(from) {
+        if let Some(to) = deployment.rollback_successor(from) {
             return self.roll_back_to_running(ctx, deployment_key, from, to, details);
         }
         let requested_target = None;
@@ -184,7 +184,7 @@ impl State {
         let replacement = None;
         self.record_model_rollback(deployment_key, bad, replacement, by, reason);
         let entity = self.deployment_mut(project, name)?;
-        entity.latch = entity.latch.max(from);
+        entity.highest_rolled_back = entity.highest_rolled_back.max(from);
         entity.rolling_back_from = Some(from);
         let status = self.wording().rollback_without_target(by, reason);
         self.set_revision_state(ctx, project, name, from, bad.state, &status);
@@ -208,7 +208,7 @@ impl State {
         self.mark_model_rolled_back(ctx, deployment_key, bad, earlier);
 
         let deploy_task = None;
-        let number = self.new_revision(
+        let number = self.start_revision(
             ctx,
             deployment_key,
             earlier.spec.for_restart(),
@@ -216,7 +216,7 @@ impl State {
             earlier.release.clone(),
         )?;
         let entity = self.deployment_mut(project, name)?;
-        entity.latch = entity.latch.max(from);
+        entity.highest_rolled_back = entity.highest_rolled_back.max(from);
         entity.rolling_back_from = Some(from);
 
         let plan = self.wording().rollback_restarts(earlier.number, number, from);
@@ -259,7 +259,7 @@ impl State {
 
         self.record_model_rollback(deployment_key, bad, Some(good), by, reason);
         let entity = self.deployment_mut(project, name)?;
-        entity.latch = entity.latch.max(from);
+        entity.highest_rolled_back = entity.highest_rolled_back.max(from);
         entity.set_serving(Some(to));
         if !is_target_rolling_back {
             entity.rolling_back_from = None;
@@ -333,7 +333,7 @@ impl State {
         // A cached run registers the same bytes as another version.
         let root = bad.spec.model_root;
         let is_kept_out =
-            self.is_kept_out_of((project, name), root) && good.spec.model_root != root;
+            self.is_model_blocked_in((project, name), root) && good.spec.model_root != root;
         let has_bad_model = |revision: &&Revision| {
             revision.state == RevisionState::Warm
                 && revision.number != bad.number

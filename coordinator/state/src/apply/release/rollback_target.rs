@@ -17,7 +17,8 @@ impl State {
         bad: &Revision,
         ended: &Revision,
     ) -> Option<&'a Revision> {
-        let warm = deployment.successor(bad.number).and_then(|warm| deployment.revision(warm));
+        let warm =
+            deployment.rollback_successor(bad.number).and_then(|warm| deployment.revision(warm));
         if warm.is_some() || is_rollback_target(deployment, ended) {
             return warm;
         }

@@ -20,7 +20,7 @@ use crate::state::State;
 
 impl State {
     /// Returns the rollbacks that keep the model `root` out, oldest first.
-    pub fn open_rollbacks(
+    pub fn blocking_rollbacks(
         &self,
         project: &ProjectName,
         root: Digest,
@@ -33,19 +33,23 @@ impl State {
     }
 
     /// Returns whether a rollback in the deployment `name` keeps the model `root` out.
-    pub(super) fn is_kept_out_of(&self, (project, name): DeploymentKey<'_>, root: Digest) -> bool {
-        self.open_rollbacks(project, root).any(|open| open.deployment == *name)
+    pub(super) fn is_model_blocked_in(
+        &self,
+        (project, name): DeploymentKey<'_>,
+        root: Digest,
+    ) -> bool {
+        self.blocking_rollbacks(project, root).any(|open| open.deployment == *name)
     }
 
     /// Describes the newest rollback that keeps the model `root` out, if any. Rollbacks of the
     /// revisions in `changed_servers` do not count.
-    pub(super) fn describe_rollback(
+    pub(super) fn describe_blocking_rollback(
         &self,
         project: &ProjectName,
         root: Digest,
         changed_servers: &[RevisionRef],
     ) -> Option<String> {
-        let open = self.open_rollbacks(project, root);
+        let open = self.blocking_rollbacks(project, root);
         let rollback =
             open.filter(|rollback| !changed_servers.contains(&rollback.revision_ref())).last()?;
         self.describe_model_rollback(project, rollback)
@@ -78,7 +82,7 @@ impl State {
         spec: &RevisionSpec,
         changed_servers: &[RevisionRef],
     ) -> Result<(), String> {
-        let rollback = self.describe_rollback(project, spec.model_root, changed_servers);
+        let rollback = self.describe_blocking_rollback(project, spec.model_root, changed_servers);
         let is_serving = self
             .deployment(project, name)
             .is_some_and(|deployment| deployment.serves(spec.model_root));
@@ -131,11 +135,11 @@ impl State {
         by: &str,
         reason: &str,
     ) {
-        if !self.keeps_rolled_back_out() {
+        if !self.blocks_rolled_back_models() {
             return;
         }
         let Some(deployment) = self.deployment(project, name).cloned() else { return };
-        let restored = good.or_else(|| predecessor(&deployment, bad));
+        let restored = good.or_else(|| last_served_before(&deployment, bad));
         let cause = rollback_cause(by, reason);
 
         self.record_rolled_back_weights(&deployment, bad, restored, &cause);
@@ -144,7 +148,7 @@ impl State {
             if let Some(good) = good {
                 self.hold_skipped_revisions(&deployment, bad, good, &rollback.cause);
             }
-            self.add_hold(&deployment, bad, restored, rollback);
+            self.add_rollback_hold(&deployment, bad, restored, rollback);
         }
     }
 
@@ -158,7 +162,7 @@ impl State {
     ) {
         let Deployment { project, name, .. } = deployment;
         let root = bad.spec.model_root;
-        let is_kept_out = self.is_kept_out_of((project, name), root);
+        let is_kept_out = self.is_model_blocked_in((project, name), root);
         if !is_kept_out && good.is_some_and(|good| good.spec.model_root == root) {
             return;
         }
@@ -253,7 +257,7 @@ impl State {
                     || revision.state == RevisionState::Failed
                         && revision.reason.starts_with("rolled back by ");
                 let is_new_model = || {
-                    predecessor(deployment, revision)
+                    last_served_before(deployment, revision)
                         .is_none_or(|previous| previous.spec.model_root != root)
                 };
 
@@ -265,7 +269,7 @@ impl State {
                 } else if !deployment.serves(root)
                     && (self.is_marked_rolled_back(deployment, revision) || is_new_model())
                 {
-                    let age = self.clock.elapsed.0.saturating_sub(revision.since.0);
+                    let age = self.clock.elapsed.0.saturating_sub(revision.state_since.0);
                     let at = TimestampMs(self.clock.wall.0.saturating_sub(age));
                     let cause = match revision.reason.as_str() {
                         "" | "rolled back" => "(see `runyard events`)".to_owned(),
@@ -279,7 +283,7 @@ impl State {
 }
 
 /// Returns the newest revision before `revision` that has served and was not rolled back.
-pub(super) fn predecessor<'a>(
+pub(super) fn last_served_before<'a>(
     deployment: &'a Deployment,
     revision: &Revision,
 ) -> Option<&'a Revision> {

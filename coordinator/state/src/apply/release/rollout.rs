@@ -214,7 +214,10 @@ fn check_control<'a>(
         .rolling_revision()
         .ok_or_else(|| format!("{name} has no rollout in progress; {hint}"))?;
     let Revision { number, progress, .. } = revision;
-    if command.expected.is_some_and(|expected| expected != (*number, progress.step)) {
+    if command
+        .expected_revision_and_step
+        .is_some_and(|expected| expected != (*number, progress.step))
+    {
         return Err(format!("the rollout of {name} has moved on meanwhile; {hint}"));
     }
 

@@ -115,7 +115,7 @@ fn new_replica(key: TaskKey, spec: &RevisionSpec) -> Task {
         key,
         stage: None,
         label: String::new(),
-        values_in: Default::default(),
+        param_values: Default::default(),
         state: TaskState::Waiting,
         resources: spec.resources.clone(),
         nodes: 1,

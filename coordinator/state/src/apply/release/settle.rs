@@ -21,14 +21,14 @@ impl State {
         self.end_finished_releases(ctx);
         self.supersede_waiting_runs(ctx);
 
-        if !self.releases.holds.ptr_eq(&before.holds) {
+        if !self.releases.rollback_holds.ptr_eq(&before.rollback_holds) {
             self.stop_held_releases(ctx, before);
             self.end_finished_releases(ctx);
         }
 
-        for key in &self.releases.asking_runs.clone() {
+        for key in &self.releases.runs_asking_approval.clone() {
             if self.runs.get(key).is_none_or(|run| run.state.is_final()) {
-                self.releases.asking_runs.remove_mut(key);
+                self.releases.runs_asking_approval.remove_mut(key);
             }
         }
     }
@@ -48,7 +48,8 @@ impl State {
                 objections.retain(|objection| {
                     let ObjectionKind::RolledBack(revision) = &objection.kind else { return false };
                     let key = (project.clone(), revision.clone());
-                    state.releases.holds.contains_key(&key) && !before.holds.contains_key(&key)
+                    state.releases.rollback_holds.contains_key(&key)
+                        && !before.rollback_holds.contains_key(&key)
                 });
                 (!objections.is_empty()).then(|| Objection::describe_all(&objections))
             };
@@ -75,7 +76,7 @@ impl State {
         for release in self.open_releases().cloned().collect::<Vec<_>>() {
             let deployment = None;
             if describe_new_holds(self, &release, deployment).is_some() {
-                self.withdraw_move(
+                self.withdraw_alias_move(
                     ctx,
                     &release,
                     "the rollback of a release with the same sources".to_owned(),
@@ -166,7 +167,7 @@ impl State {
             let approved = self.approved_objections(&run, release.stages_in(&run));
             self.lift_rollbacks(&release.project, release.root, &approved);
 
-            let has_moved = self.settle_move(ctx, &run, &release);
+            let has_moved = self.finalize_alias_move(ctx, &run, &release);
             if !self.is_release_in_use(key) {
                 let current = self.model_at(&release.project, &release.model);
                 if has_moved
@@ -180,7 +181,7 @@ impl State {
                     ReleaseOutcome::Superseded(format!("{} has a newer release", release.model));
             }
         } else if !planted(Bug::FailedReleaseStaysChampion) {
-            self.withdraw_move(
+            self.withdraw_alias_move(
                 ctx,
                 &release,
                 format!("{}, which stopped short of production", run.name),
@@ -200,7 +201,8 @@ impl Release {
     /// Returns the release's gate, if it has one, followed by its deploy stages.
     pub(super) fn stages_in<'a>(&self, run: &'a Run) -> Vec<&'a Stage> {
         let gate = self.gate.as_ref().and_then(|(gate, _)| run.pipeline.stage(gate.as_str()));
-        let deploys = run.release_stages(&self.model, gate).into_iter().map(|(stage, _)| stage);
+        let deploys =
+            run.release_deploy_stages(&self.model, gate).into_iter().map(|(stage, _)| stage);
         gate.into_iter().chain(deploys).collect()
     }
 }

@@ -101,7 +101,7 @@ impl State {
                 self.clock.wall,
                 cause.to_owned(),
             );
-            self.add_hold(deployment, first, Some(good), rollback);
+            self.add_rollback_hold(deployment, first, Some(good), rollback);
         }
 
         for revision in skipped {

@@ -96,7 +96,7 @@ impl State {
     ) -> Option<&'a ModelVersion> {
         let alias = promoted_alias(gate)?;
         let root = self.gate_candidate(run, gate)?;
-        let release = self.open_release(run, &alias, Some(&gate.name));
+        let release = self.find_open_release(run, &alias, Some(&gate.name));
         (release.and_then(|release| model.version(release.version?)))
             .or_else(|| model.version_at(&alias.at).filter(|version| version.root == root))
             .or_else(|| version_with_root(model, root))
@@ -218,7 +218,7 @@ impl State {
         let Some(alias) = self.alias(&run.project, &reference.name, alias) else { return false };
         let targets = alias.targets();
         let Some(settled) = &targets.settled else { return false };
-        let is_other_model = self.root_of(&run.project, &reference.name, settled.version)
+        let is_other_model = self.model_root(&run.project, &reference.name, settled.version)
             != Some(model.version.root);
 
         if let Some(gate) = model.gate {

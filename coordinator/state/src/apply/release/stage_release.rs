@@ -32,8 +32,10 @@ impl StageRelease<'_> {
         RevisionRelease {
             number: *release_number,
             origin: Some(Arc::new(run.origin())),
-            code: sources.as_ref().and_then(|sources| sources.servers.get(&deploy.name)?.code),
-            is_staging: !run.release_stages(&deploy.model, Some(stage)).is_empty(),
+            server_code: sources
+                .as_ref()
+                .and_then(|sources| sources.servers.get(&deploy.name)?.code),
+            is_staging: !run.release_deploy_stages(&deploy.model, Some(stage)).is_empty(),
         }
     }
 }
@@ -80,15 +82,18 @@ impl State {
         let is_rolling = self
             .deployment(project, name)
             .is_some_and(|deployment| deployment.rolling_revision().is_some());
-        let unchanged =
-            self.identical_serving_revision(deployment_key, spec, release.revision_record().code);
+        let unchanged = self.identical_serving_revision(
+            deployment_key,
+            spec,
+            release.revision_record().server_code,
+        );
         let cause =
             ServeCause::DeployStage { run, stage, deploy, sources: release.sources.as_ref() };
 
         match (self.may_serve(deployment_key, spec, cause), unchanged) {
             (Ruling::Allow, Some(number)) if !self.may_confirm(&release, number) => {
                 self.record_required_approval(run, stage, name)?;
-                self.finish_unchanged(ctx, task, name, number)
+                self.finish_unchanged_deploy(ctx, task, name, number)
             }
             (Ruling::Allow, _) => self.serve_release(ctx, release, unchanged),
             (Ruling::Ask(objections), Some(number)) if !is_rolling => {
@@ -97,11 +102,11 @@ impl State {
                 if !is_older && self.may_confirm(&release, number) {
                     self.confirm_revision(release, number)?;
                 }
-                self.finish_unchanged(ctx, task, name, number)
+                self.finish_unchanged_deploy(ctx, task, name, number)
             }
             (Ruling::Ask(objections), _) => self.hold_stage(ctx, &release, objections),
             (Ruling::Skip(_), Some(number)) if !is_rolling => {
-                self.finish_unchanged(ctx, task, name, number)
+                self.finish_unchanged_deploy(ctx, task, name, number)
             }
             (Ruling::Skip(reason), _) => {
                 let message = format!("superseded: {reason}");
@@ -132,16 +137,16 @@ impl State {
 
         // A rollback or a failed attempt may have taken the gate's move back.
         if let Some(recorded) = self.release(&release.key).cloned() {
-            self.add_pending_move(ctx, run, &recorded);
+            self.add_pending_alias_move(ctx, run, &recorded);
         }
 
         let reply = if let Some(number) = unchanged {
             self.confirm_revision(release, number)?;
-            self.finish_unchanged(ctx, task, &deploy.name, number)?
+            self.finish_unchanged_deploy(ctx, task, &deploy.name, number)?
         } else {
             let task = Some(task.clone());
             let record = Some(release.revision_record());
-            CommandReply::Revision(self.new_revision(
+            CommandReply::Revision(self.start_revision(
                 ctx,
                 deployment_key,
                 release.spec,
@@ -183,7 +188,7 @@ impl State {
 
         // The revision keeps its release, unless that stopped at staging. Then it gets the new one.
         let mut release_number = newer.number;
-        if let Some(release) = release.filter(|release| !release.has_stopped_short()) {
+        if let Some(release) = release.filter(|release| !release.has_ended_unreleased()) {
             release.sources = release.sources.take().or(sources.map(Arc::new));
             release_number = release.number;
         }
@@ -204,7 +209,7 @@ impl State {
         let StageRelease { run, stage, deploy, task, .. } = *release;
         if objections.iter().any(|objection| matches!(objection.kind, ObjectionKind::RolledBack(_)))
         {
-            self.withdraw_stage_move(ctx, run, deploy);
+            self.withdraw_stage_alias_move(ctx, run, deploy);
         }
 
         // The request replaces the last one, so it repeats what that one's approver had accepted.
@@ -216,7 +221,11 @@ impl State {
         self.run_mut(&run.project, &run.name)?.approvals.insert(stage.name.clone(), request);
 
         self.transition_task(ctx, task, TaskState::Waiting, &reason);
-        self.resolvable.insert_mut((run.project.clone(), run.name.clone(), stage.name.clone()));
+        self.resolvable_stages.insert_mut((
+            run.project.clone(),
+            run.name.clone(),
+            stage.name.clone(),
+        ));
 
         let event = EventKind::StageApprovalRequested {
             run: run.name.clone(),

@@ -90,7 +90,7 @@ impl State {
         deployments: &[&Deployment],
         revisions: &ReleaseRevisions<'_>,
     ) -> (&'static str, String) {
-        let settled = release.alias_key().and_then(|alias| self.targets_of(alias).settled);
+        let settled = release.alias_key().and_then(|alias| self.alias_targets(alias).settled);
         let has_alias = settled.is_some_and(|target| target.release == Some(release.number));
         let describe = |deployment| self.describe_next_release(deployment).unwrap_or_default();
 

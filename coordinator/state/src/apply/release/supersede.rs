@@ -65,14 +65,14 @@ impl State {
     }
 
     /// Records that the run of `task` waits for a person, if it may go on to release something.
-    pub(in crate::apply) fn record_asking_run(&mut self, task: &TaskKey) {
+    pub(in crate::apply) fn record_run_asking_approval(&mut self, task: &TaskKey) {
         let Ok(run) = self.run_of(task).cloned() else { return };
         if self.has_release_policy()
             && run.policy.no_promote.is_none()
             && !release_targets(&run, every_stage).is_empty()
         {
             let key = (run.project.clone(), run.name.clone());
-            self.releases.asking_runs.insert_mut(key);
+            self.releases.runs_asking_approval.insert_mut(key);
             self.record_new_approvals(&run);
         }
     }
@@ -82,7 +82,7 @@ impl State {
         let with_release = (self.open_releases())
             .filter_map(|release| Some((release.project.clone(), release.run.clone()?)));
         let keys: BTreeSet<_> =
-            with_release.chain(self.releases.asking_runs.iter().cloned()).collect();
+            with_release.chain(self.releases.runs_asking_approval.iter().cloned()).collect();
         let runs = keys.iter().filter_map(|key| self.runs.get(key));
         runs.filter(|run| !run.state.is_final() && run.cancelled.is_none()).cloned().collect()
     }
@@ -148,12 +148,13 @@ impl State {
             (&rival.project, &rival.name.pipeline) == (&run.project, &run.name.pipeline)
                 && rival.policy.no_promote.is_none()
                 && rival.cancelled.is_none()
-                && self.describe_newer(&run.project, &origin, &rival.origin()).is_some()
+                && self.describe_newer_run(&run.project, &origin, &rival.origin()).is_some()
                 && remaining.is_subset(&release_targets(rival, every_stage))
         };
 
-        let groups = (run.policy.groups.iter())
-            .filter_map(|group| self.ci.groups.get(&(run.project.clone(), group.name.clone())));
+        let groups = (run.policy.groups.iter()).filter_map(|group| {
+            self.ci.concurrency_groups.get(&(run.project.clone(), group.name.clone()))
+        });
         let mut queued = groups.flatten().filter_map(|name| self.run(&run.project, name));
         if let Some(newer) = queued.find(takes_over) {
             return Some(newer.name.to_string());
@@ -165,7 +166,7 @@ impl State {
         let unnamed_target = "";
         // An older run that a person submitted later waits for an approval instead.
         let is_overtaken_by =
-            |holder: &_| self.rule_on_age(run, unnamed_target, Some(holder)).is_err();
+            |holder: &_| self.older_run_objections(run, unnamed_target, Some(holder)).is_err();
         let mut rivals = releasing.iter().filter(takes_over);
         if let Some(newer) = rivals
             .find(|rival| self.has_release_candidate(rival) && is_overtaken_by(&rival.origin()))
@@ -177,11 +178,14 @@ impl State {
             let origins = match target {
                 ReleaseTarget::Alias(ModelRef { name, at }) => {
                     let ModelAt::Alias(alias) = at else { return None };
-                    vec![(*self.targets_of((&run.project, name, alias)).settled?.origin?).clone()]
+                    vec![
+                        (*self.alias_targets((&run.project, name, alias)).settled?.origin?).clone(),
+                    ]
                 }
-                ReleaseTarget::Deployment(name) => {
-                    self.origins_in(self.deployment(&run.project, name)?).cloned().collect()
-                }
+                ReleaseTarget::Deployment(name) => self
+                    .deployed_run_origins(self.deployment(&run.project, name)?)
+                    .cloned()
+                    .collect(),
             };
             origins.into_iter().find(|holder| is_overtaken_by(holder))
         });
@@ -255,7 +259,12 @@ impl State {
         {
             let cause = format!("by {newer}, which found it paused by {user}");
             let rollback = ModelRollback::new(name.clone(), number, self.clock.wall, cause);
-            self.add_hold(deployment, rolling, deployment.serving_or_displaced(), rollback);
+            self.add_rollback_hold(
+                deployment,
+                rolling,
+                deployment.serving_or_displaced(),
+                rollback,
+            );
         }
 
         let reason = format!("superseded by {newer}");

@@ -32,7 +32,7 @@ fn queued_run_is_not_resolved_until_the_earlier_one_finishes() {
     assert_eq!(behind(&env, "one-1").as_deref(), Some("one-2"), "a retry joins at the end");
     work(&mut env, "one-2/a", Outcome::Succeeded);
     work(&mut env, "one-1/a", Outcome::Succeeded);
-    assert!(env.state.ci.groups.is_empty());
+    assert!(env.state.ci.concurrency_groups.is_empty());
     env.check_replay();
 }
 

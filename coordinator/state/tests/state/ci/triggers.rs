@@ -124,8 +124,8 @@ fn credentials_and_webhook_secrets_are_reserved() {
     env.ok(Command::SetSecret(SetSecret {
         project: project(),
         name: name.clone(),
-        sealed: Ciphertext(vec![1]),
-        key: 0,
+        ciphertext: Ciphertext(vec![1]),
+        key_number: 0,
         principal: principal.clone(),
     }));
     env.ok(Command::RemoveSecret(RemoveSecret { project: project(), name, principal }));

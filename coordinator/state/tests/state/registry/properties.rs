@@ -40,8 +40,11 @@ fn command(env: &mut TestEnv, (kind, a, b): Draw) -> Option<Command> {
         }
         9..=11 => submit(fire(env, pipeline)?),
         12..=14 => {
-            let (_, run, _) =
-                env.state.resolvable.iter().nth(a % env.state.resolvable.size().max(1))?;
+            let (_, run, _) = env
+                .state
+                .resolvable_stages
+                .iter()
+                .nth(a % env.state.resolvable_stages.size().max(1))?;
             let items = vec![(task(&format!("{run}/work")), restored(&[("data", "")], &text))];
             Command::ResolveTasks(ResolveTasks { items })
         }
@@ -99,7 +102,7 @@ fn registry_invariants_hold_and_every_chain_of_triggers_ends() {
 /// Starts every firing and finishes every run with new content, until nothing is left to do.
 fn settle(env: &mut TestEnv) {
     for round in 0..2_000 {
-        if let Some((_, run, _)) = env.state.resolvable.first().cloned() {
+        if let Some((_, run, _)) = env.state.resolvable_stages.first().cloned() {
             super::restore(env, &format!("{run}/work"), &format!("round {round}"));
             continue;
         }

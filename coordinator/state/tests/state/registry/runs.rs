@@ -135,7 +135,7 @@ fn version_records_a_mount_with_its_fingerprint_if_that_is_certain() {
         if let Resolution::Restore { inputs, result, .. } = &mut resolution {
             let (path, found) = ("/data".to_owned(), Some(fingerprint));
             inputs[0].source = ResolvedSource::Mount { path, digest: false, fingerprint: found };
-            result.mounts_unsure.extend(is_unsure.then(|| "data".to_owned()));
+            result.unverified_mounts.extend(is_unsure.then(|| "data".to_owned()));
         }
         env.resolve_one(&task("p-1/train"), resolution);
         assert_eq!(made_from(&env), [expected]);

@@ -16,7 +16,7 @@ use super::{DirectFailure, DirectRoute, check_status};
 use crate::blocks::BlockPool;
 use crate::client::remote::wire_ids;
 use crate::client::{RemoteStore, TransferError};
-use crate::pack::{PACK_BYTES_MAX, PackEntry, decode_index, unpack};
+use crate::pack::{PACK_BYTES_MAX, PackEntry, decode_index, decode_unverified_chunk};
 use crate::store::WINDOW_BYTES;
 
 /// Chunks that are located at once.
@@ -155,7 +155,7 @@ impl DirectRoute {
             }
             data.extend_from_slice(&part);
         }
-        if data.len() == length { Ok(buffers.share(data)) } else { mismatch("length") }
+        if data.len() == length { Ok(buffers.freeze(data)) } else { mismatch("length") }
     }
 }
 
@@ -202,6 +202,6 @@ fn is_consistent(window: &PresignedWindow, entries: &[PackEntry]) -> bool {
 /// Decompresses and sends a window's chunks, and returns how many were sent.
 fn deliver(window: FetchedWindow, chunks_tx: &mpsc::Sender<Bytes>) -> usize {
     let chunks = window.entries.iter().zip(window.stored);
-    let chunks = chunks.map_while(|(entry, stored)| unpack(entry, stored).ok());
+    let chunks = chunks.map_while(|(entry, stored)| decode_unverified_chunk(entry, stored).ok());
     chunks.map_while(|chunk| chunks_tx.blocking_send(chunk).ok()).count()
 }

@@ -69,7 +69,7 @@ impl DirectRoute {
     async fn put(&self, url: &str, pack: &Pack) -> Result<String, DirectFailure> {
         let progress = Arc::new(Notify::new());
         let notify = progress.clone();
-        let parts = pack.parts.clone().into_iter().map(move |part| {
+        let parts = pack.buffers.clone().into_iter().map(move |part| {
             notify.notify_one();
             Ok::<Bytes, Infallible>(part)
         });

@@ -8,7 +8,7 @@ use runyard_transport::task::blocking;
 use runyard_types::Digest;
 use tokio::sync::mpsc;
 
-use super::super::packer::{UploadUnit, pack};
+use super::super::packer::{UploadUnit, pack_for_upload};
 use super::super::reader::ChunkedFile;
 use super::super::{ProgressMeter, TransferError};
 use super::{Uploader, files_in_tree, total_bytes};
@@ -74,12 +74,12 @@ impl Uploader {
             let mut bytes = 0;
             while let Some(batch) = missing_rx.recv().await {
                 bytes += total_bytes(&batch) as u64;
-                counted_tx.send(batch).await.map_err(|_| TransferError::Stopped)?;
+                counted_tx.send(batch).await.map_err(|_| TransferError::Aborted)?;
             }
             Ok(bytes)
         };
 
-        let packing = async { blocking(move || pack(counted_rx, &units_tx)).await? };
+        let packing = async { blocking(move || pack_for_upload(counted_rx, &units_tx)).await? };
         let counting_packed = async {
             let mut bytes = 0;
             while let Some(unit) = units_rx.recv().await {

@@ -20,18 +20,18 @@ const TOOL_ENTRIES: [&str; 3] = [".git", ".dvc", ".runyard"];
 #[derive(Debug, Default)]
 pub(super) struct DirectoryDifference {
     /// Whether the directory has no entry, not even a staging directory.
-    pub(super) is_empty: bool,
+    pub(super) is_dest_empty: bool,
     /// The positions of the tree's files that must be written.
-    pub(super) needed: Vec<usize>,
+    pub(super) needed_file_indices: Vec<usize>,
     /// Files and links in the place of a file with other content.
-    pub(super) replaced: Vec<RelPath>,
+    pub(super) replaced_files: Vec<RelPath>,
     /// Files and links in the place of a directory or of another link.
-    pub(super) obstacles: Vec<RelPath>,
+    pub(super) files_in_the_way: Vec<RelPath>,
     /// Directories in the place of a file or link.
     pub(super) replaced_dirs: Vec<RelPath>,
     pub(super) unchanged_links: BTreeSet<RelPath>,
     /// The selected files and links that the tree lacks.
-    pub(super) extra: Vec<PathBuf>,
+    pub(super) extra_files: Vec<PathBuf>,
     /// The selected directories that the tree lacks, parents first.
     pub(super) extra_dirs: Vec<PathBuf>,
 }
@@ -44,7 +44,7 @@ impl DirectoryDifference {
         is_selected: &dyn Fn(&str) -> bool,
         options: &CheckoutOptions,
     ) -> Result<Self, FileError> {
-        let mut difference = Self { is_empty: true, ..Self::default() };
+        let mut difference = Self { is_dest_empty: true, ..Self::default() };
         let cache = options.stat_cache.as_deref().map(StatCache::load).unwrap_or_default();
         let mut comparer = FileComparer { dest, cache, has_recorded: false };
         let mut is_equal = vec![false; tree.files.len()];
@@ -66,7 +66,7 @@ impl DirectoryDifference {
                 let is_dir = entry.file_type().map_err(io_error("list", &full_path))?.is_dir();
                 let name = entry.file_name();
                 let local_path = dir.join(&name);
-                difference.is_empty = false;
+                difference.is_dest_empty = false;
 
                 // A name that no tree can have gives the empty path, which matches no entry.
                 let path = local_path
@@ -82,19 +82,20 @@ impl DirectoryDifference {
                     }
                     (Some(index), ..) => {
                         is_equal[index] = comparer.is_equal(&tree.files[index]);
-                        difference.replaced.extend((!is_equal[index]).then_some(path));
+                        difference.replaced_files.extend((!is_equal[index]).then_some(path));
                     }
                     (_, Some(index), _) => {
-                        let parent = path.split().map(|(parent, _)| parent).unwrap_or_default();
+                        let parent =
+                            path.parent_and_name().map(|(parent, _)| parent).unwrap_or_default();
                         let text = tree.links[index].target.relative_to(&parent);
                         if dest.read_link(&path).is_ok_and(|target| target == Path::new(&text)) {
                             difference.unchanged_links.insert(path);
                         } else {
-                            difference.obstacles.push(path);
+                            difference.files_in_the_way.push(path);
                         }
                     }
                     (.., true) if is_dir => pending_dirs.push((local_path, true)),
-                    (.., true) => difference.obstacles.push(path),
+                    (.., true) => difference.files_in_the_way.push(path),
                     _ if name == STAGING_DIR
                         || TOOL_ENTRIES.iter().any(|tool_entry| name == *tool_entry) => {}
                     _ => {
@@ -102,7 +103,7 @@ impl DirectoryDifference {
                             let list = if is_dir {
                                 &mut difference.extra_dirs
                             } else {
-                                &mut difference.extra
+                                &mut difference.extra_files
                             };
                             list.push(local_path.clone());
                         }
@@ -112,8 +113,9 @@ impl DirectoryDifference {
             }
         }
 
-        difference.needed = (0..is_equal.len()).filter(|index| !is_equal[*index]).collect();
-        difference.extra.sort();
+        difference.needed_file_indices =
+            (0..is_equal.len()).filter(|index| !is_equal[*index]).collect();
+        difference.extra_files.sort();
 
         if comparer.has_recorded
             && let Some(file) = &options.stat_cache
@@ -146,7 +148,7 @@ impl FileComparer<'_> {
         }
 
         let is_equal = verified_prefix(self.dest, file) == Some((file.chunks.len(), file.size));
-        if is_equal && stat.is_settled(read_at) {
+        if is_equal && stat.would_show_changes_after(read_at) {
             self.cache.record(&file.path, stat, &file.chunks);
             self.has_recorded = true;
         }

@@ -49,7 +49,7 @@ fn check_out(
     for (file, present) in pending.unstaged.iter().map(|file| (*file, 0)).chain(pending.partial) {
         let mut out = match present {
             0 => staging.create_file(&file.path, false)?,
-            _ => staging.append(&file.path)?,
+            _ => staging.open_for_append(&file.path)?,
         };
         let (_, text) = files.iter().find(|(name, _)| *name == file.path.as_str()).expect("listed");
         out.write_all(&text.as_bytes()[present..]).expect("writes");
@@ -114,12 +114,15 @@ fn links_in_the_destination_are_replaced_and_never_followed() {
     std::os::unix::fs::symlink(outside.path(), dir.path().join("other")).expect("links");
     let files = [("d/x", "1"), ("f", "2")];
     let refused = check_out(&files, dir.path(), &allow(false, false));
-    assert!(matches!(refused, Err(FileError::Occupied { count: 2, .. })), "{refused:?}");
+    assert!(matches!(refused, Err(FileError::WouldOverwrite { count: 2, .. })), "{refused:?}");
     check_out(&files, dir.path(), &allow(true, true)).expect("replaces");
     assert_eq!(fs_err::read_to_string(outside.path().join("x")).expect("exists"), "theirs");
 
     let refused = check_out(&[("d", "3")], dir.path(), &allow(true, false));
-    assert!(matches!(refused, Err(FileError::Occupied { has_directory: true, .. })), "{refused:?}");
+    assert!(
+        matches!(refused, Err(FileError::WouldOverwrite { has_directory: true, .. })),
+        "{refused:?}"
+    );
     check_out(&[("d", "3")], dir.path(), &allow(true, true)).expect("replaces the directory");
 
     for _ in 0..2 {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 
 /// The size of a block. Blocks start at multiples of it, and a pack's last block is shorter.
-pub(super) const BLOCK_BYTES: u32 = 512 << 10;
+pub(super) const CACHE_BLOCK_BYTES: u32 = 512 << 10;
 /// Counted for each block in addition to its data, so that tiny packs are bounded too.
 const OVERHEAD_BYTES: usize = 512;
 
@@ -64,7 +64,7 @@ impl BlockCache {
     pub(super) fn remove_file(&mut self, name: &str) {
         // `key.1` counts through all block numbers that a pack can have.
         let mut key = (name.to_owned(), 0);
-        while u64::from(key.1 * BLOCK_BYTES) < crate::pack::PACK_BYTES_MAX {
+        while u64::from(key.1 * CACHE_BLOCK_BYTES) < crate::pack::PACK_BYTES_MAX {
             self.remove(&key);
             key.1 += 1;
         }

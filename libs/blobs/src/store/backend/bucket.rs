@@ -16,11 +16,11 @@ use object_store::signer::Signer;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, PutPayload};
 use runyard_s3::S3Client;
 
-use super::block_cache::{BLOCK_BYTES, BlockCache};
+use super::block_cache::{BlockCache, CACHE_BLOCK_BYTES};
 use super::runtime::{MemoryBudget, run_request};
 use super::waiting_threads::{WaitPermit, WaitingThreads};
-use super::{DirContents, PackReadError, RunLimits, StoreBackend, StoredFile, WriteOptions};
-use crate::pack::{PackEntry, PackError, PackId, encode_index, read_index_by, verify_pack};
+use super::{CoalescingLimits, DirContents, PackReadError, StoreBackend, StoredFile, WriteOptions};
+use crate::pack::{PackEntry, PackError, PackId, encode_index, read_index_via_ranges, verify_pack};
 use crate::store::format::FORMAT_FILE;
 use crate::store::{BlobLocation, PackName, StoreError};
 
@@ -33,7 +33,8 @@ const TRUNCATED_RESPONSE_RETRIES: usize = 3;
 /// Shorter than the timeout of a stalled response, which is not worth another wait.
 const TRUNCATED_RESPONSE_WINDOW: Duration = Duration::from_secs(10);
 /// Nearby chunks are read together: a request costs as much time as hundreds of KiB of transfer.
-const COALESCING_LIMITS: RunLimits = RunLimits { bytes: 4 << 20, gap_bytes: 256 << 10 };
+const COALESCING_LIMITS: CoalescingLimits =
+    CoalescingLimits { bytes: 4 << 20, gap_bytes: 256 << 10 };
 
 /// The operations of an S3 server. Tests substitute an in-memory one.
 pub(in crate::store) trait BucketServer:
@@ -73,13 +74,14 @@ impl BucketBackend {
     }
 
     /// Counts this thread as waiting for the bucket. Fails if too many threads already are.
-    pub(in crate::store) fn admit_waiting(&self) -> Result<WaitPermit<'_>, StoreError> {
+    pub(in crate::store) fn acquire_wait_permit(&self) -> Result<WaitPermit<'_>, StoreError> {
         self.waiting_threads.admit()
     }
 
     /// Returns `range` of a pack, if all of it is in the cache.
     pub(in crate::store) fn read_cached(&self, name: &str, range: Range<u32>) -> Option<Bytes> {
-        let numbers = range.start / BLOCK_BYTES..=range.end.checked_sub(1)? / BLOCK_BYTES;
+        let numbers =
+            range.start / CACHE_BLOCK_BYTES..=range.end.checked_sub(1)? / CACHE_BLOCK_BYTES;
         let parts =
             numbers.map(|number| part_in_block(&self.blocks().get(name, number)?, number, &range));
         Some(parts.collect::<Option<Vec<Bytes>>>()?.concat().into())
@@ -88,7 +90,7 @@ impl BucketBackend {
     /// Caches a pack that was just written, if it is small. It then holds manifests and tree nodes,
     /// which are often read right away.
     pub(super) fn cache_small_pack(&self, name: &str, parts: &[Bytes]) {
-        if parts.iter().map(Bytes::len).sum::<usize>() <= BLOCK_BYTES as usize {
+        if parts.iter().map(Bytes::len).sum::<usize>() <= CACHE_BLOCK_BYTES as usize {
             let block = parts.concat().into();
             self.blocks().insert(name, 0, block);
         }
@@ -104,7 +106,7 @@ impl BucketBackend {
     where
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
-        let _permit = self.admit_waiting()?;
+        let _permit = self.acquire_wait_permit()?;
         let path = self.client.path(name);
         let attempt = || run_request(send.clone()(self.server.clone(), path.clone()));
 
@@ -118,7 +120,7 @@ impl BucketBackend {
                 result = attempt()?;
             }
         }
-        result.map_err(|error| self.client.error(verb, &path, &error).into())
+        result.map_err(|error| self.client.explain_error(verb, &path, &error).into())
     }
 
     /// Reads `range` of a file, or what exists of it.
@@ -160,13 +162,13 @@ impl BucketBackend {
         number: u32,
         range: &Range<u32>,
     ) -> Result<Bytes, PackReadError> {
-        let start = number * BLOCK_BYTES;
+        let start = number * CACHE_BLOCK_BYTES;
         let cached = self.blocks().get(name, number);
         let block = match cached {
             Some(block) => block,
             None => {
                 // A response can be a slice of a much larger network buffer.
-                let block = self.get_bounded(name, &(start..start + BLOCK_BYTES))?;
+                let block = self.get_bounded(name, &(start..start + CACHE_BLOCK_BYTES))?;
                 let block = Bytes::copy_from_slice(&block);
                 self.blocks().insert(name, number, block.clone());
                 block
@@ -179,11 +181,12 @@ impl BucketBackend {
         let ObjectPart { data: tail, object_size } =
             self.get_part(name, GetRange::Suffix(TAIL_BYTES))?;
         let tail_start = object_size.saturating_sub(tail.len() as u64) as usize;
-        let entries =
-            read_index_by(object_size, |range| match range.start.checked_sub(tail_start) {
+        let entries = read_index_via_ranges(object_size, |range| {
+            match range.start.checked_sub(tail_start) {
                 Some(from) => Ok(tail.slice(from..range.end - tail_start)),
                 None => self.read_range(name, range.start as u32..range.end as u32),
-            })?;
+            }
+        })?;
 
         if PackId::for_pack_index(&encode_index(&entries)) != id {
             return Err(PackError::Malformed("index does not match the pack's name").into());
@@ -194,9 +197,9 @@ impl BucketBackend {
 
 /// Returns the part of `range` that is in block `number`, or `None` if the block is too short.
 fn part_in_block(block: &Bytes, number: u32, range: &Range<u32>) -> Option<Bytes> {
-    let start = number * BLOCK_BYTES;
+    let start = number * CACHE_BLOCK_BYTES;
     let from = range.start.saturating_sub(start);
-    let to = (range.end - start).min(BLOCK_BYTES);
+    let to = (range.end - start).min(CACHE_BLOCK_BYTES);
     (block.len() >= to as usize).then(|| block.slice(from as usize..to as usize))
 }
 
@@ -274,7 +277,7 @@ impl StoreBackend for BucketBackend {
 
     fn adopt_upload(&self, name: &str, id: PackId, upload_file: &Path) -> Result<(), StoreError> {
         let size = fs::metadata(upload_file).map_err(StoreError::io("read", upload_file))?.len();
-        let _permit = self.admit_waiting()?;
+        let _permit = self.acquire_wait_permit()?;
         let _reserved_memory = self.transfer_memory.reserve(size);
 
         let data = fs::read(upload_file).map_err(StoreError::io("read", upload_file))?;
@@ -317,7 +320,7 @@ impl StoreBackend for BucketBackend {
         if range.is_empty() {
             return Ok(Bytes::new());
         }
-        if range.len() > BLOCK_BYTES as usize {
+        if range.len() > CACHE_BLOCK_BYTES as usize {
             let data = self.get_bounded(name, &range)?;
             return if data.len() == range.len() {
                 Ok(data)
@@ -326,7 +329,8 @@ impl StoreBackend for BucketBackend {
             };
         }
 
-        let (first_block, last_block) = (range.start / BLOCK_BYTES, (range.end - 1) / BLOCK_BYTES);
+        let (first_block, last_block) =
+            (range.start / CACHE_BLOCK_BYTES, (range.end - 1) / CACHE_BLOCK_BYTES);
         let head = self.read_in_block(name, first_block, &range)?;
         if first_block == last_block {
             return Ok(head);
@@ -338,7 +342,7 @@ impl StoreBackend for BucketBackend {
         self.blocks().remove_file(name);
     }
 
-    fn run_limits(&self) -> RunLimits {
+    fn run_limits(&self) -> CoalescingLimits {
         COALESCING_LIMITS
     }
 

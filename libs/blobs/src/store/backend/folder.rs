@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use fs_err::{self as fs, File};
 
-use super::{DirContents, PackReadError, RunLimits, StoreBackend, StoredFile, WriteOptions};
+use super::{CoalescingLimits, DirContents, PackReadError, StoreBackend, StoredFile, WriteOptions};
 use crate::blocks::BlockPool;
 use crate::files::write_slices;
-use crate::pack::{PackEntry, PackError, PackId, RUN_BYTES, read_index};
+use crate::pack::{COALESCED_READ_BYTES_MAX, PackEntry, PackError, PackId, read_index};
 use crate::store::durable::{
     TEMP_PREFIX, create_dir_durably, fill_atomic, list, remove, rename, sync_dir,
 };
@@ -40,7 +40,7 @@ pub(in crate::store) struct FolderBackend {
 impl FolderBackend {
     pub(in crate::store) fn new(dir: PathBuf) -> Self {
         let location = BlobLocation::Folder(dir.clone());
-        let read_buffers = BlockPool::new(RUN_BYTES as usize, FREE_BUFFERS_MAX);
+        let read_buffers = BlockPool::new(COALESCED_READ_BYTES_MAX as usize, FREE_BUFFERS_MAX);
         Self { dir, location, open_files: Mutex::default(), read_buffers }
     }
 
@@ -210,14 +210,14 @@ impl StoreBackend for FolderBackend {
         self.open(name)
             .and_then(|file| file.file().read_exact_at(&mut bytes, u64::from(range.start)))
             .map_err(|error| self.read_error(name, error.into()))?;
-        Ok(self.read_buffers.share(bytes))
+        Ok(self.read_buffers.freeze(bytes))
     }
 
     fn close(&self, name: &str) {
         self.open_files().retain(|(open_name, _)| open_name != name);
     }
 
-    fn run_limits(&self) -> RunLimits {
-        RunLimits { bytes: RUN_BYTES, gap_bytes: 0 }
+    fn run_limits(&self) -> CoalescingLimits {
+        CoalescingLimits { bytes: COALESCED_READ_BYTES_MAX, gap_bytes: 0 }
     }
 }

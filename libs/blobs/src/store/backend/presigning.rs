@@ -59,7 +59,7 @@ impl BucketBackend {
         id: PackId,
         size: u64,
     ) -> Result<Vec<PackEntry>, PackReadError> {
-        let _permit = self.admit_waiting()?;
+        let _permit = self.acquire_wait_permit()?;
         let _reserved_memory = self.transfer_memory.reserve(size);
         let result = self.request("read", name, |server, path| async move {
             let response = server.get(&path).await?;

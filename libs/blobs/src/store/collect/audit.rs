@@ -6,7 +6,7 @@ use bytes::Bytes;
 use runyard_types::{Digest, ProjectName};
 
 use super::compaction::verified_chunk;
-use super::{read_index, write_index};
+use super::{read_lock_index, write_lock_index};
 use crate::pack::verify_pack;
 use crate::store::index::ChunkFile;
 use crate::store::project::ProjectStore;
@@ -29,7 +29,7 @@ pub struct PackProblem {
     pub pack: String,
     pub reason: String,
     /// The chunks that can no longer be read from this pack, and that no other pack serves.
-    pub chunks: Vec<Digest>,
+    pub lost_chunks: Vec<Digest>,
 }
 
 impl BlobStore {
@@ -42,7 +42,7 @@ impl BlobStore {
         let Some(project) = self.existing_project(project) else { return Ok(audit) };
         self.check_reachable()?;
 
-        let mut packs: BTreeSet<PackName> = read_index(&project).packs().collect();
+        let mut packs: BTreeSet<PackName> = read_lock_index(&project).packs().collect();
         let listed: BTreeSet<_> = project.list_pack_files()?.iter().map(|file| file.name).collect();
         // A pack that was corrupt when this process became the writer is stored but not indexed.
         packs.extend(&listed);
@@ -52,7 +52,7 @@ impl BlobStore {
         for pack in packs {
             let (reason, intact) = match project.read_pack(pack)? {
                 // Garbage collection has removed it in the meantime.
-                None if !read_index(&project).knows_pack(pack) => continue,
+                None if !read_lock_index(&project).knows_pack(pack) => continue,
                 None => (Some("it is missing".to_owned()), HashSet::new()),
                 Some(bytes) => {
                     audit.bytes += bytes.len() as u64;
@@ -69,16 +69,20 @@ impl BlobStore {
             if let Some(reason) = reason {
                 let chunks = forgotten_chunks(&project, pack, &intact)?;
                 faulty.insert(ChunkFile::Pack(pack), (audit.problems.len(), intact));
-                audit.problems.push(PackProblem { pack: pack.to_string(), reason, chunks });
+                audit.problems.push(PackProblem {
+                    pack: pack.to_string(),
+                    reason,
+                    lost_chunks: chunks,
+                });
             }
         }
 
         if !faulty.is_empty() {
-            for (id, file, ..) in read_index(&project).chunks() {
+            for (id, file, ..) in read_lock_index(&project).chunks() {
                 if let Some((problem_index, _)) =
                     faulty.get(&file).filter(|(_, intact)| !intact.contains(id))
                 {
-                    audit.problems[*problem_index].chunks.push(*id);
+                    audit.problems[*problem_index].lost_chunks.push(*id);
                 }
             }
         }
@@ -90,7 +94,11 @@ impl BlobStore {
     ///
     /// # Errors
     /// Fails, and changes nothing, if a pack is temporarily unreadable.
-    pub fn forget_lost(&self, project: &ProjectName, audit: &PackAudit) -> Result<(), StoreError> {
+    pub fn unindex_lost_chunks(
+        &self,
+        project: &ProjectName,
+        audit: &PackAudit,
+    ) -> Result<(), StoreError> {
         let Some(project) = self.existing_project(project) else { return Ok(()) };
 
         let mut lost_chunks = HashMap::new();
@@ -101,7 +109,7 @@ impl BlobStore {
             let bytes = project.read_pack(pack)?;
             missing_packs.extend(bytes.is_none().then_some(pack));
             let bytes = bytes.unwrap_or_default();
-            for id in &problem.chunks {
+            for id in &problem.lost_chunks {
                 let location =
                     project.locate(id).filter(|(file, _)| *file == ChunkFile::Pack(pack));
                 if location.is_some_and(|(_, entry)| verified_chunk(&bytes, &entry).is_none()) {
@@ -113,7 +121,7 @@ impl BlobStore {
             return Ok(());
         }
 
-        let packs_with_duplicates = read_index(&project).packs_with_duplicates();
+        let packs_with_duplicates = read_lock_index(&project).packs_with_duplicates();
         let mut copies = Vec::new();
         for pack in packs_with_duplicates.into_iter().filter(|pack| !missing_packs.contains(pack)) {
             let entries = project.read_pack_index(pack)?.unwrap_or_default().into_iter();
@@ -123,8 +131,10 @@ impl BlobStore {
             copies.extend(entries.map(|entry| (pack, entry)));
         }
 
-        let mut index = write_index(&project);
-        lost_chunks.iter().for_each(|(id, pack)| index.forget(id, ChunkFile::Pack(*pack)));
+        let mut index = write_lock_index(&project);
+        lost_chunks
+            .iter()
+            .for_each(|(id, pack)| index.remove_corrupt_chunk(id, ChunkFile::Pack(*pack)));
         index.drop_packs(&missing_packs);
         copies.into_iter().for_each(|(pack, entry)| index.add_copy(pack, entry));
         Ok(())
@@ -138,7 +148,7 @@ fn forgotten_chunks(
     intact: &HashSet<Digest>,
 ) -> Result<Vec<Digest>, StoreError> {
     let entries = project.read_pack_index(pack)?.unwrap_or_default();
-    let index = read_index(project);
+    let index = read_lock_index(project);
     let ids = entries.iter().map(|entry| entry.id);
     Ok(ids.filter(|id| !intact.contains(id) && index.peek(id).is_none()).collect())
 }

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::plan::{PackUsage, packs_to_remove};
 use super::safeguard::Safeguard;
-use super::{ChunkSet, ChunkWalk, CollectError, CollectionTurn, RootShape, read_index};
+use super::{ChunkSet, ChunkWalk, CollectError, CollectionPermit, RootShape, read_lock_index};
 use crate::pack::PackEntry;
 use crate::store::index::{ChunkFile, UseTime};
 use crate::store::project::{ProjectStore, ProjectWriter};
@@ -84,19 +84,19 @@ pub struct Collection {
     /// The same instant by the wall clock, for comparison with the files' modification times.
     started_at_wall: SystemTime,
     /// How often this process had become the store's writer when the collection began.
-    pub(super) takeovers: u64,
+    pub(super) takeovers_at_start: u64,
     walk: ChunkWalk,
     pub(super) needed: NeededChunks,
     /// Whether marking has failed, so that nothing may be removed.
     has_failed: bool,
     /// Packs that an earlier collection evicted but did not delete, with their sizes.
-    pub(super) leftovers: Vec<(PackName, u64)>,
-    pub(super) planned: VecDeque<PackUsage>,
+    pub(super) evicted_earlier: Vec<(PackName, u64)>,
+    pub(super) packs_to_remove: VecDeque<PackUsage>,
     /// The packs whose needed chunks have been copied, with their indexes.
     pub(super) batch: Vec<(PackUsage, Vec<PackEntry>)>,
     /// Until the end, `freed_bytes` does not account for the copies.
     pub(super) report: CollectReport,
-    _permit: CollectionTurn,
+    _permit: CollectionPermit,
 }
 
 impl BlobStore {
@@ -109,14 +109,14 @@ impl BlobStore {
     /// Fails if this process is not the writer.
     pub fn begin_collection(
         self: &Arc<Self>,
-        permit: CollectionTurn,
+        permit: CollectionPermit,
         project: &ProjectName,
         mode: CollectionMode,
         stop: CancellationToken,
     ) -> Result<Collection, CollectError> {
-        let (project, writer) = self.writer(project)?;
-        let takeovers = read_index(&project).takeovers();
-        writer.claim.confirm()?;
+        let (project, writer) = self.project_and_writer(project)?;
+        let takeovers = read_lock_index(&project).takeover_count();
+        writer.write_claim.check_not_fenced()?;
 
         if mode != CollectionMode::DryRun {
             // Only tests ever switch a safeguard off.
@@ -141,11 +141,11 @@ impl BlobStore {
             stop,
             started_at: UseTime::now(),
             started_at_wall: SystemTime::now(),
-            takeovers,
+            takeovers_at_start: takeovers,
             needed: NeededChunks { marked: ChunkSet::default(), used_since },
             has_failed: false,
-            leftovers: Vec::new(),
-            planned: VecDeque::new(),
+            evicted_earlier: Vec::new(),
+            packs_to_remove: VecDeque::new(),
             batch: Vec::new(),
             report: CollectReport::default(),
             _permit: permit,
@@ -168,10 +168,10 @@ impl Collection {
         self.check_may_continue()?;
 
         self.has_failed = true;
-        let unreadable_before = self.walk.unreadable().len();
+        let unreadable_before = self.walk.unreadable_nodes().len();
         let marked = &mut self.needed.marked;
         self.walk.visit(root, shape, |id, _| _ = marked.insert(&id))?;
-        if is_required && let Some(node) = self.walk.unreadable().get(unreadable_before) {
+        if is_required && let Some(node) = self.walk.unreadable_nodes().get(unreadable_before) {
             return Err(CollectError::Incomplete(*node));
         }
         self.has_failed = false;
@@ -197,7 +197,7 @@ impl Collection {
         };
         self.needed.used_since = self.needed.used_since.min(grace_start);
 
-        let index = read_index(&self.project);
+        let index = read_lock_index(&self.project);
         let mut needed_bytes_by_file = HashMap::<ChunkFile, u64>::new();
         let mut journal_garbage = 0;
         for (id, file, stored_len, last_use) in index.chunks() {
@@ -226,11 +226,12 @@ impl Collection {
                 .binary_search_by_key(&pack, |file| file.name)
                 .map_or(0, |position| files[position].size)
         };
-        let leftovers = index.evicted().into_iter().map(|pack| (pack, size_of(pack))).collect();
+        let leftovers =
+            index.evicted_packs().into_iter().map(|pack| (pack, size_of(pack))).collect();
         drop(index);
 
-        self.planned = planned.into();
-        self.leftovers = leftovers;
+        self.packs_to_remove = planned.into();
+        self.evicted_earlier = leftovers;
         if self.mode == CollectionMode::DryRun {
             self.estimate(journal_garbage);
         }
@@ -239,29 +240,29 @@ impl Collection {
 
     /// Turns the plan into the report of a dry run, and leaves nothing to carry out.
     fn estimate(&mut self, journal_garbage: u64) {
-        let leftover_sizes = self.leftovers.iter().map(|(_, size)| *size);
-        let sizes = self.planned.iter().map(|pack| pack.size).chain(leftover_sizes);
-        let copied_bytes: u64 = self.planned.iter().map(|pack| pack.needed_bytes).sum();
+        let leftover_sizes = self.evicted_earlier.iter().map(|(_, size)| *size);
+        let sizes = self.packs_to_remove.iter().map(|pack| pack.size).chain(leftover_sizes);
+        let copied_bytes: u64 = self.packs_to_remove.iter().map(|pack| pack.needed_bytes).sum();
         let removed_packs: HashSet<_> =
-            self.planned.iter().map(|pack| ChunkFile::Pack(pack.name)).collect();
+            self.packs_to_remove.iter().map(|pack| ChunkFile::Pack(pack.name)).collect();
 
         self.report = CollectReport {
             freed_bytes: sizes.sum::<u64>() + journal_garbage,
-            packs_deleted: (self.planned.len() + self.leftovers.len()) as u64,
+            packs_deleted: (self.packs_to_remove.len() + self.evicted_earlier.len()) as u64,
             packs_written: copied_bytes.div_ceil(crate::pack::PACK_BYTES_TARGET as u64),
             copied_bytes,
             ..self.totals(|file| {
                 removed_packs.contains(&file) || matches!(file, ChunkFile::Journal { .. })
             })
         };
-        self.planned.clear();
-        self.leftovers.clear();
+        self.packs_to_remove.clear();
+        self.evicted_earlier.clear();
     }
 
     /// Sums the live and the spared chunks, without the garbage in files that would be removed.
     fn totals(&self, is_removed: impl Fn(ChunkFile) -> bool) -> CollectReport {
         let mut totals = CollectReport::default();
-        for (id, file, stored_len, last_use) in read_index(&self.project).chunks() {
+        for (id, file, stored_len, last_use) in read_lock_index(&self.project).chunks() {
             if self.needed.marked.contains(id) {
                 totals.live_bytes += u64::from(stored_len);
             } else if self.needed.contains(id, last_use) || !is_removed(file) {

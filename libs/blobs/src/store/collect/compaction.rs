@@ -7,7 +7,7 @@ use std::sync::RwLockWriteGuard;
 use bytes::Bytes;
 
 use super::safeguard::Safeguard;
-use super::{CollectError, Collection, read_index, write_index};
+use super::{CollectError, Collection, read_lock_index, write_lock_index};
 use crate::chunk::Chunk;
 use crate::pack::{PACK_BYTES_TARGET, PackBuilder, PackEntry, decode_stored_chunk};
 use crate::store::index::{ChunkFile, ChunkIndex};
@@ -28,7 +28,7 @@ impl Collection {
     /// Fails if the store is unavailable or full.
     pub fn copy_next_batch(&mut self) -> Result<bool, CollectError> {
         self.check_may_continue()?;
-        if !self.leftovers.is_empty() {
+        if !self.evicted_earlier.is_empty() {
             return Ok(true);
         }
 
@@ -62,8 +62,8 @@ impl Collection {
     pub fn evict(&mut self) -> Result<Vec<PackName>, CollectError> {
         self.check_may_continue()?;
 
-        let count = self.leftovers.len().min(BATCH_PACKS_MAX);
-        let mut evicted: Vec<(PackName, u64)> = self.leftovers.drain(..count).collect();
+        let count = self.evicted_earlier.len().min(BATCH_PACKS_MAX);
+        let mut evicted: Vec<(PackName, u64)> = self.evicted_earlier.drain(..count).collect();
         for (pack, entries) in std::mem::take(&mut self.batch) {
             let is_needed = |id: &_, last_use| match last_use {
                 // Only tests ever switch a safeguard off.
@@ -85,14 +85,14 @@ impl Collection {
     /// because they can be deleted even if the disk is full.
     fn read_next_batch(&mut self) -> Result<(), CollectError> {
         let (mut entry_count, mut copy_bytes) = (0, 0);
-        while let Some(&pack) = self.planned.front()
+        while let Some(&pack) = self.packs_to_remove.front()
             && self.batch.len() < BATCH_PACKS_MAX
             && entry_count < BATCH_ENTRIES_MAX
             && copy_bytes < BATCH_COPY_BYTES_MAX
             && (self.batch.is_empty() || (copy_bytes > 0) == (pack.needed_bytes > 0))
         {
             self.check_may_continue()?;
-            self.planned.pop_front();
+            self.packs_to_remove.pop_front();
             match self.project.read_pack_index(pack.name)? {
                 Ok(entries) => {
                     entry_count += entries.len();
@@ -128,7 +128,7 @@ impl Collection {
         entries: &[PackEntry],
         matches: impl Fn(Option<ChunkFile>) -> bool,
     ) -> Vec<PackEntry> {
-        let index = read_index(&self.project);
+        let index = read_lock_index(&self.project);
         let mut seen = BTreeSet::new();
         let is_needed = |entry: &&PackEntry| {
             let is_wanted = match index.peek(&entry.id) {
@@ -183,8 +183,12 @@ impl Collection {
 
     /// Locks the index. Fails if this process has become the writer again since the collection began.
     fn index_of_this_term(&self) -> Result<RwLockWriteGuard<'_, ChunkIndex>, CollectError> {
-        let index = write_index(&self.project);
-        if index.takeovers() == self.takeovers { Ok(index) } else { Err(CollectError::Interrupted) }
+        let index = write_lock_index(&self.project);
+        if index.takeover_count() == self.takeovers_at_start {
+            Ok(index)
+        } else {
+            Err(CollectError::Interrupted)
+        }
     }
 }
 

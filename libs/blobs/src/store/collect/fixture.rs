@@ -47,8 +47,8 @@ impl SharedBackend {
     /// Opens a new store as the writer of `term`.
     pub(super) fn leader(&self, term: u64) -> Arc<BlobStore> {
         let store = self.open(0);
-        store.take_over(term).expect("takes over");
-        store.drop_condemned(&[]).expect("nothing to drop");
+        store.take_over_writing(term).expect("takes over");
+        store.unindex_condemned_packs(&[]).expect("nothing to drop");
         store
     }
 }
@@ -66,7 +66,7 @@ impl TestTree {
         for seed in seeds {
             let chunk = Chunk::new(noise(*seed, 1_000).into());
             let path = RelPath::parse(&format!("dir/{seed}")).expect("a path");
-            builder.file(&path, false, &[chunk.reference()]).expect("a new path");
+            builder.add_file(&path, false, &[chunk.reference()]).expect("a new path");
             chunks.push(chunk);
         }
         let tree = builder.finish().expect("a tree");
@@ -98,12 +98,13 @@ pub(super) fn upload_pack(store: &BlobStore, chunks: &[Chunk]) {
     assert!(chunks.iter().all(|chunk| builder.push(chunk)));
     let pack = builder.finish();
     let upload = store.upload_pack(&project(), pack.id, &pack.index, pack.size).expect("begun");
-    upload.append(0, &pack.parts.concat()).expect("received");
+    upload.append(0, &pack.buffers.concat()).expect("received");
     upload.finish().expect("stored");
 }
 
 pub(super) fn begin(store: &Arc<BlobStore>, mode: CollectionMode) -> Collection {
-    let turn = store.collection_turn().now_or_never().expect("no other runs").expect("no pause");
+    let turn =
+        store.acquire_collection_permit().now_or_never().expect("no other runs").expect("no pause");
     store.begin_collection(turn, &project(), mode, CancellationToken::new()).expect("begun")
 }
 

@@ -51,7 +51,7 @@ pub type CollectionPause = CollectionGuard;
 
 /// The exclusive right to collect a store.
 #[derive(Debug)]
-pub struct CollectionTurn {
+pub struct CollectionPermit {
     _locked: tokio::sync::OwnedMutexGuard<()>,
 }
 
@@ -110,7 +110,7 @@ impl BlobStore {
     /// To make a blob a root, take a guard, check that the blob is complete (or store it), propose
     /// the command, and drop the guard once the proposal has returned. A collection then either
     /// finds the root in the state or spares its chunks. Guards are cheap and never wait.
-    pub fn guard(&self) -> CollectionGuard {
+    pub fn guard_against_collection(&self) -> CollectionGuard {
         self.guards.acquire(GuardKind::Use)
     }
 
@@ -140,9 +140,10 @@ impl BlobStore {
     ///
     /// # Errors
     /// Fails if collection is paused.
-    pub async fn collection_turn(&self) -> Result<CollectionTurn, CollectError> {
-        let permit =
-            CollectionTurn { _locked: Arc::clone(&self.guards.collection_lock).lock_owned().await };
+    pub async fn acquire_collection_permit(&self) -> Result<CollectionPermit, CollectError> {
+        let permit = CollectionPermit {
+            _locked: Arc::clone(&self.guards.collection_lock).lock_owned().await,
+        };
         if self.guards.is_paused() { Err(CollectError::Paused) } else { Ok(permit) }
     }
 

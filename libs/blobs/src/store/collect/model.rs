@@ -9,7 +9,7 @@ use runyard_types::ProjectName;
 
 use super::fixture::{SharedBackend, TestTree, begin, project};
 use super::safeguard::{REMOVED, Safeguard};
-use super::{Collection, CollectionGuard, CollectionMode, GracePeriod, RootShape, read_index};
+use super::{Collection, CollectionGuard, CollectionMode, GracePeriod, RootShape, read_lock_index};
 use crate::store::index::ChunkFile;
 use crate::store::{BlobStore, PackName};
 
@@ -113,7 +113,7 @@ impl Model {
             }
             // A submission after its upload, or a cache hit without one.
             14..30 => {
-                let _guard = self.store().guard();
+                let _guard = self.store().guard_against_collection();
                 if self
                     .store()
                     .has_tree(&self.project, self.trees[tree].root)
@@ -153,13 +153,13 @@ impl Model {
     fn elect(&mut self, peer: usize) -> Verdict {
         self.stores[peer].resign(self.leader.term);
         self.leader = Origin { peer, term: self.leader.term + 1 };
-        self.store().take_over(self.leader.term).map_err(debug_text)?;
+        self.store().take_over_writing(self.leader.term).map_err(debug_text)?;
 
         let mut packs = Vec::new();
         if Safeguard::DropCondemned.is_active() {
             packs.extend(&self.condemned);
         }
-        self.store().drop_condemned(&[(self.project.clone(), packs)]).map_err(debug_text)
+        self.store().unindex_condemned_packs(&[(self.project.clone(), packs)]).map_err(debug_text)
     }
 
     fn crash(&mut self, peer: usize) -> Verdict {
@@ -252,7 +252,7 @@ impl Model {
             self.store().existing_project(&self.project).ok_or("the whole project is lost")?;
         let files = project.list_pack_files().map_err(debug_text)?;
         for chunk in self.roots.iter().flat_map(|tree| &self.trees[*tree].chunks) {
-            let is_safe = match read_index(&project).peek(&chunk.id) {
+            let is_safe = match read_lock_index(&project).peek(&chunk.id) {
                 Some((ChunkFile::Pack(pack), ..)) => {
                     files.iter().any(|file| file.name == pack) && !self.condemned.contains(&pack)
                 }

@@ -13,7 +13,7 @@ use super::*;
 use crate::chunk::Chunk;
 use crate::segment::{SegmentManifest, SegmentRef};
 use crate::store::BlobStore;
-use crate::tree::{FAN_OUT, RelPath, TreeBuilder};
+use crate::tree::{LIST_ENTRIES_MAX, RelPath, TreeBuilder};
 
 const NO_GRACE: GracePeriod =
     GracePeriod { duration: Duration::ZERO, assumes_use_at_takeover: false };
@@ -92,8 +92,8 @@ fn former_follower_spares_what_an_upload_may_have_used_before_the_takeover() {
     // Leaves the scan outside the grace period.
     std::thread::sleep(Duration::from_millis(20));
     let placed = Instant::now();
-    store.take_over(2).expect("takes over");
-    store.drop_condemned(&[]).expect("nothing to drop");
+    store.take_over_writing(2).expect("takes over");
+    store.unindex_condemned_packs(&[]).expect("nothing to drop");
     let collection = begin(&store, CollectionMode::Thorough);
     let grace = GracePeriod { duration: placed.elapsed(), assumes_use_at_takeover: true };
     assert_eq!(complete(&store, collection, &[], grace).packs_deleted, 0);
@@ -141,7 +141,7 @@ fn second_copy_of_a_corrupt_chunk_is_not_deleted() {
     upload_pack(&store, &tree.chunks[..1]);
     corrupt(&store, &tree.chunks[0].id);
     let audit = store.verify_packs(&project()).expect("audited");
-    let lost: Vec<_> = audit.problems.iter().map(|problem| problem.chunks.clone()).collect();
+    let lost: Vec<_> = audit.problems.iter().map(|problem| problem.lost_chunks.clone()).collect();
     assert_eq!((audit.packs, lost), (2, vec![vec![tree.chunks[0].id]]));
     collect(&store, &[&tree], NO_GRACE);
     collect(&store, &[&tree], NO_GRACE);
@@ -184,10 +184,10 @@ fn upload_repairs_what_an_audit_found_lost() {
             corrupt(&store, &double);
         }
         let audit = || store.verify_packs(&project()).expect("audited");
-        store.forget_lost(&project(), &audit()).expect("forgotten");
+        store.unindex_lost_chunks(&project(), &audit()).expect("forgotten");
         assert_eq!(store.find_missing(&project(), &[single, double]), [single]);
         if !is_missing {
-            assert_eq!(audit().problems[0].chunks, [single], "it is still named");
+            assert_eq!(audit().problems[0].lost_chunks, [single], "it is still named");
         }
         tree.upload(&store, true);
         collect(&store, &[&tree], NO_GRACE);
@@ -220,9 +220,9 @@ async fn pause_stops_a_collection_and_refuses_others() {
     assert!(matches!(collection.plan(NO_GRACE), Err(CollectError::Paused)));
     drop(collection);
     let pause = pausing.await;
-    assert!(matches!(store.collection_turn().await, Err(CollectError::Paused)));
+    assert!(matches!(store.acquire_collection_permit().await, Err(CollectError::Paused)));
     drop(pause);
-    store.collection_turn().await.expect("no longer paused");
+    store.acquire_collection_permit().await.expect("no longer paused");
 }
 
 #[test]
@@ -231,12 +231,12 @@ fn walk_lists_large_files_large_directories_and_manifest_chains() {
     let (store, mut builder) = (backend.leader(1), TreeBuilder::new());
     let path = |text: &str| RelPath::parse(text).expect("a path");
     let mut chunks: Vec<Chunk> =
-        (0..=FAN_OUT).map(|number| Chunk::new(number.to_string().into())).collect();
+        (0..=LIST_ENTRIES_MAX).map(|number| Chunk::new(number.to_string().into())).collect();
     let parts: Vec<_> = chunks[1..].iter().chain(&chunks[1..]).map(Chunk::reference).collect();
-    builder.file(&path("large"), false, &parts).expect("a list of lists");
-    builder.file(&path("many/one"), false, &[chunks[0].reference()]).expect("a file");
+    builder.add_file(&path("large"), false, &parts).expect("a list of lists");
+    builder.add_file(&path("many/one"), false, &[chunks[0].reference()]).expect("a file");
     for number in 0..12_000 {
-        builder.file(&path(&format!("many/{number}")), false, &[]).expect("an empty file");
+        builder.add_file(&path(&format!("many/{number}")), false, &[]).expect("an empty file");
     }
     let tree = builder.finish().expect("a tree");
     chunks.extend(tree.chunks);

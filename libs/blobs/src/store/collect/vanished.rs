@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use runyard_types::ProjectName;
 
 use super::safeguard::Safeguard;
-use super::{read_index, write_index};
+use super::{read_lock_index, write_lock_index};
 use crate::store::index::ChunkFile;
 use crate::store::project::ProjectStore;
 use crate::store::{BlobStore, PackName, StoreError};
@@ -27,7 +27,7 @@ impl ProjectStore {
             return Ok(());
         }
 
-        let mut vanished: BTreeSet<PackName> = read_index(self).packs().collect();
+        let mut vanished: BTreeSet<PackName> = read_lock_index(self).packs().collect();
         listed.iter().for_each(|pack| _ = vanished.remove(pack));
         self.drop_packs(&vanished)
     }
@@ -38,17 +38,17 @@ impl ProjectStore {
             return Ok(());
         }
 
-        let packs_with_duplicates = read_index(self).packs_with_duplicates();
+        let packs_with_duplicates = read_lock_index(self).packs_with_duplicates();
         for pack in packs_with_duplicates.into_iter().filter(|pack| !dropped.contains(pack)) {
             match self.read_pack_index(pack)? {
-                Ok(entries) => write_index(self).relocate(pack, &entries, dropped),
+                Ok(entries) => write_lock_index(self).relocate(pack, &entries, dropped),
                 // The next takeover reads it again.
-                Err(_) => write_index(self).add_damaged(pack),
+                Err(_) => write_lock_index(self).add_damaged_pack(pack),
             }
         }
 
-        write_index(self).drop_packs(dropped);
-        dropped.iter().for_each(|pack| self.close(ChunkFile::Pack(*pack)));
+        write_lock_index(self).drop_packs(dropped);
+        dropped.iter().for_each(|pack| self.drop_cached_file(ChunkFile::Pack(*pack)));
         Ok(())
     }
 }
@@ -59,7 +59,7 @@ impl BlobStore {
     ///
     /// # Errors
     /// Fails if the store is temporarily unreadable. The takeover must then be repeated.
-    pub fn drop_condemned(
+    pub fn unindex_condemned_packs(
         &self,
         condemned: &[(ProjectName, Vec<PackName>)],
     ) -> Result<(), StoreError> {
@@ -89,7 +89,7 @@ impl BlobStore {
         let delete = |packs: &[PackName]| {
             packs.iter().try_for_each(|pack| {
                 project.delete_pack(*pack)?;
-                write_index(&project).record_deletion(*pack);
+                write_lock_index(&project).record_deletion(*pack);
                 Ok(())
             })
         };

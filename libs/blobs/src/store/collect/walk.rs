@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use runyard_types::{Digest, ProjectName};
 
-use super::read_index;
+use super::read_lock_index;
 use crate::segment::SegmentManifest;
 use crate::store::project::ProjectStore;
 use crate::store::{BlobStore, StoreError};
 use crate::tree::{
-    ContentRef, DirEntry, DirEntryKind, TreeNode, decode_list, decode_node, decode_plain,
+    ContentRef, DirEntry, DirEntryKind, TreeNode, decode_chunk_list, decode_large_dir, decode_node,
 };
 
 /// How a root refers to other chunks.
@@ -104,7 +104,7 @@ impl ChunkWalk {
     }
 
     /// Returns the missing or corrupt nodes that all visits so far have met.
-    pub fn unreadable(&self) -> &[Digest] {
+    pub fn unreadable_nodes(&self) -> &[Digest] {
         &self.unreadable
     }
 
@@ -145,7 +145,7 @@ impl ChunkWalk {
                 entries.iter().filter_map(reference_of).collect()
             }
             ChunkRole::List(list_levels) => {
-                let parts = decode_list(&bytes).map_err(undecodable(id))?;
+                let parts = decode_chunk_list(&bytes).map_err(undecodable(id))?;
                 parts
                     .iter()
                     .map(|part| (part.id, ChunkRole::for_content(list_levels - 1)))
@@ -167,12 +167,12 @@ impl ChunkWalk {
         content: &ContentRef,
         on_chunk: ChunkVisitor<'_>,
     ) -> Result<Vec<DirEntry>, WalkError> {
-        let mut pending = vec![(content.id, content.depth)];
+        let mut pending = vec![(content.id, content.list_levels)];
         let mut node = Vec::new();
         while let Some((id, list_levels)) = pending.pop() {
             let Some(bytes) = self.read(id, on_chunk)? else { return Ok(Vec::new()) };
             if list_levels > 0 {
-                let parts = decode_list(&bytes).map_err(undecodable(id))?;
+                let parts = decode_chunk_list(&bytes).map_err(undecodable(id))?;
                 pending.extend(parts.iter().rev().map(|part| (part.id, list_levels - 1)));
             } else if (node.len() + bytes.len()) as u64 <= content.size {
                 node.extend_from_slice(&bytes);
@@ -180,7 +180,7 @@ impl ChunkWalk {
                 return Err(undecodable(content.id)("a directory is larger than its stated size"));
             }
         }
-        decode_plain(node.into()).map_err(undecodable(content.id))
+        decode_large_dir(node.into()).map_err(undecodable(content.id))
     }
 
     /// Reads and reports a chunk that refers to others. Returns `None` if it is missing or corrupt.
@@ -199,7 +199,7 @@ impl ChunkWalk {
     }
 
     fn stored_size(&self, id: &Digest) -> Option<u32> {
-        read_index(self.project.as_ref()?).peek(id).map(|(_, stored, _)| stored)
+        read_lock_index(self.project.as_ref()?).peek(id).map(|(_, stored, _)| stored)
     }
 }
 
@@ -207,8 +207,8 @@ fn reference_of(entry: &DirEntry) -> Option<ChunkReference> {
     match &entry.kind {
         DirEntryKind::Dir(node) => Some((*node, ChunkRole::Directory)),
         // No chunk is stored for an empty file.
-        DirEntryKind::File { content, .. } => (content.size > 0 || content.depth > 0)
-            .then(|| (content.id, ChunkRole::for_content(content.depth))),
+        DirEntryKind::File { content, .. } => (content.size > 0 || content.list_levels > 0)
+            .then(|| (content.id, ChunkRole::for_content(content.list_levels))),
         DirEntryKind::Link(_) => None,
     }
 }

@@ -14,12 +14,12 @@ impl ChunkIndex {
     /// packs that this process evicted without committing their deletion, so they are scanned like
     /// any other.
     pub(in crate::store) fn begin_term(&mut self) {
-        self.takeovers += 1;
+        self.takeover_count += 1;
         self.evicted.clear();
     }
 
-    pub(in crate::store) fn takeovers(&self) -> u64 {
-        self.takeovers
+    pub(in crate::store) fn takeover_count(&self) -> u64 {
+        self.takeover_count
     }
 
     /// Returns the file that serves a chunk, the chunk's stored size, and its last use.
@@ -131,7 +131,7 @@ impl ChunkIndex {
     }
 
     /// Returns the packs that were evicted and still have to be deleted.
-    pub(in crate::store) fn evicted(&self) -> Vec<PackName> {
+    pub(in crate::store) fn evicted_packs(&self) -> Vec<PackName> {
         self.evicted.iter().copied().collect()
     }
 

@@ -15,7 +15,7 @@ use fs_err as fs;
 
 use super::ProjectStore;
 use crate::store::durable::{create_dir_unsynced, write_atomic};
-use crate::store::parallel::try_map;
+use crate::store::parallel::try_map_parallel;
 use crate::store::{StoreError, StoreFiles};
 
 /// How long new cache entries are collected before they are uploaded.
@@ -48,18 +48,18 @@ impl ProjectStore {
     }
 
     /// Calls [`Self::fetch_stage_cache`], unless that was done recently.
-    pub(super) fn follow_actions(&self) -> Result<(), StoreError> {
-        let Some(mirror) = &self.action_mirror else { return Ok(()) };
+    pub(super) fn fetch_stage_cache_if_due(&self) -> Result<(), StoreError> {
+        let Some(mirror) = &self.stage_cache_mirror else { return Ok(()) };
         let fetched_at = *mirror.fetched_at.lock().unwrap_or_else(PoisonError::into_inner);
         if fetched_at.is_some_and(|time| time.elapsed() < FOLLOW_INTERVAL) {
             return Ok(());
         }
-        self.fetch_actions()
+        self.fetch_stage_cache()
     }
 
     /// Downloads the action files that are new or have grown.
-    pub(super) fn fetch_actions(&self) -> Result<(), StoreError> {
-        let Some(mirror) = &self.action_mirror else { return Ok(()) };
+    pub(super) fn fetch_stage_cache(&self) -> Result<(), StoreError> {
+        let Some(mirror) = &self.stage_cache_mirror else { return Ok(()) };
         let mut uploaded = mirror.uploaded.lock().unwrap_or_else(PoisonError::into_inner);
         let remote = self.action_file_sizes(&self.files)?;
         let local = self.local_action_files()?;
@@ -68,7 +68,7 @@ impl ProjectStore {
         create_dir_unsynced(&dir)?;
         let is_newer = |(name, size): &(&String, &u64)| local.get(*name) < Some(*size);
         let newer: Vec<&String> = remote.iter().filter(is_newer).map(|(name, _)| name).collect();
-        try_map(&newer, self.options.open_threads, |name| {
+        try_map_parallel(&newer, self.options.scan_threads, |name| {
             let data = self.files.backend.get(&format!("{}/{name}", self.actions_dir))?;
             let is_durable = false;
             data.map_or(Ok(()), |data| write_atomic(&dir.join(name), &dir, &[data], is_durable))
@@ -81,14 +81,14 @@ impl ProjectStore {
         }
 
         *uploaded = remote;
-        self.actions.lock().unwrap_or_else(PoisonError::into_inner).unload_index();
+        self.stage_cache.lock().unwrap_or_else(PoisonError::into_inner).unload_index();
         *mirror.fetched_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         Ok(())
     }
 
     /// Uploads the action files that have grown, and deletes those that were evicted.
-    pub(in crate::store) fn upload_actions(&self) -> Result<(), StoreError> {
-        let (Some(mirror), Some(writer)) = (&self.action_mirror, self.writer()) else {
+    pub(in crate::store) fn upload_stage_cache(&self) -> Result<(), StoreError> {
+        let (Some(mirror), Some(writer)) = (&self.stage_cache_mirror, self.writer()) else {
             return Ok(());
         };
 
@@ -98,7 +98,7 @@ impl ProjectStore {
             return Ok(());
         }
 
-        writer.claim.confirm()?;
+        writer.write_claim.check_not_fenced()?;
         for (name, size) in &local {
             if uploaded.get(name) >= Some(size) {
                 continue;
@@ -122,8 +122,8 @@ impl ProjectStore {
     }
 
     /// Arranges for [`Self::upload_stage_cache`] to run soon, and to be repeated until it succeeds.
-    pub(in crate::store) fn schedule_action_upload(self: &Arc<Self>) {
-        let Some(mirror) = &self.action_mirror else { return };
+    pub(in crate::store) fn schedule_stage_cache_upload(self: &Arc<Self>) {
+        let Some(mirror) = &self.stage_cache_mirror else { return };
         if mirror.is_upload_scheduled.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -132,16 +132,16 @@ impl ProjectStore {
         let upload = move || {
             std::thread::sleep(UPLOAD_DELAY);
             let Some(project) = project.upgrade() else { return };
-            let Some(mirror) = &project.action_mirror else { return };
+            let Some(mirror) = &project.stage_cache_mirror else { return };
             // Wait for an upload in progress first, so that a slow store cannot pile up threads.
             drop(mirror.uploaded.lock());
             mirror.is_upload_scheduled.store(false, Ordering::Release);
 
-            match project.upload_actions() {
+            match project.upload_stage_cache() {
                 Ok(()) | Err(StoreError::Fenced { .. }) => {}
                 Err(error) => {
                     tracing::warn!(%error, "failed to upload the stage cache; will retry");
-                    project.schedule_action_upload();
+                    project.schedule_stage_cache_upload();
                 }
             }
         };

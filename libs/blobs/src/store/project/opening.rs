@@ -14,9 +14,9 @@ use crate::store::durable::{
 use crate::store::fence::{self, FenceOwner, WriteClaim};
 use crate::store::index::ChunkFile;
 use crate::store::journal::{
-    JOURNAL_SUFFIX, RecoveredJournal, is_gone, recover, reject_newer_journal_format,
+    JOURNAL_SUFFIX, RecoveredJournal, is_file_deleted, read_journal, reject_newer_journal_format,
 };
-use crate::store::partial_uploads::sweep;
+use crate::store::partial_uploads::remove_abandoned_uploads;
 
 /// A journal left by an earlier writer.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +31,7 @@ impl ProjectStore {
     /// Reads the indexes of packs added since the last scan, using `threads` threads.
     pub(in crate::store) fn scan_as_reader(&self, threads: usize) -> Result<(), StoreError> {
         self.scan(ScanRole::Reader, threads)?;
-        self.follow_actions()
+        self.fetch_stage_cache_if_due()
     }
 
     /// Indexes the project's current contents, including the journals of `writer`, without
@@ -51,11 +51,11 @@ impl ProjectStore {
         for journal in self.leftover_journals(&list(&self.packs_path)?, writer_dir.as_slice())? {
             let is_standalone = journal.path.parent() == Some(&self.packs_path);
             let term = if is_standalone { 0 } else { writer.map_or(0, |writer| writer.term) };
-            match recover(&journal.path) {
-                Err(StoreError::Io { source, .. }) if is_gone(&source) => {}
+            match read_journal(&journal.path) {
+                Err(StoreError::Io { source, .. }) if is_file_deleted(&source) => {}
                 recovered => {
                     let file = ChunkFile::Journal { term, number: journal.number };
-                    self.add(file, &recovered?.entries);
+                    self.index_chunks(file, &recovered?.entries);
                 }
             }
         }
@@ -115,10 +115,10 @@ impl ProjectStore {
         self.index.write().unwrap_or_else(PoisonError::into_inner).drop_journal_only_chunks();
         self.sweep_unfinished(&packs_listing, claim)?;
 
-        self.fetch_actions()?;
-        let mut actions = self.actions.lock().unwrap_or_else(PoisonError::into_inner);
+        self.fetch_stage_cache()?;
+        let mut actions = self.stage_cache.lock().unwrap_or_else(PoisonError::into_inner);
         actions.unload_index();
-        if self.action_mirror.is_some() {
+        if self.stage_cache_mirror.is_some() {
             actions.mirror_in_term(claim.term());
         }
         drop(actions);
@@ -170,8 +170,8 @@ impl ProjectStore {
         work_dir: &Path,
     ) -> Result<bool, StoreError> {
         let path = &journal.path;
-        let recovered = match recover(path) {
-            Err(StoreError::Io { source, .. }) if is_gone(&source) => return Ok(false),
+        let recovered = match read_journal(path) {
+            Err(StoreError::Io { source, .. }) if is_file_deleted(&source) => return Ok(false),
             recovered => recovered?,
         };
         self.write_packs(claim, work_dir, &recovered.chunks)?;
@@ -195,7 +195,7 @@ impl ProjectStore {
 
         match cleanup {
             // Two coordinators may be taking over at the same time.
-            Err(error) if is_gone(&error) => Ok(true),
+            Err(error) if is_file_deleted(&error) => Ok(true),
             cleanup => cleanup.map(|()| true).map_err(StoreError::io("clean up", path)),
         }
     }
@@ -212,10 +212,10 @@ impl ProjectStore {
             let _ = remove(path);
         }
 
-        let bytes_max = if claim.is_shared() { 0 } else { self.options.part_bytes_max };
+        let bytes_max = if claim.is_shared() { 0 } else { self.options.partial_upload_bytes_max };
         if self.uploads_dir.exists() {
             let is_active = |_| false;
-            sweep(&self.uploads_dir, bytes_max, SystemTime::now(), is_active)?;
+            remove_abandoned_uploads(&self.uploads_dir, bytes_max, SystemTime::now(), is_active)?;
         }
         Ok(())
     }

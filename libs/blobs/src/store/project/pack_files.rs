@@ -23,7 +23,7 @@ fn packs_among<'a>(names: impl Iterator<Item = &'a str> + Clone) -> HashSet<Pack
     let verified: HashSet<PackName> =
         names.clone().filter_map(PackName::from_marker_name).collect();
     let packs = names.filter_map(PackName::from_file_name);
-    packs.filter(|pack| !pack.is_direct() || verified.contains(pack)).collect()
+    packs.filter(|pack| !pack.is_direct_upload() || verified.contains(pack)).collect()
 }
 
 impl ProjectStore {
@@ -32,8 +32,8 @@ impl ProjectStore {
         format!("{}/{}", self.packs_dir, pack.file_name())
     }
 
-    pub(in crate::store) fn marker_file(&self, pack: PackName) -> String {
-        format!("{}/{}", self.packs_dir, pack.marker_name())
+    pub(in crate::store) fn verified_marker_file(&self, pack: PackName) -> String {
+        format!("{}/{}", self.packs_dir, pack.verified_marker_name())
     }
 
     /// Returns the names of the stored packs. They are sorted, so that a chunk stored in two packs
@@ -77,7 +77,10 @@ impl ProjectStore {
                 Ok(Ok(entries))
             }
             Err(PackReadError::Damaged(PackError::Version(version))) => {
-                Err(StoreError::Newer { path: self.files.location().describe(&file), version })
+                Err(StoreError::NewerFormat {
+                    path: self.files.location().display_path(&file),
+                    version,
+                })
             }
             Err(PackReadError::Damaged(damage)) => Ok(Err(damage)),
             Err(PackReadError::Unavailable(error)) => Err(error),
@@ -105,7 +108,7 @@ impl ProjectStore {
         writer: &ProjectWriter,
         pack: &Pack,
     ) -> Result<PackName, StoreError> {
-        writer.claim.unless_fenced(self.put_pack(&writer.claim, &writer.work_dir, pack))
+        writer.write_claim.unless_fenced(self.put_pack(&writer.write_claim, &writer.work_dir, pack))
     }
 
     /// Stores a pack durably, through a temporary file in `work_dir`.
@@ -117,7 +120,7 @@ impl ProjectStore {
     ) -> Result<PackName, StoreError> {
         let name = claim.name_pack(pack.id);
         let options = WriteOptions { work_dir: Some(work_dir), ..WriteOptions::default() };
-        self.files.backend.put(&self.pack_file(name), &pack.parts, options)?;
+        self.files.backend.put(&self.pack_file(name), &pack.buffers, options)?;
         self.cache_pack_index(name, &pack.entries);
         Ok(name)
     }
@@ -125,8 +128,8 @@ impl ProjectStore {
     /// Deletes a pack, if it exists.
     pub(in crate::store) fn delete_pack(&self, pack: PackName) -> Result<(), StoreError> {
         self.files.backend.delete(&self.pack_file(pack))?;
-        if pack.is_direct() {
-            self.files.backend.delete(&self.marker_file(pack))?;
+        if pack.is_direct_upload() {
+            self.files.backend.delete(&self.verified_marker_file(pack))?;
         }
         Ok(())
     }
@@ -148,7 +151,8 @@ impl ProjectStore {
         for file in &files {
             let pack = PackName::from_file_name(&file.name)
                 .or_else(|| PackName::from_marker_name(&file.name));
-            let Some(pack) = pack.filter(|pack| pack.is_direct() && !valid_packs.contains(pack))
+            let Some(pack) =
+                pack.filter(|pack| pack.is_direct_upload() && !valid_packs.contains(pack))
             else {
                 continue;
             };
@@ -157,7 +161,7 @@ impl ProjectStore {
             let exists = |name: String| self.files.backend.size(&name).map(|size| size.is_some());
             if now.duration_since(file.modified).is_ok_and(|age| age > UNVERIFIED_TTL)
                 && !self.knows_pack(pack)
-                && !(exists(self.pack_file(pack))? && exists(self.marker_file(pack))?)
+                && !(exists(self.pack_file(pack))? && exists(self.verified_marker_file(pack))?)
             {
                 self.files.backend.delete(&format!("{}/{}", self.packs_dir, file.name))?;
             }

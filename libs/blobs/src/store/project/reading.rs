@@ -10,7 +10,7 @@ use crate::pack::{PackEntry, decode_stored_chunk};
 use crate::store::backend::PackReadError;
 use crate::store::index::ChunkFile;
 use crate::store::journal::journal_name;
-use crate::store::parallel::try_map;
+use crate::store::parallel::try_map_parallel;
 use crate::store::{PackName, StoreError};
 
 /// Maximum size of a span's chunks after decompression, unless it has only one.
@@ -42,7 +42,7 @@ impl ProjectStore {
                 Err(failure) => failure,
             };
 
-            self.close(file);
+            self.drop_cached_file(file);
             let is_repeated = last_failed_file.replace(file) == Some(file);
             match failure {
                 // The client of a bucket has already retried.
@@ -53,7 +53,7 @@ impl ProjectStore {
                     if is_repeated
                         && self.locate(id).is_some_and(|(current, _)| current == file) =>
                 {
-                    let path = self.files.location().describe(&self.file_name(file));
+                    let path = self.files.location().display_path(&self.file_name(file));
                     tracing::error!(chunk = %id, path = %path.display(), %error, "stored chunk is corrupt");
                     break file;
                 }
@@ -70,7 +70,7 @@ impl ProjectStore {
         self.check_reachable()?;
 
         let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
-        index.forget(id, file);
+        index.remove_corrupt_chunk(id, file);
         let (pack, entry, data) = intact_copy.ok_or(StoreError::Corrupt(*id))?;
         index.add_copy(pack, entry);
         Ok(data)
@@ -86,7 +86,7 @@ impl ProjectStore {
     /// same file, with one read. Returns at least one result unless `ids` is empty.
     ///
     /// Falls back to `read_one`, which logs corruption and searches for another copy.
-    pub(in crate::store) fn read_run(
+    pub(in crate::store) fn read_adjacent_chunks(
         &self,
         ids: &[Digest],
         read_one: impl Fn(&Digest) -> Result<Bytes, StoreError>,
@@ -179,10 +179,11 @@ impl ProjectStore {
         };
 
         // One unreadable file says nothing about the others, but an unreachable bucket does.
-        let results = try_map(&packs, self.options.open_threads, |pack| match copy_in(*pack) {
-            Err(error @ StoreError::Bucket(_)) => Err(error),
-            copy => Ok(copy),
-        })?;
+        let results =
+            try_map_parallel(&packs, self.options.scan_threads, |pack| match copy_in(*pack) {
+                Err(error @ StoreError::Bucket(_)) => Err(error),
+                copy => Ok(copy),
+            })?;
 
         let mut read_error = None;
         for copy in results {
@@ -196,7 +197,7 @@ impl ProjectStore {
     }
 
     /// Drops the cached file handle or blocks, so that the next read goes to the file itself.
-    pub(in crate::store) fn close(&self, file: ChunkFile) {
+    pub(in crate::store) fn drop_cached_file(&self, file: ChunkFile) {
         self.files.backend.close(&self.file_name(file));
     }
 

@@ -8,7 +8,7 @@ use super::ProjectStore;
 use crate::pack::PackError;
 use crate::store::backend::is_missing;
 use crate::store::durable::rename;
-use crate::store::parallel::try_map;
+use crate::store::parallel::try_map_parallel;
 use crate::store::{PackName, StoreError};
 
 /// Maximum number of listings in one scan, if packs keep vanishing before they can be read.
@@ -73,7 +73,7 @@ impl ProjectStore {
             listed.iter().copied().filter(|pack| !is_known(pack)).collect();
         drop(index);
 
-        let indexes = try_map(&new_packs, threads, |pack| self.read_pack_index(*pack));
+        let indexes = try_map_parallel(&new_packs, threads, |pack| self.read_pack_index(*pack));
         let indexes = indexes.map_err(|error| match error {
             StoreError::Io { path, source, .. } => StoreError::Unreadable { path, source },
             error => error,
@@ -97,13 +97,13 @@ impl ProjectStore {
     }
 
     fn record_corrupt_pack(&self, pack: PackName, role: ScanRole, error: &PackError) {
-        let path = self.files.location().describe(&self.pack_file(pack));
+        let path = self.files.location().display_path(&self.pack_file(pack));
         if role == ScanRole::Standalone {
             return quarantine(&path, error);
         }
         tracing::error!(path = %path.display(), %error, "pack is corrupt");
         if role == ScanRole::Reader {
-            self.index.write().unwrap_or_else(PoisonError::into_inner).add_damaged(pack);
+            self.index.write().unwrap_or_else(PoisonError::into_inner).add_damaged_pack(pack);
         }
     }
 }

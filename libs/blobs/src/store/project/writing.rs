@@ -14,8 +14,8 @@ use crate::store::direct::OpenDirectUploads;
 use crate::store::durable::remove;
 use crate::store::fence::WriteClaim;
 use crate::store::index::ChunkFile;
-use crate::store::journal::{GroupCommit, Journal, recover};
-use crate::store::partial_uploads::{partial_upload_path, sweep};
+use crate::store::journal::{GroupCommit, Journal, read_journal};
+use crate::store::partial_uploads::{partial_upload_path, remove_abandoned_uploads};
 use crate::store::upload::PartialPack;
 use crate::store::{PackUpload, StoreError, StoreOptions};
 
@@ -28,7 +28,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 /// Requests that started under an older claim finish with that claim's writer.
 #[derive(Debug)]
 pub(in crate::store) struct ProjectWriter {
-    pub(in crate::store) claim: Arc<WriteClaim>,
+    pub(in crate::store) write_claim: Arc<WriteClaim>,
     /// Directory for journals and temporary files.
     pub(in crate::store) work_dir: PathBuf,
     /// Directory for partial uploads.
@@ -71,7 +71,7 @@ impl ProjectWriter {
         first_journal: u64,
     ) -> Self {
         Self {
-            claim,
+            write_claim: claim,
             work_dir,
             uploads_dir,
             options,
@@ -95,16 +95,19 @@ impl ProjectWriter {
     /// A writer left over from a failed takeover attempt in the same term does not qualify, because
     /// its claim would not be revoked when the term ends.
     pub(in crate::store) fn can_serve_claim(&self, claim: &Arc<WriteClaim>) -> bool {
-        Arc::ptr_eq(&self.claim, claim) || self.claim.term() > claim.term()
+        Arc::ptr_eq(&self.write_claim, claim) || self.write_claim.term() > claim.term()
     }
 
     /// Removes abandoned partial uploads that are too old or exceed the limits.
     fn sweep(&self, active_uploads: &mut ActiveUploads) {
         active_uploads.swept_at = Instant::now();
         let is_active = |pack| active_uploads.packs.contains_key(&pack);
-        if let Err(error) =
-            sweep(&self.uploads_dir, self.options.part_bytes_max, SystemTime::now(), is_active)
-        {
+        if let Err(error) = remove_abandoned_uploads(
+            &self.uploads_dir,
+            self.options.partial_upload_bytes_max,
+            SystemTime::now(),
+            is_active,
+        ) {
             tracing::warn!(%error, "failed to scan partial uploads");
         }
     }
@@ -136,7 +139,8 @@ impl ProjectWriter {
         let path = partial_upload_path(&self.uploads_dir, pack);
         self.sweep_partial_uploads();
         let created = File::options().create(true).append(true).open(&path);
-        self.claim.unless_fenced(created.map(drop).map_err(StoreError::io("create", &path)))?;
+        self.write_claim
+            .unless_fenced(created.map(drop).map_err(StoreError::io("create", &path)))?;
         Ok(path)
     }
 }
@@ -157,7 +161,7 @@ impl ProjectStore {
 
         let active_count = active_uploads.packs.len();
         if !active_uploads.packs.contains_key(&pack) && active_count >= self.options.uploads_max {
-            return Err(StoreError::Busy(active_count));
+            return Err(StoreError::TooManyUploads(active_count));
         }
 
         let entry = active_uploads.packs.entry(pack).or_insert_with(|| {
@@ -188,7 +192,7 @@ impl ProjectStore {
         let new_chunks: Vec<Chunk> =
             chunks.into_iter().filter(|chunk| !self.contains(&chunk.id)).collect();
         if new_chunks.is_empty() {
-            return writer.claim.confirm().map_err(Arc::new);
+            return writer.write_claim.check_not_fenced().map_err(Arc::new);
         }
 
         writer.group_commit.commit(new_chunks, |group| {
@@ -221,7 +225,7 @@ impl ProjectStore {
         let mut slot = writer.journal.lock().unwrap_or_else(PoisonError::into_inner);
         // On error the journal is not put back: its synced part remains readable, but nothing more
         // is appended.
-        let (journal, entries) = writer.claim.unless_fenced((|| {
+        let (journal, entries) = writer.write_claim.unless_fenced((|| {
             let mut journal = match slot.current.take() {
                 Some(journal) => journal,
                 None => {
@@ -234,8 +238,8 @@ impl ProjectStore {
             Ok((journal, entries))
         })())?;
 
-        let file = ChunkFile::Journal { term: writer.claim.term(), number: journal.number };
-        self.add(file, &entries);
+        let file = ChunkFile::Journal { term: writer.write_claim.term(), number: journal.number };
+        self.index_chunks(file, &entries);
         if journal.len < JOURNAL_BYTES {
             slot.current = Some(journal);
             return Ok(());
@@ -263,22 +267,22 @@ impl ProjectStore {
         if converted.is_err() && journal.path.exists() {
             slot.current = Some(journal);
         }
-        writer.claim.unless_fenced(converted)
+        writer.write_claim.unless_fenced(converted)
     }
 
     /// Converts a journal to packs and removes it. The readable part of a torn or corrupt journal
     /// is converted too, but the file stays for the next writer to quarantine.
     fn convert_journal(&self, writer: &ProjectWriter, number: u64) -> Result<(), StoreError> {
-        let file = ChunkFile::Journal { term: writer.claim.term(), number };
+        let file = ChunkFile::Journal { term: writer.write_claim.term(), number };
         let path = self.store_dir.join(self.file_name(file));
-        let recovered = recover(&path)?;
-        self.write_packs(&writer.claim, &writer.work_dir, &recovered.chunks)?;
+        let recovered = read_journal(&path)?;
+        self.write_packs(&writer.write_claim, &writer.work_dir, &recovered.chunks)?;
         if recovered.is_torn_or_corrupt() {
             tracing::error!(path = %path.display(), "journal is torn or corrupt; leaving it in place");
             return Ok(());
         }
 
-        self.close(file);
+        self.drop_cached_file(file);
         remove(&path).map_err(StoreError::io("remove", &path))
     }
 

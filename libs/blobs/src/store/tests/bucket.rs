@@ -35,20 +35,20 @@ fn pack_of(chunks: &[Chunk]) -> Pack {
 
 fn upload(store: &BlobStore, pack: &Pack) -> Result<u64, StoreError> {
     let upload = store.upload_pack(&project(), pack.id, &pack.index, pack.size)?;
-    upload.append(0, &pack.parts.concat())?;
+    upload.append(0, &pack.buffers.concat())?;
     upload.finish()
 }
 
 fn upload_directly(bucket: &TestBucket, store: &BlobStore, pack: &Pack) -> Result<u64, StoreError> {
     let begun = store.begin_direct_upload(&project(), pack.id, pack.size)?.expect("a bucket");
-    let etag = bucket.put_presigned(&begun.url, pack.parts.concat()).expect("sent");
+    let etag = bucket.put_presigned(&begun.url, pack.buffers.concat()).expect("sent");
     store.adopt_direct_upload(&project(), pack.id, &begun.ticket, &etag)
 }
 
 /// Opens the store on a new machine as the writer of `term`.
 fn leader(bucket: &TestBucket, term: u64) -> BlobStore {
     let store = bucket.open(term);
-    store.take_over(term).expect("takes over");
+    store.take_over_writing(term).expect("takes over");
     store
 }
 
@@ -140,24 +140,24 @@ fn stage_cache_survives_a_failover_and_never_waits_for_the_bucket() {
     let bucket = TestBucket::new();
     let key = |n: u8| Digest::of(&[n]);
     let one = leader(&bucket, 1);
-    one.put_action(&project(), &key(1), b"old").expect("stored");
+    one.put_stage_cache_entry(&project(), &key(1), b"old").expect("stored");
     bucket.on_request(|_| BucketFault::Refuse);
-    one.put_action(&project(), &key(2), b"two").expect("needs no request");
-    assert_eq!(one.get_action(&project(), &key(2)), Some(b"two".to_vec()));
-    one.flush_actions().expect_err("the bucket is down");
+    one.put_stage_cache_entry(&project(), &key(2), b"two").expect("needs no request");
+    assert_eq!(one.get_stage_cache_entry(&project(), &key(2)), Some(b"two".to_vec()));
+    one.flush_stage_cache().expect_err("the bucket is down");
     heal(&bucket);
-    one.flush_actions().expect("uploaded");
+    one.flush_stage_cache().expect("uploaded");
 
     let two = leader(&bucket, 2);
-    two.put_action(&project(), &key(1), b"new").expect("stored");
-    two.flush_actions().expect("uploaded");
-    one.put_action(&project(), &key(1), b"stale").expect("it does not know yet");
-    assert!(matches!(one.flush_actions(), Err(StoreError::Fenced { term: 2, .. })));
+    two.put_stage_cache_entry(&project(), &key(1), b"new").expect("stored");
+    two.flush_stage_cache().expect("uploaded");
+    one.put_stage_cache_entry(&project(), &key(1), b"stale").expect("it does not know yet");
+    assert!(matches!(one.flush_stage_cache(), Err(StoreError::Fenced { term: 2, .. })));
     one.resign(1);
-    one.list_actions(&project()).expect_err("only the writer has them all");
+    one.list_stage_cache_entries(&project()).expect_err("only the writer has them all");
 
-    one.take_over(3).expect("takes over");
-    let mut entries = one.list_actions(&project()).expect("listed");
+    one.take_over_writing(3).expect("takes over");
+    let mut entries = one.list_stage_cache_entries(&project()).expect("listed");
     entries.sort_by(|one, other| one.1.cmp(&other.1));
     assert_eq!(entries, [(key(1), b"new".to_vec()), (key(2), b"two".to_vec())]);
 }

@@ -79,7 +79,7 @@ pub(super) async fn upload_url_cannot_change_a_verified_pack(s3: &S3Server) {
     let BeginDirectUploadResponse { url, ticket } = begun.expect("begun").into_inner();
     let put = |data: Vec<u8>| request(Method::PUT, &url).body(data);
     assert!(is_refused(put(vec![0; pack.size as usize + 1])).await);
-    let sent = put(pack.parts.concat()).send().await.expect("an answer");
+    let sent = put(pack.buffers.concat()).send().await.expect("an answer");
     let etag = sent.headers()[ETAG].to_str().expect("text").to_owned();
     assert_eq!(served.remote.find_missing(&[chunk.id]).await.expect("an answer"), [chunk.id]);
 

@@ -16,13 +16,13 @@ pub(super) async fn unreachable_store_is_relayed(s3: &S3Server) {
     served.faults.change_urls(move |url| *url = format!("http://{address}/pack"));
     let dir = one_file(1);
     let root = served.publish(&dir).await;
-    assert!(served.route.is_paused() && take(&served.traffic.received) > 2 << 20);
+    assert!(served.route.is_paused() && take(&served.traffic.received_bytes) > 2 << 20);
     served.publish(&one_file(2)).await;
     assert_eq!(take(&served.traffic.direct_uploads_abandoned), 1, "one attempt, then a pause");
 
     served.restart_client();
     served.fetch(root, &dir).await.expect("fetches");
-    assert!(served.route.is_paused() && take(&served.traffic.sent) > 2 << 20);
+    assert!(served.route.is_paused() && take(&served.traffic.sent_bytes) > 2 << 20);
 }
 
 pub(super) async fn expired_url_is_replaced(s3: &S3Server) {
@@ -45,8 +45,11 @@ pub(super) async fn expired_url_is_replaced(s3: &S3Server) {
     );
     expire_next_url();
     served.fetch(root, &dir).await.expect("fetches");
-    assert_eq!(take(&traffic.presigned), 2 * (2 << 20));
-    assert!(!served.route.is_paused() && take(&traffic.received) + take(&traffic.sent) < 1 << 20);
+    assert_eq!(take(&traffic.presigned_bytes), 2 * (2 << 20));
+    assert!(
+        !served.route.is_paused()
+            && take(&traffic.received_bytes) + take(&traffic.sent_bytes) < 1 << 20
+    );
 }
 
 pub(super) async fn refused_and_truncated_transfers_are_relayed(s3: &S3Server) {
@@ -76,7 +79,7 @@ pub(super) async fn bytes_damaged_in_transit_are_sent_again(s3: &S3Server) {
 
     served.flips.store(1, Ordering::SeqCst);
     served.fetch(root, &dir).await.expect("fetches");
-    assert!(take(&served.traffic.sent) > 2 << 20);
+    assert!(take(&served.traffic.sent_bytes) > 2 << 20);
 }
 
 pub(super) async fn damaged_pack_is_an_error(s3: &S3Server) {

@@ -49,7 +49,7 @@ impl BucketService {
         let files = StoreFiles::connect(&location, &settings.expect("settings")).expect("a client");
         let scratch = tempfile::tempdir().expect("a directory");
         let store = BlobStore::open_at(files, 1, scratch.path()).expect("opens");
-        store.take_over(1).expect("takes over");
+        store.take_over_writing(1).expect("takes over");
         let traffic = Arc::<BlobTraffic>::default();
         let service = BlobService::new(Arc::new(store), Arc::new(|_, _, _, _| Ok(())));
         let service = service.with_traffic(traffic.clone());

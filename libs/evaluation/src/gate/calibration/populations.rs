@@ -131,7 +131,7 @@ impl Population {
             Self::Set { .. } => {
                 let sample = self.sample(&mut Draw::new(&mut Random::new(0), Layout::Plain, n));
                 let (candidate, baseline) =
-                    crate::gate::figures::values(stat, &sample.expect("defined"));
+                    crate::gate::figures::model_values(stat, &sample.expect("defined"));
                 candidate - baseline.unwrap_or(0.0)
             }
         }
@@ -161,13 +161,13 @@ fn predictions(latent: &[f64], noise: &[f64], skill: f64) -> Predictions {
 
     let numbers = latent.iter().zip(noise).map(|(y, noise)| y + noise / skill).collect();
     Predictions {
-        starts: (0..=latent.len() as u32).collect(),
-        errors: vec![false; latent.len()],
+        example_starts: (0..=latent.len() as u32).collect(),
+        is_error_row: vec![false; latent.len()],
         classes: vec!["0".to_owned(), "1".to_owned()],
         truth: Some(truth),
         predicted: Some(predicted),
         scores: vec![(1, scores)],
-        numbers: Some((latent.to_vec(), numbers)),
+        numeric_columns: Some((latent.to_vec(), numbers)),
         ..Predictions::default()
     }
 }

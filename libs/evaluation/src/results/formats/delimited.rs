@@ -20,13 +20,13 @@ pub(super) fn read(
     text: &str,
     is_tsv: bool,
 ) -> Result<RawTable, ResultsError> {
-    let mut records = header::detect(source, text, is_tsv)?;
-    let text_bytes_before = source.budget.text_bytes;
+    let mut records = header::detect_dialect(source, text, is_tsv)?;
+    let text_bytes_before = source.used.text_bytes;
     let mut table = match read_table(source, records.clone()) {
         // The file may be one of those that join their cells with tabs and quote nothing.
         Err(error @ ResultsError::Syntax { line, .. }) if records.dialect.delimiter == b'\t' => {
             records.dialect.quoting = false;
-            source.budget.text_bytes = text_bytes_before;
+            source.used.text_bytes = text_bytes_before;
             let mut table = read_table(source, records.clone()).map_err(|_| error)?;
             table.warnings.push(format!(
                 "{}: quotes are read as ordinary characters, because line {line} does not follow \
@@ -66,7 +66,7 @@ fn read_table(source: &mut Source<'_>, mut records: Records<'_>) -> Result<RawTa
     if !records.read_non_blank(&mut record).map_err(|quote| bad_quote(source, quote))? {
         return Ok(RawTable::new(source.file));
     }
-    source.check_size(0, record.len())?;
+    source.check_table_size(0, record.len())?;
     let header = Header::new(source, &record);
     let has_row_names = has_row_names(&record, records.clone());
 
@@ -102,9 +102,9 @@ fn read_table(source: &mut Source<'_>, mut records: Records<'_>) -> Result<RawTa
 
         irregularities.inspect_quotes(&record, text, delimiter);
         rows += 1;
-        source.check_size(rows, columns.len())?;
+        source.check_table_size(rows, columns.len())?;
         for (column, cell) in columns.iter_mut().zip(record.cells()) {
-            source.push(column, Cell::new(CellKind::Untyped, cell))?;
+            source.push_cell(column, Cell::new(CellKind::Untyped, cell))?;
         }
     }
 
@@ -119,7 +119,7 @@ fn read_table(source: &mut Source<'_>, mut records: Records<'_>) -> Result<RawTa
     let mut warnings = irregularities.into_warnings(source, text)?;
     let mut named_columns = Vec::new();
     for (number, (name, column)) in
-        (1..).zip(header.into_columns(has_row_names).into_iter().zip(columns))
+        (1..).zip(header.into_column_names(has_row_names).into_iter().zip(columns))
     {
         match name {
             Some(name) => named_columns.push((name, column)),
@@ -128,7 +128,7 @@ fn read_table(source: &mut Source<'_>, mut records: Records<'_>) -> Result<RawTa
                 .push(format!("{}: column {number} has no name and is left out", source.file)),
         }
     }
-    Ok(RawTable { warnings, ..source.table(rows, named_columns)? })
+    Ok(RawTable { warnings, ..source.build_table(rows, named_columns)? })
 }
 
 /// Returns whether rows start with a name that the header has no cell for, as R's `write.table`

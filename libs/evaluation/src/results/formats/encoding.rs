@@ -48,14 +48,17 @@ pub(super) fn decompress<'a>(
         if length == 0 {
             return Ok(Cow::Owned(decompressed));
         }
-        source.count_decompressed(length)?;
+        source.add_decompressed_bytes(length)?;
         decompressed.extend_from_slice(&chunk[..length]);
     }
 }
 
 /// Decodes UTF-8 or UTF-16. A byte order mark stays in the text, because concatenated files have
 /// more of them, which the parsers skip anyway.
-pub(super) fn text<'a>(source: &Source<'_>, bytes: &'a [u8]) -> Result<Cow<'a, str>, ResultsError> {
+pub(super) fn decode_text<'a>(
+    source: &Source<'_>,
+    bytes: &'a [u8],
+) -> Result<Cow<'a, str>, ResultsError> {
     const REMEDY: &str = "write the file with encoding='utf-8', or as \"CSV UTF-8\" in Excel";
     let decode_unit: fn([u8; 2]) -> u16 = match bytes {
         [0xff, 0xfe, 0, 0, ..]

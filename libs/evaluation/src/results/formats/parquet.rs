@@ -32,11 +32,11 @@ pub(super) fn read(source: &mut Source<'_>, bytes: &[u8]) -> Result<RawTable, Re
 
     guard::check_footer(source, bytes)?;
     let bytes = Arc::new(Bytes::copy_from_slice(bytes));
-    panics::contain(|| read_table(source, &bytes))
-        .unwrap_or_else(|| Err(damaged(source, "invalid page")))
+    panics::catch_silently(|| read_table(source, &bytes))
+        .unwrap_or_else(|| Err(damaged_file_error(source, "invalid page")))
 }
 
-fn damaged(source: &Source<'_>, cause: impl Display) -> ResultsError {
+fn damaged_file_error(source: &Source<'_>, cause: impl Display) -> ResultsError {
     let cause = cause.to_string();
     let cause = shorten(cause.trim_start_matches("Parquet error: "));
     source.error(format!("the Parquet file is damaged ({cause}); write it again"))
@@ -45,7 +45,7 @@ fn damaged(source: &Source<'_>, cause: impl Display) -> ResultsError {
 fn read_table(source: &mut Source<'_>, bytes: &Arc<Bytes>) -> Result<RawTable, ResultsError> {
     let metadata = ParquetMetaDataReader::new()
         .parse_and_finish(&**bytes)
-        .map_err(|error| damaged(source, error))?;
+        .map_err(|error| damaged_file_error(source, error))?;
     let file = metadata.file_metadata();
     let row_groups = metadata.row_groups();
 
@@ -55,16 +55,16 @@ fn read_table(source: &mut Source<'_>, bytes: &Arc<Bytes>) -> Result<RawTable, R
         .try_fold(0_usize, |sum, group| sum.checked_add(to_usize(group.num_rows())?));
     let rows = rows
         .filter(|rows| to_usize(file.num_rows()) == Some(*rows))
-        .ok_or_else(|| damaged(source, "its row counts disagree"))?;
+        .ok_or_else(|| damaged_file_error(source, "its row counts disagree"))?;
     let nodes = file.schema().get_fields();
-    source.check_size(rows, nodes.len())?;
+    source.check_table_size(rows, nodes.len())?;
 
     let row_groups: Vec<_> = row_groups.iter().filter(|group| group.num_rows() > 0).collect();
     let mut value_count = 0_usize;
     for chunk in row_groups.iter().flat_map(|group| group.columns()) {
         guard::check_chunk(source, bytes, chunk)?;
         value_count = value_count.saturating_add(chunk.num_values() as usize);
-        source.check_cells(value_count)?;
+        source.check_cell_limit(value_count)?;
     }
 
     let mut columns = Vec::new();
@@ -81,7 +81,7 @@ fn read_table(source: &mut Source<'_>, bytes: &Arc<Bytes>) -> Result<RawTable, R
         let mut column = RawColumn::default();
         for group in &row_groups {
             let chunks = group.columns().get(leaves.clone()).filter(|chunks| !chunks.is_empty());
-            let chunks = chunks.ok_or_else(|| damaged(source, "a column is missing"))?;
+            let chunks = chunks.ok_or_else(|| damaged_file_error(source, "a column is missing"))?;
             read_group(source, bytes, &field, chunks, group.num_rows() as usize, &mut column)?;
         }
 
@@ -89,7 +89,7 @@ fn read_table(source: &mut Source<'_>, bytes: &Arc<Bytes>) -> Result<RawTable, R
         columns.push((name.to_owned(), column));
     }
 
-    let mut table = source.table(rows, columns)?;
+    let mut table = source.build_table(rows, columns)?;
     if let Some((name, index)) = range_index(file, rows)
         && !table.columns.contains_key(&name)
     {
@@ -98,9 +98,9 @@ fn read_table(source: &mut Source<'_>, bytes: &Arc<Bytes>) -> Result<RawTable, R
         for value in index {
             text.clear();
             let kind = scalar::write_number(&mut text, value);
-            source.push(&mut column, Cell::new(kind, &text))?;
+            source.push_cell(&mut column, Cell::new(kind, &text))?;
         }
-        table.columns.append(&mut source.table(rows, [(name, column)])?.columns);
+        table.columns.append(&mut source.build_table(rows, [(name, column)])?.columns);
     }
     Ok(table)
 }
@@ -118,23 +118,23 @@ fn read_group(
     for chunk in chunks {
         let page_locations = None;
         let pages = SerializedPageReader::new(Arc::clone(bytes), chunk, rows, page_locations)
-            .map_err(|error| damaged(source, error))?;
+            .map_err(|error| damaged_file_error(source, error))?;
         let pages = CheckedPages { pages, column: chunk.column_descr_ptr() };
         let reader = get_column_reader(chunk.column_descr_ptr(), Box::new(pages));
         leaves.push(Leaf::new(chunk.column_descr(), reader));
     }
 
     let count_mismatch = |source: &Source<'_>| {
-        damaged(source, format!("wrong number of values in `{}`", field.name))
+        damaged_file_error(source, format!("wrong number of values in `{}`", field.name))
     };
     let mut json = String::new();
     // The last batch asks for more rows than are left, so that surplus values are noticed.
     for start in (0..=rows).step_by(BATCH_ROWS) {
-        leaves.iter_mut().try_for_each(|leaf| leaf.read(source, BATCH_ROWS))?;
+        leaves.iter_mut().try_for_each(|leaf| leaf.read_batch(source, BATCH_ROWS))?;
         for _ in start..rows.min(start + BATCH_ROWS) {
             let cell =
                 field.next_cell(&mut leaves, &mut json).ok_or_else(|| count_mismatch(source))?;
-            source.push(column, cell)?;
+            source.push_cell(column, cell)?;
         }
         if !leaves.iter().all(|leaf| leaf.batch.is_used_up()) {
             return Err(count_mismatch(source));

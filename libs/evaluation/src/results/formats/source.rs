@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::results::cell::Cell;
 use crate::results::error::{ResultsError, shorten};
 use crate::results::options::ResultsOptions;
-use crate::results::raw::{CELLS_MAX, COLUMNS_MAX, RawColumn, RawTable, check_name};
+use crate::results::raw::{CELLS_MAX, COLUMNS_MAX, RawColumn, RawTable, check_column_name};
 
 pub(super) const ROWS_MAX: usize = 16_000_000;
 /// Maximum size of all cells' texts. `RawColumn` needs it to be below 4 GiB.
@@ -17,7 +17,7 @@ const JOINED_CELLS_MAX: usize = 4 * CELLS_MAX;
 
 /// What the files of one evaluation have used of the limits so far.
 #[derive(Debug, Default)]
-pub(crate) struct Budget {
+pub(crate) struct LimitUsage {
     rows: usize,
     cells: usize,
     names: BTreeSet<String>,
@@ -30,7 +30,7 @@ pub(crate) struct Budget {
 pub(crate) struct Source<'a> {
     pub(crate) file: &'a str,
     pub(crate) options: &'a ResultsOptions,
-    pub(crate) budget: &'a mut Budget,
+    pub(crate) used: &'a mut LimitUsage,
 }
 
 impl Source<'_> {
@@ -58,28 +58,28 @@ impl Source<'_> {
     }
 
     /// Appends a cell to a column, within the limit on text.
-    pub(super) fn push(
+    pub(super) fn push_cell(
         &mut self,
         column: &mut RawColumn,
         cell: Cell<'_>,
     ) -> Result<(), ResultsError> {
-        self.check_text(cell.text.len())?;
-        self.budget.text_bytes += cell.text.len();
+        self.check_text_limit(cell.text.len())?;
+        self.used.text_bytes += cell.text.len();
         column.push(cell);
         Ok(())
     }
 
     /// Checks that this much more text is within the limit.
-    pub(super) fn check_text(&self, bytes: usize) -> Result<(), ResultsError> {
-        if self.budget.text_bytes + bytes > TEXT_BYTES_MAX {
+    pub(super) fn check_text_limit(&self, bytes: usize) -> Result<(), ResultsError> {
+        if self.used.text_bytes + bytes > TEXT_BYTES_MAX {
             return Err(self.over_limit(format!("{} GiB of text in cells", TEXT_BYTES_MAX >> 30)));
         }
         Ok(())
     }
 
-    pub(super) fn count_decompressed(&mut self, bytes: usize) -> Result<(), ResultsError> {
-        self.budget.decompressed_bytes = self.budget.decompressed_bytes.saturating_add(bytes);
-        if self.budget.decompressed_bytes > DECOMPRESSED_BYTES_MAX {
+    pub(super) fn add_decompressed_bytes(&mut self, bytes: usize) -> Result<(), ResultsError> {
+        self.used.decompressed_bytes = self.used.decompressed_bytes.saturating_add(bytes);
+        if self.used.decompressed_bytes > DECOMPRESSED_BYTES_MAX {
             let limit = format!("{} GiB after decompression", DECOMPRESSED_BYTES_MAX >> 30);
             return Err(self.over_limit(limit));
         }
@@ -87,31 +87,31 @@ impl Source<'_> {
     }
 
     /// Checks that another table of this size is within the limits.
-    pub(super) fn check_size(&self, rows: usize, columns: usize) -> Result<(), ResultsError> {
+    pub(super) fn check_table_size(&self, rows: usize, columns: usize) -> Result<(), ResultsError> {
         if columns > COLUMNS_MAX {
             return Err(self.over_limit(format!("{COLUMNS_MAX} columns")));
         }
-        if self.budget.rows.saturating_add(rows) > ROWS_MAX {
+        if self.used.rows.saturating_add(rows) > ROWS_MAX {
             return Err(self.over_limit(format!("{ROWS_MAX} rows")));
         }
-        self.check_cells(rows * columns)
+        self.check_cell_limit(rows * columns)
     }
 
-    pub(super) fn check_cells(&self, cells: usize) -> Result<(), ResultsError> {
-        if self.budget.cells.saturating_add(cells) > CELLS_MAX {
+    pub(super) fn check_cell_limit(&self, cells: usize) -> Result<(), ResultsError> {
+        if self.used.cells.saturating_add(cells) > CELLS_MAX {
             return Err(self.over_limit(format!("{CELLS_MAX} cells")));
         }
         Ok(())
     }
 
     /// Adds a finished table to the totals.
-    pub(super) fn count_table(&mut self, table: &RawTable) -> Result<(), ResultsError> {
-        self.check_size(table.rows, table.columns.len())?;
-        self.budget.rows += table.rows;
-        self.budget.cells += table.rows * table.columns.len();
-        self.budget.names.extend(table.columns.keys().cloned());
+    pub(super) fn add_table_to_totals(&mut self, table: &RawTable) -> Result<(), ResultsError> {
+        self.check_table_size(table.rows, table.columns.len())?;
+        self.used.rows += table.rows;
+        self.used.cells += table.rows * table.columns.len();
+        self.used.names.extend(table.columns.keys().cloned());
 
-        if self.budget.rows.saturating_mul(self.budget.names.len()) > JOINED_CELLS_MAX {
+        if self.used.rows.saturating_mul(self.used.names.len()) > JOINED_CELLS_MAX {
             let limit = format!("{JOINED_CELLS_MAX} cells, counting the columns that a file lacks");
             return Err(self.over_limit(limit));
         }
@@ -119,14 +119,14 @@ impl Source<'_> {
     }
 
     /// Builds a table from columns with distinct names.
-    pub(super) fn table(
+    pub(super) fn build_table(
         &self,
         rows: usize,
         columns: impl IntoIterator<Item = (String, RawColumn)>,
     ) -> Result<RawTable, ResultsError> {
         let mut table = RawTable { rows, ..RawTable::new(self.file) };
         for (name, column) in columns {
-            check_name(self.file, &name)?;
+            check_column_name(self.file, &name)?;
             if table.columns.contains_key(&name) {
                 return Err(ResultsError::ColumnTwice { file: table.file, column: shorten(&name) });
             }
@@ -136,16 +136,21 @@ impl Source<'_> {
     }
 
     /// Returns whether a column has one of the conventional names, or is mapped to one of the roles.
-    pub(super) fn is_named(&self, name: &str, conventional: &[&str], roles: &[&str]) -> bool {
+    pub(super) fn has_name_or_role(
+        &self,
+        name: &str,
+        conventional: &[&str],
+        roles: &[&str],
+    ) -> bool {
         let mapped = roles.iter().filter_map(|role| self.options.columns.get(*role));
         let mut names = mapped.map(String::as_str).chain(conventional.iter().copied());
         names.any(|candidate| candidate.eq_ignore_ascii_case(name))
     }
 
     /// Returns whether a column's name is that of an ID.
-    pub(super) fn is_id(&self, name: &str) -> bool {
+    pub(super) fn is_id_column(&self, name: &str) -> bool {
         self.options.id.as_ref().is_some_and(|id| id.eq_ignore_ascii_case(name))
-            || self.is_named(name, &["example_id", "id", "doc_id", "sample_id"], &["id"])
+            || self.has_name_or_role(name, &["example_id", "id", "doc_id", "sample_id"], &["id"])
     }
 }
 
@@ -165,9 +170,9 @@ mod tests {
     use super::*;
     use crate::results::formats::read;
 
-    fn refusal(file: &str, bytes: &[u8], mut budget: Budget) -> String {
+    fn refusal(file: &str, bytes: &[u8], mut budget: LimitUsage) -> String {
         let options = ResultsOptions::default();
-        let read = read(&mut Source { file, options: &options, budget: &mut budget }, bytes);
+        let read = read(&mut Source { file, options: &options, used: &mut budget }, bytes);
         read.err().expect("refused").to_string()
     }
 
@@ -180,11 +185,11 @@ mod tests {
             ("r.parquet", include_bytes!("../../../tests/files/pandas-snappy.parquet")),
         ];
         for (file, bytes) in files {
-            let rows = Budget { rows: ROWS_MAX - 1, ..Budget::default() };
+            let rows = LimitUsage { rows: ROWS_MAX - 1, ..LimitUsage::default() };
             assert!(refusal(file, bytes, rows).contains("limit of 16000000 rows"), "{file}");
-            let cells = Budget { cells: CELLS_MAX - 3, ..Budget::default() };
+            let cells = LimitUsage { cells: CELLS_MAX - 3, ..LimitUsage::default() };
             assert!(refusal(file, bytes, cells).contains("limit of 67108864 cells"), "{file}");
-            let text = Budget { text_bytes: TEXT_BYTES_MAX - 3, ..Budget::default() };
+            let text = LimitUsage { text_bytes: TEXT_BYTES_MAX - 3, ..LimitUsage::default() };
             assert!(refusal(file, bytes, text).contains("limit of 2 GiB of text"), "{file}");
         }
     }
@@ -196,8 +201,10 @@ mod tests {
         let gzip = gzip.finish().expect("finished");
         let parquet: &[u8] = include_bytes!("../../../tests/files/pandas-zstd.parquet");
         for (file, bytes) in [("r.csv.gz", gzip.as_slice()), ("r.parquet", parquet)] {
-            let used =
-                Budget { decompressed_bytes: DECOMPRESSED_BYTES_MAX - 99, ..Budget::default() };
+            let used = LimitUsage {
+                decompressed_bytes: DECOMPRESSED_BYTES_MAX - 99,
+                ..LimitUsage::default()
+            };
             assert!(refusal(file, bytes, used).contains("limit of 1 GiB after decompression"));
         }
     }

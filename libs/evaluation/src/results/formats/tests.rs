@@ -5,8 +5,8 @@ use crate::results::options::ResultsOptions;
 use crate::results::raw::INDEX_COLUMN;
 
 fn table(file: &str, bytes: impl AsRef<[u8]>) -> RawTable {
-    let (options, budget) = (&ResultsOptions::default(), &mut Budget::default());
-    match read(&mut Source { file, options, budget }, bytes.as_ref()).expect(file) {
+    let (options, budget) = (&ResultsOptions::default(), &mut LimitUsage::default());
+    match read(&mut Source { file, options, used: budget }, bytes.as_ref()).expect(file) {
         ParsedFile::Rows(table) => table,
         ParsedFile::Flat(flat) => panic!("rows, not {flat:?}"),
     }

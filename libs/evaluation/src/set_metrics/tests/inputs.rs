@@ -1,7 +1,7 @@
 //! Which results suit which metric, and what the messages say when they do not.
 
 use super::{Case, SetMetricError, metric, reference_cases, score, score_all};
-use crate::set_metrics::{applicable, is_complete};
+use crate::set_metrics::{applicable_names, has_all_inputs};
 
 #[test]
 fn unsuitable_results_are_refused_with_a_remedy() {
@@ -64,8 +64,8 @@ fn an_example_is_complete_if_it_has_what_the_metric_reads() {
     let scores = vec![(1, vec![0.2, f64::NAN, f64::NAN])];
     let mut predictions =
         Case { scores, error_rows: vec![2], ..Case::of("011", "011") }.predictions();
-    predictions.starts.push(3);
-    let complete = |name| [0, 1, 2, 3].map(|at| is_complete(&metric(name), &predictions, at));
+    predictions.example_starts.push(3);
+    let complete = |name| [0, 1, 2, 3].map(|at| has_all_inputs(&metric(name), &predictions, at));
     assert_eq!(complete("f1"), [true, true, true, false]);
     assert_eq!(complete("roc_auc"), [true, false, true, false]);
 }
@@ -78,13 +78,13 @@ fn a_boolean_class_can_be_named_as_written() {
 
 #[test]
 fn the_applicable_metrics_follow_from_the_columns() {
-    let names = |case: Case| applicable(&case.predictions()).join(" ");
+    let names = |case: Case| applicable_names(&case.predictions()).join(" ");
     assert_eq!(names(Case::of("01", "01")), "f1 precision recall balanced_accuracy mcc");
     assert_eq!(names(Case::scored("01", &[0.2, 0.9])), "roc_auc average_precision ece");
     assert_eq!(names(Case::scored("01", &[-2.0, 9.0])), "roc_auc average_precision");
     assert_eq!(names(Case::numeric(&[0.5, 1.5], &[0.5, 1.0])), "rmse r2");
     for case in reference_cases() {
-        let names = applicable(&case.predictions());
+        let names = applicable_names(&case.predictions());
         assert!(names.len() >= 2, "{}", case.name);
         assert!(names.iter().all(|name| case.score(name).is_ok()), "{}", case.name);
     }

@@ -50,7 +50,7 @@ fn an_example_outside_the_selection_counts_like_one_of_weight_zero() {
 fn the_rows_of_an_example_share_its_weight() {
     for case in reference_cases() {
         let (mut grouped, rows) = (case.predictions(), case.weights.len());
-        grouped.starts.drain(1..4);
+        grouped.example_starts.drain(1..4);
         let weights: Vec<f64> = (0..rows).map(|row| if row < 4 { 0.25 } else { 1.0 }).collect();
         for name in case.values.keys() {
             let got = score_all(name, &grouped, None).expect(name);
@@ -66,7 +66,7 @@ fn a_model_that_predicts_one_class_scores_zero() {
     for name in ["f1", "precision", "recall", "mcc"] {
         let score = Case::of("0001", "0000").score(name).expect(name);
         assert_eq!(score.value, 0.0, "{name}");
-        assert!(score.step > 0.0, "{name}");
+        assert!(score.step_per_example > 0.0, "{name}");
     }
 }
 

@@ -72,7 +72,11 @@ fn the_step_of_a_perfect_model_is_about_the_cost_of_its_worst_mistake() {
             mistaken.predicted[row] = vec![class];
             worst = worst.max(score.value - mistaken.value(name));
         }
-        assert!((0.95..1.5).contains(&(score.step / worst)), "{name}: {} {worst}", score.step);
+        assert!(
+            (0.95..1.5).contains(&(score.step_per_example / worst)),
+            "{name}: {} {worst}",
+            score.step_per_example
+        );
     }
 }
 
@@ -81,7 +85,7 @@ fn the_step_of_a_ranking_follows_from_the_rare_class() {
     let case = Case::scored("0000000011", &[0.1, 0.1, 0.2, 0.2, 0.3, 0.3, 0.4, 0.4, 0.8, 0.9]);
     for name in ["roc_auc", "average_precision"] {
         let score = case.score(name).expect(name);
-        assert_eq!((score.value, score.step, score.bias), (1.0, 0.5, 0.0), "{name}");
+        assert_eq!((score.value, score.step_per_example, score.bias), (1.0, 0.5, 0.0), "{name}");
     }
 }
 

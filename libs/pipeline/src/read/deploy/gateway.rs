@@ -19,7 +19,7 @@ const GATEWAY: MapShape = MapShape::new("`gateway`", schema::deploy::Gateway::KE
 pub(super) fn read_gateway(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<TrafficSettings> {
     let fields = cx.fields(node, &GATEWAY)?;
     let mut parse_count =
-        |key, min| cx.integer(fields.get(key)?, &format!("`{key}`"), min, REQUESTS_MAX);
+        |key, min| cx.integer_between(fields.get(key)?, &format!("`{key}`"), min, REQUESTS_MAX);
     let max_concurrency = parse_count("max-concurrency", 1);
     let max_queue = parse_count("max-queue", 0);
     if max_queue == Some(0) {

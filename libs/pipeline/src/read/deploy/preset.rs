@@ -20,11 +20,11 @@ enum ModelServer {
 /// The defaults that a preset gives to the keys of `deploy:`.
 #[derive(Debug)]
 pub(super) struct PresetDefaults {
-    pub(super) run: String,
+    pub(super) command: String,
     /// The server's own default, so that a custom `run` in a container needs no port flag.
     pub(super) port: u16,
     pub(super) ready_path: &'static str,
-    pub(super) ready_within: Option<DurationMs>,
+    pub(super) ready_timeout: Option<DurationMs>,
 }
 
 /// Parses `preset:`.
@@ -70,17 +70,22 @@ fn vllm(name: &DeploymentName, stage: &Stage) -> PresetDefaults {
     }
 
     PresetDefaults {
-        run: command,
+        command,
         port: 8_000,
         ready_path: "/health",
-        ready_within: Some(VLLM_READY_TIMEOUT),
+        ready_timeout: Some(VLLM_READY_TIMEOUT),
     }
 }
 
 fn mlflow() -> PresetDefaults {
     let command = "mlflow models serve --model-uri \"$RUNYARD_MODEL\" --env-manager local \
                --host \"$HOST\" --port \"$PORT\"";
-    PresetDefaults { run: command.into(), port: 5_000, ready_path: "/ping", ready_within: None }
+    PresetDefaults {
+        command: command.into(),
+        port: 5_000,
+        ready_path: "/ping",
+        ready_timeout: None,
+    }
 }
 
 /// Enables only one protocol's endpoint. The others have fixed ports, which would collide when two
@@ -90,5 +95,5 @@ fn triton(enabled_protocol: &str, disabled_protocol: &str, port: u16) -> PresetD
         "tritonserver --model-repository=\"$RUNYARD_MODEL\" --{enabled_protocol}-address=\"$HOST\" \
          --{enabled_protocol}-port=\"$PORT\" --allow-{disabled_protocol}=false --allow-metrics=false"
     );
-    PresetDefaults { run: command, port, ready_path: "/v2/health/ready", ready_within: None }
+    PresetDefaults { command, port, ready_path: "/v2/health/ready", ready_timeout: None }
 }

@@ -37,7 +37,7 @@ pub(super) fn read_ready(
 ) -> ReadinessSettings {
     let probe = Ready {
         path: preset.map_or("/", |preset| preset.ready_path).into(),
-        within: preset.and_then(|preset| preset.ready_within).unwrap_or(TIMEOUT_DEFAULT),
+        within: preset.and_then(|preset| preset.ready_timeout).unwrap_or(TIMEOUT_DEFAULT),
         warm_up: None,
     };
     let mut settings = ReadinessSettings { probe, check: None, health_service: String::new() };
@@ -71,7 +71,7 @@ pub(super) fn read_ready(
         settings.probe.within = timeout;
     }
     settings.probe.warm_up = fields.get("warm-up").and_then(|node| {
-        let path = cx.path(node, "`warm-up`")?;
+        let path = cx.workspace_path(node, "`warm-up`")?;
         cx.require_file(&path, &node.span);
         Some(path)
     });
@@ -95,7 +95,7 @@ fn read_agent_check(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<R
     if let Some(node) = fields.get("exec") {
         read_command_text(cx, node, "`exec`").map(ReadyCheck::Exec)
     } else if let Some(node) = fields.get("file") {
-        cx.path(node, "`file`").map(ReadyCheck::File)
+        cx.workspace_path(node, "`file`").map(ReadyCheck::File)
     } else {
         read_line(cx, fields.get("log")?, "`log`").map(ReadyCheck::Log)
     }

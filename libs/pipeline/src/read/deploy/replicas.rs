@@ -24,7 +24,7 @@ pub(super) fn read_replicas(
     traffic: &TrafficSettings,
 ) -> Option<(u32, Option<Autoscale>)> {
     if !matches!(node.value, YamlValue::Map(_)) {
-        return Some((cx.integer(node, "`replicas`", 1, REPLICAS_MAX)?, None));
+        return Some((cx.integer_between(node, "`replicas`", 1, REPLICAS_MAX)?, None));
     }
     if protocol == Protocol::None {
         let message = "a range of `replicas` follows the requests, but `protocol: none` takes none";
@@ -34,12 +34,14 @@ pub(super) fn read_replicas(
     }
 
     let fields = cx.fields(node, &REPLICAS)?;
-    let min =
-        fields.get("min").and_then(|node| cx.integer(node, "`min`", 0, REPLICAS_MAX)).unwrap_or(1);
+    let min = fields
+        .get("min")
+        .and_then(|node| cx.integer_between(node, "`min`", 0, REPLICAS_MAX))
+        .unwrap_or(1);
     let initial_count = min.max(1);
     let max = fields
         .require(cx, "max")
-        .and_then(|node| cx.integer(node, "`max`", initial_count, REPLICAS_MAX));
+        .and_then(|node| cx.integer_between(node, "`max`", initial_count, REPLICAS_MAX));
     let target = fields
         .require(cx, "target-concurrency")
         .and_then(|node| read_target_concurrency(cx, node, traffic));
@@ -63,7 +65,7 @@ fn read_target_concurrency(
     node: &YamlNode,
     traffic: &TrafficSettings,
 ) -> Option<u32> {
-    let target = cx.integer(node, "`target-concurrency`", 1, REQUESTS_MAX)?;
+    let target = cx.integer_between(node, "`target-concurrency`", 1, REQUESTS_MAX)?;
     if let Some(limit) = traffic.max_concurrency.filter(|limit| *limit < target) {
         let message = format!(
             "`target-concurrency` is {target}, but `max-concurrency` lets a replica have only {limit}"

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::Name;
 
-use super::space::{hyperparameter_name, report_unknown};
-use super::values::read_value_in;
+use super::space::{hyperparameter_name, report_unknown_hyperparameter};
+use super::values::read_allowed_value;
 use crate::codes::Code;
 use crate::model::{Distribution, TuneParameter};
 use crate::read::context::ReadContext;
@@ -22,7 +22,7 @@ pub(super) struct UnresolvedParameter<'n> {
 }
 
 /// Returns the hyperparameters with their conditions, in file order as far as those allow.
-pub(super) fn resolve(
+pub(super) fn resolve_conditions(
     cx: &mut ReadContext<'_>,
     mut pending: Vec<UnresolvedParameter<'_>>,
 ) -> Option<Vec<TuneParameter>> {
@@ -91,7 +91,7 @@ fn read_condition(
         for entry in entries {
             let name = hyperparameter_name(cx, &entry.key, &entry.key_span)?;
             let Some(parent) = parameters().find(|parameter| parameter.name == name) else {
-                report_unknown(cx, entry, parameters());
+                report_unknown_hyperparameter(cx, entry, parameters());
                 return None;
             };
             if matches!(
@@ -111,7 +111,7 @@ fn read_condition(
                 _ => std::slice::from_ref(&entry.node),
             };
             let values: Option<Vec<_>> =
-                items.iter().map(|item| read_value_in(cx, item, parent)).collect();
+                items.iter().map(|item| read_allowed_value(cx, item, parent)).collect();
             restrict(&mut condition, &name, &values.filter(|values| !values.is_empty())?);
         }
     }

@@ -25,7 +25,7 @@ pub(super) fn read_early_stop(cx: &mut ReadContext<'_>, node: &YamlNode) -> Opti
     let fields = cx.fields(node, &EARLY_STOP)?;
     let kind = fields.get("type").and_then(|node| cx.choice(node, "`type`", KINDS));
     let mut parse_integer = |key: &str, min, max| {
-        fields.get(key).and_then(|node| cx.integer(node, &format!("`{key}`"), min, max))
+        fields.get(key).and_then(|node| cx.integer_between(node, &format!("`{key}`"), min, max))
     };
     let rule = EarlyStop {
         kind: kind.unwrap_or(DEFAULT.kind),

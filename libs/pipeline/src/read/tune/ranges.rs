@@ -1,7 +1,7 @@
 //! Parses and checks the numbers of numeric distributions.
 
 use crate::codes::Code;
-use crate::model::{Distribution, multiple_range};
+use crate::model::{Distribution, step_index_range};
 use crate::number::parse_float;
 use crate::read::context::{MapFields, ReadContext};
 use crate::yaml::{YamlNode, YamlValue};
@@ -192,7 +192,7 @@ fn check_step(
     max: f64,
     step: f64,
 ) -> Option<()> {
-    let (first, last) = multiple_range(min, max, step);
+    let (first, last) = step_index_range(min, max, step);
     if first.abs().max(last.abs()) >= EXACT_INTEGER_MAX {
         let message = format!("`q` is too small for the range of `{name}`");
         return report_invalid(

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use runyard_types::Name;
 
-use super::conditions::{UnresolvedParameter, resolve};
+use super::conditions::{UnresolvedParameter, resolve_conditions};
 use super::distribution::{HYPERPARAMETER, read_distribution};
 use super::{StageSpans, is_map, values};
 use crate::codes::Code;
@@ -52,7 +52,7 @@ pub(super) fn read_space(
         return None;
     }
 
-    let parameters = resolve(cx, reader.unresolved)?;
+    let parameters = resolve_conditions(cx, reader.unresolved)?;
     if parameters.iter().map(max_bytes).sum::<usize>() > POINT_BYTES_MAX {
         let message = format!("a trial's names and values could exceed {POINT_BYTES_MAX} bytes");
         cx.error(Code::SweepTooLarge, &node.span, message);
@@ -197,7 +197,7 @@ pub(super) fn hyperparameter_name(
 }
 
 /// Reports a name in `when:` or `start-with:` that the sweep does not have.
-pub(super) fn report_unknown<'p>(
+pub(super) fn report_unknown_hyperparameter<'p>(
     cx: &mut ReadContext<'_>,
     entry: &MapEntry,
     parameters: impl Iterator<Item = &'p TuneParameter>,

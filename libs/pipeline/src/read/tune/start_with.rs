@@ -2,7 +2,7 @@
 
 use runyard_types::{RunName, StageName};
 
-use super::space::{hyperparameter_name, report_unknown};
+use super::space::{hyperparameter_name, report_unknown_hyperparameter};
 use super::{is_map, values};
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
@@ -61,10 +61,12 @@ fn read_point(cx: &mut ReadContext<'_>, node: &YamlNode, tune: &Tune) -> Option<
     for entry in entries {
         let name = hyperparameter_name(cx, &entry.key, &entry.key_span)?;
         let Some(parameter) = tune.parameter(name.as_str()) else {
-            report_unknown(cx, entry, tune.parameters.iter());
+            report_unknown_hyperparameter(cx, entry, tune.parameters.iter());
             return None;
         };
-        if partial_point.insert(name, values::read_value_in(cx, &entry.node, parameter)?).is_some()
+        if partial_point
+            .insert(name, values::read_allowed_value(cx, &entry.node, parameter)?)
+            .is_some()
         {
             let message = format!("the point sets `{}` twice", parameter.name);
             cx.error(Code::DuplicateKey, &entry.key_span, message);

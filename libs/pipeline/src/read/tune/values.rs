@@ -63,7 +63,7 @@ pub(crate) fn json_text(node: &YamlNode) -> Option<String> {
 }
 
 /// Parses a value that must be in the distribution of `parameter`.
-pub(super) fn read_value_in(
+pub(super) fn read_allowed_value(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     parameter: &TuneParameter,

@@ -37,7 +37,7 @@ impl Timeline {
 
     /// Returns the next attempt, which starts from the last snapshot.
     fn resumed(mut self) -> Self {
-        let saved = self.tracker.saved().clone();
+        let saved = self.tracker.saved_manifest().clone();
         self.scan.files.retain(|path, entry| saved.files.get(path) == Some(&entry.version));
         self.tracker = FolderTracker::new(saved, self.tracker.position);
         self.snapshots.clear();
@@ -60,7 +60,7 @@ impl Timeline {
             is_renamed: false,
             is_dir_renamed: false,
             closed_ms: None,
-            is_outlived: false,
+            writer_outlived_close: false,
         };
         self.scan.files.entry(path.to_owned()).and_modify(|old| *old = entry).or_insert(entry)
     }
@@ -97,7 +97,7 @@ impl Timeline {
         for _ in 0..ms / 250 {
             self.scan.at_ms += 250;
             for entry in self.scan.files.values_mut().filter(|entry| !entry.is_open) {
-                entry.is_outlived = entry.written_ms + 650 <= self.scan.at_ms;
+                entry.writer_outlived_close = entry.written_ms + 650 <= self.scan.at_ms;
             }
             self.look(WriterState::Running);
         }
@@ -114,7 +114,7 @@ impl Timeline {
     }
 
     fn top(&self) -> Vec<&str> {
-        let saved = self.tracker.saved();
+        let saved = self.tracker.saved_manifest();
         let all = saved.files.keys().chain(&saved.dirs).chain(saved.links.keys());
         let top: BTreeSet<&str> = all.map(String::as_str).filter(|it| !it.contains('/')).collect();
         top.into_iter().collect()

@@ -102,7 +102,7 @@ fn run_view_shows_gpu_cost_per_run_and_stage() {
 #[test]
 fn a_task_shows_its_attempts_and_workers() {
     let target = RunTarget { run: "d-1".into(), subpath: "train[1]".into() };
-    let view = RunView::part(run(), &target).expect("is there");
+    let view = RunView::for_target(run(), &target).expect("is there");
     assert_eq!(view.names(), ["d-1/train[1]"]);
     insta::assert_snapshot!(view.text(&look()).expect("text"));
 }
@@ -124,7 +124,7 @@ fn large_run_view_details_only_tasks_needing_attention() {
 fn describing_missing_stage_is_not_found() {
     let target = RunTarget { run: "d-1".into(), subpath: "eval".into() };
     assert_eq!(
-        RunView::part(run(), &target).expect_err("no eval").kind,
+        RunView::for_target(run(), &target).expect_err("no eval").kind,
         runyard_errors::CliErrorKind::NotFound
     );
 }

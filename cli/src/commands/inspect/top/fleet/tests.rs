@@ -89,7 +89,7 @@ fn fleet() -> FleetSnapshot {
 #[test]
 fn the_screen_at_80_and_140_columns() {
     for (width, rows) in [(80, 24), (140, 40)] {
-        let text = fleet().screen(&look(Some(width)), rows, "q to quit");
+        let text = fleet().render_screen(&look(Some(width)), rows, "q to quit");
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines.len() <= rows, "{text}");
         assert!(lines.iter().all(|line| line.chars().count() <= width.into()), "{text}");
@@ -148,7 +148,7 @@ fn top_separates_same_named_runs_of_different_projects() {
 fn a_large_cluster_fits_a_small_terminal_and_says_what_is_left_out() {
     let mut large = fleet();
     large.nodes.extend((4..500).map(|number| node(&format!("gpu-{number:03}"), &[None; 16])));
-    let text = large.screen(&look(Some(80)), 24, "q to quit");
+    let text = large.render_screen(&look(Some(80)), 24, "q to quit");
     assert!(text.lines().count() <= 24, "{text}");
     assert!(
         text.contains(" more\n") && text.contains("RUNNING") && text.contains("WAITS"),
@@ -157,7 +157,7 @@ fn a_large_cluster_fits_a_small_terminal_and_says_what_is_left_out() {
     // Nodes that need attention stay visible.
     assert!(text.contains("gpu-02") && text.contains("gpu-03"), "{text}");
     for rows in 0..30 {
-        let text = large.screen(&look(Some(40)), rows, "");
+        let text = large.render_screen(&look(Some(40)), rows, "");
         assert!(text.lines().count() <= rows.max(1), "{rows} rows:\n{text}");
     }
 }

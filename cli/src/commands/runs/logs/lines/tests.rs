@@ -41,7 +41,7 @@ fn single_worker_log_passes_through_unchanged() {
 
 #[test]
 fn whole_line_mode_buffers_partial_log_lines() {
-    let mut lines = lines().whole_lines(true);
+    let mut lines = lines().only_whole_lines(true);
     // Unbuffered Python writes the text and its newline separately.
     assert_eq!(lines.push(&record("d-1/a.1:0", b"epoch 1")), b"");
     assert_eq!(lines.push(&record("d-1/a.1:0", b"\n")), b"epoch 1\n");
@@ -129,7 +129,7 @@ fn log_labels_omit_run_first_attempt_and_rank_zero() {
 #[test]
 fn log_lines_support_timestamps_and_text_filter() {
     let records = [record("d-1/a.1:0", b"loss 1\nother\nloss 2")];
-    let picked = lines().timestamps(true).containing(Some("loss".into()));
+    let picked = lines().timestamps(true).only_lines_containing(Some("loss".into()));
     assert_eq!(
         all(picked, &records),
         "1970-01-01T00:00:01.000Z loss 1\n1970-01-01T00:00:01.000Z loss 2\n"

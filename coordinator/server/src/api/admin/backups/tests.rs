@@ -55,8 +55,8 @@ fn key_file(stage: &TestServer, path: PathBuf) -> PathBuf {
 
 /// Returns the state and generation that a data directory's log starts from.
 fn state_in(dir: &Path) -> (State, u64) {
-    let (identity, _) = directory::load(dir).expect("a group");
-    let group = ClusterId(directory::cluster_id_number(&identity.group));
+    let (identity, _) = directory::load_identity_and_ca(dir).expect("a group");
+    let group = ClusterId(directory::cluster_id_number(&identity.cluster_id));
     let settings = RaftConfig::new(directory::raft_dir(dir), group, PeerId(identity.peer));
     let machine = RaftStateMachine::new(PublishedState::new());
     let mut found = salvage(settings, Arc::new(OsDisk), machine).expect("it is whole");
@@ -81,9 +81,9 @@ async fn a44_restore_requires_cluster_key_and_is_all_or_nothing() {
 
     let summary = inspect(&file).expect("a backup");
     let view = stage.ctx.replicated.local_view();
-    assert_eq!((summary.index, summary.generation, summary.age_ms), (view.index, 1, 0));
-    assert!(!verify(&file, None, None).expect("whole").opened);
-    assert!(verify(&file, Some(&key), None).expect("whole").opened);
+    assert_eq!((summary.log_index, summary.generation, summary.staleness_ms), (view.index, 1, 0));
+    assert!(!verify(&file, None, None).expect("whole").is_authenticated);
+    assert!(verify(&file, Some(&key), None).expect("whole").is_authenticated);
     let store = stage.ctx.store.dir().to_owned();
     stage.ctx.store.put_blob(&ProjectName::default_project(), "kept").expect("written");
     let found = verify(&file, None, Some(&store)).expect("whole").blobs.expect("looked for");
@@ -101,7 +101,7 @@ async fn a44_restore_requires_cluster_key_and_is_all_or_nothing() {
     let restored = restore(&file, &dir, RestoreCa::Original(&key)).expect("restored");
     assert!(restored.generation >= before);
     assert_eq!(
-        restored.init.pin,
+        restored.init.ca_pin,
         stage.ctx.identity.authorities().current.pin().to_string(),
         "who trusted it does"
     );
@@ -120,7 +120,7 @@ async fn a44_restore_requires_cluster_key_and_is_all_or_nothing() {
     for (name, from) in [("new", None), ("kept", Some(key.as_path()))] {
         let authority = RestoreCa::New { key: from, external: None };
         let new = restore(&file, &at(name), authority).expect("restored");
-        assert_ne!(new.init.pin, restored.init.pin);
+        assert_ne!(new.init.ca_pin, restored.init.ca_pin);
         // The encryption key, and with it the project secrets, survives only if it is supplied.
         assert_eq!(sealing(&at(name)) == sealing(&dir), from.is_some(), "{name}");
     }
@@ -143,12 +143,16 @@ async fn restored_backup_needs_only_the_newest_encryption_key() {
     let state = Arc::clone(&stage.ctx.replicated.local_view().state);
     let shown = group.encrypt_ca(&state, &group.authorities().current).expect("sealed");
     let authorities = CaBundle { revision: 1, active: shown, next: None, previous: None };
-    let command = SetCaBundle { authorities: authorities.clone(), key: 0, principal: principal() };
+    let command = SetCaBundle {
+        authorities: authorities.clone(),
+        encryption_key_number: 0,
+        principal: principal(),
+    };
     stage.propose(Command::SetAuthorities(Box::new(command))).await;
     save_to(&stage, &at("before")).await;
     // The key has been rotated, but nothing has been re-encrypted yet.
     let old = group.encryption_key_for_state(&state).expect("it has it");
-    let (new, handed_on) = old.rotate(&group.id).expect("made");
+    let (new, handed_on) = old.rotate(&group.cluster_id).expect("made");
     let (handed_on, authorities) = (Ciphertext(handed_on), Some(authorities));
     let command =
         SetEncryptionKey { number: 1, wrapped_key: handed_on, authorities, principal: principal() };
@@ -162,10 +166,10 @@ async fn restored_backup_needs_only_the_newest_encryption_key() {
         restore(&at(file), &dir, RestoreCa::Original(&key)).expect("restored");
         let (state, _) = state_in(&dir);
         let ((project, name), secret) = state.secrets.first().expect("it came back");
-        let value = decrypt_secret(&new, project, name, &secret.sealed);
+        let value = decrypt_secret(&new, project, name, &secret.ciphertext);
         assert_eq!(value.as_deref(), Some(b"hunter22".as_slice()), "{file}");
         let authorities = state.authorities.as_ref().expect("they came back");
-        assert!(new.decrypt(&group.id, &authorities.active.key.0).is_some(), "{file}");
+        assert!(new.decrypt(&group.cluster_id, &authorities.active.key.0).is_some(), "{file}");
     }
 }
 
@@ -205,14 +209,14 @@ async fn interrupted_restore_can_be_rerun_and_other_users_directory_is_rejected(
 async fn legacy_data_directory_derives_encryption_key_from_cluster_ca() {
     let root = tempfile::tempdir().expect("a folder");
     let made = init::init(root.path()).expect("a group");
-    let (_, ca) = directory::load(root.path()).expect("it loads");
+    let (_, ca) = directory::load_identity_and_ca(root.path()).expect("it loads");
     let own = directory::load_encryption_key(root.path(), &ca).expect("it has one");
     assert_ne!(own, EncryptionKey::derive_legacy_key(ca.key_der()), "a new group's is random");
-    fs_err::remove_file(&made.sealing_file).expect("removed");
+    fs_err::remove_file(&made.sealing_key_file).expect("removed");
     let older = directory::load_encryption_key(root.path(), &ca).expect("it gets one");
     assert_eq!(older, EncryptionKey::derive_legacy_key(ca.key_der()));
     assert_eq!(directory::load_encryption_key(root.path(), &ca).expect("and keeps it"), older);
-    runyard_transport::write_secret(&made.sealing_file, "nothing").expect("written");
+    runyard_transport::write_secret(&made.sealing_key_file, "nothing").expect("written");
     let damaged = directory::load_encryption_key(root.path(), &ca).expect_err("it is none");
     assert!(matches!(damaged, InitError::Damaged { .. }), "{damaged}");
 }

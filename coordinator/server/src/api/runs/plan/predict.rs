@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use runyard_leader::sweep::{advance_sweep, summarize_sweep};
 use runyard_pipeline::ApproverRole;
 use runyard_proto::v1::SubmitRequest;
-use runyard_requests::grpc_status::{self, refused};
+use runyard_requests::grpc_status::{self, refusal_status};
 use runyard_state::entity::{Run, TaskState};
 use runyard_state::{
     Command, CommandReply, DecideStage, EntryTimestamp, IdempotencyKey, Resolution, ResolveTasks,
@@ -94,7 +94,7 @@ pub(crate) fn predict(
         Err(refusal) => {
             // The pipeline file is not at fault, so warn and continue the plan without cache
             // predictions.
-            let status = refused(&refusal);
+            let status = refusal_status(&refusal);
             let warning = format!("the run would be rejected now: {}", status.message());
             return Ok(CachePrediction { warnings: vec![warning], ..CachePrediction::default() });
         }
@@ -127,7 +127,9 @@ pub(crate) fn predict(
             Ok(CommandReply::Items(results)) if results.iter().any(Result::is_ok) => {}
             _ => break,
         }
-        applier.approve_waiting_stages(&mut state, &run).map_err(|refusal| refused(&refusal))?;
+        applier
+            .approve_waiting_stages(&mut state, &run)
+            .map_err(|refusal| refusal_status(&refusal))?;
     }
 
     let run = state.run(&submission.project, &name);
@@ -189,7 +191,7 @@ fn sweep_prediction(state: &State, run: &Run, stage: &StageName) -> Option<Stage
         }
         TaskState::Active if restored > 0 => (
             false,
-            format!("at least {restored} of {} trials from the cache", summary.sweep.trials),
+            format!("at least {restored} of {} trials from the cache", summary.sweep.trials_max),
         ),
         _ => return None,
     };

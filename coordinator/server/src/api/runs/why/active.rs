@@ -51,7 +51,7 @@ pub(super) fn explain(state: &State, ctx: WhyContext<'_>, task: &Task, response:
             more => format!("; {more} more of its nodes are not responding"),
         };
         response.sentence = format!("{first}{others}");
-        if state.replaceable.contains_key(&task.key) && state.has_no_blocking_attempt(task) {
+        if state.replaceable_tasks.contains_key(&task.key) && state.has_no_blocking_attempt(task) {
             let current_attempt = std::mem::take(&mut response.sentence);
             explain_queued(state, ctx, task, response);
             response.sentence = format!("{current_attempt}. New attempt: {}", response.sentence);
@@ -134,14 +134,14 @@ fn describe_unreachable_worker(
         Liveness::Unreachable | Liveness::Lost => replaceable_at(state, timeouts, node, worker)?,
     };
 
-    if state.replaceable.contains_key(&task.key) {
+    if state.replaceable_tasks.contains_key(&task.key) {
         let when = if state.has_no_blocking_attempt(task) {
             "as soon as capacity is available"
         } else {
             "as soon as there is capacity for the whole gang, whose other workers may keep running \
              until then"
         };
-        let meanwhile = match state.lease_of(&task.key) {
+        let meanwhile = match state.exclusive_lease_of(&task.key) {
             Some(_) => "the stage is exclusive and has stopped itself",
             None => "it may still be running, and is kept if the node returns",
         };

@@ -22,7 +22,7 @@ pub(super) fn explain_awaited_approval(state: &State, task: &Task) -> Option<(St
 
 /// Returns the explanation and the next command, if a deploy task waits for an earlier rollout.
 pub(super) fn explain_awaited_rollout(state: &State, task: &Task) -> Option<(String, String)> {
-    let StageKind::Deploy(deploy) = state.kind_of(&task.key)? else { return None };
+    let StageKind::Deploy(deploy) = state.stage_kind_of(&task.key)? else { return None };
     let name = &deploy.name;
     let deployment = state.deployment(&task.key.project, name)?;
     let run = deployment.rolling_revision()?.task.as_ref().and_then(|task| task.run());

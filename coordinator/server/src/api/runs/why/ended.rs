@@ -102,7 +102,7 @@ fn not_promoted_reason<'a>(state: &'a State, task: &'a Task) -> Option<&'a Strin
 fn decisive_worker(task: &Task, attempt: &Attempt) -> WorkerKey {
     WorkerKey {
         attempt: AttemptKey { task: task.key.clone(), number: attempt.number },
-        rank: attempt.decisive.unwrap_or(0),
+        rank: attempt.decisive_rank.unwrap_or(0),
     }
 }
 

@@ -26,7 +26,7 @@ impl<'a> HolderTotals<'a> {
     }
 
     /// Adds the holders of what the task lacks on a node.
-    pub(super) fn add_node(&mut self, contended: &ContendedNode) {
+    pub(super) fn add_node_holders(&mut self, contended: &ContendedNode) {
         let state = self.state;
         let Some(node) = state.nodes.get(&contended.name) else { return };
 
@@ -54,7 +54,7 @@ impl<'a> HolderTotals<'a> {
     }
 
     /// Adds the holders of the GPUs that count against the project's quota.
-    pub(super) fn add_quota_of(&mut self, project: &ProjectName) {
+    pub(super) fn add_quota_holders(&mut self, project: &ProjectName) {
         let state = self.state;
         for node in state.nodes.values().filter(|node| node.liveness != Liveness::Lost) {
             for (worker, thousandths) in node.used.gpu_holdings() {
@@ -66,7 +66,7 @@ impl<'a> HolderTotals<'a> {
     }
 
     /// Puts the largest holders into `response`.
-    pub(super) fn report(self, response: &mut WhyResponse) {
+    pub(super) fn write_largest_to(self, response: &mut WhyResponse) {
         let mut holders: Vec<ResourceHolder> = self.by_run.into_values().collect();
         holders.sort_by_key(|holder| {
             Reverse((

@@ -104,7 +104,8 @@ fn f33_why_reports_unkillable_worker_to_its_run_and_to_waiting_tasks() {
         assert!(parts.iter().all(|part| sentence.contains(part)), "{target}: {sentence}");
     }
     let stranger = cluster_snapshot_with_holders(&env.state, &Grants::default());
-    let withheld = stranger.nodes.values().next().and_then(|n| n.devices[0].withheld.as_deref());
+    let withheld =
+        stranger.nodes.values().next().and_then(|n| n.devices[0].withheld_reason.as_deref());
     assert_eq!(withheld, Some("a process of another project cannot be killed"));
 }
 

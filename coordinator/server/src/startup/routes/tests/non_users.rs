@@ -113,7 +113,7 @@ async fn a21_agents_authenticate_by_key_and_access_only_granted_projects_blobs()
     let node = world.node("n-1", Digest::of(b"its key")).await;
     let other = agent("n-1".parse().expect("a name"), Digest::of(b"another key"));
     let project = OWN.parse().expect("a name");
-    world.stage.ctx.soft_state.grant(&"n-1".parse().expect("a name"), &project);
+    world.stage.ctx.soft_state.grant_project(&"n-1".parse().expect("a name"), &project);
     for rule in RPCS {
         let ask = async |project: &str, info: &ConnectInfo| {
             let message = empty(rule, project);

@@ -12,7 +12,7 @@ use crate::store::collect::{CollectError, CollectionMode, GracePeriod, RootShape
 use crate::store::test_bucket::BucketFault;
 
 fn try_collect(store: &Arc<BlobStore>, live: &TestTree) -> Result<(), CollectError> {
-    let turn = store.collection_turn().now_or_never().expect("no other runs")?;
+    let turn = store.acquire_collection_permit().now_or_never().expect("no other runs")?;
     let (mode, stop) = (CollectionMode::Thorough, CancellationToken::new());
     let mut collection = store.begin_collection(turn, &project(), mode, stop)?;
     collection.mark(live.root, RootShape::Tree, true)?;

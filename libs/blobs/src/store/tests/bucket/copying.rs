@@ -12,12 +12,12 @@ fn fill(store: &BlobStore, projects: &[ProjectName], round: u64) -> Vec<Digest> 
         store.put_chunks(project, vec![small.clone()]).expect("written");
         let upload =
             store.upload_pack(project, packed.id, &packed.index, packed.size).expect("begun");
-        upload.append(0, &packed.parts.concat()).and_then(|()| upload.finish()).expect("stored");
+        upload.append(0, &packed.buffers.concat()).and_then(|()| upload.finish()).expect("stored");
         for id in [small.id, packed.entries[0].id] {
-            store.put_action(project, &id, b"an answer").expect("written");
+            store.put_stage_cache_entry(project, &id, b"an answer").expect("written");
         }
     }
-    store.flush_actions().expect("uploaded");
+    store.flush_stage_cache().expect("uploaded");
     vec![small.id, packed.entries[0].id]
 }
 
@@ -29,12 +29,12 @@ fn store_moves_through_folders_and_a_bucket_while_it_is_written() {
     let projects =
         ["default", "uploads", "writers"].map(|name| ProjectName::new(name).expect("ok"));
     let mut store = BlobStore::open(root.path().join("standalone")).expect("opens");
-    store.side_files().put("backups/one.backup", "a backup").expect("written");
-    store.side_files().put("group", "stays").expect("written");
+    store.raw_files().put("backups/one.backup", "a backup").expect("written");
+    store.raw_files().put("group", "stays").expect("written");
     let mut kept = Vec::new();
     for (term, to) in (1..).zip([folder("shared"), bucket.files(), folder("back")]) {
-        let from = store.side_files().clone();
-        let in_use = StoreCopy { from: &from, to: &to, in_use: true };
+        let from = store.raw_files().clone();
+        let in_use = StoreCopy { from: &from, to: &to, is_source_in_use: true };
         for round in 0..2 {
             kept.extend(fill(&store, &projects, term * 10 + round));
             assert_eq!(in_use.run(|_| false).expect("stopped at once"), 0);
@@ -48,19 +48,22 @@ fn store_moves_through_folders_and_a_bucket_while_it_is_written() {
             seen.set(progress);
             true
         };
-        StoreCopy { in_use: false, ..in_use }.run(record).expect("copied");
+        StoreCopy { is_source_in_use: false, ..in_use }.run(record).expect("copied");
         assert!(seen.get().copied_bytes == seen.get().total_bytes && seen.get().total_bytes > 0);
         assert_eq!(to.get("backups/one.backup").expect("read").expect("there"), "a backup");
-        assert_eq!((to.get("group").expect("asked"), to.last_term().expect("asked")), (None, 0));
+        assert_eq!(
+            (to.get("group").expect("asked"), to.last_writer_term().expect("asked")),
+            (None, 0)
+        );
 
         store = BlobStore::open_at(to, 1, &root.path().join("scratch")).expect("opens");
-        store.take_over(term).expect("takes over");
+        store.take_over_writing(term).expect("takes over");
         for (project, id) in projects.iter().flat_map(|name| kept.iter().map(move |id| (name, id)))
         {
             store.get_blob(project, id).expect("it is there");
-            assert_eq!(store.get_action(project, id), Some(b"an answer".to_vec()));
+            assert_eq!(store.get_stage_cache_entry(project, id), Some(b"an answer".to_vec()));
         }
-        let format = store.side_files().get("format").expect("read").expect("there");
+        let format = store.raw_files().get("format").expect("read").expect("there");
         assert_eq!(format, format!("runyard blobs {}\n", (term + 1).min(3)));
     }
 }
@@ -72,7 +75,7 @@ fn directories_of_the_file_system_are_not_copied() {
     for name in ["lost+found/1", ".snapshot/hourly/group", "backups/one.backup"] {
         from.put(name, "x").expect("written");
     }
-    StoreCopy { from: &from, to: &to, in_use: false }.run(|_| true).expect("copied");
+    StoreCopy { from: &from, to: &to, is_source_in_use: false }.run(|_| true).expect("copied");
     assert_eq!(to.list_dirs("").expect("listed"), ["backups"]);
 }
 
@@ -84,7 +87,7 @@ fn last_round_is_complete_or_fails_whichever_request_fails() {
         for step in 0.. {
             let target = TestBucket::new();
             let (from, to) = (bucket.files(), target.files());
-            let copy = StoreCopy { from: &from, to: &to, in_use: false };
+            let copy = StoreCopy { from: &from, to: &to, is_source_in_use: false };
             let is_reached = at_request(&bucket, step, move || fault);
             copy.run(|_| true).or_else(|_| copy.run(|_| true)).expect("the next round resumes");
             assert_has(&leader(&target, 1), &kept);

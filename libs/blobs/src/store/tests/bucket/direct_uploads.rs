@@ -8,9 +8,9 @@ use super::*;
 fn damaged_direct_upload_is_never_visible_even_if_the_leader_dies() {
     let pack = pack_of(&[chunk(1, 1_000)]);
     let id = pack.entries[0].id;
-    let mut changed = pack.parts.concat();
+    let mut changed = pack.buffers.concat();
     changed[500] ^= 1;
-    let other = pack_of(&[chunk(2, 1_000)]).parts.concat();
+    let other = pack_of(&[chunk(2, 1_000)]).buffers.concat();
     for data in [changed, other, vec![0; 10]] {
         let bucket = TestBucket::new();
         let store = leader(&bucket, 1);
@@ -46,7 +46,7 @@ fn adoption_can_be_repeated_and_ends_the_url() {
     let pack = pack_of(&[chunk(1, 100), chunk(2, 100)]);
     let begun = store.begin_direct_upload(&project(), pack.id, pack.size).expect("begun");
     let begun = begun.expect("a bucket");
-    let etag = bucket.put_presigned(&begun.url, pack.parts.concat()).expect("sent");
+    let etag = bucket.put_presigned(&begun.url, pack.buffers.concat()).expect("sent");
     let adopt =
         |project: &ProjectName| store.adopt_direct_upload(project, pack.id, &begun.ticket, &etag);
     let other = ProjectName::new("other").expect("a name");

@@ -12,7 +12,7 @@ fn takeover_before_any_request_of_a_write_loses_nothing_acknowledged() {
         let taking = new.clone();
         let is_reached = at_request(&bucket, step, move || {
             // This term sorts lower as text.
-            taking.take_over(10).expect("takes over");
+            taking.take_over_writing(10).expect("takes over");
             BucketFault::None
         });
         let acknowledged = write_in_every_way(&bucket, &old, 1);
@@ -38,7 +38,7 @@ fn write_before_any_request_of_a_takeover_is_found_or_refused() {
             written.lock().expect("not poisoned").extend(write_in_every_way(&server, &old, 2));
             BucketFault::None
         });
-        new.take_over(2).expect("takes over");
+        new.take_over_writing(2).expect("takes over");
         heal(&bucket);
         assert_has(&new, &acknowledged.lock().expect("not poisoned"));
         if !is_reached() {
@@ -55,14 +55,17 @@ fn failure_of_any_request_loses_nothing_acknowledged() {
             let mut acknowledged = write_in_every_way(&bucket, &leader(&bucket, 1), 1);
             let store = bucket.open(2);
             let is_reached = at_request(&bucket, step, move || fault);
-            if let Err(error) = store.take_over(2) {
+            if let Err(error) = store.take_over_writing(2) {
                 assert!(error.is_transient(), "{error}");
-                store.take_over(2).expect("the second attempt succeeds");
+                store.take_over_writing(2).expect("the second attempt succeeds");
             }
             acknowledged.extend(write_in_every_way(&bucket, &store, 2));
             heal(&bucket);
             assert_has(&store, &acknowledged);
-            assert_has(&BlobStore::view_at(bucket.files()).expect("a view"), &acknowledged);
+            assert_has(
+                &BlobStore::open_read_only_at(bucket.files()).expect("a view"),
+                &acknowledged,
+            );
             let repeated = write_in_every_way(&bucket, &store, 2);
             assert_eq!(repeated.len(), 3, "{fault:?} at step {step}");
             assert_has(&leader(&bucket, 3), &[acknowledged, repeated].concat());
@@ -80,7 +83,7 @@ fn old_markers_are_removed_and_the_fence_stays() {
     let first = leader(&bucket, 1);
     (2..=12).for_each(|term| drop(leader(&bucket, term)));
     assert_eq!(bucket.files().list("writers").expect("listed").len(), 8);
-    assert!(matches!(first.take_over(1), Err(StoreError::Fenced { term: 12, .. })));
+    assert!(matches!(first.take_over_writing(1), Err(StoreError::Fenced { term: 12, .. })));
     assert_eq!(write_in_every_way(&bucket, &first, 1), []);
 }
 
@@ -90,7 +93,7 @@ fn pack_stored_again_never_gets_the_name_of_a_deleted_one() {
     let pack = pack_of(&[chunk(1, 100)]);
     let folder = |term| {
         let store = BlobStore::open_shared(dir.path(), 1).expect("opens");
-        store.take_over(term).expect("takes over");
+        store.take_over_writing(term).expect("takes over");
         store
     };
     let before = folder(1);
@@ -124,7 +127,7 @@ fn store_that_is_catching_up_reports_nothing_as_lost_and_offers_nothing() {
         assert!(new.put_blob(&project(), "new").expect_err("refused").is_transient());
         if !is_taken_over {
             assert!(matches!(new.read_chunk(&project(), &unseen), Err(StoreError::CatchingUp)));
-            new.take_over(2).expect("takes over");
+            new.take_over_writing(2).expect("takes over");
         }
     }
     new.finish_catching_up(2);

@@ -24,7 +24,7 @@ fn restart_tree_walk_and_large_file_need_few_requests() {
     let mut small: Vec<Chunk> = (0..2_000).map(|n| chunk(n, 20)).collect();
     for (n, chunk) in small.iter().enumerate() {
         let path = RelPath::parse(&format!("{}/{n}", n / 10)).expect("a path");
-        builder.file(&path, false, &[chunk.reference()]).expect("a new path");
+        builder.add_file(&path, false, &[chunk.reference()]).expect("a new path");
     }
     let tree = builder.finish().expect("a tree");
     small.extend(tree.chunks);
@@ -36,7 +36,7 @@ fn restart_tree_walk_and_large_file_need_few_requests() {
     // The index of the many small chunks is longer than the first request for it.
     for (term, reads) in [(2, 3), (3, 0)] {
         bucket.requests();
-        bucket.open_on(2, "restarted").take_over(term).expect("takes over");
+        bucket.open_on(2, "restarted").take_over_writing(term).expect("takes over");
         assert_eq!(pack_reads(&bucket), reads, "term {term}");
     }
     let store = bucket.open_on(2, "restarted");
@@ -51,7 +51,10 @@ fn restart_tree_walk_and_large_file_need_few_requests() {
     let mut read = Vec::new();
     while read.len() < ids.len() {
         read.extend(
-            store.read_run(&project(), &ids[read.len()..]).into_iter().map(|r| r.expect("read")),
+            store
+                .read_adjacent_chunks(&project(), &ids[read.len()..])
+                .into_iter()
+                .map(|r| r.expect("read")),
         );
     }
     assert!(read.iter().zip(&wanted).all(|(data, chunk)| *data == chunk.data));
@@ -73,7 +76,7 @@ fn outage_is_never_reported_as_a_missing_chunk() {
         for store in [&store, &follower] {
             let errors = [
                 store.read_chunk(&project(), &ids[0]).expect_err("down"),
-                store.read_run(&project(), &ids).remove(0).expect_err("down"),
+                store.read_adjacent_chunks(&project(), &ids).remove(0).expect_err("down"),
                 store.has_tree(&project(), ids[0]).expect_err("down"),
                 store.check_reachable().expect_err("down"),
             ];
@@ -90,7 +93,7 @@ fn outage_is_never_reported_as_a_missing_chunk() {
 fn changed_truncated_or_deleted_object_is_corrupt_until_it_is_uploaded_again() {
     let chunks = [chunk(1, 600_000), chunk(2, 1_000)];
     let (pack, id) = (pack_of(&chunks), chunks[1].id);
-    let whole = pack.parts.concat();
+    let whole = pack.buffers.concat();
     let mut changed = whole.clone();
     changed[600_500] ^= 1;
     for damaged in [Some(&changed[..]), Some(&whole[..600_500]), Some(&whole[..9]), Some(&[]), None]
@@ -102,7 +105,8 @@ fn changed_truncated_or_deleted_object_is_corrupt_until_it_is_uploaded_again() {
         damaged
             .map_or_else(|| files.delete(&name), |data| files.put(&name, data.to_vec()))
             .expect("done");
-        let fresh = BlobStore::view_at(bucket.files()).expect("damage does not prevent opening");
+        let fresh =
+            BlobStore::open_read_only_at(bucket.files()).expect("damage does not prevent opening");
         assert!(!fresh.read_chunk(&project(), &id).expect_err("damaged").is_transient());
         assert!(matches!(store.read_chunk(&project(), &id), Err(StoreError::Corrupt(_))));
         assert_eq!(store.find_missing(&project(), &[id]), [id]);
@@ -118,7 +122,8 @@ fn readers_follow_a_chunk_that_the_writer_has_moved() {
     let moved = chunk(1, 100);
     let old = leader(&bucket, 1);
     upload(&old, &pack_of(&[chunk(2, 600_000), moved.clone()])).expect("stored");
-    let (follower, view) = (bucket.open(3), BlobStore::view_at(bucket.files()).expect("a view"));
+    let (follower, view) =
+        (bucket.open(3), BlobStore::open_read_only_at(bucket.files()).expect("a view"));
     follower.index_new_packs().expect("scanned");
     let name = only_pack(&bucket);
     upload(&leader(&bucket, 2), &pack_of(std::slice::from_ref(&moved))).expect("stored");

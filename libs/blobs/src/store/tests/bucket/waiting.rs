@@ -15,7 +15,7 @@ use crate::tree::{RelPath, TreeBuilder};
 fn put_tree(store: &BlobStore, seed: u64) -> Digest {
     let (mut builder, file) = (TreeBuilder::new(), chunk(seed, 100));
     let path = RelPath::parse(&format!("dir/{seed}")).expect("a path");
-    builder.file(&path, false, &[file.reference()]).expect("a new path");
+    builder.add_file(&path, false, &[file.reference()]).expect("a new path");
     let mut tree = builder.finish().expect("a tree");
     tree.chunks.push(file);
     store.put_chunks(&project(), tree.chunks).expect("stored");
@@ -62,8 +62,8 @@ fn calls_without_waiting_return_while_the_bucket_hangs_and_succeed_afterwards() 
         assert!(store.has_tree(&project(), warm).expect("it is in memory"));
         assert!(!store.has_tree(&project(), key).expect("the index knows"));
         assert!(store.merge_trees(&project(), &[warm, roots[0]]).expect_err("hung").is_transient());
-        store.put_action(&project(), &key, b"value").expect("kept locally");
-        store.put_action(&new_project, &key, b"value").expect("left to the background");
+        store.put_stage_cache_entry(&project(), &key, b"value").expect("kept locally");
+        store.put_stage_cache_entry(&new_project, &key, b"value").expect("left to the background");
     });
     drop(closed);
     let merged = decide_eventually(&store, || store.merge_trees(&project(), &roots).ok());

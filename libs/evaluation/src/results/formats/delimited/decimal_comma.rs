@@ -105,12 +105,14 @@ pub(super) fn convert(
     let is_code = |name: &str| {
         // These roles' keys in `columns:` are also their conventional column names.
         let roles = ["cluster_id", "target_hash"];
-        name == INDEX_COLUMN || source.is_id(name) || source.is_named(name, &roles, &roles)
+        name == INDEX_COLUMN
+            || source.is_id_column(name)
+            || source.has_name_or_role(name, &roles, &roles)
     };
     let is_label = |name: &str| {
         let conventional_names = ["y_true", "target", "label", "y_pred", "prediction"];
         let roles = ["y_true", "y_pred"];
-        source.is_named(name, &conventional_names, &roles)
+        source.has_name_or_role(name, &conventional_names, &roles)
     };
 
     if !table.columns.values().any(|column| column.contains(',')) {

@@ -11,7 +11,7 @@ use crate::results::raw::INDEX_COLUMN;
 const SAMPLE_ROWS: usize = 100;
 
 /// Returns a cursor at the header, with the file's delimiter.
-pub(super) fn detect<'a>(
+pub(super) fn detect_dialect<'a>(
     source: &Source<'_>,
     text: &'a str,
     is_tsv: bool,
@@ -89,7 +89,7 @@ impl Header {
     pub(super) fn new(source: &Source<'_>, record: &Record) -> Self {
         let names: Vec<String> = record.cells().map(|name| name.trim().to_owned()).collect();
         let name_set = names.iter().filter(|name| !name.is_empty()).cloned().collect();
-        Self { id_index: names.iter().position(|name| source.is_id(name)), name_set, names }
+        Self { id_index: names.iter().position(|name| source.is_id_column(name)), name_set, names }
     }
 
     pub(super) fn is_repeated_by(&self, record: &Record) -> bool {
@@ -120,7 +120,7 @@ impl Header {
     }
 
     /// Returns each column's name, or `None` for an unnamed column that is not the index.
-    pub(super) fn into_columns(self, has_row_names: bool) -> Vec<Option<String>> {
+    pub(super) fn into_column_names(self, has_row_names: bool) -> Vec<Option<String>> {
         let mut names = self.names;
         if has_row_names {
             names.insert(0, String::new());

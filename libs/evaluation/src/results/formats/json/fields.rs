@@ -22,9 +22,9 @@ pub(in crate::results::formats) fn add_fields_of_objects(
     let parents: Vec<String> = parents.map(|(name, _)| name.clone()).collect();
 
     for parent in parents {
-        let text_bytes_before = source.budget.text_bytes;
+        let text_bytes_before = source.used.text_bytes;
         let fields = fields(source, &parent, &table.columns[&parent]).and_then(|fields| {
-            source.check_size(table.rows, table.columns.len() + fields.columns.len())?;
+            source.check_table_size(table.rows, table.columns.len() + fields.columns.len())?;
             match fields.columns.keys().find(|name| table.columns.contains_key(*name)) {
                 Some(name) => Err(source.error(format!("`{}` is already a column", shorten(name)))),
                 None => Ok(fields),
@@ -34,7 +34,7 @@ pub(in crate::results::formats) fn add_fields_of_objects(
         match fields {
             Ok(mut fields) => table.columns.append(&mut fields.columns),
             Err(error) => {
-                source.budget.text_bytes = text_bytes_before;
+                source.used.text_bytes = text_bytes_before;
                 let parent = shorten(&parent);
                 table
                     .warnings
@@ -79,7 +79,7 @@ fn set_fields(
         if value.is_object() && level < LEVELS_MAX {
             set_fields(source, rows, path, value, level + 1)?;
         } else {
-            rows.set(source, path, value)?;
+            rows.set_cell(source, path, value)?;
         }
         path.truncate(parent_len);
         if rows.width() > FIELDS_MAX {

@@ -6,7 +6,7 @@ use super::value::Json;
 use crate::results::cell::CellKind;
 use crate::results::error::{ResultsError, shorten};
 use crate::results::formats::source::Source;
-use crate::results::raw::{RawColumn, RawTable, check_name};
+use crate::results::raw::{RawColumn, RawTable, check_column_name};
 
 /// A table whose rows may have different keys.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ impl Rows {
     }
 
     /// Sets a cell of the current row. Fails if it already has a different value.
-    pub(super) fn set(
+    pub(super) fn set_cell(
         &mut self,
         source: &mut Source<'_>,
         name: &str,
@@ -40,8 +40,8 @@ impl Rows {
         let (_, column) = &mut self.columns[index];
         let cell = value.cell(&mut self.buffer);
         if column.len() <= self.rows {
-            column.resize(self.rows, CellKind::Null);
-            return source.push(column, cell);
+            column.pad_to(self.rows, CellKind::Null);
+            return source.push_cell(column, cell);
         }
 
         if column.get(self.rows) == cell {
@@ -59,8 +59,8 @@ impl Rows {
             return Ok(*index);
         }
 
-        check_name(source.file, name)?;
-        source.check_size(self.rows, self.columns.len() + 1)?;
+        check_column_name(source.file, name)?;
+        source.check_table_size(self.rows, self.columns.len() + 1)?;
         self.by_name.insert(name.to_owned(), self.columns.len());
         self.columns.push((name.to_owned(), RawColumn::default()));
         Ok(self.columns.len() - 1)
@@ -69,7 +69,7 @@ impl Rows {
     pub(super) fn end_row(&mut self, source: &Source<'_>) -> Result<(), ResultsError> {
         self.rows += 1;
         self.next_column = 0;
-        source.check_size(self.rows, self.columns.len())
+        source.check_table_size(self.rows, self.columns.len())
     }
 
     /// Adds an object's entries to the current row, and ends it. `text` is the whole file.
@@ -83,11 +83,11 @@ impl Rows {
             let problem = "expected a JSON object; write one {\"id\": …} for each row";
             return Err(source.error_at(text.as_bytes(), row.offset_in(text), problem));
         }
-        row.entries().try_for_each(|(name, value)| self.set(source, &name, value))?;
+        row.entries().try_for_each(|(name, value)| self.set_cell(source, &name, value))?;
         self.end_row(source)
     }
 
     pub(super) fn into_table(self, source: &Source<'_>) -> Result<RawTable, ResultsError> {
-        source.table(self.rows, self.columns)
+        source.build_table(self.rows, self.columns)
     }
 }

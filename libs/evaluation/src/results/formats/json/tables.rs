@@ -80,7 +80,7 @@ fn read_split(
     index: Option<Json<'_>>,
     data: Json<'_>,
 ) -> Result<RawTable, ResultsError> {
-    source.check_size(0, names.items().count())?;
+    source.check_table_size(0, names.items().count())?;
     let mut columns: Vec<_> =
         names.items().map(|name| (name.string().into_owned(), RawColumn::default())).collect();
 
@@ -88,14 +88,14 @@ fn read_split(
     let mut buffer = String::new();
     for row in data.items() {
         rows += 1;
-        source.check_size(rows, columns.len())?;
+        source.check_table_size(rows, columns.len())?;
         if !row.is_list() || row.items().count() != columns.len() {
             return Err(
                 source.error(format!("row {rows} of `data` does not have {} cells", columns.len()))
             );
         }
         for ((_, column), value) in columns.iter_mut().zip(row.items()) {
-            source.push(column, value.cell(&mut buffer))?;
+            source.push_cell(column, value.cell(&mut buffer))?;
         }
     }
 
@@ -105,7 +105,7 @@ fn read_split(
         }
         columns.push((INDEX_COLUMN.to_owned(), read_column(source, index.items())?));
     }
-    source.table(rows, columns)
+    source.build_table(rows, columns)
 }
 
 fn read_column<'a>(
@@ -115,7 +115,7 @@ fn read_column<'a>(
     let mut column = RawColumn::default();
     let mut buffer = String::new();
     for value in values {
-        source.push(&mut column, value.cell(&mut buffer))?;
+        source.push_cell(&mut column, value.cell(&mut buffer))?;
     }
     Ok(column)
 }
@@ -124,7 +124,7 @@ fn read_column<'a>(
 fn read_lists(source: &mut Source<'_>, entries: &[Entry<'_>]) -> Result<RawTable, ResultsError> {
     let (first_name, first_list) = &entries[0];
     let rows = first_list.items().count();
-    source.check_size(rows, entries.len())?;
+    source.check_table_size(rows, entries.len())?;
 
     let mut columns = Vec::new();
     for (name, list) in entries {
@@ -138,7 +138,7 @@ fn read_lists(source: &mut Source<'_>, entries: &[Entry<'_>]) -> Result<RawTable
         }
         columns.push((name.to_string(), read_column(source, list.items())?));
     }
-    source.table(rows, columns)
+    source.build_table(rows, columns)
 }
 
 /// Reads an object of objects, whose outer keys are either columns or rows. Nested metrics have the
@@ -155,7 +155,7 @@ fn read_objects(
         if name.eq_ignore_ascii_case("correct") {
             matches!(value.text(), "0" | "1" | "0.0" | "1.0" | "true" | "false" | "null")
         } else {
-            source.is_id(name) || source.is_named(name, &ROLES, &ROLES)
+            source.is_id_column(name) || source.has_name_or_role(name, &ROLES, &ROLES)
         }
     };
     let keys_are_columns = entries.iter().any(|(name, cells)| {
@@ -175,7 +175,7 @@ fn read_objects(
             // An object's items are its keys and values in turn.
             let mut items = object.items();
             while let Some((key, row)) = items.next().zip(items.next()) {
-                rows.set(source, INDEX_COLUMN, key)?;
+                rows.set_cell(source, INDEX_COLUMN, key)?;
                 rows.push_object(source, text, row)?;
             }
             rows.into_table(source).map(Some)
@@ -191,7 +191,7 @@ fn read_columns_by_index(
     let (first_name, cells) = &entries[0];
     // An object's items are its keys and values in turn.
     let rows = cells.items().count() / 2;
-    source.check_size(rows, entries.len())?;
+    source.check_table_size(rows, entries.len())?;
 
     let index = read_column(source, cells.items().step_by(2))?;
     let mut columns = Vec::new();
@@ -206,5 +206,5 @@ fn read_columns_by_index(
     }
 
     columns.push((INDEX_COLUMN.to_owned(), index));
-    source.table(rows, columns)
+    source.build_table(rows, columns)
 }

@@ -5,7 +5,7 @@ use parquet::column::page::{Page, PageMetadata, PageReader};
 use parquet::errors::{ParquetError, Result};
 use parquet::schema::types::ColumnDescPtr;
 
-use super::guard::Thrift;
+use super::guard::ThriftCursor;
 
 /// The pages of a column chunk. Fails on one that declares more strings than it has values.
 pub(super) struct CheckedPages<R> {
@@ -20,7 +20,7 @@ impl<R> CheckedPages<R> {
             Encoding::DELTA_BYTE_ARRAY => 2,
             _ => return Some(()),
         };
-        let mut cursor = Thrift::new(self.after_levels(page)?);
+        let mut cursor = ThriftCursor::new(self.after_levels(page)?);
         (0..streams).try_for_each(|_| skip_lengths(&mut cursor, page.num_values().into()))
     }
 
@@ -51,15 +51,15 @@ impl<R> CheckedPages<R> {
 }
 
 /// Skips a `DELTA_BINARY_PACKED` stream of at most `count_max` integers.
-fn skip_lengths(cursor: &mut Thrift<'_>, count_max: u64) -> Option<()> {
-    let (block_size, miniblocks) = (cursor.unsigned()?, cursor.unsigned()?);
-    let count = cursor.unsigned().filter(|count| *count <= count_max)?;
+fn skip_lengths(cursor: &mut ThriftCursor<'_>, count_max: u64) -> Option<()> {
+    let (block_size, miniblocks) = (cursor.read_varint()?, cursor.read_varint()?);
+    let count = cursor.read_varint().filter(|count| *count <= count_max)?;
     let per_miniblock = block_size.checked_div(miniblocks).filter(|values| *values > 0)?;
-    let _first_value = cursor.unsigned()?;
+    let _first_value = cursor.read_varint()?;
 
     let mut remaining = count.saturating_sub(1);
     while remaining > 0 {
-        let _smallest_delta = cursor.unsigned()?;
+        let _smallest_delta = cursor.read_varint()?;
         let widths = cursor.rest.split_off(..usize::try_from(miniblocks).ok()?)?;
         for width in widths.iter().take(remaining.div_ceil(per_miniblock) as usize) {
             let bytes = per_miniblock.checked_mul(u64::from(*width))? / 8;

@@ -106,7 +106,7 @@ impl Field {
             return Some(Cell::new(CellKind::Null, ""));
         }
         if !self.is_repeated && matches!(self.shape, Shape::Primitive) {
-            return leaves[0].batch.take();
+            return leaves[0].batch.take_value();
         }
 
         json.clear();
@@ -115,7 +115,7 @@ impl Field {
     }
 
     fn skip_if_absent(&self, leaves: &mut [Leaf]) -> Option<bool> {
-        let is_absent = leaves[self.leaves.start].batch.definition()? < self.definition;
+        let is_absent = leaves[self.leaves.start].batch.peek_definition_level()? < self.definition;
         if is_absent {
             leaves[self.leaves.clone()].iter_mut().for_each(|leaf| leaf.batch.skip());
         }
@@ -133,7 +133,7 @@ impl Field {
 
         out.push('[');
         self.write_present(leaves, out)?;
-        while leaves[self.leaves.start].batch.repetition() == Some(self.repetition) {
+        while leaves[self.leaves.start].batch.peek_repetition_level() == Some(self.repetition) {
             out.push(',');
             self.write_present(leaves, out)?;
         }
@@ -143,7 +143,7 @@ impl Field {
 
     fn write_present(&self, leaves: &mut [Leaf], out: &mut String) -> Option<()> {
         match &self.shape {
-            Shape::Primitive => write_cell(out, leaves[self.leaves.start].batch.take()?),
+            Shape::Primitive => write_cell(out, leaves[self.leaves.start].batch.take_value()?),
             Shape::Wrapper(inner) => inner.write(leaves, out)?,
             Shape::Struct(fields) => {
                 for (index, field) in fields.iter().enumerate() {

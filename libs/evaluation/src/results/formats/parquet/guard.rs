@@ -8,7 +8,7 @@ use flate2::bufread::MultiGzDecoder;
 use parquet::basic::Compression;
 use parquet::file::metadata::ColumnChunkMetaData;
 
-use super::damaged;
+use super::damaged_file_error;
 use crate::results::error::{ResultsError, shorten};
 use crate::results::formats::source::{ROWS_MAX, Source};
 
@@ -37,21 +37,21 @@ pub(super) fn check_footer(source: &Source<'_>, bytes: &[u8]) -> Result<(), Resu
     let start = body.len().checked_sub(u32::from_le_bytes(*length) as usize);
     start
         .and_then(|start| {
-            Thrift::new(&body[start..]).read_struct(&mut |path, value| match path {
+            ThriftCursor::new(&body[start..]).read_struct(&mut |path, value| match path {
                 // `FileMetaData.schema`: an element's `type`, and its `num_children`.
                 [2, 1] => leaves += 1,
                 [2, 5] if value > 0 => groups += 1,
                 _ => {}
             })
         })
-        .ok_or_else(|| damaged(source, "invalid footer"))?;
+        .ok_or_else(|| damaged_file_error(source, "invalid footer"))?;
 
     if groups > GROUPS_MAX {
         return Err(source.error(format!(
             "more than the limit of {GROUPS_MAX} lists and structs; write fewer columns"
         )));
     }
-    source.check_size(0, leaves)
+    source.check_table_size(0, leaves)
 }
 
 /// Checks a column chunk's codec and page headers.
@@ -72,12 +72,12 @@ pub(super) fn check_chunk(
     }
 
     let size = check_pages(bytes, chunk, false);
-    source.count_decompressed(size.unwrap_or(0))?;
+    source.add_decompressed_bytes(size.unwrap_or(0))?;
     // The crate's gzip decoder ignores the size that a page declares.
     let is_gzip = matches!(chunk.compression(), Compression::GZIP(_));
     if size.is_none() || (is_gzip && check_pages(bytes, chunk, true).is_none()) {
         let column = shorten(&chunk.column_path().string());
-        return Err(damaged(source, format!("invalid page in column `{column}`")));
+        return Err(damaged_file_error(source, format!("invalid page in column `{column}`")));
     }
     Ok(())
 }
@@ -96,7 +96,7 @@ fn check_pages(bytes: &[u8], chunk: &ColumnChunkMetaData, inflate: bool) -> Opti
         let (mut values, mut dictionary_entries) = (0, 0);
         let mut level_bytes = 0_i64;
         // The paths are field numbers of Parquet's `PageHeader`.
-        let mut header = Thrift::new(rest);
+        let mut header = ThriftCursor::new(rest);
         header.read_struct(&mut |path, value| match path {
             [2] => uncompressed_size = value,
             [3] => compressed_size = value,
@@ -134,12 +134,12 @@ fn check_pages(bytes: &[u8], chunk: &ColumnChunkMetaData, inflate: bool) -> Opti
 type FieldVisitor<'a> = dyn FnMut(&[i64], i64) + 'a;
 
 /// A cursor over Thrift's compact protocol, in which Parquet writes its metadata.
-pub(super) struct Thrift<'a> {
+pub(super) struct ThriftCursor<'a> {
     pub(super) rest: &'a [u8],
     path: Vec<i64>,
 }
 
-impl<'a> Thrift<'a> {
+impl<'a> ThriftCursor<'a> {
     pub(super) fn new(rest: &'a [u8]) -> Self {
         Self { rest, path: Vec::new() }
     }
@@ -148,7 +148,7 @@ impl<'a> Thrift<'a> {
         self.rest.split_off_first().copied()
     }
 
-    pub(super) fn unsigned(&mut self) -> Option<u64> {
+    pub(super) fn read_varint(&mut self) -> Option<u64> {
         let mut value = 0;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -161,7 +161,7 @@ impl<'a> Thrift<'a> {
     }
 
     fn signed(&mut self) -> Option<i64> {
-        self.unsigned().map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
+        self.read_varint().map(|zigzag| (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
     }
 
     fn read_struct(&mut self, visit: &mut FieldVisitor<'_>) -> Option<()> {
@@ -193,11 +193,11 @@ impl<'a> Thrift<'a> {
             4..=6 => return self.signed().map(|value| visit(&self.path, value)),
             // Doubles and strings.
             7 => 8,
-            8 => self.unsigned()?,
+            8 => self.read_varint()?,
             LIST => {
                 let header = self.byte().filter(|header| header & 0xf != LIST)?;
                 let length =
-                    if header >> 4 == 15 { self.unsigned()? } else { u64::from(header >> 4) };
+                    if header >> 4 == 15 { self.read_varint()? } else { u64::from(header >> 4) };
                 return (0..length).try_for_each(|_| self.read_value(header & 0xf, visit));
             }
             12 => return self.read_struct(visit),

@@ -4,7 +4,7 @@ use parquet::column::reader::{ColumnReader, ColumnReaderImpl};
 use parquet::data_type::DataType;
 use parquet::schema::types::ColumnDescriptor;
 
-use super::damaged;
+use super::damaged_file_error;
 use super::scalar::{ValueType, write_int96, write_number};
 use crate::results::cell::{Cell, CellKind};
 use crate::results::error::ResultsError;
@@ -37,7 +37,11 @@ impl Leaf {
     }
 
     /// Replaces the batch with up to `rows` further rows.
-    pub(super) fn read(&mut self, source: &Source<'_>, rows: usize) -> Result<(), ResultsError> {
+    pub(super) fn read_batch(
+        &mut self,
+        source: &Source<'_>,
+        rows: usize,
+    ) -> Result<(), ResultsError> {
         use ColumnReader as R;
 
         let value_type = self.value_type;
@@ -88,7 +92,7 @@ impl Batch {
                 Some(&mut batch.repetitions),
                 &mut values,
             )
-            .map_err(|error| damaged(source, error))?;
+            .map_err(|error| damaged_file_error(source, error))?;
 
         let mut text = String::new();
         let mut bytes = 0;
@@ -96,18 +100,18 @@ impl Batch {
             text.clear();
             let kind = write(&mut text, value);
             bytes += text.len();
-            source.check_text(bytes)?;
+            source.check_text_limit(bytes)?;
             batch.values.push(Cell::new(kind, &text));
         }
         Ok(batch)
     }
 
     /// Returns the next entry's definition level, or `None` at the end of the batch.
-    pub(super) fn definition(&self) -> Option<i16> {
+    pub(super) fn peek_definition_level(&self) -> Option<i16> {
         (!self.is_finished()).then(|| self.definitions.get(self.next_entry).copied().unwrap_or(0))
     }
 
-    pub(super) fn repetition(&self) -> Option<i16> {
+    pub(super) fn peek_repetition_level(&self) -> Option<i16> {
         self.repetitions.get(self.next_entry).copied()
     }
 
@@ -117,7 +121,7 @@ impl Batch {
     }
 
     /// Consumes an entry and returns its value.
-    pub(super) fn take(&mut self) -> Option<Cell<'_>> {
+    pub(super) fn take_value(&mut self) -> Option<Cell<'_>> {
         self.next_entry += 1;
         self.next_value += 1;
         (self.next_value <= self.values.len()).then(|| self.values.get(self.next_value - 1))

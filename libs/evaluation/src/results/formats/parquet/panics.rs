@@ -10,7 +10,7 @@ thread_local! {
 
 /// Runs `decode`, and returns `None` if it panics. Such a panic is not printed, because it means a
 /// damaged file, not a bug. All other panics still reach the process's hook.
-pub(super) fn contain<T>(decode: impl FnOnce() -> T) -> Option<T> {
+pub(super) fn catch_silently<T>(decode: impl FnOnce() -> T) -> Option<T> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let previous_hook = panic::take_hook();
