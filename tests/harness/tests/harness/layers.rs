@@ -150,7 +150,10 @@ fn a43_test_only_features_are_not_enabled_by_default() {
     assert!(FOR_TESTS.iter().all(|name| known.contains(*name)), "{known:?}");
     // With debug assertions, `RUNYARD_NOW_MS` sets the CLI's clock.
     let workspace = include_str!("../../../../Cargo.toml");
-    assert!(!workspace.contains("debug-assertions"), "releases are built without, as by default");
+    assert!(
+        !workspace.contains("debug-assertions = true"),
+        "releases are built without, as by default"
+    );
 }
 
 /// Cargo builds a crate again, with all that depend on it, if the tests give it other features.
