@@ -18,8 +18,6 @@ fi
 umask 022
 # A skipped test fails, unless its reason is listed in tests/testkit/src/skip.rs.
 export RUNYARD_TEST_STRICT=1
-# Nothing is built twice here, so incremental data would only cost time and disk space.
-export CARGO_INCREMENTAL=0
 export DEBIAN_FRONTEND=noninteractive
 
 # Programs that are unpacked here instead of installed on the host.
