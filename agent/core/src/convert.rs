@@ -12,7 +12,7 @@ use crate::{DesiredSet, DesiredSetVersion, DesiredWorker, ReportedPhase, Tombsto
 pub struct DecodedDesiredSet {
     pub set: DesiredSet,
     pub specs: Vec<(WorkerKey, Arc<wire::DesiredWorker>)>,
-    /// Time that each worker with a tombstone may take to save a checkpoint, in ms.
+    /// Time that each worker with a tombstone (a stop order) may take to save a checkpoint, in ms.
     pub save_timeouts_ms: Vec<(WorkerKey, u64)>,
 }
 
@@ -26,6 +26,7 @@ pub fn parse_desired_set(set: wire::DesiredSet) -> DecodedDesiredSet {
         let is_single_node = worker.spec.as_ref().is_none_or(|spec| spec.nnodes <= 1);
         // `go` means that the whole gang is prepared. A worker without a gang needs no such signal.
         let may_start = worker.go || is_single_node;
+        // `after` names the worker whose resources this one waits for, if any.
         let predecessor = match worker.after.as_str() {
             "" => None,
             text => match parse_key(&worker.project, text) {

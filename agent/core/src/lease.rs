@@ -1,4 +1,5 @@
 //! Leases for exclusive workers, which run only while the cluster keeps acknowledging heartbeats.
+//! A worker is exclusive if it must never run at the same time as its replacement.
 //!
 //! An acknowledged heartbeat extends only the leases of workers listed in a desired set of the
 //! current session. A worker may have been replaced while the agent was disconnected, and the set

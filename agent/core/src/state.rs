@@ -24,6 +24,7 @@ pub struct AgentCore {
 #[derive(Debug, Clone)]
 pub(crate) struct TrackedWorker {
     pub(crate) step: LifecycleStep,
+    /// The port of a replica's server or of a gang's rendezvous, or 0 if there is none.
     pub(crate) port: u16,
     pub(crate) may_start: bool,
     /// The worker whose resources this one waits for, according to the last applied set.
@@ -57,6 +58,7 @@ pub(crate) enum LifecycleStep {
     },
     /// The worker has a result, but one of its processes cannot be killed.
     Finished(Outcome),
+    /// The worker has a result, and its resources are free.
     Released(Outcome),
 }
 

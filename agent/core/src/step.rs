@@ -1,4 +1,8 @@
 //! The transition function: maps each input to the effects to execute.
+//!
+//! A *tombstone* is the leader's order to stop a worker. A worker is *released* once it has a
+//! result and none of its processes remains. Its *predecessor* is the worker whose resources it
+//! waits for. An *exclusive* worker runs only under a lease, which acknowledged heartbeats extend.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +39,7 @@ impl AgentCore {
             CoreInput::Ended { key } => self.on_ended(&key, &mut effects),
             CoreInput::Published { key, outcome } => self.on_published(&key, outcome, &mut effects),
             CoreInput::LogSealed { key } => self.on_sealed(&key, &mut effects),
+            // The log is no longer wanted, so stop waiting for it to be sealed in the store.
             CoreInput::Expired { key } => {
                 if self.workers.get(&key).is_some_and(TrackedWorker::is_released) {
                     self.on_sealed(&key, &mut effects);

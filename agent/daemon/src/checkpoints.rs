@@ -39,7 +39,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// What the agent knows about a worker's checkpoint directory.
 #[derive(Debug)]
 pub(crate) enum CheckpointWatcher {
+    /// Each entry of the directory is a checkpoint.
     Entries(Box<CheckpointDir>),
+    /// The whole directory is one checkpoint.
     Folder(Box<FolderWatcher>),
 }
 

@@ -127,9 +127,9 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
     checks.push(check_open_files());
 
     checks.extend(check_stage_users(ctx.config.stage_users.names()).await);
-    let (folders, users) = (ctx.config.mounts.clone(), ctx.config.stage_users.clone());
-    if !folders.is_empty() {
-        checks.push(run_check("mounts", move || check_mounts(&folders, &users)).await);
+    let (mount_dirs, users) = (ctx.config.mounts.clone(), ctx.config.stage_users.clone());
+    if !mount_dirs.is_empty() {
+        checks.push(run_check("mounts", move || check_mounts(&mount_dirs, &users)).await);
     }
 
     let now_ms = wall_ms();

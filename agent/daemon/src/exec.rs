@@ -90,22 +90,25 @@ async fn open_streams(
     let Some(action) = action else {
         return Err("the agent does not support this request; upgrade the agent".to_owned());
     };
-    let job = find_worker(&ctx.registry, request);
-    let job = job.ok_or_else(|| format!("worker {} is no longer on this node", request.worker))?;
+    let worker = find_worker(&ctx.registry, request);
+    let worker =
+        worker.ok_or_else(|| format!("worker {} is no longer on this node", request.worker))?;
 
-    let (handle, paths) = (job.clone(), ctx.paths.clone());
-    let worker = blocking(move || {
+    let (handle, paths) = (worker.clone(), ctx.paths.clone());
+    let shim_dir = blocking(move || {
         let shim = handle
             .open_shim_dir(&paths)
             .map_err(|error| WorkerFailure::system_error_from(&error))?;
-        let running = shim
-            .filter(|worker| worker.state().is_ok_and(|state| state == WorkerDirState::Running));
-        let worker = running
+        let running = shim.filter(|shim_dir| {
+            shim_dir.state().is_ok_and(|state| state == WorkerDirState::Running)
+        });
+        let shim_dir = running
             .ok_or_else(|| WorkerFailure::user_failure(format!("{} is not running", handle.key)))?;
 
         // A shim without isolation runs only a client, such as `docker run`, so a command beside it
         // would have access to the bare host. A container is entered through its engine instead.
-        let shim_spec = worker.spec().map_err(|error| WorkerFailure::system_error_from(&error))?;
+        let shim_spec =
+            shim_dir.spec().map_err(|error| WorkerFailure::system_error_from(&error))?;
         match shim_spec.isolation {
             IsolationMode::None if handle.spec().image.is_empty() => {
                 Err(WorkerFailure::user_failure(format!(
@@ -114,25 +117,26 @@ async fn open_streams(
                 )))
             }
             IsolationMode::None | IsolationMode::Auto | IsolationMode::User => {
-                Ok((worker, published_port(&shim_spec.argv)))
+                Ok((shim_dir, published_port(&shim_spec.argv)))
             }
         }
     });
-    let (worker, published) = WorkerFailure::flatten(worker.await).map_err(|fault| fault.reason)?;
+    let (shim_dir, published) =
+        WorkerFailure::flatten(shim_dir.await).map_err(|fault| fault.reason)?;
 
     match action {
         errand::What::Port(port) => connect(port, published).await,
         errand::What::Exec(exec) => {
-            let (ctx, job) = (ctx.clone(), job.clone());
+            let (ctx, worker) = (ctx.clone(), worker.clone());
             // May block: for a container, the stage's environment is found by scanning all
             // processes.
             let command = blocking(move || {
-                let command = process::build_command(&ctx, &job, &worker, &exec);
+                let command = process::build_command(&ctx, &worker, &shim_dir, &exec);
                 command.map(|command| (command, exec.terminal)).map_err(WorkerFailure::user_failure)
             });
-            let ((command, container_processes), size) =
+            let ((command, container_processes), terminal_size) =
                 WorkerFailure::flatten(command.await).map_err(|fault| fault.reason)?;
-            process::start(command, container_processes, size.as_ref())
+            process::start(command, container_processes, terminal_size.as_ref())
         }
     }
 }

@@ -50,6 +50,7 @@ enum MergeState {
 impl MergedMetrics {
     /// Finishes the merge of an ended worker if a few small reads show that it has no sources.
     /// Returns whether the merge is finished and empty. Does not wait for a merge in progress.
+    /// `is_adopted` means that an earlier agent process started the worker.
     pub(crate) fn finish_if_empty(&self, worker_dir: &Path, is_adopted: bool) -> bool {
         let Ok(mut state) = self.0.try_lock() else { return false };
         if matches!(*state, MergeState::Unopened)

@@ -66,18 +66,18 @@ async fn forward(
     body: &mut RequestBody,
 ) -> Result<Response, EndpointError> {
     let at_ms = wall_ms();
-    let (job, path_and_query) = authenticate(ctx, &request.uri).ok_or(EndpointError::Expired)?;
+    let (worker, path_and_query) = authenticate(ctx, &request.uri).ok_or(EndpointError::Expired)?;
     let content_type = request.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let head = TrackRequestHead {
-        project: job.key.attempt.task.project.to_string(),
-        worker: job.key.to_string(),
+        project: worker.key.attempt.task.project.to_string(),
+        worker: worker.key.to_string(),
         method: request.method.to_string(),
         path_and_query: path_and_query.to_owned(),
         content_type: content_type.unwrap_or_default().to_owned(),
     };
 
     // The semaphores are never closed.
-    let worker_permit = job.mlflow_requests.clone().acquire_owned().await.ok();
+    let worker_permit = worker.mlflow_requests.clone().acquire_owned().await.ok();
     let permits = [worker_permit, ctx.request_permits.clone().acquire_owned().await.ok()];
     if path_and_query.starts_with("/api/2.0/mlflow-artifacts/") {
         return tunnel::transfer_artifact(ctx, &head, body, permits).await;
@@ -85,18 +85,19 @@ async fn forward(
 
     let call = tunnel::call(ctx, &head, body).await?;
     if request.method != "GET" && !has_only_system_metrics(&call.request) {
-        job.mlflow_writes.fetch_add(1, Ordering::Relaxed);
+        worker.mlflow_writes.fetch_add(1, Ordering::Relaxed);
     }
+    // The leader says whether the request logged metrics to a top-level MLflow run of this task.
     if call.head.is_task_metrics {
         let record = logged_points::from_request(&call.request, at_ms).ok_or_else(|| {
             EndpointError::BadRequest("the agent cannot read the metrics in this request".into())
         })?;
-        append_record(job.folder(&ctx.paths), record).await?;
+        append_record(worker.folder(&ctx.paths), record).await?;
     } else if request.uri.path().ends_with("/runs/create")
         && let Some(record) = logged_points::from_created_run(&call.response, at_ms)
     {
         // The creation time only helps to detect duplicate points, so a failure is ignored.
-        let _ = append_record(job.folder(&ctx.paths), record).await;
+        let _ = append_record(worker.folder(&ctx.paths), record).await;
     }
 
     Ok(tunnel::http_response(&call.head, call.response.into()))
@@ -118,8 +119,8 @@ fn has_only_system_metrics(request: &[u8]) -> bool {
 fn authenticate<'a>(ctx: &MlflowContext, uri: &'a Uri) -> Option<(Arc<WorkerHandle>, &'a str)> {
     let path = uri.path_and_query()?.as_str().strip_prefix('/')?;
     let (secret, rest) = path.split_at(path.find('/')?);
-    let job = ctx.registry.find_by_unique_name(ctx.access.secret_verifier(secret)?)?;
-    (!job.is_finished()).then_some((job, rest))
+    let worker = ctx.registry.find_by_unique_name(ctx.access.secret_verifier(secret)?)?;
+    (!worker.is_finished()).then_some((worker, rest))
 }
 
 /// Appends a record to the worker's MLflow inbox, from which it is merged into its metric series.

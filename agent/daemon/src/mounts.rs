@@ -175,7 +175,7 @@ pub(crate) async fn handle_scan_request(
             Err(reason) => (Some(Err(reason.clone())), 0, 0),
         };
         let is_finished = result.is_some();
-        let (digest, error_message, shared) = match result {
+        let (digest, error_message, is_on_network_fs) = match result {
             None => Default::default(),
             Some(Ok(fingerprint)) => {
                 (fingerprint.digest.to_string(), String::new(), fingerprint.is_on_network_fs)
@@ -190,7 +190,7 @@ pub(crate) async fn handle_scan_request(
             refused: error_message,
             files,
             bytes,
-            shared,
+            shared: is_on_network_fs,
             ..SurveyReport::default()
         };
 
@@ -229,6 +229,7 @@ pub(crate) async fn verify_unchanged(
     let mut verification =
         MountVerification { all_unchanged: true, ..MountVerification::default() };
     for input in inputs.iter().filter(|input| !input.mount.is_empty()) {
+        // The mount had no fingerprint when the stage was placed.
         if input.mount_digest.is_empty() {
             verification.all_unchanged = false;
             continue;

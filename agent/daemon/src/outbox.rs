@@ -23,13 +23,15 @@ const SEND_INTERVAL_MIN: Duration = Duration::from_millis(4);
 #[derive(Debug, Default)]
 pub(crate) struct ReportOutbox {
     state: Mutex<OutboxState>,
-    urgent: Notify,
+    wake_sender: Notify,
 }
 
 #[derive(Debug, Default)]
 struct OutboxState {
     reports: BTreeMap<WorkerKey, WorkerReport>,
+    /// The workers whose reports go out with the next message.
     urgent: BTreeSet<WorkerKey>,
+    /// The workers whose reports wait for the next full flush.
     deferred: BTreeSet<WorkerKey>,
     /// Reports of workers that were removed before their release was sent. Without these, the
     /// leader would keep such a worker in its list of orphans.
@@ -57,7 +59,7 @@ impl ReportOutbox {
             state.urgent.insert(key.clone());
             state.send_now = true;
         });
-        self.urgent.notify_one();
+        self.wake_sender.notify_one();
     }
 
     /// Updates a worker's report and sends it within a few milliseconds, or with an earlier
@@ -68,7 +70,7 @@ impl ReportOutbox {
             state.urgent.insert(key.clone());
             state.send_by.get_or_insert_with(|| Instant::now() + COALESCE_DELAY);
         });
-        self.urgent.notify_one();
+        self.wake_sender.notify_one();
     }
 
     /// Updates a worker's report without triggering a send. It goes out with the next full flush.
@@ -86,7 +88,7 @@ impl ReportOutbox {
             state.orphans_changed = true;
             state.send_now = true;
         });
-        self.urgent.notify_one();
+        self.wake_sender.notify_one();
     }
 
     /// Returns whether the worker is in the list of orphans.
@@ -201,7 +203,7 @@ impl ReportOutbox {
                 return tokio::time::sleep_until(due).await;
             }
 
-            let notified = self.urgent.notified();
+            let notified = self.wake_sender.notified();
             match send_by {
                 None => notified.await,
                 // Cancel-safe: a timer, and a notification that only triggers another check.

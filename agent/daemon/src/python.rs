@@ -34,6 +34,7 @@ use crate::stage_files::open_stage_file;
 #[derive(Debug)]
 pub(crate) struct ResolvedPythonEnv {
     pub(crate) path: PathBuf,
+    /// `None` for an existing environment on the host.
     pub(crate) built: Option<BuiltEnvironment>,
     /// Absolute paths of the code directories that contain packages.
     pub(crate) source_dirs: Vec<PathBuf>,
@@ -57,6 +58,7 @@ pub(crate) fn apply_stage_settings(
 
     let mut texts = vec![&mut spec.requirements, &mut spec.constraints];
     if let Some(uv) = &mut spec.uv {
+        // `tables` is the TOML text of uv's indexes and sources, which may name git repositories.
         texts.extend(uv.requirements.iter_mut().chain([&mut uv.tables]));
     }
     for text in texts {

@@ -29,33 +29,33 @@ const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) async fn watch(
     ctx: Arc<ExecContext>,
     outbox: Arc<ReportOutbox>,
-    job: Arc<WorkerHandle>,
+    worker: Arc<WorkerHandle>,
 ) {
     // Adoption has restored the result of an earlier agent process.
-    if outbox.get(&job.key).is_some_and(|report| report.ready) {
+    if outbox.get(&worker.key).is_some_and(|report| report.ready) {
         return;
     }
 
-    let probe = ReadyProbe { ctx, job: job.clone(), log: None };
+    let probe = ReadyProbe { ctx, worker: worker.clone(), log: None };
     // Cancel-safe: a running command is stopped. Biased, so that the report of a worker that has
     // been removed is not created again.
     tokio::select! {
         biased;
-        () = job.wait_until_finished() => {}
+        () = worker.wait_until_finished() => {}
         () = probe.repeat(&outbox) => {}
     }
 }
 
 struct ReadyProbe {
     ctx: Arc<ExecContext>,
-    job: Arc<WorkerHandle>,
+    worker: Arc<WorkerHandle>,
     log: Option<LogSearch>,
 }
 
 impl ReadyProbe {
     async fn repeat(mut self, outbox: &ReportOutbox) {
-        let key = self.job.key.clone();
-        let check = self.job.spec().ready_check.clone().and_then(|ready| ready.check);
+        let key = self.worker.key.clone();
+        let check = self.worker.spec().ready_check.clone().and_then(|ready| ready.check);
         let mut reported = "the readiness check has not finished".to_owned();
         outbox.update_later(&key, |report| report.not_ready.clone_from(&reported));
 
@@ -74,9 +74,10 @@ impl ReadyProbe {
             tokio::time::sleep(pause).await;
         }
 
-        let (ctx, job) = (self.ctx, self.job);
-        let save =
-            move || ready_files::save_passed(&ctx.paths, &job).map_err(|error| error_chain(&error));
+        let (ctx, worker) = (self.ctx, self.worker);
+        let save = move || {
+            ready_files::save_passed(&ctx.paths, &worker).map_err(|error| error_chain(&error))
+        };
         if let Err(reason) = on_blocking_pool(save).await {
             tracing::warn!(worker = %key, reason, "failed to save readiness; the next agent checks again");
         }
@@ -88,7 +89,7 @@ impl ReadyProbe {
 
     async fn check_command(&self, command: String) -> Result<(), String> {
         let argv = vec!["/bin/sh".to_owned(), "-ec".to_owned(), command];
-        match run_for_exit_code(&self.ctx, &self.job, argv, EXEC_TIMEOUT).await {
+        match run_for_exit_code(&self.ctx, &self.worker, argv, EXEC_TIMEOUT).await {
             Ok(0) => Ok(()),
             Ok(code) => Err(format!("the readiness command exited with code {code}")),
             Err(reason) => Err(format!("the readiness command failed: {reason}")),
@@ -96,7 +97,7 @@ impl ReadyProbe {
     }
 
     async fn check_file(&self, path: String) -> Result<(), String> {
-        let work = self.job.workspace(&self.ctx.paths).work_dir();
+        let work = self.worker.workspace(&self.ctx.paths).work_dir();
         on_blocking_pool(move || {
             if ready_files::exists(&work, &path) {
                 Ok(())
@@ -109,15 +110,15 @@ impl ReadyProbe {
 
     async fn check_log(&mut self, text: String) -> Result<(), String> {
         let not_printed = format!("the replica has not printed `{text}`");
-        let (ctx, job) = (self.ctx.clone(), self.job.clone());
+        let (ctx, worker) = (self.ctx.clone(), self.worker.clone());
         let previous_search = self.log.take();
         let (is_printed, search) = on_blocking_pool(move || {
             let mut search = match previous_search {
                 Some(search) => search,
                 None => {
-                    let worker =
-                        job.open_shim_dir(&ctx.paths).map_err(|error| error_chain(&error))?;
-                    LogSearch::open(&worker.ok_or("the replica has ended")?)?
+                    let shim_dir =
+                        worker.open_shim_dir(&ctx.paths).map_err(|error| error_chain(&error))?;
+                    LogSearch::open(&shim_dir.ok_or("the replica has ended")?)?
                 }
             };
             Ok((search.finds(&text)?, search))

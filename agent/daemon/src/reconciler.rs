@@ -25,6 +25,7 @@ pub(crate) struct Reconciler {
     pub(crate) workers: Arc<WorkerContext>,
     pub(crate) logs: Arc<LogContext>,
     pub(crate) exec: Arc<ExecContext>,
+    /// Makes finished workers' output durable, which must precede the report of their results.
     pub(crate) sync_batcher: Arc<SyncBatcher>,
     /// Queues removed workers, whose directories are then deleted.
     pub(crate) cleanup_tx: mpsc::UnboundedSender<Arc<WorkerHandle>>,
@@ -68,16 +69,17 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
             }
             None
         }
-        CoreEffect::Prepare(key) => with_worker_handle(&ctx.registry, &key, |job| {
-            hold_devices(ctx, job);
-            worker::try_prepare_inline(ctx, job).or_else(|| {
-                let (task_ctx, job) = (ctx.clone(), job.clone());
-                ctx.tasks.spawn("prepare", async move { worker::prepare(&task_ctx, &job).await });
+        CoreEffect::Prepare(key) => with_worker_handle(&ctx.registry, &key, |handle| {
+            hold_devices(ctx, handle);
+            worker::try_prepare_inline(ctx, handle).or_else(|| {
+                let (task_ctx, handle) = (ctx.clone(), handle.clone());
+                ctx.tasks
+                    .spawn("prepare", async move { worker::prepare(&task_ctx, &handle).await });
                 None
             })
         }),
-        CoreEffect::CancelPrepare(key) => with_worker_handle(&ctx.registry, &key, |job| {
-            job.cancel_prepare.cancel();
+        CoreEffect::CancelPrepare(key) => with_worker_handle(&ctx.registry, &key, |handle| {
+            handle.cancel_prepare.cancel();
             None
         }),
         CoreEffect::SendHeartbeat => {
@@ -85,42 +87,42 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
             None
         }
         CoreEffect::ExtendLease { key, until_ms } => {
-            with_worker_handle(&ctx.registry, &key, |job| {
-                job.set_lease_deadline(until_ms);
+            with_worker_handle(&ctx.registry, &key, |handle| {
+                handle.set_lease_deadline(until_ms);
                 None
             })
         }
-        CoreEffect::Start(key) => with_worker_handle(&ctx.registry, &key, |job| {
-            let (task_ctx, job) = (ctx.clone(), job.clone());
-            ctx.tasks.spawn("start", async move { worker::start(&task_ctx, &job).await });
+        CoreEffect::Start(key) => with_worker_handle(&ctx.registry, &key, |handle| {
+            let (task_ctx, handle) = (ctx.clone(), handle.clone());
+            ctx.tasks.spawn("start", async move { worker::start(&task_ctx, &handle).await });
             None
         }),
-        CoreEffect::Follow(key) => with_worker_handle(&ctx.registry, &key, |job| {
-            follow(ctx, &reconciler.logs, job);
-            if job.spec().ready_check.is_some() {
+        CoreEffect::Follow(key) => with_worker_handle(&ctx.registry, &key, |handle| {
+            follow(ctx, &reconciler.logs, handle);
+            if handle.spec().ready_check.is_some() {
                 let (exec, outbox) = (reconciler.exec.clone(), ctx.outbox.clone());
-                ctx.tasks.spawn("readiness", readiness::watch(exec, outbox, job.clone()));
+                ctx.tasks.spawn("readiness", readiness::watch(exec, outbox, handle.clone()));
             }
             None
         }),
-        CoreEffect::Stop { key, grace_ms } => with_worker_handle(&ctx.registry, &key, |job| {
-            let (task_ctx, job) = (ctx.clone(), job.clone());
+        CoreEffect::Stop { key, grace_ms } => with_worker_handle(&ctx.registry, &key, |handle| {
+            let (task_ctx, handle) = (ctx.clone(), handle.clone());
             ctx.tasks.spawn("stop", async move {
-                worker::stop(&task_ctx, &job, grace_ms).await;
+                worker::stop(&task_ctx, &handle, grace_ms).await;
             });
             None
         }),
-        CoreEffect::Publish { key, stopped } => with_worker_handle(&ctx.registry, &key, |job| {
-            worker::try_publish_inline(ctx, job, stopped).or_else(|| {
-                let (task_ctx, job) = (ctx.clone(), job.clone());
+        CoreEffect::Publish { key, stopped } => with_worker_handle(&ctx.registry, &key, |handle| {
+            worker::try_publish_inline(ctx, handle, stopped).or_else(|| {
+                let (task_ctx, handle) = (ctx.clone(), handle.clone());
                 ctx.tasks.spawn("publish", async move {
-                    worker::publish(&task_ctx, &job, stopped).await;
+                    worker::publish(&task_ctx, &handle, stopped).await;
                 });
                 None
             })
         }),
-        CoreEffect::ExpeditePublish(key) => with_worker_handle(&ctx.registry, &key, |job| {
-            job.skip_optional_steps.cancel();
+        CoreEffect::ExpeditePublish(key) => with_worker_handle(&ctx.registry, &key, |handle| {
+            handle.skip_optional_steps.cancel();
             None
         }),
         CoreEffect::CloseLog(key) => {
@@ -132,10 +134,10 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
             None
         }
         CoreEffect::Remove(key) => {
-            if let Some(job) = ctx.registry.get(&key) {
+            if let Some(handle) = ctx.registry.get(&key) {
                 ctx.registry.remove(&key);
                 // The receiver lives as long as this task.
-                let _ = reconciler.cleanup_tx.send(job);
+                let _ = reconciler.cleanup_tx.send(handle);
             }
             ctx.outbox.remove(&key);
             None
@@ -157,66 +159,75 @@ fn with_worker_handle(
     key: &WorkerKey,
     act: impl FnOnce(&Arc<WorkerHandle>) -> Option<CoreInput>,
 ) -> Option<CoreInput> {
-    let job = registry.get(key);
-    if job.is_none() {
+    let handle = registry.get(key);
+    if handle.is_none() {
         tracing::warn!(%key, "ignoring effect for unknown worker");
     }
-    job.and_then(|job| act(&job))
+    handle.and_then(|handle| act(&handle))
 }
 
-fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) {
-    let (task_ctx, handle) = (ctx.clone(), job.clone());
-    ctx.tasks.spawn("supervise", async move { worker::supervise(&task_ctx, &handle).await });
+fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, handle: &Arc<WorkerHandle>) {
+    let (task_ctx, task_handle) = (ctx.clone(), handle.clone());
+    ctx.tasks.spawn("supervise", async move { worker::supervise(&task_ctx, &task_handle).await });
 
-    if job.spec().lease_ms > 0 {
-        let (paths, handle) = (ctx.paths.clone(), job.clone());
-        ctx.tasks.spawn("lease", async move { worker::renew_lease(&paths, &handle).await });
+    if handle.spec().lease_ms > 0 {
+        let (paths, task_handle) = (ctx.paths.clone(), handle.clone());
+        ctx.tasks.spawn("lease", async move { worker::renew_lease(&paths, &task_handle).await });
     }
 
-    if job.spec().hang_after_ms > 0 {
-        let (task_ctx, handle) = (ctx.clone(), job.clone());
-        ctx.tasks
-            .spawn("progress", async move { worker::watch_progress(&task_ctx, &handle).await });
+    if handle.spec().hang_after_ms > 0 {
+        let (task_ctx, task_handle) = (ctx.clone(), handle.clone());
+        ctx.tasks.spawn("progress", async move {
+            worker::watch_progress(&task_ctx, &task_handle).await
+        });
     }
 
-    if job.spec().checkpoints.is_some() {
-        let task_ctx = ctx.checkpoint_context(job);
+    if handle.spec().checkpoints.is_some() {
+        let task_ctx = ctx.checkpoint_context(handle);
         ctx.tasks
             .spawn("checkpoints", async move { checkpoints::watch_checkpoints(&task_ctx).await });
-        if job.spec().timeout_ms > 0 {
-            let task_ctx = ctx.checkpoint_context(job);
+        if handle.spec().timeout_ms > 0 {
+            let task_ctx = ctx.checkpoint_context(handle);
             ctx.tasks.spawn("time-limit", async move {
                 checkpoints::checkpoint_before_time_limit(&task_ctx).await;
             });
         }
     }
 
-    let (log_ctx, inbox, handle) = (log_ctx.clone(), ctx.inbox.clone(), job.clone());
+    let (log_ctx, inbox, task_handle) = (log_ctx.clone(), ctx.inbox.clone(), handle.clone());
     ctx.tasks.spawn("seal", async move {
         // Wait for both: `LogSealed` allows the removal of the directory that they read.
-        let (sealed, ()) =
-            tokio::join!(logs::follow(&log_ctx, &handle), logs::follow_metrics(&log_ctx, &handle));
+        let (sealed, ()) = tokio::join!(
+            logs::follow(&log_ctx, &task_handle),
+            logs::follow_metrics(&log_ctx, &task_handle)
+        );
         if sealed {
-            inbox.send_input(CoreInput::LogSealed { key: handle.key.clone() }).await;
+            inbox.send_input(CoreInput::LogSealed { key: task_handle.key.clone() }).await;
         }
     });
 }
 
-fn hold_devices(ctx: &WorkerContext, job: &WorkerHandle) {
-    let spec = job.spec();
+fn hold_devices(ctx: &WorkerContext, handle: &WorkerHandle) {
+    let spec = handle.spec();
     if spec.devices.is_empty() {
         return;
     }
 
     // An adopted worker has held its devices since it started.
-    let started_ms = ctx.outbox.get(&job.key).map_or(0, |report| report.started_ms);
+    let started_ms = ctx.outbox.get(&handle.key).map_or(0, |report| report.started_ms);
     let since_ms = if started_ms > 0 { started_ms } else { wall_ms() };
-    let earlier_usage = job.adopted().map(|adopted| adopted.device_usage).unwrap_or_default();
+    let earlier_usage = handle.adopted().map(|adopted| adopted.device_usage).unwrap_or_default();
     let share = spec.gpu_share.map(|share| share.thousandths);
 
     for uuid in &spec.devices {
-        ctx.devices.add_holder(uuid, job.key.clone(), share, TimestampMs(since_ms), &earlier_usage);
-        ctx.registry.hold_device(uuid.clone(), &job.key);
+        ctx.devices.add_holder(
+            uuid,
+            handle.key.clone(),
+            share,
+            TimestampMs(since_ms),
+            &earlier_usage,
+        );
+        ctx.registry.hold_device(uuid.clone(), &handle.key);
     }
 }
 
@@ -234,41 +245,41 @@ fn report(
     key: &WorkerKey,
     status: WorkerStatus,
 ) {
-    let job = ctx.registry.get(key);
-    match &job {
-        Some(job) if status.outcome.is_some() => match job.completion_action(status) {
-            CompletionAction::Report(status) => publish_status(ctx, key, Some(job), status),
+    let handle = ctx.registry.get(key);
+    match &handle {
+        Some(handle) if status.outcome.is_some() => match handle.completion_action(status) {
+            CompletionAction::Report(status) => publish_status(ctx, key, Some(handle), status),
             CompletionAction::Sync => {
-                let (task_ctx, sync_batcher, job) =
-                    (ctx.clone(), sync_batcher.clone(), job.clone());
+                let (task_ctx, sync_batcher, handle) =
+                    (ctx.clone(), sync_batcher.clone(), handle.clone());
                 ctx.tasks.spawn("sync", async move {
-                    sync_batcher.sync_worker(&task_ctx.paths, &job).await;
-                    if let Some(status) = job.set_synced() {
-                        publish_status(&task_ctx, &job.key, Some(&job), status);
+                    sync_batcher.sync_worker(&task_ctx.paths, &handle).await;
+                    if let Some(status) = handle.set_synced() {
+                        publish_status(&task_ctx, &handle.key, Some(&handle), status);
                     }
                     // The worker was removed during the sync, so this was its final report.
-                    if task_ctx.registry.get(&job.key).is_none() {
-                        task_ctx.outbox.remove(&job.key);
+                    if task_ctx.registry.get(&handle.key).is_none() {
+                        task_ctx.outbox.remove(&handle.key);
                     }
                 });
             }
             CompletionAction::Wait => {}
         },
-        job => publish_status(ctx, key, job.as_ref(), status),
+        handle => publish_status(ctx, key, handle.as_ref(), status),
     }
 }
 
 fn publish_status(
     ctx: &WorkerContext,
     key: &WorkerKey,
-    job: Option<&Arc<WorkerHandle>>,
+    handle: Option<&Arc<WorkerHandle>>,
     status: WorkerStatus,
 ) {
-    let is_replica = job.is_some_and(|job| job.spec().serve.is_some());
+    let is_replica = handle.is_some_and(|handle| handle.spec().serve.is_some());
     if status.phase == ReportedPhase::Released {
         release_devices(ctx, key);
-    } else if let Some(job) = job {
-        hold_devices(ctx, job);
+    } else if let Some(handle) = handle {
+        hold_devices(ctx, handle);
     }
 
     let change = |report: &mut wire::WorkerReport| write_status(report, &status);

@@ -144,7 +144,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
     .await?;
 
     tracing::info!(workers = recovered.len(), node = %agent.config.node, "agent started");
-    // The first hello must list every worker: the leader treats unlisted ones as gone.
+    // The session's first message must list every worker: the leader treats unlisted ones as gone.
     for worker in &recovered {
         // An empty update creates the worker's report.
         agent.outbox.update_later(&worker.key, |_| {});
@@ -262,9 +262,9 @@ fn start_session(
 ) -> Result<(), AgentError> {
     let Components { devices, outbox, tasks, .. } = agent;
     let session_rejected = Arc::new(Notify::new());
-    let (beats, beats_rx) = watch::channel(None);
+    let (heartbeat_config, heartbeat_config_rx) = watch::channel(None);
     let heartbeat = agent.heartbeat_context(heartbeat_now, session_rejected.clone());
-    let heartbeat_runtime = session::start_heartbeat(&heartbeat, beats_rx)?;
+    let heartbeat_runtime = session::start_heartbeat(&heartbeat, heartbeat_config_rx)?;
 
     let (gpus_tx, gpus_rx) = watch::channel(Vec::new());
     let gpu_monitor =
@@ -274,13 +274,13 @@ fn start_session(
     tasks.spawn("uses", agent.device_usage_recorder().run());
 
     let (pressure_tx, pressure) = watch::channel(NodePressure::default());
-    let (disk_tx, disk_rx) = watch::channel(String::new());
+    let (disk_fault_tx, disk_fault_rx) = watch::channel(String::new());
     let cache = agent.cache_context();
     tasks.spawn(
         "room",
-        health::watch_pressure(cache.clone(), devices.clone(), disk_rx, pressure_tx),
+        health::watch_pressure(cache.clone(), devices.clone(), disk_fault_rx, pressure_tx),
     );
-    tasks.spawn("disk", health::watch_disk(agent.paths.root.clone(), disk_tx));
+    tasks.spawn("disk", health::watch_disk(agent.paths.root.clone(), disk_fault_tx));
     if let Some(interval) = agent.config.gpu_check_interval {
         tasks.spawn("checks", gpus::check_idle_devices(devices.clone(), interval));
     }
@@ -295,7 +295,7 @@ fn start_session(
         target,
         persisted,
         inventory,
-        heartbeat_config: beats,
+        heartbeat_config,
         heartbeat_runtime,
         devices: gpus_rx,
         pressure,

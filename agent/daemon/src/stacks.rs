@@ -30,8 +30,8 @@ pub(crate) async fn handle_stacks_request(ctx: &Arc<ExecContext>, request: Stack
     let project = ProjectName::new(&request.project).ok();
     let key = project.and_then(|project| WorkerKey::parse(&project, &request.worker).ok());
     let mut report = CheckReport { ticket: request.ticket, ..CheckReport::default() };
-    if let Some(job) = key.and_then(|key| ctx.registry.get(&key)) {
-        report.stacks = Some(collect(ctx, &job).await.unwrap_or_else(|partial| partial));
+    if let Some(worker) = key.and_then(|key| ctx.registry.get(&key)) {
+        report.stacks = Some(collect(ctx, &worker).await.unwrap_or_else(|partial| partial));
     }
     if let Err(status) = AgentClient::new(ctx.client.channels.unary()).checked(report).await {
         tracing::info!(%status, "failed to report a worker's stacks");
@@ -40,31 +40,32 @@ pub(crate) async fn handle_stacks_request(ctx: &Arc<ExecContext>, request: Stack
 
 async fn collect(
     ctx: &Arc<ExecContext>,
-    job: &Arc<WorkerHandle>,
+    worker: &Arc<WorkerHandle>,
 ) -> Result<WorkerStacks, WorkerStacks> {
-    let earlier = processes(ctx, job).await?;
+    let earlier = processes(ctx, worker).await?;
     tokio::time::sleep(SAMPLE_INTERVAL).await;
-    let processes = processes(ctx, job).await?;
+    let processes = processes(ctx, worker).await?;
 
     let tree = ProcessTree::new(&processes);
-    let node_rank = job.spec().rank;
+    let node_rank = worker.spec().rank;
     let mut ranks = tree.ranks(node_rank);
-    let mut dumps = dump_all(ctx, job, &ranks).await;
+    let mut dumps = dump_all(ctx, worker, &ranks).await;
     // Only the parent's stack tells the children of `torch.multiprocessing.spawn` from data loaders.
     if let ([parent], [Ok(frames)]) = (ranks.as_slice(), dumps.as_slice())
         && frames.iter().any(|frame| frame.contains("torch/multiprocessing/spawn.py"))
     {
         ranks = tree.spawned_ranks(parent.process, node_rank);
-        dumps = dump_all(ctx, job, &ranks).await;
+        dumps = dump_all(ctx, worker, &ranks).await;
     }
 
     let problem = dumps.iter().find_map(|dump| dump.as_ref().err()).cloned().unwrap_or_default();
     let stacks = ranks.iter().zip(dumps).map(|(rank, dump)| {
-        let family = tree.processes_of_rank(rank, &ranks);
+        let rank_processes = tree.processes_of_rank(rank, &ranks);
         let has_state = |letters: &str| {
             let matched_earlier = earlier.iter().filter(|process| letters.contains(process.state));
-            let mut still_present = matched_earlier
-                .filter_map(|process| family.iter().find(|current| current.pid == process.pid));
+            let mut still_present = matched_earlier.filter_map(|process| {
+                rank_processes.iter().find(|current| current.pid == process.pid)
+            });
             still_present.any(|current| letters.contains(current.state))
         };
         // The state letters of `/proc/PID/stat`.
@@ -80,21 +81,21 @@ async fn collect(
 
 async fn dump_all(
     ctx: &Arc<ExecContext>,
-    job: &Arc<WorkerHandle>,
+    worker: &Arc<WorkerHandle>,
     ranks: &[Rank<'_>],
 ) -> Vec<Result<Vec<String>, String>> {
-    join_all(ranks.iter().take(RANKS_MAX).map(|rank| py_spy::dump(ctx, job, rank.process))).await
+    join_all(ranks.iter().take(RANKS_MAX).map(|rank| py_spy::dump(ctx, worker, rank.process))).await
 }
 
 /// Lists the worker's processes. The error is what can be reported without them.
 async fn processes(
     ctx: &ExecContext,
-    job: &Arc<WorkerHandle>,
+    worker: &Arc<WorkerHandle>,
 ) -> Result<Vec<StageProcess>, WorkerStacks> {
-    let first_rank = job.spec().rank.saturating_mul(job.spec().devices.len().max(1) as u32);
-    let (paths, job) = (ctx.paths.clone(), job.clone());
+    let first_rank = worker.spec().rank.saturating_mul(worker.spec().devices.len().max(1) as u32);
+    let (paths, worker) = (ctx.paths.clone(), worker.clone());
     let read = blocking(move || {
-        let listed = job.open_shim_dir(&paths).and_then(|shim| match shim {
+        let listed = worker.open_shim_dir(&paths).and_then(|shim| match shim {
             Some(shim) => shim.stage_processes(&RANK_VARIABLES),
             None => Ok(Vec::new()),
         });

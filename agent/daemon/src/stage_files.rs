@@ -33,18 +33,18 @@ pub(crate) fn read(root: &Path, path: &str, limit: u64) -> Result<Vec<u8>, Strin
 /// Rejects a destination that is or passes through a symlink. Files placed there would be written to
 /// the link's target, which for a mount is a host directory.
 pub(crate) fn reject_symlink_in_path(
-    name: &str,
+    input_name: &str,
     destination: &RelPath,
-    work: &Path,
+    work_dir: &Path,
 ) -> Result<(), WorkerFailure> {
-    let mut path = work.to_path_buf();
+    let mut path = work_dir.to_path_buf();
     for part in destination.as_str().split('/') {
         path.push(part);
         if path.symlink_metadata().is_ok_and(|metadata| metadata.is_symlink()) {
-            let link = path.strip_prefix(work).unwrap_or(&path).display();
+            let link = path.strip_prefix(work_dir).unwrap_or(&path).display();
             return Err(WorkerFailure::user_failure(format!(
-                "input `{name}`: `at: {}`: cannot place files in `{link}`, which is a symlink or a `mount:` \
-                 input; use a different `at`",
+                "input `{input_name}`: `at: {}`: cannot place files in `{link}`, which is a \
+                 symlink or a `mount:` input; use a different `at`",
                 destination.as_str()
             )));
         }

@@ -30,6 +30,7 @@ pub(crate) const DEVICES_FILE: &str = "devices.json";
 #[derive(Debug, Clone)]
 pub(crate) struct AgentPaths {
     pub(crate) root: PathBuf,
+    /// Holds the highest desired-set version applied.
     position: Arc<PositionFile>,
 }
 
@@ -133,6 +134,7 @@ pub(crate) struct PersistedAgentState {
     pub(crate) agent: String,
     /// The coordinator addresses that the cluster last announced.
     pub(crate) addresses: Vec<String>,
+    /// Increases with each session that the agent opens.
     pub(crate) session_counter: u64,
     /// Fingerprints of every CA that the cluster has had. The join token names one of them, and may
     /// stay in the agent's startup configuration indefinitely.

@@ -27,7 +27,8 @@ const STUCK_MAX: usize = 3;
 /// Talks to the GPU driver through a helper process.
 #[derive(Debug)]
 pub(crate) struct DriverClient {
-    exe: PathBuf,
+    helper_exe: PathBuf,
+    /// The driver library that the helper loads instead of the system's.
     library: Option<PathBuf>,
     inbox: Sender<MonitorEvent>,
     helper: Option<HelperProcess>,
@@ -51,13 +52,13 @@ struct HelperProcess {
 impl DriverClient {
     /// Creates a client without starting a helper. Helper messages are sent to `inbox`.
     pub(crate) fn new(
-        exe: PathBuf,
+        helper_exe: PathBuf,
         library: Option<PathBuf>,
         inbox: Sender<MonitorEvent>,
         log: Option<KernelLog>,
     ) -> Self {
         Self {
-            exe,
+            helper_exe,
             library,
             inbox,
             helper: None,
@@ -132,7 +133,7 @@ impl DriverClient {
             return self.kill_helper();
         }
 
-        let mut command = Command::new(&self.exe);
+        let mut command = Command::new(&self.helper_exe);
         command
             .arg(HELPER_ARGUMENT)
             .args(&self.library)

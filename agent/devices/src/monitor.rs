@@ -1,5 +1,7 @@
 //! The monitor thread, which polls the devices every second and on request, and handles errors
 //! reported by the driver.
+//!
+//! Driver calls run in a *helper* process, which is killed if it hangs.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};

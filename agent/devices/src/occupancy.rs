@@ -58,18 +58,18 @@ impl OccupancyTracker {
             return Some(format!("pid {}, {}{suffix}", first.pid, self.owner(first.pid)));
         }
 
-        let unowned = sample.memory_unowned?;
+        let unattributed = sample.memory_unowned?;
         let baseline = self.baselines.get(&sample.uuid).copied();
-        if unowned
+        if unattributed
             > baseline.map_or(DRIVER_MEMORY_MAX, |baseline| {
                 ByteSize(baseline.get() + BASELINE_TOLERANCE.get())
             })
         {
-            return Some(format!("{unowned} in use, but the driver lists no process"));
+            return Some(format!("{unattributed} in use, but the driver lists no process"));
         }
         self.baselines.insert(
             sample.uuid.clone(),
-            baseline.map_or(unowned, |baseline| baseline.min(unowned)),
+            baseline.map_or(unattributed, |baseline| baseline.min(unattributed)),
         );
         None
     }

@@ -1,5 +1,8 @@
 //! The current state of all devices: latest samples, health records and holders. Health records are
 //! persisted across agent restarts.
+//!
+//! A *holder* is a worker to which a device is allocated. An *occupant* is whatever the driver
+//! shows to be using it.
 
 mod cuda_readiness;
 

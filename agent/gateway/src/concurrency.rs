@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-/// The number of ticks that the mean covers.
+/// The number of ticks of the gateway's periodic timer that the mean covers.
 const TICKS: usize = 4;
 
 #[derive(Debug)]

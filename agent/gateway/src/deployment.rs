@@ -1,5 +1,8 @@
 //! The gateway's state for one deployment: its revisions, the traffic split and the rollback
 //! target.
+//!
+//! A *latch* is the stored record of a rollback that this gateway made itself. The *watch* tests a
+//! revision's responses for regressions.
 
 mod split;
 

@@ -1,5 +1,5 @@
-//! One attempt at serving a request. It holds a slot while it exists, and its outcome is recorded
-//! at most once.
+//! One attempt at serving a request. It holds one of a replica's concurrency slots while it exists,
+//! and its outcome is recorded at most once.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -58,8 +58,8 @@ impl RequestAttempt {
 
     /// Lets the response with this request ID receive feedback.
     pub(crate) fn accept_feedback(&self, id: &HeaderValue, is_error: bool) {
-        let ticket = self.observation.as_ref().map(Observation::ticket);
-        self.deployment.record_response(id, &self.revision, ticket, is_error);
+        let routing_ticket = self.observation.as_ref().map(Observation::ticket);
+        self.deployment.record_response(id, &self.revision, routing_ticket, is_error);
     }
 
     /// Takes the replica out of rotation until it passes another probe.

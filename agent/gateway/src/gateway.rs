@@ -1,4 +1,6 @@
 //! `Gateway`, the handle through which the daemon starts, configures and stops the gateway.
+//!
+//! A *latch* is the persisted record of a rollback that the gateway made by itself.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};

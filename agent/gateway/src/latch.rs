@@ -1,4 +1,6 @@
 //! Persists rollbacks across restarts, in `latches.json` in the gateway's state directory.
+//!
+//! A *latch* is the record of one rollback. It keeps the revision from serving again.
 
 use std::collections::BTreeMap;
 use std::io;

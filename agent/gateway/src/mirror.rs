@@ -30,7 +30,8 @@ pub(crate) fn copy(
     }
 
     let deployment = &primary.deployment;
-    // Retries and previews are not observed, and are not copied either.
+    // The watch does not observe retries and previews (requests that name their revision), and
+    // they are not copied either.
     let Some(original) = primary.observation.as_mut() else { return };
     let shadow = deployment.traffic_split().draw_shadow(&deployment.gateway_context.rng).cloned();
     let Some(shadow) = shadow.filter(|shadow| shadow.number != primary.revision.number) else {

@@ -25,6 +25,7 @@ use crate::tracked_body::TrackedBody;
 use crate::upstream::{Upstream, UpstreamBody, UpstreamRequest};
 use crate::{feedback, redirect, retry, upgrade};
 
+/// Where clients report how good an earlier response was.
 const FEEDBACK_PATH: &str = "/-/feedback";
 const FEEDBACK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -33,6 +34,7 @@ const FEEDBACK_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Proxy {
     pub(crate) routing_table: ArcSwap<RoutingTable>,
     pub(crate) upstream: Arc<Upstream>,
+    /// The tasks that relay upgraded connections, such as WebSockets.
     pub(crate) tunnel_tasks: TaskTracker,
 }
 
@@ -48,6 +50,7 @@ impl Proxy {
         let is_https = origin.is_https(&parts.headers);
         headers::normalize_request(&mut parts, is_upgrade);
 
+        // A prefixed request has the deployment's name as the first segment of its path.
         let (deployment, is_prefixed) = match self.routing_table.load().find(&parts, is_grpc) {
             Ok(Destination::Unprefixed(deployment)) => (deployment, false),
             Ok(Destination::Prefixed(deployment)) => (deployment, true),

@@ -148,6 +148,7 @@ async fn probe(
     Ok(())
 }
 
+/// Expects a 2xx status from `path`. If it is empty, any status below 500 from `/` is enough.
 async fn check_path(
     client: &ProbeClient,
     address: &str,

@@ -1,4 +1,4 @@
-//! The recent responses of a deployment, which can still receive feedback.
+//! The recent responses of a deployment, which clients can still rate by sending feedback.
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, RandomState};

@@ -13,14 +13,14 @@ use crate::route::Replica;
 #[derive(Debug)]
 pub(crate) struct ReplicaState {
     pub(crate) spec: Replica,
-    /// Changed only while the revision's slots are locked.
+    /// The number of requests. Changed only under the lock of the revision's request slots.
     pub(crate) in_flight: AtomicU32,
     pub(crate) connection_pool: ConnectionPool,
     /// When the replica left the route, and its drain timeout.
     removal: OnceLock<(Instant, Duration)>,
     /// The replica passed its readiness checks, and no connection to it has failed since.
     ready: AtomicBool,
-    was_ready: AtomicBool,
+    was_ever_ready: AtomicBool,
     /// Wakes the replica's prober when a connection has failed.
     pub(crate) reprobe: Notify,
     /// Stops the replica's prober.
@@ -35,7 +35,7 @@ impl ReplicaState {
             connection_pool: ConnectionPool::default(),
             removal: OnceLock::new(),
             ready: AtomicBool::new(false),
-            was_ready: AtomicBool::new(false),
+            was_ever_ready: AtomicBool::new(false),
             reprobe: Notify::new(),
             stop_probing: CancellationToken::new(),
         }
@@ -72,11 +72,11 @@ impl ReplicaState {
     }
 
     pub(crate) fn was_ever_ready(&self) -> bool {
-        self.was_ready.load(Ordering::Acquire)
+        self.was_ever_ready.load(Ordering::Acquire)
     }
 
     pub(crate) fn set_ready(&self) {
-        self.was_ready.store(true, Ordering::Release);
+        self.was_ever_ready.store(true, Ordering::Release);
         self.ready.store(true, Ordering::Release);
     }
 

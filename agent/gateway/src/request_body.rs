@@ -1,4 +1,5 @@
-//! Request bodies that stream through, and can be replayed for a retry or copied for a shadow.
+//! Request bodies that stream through, and can be replayed for a retry or copied for a shadow
+//! revision, which gets mirrored requests.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -33,6 +33,7 @@ pub(crate) async fn send(
         let mut attempt = admit(deployment, selection, retry_revision, &failures.replicas)
             .await
             .inspect_err(|_| failures.unhide_errors())?;
+        // A shadow revision may get a copy of the request.
         mirror::copy(upstream, request, &mut attempt);
         let result = upstream.send(request, &mut attempt).await;
         if let Err(error) = &result {
@@ -57,6 +58,7 @@ pub(crate) async fn send(
         }
 
         let is_error = result.as_ref().map_or(true, |response| request.is_error_response(response));
+        // Lets the client send feedback on this response later.
         attempt.accept_feedback(request_id, is_error);
         if is_error {
             failures.unhide_errors();

@@ -59,7 +59,9 @@ impl RevisionCounters {
 pub(crate) struct RevisionReadiness {
     /// All replicas have been ready at the same time at least once, or the route says so.
     pub(crate) has_been_ready: bool,
+    /// The revision was unready or stalled for its whole readiness timeout.
     pub(crate) failed: bool,
+    /// Why the revision is not ready or has failed; empty if there is nothing to report.
     pub(crate) detail: String,
     /// Since when the revision has had replicas without being ready. The readiness timeout counts
     /// from here.
@@ -183,7 +185,8 @@ impl Revision {
         self.slots().replicas().iter().filter(|replica| replica.is_ready()).count() as u32
     }
 
-    /// Returns whether the revision has been ready, which lets it take requests as a last resort.
+    /// Returns whether the revision and one of its current replicas have been ready, which lets it
+    /// take requests as a last resort.
     pub(crate) fn was_ever_ready(&self) -> bool {
         self.readiness().has_been_ready
             && self.slots().replicas().iter().any(|replica| replica.was_ever_ready())

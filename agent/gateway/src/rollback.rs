@@ -1,5 +1,7 @@
 //! Automatic rollback: feeds finished requests to the watch, whose statistical tests compare a
 //! revision with its predecessor, and acts when a test crosses its threshold.
+//!
+//! A *latch* is the gateway's durable record of a rollback, which keeps traffic off the revision.
 
 use crate::deployment::{Deployment, client_visible_errors};
 use crate::latch::RollbackLatch;

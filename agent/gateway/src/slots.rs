@@ -150,12 +150,12 @@ impl ReplicaSlots {
     pub(crate) fn release(
         &mut self,
         replica: &ReplicaState,
-        is_complete: bool,
+        is_response_complete: bool,
         now: Instant,
     ) -> bool {
         let was_last = replica.in_flight.fetch_sub(1, Ordering::Relaxed) == 1;
         self.in_flight -= 1;
-        if is_complete {
+        if is_response_complete {
             self.stalled_since = None;
         }
         self.on_load_changed(now);

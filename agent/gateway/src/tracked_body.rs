@@ -54,7 +54,8 @@ impl TrackedBody {
 
     fn finish(&mut self) {
         let Some((body, attempt)) = self.source.take() else { return };
-        // Before the slot is freed, so that the next request finds the connection.
+        // Before the attempt frees its slot on the replica, so that the next request finds the
+        // connection.
         if let Either::Left(http1_exchange) = body {
             http1_exchange.recycle(&attempt.replica.connection_pool);
         }
@@ -111,6 +112,7 @@ impl Body for TrackedBody {
 
         this.idle_timer = None;
         let data = frame.as_ref().and_then(Frame::data_ref);
+        // The observation feeds the statistical comparison of revisions.
         if let (Some(data), Some(observation)) = (data, &mut attempt.observation) {
             observation.record_data(data);
         }

@@ -63,6 +63,7 @@ pub(crate) struct TrafficSplit {
     /// The revision that gets copies of requests.
     pub(crate) shadow: Option<Arc<Revision>>,
     pub(crate) sticky: Option<StickyHeader>,
+    /// Whether all routed revisions speak gRPC, so that other requests are refused.
     pub(crate) is_grpc_only: bool,
 }
 

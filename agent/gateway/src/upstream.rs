@@ -61,6 +61,7 @@ pub(crate) enum SendError {
     /// The request never reached the replica, so it can be retried even if it is not idempotent.
     #[error("{0}")]
     Unreachable(String),
+    /// The exchange failed after the replica may have received the request.
     #[error("{0}")]
     Broken(String),
     #[error("timed out after {0}")]

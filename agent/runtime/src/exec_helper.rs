@@ -103,8 +103,8 @@ fn run_helper(mut args: impl Iterator<Item = OsString>) -> Result<i32, String> {
         return Err("this helper can only be started by an agent".into());
     };
 
-    // Prevent other processes of the same user from inspecting this one (A29). It holds the stage's
-    // environment, including secrets.
+    // Prevent other processes of the same user from inspecting this one. It holds the stage's
+    // environment, including secrets (A29 in docs/reference/faults.md).
     prctl::set_dumpable(false).map_err(|error| error.to_string())?;
     let (target, stage) = ExecTarget::inspect(Path::new(&dir), args.collect())?;
     let agent = agent_handle();

@@ -48,9 +48,8 @@ fn oom_score_adj_path(process: impl Display) -> String {
 /// The marker variable that identifies a worker's processes, regardless of their parent.
 pub const WORKER_MARKER: &str = "RUNYARD_WORKER";
 
-/// The environment entry of the own processes of a launcher such as torchrun, as opposed to its
-/// ranks. They get no checkpoint signal, because they would end the ranks or forward it to shells
-/// that die of it.
+/// The environment entry that marks a launcher such as torchrun, but not its ranks. A launcher gets
+/// no checkpoint signal, because it would end the ranks or forward it to shells that die of it.
 pub const RANK_LAUNCHER_MARK: &str = "RUNYARD_LAUNCHER=1";
 
 /// The marker variable of processes that users start in a worker's container, set instead of
@@ -83,7 +82,7 @@ impl ProcStat {
     }
 }
 
-/// A handle on a process that is safe against PID reuse (F30).
+/// A handle on a process that is safe against PID reuse (F30 in `docs/reference/faults.md`).
 #[derive(Debug)]
 pub(crate) enum ProcessHandle {
     Pidfd(OwnedFd),

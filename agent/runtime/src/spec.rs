@@ -65,7 +65,7 @@ pub struct WorkerSpec {
     pub user: Option<UnixUser>,
     /// Resource limits as (kernel resource number, soft limit, hard limit).
     pub rlimits: Vec<(i32, u64, u64)>,
-    /// Size limits of the spool.
+    /// Size limits of the spool: the files in which the shim keeps the stage's output.
     pub spool: SpoolLimits,
     /// The cgroups to create for the worker, as (controller, path). See [`crate::cgroup`].
     pub cgroups: Vec<(String, PathBuf)>,

@@ -124,7 +124,7 @@ pub(crate) fn waitpid(pid: i32, options: libc::c_int) -> io::Result<Option<(Pid,
 }
 
 /// Marks all descriptors from `first` upwards as close-on-exec, regardless of what opened them
-/// (A29).
+/// (A29 in `docs/reference/faults.md`).
 pub(crate) fn cloexec_from(first: RawFd) -> io::Result<()> {
     // SAFETY: `close_range` takes only integers.
     let result = unsafe {
@@ -248,7 +248,8 @@ pub(crate) fn set_terminal_size(
     }
 }
 
-/// The signals that a zygote ignores. Its shims inherit this.
+/// The signals that the zygote, the process from which all shims are forked, ignores. The shims
+/// inherit this.
 const IGNORED_SIGNALS: [Signal; 6] = [
     Signal::SIGHUP,
     Signal::SIGINT,

@@ -164,7 +164,8 @@ impl WorkerDir {
         SpoolReader::open(self.path.join("spool"))
     }
 
-    /// Returns whether the shim is alive, by testing its lock rather than its PID (F30).
+    /// Returns whether the shim is alive, by testing its lock rather than its PID, which may have
+    /// been reused (F30 in `docs/reference/faults.md`).
     pub fn is_alive(&self) -> Result<bool, WorkerError> {
         let Some(file) = self.lock_file()? else { return Ok(false) };
         match Flock::lock(file, FlockArg::LockSharedNonblock) {

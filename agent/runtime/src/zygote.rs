@@ -1,5 +1,5 @@
-//! The zygote: a small single-threaded process that forks keepers on request, which in turn run
-//! shims.
+//! The zygote: a small single-threaded process that forks keepers on request. A keeper runs shims
+//! one after another, as their parent.
 //!
 //! Forking it costs half as much as executing the binary again, and the multi-threaded agent never
 //! has to fork. The zygote holds only a socket and exits with its agent. That does not affect
@@ -32,9 +32,9 @@ pub(crate) fn dispatch() {
 fn serve(single_threaded: SingleThreaded) -> io::Result<()> {
     let _ = nix::unistd::setsid();
     let _ = nix::sys::prctl::set_name(c"runyard-zygote");
-    // Prevent other processes of the same user from tracing this one or reading its memory (A29).
-    // Keepers and shims inherit this, which also protects the descriptors through which they
-    // receive secrets.
+    // Prevent other processes of the same user from tracing this one or reading its memory (A29 in
+    // `docs/reference/faults.md`). Keepers and shims inherit this, which also protects the
+    // descriptors through which they receive secrets.
     nix::sys::prctl::set_dumpable(false)?;
     sys::ignore_signals();
 

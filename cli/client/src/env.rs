@@ -21,6 +21,7 @@ pub struct CommandContext {
     pub printer: Printer,
     pub project: String,
     pub paths: CliPaths,
+    /// When to accept reads that may be out of date.
     stale: StaleChoice,
     global: GlobalArgs,
     config: CliConfig,

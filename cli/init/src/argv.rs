@@ -27,6 +27,7 @@ pub(super) fn positional_options(text: &str) -> Vec<ScriptOption> {
             _ => OptionType::Text,
         };
         by_index.entry(argument.index).or_insert_with(|| ScriptOption {
+            // A positional argument has no flag.
             flag: String::new(),
             name,
             kind,

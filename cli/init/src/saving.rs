@@ -33,7 +33,7 @@ struct CheckpointUse {
 /// Returns the `output_dir` of a Hugging Face Trainer, if the script `text` names it.
 pub(crate) fn trainer_output_dir(text: &str) -> Option<String> {
     let script = ScriptCalls::read(text, &[]);
-    script.trainer_arguments().and_then(|call| script.first_path(call, "output_dir"))
+    script.trainer_arguments().and_then(|call| script.first_argument_path(call, "output_dir"))
 }
 
 /// Analyses the script `name`. `path_arguments` holds the names and values of the path options that the
@@ -51,7 +51,7 @@ pub(crate) fn checkpoint_advice(
         .or_else(|| script.torch_checkpoints())?;
 
     let remedy = usage.remedy.replace("DIR", usage.folder.as_deref().unwrap_or("DIR"));
-    let gap = match (&usage.folder, usage.resumes) {
+    let todo = match (&usage.folder, usage.resumes) {
         (Some(_), true) => None,
         (Some(folder), false) => Some(format!(
             "`{folder}` is restored after an interruption, but {name} does not seem to load from it by \
@@ -62,7 +62,7 @@ pub(crate) fn checkpoint_advice(
              them: save them in a directory DIR, declare `checkpoint: DIR`, and {remedy}"
         )),
     };
-    Some(CheckpointAdvice { folder: usage.folder, todo: gap })
+    Some(CheckpointAdvice { folder: usage.folder, todo })
 }
 
 impl ScriptCalls {
@@ -88,7 +88,7 @@ impl ScriptCalls {
     }
 
     /// Evaluates a call's first argument, which may be passed as `keyword`.
-    fn first_path(&self, call: &PyCall, keyword: &str) -> Option<String> {
+    fn first_argument_path(&self, call: &PyCall, keyword: &str) -> Option<String> {
         self.path(call.keyword(keyword).or(call.positional.first()))
     }
 
@@ -139,7 +139,7 @@ impl ScriptCalls {
     fn trainer_checkpoints(&self) -> Option<CheckpointUse> {
         let arguments = self.trainer_arguments()?;
         let is_disabled = arguments.keyword("save_strategy") == Some(&PyValue::Text("no".into()));
-        let folder = self.first_path(arguments, "output_dir");
+        let folder = self.first_argument_path(arguments, "output_dir");
         (!is_disabled).then(|| CheckpointUse {
             resumes: self.resumes_with("train", "resume_from_checkpoint", folder.as_deref()),
             folder,
@@ -152,7 +152,8 @@ impl ScriptCalls {
             self.call("Trainer").and_then(|call| call.keyword("enable_checkpointing"))
                 == Some(&PyValue::Bool(false));
         // Without `dirpath`, Lightning picks a new `version_N` directory for each attempt.
-        let folder = self.call("ModelCheckpoint").and_then(|call| self.first_path(call, "dirpath"));
+        let folder =
+            self.call("ModelCheckpoint").and_then(|call| self.first_argument_path(call, "dirpath"));
 
         (text.contains("lightning") && self.call("fit").is_some() && !is_disabled).then(|| {
             CheckpointUse {
@@ -170,10 +171,10 @@ impl ScriptCalls {
             call.keyword("automatic_checkpoint_naming") == Some(&PyValue::Bool(true))
         });
         let folder = match automatic_naming {
-            Some(call) => {
-                self.first_path(call, "project_dir").map(|dir| format!("{dir}/checkpoints"))
-            }
-            None => self.first_path(save, "output_dir"),
+            Some(call) => self
+                .first_argument_path(call, "project_dir")
+                .map(|dir| format!("{dir}/checkpoints")),
+            None => self.first_argument_path(save, "output_dir"),
         };
 
         Some(CheckpointUse {
@@ -199,7 +200,9 @@ impl ScriptCalls {
         let save = saves.iter().find(|call| !is_weights(call))?;
         let file = self.path(save.positional.get(1));
         let loads_saved_file = self.calls.iter().any(|call| {
-            call.name == "torch.load" && file.is_some() && self.first_path(call, "f") == file
+            call.name == "torch.load"
+                && file.is_some()
+                && self.first_argument_path(call, "f") == file
         });
 
         let folder =

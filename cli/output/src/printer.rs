@@ -41,6 +41,7 @@ pub struct Printer {
 pub struct PrinterOptions {
     pub format: Option<OutputFormat>,
     pub quiet: bool,
+    /// Whether to pass escape sequences in untrusted text through.
     pub raw: bool,
     pub color: ColorChoice,
     pub progress: ProgressChoice,

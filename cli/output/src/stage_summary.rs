@@ -6,7 +6,7 @@ use crate::approval::awaits_approval;
 use crate::{count, describe_sweep_progress, duration, escape_controls, glyph, wrap_with_indent};
 
 /// Summarizes a stage's state. Includes the elapsed time if the stage has ended or `now_ms` is
-/// non-zero.
+/// non-zero. A `now_ms` of 0 selects plain mode, for text that is printed once and not redrawn.
 pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
     if awaits_approval(stage) {
         return escape_controls(&stage.reason);

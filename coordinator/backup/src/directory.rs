@@ -2,6 +2,8 @@
 //!
 //! They are plain files beside the blobs, in the store's directory or bucket. Any of them can be
 //! restored without a running coordinator.
+//!
+//! A cluster's *generation* rises with each restore or recovery.
 
 use std::io;
 use std::path::{Path, PathBuf};

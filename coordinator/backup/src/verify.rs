@@ -140,6 +140,7 @@ impl LoadedBackup {
             found: key.id(),
             required: required.clone(),
         };
+        // A key file also holds the keys from before a rotation.
         let key = &key.find_by_id(required).ok_or_else(wrong_key)?;
 
         let tampered = || BackupError::Tampered { path: self.path.clone() };

@@ -35,6 +35,7 @@ pub fn write(
     };
 
     let mut writer = BackupWriter::begin(out, &header)?;
+    // With the wrapped keys, the holder of an old sealing key could recover the current one.
     let state = reencrypt_state(&key, &identity.cluster_id, view.state.without_wrapped_keys());
     write_state(&state, &mut writer)?;
     writer.flush()?;

@@ -91,8 +91,8 @@ pub(crate) fn create_data_dir(
     disk.create_dir(dir).map_err(io_error("making"))?;
     let _lock = lock(disk, dir)?;
 
-    // An interrupted init may leave the lock, the reserve segment, temporary files and the initial
-    // snapshot. Without a WAL, that snapshot is an orphan.
+    // An interrupted init may leave the lock, the segment reserved for a full disk, temporary files
+    // and the initial snapshot. Without a WAL, that snapshot is an orphan.
     let is_leftover = |name: &str| {
         name == "lock"
             || name.ends_with(".tmp")
@@ -299,6 +299,7 @@ fn check_identity(config: &RaftConfig, log: &WalWriter) -> Result<(), StartError
     }
 
     match config.generation {
+        // A deliberate bug that tests the simulation; never active in a release.
         Some(_) if planted(Bug::GenerationForgotten) => Ok(()),
         Some(configured) if configured < log.metadata.generation => {
             Err(StartError::OldGeneration {

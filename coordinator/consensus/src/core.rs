@@ -84,6 +84,7 @@ pub struct RaftCore {
     /// meanwhile: raft-rs would look for the unapplied entries before the snapshot, which it does
     /// not have.
     restoring_index: Option<u64>,
+    /// Index of the last entry that the state machine has applied.
     applied: u64,
     /// Index up to which every member had the log on disk, as last reported by a leader.
     replicated_index: u64,

@@ -158,6 +158,7 @@ impl<S: StateMachine> RecoveredPeer<S> {
         }
 
         let members = Members::with_only_voters(vec![self.identity.peer.0]);
+        // `snapshot` returns a closure that serializes the state.
         let state = (self.machine.snapshot())();
         let items = bootstrap::begin_generation(
             self.disk.as_ref(),

@@ -33,7 +33,7 @@ const SEGMENT_BYTES: u64 = 8 << 20;
 #[derive(Debug)]
 pub struct InitReport {
     pub cluster_id: String,
-    /// The initial admin token. Its only plaintext copy on disk is `admin_file`.
+    /// The initial admin token. Its only plaintext copy on disk is `admin_token_file`.
     pub token: String,
     pub ca_pem: String,
     pub ca_pin: String,
@@ -47,12 +47,14 @@ pub struct InitReport {
 pub struct PeerBootstrap<'a> {
     pub cluster_id: &'a str,
     pub peer: u64,
+    /// The cluster's generation: 1 at first, and higher after each restore or recovery.
     pub generation: u64,
     /// The cluster's initial Raft voters. They include this peer only if it is the sole member.
     pub initial_voters: &'a [u64],
     pub ca_pem: String,
     /// The CA's private key, as PKCS #8 DER.
     pub ca_key: &'a [u8],
+    /// The ID and hash of the initial admin token.
     pub first_token: Option<(String, Digest)>,
     /// The key that encrypts backups. All coordinators have the same key.
     pub sealing_key: &'a EncryptionKey,

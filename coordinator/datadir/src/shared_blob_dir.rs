@@ -311,8 +311,8 @@ pub fn retired_blob_dir(data_dir: &Path) -> PathBuf {
     local_blob_dir(data_dir).with_extension("moved")
 }
 
-/// Returns whether `previous` was written to after `files` was copied from it. An unreadable store
-/// counts as having nothing newer.
+/// Returns whether `previous` was written to after `files` was copied from it, going by the Raft
+/// terms of their last writers. An unreadable store counts as having nothing newer.
 fn is_older(files: &StoreFiles, previous: &BlobLocation) -> bool {
     let previous_term =
         StoreFiles::from_environment(previous).and_then(|previous| previous.last_writer_term());

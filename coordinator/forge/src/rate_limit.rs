@@ -80,7 +80,7 @@ impl TokenRateLimiter {
         static USAGE: Mutex<BTreeMap<Vec<u8>, TokenUsage>> = Mutex::new(BTreeMap::new());
         let mut tokens = USAGE.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        tokens.retain(|_, usage| usage.is_current(now));
+        tokens.retain(|_, usage| usage.is_worth_keeping(now));
         change(tokens.entry(self.key.clone()).or_default(), now)
     }
 }
@@ -110,7 +110,7 @@ impl TokenUsage {
         Ok(())
     }
 
-    fn is_current(&self, now: Instant) -> bool {
+    fn is_worth_keeping(&self, now: Instant) -> bool {
         self.paused_until > Some(now)
             || self.writes.back().is_some_and(|&written_at| written_at + WRITE_HISTORY > now)
     }

@@ -92,7 +92,7 @@ impl PullRequestJson {
         // With Gitea's AGit flow, any reader can open a pull request that has no fork and no
         // branch. Its head is then `refs/pull/N/head` of the base repository.
         let is_branch = !self.head.name.starts_with("refs/");
-        let fork = match (self.head.repo, self.base.repo) {
+        let fork_owner = match (self.head.repo, self.base.repo) {
             (Some(head), Some(base)) if head.id == base.id => (!is_branch).then(|| author.clone()),
             (Some(RepositoryJson { owner: Some(owner), .. }), _) => Some(owner.into_name()),
             _ => Some(author.clone()),
@@ -111,7 +111,7 @@ impl PullRequestJson {
             head_ref: format!("refs/pull/{}/head", self.number),
             source_branch: self.head.name,
             target_branch: self.base.name,
-            fork_owner: fork,
+            fork_owner,
             draft: self.draft.unwrap_or(is_wip),
             labels: self.labels.into_iter().flatten().map(|label| label.name).collect(),
         })

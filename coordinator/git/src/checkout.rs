@@ -13,7 +13,7 @@ use crate::disk::{children, remove};
 pub struct Checkout {
     /// Holds the work tree and git's index files.
     pub(crate) temp_dir: TempDir,
-    /// A lock on `container`, which tells it from the leftovers of a killed process.
+    /// A lock on `temp_dir`, which tells it from the leftovers of a killed process.
     _lock: File,
     path: PathBuf,
     pub(crate) skipped_lfs_pointers: Vec<PathBuf>,
@@ -42,15 +42,15 @@ impl Checkout {
 
         let parent = parent.canonicalize()?;
         let owner_only = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-        let container = tempfile::Builder::new()
+        let temp_dir = tempfile::Builder::new()
             .prefix("runyard-")
             .permissions(owner_only)
             .tempdir_in(parent)?;
-        let lock = File::open(container.path())?;
+        let lock = File::open(temp_dir.path())?;
         lock.lock()?;
 
-        let path = container.path().join("tree");
+        let path = temp_dir.path().join("tree");
         fs_err::create_dir(&path)?;
-        Ok(Self { temp_dir: container, _lock: lock, path, skipped_lfs_pointers: Vec::new() })
+        Ok(Self { temp_dir, _lock: lock, path, skipped_lfs_pointers: Vec::new() })
     }
 }

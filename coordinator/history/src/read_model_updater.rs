@@ -1,4 +1,6 @@
 //! The background task that keeps the read model up to date with the state's events.
+//!
+//! The read model is the local database of indexes for lists and searches.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -19,6 +19,7 @@ pub(crate) fn run_outcome<'a>(
         let stage = run.pipeline.stage(name.as_str());
         let gate = stage.filter(|stage| matches!(stage.kind, StageKind::Gate(_)));
         let decision = gate.and_then(|_| Some(first_task(name)?.gate.as_ref()?.decision));
+        // `Rejected` is the gate's own verdict, and `Refused` an approver's.
         approval.is_some_and(|approval| !approval.approved)
             || matches!(decision, Some(GateDecision::Rejected | GateDecision::Refused))
     };

@@ -30,7 +30,7 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
         let stage_view = stage_base(run, &stage.name, stage.kind.noun(), &stage.needs);
         let queued = run.stages.get(&stage.name).map_or(0, |progress| progress.queued);
         let reason = describe_awaited_approval(run, &stage.name)
-            .or_else(|| describe_approval(state, run, stage))
+            .or_else(|| describe_waiting_gate(state, run, stage))
             .or_else(|| describe_held_rollout(state, run, stage))
             .unwrap_or_else(|| describe_queued_tasks(queued));
         view.stages.extend(stage_view.map(|stage_view| v1::Stage { reason, ..stage_view }));
@@ -59,7 +59,7 @@ pub(crate) fn archived_run_summary(run: &Run, tasks: &[Arc<Task>]) -> v1::Run {
 }
 
 /// Describes the wait if `stage` is a gate that is waiting for manual approval.
-fn describe_approval(state: &State, run: &Run, stage: &Stage) -> Option<String> {
+fn describe_waiting_gate(state: &State, run: &Run, stage: &Stage) -> Option<String> {
     let awaits_approval = |task: &&Arc<Task>| {
         let gate = task.gate.as_ref();
         task.state == TaskState::Active
@@ -150,6 +150,7 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
     }
 }
 
+/// Returns the fields that a stage's summary and its detailed view share.
 pub fn stage_base(
     run: &Run,
     name: &StageName,

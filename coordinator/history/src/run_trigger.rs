@@ -30,6 +30,7 @@ pub(crate) fn trigger_view(run: &Run) -> Option<v1::Trigger> {
             Approval::NotNeeded | Approval::Pending => String::new(),
         },
         changed_gates: pull_request.changed_gates.iter().map(ToString::to_string).collect(),
+        // This depends on the state, so the server's view of a run sets it.
         awaits_gate_approval: false,
         warnings: trigger.warnings.clone(),
         withheld_secrets: trigger.withheld_secrets.iter().map(ToString::to_string).collect(),

@@ -123,6 +123,7 @@ fn best_trial<'a>(run: &Run, stage: &StageName, tasks: &[&'a Task]) -> Option<&'
 
     let metric = &run.pipeline.stage(stage.as_str())?.tune.as_ref()?.metric;
     let losses = tasks.iter().filter_map(|task| {
+        // A trial that `confirms` another only reruns it with a fresh seed.
         let is_complete = task.state == TaskState::Succeeded && task.trial()?.confirms.is_none();
         let value = task.result.metrics.get(&metric.name).filter(|value| value.is_finite())?;
         is_complete.then_some((metric.loss(*value), *task))
@@ -144,7 +145,8 @@ pub fn producing_attempt(task: &Task) -> Option<AttemptKey> {
 pub struct RunValues {
     pub params: ValuesByName<String>,
     pub metrics: ValuesByName<f64>,
-    /// The tasks whose MLflow parameters belong here: the name of each, and the task that ran.
+    /// The tasks whose MLflow parameters belong here: the name of each, and its key or, if it was
+    /// restored from the cache, the key of the task that produced the result.
     #[serde(rename = "sources")]
     pub mlflow_param_sources: Vec<(String, TaskKey)>,
 }

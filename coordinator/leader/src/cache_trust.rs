@@ -40,6 +40,7 @@ pub struct ResultCode {
     snapshot: Option<Digest>,
     /// Whether the run was for a release ref of a repository.
     is_released: bool,
+    /// Empty for a detached HEAD, and outside a repository.
     branch: String,
     /// Empty if the working tree had changes.
     clean_commit: String,

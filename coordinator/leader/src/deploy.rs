@@ -153,6 +153,7 @@ fn deploy_stage_command(
             deployment: deploy.name.clone(),
             task: Some(key.clone()),
             sources: deploy_sources(snapshots, state, run, (stage, deploy)),
+            // The rolled-back revisions of this model whose server the run changes.
             changed_servers: changed_servers(snapshots, state, run, spec.model_root),
             spec,
         }));

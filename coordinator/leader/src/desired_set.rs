@@ -73,6 +73,7 @@ pub(crate) fn desired_set(
         });
     }
 
+    // `gateway` is the address of the node's gateway, or empty if it has none.
     if !node.gateway.is_empty() {
         set.routes = routes::routes(state);
     }
@@ -162,6 +163,7 @@ fn desired_worker(
         own_addr: if is_gang { address(worker) } else { String::new() },
         master_port: u32::from(rank_zero.port),
         started: worker.phase >= WorkerPhase::Running,
+        // The worker whose allocation this one inherits, and which it must wait for.
         after: attempt
             .predecessor
             .as_ref()
@@ -324,6 +326,7 @@ fn checkpoints(
     let rank_saves = rule.from == Collect::All || key.rank == 0;
     let mut message = wire::Checkpoints {
         path: rule.path.clone(),
+        // 0 tells the worker to save no checkpoints.
         keep: if rank_saves { rule.keep } else { 0 },
         signal: rule.signal.as_str().to_owned(),
         grace_ms: rule.grace.0,

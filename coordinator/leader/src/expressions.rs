@@ -80,6 +80,7 @@ impl Env for TaskEnv<'_> {
     }
 
     fn status(&self, status: Status) -> bool {
+        // Leave out the built-in stages that prepare inputs.
         let declared_needs =
             self.stage.needs.iter().filter(|need| !Preparation::is_stage_name(need));
         let mut needs = declared_needs.filter_map(|need| self.run.stages.get(need));

@@ -1,4 +1,7 @@
 //! Decides which nodes are unreachable or lost, and what happens to their attempts.
+//!
+//! An attempt is *unsettled* until its workers are released and their logs are complete. A *wedged*
+//! worker is one that cannot be killed.
 
 use runyard_proto::agent::Phase;
 use runyard_state::entity::{Liveness, Node, WorkerPhase};
@@ -150,11 +153,12 @@ pub fn unapplied_reports<'a>(
 
 fn liveness_change(soft_state: &LeaderSoftState, now: DurationMs, node: &Node) -> Option<Command> {
     let timeouts = soft_state.timeouts();
-    let in_liveness_ms = now.0.saturating_sub(node.liveness_since.0);
+    let since_liveness_change_ms = now.0.saturating_sub(node.liveness_since.0);
     let change_to =
         |liveness| Some(Command::SetLiveness(SetLiveness { node: node.name.clone(), liveness }));
 
     match node.liveness {
+        // The node has never connected.
         Liveness::Joined => None,
         Liveness::Ready => {
             // A node that a new leader has not seen yet gets a full timeout from the start of that
@@ -177,7 +181,7 @@ fn liveness_change(soft_state: &LeaderSoftState, now: DurationMs, node: &Node) -
                     .is_some_and(|silence| silence.silent_ms < READY_AGAIN_MS);
             if is_back {
                 change_to(Liveness::Ready)
-            } else if in_liveness_ms >= timeouts.lost_ms() {
+            } else if since_liveness_change_ms >= timeouts.lost_ms() {
                 change_to(Liveness::Lost)
             } else {
                 None
@@ -252,14 +256,14 @@ pub fn replaceable_at(
 
 /// Returns the milliseconds since an unreachable or lost node became unreachable.
 fn unreachable_for(node: &Node, timeouts: NodeTimeouts, now: DurationMs) -> u64 {
-    let in_liveness_ms = now.0.saturating_sub(node.liveness_since.0);
+    let since_liveness_change_ms = now.0.saturating_sub(node.liveness_since.0);
     if node.liveness != Liveness::Lost {
-        return in_liveness_ms;
+        return since_liveness_change_ms;
     }
 
     // A leader with a shorter timeout may have marked the node lost, so never count more than the state has recorded.
     let recorded_ms = node.silent_since.map_or(u64::MAX, |since| now.0.saturating_sub(since.0));
-    in_liveness_ms.saturating_add(timeouts.lost_ms()).min(recorded_ms)
+    since_liveness_change_ms.saturating_add(timeouts.lost_ms()).min(recorded_ms)
 }
 
 /// Returns the timeout after which the worker's attempt is declared lost, or `None` if the attempt

@@ -37,6 +37,7 @@ pub fn closable_lost_logs(state: &State, lost: &mut BTreeSet<WorkerKey>) -> Vec<
 pub fn workers_with_incomplete_logs(
     state: &State,
 ) -> impl Iterator<Item = (WorkerKey, &Attempt, &Worker)> {
+    // An attempt settles once it has ended, is released and has complete logs.
     let unsettled =
         state.unsettled_attempts.iter().filter_map(|key| Some((key, state.attempt(key)?.1)));
     unsettled

@@ -28,6 +28,7 @@ pub fn mark_old_agents(soft_state: &LeaderSoftState, fleet: &mut ClusterSnapshot
 pub fn refuse_unstarted_workers(set: &mut wire::DesiredSet, capabilities: AgentCapabilities) {
     let unstarted = set.workers.iter_mut().filter(|worker| !worker.started);
     for spec in unstarted.filter_map(|worker| worker.spec.as_mut()) {
+        // `pipeline_version` is 0 for a worker that even an agent of release 0.1.0 can run.
         let refusal = if !spec.cache_scope.is_empty() && !capabilities.supports_cache_scopes {
             FORK_REFUSAL
         } else if spec.pipeline_version != 0 && !capabilities.supports_pipeline_v2 {

@@ -43,7 +43,7 @@ impl PushState {
         &mut self,
         soft_state: &LeaderSoftState,
         view: &StateView,
-        generation: u64,
+        cluster_generation: u64,
         node: &NodeName,
         now_ms: u64,
     ) -> Option<DesiredSet> {
@@ -63,7 +63,7 @@ impl PushState {
 
         self.recheck_at_ms = None;
         self.last_inputs = inputs;
-        let mut set = desired_set::desired_set(&view.state, view.index, generation, node);
+        let mut set = desired_set::desired_set(&view.state, view.index, cluster_generation, node);
         if self.drains.withhold_tombstones(&mut set, soft_state, &view.state, node, now_ms) {
             self.recheck_at_ms = Some(now_ms + DRAIN_POLL_MS);
         }

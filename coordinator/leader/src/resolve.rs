@@ -20,7 +20,7 @@ pub type ResolveFailure = (Cause, String);
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it is returned and taken apart, never stored")]
 pub enum TaskReadiness {
-    /// The task is resolved as given.
+    /// The task needs no lookup: it is skipped, fails, awaits approval or begins on the leader.
     Resolved(Resolution),
     /// The task runs with these inputs, unless its result is cached.
     Runs(Vec<ResolvedInput>),

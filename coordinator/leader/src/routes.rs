@@ -105,6 +105,7 @@ fn route_revision(
         started: revision.state != RevisionState::Starting,
         traffic_json: json_unless_default(&options.traffic),
         watch_json: json_unless_default(&options.watch),
+        // A new epoch makes gateways clear the alarm and restart their regression tests.
         watch_epoch: revision.progress.watch_epoch,
         baseline_revision: baseline.map_or(0, |predecessor| predecessor.number),
         on_trial: revision.state.is_rolling(),

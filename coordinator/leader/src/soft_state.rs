@@ -42,6 +42,7 @@ struct SoftStateInner {
     /// What the last scheduling pass left for the next one.
     queue_memory: QueueMemory,
     input_locations: InputLocations,
+    /// The replicas that autoscaled revisions have recently needed, and those that gateways use.
     serving: ServingMemory,
 }
 

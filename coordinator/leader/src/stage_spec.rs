@@ -75,6 +75,7 @@ pub(crate) fn trial_variables(run: &Run, task: &Task) -> Vec<(String, String)> {
 
 /// Returns what a worker must report for its trial to be stopped early, or `None` if it never is.
 pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option<RungRule> {
+    // A trial that reruns the best one to confirm its score always runs to the end.
     if task.trial()?.confirms.is_some() {
         return None;
     }
@@ -187,7 +188,8 @@ pub(crate) fn pipeline_version(run: &Run, stage: &Stage) -> u32 {
     if stage_uses_v4_features(&run.pipeline, stage) { run.pipeline.version } else { 0 }
 }
 
-/// Returns the secrets that a task of `stage` receives.
+/// Returns the secrets that a task of `stage` receives. A preparation stage, which is added to
+/// fetch or check an input, gets the credentials for that input.
 pub(crate) fn secret_names(stage: &Stage, task: &Task) -> BTreeSet<SecretName> {
     if stage.preparation.is_some() { credential_names(task) } else { stage.secrets.clone() }
 }

@@ -151,6 +151,7 @@ fn next_batch<'a>(
     let mut deferred = Vec::new();
     let mut skipped = Vec::new();
     for (name, _) in waiting {
+        // `Leave` leaves the node on its current version.
         let skip = |reason: String| (name, UpgradeStep::Leave { reason });
         let Some(node) = state.nodes.get(name) else {
             skipped.push(skip("the node was removed".into()));

@@ -13,15 +13,18 @@ use crate::access::UserOrigin;
 use crate::error::MlflowError;
 use crate::policy::{API_PREFIXES, PROJECT_PREFIX, split_project};
 
-/// Returns the routes that pass users' requests on to `calls`.
-pub(crate) fn router(calls: Router) -> Router {
+/// Returns the routes that pass users' requests on to `call_router`.
+pub(crate) fn router(call_router: Router) -> Router {
     let prefixes = API_PREFIXES.into_iter().chain([PROJECT_PREFIX]);
     let add_route =
         |router: Router<Router>, prefix| router.route(&format!("{prefix}{{*rest}}"), any(dispatch));
-    prefixes.fold(Router::new(), add_route).with_state(calls)
+    prefixes.fold(Router::new(), add_route).with_state(call_router)
 }
 
-async fn dispatch(State(calls): State<Router>, request: Request) -> Result<Response, MlflowError> {
+async fn dispatch(
+    State(call_router): State<Router>,
+    request: Request,
+) -> Result<Response, MlflowError> {
     let (mut parts, body) = request.into_parts();
     let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
     let (name, path) = split_project(parts.uri.path()).unwrap_or_default();
@@ -49,6 +52,6 @@ async fn dispatch(State(calls): State<Router>, request: Request) -> Result<Respo
     }
     parts.extensions.insert(UserOrigin(project));
 
-    let Ok(response) = calls.oneshot(Request::from_parts(parts, body)).await;
+    let Ok(response) = call_router.oneshot(Request::from_parts(parts, body)).await;
     Ok(response)
 }

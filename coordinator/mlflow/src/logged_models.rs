@@ -1,4 +1,7 @@
 //! The calls on MLflow 3's logged models.
+//!
+//! Permissions depend on the kind of change: `Values` for parameters and tags, and `Content` for
+//! what affects a model's files or existence.
 
 use axum::extract::State;
 use runyard_tracking::{LoggedModel, LoggedModelStatus, NewLoggedModel};

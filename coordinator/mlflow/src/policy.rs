@@ -39,6 +39,7 @@ impl MlflowPolicy {
         Self { rpc_policy: RpcPolicy { is_long_running: true, ..self.rpc_policy }, ..self }
     }
 
+    /// Marks a call that is still served when the coordinator is over its memory limit.
     const fn exempt_from_memory_limit(self) -> Self {
         Self {
             rpc_policy: RpcPolicy { is_exempt_from_memory_limit: true, ..self.rpc_policy },

@@ -88,6 +88,7 @@ async fn delete(
     request: MlflowRequest,
 ) -> MlflowResult {
     let id = request.fields().run_id()?;
+    // `Content` covers deleting, restoring and changing files; `Values` only what is logged.
     check_may_change_run_id(&ctx, &caller, id, ChangeKind::Content).await?;
     caller.tracking(&ctx).delete_run(id).await?;
     empty_reply()

@@ -113,7 +113,8 @@ impl ProposalBatcher {
     }
 }
 
-/// Encodes one log entry with the commands of all `proposals`.
+/// Encodes one log entry with the commands of all `proposals`. `min_version` is the state version
+/// that a peer must support to apply it.
 pub(crate) fn encode_entry(
     min_version: u32,
     at: EntryTimestamp,

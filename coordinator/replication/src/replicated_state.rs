@@ -101,7 +101,7 @@ pub struct ReplicatedState {
     /// The only term in which this handle proposes, if it is bound to one.
     term: Option<u64>,
     /// Whether reads use the local view, however stale it is.
-    is_stale: bool,
+    allows_stale_reads: bool,
     /// A run to include in every view, even if it has been archived.
     overlay: Option<Arc<ArchivedRunOverlay>>,
 }
@@ -120,7 +120,7 @@ impl ReplicatedState {
             batcher: Arc::default(),
             in_flight: Arc::default(),
             term: None,
-            is_stale: false,
+            allows_stale_reads: false,
             overlay: None,
         }
     }
@@ -136,7 +136,7 @@ impl ReplicatedState {
 
     /// Returns a handle for stale reads, which succeed even without a leader.
     pub fn with_stale_reads(&self) -> Self {
-        Self { is_stale: true, ..self.clone() }
+        Self { allows_stale_reads: true, ..self.clone() }
     }
 
     /// Returns a handle whose proposals fail unless this peer still leads in `term`, even if it has
@@ -189,9 +189,9 @@ impl ReplicatedState {
     }
 
     /// Returns a view that includes every write acknowledged before this call. On a
-    /// [stale](Self::stale) handle, returns the local view instead.
+    /// [stale](Self::with_stale_reads) handle, returns the local view instead.
     pub async fn linearizable_view(&self) -> Result<Arc<StateView>, ProposalError> {
-        if self.is_stale {
+        if self.allows_stale_reads {
             return Ok(self.local_view());
         }
 
@@ -378,10 +378,10 @@ impl ReplicatedState {
         )
     }
 
-    /// Returns [`Self::elapsed`], or the time of the last entry on a [stale](Self::stale) handle,
-    /// which may not be the leader's.
+    /// Returns [`Self::elapsed`], or the time of the last entry on a
+    /// [stale](Self::with_stale_reads) handle, which may not be the leader's.
     pub fn elapsed_for_read(&self, state: &State) -> DurationMs {
-        if self.is_stale { state.clock.elapsed } else { self.elapsed(state) }
+        if self.allows_stale_reads { state.clock.elapsed } else { self.elapsed(state) }
     }
 
     fn next_timestamp(&self) -> EntryTimestamp {

@@ -46,6 +46,7 @@ pub struct PublishedState {
     has_seen_leader: AtomicBool,
     /// The time taken to apply each entry since this process started.
     apply_durations: Mutex<Histogram>,
+    /// The states at marker entries, which peers compare to detect divergence.
     pub(crate) consistency_snapshots: ConsistencySnapshots,
     pub(crate) clocks: Arc<ClockSkewDetector>,
     /// Set by tests: the next entry makes this peer's state diverge from the others'.
@@ -126,6 +127,7 @@ impl PublishedState {
 struct StateSnapshot {
     /// The format version. Increment it when older code could not read the other fields.
     format: u32,
+    /// The version of the binary that wrote the snapshot.
     written_by: String,
     state: State,
 }

@@ -83,6 +83,7 @@ fn attributes(kind: &EventKind) -> BTreeMap<String, String> {
         EventKind::DeviceHealth { device, trouble, offered, .. } => {
             put("device", device.clone());
             put("trouble", trouble.clone());
+            // Whether the device can still be scheduled.
             put("offered", (*offered || trouble.is_empty()).to_string());
         }
         EventKind::NodeEligibility { eligibility, .. } => put("eligibility", eligibility.clone()),

@@ -26,7 +26,8 @@ pub struct RpcPolicy {
     pub callers: CallerKind,
     /// The role that is required instead when a particular field is set.
     pub conditional_role: Option<ConditionalRole>,
-    /// The number of the field that holds the audit subject; 0 if there is none.
+    /// The number of the field that names what the request acts on (the audit subject); 0 if there
+    /// is none.
     pub subject_field: u32,
     /// Further request fields to record in the audit log.
     pub audit_fields: &'static [AuditField],
@@ -591,10 +592,13 @@ pub static RPCS: &[RpcPolicy] = &[
     RpcPolicy::new("/runyard.agent.v1.Agent/Heartbeat", CallerKind::Agents).traffic(Control),
     RpcPolicy::new("/runyard.agent.v1.Agent/Seal", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/Tail", CallerKind::Agents).traffic(Stream),
+    // Reports host diagnostics.
     RpcPolicy::new("/runyard.agent.v1.Agent/Checked", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/Measure", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/Cached", CallerKind::Agents),
+    // Reports an input's fingerprint.
     RpcPolicy::new("/runyard.agent.v1.Agent/Surveyed", CallerKind::Agents),
+    // Tunnels a user's exec session.
     RpcPolicy::new("/runyard.agent.v1.Agent/Enter", CallerKind::Agents).traffic(Stream),
     // Tunnels a stage's MLflow request, which is checked against `runyard_mlflow::policy`.
     RpcPolicy::new("/runyard.agent.v1.Agent/Track", CallerKind::Agents).traffic(Stream),

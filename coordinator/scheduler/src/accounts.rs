@@ -23,7 +23,7 @@ const HORIZONS_IN_HISTORY: u64 = 16;
 /// A user who queues a task after holding nothing for this long is a newcomer.
 const ABSENCE_MS: u64 = 600_000;
 /// A user who has waited and held nothing for this long is a newcomer too.
-const DEBT_MAX_MS: u64 = 24 * 3_600_000;
+const STARVATION_MS: u64 = 24 * 3_600_000;
 
 /// The coarse position of a user's next task in its priority class. Usage orders tasks of one rank.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +59,7 @@ pub(crate) struct DemandCharge {
     pub(crate) user: usize,
     pub(crate) resource: usize,
     pub(crate) amount: u64,
+    /// When the task became ready to run.
     pub(crate) since_ms: u64,
     is_trial: bool,
 }
@@ -237,6 +238,7 @@ impl<'a> FairAccounts<'a> {
         (self.score(project.shares[resource], resource) << 32) / u128::from(project.weight)
     }
 
+    /// Returns the recent and current use as one figure. A lower score goes first.
     fn score(&self, share: ResourceShare, resource: usize) -> u128 {
         u128::from(share.recent_ms) * 1_000
             + u128::from(share.held) * u128::from(self.horizon_ms[resource])
@@ -249,7 +251,7 @@ impl<'a> FairAccounts<'a> {
         let is_newcomer = || match self.users[user].last_served[resource] {
             LastServed::At(ms) => {
                 since_ms.saturating_sub(ms) >= ABSENCE_MS
-                    || self.now_ms.saturating_sub(ms) >= DEBT_MAX_MS
+                    || self.now_ms.saturating_sub(ms) >= STARVATION_MS
             }
             LastServed::LongAgo | LastServed::Ongoing => true,
         };

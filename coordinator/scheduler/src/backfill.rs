@@ -2,6 +2,8 @@
 //!
 //! A reservation takes from the free resources of its nodes only what its demand needs, so the rest
 //! of the pass places work on what is left without knowing of it.
+//!
+//! A *demand* is a queued task's request for resources. A device's *part* is in thousandths of it.
 
 use runyard_types::{Parent, TaskKey};
 

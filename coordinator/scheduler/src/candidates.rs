@@ -1,4 +1,7 @@
 //! An index of the nodes that fit a demand class, ordered by cost and updated as tasks are placed.
+//!
+//! A *demand class* stands for the queued tasks with the same request. A node's *cost* is its
+//! placement score for that class; lower is better.
 
 use std::collections::BTreeSet;
 
@@ -100,7 +103,8 @@ pub(crate) fn first_gang(
         }
 
         for &network in &view.nodes[node_index].networks {
-            // If the demand names a network, only that network counts.
+            // If the demand names a network, only that one counts. `Some(None)` is a network
+            // without nodes.
             if class.network.is_some_and(|required| required != Some(network)) {
                 continue;
             }

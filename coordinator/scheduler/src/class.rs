@@ -1,4 +1,5 @@
-//! Groups equivalent demands into classes, so that the scheduler evaluates each class only once.
+//! Groups equivalent demands (waiting tasks) into classes, so that the scheduler evaluates each
+//! class only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -27,9 +28,10 @@ pub(crate) struct DemandShape<'a> {
     mig: Option<&'a str>,
     network: Option<&'a str>,
     mounts: &'a [String],
-    container: bool,
-    fork: bool,
+    needs_container: bool,
+    is_fork: bool,
     needs_new_agent: bool,
+    /// The nodes, or devices by UUID, on which the task has just failed.
     avoid: &'a BTreeSet<(NodeName, Option<String>)>,
     cached_inputs: &'a BTreeMap<NodeName, ByteSize>,
     max_duration_ms: Option<u64>,
@@ -53,8 +55,8 @@ impl<'a> DemandShape<'a> {
             mig: gpu.mig.as_deref(),
             network: demand.network.as_deref(),
             mounts: &demand.mounts,
-            container: demand.needs_container,
-            fork: demand.is_fork,
+            needs_container: demand.needs_container,
+            is_fork: demand.is_fork,
             needs_new_agent: demand.needs_new_agent,
             avoid: &demand.avoid,
             cached_inputs: &demand.cached_inputs,
@@ -188,7 +190,7 @@ impl DemandClass {
             maintenance_too_soon: view
                 .maintenance_starts
                 .iter()
-                .filter(|(_, closes_ms)| demand.expected_duration_ms > *closes_ms)
+                .filter(|(_, starts_in_ms)| demand.expected_duration_ms > *starts_in_ms)
                 .map(|(node_index, _)| *node_index)
                 .collect(),
             avoid_nodes,

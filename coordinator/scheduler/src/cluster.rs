@@ -20,6 +20,7 @@ pub struct ClusterSnapshot {
     /// The requests of the workers that hold GPUs. Together with the queue, they predict which
     /// requests will come. This affects which node is chosen, never whether one fits.
     pub running: Vec<RunningWorkers>,
+    /// Who has used the fleet and who uses it now, for fair share.
     pub sharing: SharingSnapshot,
 }
 
@@ -92,7 +93,7 @@ pub struct Node {
     pub taints: Vec<Taint>,
     /// Labels by which tasks can select the node.
     pub labels: BTreeMap<String, String>,
-    /// Time until the node's end time, or `None` if it has none.
+    /// Time until the host goes away, as at the end of a Slurm job. `None` if it stays.
     pub ends_in_ms: Option<u64>,
     /// Time until the next maintenance window, when the node must be empty. `None` if none is
     /// scheduled.

@@ -52,6 +52,7 @@ pub(crate) fn count_reasons(
     let mut groups: BTreeMap<(u8, &str, usize), (Option<Blocker>, BlockedNodes)> = BTreeMap::new();
     let resources = &pass.queue[unplaced.demand].resources;
     for (node_index, node) in view.nodes.iter().enumerate() {
+        // `holds_ahead` counts the reservations of the demands ahead of this one.
         let blocker = first_blocker(view, node_index, class, unplaced.holds_ahead);
         let (order, amount) = order_and_amount(blocker, node.availability);
         let detail = match (blocker, node.availability) {
@@ -277,6 +278,7 @@ pub(crate) fn largest_gang(pass: &SchedulingPass<'_>, unplaced: UnplacedDemand) 
         }
         let networks: BTreeSet<usize> = node.networks.iter().copied().collect();
         for network in networks {
+            // `required` is `None` if no node is on the required network.
             if class.network.is_none_or(|required| required == Some(network)) {
                 nodes_by_network[network] += 1;
             }

@@ -1,4 +1,7 @@
 //! Explains in detail why a task is waiting, for `runyard why`.
+//!
+//! A *demand* is a queued task's request for resources, and equivalent demands share a *class*. A
+//! *hold* is a reservation for a waiting demand.
 
 use std::collections::BTreeMap;
 use std::fmt;

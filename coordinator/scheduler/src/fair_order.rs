@@ -13,6 +13,7 @@ use crate::accounts::{CPU, FairAccounts, FairRank, GPU};
 /// A demand and its position in the order by submission priority and age.
 #[derive(Clone, Copy)]
 pub(crate) struct QueueEntry {
+    /// The demand's index in the queue.
     pub(crate) demand: usize,
     pub(crate) position: usize,
 }
@@ -22,7 +23,9 @@ pub(crate) struct QueueEntry {
 struct OrderKey {
     /// False for the user whose next task has reserved the project's quota.
     lacks_quota_reservation: bool,
+    /// Whether the user is underserved, ordinary or beyond their share.
     rank: FairRank,
+    /// Recent usage, which orders the keys of one rank.
     score: u128,
     since_ms: u64,
     name_order: usize,

@@ -27,8 +27,8 @@ pub(crate) struct TypicalWorkload {
 /// The typical requests that differ only in CPU and memory.
 struct RequestGroup {
     devices: DeviceRequest,
-    hosts: Vec<HostRequest>,
-    /// The most CPU and the most memory in `hosts`, with the sum of their workers.
+    host_requests: Vec<HostRequest>,
+    /// The most CPU and the most memory in `host_requests`, with the sum of their workers.
     largest: HostRequest,
 }
 
@@ -95,13 +95,14 @@ impl TypicalWorkload {
             requests.entry(devices).or_default().push(HostRequest { cpu, memory, workers });
         }
 
-        let group = |(devices, hosts): (_, Vec<HostRequest>)| {
-            let largest = hosts.iter().fold(HostRequest::default(), |combined, host| HostRequest {
-                cpu: combined.cpu.max(host.cpu),
-                memory: combined.memory.max(host.memory),
-                workers: combined.workers + host.workers,
-            });
-            RequestGroup { devices, hosts, largest }
+        let group = |(devices, host_requests): (_, Vec<HostRequest>)| {
+            let largest =
+                host_requests.iter().fold(HostRequest::default(), |combined, host| HostRequest {
+                    cpu: combined.cpu.max(host.cpu),
+                    memory: combined.memory.max(host.memory),
+                    workers: combined.workers + host.workers,
+                });
+            RequestGroup { devices, host_requests, largest }
         };
         Self { requests: requests.into_iter().map(group).collect(), workers: total }
     }
@@ -115,7 +116,7 @@ impl TypicalWorkload {
 
         // In half thousandths, because unreachable capacity counts half.
         let mut usable_halves = 0;
-        for RequestGroup { devices, hosts, largest } in &self.requests {
+        for RequestGroup { devices, host_requests, largest } in &self.requests {
             let Some((usable, per_worker)) = devices.usable(free) else { continue };
             let slots = usable.div_ceil(per_worker);
             // Fast path: CPU and memory limit no request of the group.
@@ -124,7 +125,7 @@ impl TypicalWorkload {
                 continue;
             }
 
-            for host in hosts {
+            for host in host_requests {
                 if host.cpu <= free.cpu && host.memory <= free.memory {
                     let reachable = usable.min(host.workers_that_fit(free, slots) * per_worker);
                     usable_halves += host.workers * (usable + reachable) as i64;

@@ -5,7 +5,8 @@ use runyard_types::{GpuRequest, GpuShare, WHOLE_GPU};
 use crate::constraints::{accepts_mig, provides_part};
 use crate::view::{ClusterView, DeviceState};
 
-/// The form in which a class of demands takes its devices. Vectors are indexed by device kind.
+/// The form in which a class of equivalent demands takes its devices. Vectors are indexed by device
+/// kind, a group of interchangeable devices.
 #[derive(Clone)]
 pub(crate) enum GpuPart {
     /// Whole devices. A request for one device also accepts any MIG instance.

@@ -1,5 +1,5 @@
-//! Names what a waiting demand lacks on a node: the holders of a busy resource, the reasons for
-//! withheld devices, or the MIG profiles that exist instead.
+//! Names what a demand (a waiting task) lacks on a node: the holders of a busy resource, the
+//! reasons why devices are withheld from scheduling, or the MIG profiles that exist instead.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -90,10 +90,10 @@ pub(crate) fn add_holders(
         }
         Some(Blocker::CpuBusy(_) | Blocker::MemoryBusy(_)) => {
             let lacks_cpu = matches!(blocker, Some(Blocker::CpuBusy(_)));
-            for tenant in node.allocations {
-                let amount = if lacks_cpu { tenant.cpu.get() } else { tenant.memory.get() };
+            for allocation in node.allocations {
+                let amount = if lacks_cpu { allocation.cpu.get() } else { allocation.memory.get() };
                 if amount > 0 {
-                    add(&tenant.name);
+                    add(&allocation.name);
                 }
             }
             for &demand in &node.placed_demands {

@@ -40,6 +40,7 @@ struct NodeShape {
 impl NodeShape {
     /// Returns the shape of `node`, or `None` if it is not open or is reserved.
     fn from_node(node: &NodeState<'_>) -> Option<Self> {
+        // Reservations are numbered from 1, and 0 means none.
         if *node.availability != Availability::Open || node.first_reservation_number > 0 {
             return None;
         }

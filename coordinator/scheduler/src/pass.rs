@@ -60,7 +60,7 @@ pub(crate) struct UnplacedDemand {
 
 struct ClassEntry {
     class: DemandClass,
-    members: usize,
+    demand_count: usize,
     candidates: CandidateNodes,
     /// Whether placement has failed for this class. Free capacity only shrinks during a pass, so it
     /// would fail again.
@@ -80,9 +80,10 @@ impl<'a> SchedulingPass<'a> {
         let mut view = ClusterView::new(cluster);
         let order = by_priority_and_age(queue);
         let (classes, class_indexes) = classify(queue, &order, &view);
-        let class_sizes = classes.iter().map(|entry| (&entry.class, entry.members));
+        let class_sizes = classes.iter().map(|entry| (&entry.class, entry.demand_count));
         let workload = TypicalWorkload::new(&view, class_sizes);
 
+        // Promised nodes are those that preemption frees for a demand.
         for name in queue.iter().flat_map(|demand| &demand.promised_nodes) {
             if let Some(node_index) = view.node_index(name) {
                 view.nodes[node_index].is_promised = true;
@@ -193,7 +194,7 @@ impl<'a> SchedulingPass<'a> {
             return None;
         }
 
-        let nodes = match entry.members {
+        let nodes = match entry.demand_count {
             1 if NodeGroups::supports(&entry.class) => {
                 let picked = self.groups.pick(&self.view, &entry.class, workload);
                 debug_assert_eq!(
@@ -243,6 +244,7 @@ impl<'a> SchedulingPass<'a> {
     }
 
     pub(crate) fn into_plan(self, waiting: Vec<WaitingDemand>) -> SchedulingPlan {
+        // The queue memory is what the next pass needs to know of this one.
         let (reservations, memory) = (self.reservations(), self.queue_memory());
         SchedulingPlan { placements: self.placements, waiting, reservations, queue_memory: memory }
     }
@@ -262,7 +264,7 @@ fn classify(
         let class = *by_shape.entry(DemandShape::new(demand)).or_insert_with(|| {
             classes.push(ClassEntry {
                 class: relax_avoidance_if_infeasible(view, DemandClass::new(demand, view)),
-                members: 0,
+                demand_count: 0,
                 candidates: CandidateNodes::default(),
                 is_exhausted: false,
                 is_reservable: None,
@@ -270,7 +272,7 @@ fn classify(
             });
             classes.len() - 1
         });
-        classes[class].members += 1;
+        classes[class].demand_count += 1;
         class_indexes[entry.demand] = class;
     }
     (classes, class_indexes)

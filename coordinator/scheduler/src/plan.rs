@@ -1,4 +1,5 @@
 //! The result of a scheduling pass: placements, waiting demands and reservations.
+//! A demand is a queued task's request for resources.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ pub struct SchedulingPlan {
     /// The reservations of the first waiting demands, and of demands whose preemption is in
     /// progress.
     pub reservations: Vec<Reservation>,
-    /// The input for [`crate::SharingSnapshot::queue_memory`] in the next pass.
+    /// What the next pass must remember of this one: its [`crate::SharingSnapshot::queue_memory`].
     pub queue_memory: QueueMemory,
 }
 

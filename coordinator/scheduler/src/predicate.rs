@@ -34,6 +34,7 @@ pub(crate) enum Blocker {
     GangUnreachable,
     Mount,
     Container,
+    /// The task runs code from a fork, which the node refuses.
     Fork,
     OldAgent,
     Arch,
@@ -43,11 +44,13 @@ pub(crate) enum Blocker {
     MaintenanceTooSoon,
     NotOpen,
     Reserved,
+    /// The demand excludes the node, or too many of its devices.
     Avoided,
     DevicesBusy(usize),
     /// No suitable GPU has the share free. Holds the largest free part in the unit of the request:
     /// thousandths or bytes.
     SharesBusy(u64),
+    /// Too few devices would be free even after running work ends, because some are not offered.
     DevicesWithheld(usize),
     CpuBusy(u64),
     MemoryBusy(u64),
@@ -78,6 +81,7 @@ pub(crate) fn fits(view: &ClusterView<'_>, node_index: usize, class: &DemandClas
     }
 
     let mut is_unblocked = true;
+    // Reservations are numbered from 1, and 0 means that none covers the node.
     let is_reserved = node.first_reservation_number > 0;
     for_each_blocker(view, node_index, class, is_reserved, |_| {
         is_unblocked = false;

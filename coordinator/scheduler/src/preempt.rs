@@ -4,6 +4,8 @@
 //! and, if its owner is below their fair share, the sweep trials that others run beyond theirs.
 //! Victims are the attempts that lose the least work. Gangs are preempted whole, and no more attempts
 //! are preempted than the demand needs.
+//!
+//! A *hold* is a reservation. A *lasting* one is kept until its demand starts, whatever the order.
 
 mod planner;
 
@@ -126,10 +128,15 @@ pub fn preempt(
             continue;
         }
 
-        let class = pass.class_of(unplaced).clone();
+        let demand_class = pass.class_of(unplaced).clone();
         let reserved = reserved_ahead(&pass, unplaced, &satisfied);
-        let preemptor =
-            Preemptor { task: &demand.key, class: &class, priority, is_below_share, reserved };
+        let preemptor = Preemptor {
+            task: &demand.key,
+            class: &demand_class,
+            priority,
+            is_below_share,
+            reserved,
+        };
         let plan = match lacking_quota {
             Some(lacking) => planner.plan_for_quota(&pass, &preemptor, lacking),
             None => planner.plan_for_nodes(&pass, &preemptor),
@@ -140,9 +147,9 @@ pub fn preempt(
         };
 
         planner.evict(&mut pass, &victims);
-        nodes
-            .iter()
-            .for_each(|&node_index| _ = pass.view.allocate(node_index, &class, unplaced.demand));
+        nodes.iter().for_each(|&node_index| {
+            _ = pass.view.allocate(node_index, &demand_class, unplaced.demand)
+        });
         pass.quotas.charge(demand);
         pass.accounts.charge_demand(unplaced.demand);
         satisfied.insert(unplaced.demand);
@@ -190,6 +197,7 @@ fn reserved_ahead(
 
         let competes = is_higher || resource(hold.demand) == resource(unplaced.demand);
         for node in &hold.nodes {
+            // `needed` is what the reservations take now, and `requested` what they take at most.
             let unrestricted = NodeAccess::Except { needed: [0; 2], requested: [0; 2] };
             match nodes.entry(node.node_index).or_insert(unrestricted) {
                 NodeAccess::Except { needed, requested } if !competes => {

@@ -8,6 +8,7 @@ use crate::format::{format_cpus, format_gpu_thousandths, format_gpus, format_lis
 
 /// Why a demand cannot be placed on some of the nodes. In variants about node resources,
 /// `available` is the largest amount that any of those nodes offers.
+/// `count` is the number of GPUs wanted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WaitReason {
     /// The cluster has no nodes.

@@ -1,4 +1,7 @@
 //! Chooses the nodes to reserve for a waiting demand: those that are closest to fitting it.
+//!
+//! A *class* stands for equivalent demands. Preemptible work *borrows* from a waiting task, the
+//! *lender*, by running on the resources that are reserved for it.
 
 use std::collections::BTreeMap;
 
@@ -103,14 +106,15 @@ impl ReservationSearch<'_, '_> {
         Some(gang.map(|(shortfall, _, node_index)| (node_index, shortfall)).collect())
     }
 
-    /// Returns whether a worker fits once all work has ended whose release time is not in `kinds`.
-    fn fits_beside(&self, node_index: usize, kinds: &[ReleaseTime]) -> bool {
+    /// Returns whether a worker fits once all work has ended whose release time is not in
+    /// `staying_kinds`.
+    fn fits_beside(&self, node_index: usize, staying_kinds: &[ReleaseTime]) -> bool {
         let Self { view, class, .. } = *self;
         let node = &view.nodes[node_index];
         let mut staying = NodeResources::default();
         let workers = workers_on(view, self.sharing, node_index).iter();
         workers
-            .filter(|worker| kinds.contains(&worker.release_time))
+            .filter(|worker| staying_kinds.contains(&worker.release_time))
             .for_each(|worker| staying.add(worker));
 
         let released_part = |device_index: usize| {

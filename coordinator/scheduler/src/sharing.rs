@@ -81,7 +81,8 @@ impl QueueMemory {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LastingReservation {
     pub(crate) task: TaskKey,
-    /// Each node, with the least that was ever missing on it. Empty if only quota is reserved.
+    /// Each node, with its smallest shortfall of resources so far, in thousandths of the request.
+    /// Empty if only quota is reserved.
     pub(crate) nodes: Vec<(NodeName, u64)>,
 }
 

@@ -35,6 +35,7 @@ pub(crate) struct ClusterView<'a> {
 pub(crate) struct NodeState<'a> {
     pub(crate) name: &'a NodeName,
     pub(crate) availability: &'a Availability,
+    /// In thousandths of a CPU. Memory is in bytes.
     pub(crate) cpu: u64,
     pub(crate) memory: u64,
     pub(crate) cpu_free: u64,
@@ -44,10 +45,13 @@ pub(crate) struct NodeState<'a> {
     /// The number of nodes behind this node's NAT, including itself. 0 if the node has a network
     /// label or is not behind NAT.
     pub(crate) nat_group_size: usize,
+    /// Why the node cannot join multi-node gangs, by network.
     pub(crate) gang_exclusions: &'a BTreeMap<String, String>,
     pub(crate) mounts: &'a [String],
     pub(crate) has_containers: bool,
+    /// Whether the agent is too old to run the code of a pull request from a fork.
     pub(crate) refuses_forks: bool,
+    /// Whether the agent is too old for the newer pipeline features.
     pub(crate) has_old_agent: bool,
     pub(crate) host_kind: usize,
     pub(crate) allocations: &'a [WorkerAllocation],

@@ -75,8 +75,8 @@ pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &Cance
 
 /// Wakes the controllers when the blob store has fetched data in the background that a pass needed.
 async fn wake_after_prefetches(ctx: ControllerContext, stop: CancellationToken) {
-    let mut pending = ctx.store.watch_pending();
-    while let Some(Ok(())) = stop.run_until_cancelled(pending.changed()).await {
+    let mut prefetches_done = ctx.store.watch_pending();
+    while let Some(Ok(())) = stop.run_until_cancelled(prefetches_done.changed()).await {
         ctx.soft_state.wake_controllers();
     }
 }

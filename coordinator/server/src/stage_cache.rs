@@ -19,16 +19,20 @@ const USE_PRECISION_MS: u64 = 3_600_000;
 /// The value stored under a content key.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct StageCacheEntry {
+    /// The version of the entry's format.
     pub(crate) version: u32,
     /// The attempt that produced the result.
     pub(crate) attempt: String,
+    /// When that attempt ended, in Unix ms.
     pub(crate) at_ms: u64,
     pub(crate) result: TaskResult,
     /// When the entry was last hit, if that was long after `at_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) used_ms: Option<u64>,
+    /// How far the run that made the result is trusted, which limits who may restore it.
     #[serde(default)]
     pub(crate) trust: RunTrust,
+    /// Identifies the source code of that run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) code: Option<ResultCode>,
 }

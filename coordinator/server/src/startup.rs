@@ -82,6 +82,7 @@ async fn try_start(
     shutdown: CancellationToken,
     failed_move: Option<(String, String)>,
 ) -> Result<RunningServer, ServerError> {
+    // `shutdown` is the caller's request. `stop` also fires if the coordinator stops by itself.
     let stop = shutdown.child_token();
     let settings = config.clone();
     let shared_location = blocking(move || blob_store::shared_location(&settings))

@@ -43,6 +43,7 @@ pub(crate) fn metrics_only_router(ctx: &ServerContext) -> Router {
 /// Returns all routes except those of gRPC and MLflow.
 pub(crate) fn routes(ctx: &ServerContext, services: Router) -> Vec<HttpRoute> {
     let mut routes = runyard_web::routes(&context(ctx), services);
+    // An unguarded route skips the checks of the `Host` and `Origin` headers.
     routes.extend([
         metrics_route(ctx),
         HttpRoute::unguarded("/healthz", get(probes::alive)),

@@ -112,6 +112,7 @@ impl State {
                 self.newest_lost_event = oldest;
             }
             self.events.remove_mut(&oldest);
+            // Events up to and including this one are no longer in the state.
             self.events_floor = oldest;
         }
 

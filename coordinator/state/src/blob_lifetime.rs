@@ -158,7 +158,8 @@ impl<'a> RunRetention<'a> {
         self.with_version_or_retained(self.versions.first().map(|version| version.label.as_str()))
     }
 
-    /// Returns the lifetime of a task's inputs. A reference task counts as its evaluation stage.
+    /// Returns the lifetime of a task's inputs. A task that a gate added to evaluate a baseline
+    /// counts as its evaluation stage.
     pub(crate) fn input_lifetime(&self, task: &Task) -> BlobLifetime<'a> {
         let stage = task.stage.as_ref().or_else(|| stage_of(&task.key));
         self.with_version_or_retained(stage.and_then(|stage| self.upstream.get(stage).copied()))

@@ -2,6 +2,9 @@
 //!
 //! A reference that is missing here is data that collection deletes. The server's
 //! `storage_roots` tests list every stored digest, and fail on a new one.
+//!
+//! A reference's `shape` is how the object is stored, its `kind` the category of the data, and its
+//! `part` what the object is to its owner.
 
 use std::collections::BTreeSet;
 
@@ -225,6 +228,7 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
             None
         }
     });
+    // A gate's evaluation of a baseline has that model in place of one input.
     let substituted_model = task.variant.as_deref().map(|(name, root)| (name, *root));
     for (name, root) in trees.chain(substituted_model).filter(|(_, root)| !is_pinned(root)) {
         let blob =

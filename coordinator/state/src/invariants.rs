@@ -55,6 +55,7 @@ fn check_allocations(state: &State, violations: &mut Vec<StateViolation>) {
                     rank: rank as u32,
                 };
                 let allocated = allocations.entry(worker.node.clone()).or_default();
+                // A prefetched attempt holds nothing until it inherits an allocation.
                 if attempt.predecessor.is_none() {
                     allocated.cpu.0 += task.resources.cpu.0;
                     allocated.memory.0 += task.resources.memory.0;
@@ -100,6 +101,7 @@ fn check_allocations(state: &State, violations: &mut Vec<StateViolation>) {
             )));
         }
 
+        // A wedged worker is one that cannot be killed.
         let is_wedged =
             |key: &&WorkerKey| state.worker(key).is_some_and(|(_, worker)| worker.wedged.is_some());
         if let Some(key) =
@@ -444,6 +446,7 @@ fn check_rollback_invariants(
 ) {
     let name = &deployment.name;
     if let Some(rolled_back) = deployment.rolling_back_from {
+        // A rollout may have stopped the serving revision to free its resources.
         let current = deployment.serving.or(deployment.stopped_for_capacity);
         if current != Some(rolled_back) || rolled_back > deployment.highest_rolled_back {
             violations.push(StateViolation(format!(

@@ -58,6 +58,7 @@ pub fn needs_new_agent(state: &State, task: &Task) -> bool {
 impl RevisionSpec {
     /// Returns whether the revision comes from a stage for which [`stage_uses_v4_features`] holds.
     pub fn uses_v4_features(&self) -> bool {
+        // `pipeline_version` is left at 0 if release 0.1.0 can run the revision.
         self.pipeline_version != 0 || self.resources.gpu.is_partial() || self.has_serving_options()
     }
 

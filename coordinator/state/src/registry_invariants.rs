@@ -102,6 +102,7 @@ fn check_triggers(state: &State, violation: &mut impl FnMut(String)) {
 
     for ((project, owner), trigger) in state.data_triggers.triggers.iter() {
         let pipeline = &trigger.declaration.pipeline;
+        // `template` is the run to submit again, which a repository's trigger does not need.
         let fits_owner = match owner {
             TriggerOwner::Submitted(_) => {
                 trigger.template.is_some()

@@ -295,6 +295,7 @@ pub enum CommandReply {
     Run {
         name: RunName,
         uid: Uid,
+        /// Whether an earlier submission had already created the run.
         existed: bool,
     },
     /// For each placement, the new attempt or the error.

@@ -1,4 +1,6 @@
 //! Checks the invariants of sweeps.
+//!
+//! A *confirmation* runs the best trial again with a fresh seed.
 
 use runyard_types::Parent;
 
@@ -9,8 +11,9 @@ use crate::state::State;
 pub(crate) fn check_sweeps(state: &State, mut violated: impl FnMut(String)) {
     for task in state.tasks.values() {
         let is_tuned = state.run_and_tune_of(task).is_some();
-        let has_role = task.key.index.map_or(task.sweep().is_some(), |_| task.trial().is_some());
-        if is_tuned != has_role {
+        let is_sweep_or_trial =
+            task.key.index.map_or(task.sweep().is_some(), |_| task.trial().is_some());
+        if is_tuned != is_sweep_or_trial {
             violated(format!("task {} has the wrong role in its stage", task.key));
         }
         if let Some(fault) = task.sweep().and_then(|sweep| find_fault(state, task, sweep)) {

@@ -1,4 +1,7 @@
 //! Queries about sweeps and their trials.
+//!
+//! A *confirmation run* repeats the best trial with another seed. A *rung* is a training step at
+//! which trials are compared for early stopping.
 
 use std::sync::Arc;
 
@@ -91,6 +94,7 @@ impl State {
 
     /// Returns the sweep tasks that the leader is executing.
     pub fn running_sweeps(&self) -> impl Iterator<Item = &Arc<Task>> {
+        // Trials have an index in their key, and the sweep task has none.
         let unindexed = self.active_tasks.iter().filter(|key| key.index.is_none());
         unindexed.filter_map(|key| self.tasks.get(key)).filter(|task| task.sweep().is_some())
     }

@@ -15,6 +15,7 @@ pub const EXPERIMENT_TAG_VALUE_CHARS_MAX: usize = 20_000;
 /// Of an experiment, a logged model or a dataset.
 pub const NAME_CHARS_MAX: usize = 500;
 pub const USER_CHARS_MAX: usize = 256;
+/// Of an artifact location or a document's name.
 pub const LOCATION_CHARS_MAX: usize = 2_048;
 /// Metrics, parameters and tags together.
 pub const BATCH_ITEMS_MAX: usize = 1_000;
@@ -26,6 +27,7 @@ pub const PAGE_ITEMS_MAX: usize = 50_000;
 pub const NAMES_MAX: usize = 5_000;
 /// The parameters, tags and inputs of one entity together. They stay in the leader's memory.
 pub const METADATA_BYTES_MAX: usize = 4 << 20;
+/// A named JSON document, which holds details that have no place in the replicated state.
 pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 /// A project's points that are acknowledged but not committed. Further requests wait for a commit.
 pub const BUFFERED_POINTS_MAX: usize = 1_000_000;
@@ -40,6 +42,7 @@ pub const PATH_BYTES_MAX: usize = 2_048;
 pub const PATH_DEPTH_MAX: usize = 64;
 pub const FILTER_CHARS_MAX: usize = 65_536;
 pub const FILTER_TERMS_MAX: usize = 100;
+/// Of a `LIKE` pattern in a search filter.
 pub const PATTERN_CHARS_MAX: usize = 500;
 pub const ORDER_TERMS_MAX: usize = 20;
 

@@ -26,9 +26,12 @@ pub struct TrackingSnapshot {
     experiments: RecordTable<Experiment>,
     runs: RecordTable<TrackedRun>,
     models: RecordTable<LoggedModel>,
+    /// JSON for details that have no place in the replicated state.
     documents: RecordTable<NamedDocument>,
     experiments_by_name: RedBlackTreeMapSync<String, Arc<Experiment>>,
+    /// Pairs of a pipeline run and the ID of one of its MLflow runs.
     runs_by_pipeline_run: RedBlackTreeSetSync<(RunName, String)>,
+    /// Pairs of a parent run's ID and a child run's ID.
     runs_by_parent: RedBlackTreeSetSync<(String, String)>,
     /// The IDs of the runs that a stage's attempt has started or resumed, and not ended.
     runs_in_attempts: RedBlackTreeSetSync<String>,

@@ -1,4 +1,7 @@
 //! A multivariate Parzen estimator: a weighted mixture of one kernel per trial and a uniform prior.
+//!
+//! An *axis* maps a hyperparameter's values to *positions* in `[0, 1]`. A *cell* is the range of
+//! positions that have the same value.
 
 use std::f64::consts::{SQRT_2, TAU};
 

@@ -41,7 +41,7 @@ pub(crate) struct VersionQuery {
     project: String,
     /// A version number or an alias.
     selector: String,
-    /// The page holds versions with lower numbers than this.
+    /// The page holds versions with lower numbers than this. 0 starts at the newest.
     before: u64,
 }
 

@@ -36,7 +36,9 @@ pub(crate) struct EventFilter {
     /// The first event number to return, as `index.n`: a Raft log index and a position among that
     /// entry's events. Empty means the oldest retained event.
     from: String,
+    /// What the events must be about, such as a run or a node. Empty selects all.
     subject: String,
+    /// The page size; 0 means the maximum.
     limit: u32,
     /// If non-zero, return this many of the newest events instead of starting at `from`.
     last: u32,

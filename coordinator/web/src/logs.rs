@@ -27,7 +27,9 @@ pub(crate) struct LogFilter {
     /// Approximate number of trailing lines to return, or 0 for all.
     tail: u64,
     since_ms: u64,
+    /// Whether to include only the tasks that did not succeed.
     failed: bool,
+    /// The attempt's number, or 0 for the latest.
     attempt: u32,
     /// The worker's rank.
     worker: Option<u32>,

@@ -42,6 +42,7 @@ pub(crate) async fn table(
     let job = TableJob {
         path: query.path,
         size: content.size,
+        // The levels of chunk lists between `id` and the file's data.
         list_levels: content.list_levels,
         id: content.id,
     };

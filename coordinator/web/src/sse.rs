@@ -91,6 +91,7 @@ async fn wait_for_revocation(replicated: &ReplicatedState, authorization: &Authz
 }
 
 fn failure_event(status: &Status) -> Event {
+    // `compacted` means that the requested position is no longer retained.
     let code = if status.code() == tonic::Code::OutOfRange { "compacted" } else { "refused" };
     Event::default()
         .event("failed")

@@ -89,7 +89,7 @@ impl BlobCache {
         cache.load(&objects)?;
 
         let mut state = cache.lock();
-        let evicted = state.evict_to_fit(0);
+        let evicted = state.evict_to_fit(/* extra_bytes */ 0);
         let evicted_files = cache.move_evicted_to_temp(&state, evicted);
         drop(state);
         unlink(evicted_files);

@@ -19,8 +19,8 @@ pub const UNSPLIT_FILE_BYTES_MAX: usize = 256 << 10;
 /// FastCDC does not search for a boundary within the minimum size. With 48 KiB it skips half of all
 /// bytes; in exchange, a changed file uploads an eighth more than with a 16 KiB minimum.
 pub const CHUNK_MIN_AVG_MAX_BYTES: [usize; 3] = [48 << 10, 64 << 10, 256 << 10];
-/// The largest chunk that any component accepts. File chunks are much smaller, but a sealed segment
-/// may be a single chunk.
+/// The largest chunk that any component accepts. File chunks are much smaller, but an uploaded
+/// segment of a worker's log may be a single chunk.
 pub const CHUNK_BYTES_MAX: usize = 16 << 20;
 
 /// Size of the blocks in which input is read and chunked. A chunk is a slice of its block, not a

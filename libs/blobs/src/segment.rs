@@ -10,7 +10,8 @@
 //! record = at_ms_delta:varint flags:u8 [cut:varint] len:varint data     (inside a block)
 //! ```
 //!
-//! Offsets count bytes of the worker's log. A record covers `data.len() + cut_bytes` of them.
+//! Offsets count bytes of the worker's log. A record covers `len + cut` of them, where `cut` is its
+//! [`SegmentRecord::dropped_bytes`].
 
 mod manifest;
 mod reader;

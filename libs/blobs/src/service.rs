@@ -2,6 +2,8 @@
 //!
 //! Disk I/O and hashing run on a bounded number of blocking threads. Streamed messages carry at
 //! most [`MESSAGE_DATA_BYTES_MAX`]. HTTP/2 window and frame sizes are configured by the server.
+//!
+//! In a *direct* transfer, the client uses presigned URLs of the store's bucket.
 
 mod direct;
 
@@ -295,6 +297,7 @@ impl Blobs for BlobService {
             if response.files.last().is_none_or(|last| *last != path) {
                 response.files.push(path.into_owned());
             }
+            // For each chunk, `file_of` has the index of its file in `files`.
             response.file_of.push(u32::try_from(response.files.len() - 1).unwrap_or(u32::MAX));
             entries.push(entry);
         }

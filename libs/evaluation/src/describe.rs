@@ -1,4 +1,7 @@
 //! Computes the [`Description`] of a results table, with the figures that a gate would judge.
+//!
+//! A *set metric*, such as F1 or ROC AUC, is computed from all predictions together. *Discordance*
+//! is the share of examples on which two models' binary scores differ.
 
 use std::collections::BTreeMap;
 

@@ -49,14 +49,8 @@ pub(crate) fn has_all_inputs(
     predictions: &Predictions,
     example: usize,
 ) -> bool {
-    let Predictions {
-        is_error_row: errors,
-        truth,
-        predicted,
-        scores,
-        numeric_columns: numbers,
-        ..
-    } = predictions;
+    let Predictions { is_error_row, truth, predicted, scores, numeric_columns: numbers, .. } =
+        predictions;
     if example + 1 >= predictions.example_starts.len() {
         return false;
     }
@@ -68,10 +62,10 @@ pub(crate) fn has_all_inputs(
     };
     let is_row_complete = |row: usize| match metric {
         SetMetric::Rmse | SetMetric::R2 => numbers.as_ref().is_none_or(|(truth, predicted)| {
-            !truth[row].is_nan() && (errors[row] || !predicted[row].is_nan())
+            !truth[row].is_nan() && (is_error_row[row] || !predicted[row].is_nan())
         }),
         _ if !has_truth(row) => false,
-        _ if errors[row] => true,
+        _ if is_error_row[row] => true,
         SetMetric::RocAuc(Average::Class(name))
         | SetMetric::AveragePrecision(Average::Class(name)) => {
             is_scored(row, classes::scores_of(predictions, name))
@@ -136,9 +130,9 @@ pub(crate) fn applicable_names(predictions: &Predictions) -> Vec<&'static str> {
     /// With more classes than this and few rows in each, the labels are free text or numbers.
     const FEW_CLASSES: usize = 20;
 
-    let Predictions { classes, is_error_row: errors, multi_label, scores, .. } = predictions;
+    let Predictions { classes, is_error_row, multi_label, scores, .. } = predictions;
     let is_binary = classes::is_binary(predictions);
-    let has_errors = errors.contains(&true);
+    let has_errors = is_error_row.contains(&true);
 
     let mut names = Vec::new();
     if is_binary {
@@ -147,7 +141,7 @@ pub(crate) fn applicable_names(predictions: &Predictions) -> Vec<&'static str> {
     } else if *multi_label {
         names.extend(["f1_macro", "f1_micro", "precision_micro", "recall_micro"]);
         names.extend(["roc_auc_macro", "average_precision_macro"]);
-    } else if classes.len() <= FEW_CLASSES.max(errors.len() / 2) {
+    } else if classes.len() <= FEW_CLASSES.max(is_error_row.len() / 2) {
         names.extend(["f1_macro", "precision_macro", "recall_macro", "balanced_accuracy", "mcc"]);
         names.extend(["roc_auc_ovr", "average_precision_macro"]);
     }

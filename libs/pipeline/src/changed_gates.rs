@@ -65,6 +65,7 @@ impl Pipeline {
             [self, base].map(|pipeline| pipeline.stage(gate.as_str()).map(|stage| &stage.kind));
         let [Some(StageKind::Gate(new)), Some(StageKind::Gate(old))] = kinds else { return false };
 
+        // A gate's `results` names its evaluation stage, whose `evaluates` names the model inputs.
         let evaluation_name = new.results.as_str();
         let evaluations = [self, base].map(|pipeline| pipeline.stage(evaluation_name));
         let [Some(new_evaluation), Some(old_evaluation)] = evaluations else { return false };

@@ -25,6 +25,7 @@ use crate::read::{PipelineDraft, ReadContext};
 /// Validates the draft from the first pass and builds the pipeline. Returns `None` if the graph has
 /// a cycle or the name is missing; the diagnostics give the reason.
 pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Option<Pipeline> {
+    // Marks the references to a sweep's best trial, which the first pass cannot recognize.
     sweeps::resolve(&mut draft);
     expressions::check(cx, &mut draft);
     links::check(cx, &draft);

@@ -1,4 +1,6 @@
 //! Diagnostic codes and their `explain` pages. A code is never reused with a different meaning.
+//!
+//! `NotBuilt` in a name means "not implemented", in this release or in an older one.
 
 use std::fmt;
 

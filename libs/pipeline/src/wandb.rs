@@ -104,6 +104,7 @@ fn convert(cx: &mut ReadContext<'_>, root: &YamlNode) -> Option<WandbSweep> {
     let program = program.or_else(|| template.script()).map(str::to_owned);
 
     let mut tune = settings::settings(cx, root_entries, &root.span, &mut remarks);
+    // The spelling is how the command expects values such as booleans to be written.
     let parameters =
         parameters::with_value_spelling(cx.source.text, original_parameters, template.spelling());
     tune.push(new_entry("parameters", &original_parameters.span, parameters.value.clone()));
@@ -113,15 +114,15 @@ fn convert(cx: &mut ReadContext<'_>, root: &YamlNode) -> Option<WandbSweep> {
     let mut unused_spans = BTreeMap::new();
     let validated_tune = read::read_tune(cx, &node, has_gpus, &mut unused_spans)?;
 
-    let is_stepped =
+    let is_range =
         |parameter: &&TuneParameter| matches!(parameter.distribution, Distribution::Uniform { .. });
-    if let Some(stepped) = validated_tune.parameters.iter().find(is_stepped)
+    if let Some(range_parameter) = validated_tune.parameters.iter().find(is_range)
         && validated_tune.method == TuneMethod::Grid
     {
         remarks.action_items.push(format!(
             "the grid tries each multiple of `q` in the range of `{}`, whereas W&B steps from `min` and \
              omits `max`: list its `values` if that matters",
-            stepped.written_name()
+            range_parameter.written_name()
         ));
     }
     if validated_tune.parameters.iter().any(|parameter| !parameter.when.is_empty()) {

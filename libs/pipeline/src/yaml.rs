@@ -150,6 +150,7 @@ enum CollectionItems {
         entries: Vec<MapEntry>,
         /// The values of merge keys (`<<`), which supply keys that `entries` lacks.
         merge_sources: Vec<YamlNode>,
+        /// The key that waits for its value.
         key: Option<MapKey>,
     },
 }

@@ -24,10 +24,10 @@ impl BucketSource {
     pub(crate) async fn new(
         bucket: &str,
         key: &str,
-        variable: impl Fn(&str) -> Option<String>,
+        env_variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, RemoteError> {
         let location = S3Location { bucket: bucket.to_owned(), prefix: String::new() };
-        let mut client = connect(&location, &S3Settings::from_variables(variable)?)?;
+        let mut client = connect(&location, &S3Settings::from_variables(env_variable)?)?;
 
         // AWS names a bucket's region in every answer, so the buckets of one project need not share
         // AWS_REGION. If this request fails, the next one reports why.

@@ -62,7 +62,7 @@ impl std::fmt::Debug for RemoteClient {
     }
 }
 
-enum OpenSource {
+enum SourceClient {
     Bucket(BucketSource),
     Url(UrlSource),
     Hub(HubSource),
@@ -137,9 +137,9 @@ impl RemoteClient {
             let save = |index: usize| async move {
                 let file = files[index];
                 let download = match source {
-                    OpenSource::Bucket(source) => source.prepare_download(manifest, file),
-                    OpenSource::Url(source) => source.prepare_download(file),
-                    OpenSource::Hub(source) => source.prepare_download(manifest, file),
+                    SourceClient::Bucket(source) => source.prepare_download(manifest, file),
+                    SourceClient::Url(source) => source.prepare_download(file),
+                    SourceClient::Hub(source) => source.prepare_download(manifest, file),
                 };
                 download.save(&file.path, context).await
             };
@@ -162,7 +162,7 @@ impl RemoteClient {
                 return blocking(move || verify_directory(&manifest)).propagate_panic().await;
             }
 
-            let OpenSource::Bucket(source) = self.open(manifest).await? else {
+            let SourceClient::Bucket(source) = self.open(manifest).await? else {
                 let cause = format!("{} cannot be verified in place", manifest.display_source());
                 return Err(RemoteError::new(RemoteErrorKind::Invalid, cause, "fetch it instead"));
             };
@@ -171,7 +171,7 @@ impl RemoteClient {
         verifying.await
     }
 
-    async fn open(&self, manifest: &RemoteManifest) -> Result<OpenSource, RemoteError> {
+    async fn open(&self, manifest: &RemoteManifest) -> Result<SourceClient, RemoteError> {
         let sha256 = manifest.files.first().and_then(|file| file.sha256.as_deref());
         let sha256 = if manifest.source.starts_with("http") { sha256 } else { None };
         let source =
@@ -186,13 +186,13 @@ impl RemoteClient {
         let variables = &*self.variables;
         Ok(match source {
             RemoteSource::S3 { bucket, key } => {
-                OpenSource::Bucket(BucketSource::new(&bucket, &key, variables).await?)
+                SourceClient::Bucket(BucketSource::new(&bucket, &key, variables).await?)
             }
             RemoteSource::Https { url, .. } => {
-                OpenSource::Url(UrlSource::new(&self.http, &url, variables)?)
+                SourceClient::Url(UrlSource::new(&self.http, &url, variables)?)
             }
             RemoteSource::HuggingFace { kind, repo, .. } => {
-                OpenSource::Hub(HubSource::new(&self.http, kind, &repo, variables)?)
+                SourceClient::Hub(HubSource::new(&self.http, kind, &repo, variables)?)
             }
         })
     }

@@ -42,7 +42,7 @@ impl UrlSource {
     pub(crate) fn new(
         http: &HttpClients,
         url: &str,
-        variable: impl Fn(&str) -> Option<String>,
+        read_variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, RemoteError> {
         let name = url.split('?').next().unwrap_or_default().to_owned();
         let url = Url::parse(url).map_err(|error| {
@@ -58,7 +58,7 @@ impl UrlSource {
             None => "check the URL".to_owned(),
         };
         let server =
-            WebServer::new(http, &url, token_name.and_then(|name| variable(&name)), remedy)?;
+            WebServer::new(http, &url, token_name.and_then(|name| read_variable(&name)), remedy)?;
         Ok(Self { server, url, name })
     }
 
@@ -97,6 +97,7 @@ impl UrlSource {
     pub(crate) fn prepare_download(&self, file: &RemoteFile) -> FileDownload<'_> {
         let (size, check) = match file.sha256.clone() {
             Some(sha256) => (
+                // The size is 0 if the file was pinned by a given hash, without a request.
                 Some(file.size).filter(|size| *size > 0),
                 ContentCheck::Hash(Box::new(Context::new(&SHA256)), sha256),
             ),

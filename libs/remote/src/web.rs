@@ -90,7 +90,7 @@ impl WebServer {
             _ => (Invalid, "check the address"),
         };
 
-        // The Hub says here whether the repository, the revision or the file is missing.
+        // The Hugging Face Hub says here whether the repository, revision or file is missing.
         let code = header(response, "x-error-code").map(|code| format!(" ({code:.60})"));
         let code = code.unwrap_or_default();
         let status = response.status();

@@ -88,8 +88,9 @@ pub fn connect(location: &S3Location, settings: &S3Settings) -> Result<S3Client,
 
     let origin = url.origin().ascii_serialization();
     // Linux also routes these names and addresses to the machine itself.
-    let is_alias = |host: &str| host.ends_with(".localhost") || ["0.0.0.0", "[::]"].contains(&host);
-    let is_on_loopback = is_loopback(&url) || url.host_str().is_some_and(is_alias);
+    let is_loopback_alias =
+        |host: &str| host.ends_with(".localhost") || ["0.0.0.0", "[::]"].contains(&host);
+    let is_on_loopback = is_loopback(&url) || url.host_str().is_some_and(is_loopback_alias);
     let (location, settings) = (location.clone(), settings.clone());
     let shared =
         Arc::new(ClientSettings { location, settings, bucket_url, origin, is_on_loopback, http });

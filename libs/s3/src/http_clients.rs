@@ -59,10 +59,11 @@ impl HttpClients {
     pub fn client(&self, url: &Url, body_bytes: usize) -> reqwest::Result<Client> {
         let is_local = is_loopback(url);
         let is_tls = url.scheme() == "https";
-        let is_upload = body_bytes > SMALL_BODY_BYTES_MAX;
+        let has_large_body = body_bytes > SMALL_BODY_BYTES_MAX;
 
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        let index = usize::from(is_local) * 4 + usize::from(is_tls) * 2 + usize::from(is_upload);
+        let index =
+            usize::from(is_local) * 4 + usize::from(is_tls) * 2 + usize::from(has_large_body);
         let slot = &mut clients[index];
         if let Some(client) = slot {
             return Ok(client.clone());
@@ -76,7 +77,7 @@ impl HttpClients {
                 .redirect(reqwest::redirect::Policy::none())
                 .http1_only()
                 .connect_timeout(self.connect_timeout.unwrap_or(CONNECT_TIMEOUT))
-                .read_timeout(if is_upload { UPLOAD_TIMEOUT } else { READ_TIMEOUT })
+                .read_timeout(if has_large_body { UPLOAD_TIMEOUT } else { READ_TIMEOUT })
                 // AWS closes idle connections after 20 s.
                 .pool_idle_timeout(Duration::from_secs(15));
             if is_local { builder.no_proxy() } else { builder }

@@ -39,6 +39,7 @@ impl TableFormat {
         })
     }
 
+    /// Reads the table's row count and column names, and examines the values of the chosen columns.
     pub(crate) fn read_profile(
         self,
         path: &Path,

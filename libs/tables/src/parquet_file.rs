@@ -161,11 +161,11 @@ impl ColumnScan<'_> {
             }
 
             let mut numbers = values.iter().map(&to_number);
-            for level in
-                (0..levels).filter(|level| repetitions.get(*level).is_none_or(|depth| *depth == 0))
+            for position in (0..levels)
+                .filter(|position| repetitions.get(*position).is_none_or(|depth| *depth == 0))
             {
                 self.rows += 1;
-                if self.field.is_optional() && definitions.get(level) == Some(&0) {
+                if self.field.is_optional() && definitions.get(position) == Some(&0) {
                     continue;
                 }
                 match is_numeric.then(|| numbers.next()).flatten() {

@@ -44,8 +44,9 @@ pub struct TailScreen<T> {
     /// Never empty.
     rows: VecDeque<Row<T>>,
     cursor: usize,
-    /// Whether the cursor went to the start of its row, or to an older row, since the last text.
+    /// Whether the cursor went to the start of its row since the last text.
     has_returned: bool,
+    /// Whether the cursor went to an existing row since the last text.
     has_moved: bool,
     /// An escape sequence that is not complete yet.
     sequence: Vec<u8>,

@@ -189,6 +189,7 @@ impl Ca {
     /// they dial.
     pub fn issue_server(&self, hosts: &[String], now: SystemTime) -> Result<TlsIdentity, CaError> {
         let mut params = certificate_params("Runyard server", now, SERVER_LIFETIME);
+        // A roaming client knows several coordinators, and fails over between them.
         let names = [USER_SERVER_NAME, ROAMING_SERVER_NAME, AGENT_SERVER_NAME];
         params.subject_alt_names = names.map(dns_san).into_iter().collect::<Result<_, _>>()?;
         for host in hosts {

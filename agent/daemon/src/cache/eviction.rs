@@ -16,6 +16,7 @@ use crate::worker::FrameworkCaches;
 #[derive(Debug)]
 enum EvictionCandidate {
     Environment(String),
+    /// A project's Hugging Face, torch and Triton caches.
     Frameworks(String),
     Image(ImageRef),
 }

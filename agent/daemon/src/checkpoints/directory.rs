@@ -3,6 +3,8 @@
 //! A checkpoint is complete once it has been renamed into place or contains a `.done` file. Renames
 //! are reported by inotify. Renames that happened without a watch are inferred from timestamps: a
 //! rename updates the inode's ctime but no modification time.
+//!
+//! A *step* is a checkpoint's file or directory name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
@@ -43,7 +45,7 @@ pub(crate) struct CheckpointDir {
     /// The checkpoint directory, relative to `work_dir`.
     path: RelPath,
     /// The watch for renames. Without it, renames are inferred from timestamps.
-    renames: Option<Inotify>,
+    rename_watch: Option<Inotify>,
     /// Checkpoints that were renamed into place and are not saved yet.
     renamed: BTreeSet<String>,
     /// Whether rename events may have been missed.
@@ -129,7 +131,7 @@ impl CheckpointDir {
         Self {
             work_dir: work_dir.to_owned(),
             path,
-            renames: None,
+            rename_watch: None,
             renamed: BTreeSet::new(),
             may_have_missed_renames: true,
             unfinished: BTreeSet::new(),
@@ -151,7 +153,7 @@ impl CheckpointDir {
             Ok(root) => root,
             Err(FileError::Missing(..)) => {
                 // The directory may be recreated later, so forget its contents.
-                self.renames = None;
+                self.rename_watch = None;
                 self.renamed.clear();
                 self.index.handled.clear();
                 return Ok(Vec::new());
@@ -189,7 +191,7 @@ impl CheckpointDir {
 
         self.renamed.retain(|step| entries.contains_key(step));
         self.index.handled.retain(|step, _| entries.contains_key(step));
-        self.may_have_missed_renames = self.renames.is_none();
+        self.may_have_missed_renames = self.rename_watch.is_none();
 
         let saved_s = self.index.saved.last().map_or(0, |last| last.saved_ms / 1_000);
         let is_unmarked = |step: &&String| {
@@ -307,12 +309,12 @@ impl CheckpointDir {
 
     /// Collects the renames into the directory since the last scan.
     fn read_renames(&mut self, folder: &Path) {
-        if self.renames.is_none() {
+        if self.rename_watch.is_none() {
             self.may_have_missed_renames = true;
-            self.renames = watch_renames(folder).ok();
+            self.rename_watch = watch_renames(folder).ok();
         }
 
-        let Some(inotify) = &self.renames else { return };
+        let Some(inotify) = &self.rename_watch else { return };
         loop {
             match inotify.read_events() {
                 Ok(events) => {
@@ -322,7 +324,7 @@ impl CheckpointDir {
                         } else if event.mask.contains(AddWatchFlags::IN_IGNORED) {
                             // The directory itself was removed, and may have been recreated.
                             self.may_have_missed_renames = true;
-                            self.renames = watch_renames(folder).ok();
+                            self.rename_watch = watch_renames(folder).ok();
                             return;
                         } else if let Some(name) =
                             event.name.and_then(|name| name.into_string().ok())

@@ -28,12 +28,12 @@ use manifest::FolderManifest;
 
 /// Returns whether an entry at the top of a checkpoint directory may be meant as a checkpoint.
 pub(super) fn may_be_checkpoint(name: &str) -> bool {
-    let is_renamed = false;
+    let was_renamed_into_place = false;
     // If the entry is a directory, its name decides the role of a file inside it.
-    let inner_role = names::role(&format!("{name}/state"), is_renamed);
+    let inner_role = names::role(&format!("{name}/state"), was_renamed_into_place);
     let is_state = |role| matches!(role, names::FileRole::Weights | names::FileRole::Data);
     !names::is_temporary(name)
-        && is_state(names::role(name, is_renamed))
+        && is_state(names::role(name, was_renamed_into_place))
         && (is_state(inner_role) || name == "lightning_logs")
 }
 

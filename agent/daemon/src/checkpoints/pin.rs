@@ -31,16 +31,16 @@ impl PinnedCheckpoint {
         Ok(Self(path))
     }
 
-    /// Pins `step` under `root`, and lists the pinned files. Returns `None` if hard links cannot be
-    /// created, in which case the checkpoint must be read in place.
+    /// Pins `checkpoint` under `root`, and lists the pinned files. Returns `None` if hard links
+    /// cannot be created, in which case the checkpoint must be read in place.
     pub(super) fn new(
         root: &RootDir,
-        step: &RelPath,
+        checkpoint: &RelPath,
         worker_dir: &Path,
     ) -> Result<Option<(Self, FileListing)>, WorkerFailure> {
-        let listing = root
-            .open_subdir(&RelPath::default())
-            .and_then(|root| scan_paths(root, std::slice::from_ref(step), ScanLimits::default()));
+        let listing = root.open_subdir(&RelPath::default()).and_then(|root| {
+            scan_paths(root, std::slice::from_ref(checkpoint), ScanLimits::default())
+        });
         let mut listing =
             listing.map_err(|error| WorkerFailure::user_failure(error_chain(&error)))?;
 

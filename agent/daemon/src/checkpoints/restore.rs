@@ -1,4 +1,7 @@
 //! Restores a checkpoint before an attempt starts, so that the stage can resume from it.
+//!
+//! A checkpoint is either a snapshot of the whole checkpoint directory (`saves_folder`), or one
+//! entry in it.
 
 use std::collections::BTreeMap;
 use std::path::Path;

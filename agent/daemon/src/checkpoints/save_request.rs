@@ -62,6 +62,7 @@ pub(crate) async fn request_save_and_exit(ctx: &CheckpointContext, timeout: Dura
         // Cancel-safe: a watched value and a timer.
         let _ = tokio::time::timeout(timeout, ctx.wait_until_finished()).await;
     } else if ctx.spec().checkpoints.as_ref().is_some_and(|rule| rule.keep > 0) {
+        // With a `keep` of 0, only other workers of the gang save checkpoints.
         // Cancel-safe: it only reads.
         let _ = tokio::time::timeout(timeout, wait_for_save_in_progress(ctx)).await;
     }
@@ -112,6 +113,7 @@ async fn request_save(ctx: &CheckpointContext, reason: SaveReason) -> usize {
             return Ok(0);
         };
 
+        // Another agent version may read these texts. `place` stands for giving up its place.
         let reason_text = match reason {
             SaveReason::Preemption => "place",
             SaveReason::TimeLimit => "limit",

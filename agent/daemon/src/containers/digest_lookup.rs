@@ -68,6 +68,7 @@ pub(crate) async fn handle_digest_request(
         }
 
         match client.surveyed(report).await {
+            // `unwanted` means that nobody waits for the result any more.
             Ok(response) if !is_finished && !response.get_ref().unwanted => {}
             Ok(_) => return,
             Err(status) => {

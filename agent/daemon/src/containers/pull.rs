@@ -38,7 +38,7 @@ impl ContainerManager {
     /// Pulls `image` unless it is present. Stages that need the same image share one pull.
     pub(crate) async fn ensure_image(
         self: &Arc<Self>,
-        usage: &Arc<ImageTracker>,
+        tracker: &Arc<ImageTracker>,
         requester: &PullRequester,
         image: &ImageRef,
     ) -> Result<(), WorkerFailure> {
@@ -63,13 +63,13 @@ impl ContainerManager {
             }
         };
 
-        usage.record_use(image);
+        tracker.record_use(image);
         // If the image has been removed since, starting the container pulls it again.
         if *is_present {
             return Ok(());
         }
 
-        let (usage, requester, image) = (usage.clone(), requester.clone(), image.clone());
+        let (tracker, requester, image) = (tracker.clone(), requester.clone(), image.clone());
         // Move the lock into the pull, which may outlive its caller.
         blocking(move || {
             if !engine.has_image(&image) {
@@ -78,7 +78,7 @@ impl ContainerManager {
             *is_present = true;
             // Record it again: a listing during the pull would have found the image absent and
             // dropped its record.
-            usage.record_use(&image);
+            tracker.record_use(&image);
             Ok(())
         })
         .await?

@@ -20,12 +20,12 @@ const PAYLOAD_BYTES: u32 = 1 << 20;
 const THROUGHPUT_REQUESTS: u32 = 4;
 /// Warning thresholds. Higher latency or lower throughput noticeably slows every operation.
 const LATENCY_MAX: Duration = Duration::from_millis(300);
-const THROUGHPUT_MIN: u64 = 2 << 20;
+const BYTES_PER_SECOND_MIN: u64 = 2 << 20;
 
 /// Measures the connection to the coordinator. Takes about a second.
 pub(super) async fn check(channel: Channel) -> HostCheck {
     match measure(AgentClient::new(channel)).await {
-        Ok(link) => rate_link(&link),
+        Ok(link) => judge_link(&link),
         Err(status) => {
             let summary = format!(
                 "failed to measure the connection to the coordinator: {}",
@@ -78,7 +78,7 @@ async fn time_request(
     Ok(started_at.elapsed())
 }
 
-fn rate_link(link: &LinkMeasurement) -> HostCheck {
+fn judge_link(link: &LinkMeasurement) -> HostCheck {
     let summary = format!(
         "coordinator latency {:.1} ms, upload {}/s, download {}/s",
         link.latency.as_secs_f64() * 1e3,
@@ -86,7 +86,7 @@ fn rate_link(link: &LinkMeasurement) -> HostCheck {
         ByteSize(link.download)
     );
 
-    if link.latency > LATENCY_MAX || link.upload.min(link.download) < THROUGHPUT_MIN {
+    if link.latency > LATENCY_MAX || link.upload.min(link.download) < BYTES_PER_SECOND_MIN {
         let remedy =
             "inputs and results will transfer slowly; check the network link and any proxy or VPN";
         HostCheck::warn(NAME, summary, remedy)
@@ -106,10 +106,10 @@ mod tests {
             upload,
             download,
         };
-        let usual = rate_link(&link(20, 12 << 20, 90 << 20));
+        let usual = judge_link(&link(20, 12 << 20, 90 << 20));
         assert_eq!(usual.state, "ok");
         assert!(usual.found.contains("latency 20.0 ms"), "{}", usual.found);
-        assert_eq!(rate_link(&link(400, 12 << 20, 90 << 20)).state, "warn");
-        assert_eq!(rate_link(&link(20, 12 << 20, 1 << 20)).state, "warn");
+        assert_eq!(judge_link(&link(400, 12 << 20, 90 << 20)).state, "warn");
+        assert_eq!(judge_link(&link(20, 12 << 20, 1 << 20)).state, "warn");
     }
 }

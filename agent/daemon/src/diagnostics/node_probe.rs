@@ -31,7 +31,7 @@ const BYTES_MAX: u64 = 16 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Runs one side of a probe and reports to the coordinator. The listener reports its port; the
-/// connecting side reports the result.
+/// connecting side reports the result. `ticket` ties a report to the coordinator's request.
 pub(super) async fn handle_probe_request(channels: &AgentChannels, ticket: &str, check: &WayCheck) {
     // Only the connecting side is given a port.
     if check.port != 0 {

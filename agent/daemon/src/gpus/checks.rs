@@ -91,7 +91,7 @@ impl DeviceCheckState {
 }
 
 /// Self-tests the devices that a worker releases, but only if it held them for long, since other
-/// tasks may already be waiting for them.
+/// tasks may already be waiting for them. `held_since_ms` is 0 if the worker never started.
 pub(crate) async fn self_test_released_devices(
     devices: &Arc<DeviceManager>,
     uuids: &[String],

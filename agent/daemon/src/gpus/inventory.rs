@@ -21,7 +21,7 @@ fn device(info: &DeviceInfo, sample: Option<&DeviceSample>) -> v1::Device {
     let (health, busy, warning) = match &info.health {
         HealthStatus::Ok => ("ok", "", ""),
         HealthStatus::Warned(reason) => ("ok", "", reason.as_str()),
-        HealthStatus::Busy(user) => ("ok", user.as_str(), ""),
+        HealthStatus::Busy(occupant) => ("ok", occupant.as_str(), ""),
         HealthStatus::Faulty(reason) => (reason.as_str(), "", ""),
     };
     let processes = sample.and_then(|sample| sample.processes.as_deref()).unwrap_or_default();

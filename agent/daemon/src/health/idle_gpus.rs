@@ -47,6 +47,7 @@ impl IdleDetector {
                 let Some(sample) = samples.iter().find(|sample| sample.uuid == info.uuid) else {
                     continue;
                 };
+                // `report.idle` describes the idle GPUs, and is empty if there are none.
                 let was_idle = !report.idle.is_empty();
                 if is_idle(windows, sample, &rule, was_idle) {
                     idle.push(info.index);

@@ -29,16 +29,17 @@ pub(crate) struct NodePressure {
     pub(crate) largest_disk_users: String,
 }
 
-/// Polls every second and publishes the node's pressure in `latest`. `disk` holds the reason why
-/// the disk is failing, or an empty string if it works.
+/// Polls every second and publishes the node's pressure in `latest`. `disk_fault` holds the reason
+/// why the disk is failing, or an empty string if it works.
 pub(crate) async fn watch_pressure(
     cache: Arc<CacheContext>,
     devices: Arc<DeviceManager>,
-    disk: watch::Receiver<String>,
+    disk_fault: watch::Receiver<String>,
     latest: watch::Sender<NodePressure>,
 ) {
     let mut tick = tokio::time::interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    // Says how full the disk is. Empty while it has enough space.
     let mut shortage = String::new();
     let mut largest_users = String::new();
     let mut usage_scan: Option<BlockingTask<String>> = None;
@@ -54,12 +55,12 @@ pub(crate) async fn watch_pressure(
         }
 
         let ctx = cache.clone();
-        let was_short = !shortage.is_empty();
+        let was_full = !shortage.is_empty();
         // The disk may hang.
-        let measured = blocking(move || disk_full_reason(&ctx.paths.root, was_short)).await;
+        let measured = blocking(move || disk_full_reason(&ctx.paths.root, was_full)).await;
         // Update only on a transition, so the message keeps the figures from that moment.
         if let Ok(Some(new_shortage)) = measured
-            && !eviction.evict_before_reporting(&cache, new_shortage.is_empty(), was_short)
+            && !eviction.evict_before_reporting(&cache, new_shortage.is_empty(), was_full)
             && new_shortage.is_empty() != shortage.is_empty()
         {
             shortage = new_shortage;
@@ -71,7 +72,8 @@ pub(crate) async fn watch_pressure(
                 (!shortage.is_empty()).then(|| blocking(move || cache::largest_disk_users(&ctx)));
         }
 
-        let parts = [Some(shortage.clone()), Some(disk.borrow().clone()), devices.drain_reason()];
+        let parts =
+            [Some(shortage.clone()), Some(disk_fault.borrow().clone()), devices.drain_reason()];
         let parts: Vec<String> =
             parts.into_iter().flatten().filter(|part| !part.is_empty()).collect();
         let pressure =
@@ -126,8 +128,8 @@ impl EvictionTask {
 
 /// Returns a message if the disk is too full for new work, an empty string if it is not, or `None`
 /// if its usage cannot be read.
-fn disk_full_reason(root: &Path, was_short: bool) -> Option<String> {
-    let Some(shortage) = DiskUsage::measure(root)?.shortage_message(was_short) else {
+fn disk_full_reason(root: &Path, was_full: bool) -> Option<String> {
+    let Some(shortage) = DiskUsage::measure(root)?.shortage_message(was_full) else {
         return Some(String::new());
     };
     Some(format!("disk full: {shortage} in {}", root.display()))

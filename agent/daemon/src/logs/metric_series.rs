@@ -1,6 +1,9 @@
 //! Ships a running worker's metrics: the latest values go into its report, and all lines into the
 //! store. The lines come from the stage's `$RUNYARD_METRICS` file and from the merged points, which
 //! the agent collects from TensorBoard and MLflow.
+//!
+//! To *seal* lines is to upload them as a segment, which the coordinator records. A worker's first
+//! lines get *early seals*, so that its curves appear soon.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -115,7 +118,7 @@ impl MetricsShipper {
             let from = self.read_to;
             let bytes = blocking(move || read_metrics_chunk(&workspace_root, from)).await;
             let Some(bytes) =
-                self.or_log(WorkerFailure::flatten(bytes)).filter(|bytes| !bytes.is_empty())
+                self.ok_or_log(WorkerFailure::flatten(bytes)).filter(|bytes| !bytes.is_empty())
             else {
                 break;
             };
@@ -123,7 +126,7 @@ impl MetricsShipper {
             self.queue.push_stage_file(from, &bytes, wall_ms());
             self.read_to += bytes.len() as u64;
             let has_metrics = true;
-            self.note_queued(has_metrics).await?;
+            self.seal_or_schedule(has_metrics).await?;
         }
         Ok(self.read_to > previous_end)
     }
@@ -142,7 +145,7 @@ impl MetricsShipper {
             };
             worker::merge_new_metrics(paths, &self.job, gpu_lines).await
         };
-        let Some(merged) = self.or_log(merged) else { return false };
+        let Some(merged) = self.ok_or_log(merged) else { return false };
 
         let has_metrics = merged.metric_bytes > self.merged.metric_bytes;
         self.merged = merged;
@@ -179,6 +182,7 @@ impl MetricsShipper {
     }
 
     async fn queue_merged(&mut self, has_ended: bool) -> Result<(), SegmentSealError> {
+        // An offset in the file of merged points, like a position's `merged`.
         let end = self.merged.bytes;
         if has_ended {
             let has_more_merged = self.queue.end().merged < end;
@@ -193,17 +197,17 @@ impl MetricsShipper {
                     .map_err(|error| WorkerFailure::system_error_from(&error))
             });
             let lines = WorkerFailure::flatten(lines.await);
-            let Some(lines) = self.or_log(lines) else { break };
+            let Some(lines) = self.ok_or_log(lines) else { break };
             self.queue.push_merged(lines, wall_ms());
             // Only GPU samples lie beyond the last metric.
             let has_metrics = from < self.merged.metric_bytes;
-            self.note_queued(has_metrics).await?;
+            self.seal_or_schedule(has_metrics).await?;
         }
         Ok(())
     }
 
     /// Starts the wait of the queued records, or seals them if they fill a segment.
-    async fn note_queued(&mut self, has_metrics: bool) -> Result<(), SegmentSealError> {
+    async fn seal_or_schedule(&mut self, has_metrics: bool) -> Result<(), SegmentSealError> {
         match self.queue.end().offset - self.queue.start() {
             0 => {}
             bytes if bytes >= SEGMENT_BYTES as u64 => {
@@ -233,7 +237,7 @@ impl MetricsShipper {
             let save =
                 move || end.save(&folder).map_err(|error| WorkerFailure::system_error_from(&error));
             let saved = WorkerFailure::flatten(blocking(save).await);
-            self.or_log(saved);
+            self.ok_or_log(saved);
         }
 
         let sealed_to = match segment {
@@ -249,7 +253,7 @@ impl MetricsShipper {
     }
 
     /// Logs a failure to read or write a file. The next poll tries again.
-    fn or_log<T>(&self, result: Result<T, WorkerFailure>) -> Option<T> {
+    fn ok_or_log<T>(&self, result: Result<T, WorkerFailure>) -> Option<T> {
         let log = |fault: &WorkerFailure| {
             tracing::debug!(worker = %self.job.key, reason = fault.reason, "failed to access metrics");
         };

@@ -33,6 +33,7 @@ pub(super) struct SealSchedule {
     any_since: Option<Instant>,
     /// GPU samples do not count here, or they would use up the early seals.
     metrics_since: Option<Instant>,
+    /// The number of seals so far that included metrics.
     metric_seals: usize,
 }
 

@@ -69,14 +69,15 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, sender: mpsc::Sende
     if sender.send(chunk(None)).await.is_err() {
         return;
     }
+    // `system` asks for the agent's own log.
     if request.system {
         return stream_agent_log(&ctx.agent_log, request, sender).await;
     }
 
-    let Some(job) = find_worker(&ctx.registry, request) else { return };
-    let mut tail = LogTailer { offset: request.from, job, reader: None };
-    let mut output = tail.job.events.output.subscribe();
-    let mut state = tail.job.events.state.subscribe();
+    let Some(handle) = find_worker(&ctx.registry, request) else { return };
+    let mut tail = LogTailer { offset: request.from, handle, reader: None };
+    let mut output = tail.handle.events.output.subscribe();
+    let mut state = tail.handle.events.state.subscribe();
 
     loop {
         output.mark_unchanged();
@@ -148,7 +149,7 @@ fn to_log_part(record: SegmentRecord) -> LogPart {
 }
 
 struct LogTailer {
-    job: Arc<WorkerHandle>,
+    handle: Arc<WorkerHandle>,
     offset: u64,
     /// Positioned at `offset`, so that reading resumes without rescanning the spool segment.
     reader: Option<SpoolReader>,
@@ -171,20 +172,20 @@ enum TailAction {
 impl LogTailer {
     async fn read(&mut self, paths: &AgentPaths) -> Result<TailBatch, WorkerFailure> {
         let shim = self
-            .job
+            .handle
             .open_shim_dir(paths)
             .map_err(|error| WorkerFailure::system_error_from(&error))?;
-        let Some(worker) = shim else {
+        let Some(shim_dir) = shim else {
             return Ok(TailBatch { records: Vec::new(), next: TailAction::End });
         };
 
-        let open_spool = || SpoolReader::open(worker.path().join("spool")).read_from(self.offset);
+        let open_spool = || SpoolReader::open(shim_dir.path().join("spool")).read_from(self.offset);
         let reader = self.reader.take().unwrap_or_else(open_spool);
-        let batch = blocking(move || read(&worker, reader)).await??;
+        let batch = blocking(move || read(&shim_dir, reader)).await??;
 
         // Sealed data may have been pruned from the spool. The client then reads it from the store
         // and requests a new tail for the rest.
-        let sealed_to = self.job.log_sealed_to();
+        let sealed_to = self.handle.log_sealed_to();
         if batch.lost_at.is_some_and(|lost_at| lost_at < sealed_to) {
             return Ok(TailBatch { records: Vec::new(), next: TailAction::End });
         }
@@ -198,19 +199,20 @@ impl LogTailer {
 struct TailRead {
     records: Vec<SegmentRecord>,
     reader: SpoolReader,
+    /// The offset of the first output that is missing from the spool.
     lost_at: Option<u64>,
     next: TailAction,
 }
 
-fn read(worker: &WorkerDir, mut reader: SpoolReader) -> Result<TailRead, WorkerFailure> {
+fn read(shim_dir: &WorkerDir, mut reader: SpoolReader) -> Result<TailRead, WorkerFailure> {
     let mut records =
         reader.poll_new(READ_BYTES).map_err(|error| WorkerFailure::system_error_from(&error))?;
     if records.is_empty() && !reader.ended() {
         // Check whether the worker has ended only now, since that costs more than reading the
         // spool.
-        let state = worker.state().map_err(|error| WorkerFailure::system_error_from(&error))?;
+        let state = shim_dir.state().map_err(|error| WorkerFailure::system_error_from(&error))?;
         if matches!(state, WorkerDirState::Released | WorkerDirState::Lost { .. }) {
-            let end = worker.status().ok().flatten().map(|status| status.log_end_offset);
+            let end = shim_dir.status().ok().flatten().map(|status| status.log_end_offset);
             let final_records = reader.poll_final(READ_BYTES, end);
             records = final_records.map_err(|error| WorkerFailure::system_error_from(&error))?;
         }

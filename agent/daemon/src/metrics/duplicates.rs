@@ -33,7 +33,7 @@ struct AcceptedPoint {
     writer: PointWriter,
     at_ms: u64,
     /// The value in TensorBoard's precision.
-    bits: u32,
+    value_bits: u32,
 }
 
 impl DuplicateFilter {
@@ -60,7 +60,9 @@ impl DuplicateFilter {
         let may_repeat = is_same_writer && point.step == 0 && old.at_ms != new.at_ms
             || is_sequential && self.is_next_pass(&point.name, old, new);
 
-        if old.bits == new.bits && !may_repeat || self.get(self.exact_key(key, new)).is_some() {
+        if old.value_bits == new.value_bits && !may_repeat
+            || self.get(self.exact_key(key, new)).is_some()
+        {
             return PointVerdict::Duplicate;
         }
         if is_sequential {
@@ -77,7 +79,7 @@ impl DuplicateFilter {
     /// folds may reach the same value at the same step, and the second then sets the last value.
     fn is_next_pass(&self, name: &str, old: AcceptedPoint, new: AcceptedPoint) -> bool {
         let Some(last) = self.get(self.hasher.hash_one(name)) else { return false };
-        let has_moved_on = (last.at_ms, last.bits) != (old.at_ms, old.bits);
+        let has_moved_on = (last.at_ms, last.value_bits) != (old.at_ms, old.value_bits);
         has_moved_on && new.at_ms > old.at_ms && new.at_ms >= last.at_ms
     }
 
@@ -94,7 +96,8 @@ impl DuplicateFilter {
 
     /// Remembers a point of `$RUNYARD_METRICS`, which displaces any other of its name and step.
     pub(super) fn remember_stage_point(&mut self, name: &str, step: i64) {
-        let point = AcceptedPoint { writer: PointWriter::default(), at_ms: u64::MAX, bits: 0 };
+        let point =
+            AcceptedPoint { writer: PointWriter::default(), at_ms: u64::MAX, value_bits: 0 };
         self.insert(self.key(name, step), point);
     }
 
@@ -104,7 +107,7 @@ impl DuplicateFilter {
 
     /// Returns the key under which a point stays known after another has taken its step.
     fn exact_key(&self, key: u64, point: AcceptedPoint) -> u64 {
-        self.hasher.hash_one((key, point.at_ms, point.bits))
+        self.hasher.hash_one((key, point.at_ms, point.value_bits))
     }
 
     fn get(&self, key: u64) -> Option<AcceptedPoint> {
@@ -122,7 +125,7 @@ impl DuplicateFilter {
 impl AcceptedPoint {
     fn from_point(point: &MetricPoint) -> Self {
         let value = if point.value.is_nan() { f32::NAN } else { point.value as f32 };
-        Self { writer: point.writer, at_ms: point.at_ms, bits: value.to_bits() }
+        Self { writer: point.writer, at_ms: point.at_ms, value_bits: value.to_bits() }
     }
 }
 

@@ -29,6 +29,7 @@ pub(super) struct EventFile {
     inode: u64,
     /// The path at which it was first found. That names its metrics, even after a move.
     first_path: String,
+    /// Whether a directory above the file's own has an event file too.
     is_nested: bool,
     pub(super) offset: u64,
     /// The time of its first event, in Unix milliseconds.
@@ -134,7 +135,7 @@ impl EventFile {
         let end = end?;
 
         if !self.is_inherited && unix_ms(meta.mtime(), meta.mtime_nsec()) >= read.started_ms {
-            self.report(end, damaged_at, read);
+            self.warn_of_damage(end, damaged_at, read);
         }
         Ok(end == BatchEnd::More)
     }
@@ -169,7 +170,7 @@ impl EventFile {
         event.for_each_scalar(add).ok()
     }
 
-    fn report(&self, end: BatchEnd, damaged_at: Option<u64>, read: &mut EventFileRead<'_>) {
+    fn warn_of_damage(&self, end: BatchEnd, damaged_at: Option<u64>, read: &mut EventFileRead<'_>) {
         let path = self.display_path();
         let offset = self.offset;
 

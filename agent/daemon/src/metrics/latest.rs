@@ -100,7 +100,8 @@ impl LatestPoints {
 
 impl MergedSummary {
     /// Adds the merged values to a report that has those of `$RUNYARD_METRICS`, which take
-    /// precedence. Returns the warnings for the task's result.
+    /// precedence. Returns the warnings for the task's result. A truncated file gives none if the
+    /// worker `was_killed`.
     pub(crate) fn add_to(&self, report: &mut WorkerReport, was_killed: bool) -> Vec<String> {
         let mut notes = self.notes.clone();
         let mut name_bytes: usize = report.metrics.keys().map(String::len).sum();

@@ -1,5 +1,5 @@
-//! Reads a worker's event files and MLflow points, and appends each point once to the file of merged
-//! points. Everything here blocks.
+//! Reads a worker's TensorBoard event files and MLflow points, and appends each point once to the
+//! file of merged points. Everything here blocks.
 
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::os::unix::fs::FileExt as _;
@@ -44,6 +44,7 @@ struct MergeProgress {
     bytes: u64,
     /// The end of that file's last line that is not a GPU sample.
     metric_bytes: u64,
+    /// The read offset in the inbox, the file that holds the stage's MLflow points.
     inbox_offset: u64,
     event_files: Vec<EventFile>,
     notes: MergeWarnings,
@@ -79,6 +80,7 @@ pub(super) fn has_no_sources(folder: &Path, entries_max: usize) -> bool {
 
 impl MetricMerger {
     /// Starts the merge for a worker's directory, or continues that of an earlier agent process.
+    /// For a trial, `rule` names the metric and the steps at which it may be stopped early.
     pub(crate) fn open(
         folder: &Path,
         started_ms: u64,

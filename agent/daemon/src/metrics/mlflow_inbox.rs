@@ -1,4 +1,5 @@
-//! The file in which the MLflow endpoint leaves a worker's points for the merger.
+//! The file in which the MLflow endpoint leaves a worker's points until they are merged into its
+//! metric series.
 //!
 //! A record is appended before the client gets its response. If the agent dies in between, the
 //! client repeats the request.
@@ -53,6 +54,7 @@ impl MlflowRecord {
 #[derive(Debug, Default)]
 pub(super) struct MlflowInboxReader {
     offset: u64,
+    /// The time of each run's first record, by the checksum of the run's ID.
     started_ms: BTreeMap<u32, u64>,
 }
 
@@ -94,6 +96,7 @@ impl MlflowInboxReader {
         Ok(true)
     }
 
+    /// Identifies the record's run as a source of points. Only event files have a `directory_id`.
     fn writer(&mut self, record: &MlflowRecord) -> PointWriter {
         if self.started_ms.len() >= RUNS_MAX {
             self.started_ms.clear();

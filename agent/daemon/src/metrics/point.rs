@@ -25,7 +25,8 @@ pub(super) struct MetricPoint {
 }
 
 impl MetricPoint {
-    /// Appends the point's line to `out`. Readers of the series ignore `_writer`.
+    /// Appends the point's line to `out`, with `step` in place of its own; `None` writes no step.
+    /// Readers of the series ignore `_writer`.
     pub(super) fn write_line(&self, step: Option<i64>, out: &mut Vec<u8>) {
         let step = step.map(|step| format!(r#","step":{step}"#)).unwrap_or_default();
         let extra_fields = format!(r#"{step},"_writer":{}"#, self.writer.id);

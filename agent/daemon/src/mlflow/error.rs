@@ -1,4 +1,4 @@
-//! The endpoint's own errors, in MLflow's form.
+//! The errors that the agent's MLflow endpoint itself gives to stages, in MLflow's form.
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 /// Why a request got no answer from the coordinator.
 #[derive(Debug)]
 pub(super) enum EndpointError {
-    /// The secret is not that of a running worker.
+    /// The secret in the request's URL is not that of a running worker.
     Expired,
     Denied(String),
     BadRequest(String),

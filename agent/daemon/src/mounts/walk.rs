@@ -98,7 +98,7 @@ pub(super) fn fingerprint(
 ) -> Result<MountFingerprint, WalkError> {
     let buffer = vec![0; if hashes_content { READ_BYTES } else { 0 }];
     let hash = blake3::Hasher::new_derive_key(HASH_CONTEXT);
-    let shared = network_fs::is_on_network_fs(root);
+    let all_on_network_fs = network_fs::is_on_network_fs(root);
     let device = (0, 0);
     let mut walk = MountWalker {
         root,
@@ -108,7 +108,7 @@ pub(super) fn fingerprint(
         hash,
         buffer,
         names: 0,
-        shared,
+        all_on_network_fs,
         device,
     };
 
@@ -129,7 +129,7 @@ pub(super) fn fingerprint(
     }
 
     let digest = Digest::from_bytes(*walk.hash.finalize().as_bytes());
-    Ok(MountFingerprint { digest, is_on_network_fs: walk.shared })
+    Ok(MountFingerprint { digest, is_on_network_fs: walk.all_on_network_fs })
 }
 
 struct MountWalker<'a> {
@@ -142,7 +142,7 @@ struct MountWalker<'a> {
     /// Number of names currently held.
     names: usize,
     /// Whether everything seen so far is on a network file system.
-    shared: bool,
+    all_on_network_fs: bool,
     /// The device of the directory checked last.
     device: (u32, u32),
 }
@@ -151,7 +151,7 @@ struct MountWalker<'a> {
 struct WalkFrame {
     dir: Dir,
     path: PathBuf,
-    count: usize,
+    name_count: usize,
     names: std::vec::IntoIter<CString>,
     /// The current batch of entries, with their metadata.
     batch: std::vec::IntoIter<(CString, io::Result<EntryMetadata>)>,
@@ -174,7 +174,7 @@ impl MountWalker<'_> {
         let mut stack = vec![self.list(top, PathBuf::new())?];
         while let Some(frame) = stack.last_mut() {
             let Some((name, metadata)) = frame.next() else {
-                self.names -= frame.count;
+                self.names -= frame.name_count;
                 stack.pop();
                 continue;
             };
@@ -214,7 +214,7 @@ impl MountWalker<'_> {
         Ok(WalkFrame {
             dir,
             path,
-            count: names.len(),
+            name_count: names.len(),
             names: names.into_iter(),
             batch: Vec::new().into_iter(),
         })
@@ -239,8 +239,8 @@ impl MountWalker<'_> {
                 let child = Dir::openat(dir, name.as_c_str(), DIR_FLAGS, Mode::empty());
                 let child = child.map_err(|errno| self.unreadable(path, errno))?;
                 // The directory may be the mount point of another file system.
-                if self.shared && metadata.device != self.device {
-                    self.shared = network_fs::is_open_dir_on_network_fs(&child);
+                if self.all_on_network_fs && metadata.device != self.device {
+                    self.all_on_network_fs = network_fs::is_open_dir_on_network_fs(&child);
                     self.device = metadata.device;
                 }
                 return Ok(Some(child));

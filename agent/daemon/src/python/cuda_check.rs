@@ -25,8 +25,9 @@ pub(crate) fn cuda_mismatch(
     polled.map_err(|error| WorkerFailure::system_error_from(&error))?;
     let mut assigned =
         devices.inventory().into_iter().filter(|device| spec.devices.contains(&device.uuid));
-    Ok(assigned
-        .find_map(|device| describe(&required, device.cuda.as_deref()?, device.driver.as_deref())))
+    Ok(assigned.find_map(|device| {
+        describe_mismatch(&required, device.cuda.as_deref()?, device.driver.as_deref())
+    }))
 }
 
 /// Returns whether the stage loads NVIDIA's `cuda-compat` libraries, with which an older driver runs
@@ -38,7 +39,11 @@ fn has_forward_compatibility(spec: &WorkerSpec) -> bool {
         .any(|dir| dir.to_string_lossy().contains("compat") && dir.join("libcuda.so.1").exists())
 }
 
-fn describe(required: &CudaRequirement, supported: &str, driver: Option<&str>) -> Option<String> {
+fn describe_mismatch(
+    required: &CudaRequirement,
+    supported: &str,
+    driver: Option<&str>,
+) -> Option<String> {
     let CudaRequirement { major, package } = required;
     let supported_major: u32 = supported.split('.').next()?.parse().ok()?;
     let driver = driver.map(|version| format!(" {version}")).unwrap_or_default();
@@ -58,10 +63,10 @@ mod tests {
     #[test]
     fn only_a_newer_major_version_is_a_mismatch() {
         let required = CudaRequirement { major: 13, package: "torch 2.16.0".into() };
-        let text = describe(&required, "12.4", Some("550.54")).expect("a mismatch");
+        let text = describe_mismatch(&required, "12.4", Some("550.54")).expect("a mismatch");
         for part in ["torch 2.16.0", "CUDA 13", "550.54", "CUDA 12.4", "gpu: { cuda:"] {
             assert!(text.contains(part), "{text}");
         }
-        assert_eq!(describe(&required, "13.0", None), None);
+        assert_eq!(describe_mismatch(&required, "13.0", None), None);
     }
 }

@@ -83,13 +83,13 @@ fn check_is_current(
     roots: &[(&String, &Value)],
     packages: &[&Table],
 ) -> Result<(), String> {
-    let is_plain =
+    let is_unconditional =
         |entry: &Value| !entry.is_array() && entry.get("python").or(entry.get("markers")).is_none();
-    let plain = roots
+    let poetry_names = roots
         .iter()
-        .filter(|(_, entry)| is_plain(entry))
+        .filter(|(_, entry)| is_unconditional(entry))
         .map(|(name, _)| normalize_package_name(name));
-    let standard =
+    let pep_621_lines =
         strings(lookup(project, &["project", "dependencies"])).filter(|line| !line.contains(';'));
     let locked: Vec<String> = packages
         .iter()
@@ -97,7 +97,10 @@ fn check_is_current(
         .map(normalize_package_name)
         .collect();
 
-    match plain.chain(standard.filter_map(requirement_name)).find(|name| !locked.contains(name)) {
+    match poetry_names
+        .chain(pep_621_lines.filter_map(requirement_name))
+        .find(|name| !locked.contains(name))
+    {
         Some(name) => {
             Err(format!("it lacks `{name}`, which pyproject.toml requires; run `poetry lock`"))
         }
@@ -136,6 +139,7 @@ fn locked_package(lock: &Table, package: &Table, marker: &str) -> Result<LockedP
     let mut requirement =
         match (source("type"), source("resolved_reference").or(source("reference"))) {
             (None, _) => format!("{name}=={version}"),
+            // Poetry's name for a package index other than PyPI.
             (Some("legacy"), reference) => {
                 index = Some(PackageIndex {
                     name: reference.unwrap_or_default().into(),

@@ -73,6 +73,7 @@ pub(super) struct RequirementsReader<'a> {
     base: &'a str,
     /// The directory of the project whose indexes apply to all packages.
     main_project: &'a str,
+    /// The indexes and requirements from `[tool.uv]`, as they go into the environment's spec.
     uv: UvSources,
     /// The entries of `[tool.uv.sources]` for `uv.requirements`, and the indexes that they name.
     uv_sources: Table,

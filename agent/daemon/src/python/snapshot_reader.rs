@@ -19,8 +19,8 @@ pub(super) struct SnapshotReader<'a> {
 }
 
 impl<'a> SnapshotReader<'a> {
-    pub(super) fn new(work: &'a Path) -> Self {
-        Self { root: work, bytes_left: BYTES_MAX }
+    pub(super) fn new(snapshot_dir: &'a Path) -> Self {
+        Self { root: snapshot_dir, bytes_left: BYTES_MAX }
     }
 
     pub(super) fn has(&self, path: &str) -> bool {

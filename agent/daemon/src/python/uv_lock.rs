@@ -15,10 +15,10 @@ use super::uv_settings::{UvSettings, is_outside_snapshot};
 /// The registry that uv records if no index is configured. The node's default index replaces it.
 const PYPI: &str = "https://pypi.org/simple";
 
-/// Reads the lock file at `path` in the snapshot `work`, given the output of `uv export` for it.
-pub(super) fn read(work: &Path, path: &str, exported: &str) -> Result<Requirements, String> {
+/// Reads the lock file at `path` in the snapshot `work_dir`, given its `uv export` output.
+pub(super) fn read(work_dir: &Path, path: &str, exported: &str) -> Result<Requirements, String> {
     let folder = folder_of(path);
-    let mut reader = RequirementsReader::new(work, folder);
+    let mut reader = RequirementsReader::new(work_dir, folder);
     let lock = reader.files.toml(path)?;
     let settings = UvSettings::read(&mut reader.files, folder)?;
 

@@ -99,8 +99,8 @@ fn describe_isolation(ctx: &SessionContext) -> String {
 }
 
 /// Returns the local address of the route to the coordinators, without sending any packet to them.
-pub(crate) fn local_route_address(addresses: &[String]) -> String {
-    let local = addresses.iter().find_map(|text| {
+pub(crate) fn local_route_address(coordinator_addresses: &[String]) -> String {
+    let local = coordinator_addresses.iter().find_map(|text| {
         let text = text.trim().trim_start_matches("https://").trim_end_matches('/');
         let with_port = format!("{text}:7443");
         let coordinator =

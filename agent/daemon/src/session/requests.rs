@@ -52,6 +52,7 @@ impl RequestHandlers {
     /// Runs the host diagnostics, or a node-to-node probe.
     pub(super) fn run_diagnostics(&self, request: CheckRequest) {
         let ctx = self.diagnostics.clone();
+        // `way` describes the network path to probe.
         let is_probe = request.way.is_some();
         let work = async move { diagnostics::handle_check_request(&ctx, request).await };
         if is_probe {

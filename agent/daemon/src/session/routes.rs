@@ -1,4 +1,7 @@
 //! Converts the gateway's routes and reports between the wire types and its own.
+//!
+//! The *watch* is the statistical comparison of a revision with its baseline, and starts again when
+//! `watch_epoch` changes. An *e-value* is a test's evidence against the revision.
 
 use runyard_gateway::{
     RateLimit, ReadinessProbe, Replica, Route, RouteKey, RouteRevision, WatchSignal,

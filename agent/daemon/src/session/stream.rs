@@ -328,6 +328,7 @@ fn frees_unhealthy_device(report: &wire::Report, devices: &[DeviceInfo]) -> bool
     let has_faulty_device =
         devices.iter().any(|device| matches!(device.health, HealthStatus::Faulty(_)));
     report.workers.iter().any(|worker| {
+        // `struck` describes a device fault that hit the worker.
         let had_device_fault = !worker.struck.is_empty();
         had_device_fault || (has_faulty_device && worker.phase() == wire::Phase::Released)
     })

@@ -41,7 +41,7 @@ impl<'a> ProcessTree<'a> {
             launchers.extend(differing.map(|ancestor| ancestor.pid));
         }
 
-        let launched = self.group_by(|process| {
+        let launched = self.one_process_per_rank(|process| {
             if launchers.contains(&process.pid) { None } else { global_rank(process) }
         });
         if !launched.is_empty() {
@@ -49,7 +49,8 @@ impl<'a> ProcessTree<'a> {
         }
 
         // Lightning's first process is a rank too, and starts the others with only a local rank.
-        let local = self.group_by(|process| Some(variable(process, LOCAL_RANK).unwrap_or(0)));
+        let local =
+            self.one_process_per_rank(|process| Some(variable(process, LOCAL_RANK).unwrap_or(0)));
         numbered(local.iter().map(|rank| rank.process).collect(), node_rank)
     }
 
@@ -79,7 +80,10 @@ impl<'a> ProcessTree<'a> {
 
     /// Picks one process for each number: the topmost Python process, whose children are its
     /// helpers. Of several it is the youngest, since a script starts its background services first.
-    fn group_by(&self, number_of: impl Fn(&StageProcess) -> Option<u32>) -> Vec<Rank<'a>> {
+    fn one_process_per_rank(
+        &self,
+        number_of: impl Fn(&StageProcess) -> Option<u32>,
+    ) -> Vec<Rank<'a>> {
         let mut chosen = BTreeMap::new();
         for process in self.processes {
             let Some(number) = number_of(process) else { continue };

@@ -134,7 +134,7 @@ fn adopt(
         }
     };
 
-    let port = desired.master_port;
+    let master_port = desired.master_port;
     let job = ctx.registry.upsert_worker(key, Arc::new(desired));
     let is_running = matches!(state, WorkerDirState::Running);
     job.set_adopted(AdoptedWorker {
@@ -152,20 +152,20 @@ fn adopt(
         read_only_mounts.find_map(|(path, _)| ctx.stores.environments.pin(path)),
     );
 
-    let spec_port = spec.and_then(|spec| port_of(&spec));
+    let replica_port = spec.and_then(|spec| port_of(&spec));
     let saved_report = directory::load_report(path);
     // Use the start time that the shim recorded, since the directory's files may predate the
     // worker.
     let started_ms = worker.as_ref().and_then(|worker| worker.started_ms().ok().flatten());
     let started_ms = started_ms.unwrap_or(0);
-    let ready = ready_files::has_passed(&ctx.paths, &job);
+    let has_passed_readiness = ready_files::has_passed(&ctx.paths, &job);
     ctx.outbox.update_later(key, |report| {
         report.started_ms = started_ms;
-        report.ready = ready;
+        report.ready = has_passed_readiness;
         if job.spec().serve.is_some() {
-            report.port = spec_port.unwrap_or(0);
+            report.port = replica_port.unwrap_or(0);
         } else if job.spec().nnodes > 1 && job.spec().rank == 0 {
-            report.port = port;
+            report.port = master_port;
         }
         if let Some(saved_report) = &saved_report {
             publish::merge_final_report(report, saved_report.clone());
@@ -175,6 +175,7 @@ fn adopt(
         publish::mark_unsynced_output(&job, saved_report);
     }
 
+    // A `Released` worker directory has no process left, whereas a `Finished` one still has some.
     Some(match (state, saved_report) {
         // A report with outputs is saved only on success.
         (WorkerDirState::Released, Some(_)) => {

@@ -89,8 +89,8 @@ pub(super) fn shared_paths(
         }
     }
     paths.extend(["PIP_CACHE_DIR", "UV_CACHE_DIR"].into_iter().filter_map(variable));
-    let libraries = operator_settings().iter().filter(|(name, _)| is_cache_directory(name));
-    paths.extend(libraries.map(|(_, path)| PathBuf::from(path)));
+    let library_caches = operator_settings().iter().filter(|(name, _)| is_cache_directory(name));
+    paths.extend(library_caches.map(|(_, path)| PathBuf::from(path)));
     paths.extend(venv.map(Path::to_path_buf));
 
     // Read-only mounts are recursive, and the worker's own directory must stay writable.

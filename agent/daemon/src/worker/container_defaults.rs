@@ -21,6 +21,7 @@ pub(super) fn with_container_defaults(
 ) -> Vec<OsString> {
     let mut lines = Vec::new();
     // Moving the cache of an image that configures or ships one would hide its models.
+    // `name` is a library's cache variable, and `default_patterns` match its default cache's files.
     for CacheDefault { name, default_patterns, variables } in caches {
         lines.push(format!(r#"if [ -z "${name}" ] && ! exists {default_patterns}; then"#));
         let unless_set = |(name, value): &(String, String)| {

@@ -29,7 +29,9 @@ pub(crate) struct WorkerContext {
     pub(crate) mlflow: Arc<MlflowAccess>,
     pub(crate) mount_scanner: Arc<MountScanner>,
     pub(crate) registry: Arc<WorkerRegistry>,
+    /// Reports on their way to the coordinator.
     pub(crate) outbox: Arc<ReportOutbox>,
+    /// Events for the agent's own state machine.
     pub(crate) inbox: ReconcilerInbox,
     pub(crate) client: Arc<CoordinatorClient>,
     pub(crate) tasks: TaskSpawner,

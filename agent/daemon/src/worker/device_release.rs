@@ -18,7 +18,7 @@ const WEDGED_AFTER: Duration = Duration::from_secs(15);
 /// Maximum time that a worker's result waits for its devices to empty.
 const RESULT_DELAY_MAX: Duration = Duration::from_secs(2);
 /// Maximum time that a worker's result waits for a self-test of its devices.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+const SELF_TEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval between checks for leftovers. `WEDGED_POLL_INTERVAL` applies once they are stuck.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const WEDGED_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -108,7 +108,7 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
         started_ms,
         interval
     ));
-    if tokio::time::timeout(CHECK_TIMEOUT, &mut self_test).await.is_err() {
+    if tokio::time::timeout(SELF_TEST_TIMEOUT, &mut self_test).await.is_err() {
         ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
         self_test.await;
     }

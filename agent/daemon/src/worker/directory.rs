@@ -148,10 +148,10 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     let uid = &job.unique_name;
     // Reuse directories only if the kernel cleared the worker's PID namespace, so that no process
     // can still hold them open. An adopted worker's are never reused, since its shim may be of
-    // another version. Nor are those of a fork's worker.
-    let is_process = job.spec().image.is_empty();
+    // another version. Nor are those of a fork's worker, which has a cache scope.
+    let is_host_process = job.spec().image.is_empty();
     let is_trusted = job.spec().cache_scope.is_empty() && !job.is_adopted();
-    let is_reusable = ctx.host.isolation.pid_namespace && is_process && is_trusted;
+    let is_reusable = ctx.host.isolation.pid_namespace && is_host_process && is_trusted;
 
     let release_shim_dir = |shim: WorkerDir| {
         if is_reusable { ctx.host.shim_pool.recycle(&shim) } else { shim.remove() }

@@ -42,7 +42,7 @@ pub(super) struct NodeEnvContext<'a> {
     pub(super) master_port: u16,
     /// The operator's settings and the cache directories of the worker's libraries.
     pub(super) library_variables: &'a [(String, String)],
-    /// The worker's devices in the order of their numbers, if they can be numbered.
+    /// The worker's device UUIDs in the order of their CUDA indexes, if they can be numbered.
     pub(super) numbered_devices: Option<&'a [String]>,
 }
 
@@ -63,7 +63,7 @@ pub(super) fn variables(
     let stage_env = prepend_python_path(stage_env, &prepared.source_dirs)?;
 
     let mut host_env = match node.user {
-        _ if node.is_container => network_environment(),
+        _ if node.is_container => host_environment_for_container(),
         Some((name, home)) => user_environment(name, home),
         None => host_environment().to_vec(),
     };
@@ -149,7 +149,7 @@ fn user_environment(name: &str, home: &Path) -> Vec<(OsString, OsString)> {
 
 /// Returns the host variables that also apply in a container: time zone, proxies and package
 /// indexes, but no paths.
-fn network_environment() -> Vec<(OsString, OsString)> {
+fn host_environment_for_container() -> Vec<(OsString, OsString)> {
     const NAMES: [&str; 7] = [
         "TZ",
         "HTTP_PROXY",

@@ -31,7 +31,8 @@ pub(crate) struct ShareState {
 }
 
 impl ShareState {
-    /// Adds a sample in which the worker used `used` bytes, if that is known, of `limit`.
+    /// Adds a sample in which the worker used `used` bytes, if that is known, of `limit`, which is
+    /// 0 if unknown.
     pub(super) fn add_sample(&mut self, used: Option<u64>, limit: u64) {
         if limit > 0
             && let Some(used) = used

@@ -70,7 +70,7 @@ struct WorkerHandleState {
     adopted: Option<AdoptedWorker>,
     /// The key of the worker's Python environment, and the pin that protects it from eviction.
     environment: Option<(String, EnvironmentPin)>,
-    /// The workspace's fingerprint, if it came from the pool.
+    /// The workspace's fingerprint, if it came from the pool of reusable workspaces.
     fingerprint: Option<WorkspaceFingerprint>,
     gpu_share: ShareState,
 }
@@ -263,6 +263,7 @@ impl WorkerHandle {
     /// Records that the worker will certainly write nothing more. Called by the supervising task.
     pub(crate) fn set_finished(&self) {
         self.finished.send_replace(true);
+        // Wakes the tasks that wait for a change of the worker's state.
         self.events.state.send_modify(|n| *n = n.wrapping_add(1));
     }
 

@@ -55,8 +55,8 @@ impl PlannedInput {
     }
 
     /// Returns each file's name in the input's tree, and its absolute path.
-    pub(super) fn files(&self, work: &Path) -> Vec<(RelPath, PathBuf)> {
-        let folder = work.join(self.folder.as_str());
+    pub(super) fn files(&self, work_dir: &Path) -> Vec<(RelPath, PathBuf)> {
+        let folder = work_dir.join(self.folder.as_str());
         let files = self.tree.iter().flat_map(|tree| &tree.files);
         let name = |path: &RelPath| self.renamed_from.as_ref().unwrap_or(path).clone();
         files.map(|file| (name(&file.path), folder.join(file.path.as_str()))).collect()

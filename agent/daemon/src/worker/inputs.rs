@@ -108,6 +108,7 @@ pub(super) async fn place(
             });
         }
 
+        // For the outputs of a matrix, the stage gets the one directory that they share.
         let entry = (
             plan.name,
             plan.shared_folder
@@ -176,6 +177,7 @@ async fn mount(
     let allowed = ctx.config.mounts.clone();
     let user = ctx.stage_user(job).cloned();
 
+    // `at` is the input's path in the working directory. Without it, the stage gets the host path.
     let link = if input.at.is_empty() {
         None
     } else {

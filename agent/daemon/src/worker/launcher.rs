@@ -50,6 +50,7 @@ pub(super) fn wrap(
     // Accelerate would give even a single rank only one thread.
     let sets_threads = process_count(spec) > 1 || spec.launcher == "accelerate";
     let threads = if sets_threads { default_threads_statement(spec) } else { String::new() };
+    // The mark is a `NAME=VALUE` that tells the launcher's own processes from its ranks.
     let script = format!("{threads}\nexport {RANK_LAUNCHER_MARK}{RUN_PROGRAM}");
     let arguments: [OsString; 3] =
         [program_directory(workspace).into(), spec.launcher.as_str().into(), save_marker.into()];

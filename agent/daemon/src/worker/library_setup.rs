@@ -27,6 +27,7 @@ const NCCL_FILES: [&str; 3] = ["NCCL_TOPO_FILE", "NCCL_GRAPH_FILE", "NCCL_CONF_F
 /// The properties of the node that a worker's setup depends on.
 #[derive(Debug)]
 pub(super) struct LibraryHost<'a> {
+    /// The library variables that the node's operator has set in the agent's environment.
     pub(super) operator_settings: &'a [(String, String)],
     /// The project's stage user; `None` for the agent's own.
     pub(super) stage_user: Option<&'a Account>,
@@ -67,6 +68,7 @@ pub(super) struct CacheDefault {
 pub(super) fn library_setup(spec: &WorkerSpec, host: &LibraryHost<'_>) -> LibrarySetup {
     let mut setup = LibrarySetup::default();
     let is_container = !spec.image.is_empty();
+    // Only a run for a fork's pull request has a cache scope of its own.
     let is_fork = !spec.cache_scope.is_empty();
     // A version 1 host process of the agent's own user shares the agent's home, and with it the
     // Hugging Face login.

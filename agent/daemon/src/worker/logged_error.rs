@@ -33,13 +33,13 @@ pub(super) fn is_distributed(spec: &WorkerSpec) -> bool {
 /// Adds the logged error to the report of a worker that did not succeed.
 pub(super) async fn add_logged_error(
     paths: &AgentPaths,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     was_stop_requested: bool,
     report: &mut WorkerReport,
 ) {
     // An OOM kill explains the failure better than anything in the log.
-    let exit = report.exit.as_ref().filter(|exit| !exit.oom && is_distributed(&job.spec()));
-    let (Some(exit), Ok(Some(shim))) = (exit, job.open_shim_dir(paths)) else { return };
+    let exit = report.exit.as_ref().filter(|exit| !exit.oom && is_distributed(&worker.spec()));
+    let (Some(exit), Ok(Some(shim))) = (exit, worker.open_shim_dir(paths)) else { return };
 
     let log_end = report.log_end;
     let ended_ms = exit.ended_ms;
@@ -56,8 +56,8 @@ pub(super) async fn add_logged_error(
     report.logged_error = logged.filter(|logged| !(has_crashed && logged.is_lost_peer));
 
     let is_lost_peer = matches!(report.logged_error, Some(LoggedError { is_lost_peer: true, .. }));
-    if is_lost_peer && !was_stop_requested && job.spec().nnodes > 1 {
-        job.skip_optional_steps.run_until_cancelled(tokio::time::sleep(LOST_PEER_DELAY)).await;
+    if is_lost_peer && !was_stop_requested && worker.spec().nnodes > 1 {
+        worker.skip_optional_steps.run_until_cancelled(tokio::time::sleep(LOST_PEER_DELAY)).await;
     }
 }
 

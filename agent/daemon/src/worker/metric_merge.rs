@@ -12,53 +12,55 @@ use crate::state_dir::AgentPaths;
 
 /// Fast path for a worker that has ended: returns `true` if a few small reads show that it has
 /// nothing to merge.
-pub(super) fn has_nothing_to_merge(paths: &AgentPaths, job: &WorkerHandle) -> bool {
-    !job.spec().merges_metrics
-        || job.merged_metrics.finish_if_empty(&job.folder(paths), job.is_adopted())
+pub(super) fn has_nothing_to_merge(paths: &AgentPaths, worker: &WorkerHandle) -> bool {
+    !worker.spec().merges_metrics
+        || worker.merged_metrics.finish_if_empty(&worker.folder(paths), worker.is_adopted())
 }
 
-/// Merges the points that a running worker has logged since the last call, and `gpu_lines`.
+/// Merges the points that a running worker has logged since the last call, and `gpu_lines`, its
+/// GPU samples as lines of the metrics file.
 pub(crate) async fn merge_new_metrics(
     paths: &AgentPaths,
-    job: &Arc<WorkerHandle>,
+    worker: &Arc<WorkerHandle>,
     gpu_lines: Vec<u8>,
 ) -> Result<MergedSummary, WorkerFailure> {
     let is_final = false;
-    merge(paths, job, gpu_lines, is_final).await
+    merge(paths, worker, gpu_lines, is_final).await
 }
 
 /// Reads all sources of an ended worker to their end. Later calls return the same summary.
 pub(crate) async fn merge_all_metrics(
     paths: &AgentPaths,
-    job: &Arc<WorkerHandle>,
+    worker: &Arc<WorkerHandle>,
 ) -> Result<MergedSummary, WorkerFailure> {
-    if has_nothing_to_merge(paths, job) {
+    if has_nothing_to_merge(paths, worker) {
         return Ok(MergedSummary::default());
     }
     let (gpu_lines, is_final) = (Vec::new(), true);
-    merge(paths, job, gpu_lines, is_final).await
+    merge(paths, worker, gpu_lines, is_final).await
 }
 
 async fn merge(
     paths: &AgentPaths,
-    job: &Arc<WorkerHandle>,
+    worker: &Arc<WorkerHandle>,
     gpu_lines: Vec<u8>,
     is_final: bool,
 ) -> Result<MergedSummary, WorkerFailure> {
-    if !job.spec().merges_metrics {
+    if !worker.spec().merges_metrics {
         return Ok(MergedSummary::default());
     }
 
-    let (paths, job) = (paths.clone(), job.clone());
-    blocking(move || job.merged_metrics.merge(&gpu_lines, is_final, || open(&paths, &job))).await?
+    let (paths, worker) = (paths.clone(), worker.clone());
+    blocking(move || worker.merged_metrics.merge(&gpu_lines, is_final, || open(&paths, &worker)))
+        .await?
 }
 
-fn open(paths: &AgentPaths, job: &WorkerHandle) -> Result<MetricMerger, WorkerFailure> {
+fn open(paths: &AgentPaths, worker: &WorkerHandle) -> Result<MetricMerger, WorkerFailure> {
     let started =
-        job.open_shim_dir(paths).and_then(|shim| shim.map(|shim| shim.started_ms()).transpose());
+        worker.open_shim_dir(paths).and_then(|shim| shim.map(|shim| shim.started_ms()).transpose());
     let started = started.map_err(|error| WorkerFailure::system_error_from(&error))?;
     // Event files older than the worker's start are ignored: all of them if it never started.
     let started_ms = started.flatten().unwrap_or(u64::MAX);
-    MetricMerger::open(&job.folder(paths), started_ms, job.spec().rung_rule.as_ref())
+    MetricMerger::open(&worker.folder(paths), started_ms, worker.spec().rung_rule.as_ref())
         .map_err(|error| WorkerFailure::system_error_from(&error))
 }

@@ -115,14 +115,14 @@ impl MlflowSetup {
     }
 }
 
-fn set_variables(uri: &str, secrets: &[String], env: &mut Vec<(OsString, OsString)>) {
+fn set_variables(uri: &str, secret_names: &[String], env: &mut Vec<(OsString, OsString)>) {
     set(env, URI, uri.into());
     if get(env, HIDE_LINKS).is_none() {
         set(env, HIDE_LINKS, "true".into());
     }
 
     let is_set = |name: &&str| {
-        get(env, name).is_some() || secrets.iter().any(|secret_name| secret_name == name)
+        get(env, name).is_some() || secret_names.iter().any(|secret_name| secret_name == name)
     };
     if !["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"].iter().any(is_set) {
         return;

@@ -121,6 +121,7 @@ async fn materialise_workspace(
         prepared.source_dirs = environment.source_dirs;
         prepared.snapshot_changes.notices.extend(environment.notices);
     }
+    // Files that were fetched only to build the environment are removed before the stage starts.
     if prepared.snapshot_changes.has_build_files() {
         let changes = std::mem::take(&mut prepared.snapshot_changes);
         let work = workspace.work_dir();
@@ -200,6 +201,7 @@ async fn fetch(
 
 /// Picks a free port and returns a listener that reserves it on this host. A gang's first worker
 /// that was prepared before keeps the port that the cluster already knows.
+/// A port of 0 means none.
 fn reserve_port(
     spec: &wire::WorkerSpec,
     assigned_port: u32,

@@ -23,30 +23,30 @@ const POLL_MS_MAX: u64 = 10_000;
 const CHECKPOINT_ENTRIES_MAX: usize = 10_000;
 
 /// Keeps `progress` in the worker's report up to date until the worker ends.
-pub(crate) async fn watch_progress(ctx: &WorkerContext, job: &Arc<WorkerHandle>) {
-    let after_ms = job.spec().hang_after_ms;
+pub(crate) async fn watch_progress(ctx: &WorkerContext, worker: &Arc<WorkerHandle>) {
+    let after_ms = worker.spec().hang_after_ms;
     let poll_ms = (after_ms / 10).clamp(POLL_MS_MIN, POLL_MS_MAX);
     let mut timer = StallTimer { polls_max: after_ms.div_ceil(poll_ms), ..StallTimer::default() };
     let mut connected = ctx.client.connected.subscribe();
     let interval = Duration::from_millis(poll_ms);
-    let mut read = Box::pin(fingerprint(&ctx.paths, job));
+    let mut read = Box::pin(fingerprint(&ctx.paths, worker));
 
-    while tokio::time::timeout(interval, job.wait_until_finished()).await.is_err() {
+    while tokio::time::timeout(interval, worker.wait_until_finished()).await.is_err() {
         // The disk that blocks a rank may block this read too, which then shows no progress.
         let result = tokio::time::timeout(interval, &mut read).await;
         if result.is_ok() {
-            read.set(fingerprint(&ctx.paths, job));
+            read.set(fingerprint(&ctx.paths, worker));
         }
         let fingerprint = result.ok().flatten().or(timer.fingerprint).unwrap_or_default();
 
         let has_reconnected = connected.has_changed().unwrap_or(false);
         // A stage that uses MLflow waits for the coordinator, and its whole gang with it.
         let may_wait_for_cluster =
-            !*connected.borrow_and_update() || has_reconnected || job.has_open_mlflow_request();
+            !*connected.borrow_and_update() || has_reconnected || worker.has_open_mlflow_request();
         let previous = timer.progress;
         let progress = timer.poll(fingerprint, may_wait_for_cluster);
         if progress != previous {
-            ctx.outbox.update_now(&job.key, |report| report.set_progress(progress));
+            ctx.outbox.update_now(&worker.key, |report| report.set_progress(progress));
         }
     }
 }
@@ -76,27 +76,27 @@ impl StallTimer {
 }
 
 /// Returns a value that changes whenever the worker makes progress.
-async fn fingerprint(paths: &AgentPaths, job: &Arc<WorkerHandle>) -> Option<u64> {
+async fn fingerprint(paths: &AgentPaths, worker: &Arc<WorkerHandle>) -> Option<u64> {
     // The task that normally merges metrics may be waiting for the store.
     let gpu_lines = Vec::new();
-    let _ = metric_merge::merge_new_metrics(paths, job, gpu_lines).await;
+    let _ = metric_merge::merge_new_metrics(paths, worker, gpu_lines).await;
 
-    let (paths, job) = (paths.clone(), job.clone());
+    let (paths, worker) = (paths.clone(), worker.clone());
     let read = blocking(move || {
         let mut hasher = DefaultHasher::new();
-        let workspace = job.workspace(&paths);
+        let workspace = worker.workspace(&paths);
 
         // The shim also counts output that a full disk has kept out of the spool.
-        let shim = job.open_shim_dir(&paths).ok().flatten();
+        let shim = worker.open_shim_dir(&paths).ok().flatten();
         shim.and_then(|shim| shim.ping().ok()).map(|ping| ping.log_offset).hash(&mut hasher);
-        job.merged_metrics.event_bytes_read().hash(&mut hasher);
-        job.mlflow_writes.load(Ordering::Relaxed).hash(&mut hasher);
+        worker.merged_metrics.event_bytes_read().hash(&mut hasher);
+        worker.mlflow_writes.load(Ordering::Relaxed).hash(&mut hasher);
 
         for file in [workspace.metrics_file(), workspace.heartbeat_file()] {
             file.symlink_metadata().iter().for_each(|meta| hash_file(meta, &mut hasher));
         }
         let declared =
-            job.spec().checkpoints.as_ref().map(|rule| workspace.work_dir().join(&rule.path));
+            worker.spec().checkpoints.as_ref().map(|rule| workspace.work_dir().join(&rule.path));
         hash_directory(declared.unwrap_or_else(|| workspace.checkpoint_dir()), &mut hasher);
         hasher.finish()
     });

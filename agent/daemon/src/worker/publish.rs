@@ -34,66 +34,69 @@ const SUMMARY_BYTES_MAX: u64 = 64 << 10;
 /// rule that out.
 pub(crate) fn try_publish_inline(
     ctx: &WorkerContext,
-    job: &WorkerHandle,
-    stopped: bool,
+    worker: &WorkerHandle,
+    was_stop_requested: bool,
 ) -> Option<CoreInput> {
-    let spec = job.spec();
+    let spec = worker.spec();
     if spec.checkpoints.is_some() || hub_cache::has_cache(&spec.inputs) {
         return None;
     }
 
     let mut report = WorkerReport::default();
-    let outcome = determine_outcome(ctx, job, &spec, stopped, &mut report).ok()?;
+    let outcome = determine_outcome(ctx, worker, &spec, was_stop_requested, &mut report).ok()?;
     if outcome != Outcome::Succeeded && logged_error::is_distributed(&spec) {
         return None;
     }
-    if stage_file_sizes(&job.workspace(&ctx.paths)) != [0; 3] {
+    if stage_file_sizes(&worker.workspace(&ctx.paths)) != [0; 3] {
         return None;
     }
-    let no_outputs = spec.serve.is_some() || !has_outputs(&ctx.paths, job, &spec);
+    let no_outputs = spec.serve.is_some() || !has_outputs(&ctx.paths, worker, &spec);
     let has_mounts_to_verify =
-        !stopped && spec.inputs.iter().any(|input| !input.mount_digest.is_empty());
+        !was_stop_requested && spec.inputs.iter().any(|input| !input.mount_digest.is_empty());
     if outcome == Outcome::Succeeded && (has_mounts_to_verify || !no_outputs) {
         return None;
     }
-    if !metric_merge::has_nothing_to_merge(&ctx.paths, job) {
+    if !metric_merge::has_nothing_to_merge(&ctx.paths, worker) {
         return None;
     }
 
-    mark_unsynced_output(job, &report);
-    ctx.outbox.update_later(&job.key, |current| merge_final_report(current, report));
-    Some(CoreInput::Published { key: job.key.clone(), outcome })
+    mark_unsynced_output(worker, &report);
+    ctx.outbox.update_later(&worker.key, |current| merge_final_report(current, report));
+    Some(CoreInput::Published { key: worker.key.clone(), outcome })
 }
 
 /// Marks the worker as unsynced if it left output that is not yet in the store. Its end is then
 /// reported only once that output is durable.
-pub(super) fn mark_unsynced_output(job: &WorkerHandle, report: &WorkerReport) {
-    let all_sealed = report.exit.is_some() && report.log_end <= job.log_sealed_to();
+pub(super) fn mark_unsynced_output(worker: &WorkerHandle, report: &WorkerReport) {
+    let all_sealed = report.exit.is_some() && report.log_end <= worker.log_sealed_to();
     if !all_sealed || report.metrics_end > 0 {
-        job.set_unsynced();
+        worker.set_unsynced();
     }
 }
 
-/// Collects a worker's result and sends it to the reconciler. `stopped` means that the cluster asked
-/// the worker to stop.
-pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, stopped: bool) {
+/// Collects a worker's result and sends it to the reconciler.
+pub(crate) async fn publish(
+    ctx: &Arc<WorkerContext>,
+    worker: &Arc<WorkerHandle>,
+    was_stop_requested: bool,
+) {
     // A worker that is stopped without time for a checkpoint was cancelled. It is never resumed, so
     // its final checkpoints are not saved.
     let mut checkpoint_warning = None;
-    if !stopped || job.checkpoint_grace_ms() > 0 {
-        let checkpoint_ctx = ctx.checkpoint_context(job);
+    if !was_stop_requested || worker.checkpoint_grace_ms() > 0 {
+        let checkpoint_ctx = ctx.checkpoint_context(worker);
         checkpoints::save_checkpoints(&checkpoint_ctx).await;
         checkpoint_warning = checkpoints::final_warning(&checkpoint_ctx).await;
     }
 
     let mut report = WorkerReport::default();
-    let outcome = match collect_result(ctx, job, stopped, &mut report).await {
+    let outcome = match collect_result(ctx, worker, was_stop_requested, &mut report).await {
         Ok(()) => Outcome::Succeeded,
         Err(fault) => {
             report.outputs.clear();
             // A worker that was asked to stop is reported as cancelled regardless, so keep the lost
             // shim as a warning.
-            if stopped && let Some(reason) = job.shim_lost_reason() {
+            if was_stop_requested && let Some(reason) = worker.shim_lost_reason() {
                 report.warning = reason;
             }
             fault.outcome()
@@ -104,11 +107,11 @@ pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, s
     }
 
     if !report.outputs.is_empty() {
-        save_report(&ctx.paths, job, &report).await;
+        save_report(&ctx.paths, worker, &report).await;
     }
-    mark_unsynced_output(job, &report);
-    ctx.outbox.update_later(&job.key, |current| merge_final_report(current, report));
-    ctx.inbox.send_input(CoreInput::Published { key: job.key.clone(), outcome }).await;
+    mark_unsynced_output(worker, &report);
+    ctx.outbox.update_later(&worker.key, |current| merge_final_report(current, report));
+    ctx.inbox.send_input(CoreInput::Published { key: worker.key.clone(), outcome }).await;
 }
 
 /// Merges the final result into the worker's existing report.
@@ -120,11 +123,13 @@ pub(super) fn merge_final_report(current: &mut WorkerReport, result: WorkerRepor
     current.values = result.values;
     current.summary = result.summary;
     current.warning = result.warning;
+    // `mounts_held`: all mounts are unchanged. `mounts_unsure`: those that could not be verified.
     current.mounts_held = result.mounts_held;
     current.mounts_unsure = result.mounts_unsure;
     current.log_end = current.log_end.max(result.log_end);
     current.metrics_end = current.metrics_end.max(result.metrics_end);
     current.detail = result.detail;
+    // The worker's device usage.
     current.used = result.used;
     current.logged_error = result.logged_error;
     // `struck` describes a device fault, which may have been reported while the worker ran.
@@ -138,23 +143,23 @@ pub(super) fn merge_final_report(current: &mut WorkerReport, result: WorkerRepor
 
 async fn collect_result(
     ctx: &Arc<WorkerContext>,
-    job: &Arc<WorkerHandle>,
-    stopped: bool,
+    worker: &Arc<WorkerHandle>,
+    was_stop_requested: bool,
     report: &mut WorkerReport,
 ) -> Result<(), WorkerFailure> {
-    let spec = job.spec();
-    let outcome = determine_outcome(ctx, job, &spec, stopped, report)?;
+    let spec = worker.spec();
+    let outcome = determine_outcome(ctx, worker, &spec, was_stop_requested, report)?;
 
     // Read metrics, values and the summary even after a failure, since they help to diagnose it.
-    let stage_files_read = read_stage_files(&ctx.paths, job, report).await;
-    if let Err(fault) = add_merged_metrics(&ctx.paths, job, stopped, report).await {
+    let stage_files_read = read_stage_files(&ctx.paths, worker, report).await;
+    if let Err(fault) = add_merged_metrics(&ctx.paths, worker, was_stop_requested, report).await {
         add_warning(
             report,
             format!("failed to read TensorBoard and MLflow metrics: {}", fault.reason),
         );
     }
     if let Outcome::Ended { cause, reason } = outcome {
-        logged_error::add_logged_error(&ctx.paths, job, stopped, report).await;
+        logged_error::add_logged_error(&ctx.paths, worker, was_stop_requested, report).await;
         return Err(match outcome::built_in_failure(&spec, report) {
             Some(described) if cause == Cause::Failure => described,
             _ => WorkerFailure { cause, reason },
@@ -162,34 +167,38 @@ async fn collect_result(
     }
     stage_files_read?;
 
-    let root = job.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
+    let root = worker.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
     if let Some(warning) = hub_cache::moved_ref_warning(&root, &spec.inputs) {
         add_warning(report, warning);
     }
     if spec.serve.is_some() {
         return Ok(());
     }
-    if stopped && has_outputs(&ctx.paths, job, &spec) {
+    if was_stop_requested && has_outputs(&ctx.paths, worker, &spec) {
         let reason = "asked to stop just as it finished; outputs were not collected";
         return Err(WorkerFailure { cause: Cause::Cancelled, reason: reason.into() });
     }
-    if stopped {
+    if was_stop_requested {
         return Ok(());
     }
 
-    let user = ctx.stage_user(job);
-    let verification =
-        mounts::verify_unchanged(&ctx.mount_scanner, user, &spec.inputs, &job.skip_optional_steps)
-            .await;
+    let user = ctx.stage_user(worker);
+    let verification = mounts::verify_unchanged(
+        &ctx.mount_scanner,
+        user,
+        &spec.inputs,
+        &worker.skip_optional_steps,
+    )
+    .await;
     report.mounts_held = verification.all_unchanged;
     report.mounts_unsure = verification.unverified_inputs;
     if !verification.reason.is_empty() {
-        tracing::info!(worker = %job.key, why = verification.reason, "mounts changed or could not be verified");
+        tracing::info!(worker = %worker.key, why = verification.reason, "mounts changed or could not be verified");
         add_warning(report, verification.reason);
     }
 
-    if has_outputs(&ctx.paths, job, &spec) {
-        report.outputs = upload_outputs(ctx, job, &spec, report).await?;
+    if has_outputs(&ctx.paths, worker, &spec) {
+        report.outputs = upload_outputs(ctx, worker, &spec, report).await?;
     }
     Ok(())
 }
@@ -204,19 +213,19 @@ fn add_warning(report: &mut WorkerReport, message: String) {
 /// Determines the outcome from the shim's exit status, and fills in `report`.
 fn determine_outcome(
     ctx: &WorkerContext,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     spec: &WorkerSpec,
-    stopped: bool,
+    was_stop_requested: bool,
     report: &mut WorkerReport,
 ) -> Result<Outcome, WorkerFailure> {
     // Report device usage even if the shim was lost.
-    report.used = device_usage::to_wire(&ctx.devices, &ctx.config.node, job);
-    if let Some(reason) = job.shim_lost_reason() {
+    report.used = device_usage::to_wire(&ctx.devices, &ctx.config.node, worker);
+    if let Some(reason) = worker.shim_lost_reason() {
         return Err(WorkerFailure::system_error(format!("shim lost: {reason}")));
     }
 
     // This reads one small file, which is not worth a blocking thread.
-    let status = job
+    let status = worker
         .read_exit_status(&ctx.paths)
         .map_err(|error| WorkerFailure::system_error_from(&error))?;
     let status = status
@@ -224,23 +233,23 @@ fn determine_outcome(
     let status = if spec.image.is_empty() {
         status
     } else {
-        let has_started = job.workspace(&ctx.paths).start_marker().exists();
-        let exit_info = container::exit_info(&ctx.paths, &ctx.stores.containers, job);
+        let has_started = worker.workspace(&ctx.paths).start_marker().exists();
+        let exit_info = container::exit_info(&ctx.paths, &ctx.stores.containers, worker);
         container::stage_status(status, has_started, exit_info)
     };
 
     report.exit = Some(outcome::exit_to_wire(&status));
-    report.warning = super::cache_scope::warning(ctx, job, &status)
+    report.warning = super::cache_scope::warning(ctx, worker, &status)
         .unwrap_or_else(|| outcome::writable_mounts_warning(&status, spec));
     report.log_end = status.log_end_offset;
     report.started_ms = status.started_ms;
 
-    let device_error = ctx.devices.workload_impact(&job.key);
-    let mut outcome = outcome::outcome(&status, spec, stopped);
-    if !stopped {
-        outcome = gpu_share::adjust_outcome(outcome, &ctx.paths, job, status.ended_ms);
+    let device_error = ctx.devices.workload_impact(&worker.key);
+    let mut outcome = outcome::outcome(&status, spec, was_stop_requested);
+    if !was_stop_requested {
+        outcome = gpu_share::adjust_outcome(outcome, &ctx.paths, worker, status.ended_ms);
     }
-    if let Some(warning) = gpu_share::unchecked_warning(job) {
+    if let Some(warning) = gpu_share::unchecked_warning(worker) {
         add_warning(report, warning);
     }
     if let Some((WorkloadImpact::FailureExcused | WorkloadImpact::Stopped, message)) = &device_error
@@ -258,19 +267,19 @@ fn determine_outcome(
     let save_reason = spec
         .checkpoints
         .as_ref()
-        .and_then(|_| checkpoints::requested_save_reason(&job.folder(&ctx.paths)));
+        .and_then(|_| checkpoints::requested_save_reason(&worker.folder(&ctx.paths)));
     Ok(outcome::adjust_for_save_request(outcome, save_reason, spec))
 }
 
 /// Reads the stage's metrics, output values and summary into `report`.
 async fn read_stage_files(
     paths: &AgentPaths,
-    job: &Arc<WorkerHandle>,
+    worker: &Arc<WorkerHandle>,
     report: &mut WorkerReport,
 ) -> Result<(), WorkerFailure> {
-    let workspace = job.workspace(paths);
-    let root = job.folder(paths).join("space");
-    let tracker = MetricsTracker::new(job.spec().rung_rule.as_ref());
+    let workspace = worker.workspace(paths);
+    let root = worker.folder(paths).join("space");
+    let tracker = MetricsTracker::new(worker.spec().rung_rule.as_ref());
 
     let read_files = blocking(move || {
         let [metrics_bytes, summary_bytes, values_bytes] = stage_file_sizes(&workspace);
@@ -334,12 +343,13 @@ async fn read_stage_files(
 /// Adds the stage's TensorBoard and MLflow metrics to `report`.
 async fn add_merged_metrics(
     paths: &AgentPaths,
-    job: &Arc<WorkerHandle>,
-    stopped: bool,
+    worker: &Arc<WorkerHandle>,
+    was_stop_requested: bool,
     report: &mut WorkerReport,
 ) -> Result<(), WorkerFailure> {
-    let merged = metric_merge::merge_all_metrics(paths, job).await?;
-    let was_killed = stopped || report.exit.as_ref().is_some_and(|exit| exit.signal.is_some());
+    let merged = metric_merge::merge_all_metrics(paths, worker).await?;
+    let was_killed =
+        was_stop_requested || report.exit.as_ref().is_some_and(|exit| exit.signal.is_some());
     for warning in merged.add_to(report, was_killed) {
         add_warning(report, warning);
     }
@@ -394,10 +404,10 @@ fn read_summary(root: &std::path::Path) -> Result<String, String> {
     Ok(text)
 }
 
-fn has_outputs(paths: &AgentPaths, job: &WorkerHandle, spec: &WorkerSpec) -> bool {
+fn has_outputs(paths: &AgentPaths, worker: &WorkerHandle, spec: &WorkerSpec) -> bool {
     let declared = !spec.outputs.is_empty() && spec.collect_outputs;
     let results = !spec.results.is_empty() && spec.collect_results;
-    declared || results || wrote_results(spec, &job.workspace(paths))
+    declared || results || wrote_results(spec, &worker.workspace(paths))
 }
 
 /// Returns whether `$RUNYARD_RESULTS` contains files that should be collected.
@@ -410,12 +420,12 @@ fn wrote_results(spec: &WorkerSpec, workspace: &Workspace) -> bool {
 /// Uploads the declared outputs and the results files.
 async fn upload_outputs(
     ctx: &WorkerContext,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     spec: &WorkerSpec,
     report: &mut WorkerReport,
 ) -> Result<Vec<Output>, WorkerFailure> {
     let mut published = Vec::new();
-    let workspace = job.workspace(&ctx.paths);
+    let workspace = worker.workspace(&ctx.paths);
     let declared = if spec.collect_outputs { spec.outputs.as_slice() } else { &[] };
     for output in declared {
         let label = format!("output `{}`", output.name);
@@ -429,14 +439,14 @@ async fn upload_outputs(
             uploader.with_scan_options(options).publish_dir(&work, &path).await
         };
 
-        let tree = ctx.blobs(job).retry_until_stored(&label, publish).await?;
+        let tree = ctx.blobs(worker).retry_until_stored(&label, publish).await?;
         if tree.files == 0 && !output.exclude.is_empty() && spec.rank == 0 {
             add_warning(report, format!("{label} has no files; check its `exclude` patterns"));
         }
         published.push(output_to_wire(&output.name, &output.kind, &tree));
     }
 
-    if let Some(tree) = upload_results(ctx, job, spec, &workspace).await? {
+    if let Some(tree) = upload_results(ctx, worker, spec, &workspace).await? {
         published.push(output_to_wire(RESULTS, RESULTS, &tree));
     }
     Ok(published)
@@ -451,7 +461,7 @@ fn for_results(uploader: Uploader) -> Uploader {
 
 async fn upload_results(
     ctx: &WorkerContext,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     spec: &WorkerSpec,
     workspace: &Workspace,
 ) -> Result<Option<PublishedTree>, WorkerFailure> {
@@ -464,7 +474,7 @@ async fn upload_results(
             for_results(uploader).publish_dir(&folder, &RelPath::default()).await
         };
         return ctx
-            .blobs(job)
+            .blobs(worker)
             .retry_until_stored("the files in $RUNYARD_RESULTS", publish)
             .await
             .map(Some);
@@ -492,7 +502,7 @@ async fn upload_results(
     let work = workspace.work_dir();
     let publish =
         async move |uploader: Uploader| for_results(uploader).publish_paths(&work, &files).await;
-    ctx.blobs(job).retry_until_stored("the results files", publish).await.map(Some)
+    ctx.blobs(worker).retry_until_stored("the results files", publish).await.map(Some)
 }
 
 fn output_to_wire(name: &str, kind: &str, tree: &PublishedTree) -> Output {
@@ -507,13 +517,13 @@ fn output_to_wire(name: &str, kind: &str, tree: &PublishedTree) -> Output {
 }
 
 /// Saves the result before it is reported, since it would be costly to collect again.
-async fn save_report(paths: &AgentPaths, job: &WorkerHandle, report: &WorkerReport) {
-    let (folder, report) = (job.folder(paths), report.clone());
+async fn save_report(paths: &AgentPaths, worker: &WorkerHandle, report: &WorkerReport) {
+    let (folder, report) = (worker.folder(paths), report.clone());
     let saved = blocking(move || {
         directory::save_report(&folder, &report)
             .map_err(|error| WorkerFailure::system_error(error.to_string()))
     });
     if let Err(fault) = WorkerFailure::flatten(saved.await) {
-        tracing::warn!(worker = %job.key, reason = fault.reason, "failed to save worker result");
+        tracing::warn!(worker = %worker.key, reason = fault.reason, "failed to save worker result");
     }
 }

@@ -66,6 +66,7 @@ async fn from_cache(
         let users = &agent.config.stage_users;
         let build_user = build_user.map(|user| (user.clone(), agent.paths.home(user, users)));
         let environments = agent.stores.environments.clone().with_build_user(build_user);
+        // A fork's code gets a scope, which keeps its environment apart from those of other runs.
         let environments = environments.with_scope(cache_scope::open(&agent, &worker)?);
         let mut required = read_requirements(&environments, &python, &code)?;
         apply_stage_settings(&mut required.spec, &python, &worker.spec());

@@ -17,9 +17,9 @@ use crate::state_dir::{AgentPaths, replace_file};
 /// reused.
 const PASSED_FILE: &str = "ready";
 
-/// Returns whether anything but a directory is at `path` below `work`. Follows no symlink.
-pub(crate) fn exists(work: &Path, path: &str) -> bool {
-    let stat = || RootDir::open(work).ok()?.stat(&RelPath::parse(path).ok()?).ok();
+/// Returns whether anything but a directory is at `path` below `work_dir`. Follows no symlink.
+pub(crate) fn exists(work_dir: &Path, path: &str) -> bool {
+    let stat = || RootDir::open(work_dir).ok()?.stat(&RelPath::parse(path).ok()?).ok();
     stat().is_some_and(|stat| stat.st_mode & S_IFMT != S_IFDIR)
 }
 
@@ -27,20 +27,20 @@ pub(crate) fn exists(work: &Path, path: &str) -> bool {
 /// line for the worker's log in that case.
 pub(super) fn remove_stale(
     paths: &AgentPaths,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
 ) -> Result<Option<String>, WorkerFailure> {
-    let spec = job.spec();
+    let spec = worker.spec();
     let Some(ReadyCheck { check: Some(Check::File(path)) }) = &spec.ready_check else {
         return Ok(None);
     };
     let relative = RelPath::parse(path)
         .map_err(|error| WorkerFailure::user_failure(format!("invalid `ready.file`: {error}")))?;
-    let work = job.workspace(paths).work_dir();
-    if !exists(&work, path) {
+    let work_dir = worker.workspace(paths).work_dir();
+    if !exists(&work_dir, path) {
         return Ok(None);
     }
 
-    RootDir::open(&work)
+    RootDir::open(&work_dir)
         .and_then(|root| root.remove_file(&relative))
         .map_err(|error| WorkerFailure::system_error_from(&error))?;
     Ok(Some(format!(
@@ -49,13 +49,13 @@ pub(super) fn remove_stale(
 }
 
 /// Records that the check has passed. It may not pass again, since logs are pruned and files removed.
-pub(crate) fn save_passed(paths: &AgentPaths, job: &WorkerHandle) -> std::io::Result<()> {
-    replace_file(&job.folder(paths).join(PASSED_FILE), job.unique_name.as_bytes())
+pub(crate) fn save_passed(paths: &AgentPaths, worker: &WorkerHandle) -> std::io::Result<()> {
+    replace_file(&worker.folder(paths).join(PASSED_FILE), worker.unique_name.as_bytes())
 }
 
 /// Returns whether [`save_passed`] was called for this worker.
-pub(super) fn has_passed(paths: &AgentPaths, job: &WorkerHandle) -> bool {
-    job.spec().ready_check.is_some()
-        && std::fs::read_to_string(job.folder(paths).join(PASSED_FILE))
-            .is_ok_and(|recorded| recorded == job.unique_name)
+pub(super) fn has_passed(paths: &AgentPaths, worker: &WorkerHandle) -> bool {
+    worker.spec().ready_check.is_some()
+        && std::fs::read_to_string(worker.folder(paths).join(PASSED_FILE))
+            .is_ok_and(|recorded| recorded == worker.unique_name)
 }

@@ -27,7 +27,7 @@ pub(crate) struct WorkerRegistry {
     stop: CancellationToken,
     jobs: Mutex<BTreeMap<WorkerKey, Arc<WorkerHandle>>>,
     /// The UUIDs of the devices that each worker holds, whole or in part.
-    holders: Mutex<BTreeMap<WorkerKey, BTreeSet<String>>>,
+    devices_by_worker: Mutex<BTreeMap<WorkerKey, BTreeSet<String>>>,
 }
 
 impl WorkerRegistry {
@@ -38,7 +38,13 @@ impl WorkerRegistry {
         stop: CancellationToken,
     ) -> Result<Self, AgentError> {
         let watcher = WorkerWatcher::new(&paths.shim_dirs())?;
-        Ok(Self { agent_id, watcher, stop, jobs: Mutex::default(), holders: Mutex::default() })
+        Ok(Self {
+            agent_id,
+            watcher,
+            stop,
+            jobs: Mutex::default(),
+            devices_by_worker: Mutex::default(),
+        })
     }
 
     /// Returns a worker's handle, or `None` once it has been removed.
@@ -156,19 +162,22 @@ impl WorkerRegistry {
 
     /// Records that a worker holds a device.
     pub(crate) fn hold_device(&self, uuid: String, key: &WorkerKey) {
-        let mut holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
-        holders.entry(key.clone()).or_default().insert(uuid);
+        let mut devices_by_worker =
+            self.devices_by_worker.lock().unwrap_or_else(PoisonError::into_inner);
+        devices_by_worker.entry(key.clone()).or_default().insert(uuid);
     }
 
     /// Returns the workers that hold devices.
     pub(crate) fn device_holders(&self) -> BTreeSet<WorkerKey> {
-        let holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
-        holders.keys().cloned().collect()
+        let devices_by_worker =
+            self.devices_by_worker.lock().unwrap_or_else(PoisonError::into_inner);
+        devices_by_worker.keys().cloned().collect()
     }
 
     /// Removes the worker's hold on its devices and returns their UUIDs.
     pub(crate) fn release_devices(&self, key: &WorkerKey) -> BTreeSet<String> {
-        let mut holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
-        holders.remove(key).unwrap_or_default()
+        let mut devices_by_worker =
+            self.devices_by_worker.lock().unwrap_or_else(PoisonError::into_inner);
+        devices_by_worker.remove(key).unwrap_or_default()
     }
 }

@@ -68,7 +68,8 @@ fn remove_replaced(
     let mut dirs: HashSet<String> = ancestors(folder).map(str::to_owned).collect();
     let mut content: HashMap<String, &[ChunkRef]> = HashMap::new();
     // In version 1, a directory input is merged with the snapshot's other files there.
-    if pipeline_version >= 2 || input.tree.is_none() {
+    let is_mount = input.tree.is_none();
+    if pipeline_version >= 2 || is_mount {
         replaced.extend([path].into_iter().chain(&input.shared_folder).map(RelPath::to_string));
     }
     let overlaps = folder.is_empty() || snapshot.dirs.contains(&input.folder);

@@ -62,8 +62,8 @@ async fn fetch_secrets_and_launch(
     job: &Arc<WorkerHandle>,
 ) -> Result<(), WorkerFailure> {
     let secrets = secrets::fetch(&ctx.client.channels, job).await?;
-    let (handle, agent) = (job.clone(), ctx.clone());
-    blocking(move || launch(&agent, &handle, &secrets)).await?
+    let (handle, context) = (job.clone(), ctx.clone());
+    blocking(move || launch(&context, &handle, &secrets)).await?
 }
 
 fn launch(
@@ -88,17 +88,17 @@ fn launch(
     let spec = shim_spec(ctx, job, &prepared)?;
     restrict_workspace(ctx, job, spec.user.as_ref())?;
 
-    let worker = ctx
+    let shim_dir = ctx
         .host
         .shim_pool
         .create(&spec)
         .map_err(|error| WorkerFailure::system_error_from(&error))?;
-    ctx.registry.watcher.watch(&worker);
+    ctx.registry.watcher.watch(&shim_dir);
     job.set_environment_pin(prepared.built_environment.take().map(|built| (built.key, built.pin)));
 
     // Release the port so that the stage can bind it.
     drop(prepared);
-    ctx.host.launcher.launch(worker.path(), secrets.pairs()).map_err(|error| match error {
+    ctx.host.launcher.launch(shim_dir.path(), secrets.pairs()).map_err(|error| match error {
         LaunchError::Refused { reason, .. } => {
             WorkerFailure::system_error(format!("the shim refused to start: {reason}"))
         }
@@ -174,6 +174,7 @@ fn shim_spec(
         Some(entrypoint) => entrypoint.argv.clone(),
         None => command(&ctx.paths, job)?,
     };
+    // Points the command at the worker's Hugging Face cache, if it has one.
     let argv = hub_cache::with_cache(
         argv,
         &job.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR),

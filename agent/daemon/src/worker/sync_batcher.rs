@@ -69,12 +69,12 @@ impl SyncBatcher {
 
     /// Returns once the worker's output is durable. A sync error is only logged and the end is
     /// still reported, since the result is known and the log is still being shipped to the store.
-    pub(crate) async fn sync_worker(&self, paths: &AgentPaths, job: &WorkerHandle) {
+    pub(crate) async fn sync_worker(&self, paths: &AgentPaths, worker: &WorkerHandle) {
         let fallback = async {
             tokio::time::sleep(BATCH_TIMEOUT).await;
-            let (shim, worker_dir) = (job.shim_path(paths), job.folder(paths));
+            let (shim_dir, worker_dir) = (worker.shim_path(paths), worker.folder(paths));
             let sync = self.sync;
-            let sync_each = move || sync_files(sync, &shim, &worker_dir);
+            let sync_each = move || sync_files(sync, &shim_dir, &worker_dir);
             blocking(move || sync_each().map_err(|error| WorkerFailure::system_error_from(&error)))
                 .await?
         };
@@ -86,7 +86,7 @@ impl SyncBatcher {
         };
         if let Err(fault) = result {
             tracing::error!(
-                worker = %job.key, reason = fault.reason,
+                worker = %worker.key, reason = fault.reason,
                 "failed to sync worker output; a power failure now could truncate its log"
             );
         }
@@ -94,14 +94,14 @@ impl SyncBatcher {
 }
 
 /// Fsyncs the files and directories needed to find and read a worker's log and metrics.
-fn sync_files(sync: SyncFile, shim: &Path, worker_dir: &Path) -> io::Result<()> {
+fn sync_files(sync: SyncFile, shim_dir: &Path, worker_dir: &Path) -> io::Result<()> {
     let sync_path = |path: &Path| match fs::File::open(path) {
         Ok(file) => sync(file.file(), SyncScope::File),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     };
 
-    for folder in [&shim.join("spool"), shim, worker_dir] {
+    for folder in [&shim_dir.join("spool"), shim_dir, worker_dir] {
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
             if entry.file_type()?.is_file() {
@@ -116,7 +116,7 @@ fn sync_files(sync: SyncFile, shim: &Path, worker_dir: &Path) -> io::Result<()> 
     if let Ok(metrics) = open_stage_file(&worker_dir.join("space"), "run/metrics.jsonl") {
         sync(&metrics, SyncScope::File)?;
     }
-    [shim, worker_dir].into_iter().filter_map(Path::parent).try_for_each(sync_path)
+    [shim_dir, worker_dir].into_iter().filter_map(Path::parent).try_for_each(sync_path)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::host::register_readable;
 /// Change notifications for one worker. The counter values only signal that something changed.
 #[derive(Debug)]
 pub(crate) struct WorkerEvents {
-    /// Incremented when the spool grows.
+    /// Incremented when the spool, which holds the worker's output, grows.
     pub(crate) output: watch::Sender<u64>,
     /// Incremented when the status file appears or the shim's lock is released.
     pub(crate) state: watch::Sender<u64>,

@@ -15,6 +15,7 @@ const POLLS_PER_RETRY: u32 = 5;
 impl DeviceRegistry {
     /// Returns whether a device must still be probed before it is offered.
     pub(super) fn lacks_cuda_probe(&self, info: &DeviceInfo) -> bool {
+        // `last_cuda_probes` is `None` if this agent runs no probes.
         self.last_cuda_probes
             .as_ref()
             .is_some_and(|probes| !probes.contains_key(info.physical_uuid()))

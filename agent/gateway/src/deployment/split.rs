@@ -10,6 +10,7 @@ impl DeploymentState {
     pub(super) fn compute_split(&self) -> TrafficSplit {
         let fallback_number = self.fallback_revision();
         let routed = self.revisions.values().filter(|entry| !entry.is_draining);
+        // The revisions that may get traffic besides the fallback revision.
         let challengers = routed.clone().filter(|entry| {
             entry.revision.number != fallback_number
                 && self.is_newer_than_rollbacks(entry.revision.number)

@@ -50,7 +50,7 @@ pub(super) async fn send(
         };
 
         let may_resend = is_reused
-            && !exchange.has_input
+            && !exchange.has_response_begun
             && request.body.can_replay_body()
             && (request.is_idempotent()
                 || started.elapsed() < CLOSE_RACE_MAX && Box::pin(exchange.was_unread()).await);
@@ -69,7 +69,7 @@ pub(crate) struct Http1Exchange {
     is_chunked: bool,
     /// The output holds only the head, which can share a write with the start of the body.
     is_head_unsent: bool,
-    has_input: bool,
+    has_response_begun: bool,
     is_reset: bool,
     is_keep_alive: bool,
     decoder: BodyDecoder,
@@ -89,7 +89,7 @@ impl Http1Exchange {
             upload: (length != Some(0)).then_some(body),
             is_chunked: length.is_none(),
             is_head_unsent: true,
-            has_input: false,
+            has_response_begun: false,
             is_reset: false,
             is_keep_alive: false,
             decoder: BodyDecoder::Done,
@@ -130,7 +130,7 @@ impl Http1Exchange {
             if !is_open {
                 return Poll::Ready(Err("the connection closed before the response".into()));
             }
-            self.has_input = true;
+            self.has_response_begun = true;
             if let Some(head) = decode::head(&mut self.connection.input)? {
                 break head;
             }

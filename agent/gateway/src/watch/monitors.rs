@@ -152,6 +152,7 @@ impl Watch {
         let Observation { mut ticket, mirror_link: link, sample } = observation;
         let has_client_left = ending == RequestEnding::Abandoned && !ticket.is_mirrored_copy();
         if let (Some(mirror), Some(link)) = (&mut ticket.mirror, link) {
+            // `finish` returns whether this side of the mirrored pair may still be compared.
             mirror.is_compared &= !has_client_left && link.finish();
         }
 
@@ -192,11 +193,11 @@ impl Watch {
             RoutingTicket { revision, shares: Arc::clone(shares), user_hash: user, mirror: None };
         let mut state = self.lock();
         let is_error = true;
-        let split = state.admit_to_split(SampleKind::Outcome, &ticket, is_error);
+        let for_split_test = state.admit_to_split(SampleKind::Outcome, &ticket, is_error);
         for watched in state.revisions.iter_mut().filter(|watched| watched.number() != revision) {
             watched.observe_outcome(
                 &ticket,
-                SampleAdmission { for_split_test: split, for_baseline: false },
+                SampleAdmission { for_split_test, for_baseline: false },
                 is_error,
             );
         }
@@ -213,7 +214,7 @@ impl Watch {
             .revisions
             .iter()
             .any(|watched| watched.split_weight(ticket).is_some() && !watched.tests_feedback());
-        let split = is_bad
+        let for_split_test = is_bad
             && tests_errors
             && state.admit_to_split(SampleKind::Outcome, ticket, is_informative);
 
@@ -221,7 +222,7 @@ impl Watch {
             Some(_) => watched.observe_score(ticket, admission, score),
             None => watched.observe_outcome(
                 ticket,
-                SampleAdmission { for_split_test: split, ..admission },
+                SampleAdmission { for_split_test, ..admission },
                 is_bad,
             ),
         })
@@ -305,15 +306,15 @@ impl WatchState {
         ticket: &RoutingTicket,
         is_informative: bool,
     ) -> SampleAdmission {
-        let baseline = !ticket.is_mirrored_copy();
+        let may_count_for_baseline = !ticket.is_mirrored_copy();
         if ticket.user_hash.is_none() && kind != SampleKind::Timing {
-            return SampleAdmission { for_split_test: true, for_baseline: baseline };
+            return SampleAdmission { for_split_test: true, for_baseline: may_count_for_baseline };
         }
 
         let now_ms = self.now_ms();
         SampleAdmission {
             for_split_test: self.admit_to_split(kind, ticket, is_informative),
-            for_baseline: baseline
+            for_baseline: may_count_for_baseline
                 && self.sampler.admit_to_baseline(kind, ticket.user_hash, now_ms),
         }
     }

@@ -1,4 +1,6 @@
 //! What the watch, which compares a revision with its predecessor, records about one request.
+//!
+//! *Fields* are the watched values in a JSON response. The *sticky header* identifies a user.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

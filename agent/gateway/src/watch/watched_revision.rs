@@ -15,7 +15,9 @@ pub(super) const MIRROR_WEIGHT: f64 = 0.5;
 /// The watch's part of a revision's report.
 #[derive(Debug, Default)]
 pub(crate) struct WatchReport {
+    /// The sequential test's evidence that the revision has more errors than its predecessor.
     pub(crate) e_value: f64,
+    /// The alarm's reason, or empty if there is none.
     pub(crate) alarm: String,
     pub(crate) epoch: u32,
     pub(crate) signals: Vec<WatchSignal>,
@@ -25,6 +27,7 @@ pub(crate) struct WatchReport {
 pub(super) struct WatchedRevision {
     pub(super) monitor: RevisionMonitor,
     pub(super) alarm: Option<String>,
+    /// The route's `watch_epoch`. A change clears the alarm and restarts the tests.
     epoch: u32,
     /// The revision is the route's rollback target, so it has none itself.
     is_fallback: bool,
@@ -36,7 +39,7 @@ pub(super) struct WatchedRevision {
     unreadable: (u64, &'static str),
 }
 
-/// Returns the revision with whose errors a revision's are compared, or 0.
+/// Returns the revision with whose errors a revision's are compared, or 0 if there is none.
 pub(super) fn predecessor(route: &Route, spec: &RouteRevision) -> u32 {
     if (1..spec.number).contains(&route.fallback_revision) {
         route.fallback_revision

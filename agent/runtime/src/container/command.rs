@@ -100,8 +100,8 @@ pub struct ContainerSpec<'a> {
     pub pids_max: u64,
     /// Size of `/dev/shm` in bytes.
     pub shm_bytes: u64,
-    /// The worker's cgroups, which the container must enter, and a dedicated directory for the hook
-    /// that moves it there.
+    /// The cgroups that the container must enter, as (controller, path), and a dedicated directory
+    /// for the hook that moves it there.
     pub cgroups: (&'a [(String, PathBuf)], &'a Path),
 }
 

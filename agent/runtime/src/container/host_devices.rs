@@ -28,6 +28,7 @@ pub struct HostProblem {
 /// drivers change while the agent runs.
 #[derive(Debug, Clone, Default)]
 pub(super) struct HostDevices {
+    /// The Container Device Interface (CDI) specifications of the GPUs.
     pub(super) cdi_specs: Vec<GpuCdiSpec>,
     /// Whether NVIDIA's hook for Docker's `--gpus` is installed.
     pub(super) has_gpu_hook: bool,

@@ -1,5 +1,4 @@
-//! Detects known container escape vulnerabilities from the versions of the installed runtimes
-//! (A30).
+//! Detects known container escape vulnerabilities from the versions of the installed runtimes.
 //!
 //! Only the version number is available, and distributions backport fixes without changing it. This
 //! module therefore only warns and never blocks a container.

@@ -135,8 +135,9 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
                 continue;
             };
 
-            let keep_others = has_hashes && self.uv.is_some();
-            let locked_settings = self.settings.for_locked(index, &self.variables, keep_others);
+            let keep_other_indexes = has_hashes && self.uv.is_some();
+            let locked_settings =
+                self.settings.for_locked(index, &self.variables, keep_other_indexes);
             match self.run_installer(runner, &call, &locked_settings) {
                 // The lock may name a mirror that only its author can reach. The hashes guarantee
                 // that another index supplies the same files.

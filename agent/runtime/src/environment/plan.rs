@@ -17,6 +17,7 @@ pub(super) struct BuildHost {
     pub(super) variables: BuildVariables,
     /// The build user and its home, if it is not this process's user.
     pub(super) build_user: Option<(Account, PathBuf)>,
+    /// Set for untrusted code, whose environments are kept apart from all others.
     pub(super) scope: Option<CacheScope>,
     pub(super) secrets: Option<BuildSecrets>,
 }
@@ -39,6 +40,7 @@ pub(super) enum InterpreterSource {
 /// How an environment is built on this host.
 #[derive(Debug)]
 pub(super) struct BuildPlan {
+    /// The key under which the environment is cached.
     pub(super) key: String,
     pub(super) interpreter: InterpreterSource,
     /// The uv that installs the requirements. `None` selects pip.

@@ -15,6 +15,7 @@ use crate::step::{self, StepOutcome};
 
 /// Runs the commands of one build, which holds the environment's exclusive lock.
 pub(super) struct StepRunner<'a> {
+    /// The environment's cache key.
     pub(super) key: &'a str,
     /// The environment's directory.
     pub(super) environment_dir: &'a Path,
@@ -23,6 +24,7 @@ pub(super) struct StepRunner<'a> {
     pub(super) host: &'a BuildHost,
     pub(super) masker: TextMasker,
     pub(super) lock: &'a File,
+    /// Receives each line of output, and returns `Break` to cancel the build.
     pub(super) log: &'a mut dyn FnMut(&str) -> ControlFlow<()>,
 }
 

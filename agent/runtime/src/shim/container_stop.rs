@@ -12,6 +12,7 @@ use crate::processes::{self, ProcessHandle};
 /// The processes that are being stopped in a worker's container.
 #[derive(Debug)]
 pub(super) struct ContainerProcesses {
+    /// The worker's unique name, which marks its processes. Not a Unix user ID.
     worker_uid: String,
     /// The shim's start time. No process of its container is older.
     shim_started_ticks: u64,

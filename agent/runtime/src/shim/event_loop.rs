@@ -60,7 +60,7 @@ const CPU_WEIGHT_DELAY_MS: u64 = 1_000;
 /// `poll` does not.
 const DEADLINE_POLL_MS: u64 = 1_000;
 
-/// Supervises one worker while it runs.
+/// Supervises one worker while it runs. Its deadlines are in milliseconds on the boot-time clock.
 #[derive(Debug)]
 pub(super) struct ShimLoop<'a> {
     /// The shim's PID in the host's namespace.
@@ -73,10 +73,11 @@ pub(super) struct ShimLoop<'a> {
     started_ms: u64,
     started_boottime_ms: u64,
     outputs: Vec<OutputPipe>,
-    /// The words of [`ExitStatus::isolation_report`].
+    /// Notes on how the stage is isolated, such as `no-pids:REASON` for a limit that is not
+    /// enforced. They become [`ExitStatus::isolation_report`].
     isolation_report: Vec<String>,
     start_error: Option<String>,
-    /// The stage's main process.
+    /// The stage's main process; 0 until it has been started.
     main_pid: Pid,
     /// The main process's wait status and exit time in Unix milliseconds.
     main_exit: Option<(i32, u64)>,

@@ -96,21 +96,22 @@ pub(crate) fn run_keeper(
     let mut request = first_request;
 
     for _ in 0..WORKERS_MAX {
-        let mut is_served = false;
+        let mut has_run_worker = false;
         let host_mounts = File::open("/proc/self/mountinfo").ok();
         // If there is no request yet, start the shim anyway and let it wait. Creating namespaces is
         // a large part of a short worker's cost, and can overlap with other work this way.
         let shim = |setup| {
-            let mut is_stale = false;
+            let mut has_stale_mounts = false;
             if request.is_none() {
                 request = receive(socket);
-                is_stale = host_mounts.as_ref().is_none_or(has_changed);
+                has_stale_mounts = host_mounts.as_ref().is_none_or(has_changed);
             }
             // The shim only borrows the request's descriptors. The keeper closes them.
-            if let Some(LaunchRequest { dir, reply, secrets, .. }) =
-                request.as_ref().filter(|request| request.isolation == isolation && !is_stale)
+            if let Some(LaunchRequest { dir, reply, secrets, .. }) = request
+                .as_ref()
+                .filter(|request| request.isolation == isolation && !has_stale_mounts)
             {
-                is_served = true;
+                has_run_worker = true;
                 start::run_worker(
                     single_threaded,
                     setup,
@@ -133,10 +134,10 @@ pub(crate) fn run_keeper(
         }
         // Exit after a worker with secrets. They are zeroed, but copies may remain and the next
         // worker may belong to another user.
-        if was_killed || (is_served && received.secrets.is_some()) {
+        if was_killed || (has_run_worker && received.secrets.is_some()) {
             return;
         }
-        if !is_served && outcome.is_ok() {
+        if !has_run_worker && outcome.is_ok() {
             // The request needs different namespaces than were prepared, or the host's mounts have
             // changed.
             isolation = received.isolation;

@@ -3,6 +3,8 @@
 //! A shim is PID 1 of its stage's PID namespace. It therefore reaps the stage's orphans, one `kill`
 //! reaches all of the stage's processes, and the kernel kills the stage whenever the shim dies. An
 //! IPC namespace removes objects that outlive processes, such as System V shared memory.
+//!
+//! A shim's parent is called its *keeper*, and the process that forks keepers the *zygote*.
 
 use std::io;
 use std::time::Duration;
@@ -192,8 +194,8 @@ fn map_ids(uid: Uid, gid: Gid) -> io::Result<()> {
     // Only a dumpable process can write these files, and the zygote made us non-dumpable. During
     // these three writes we are dumpable, and so is the keeper, which shares our memory. Any
     // process of this user can then open our memory and the worker's secrets file, and keep them
-    // open. Against an attacker who waits for this moment, secrets are therefore protected (A29)
-    // only where no user namespace is needed.
+    // open. Against an attacker who waits for this moment, secrets are therefore protected only
+    // where no user namespace is needed (A29 in docs/reference/faults.md).
     prctl::set_dumpable(true)?;
     let mapped = std::fs::write("/proc/self/setgroups", "deny")
         .and_then(|()| std::fs::write("/proc/self/uid_map", format!("{uid} {uid} 1\n")))

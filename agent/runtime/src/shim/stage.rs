@@ -21,9 +21,10 @@ use crate::sys::{self, SingleThreaded};
 #[derive(Debug)]
 pub(crate) struct StageCommand<'a> {
     pub(crate) spec: &'a WorkerSpec,
-    /// The environment as `NAME=VALUE` strings, including secrets and the marker variable.
+    /// The environment as `NAME=VALUE` strings, including secrets and the variable that marks the
+    /// worker's processes.
     pub(crate) env: Vec<CString>,
-    /// The `cgroup.procs` files of the cgroups to enter.
+    /// The controller name and the `cgroup.procs` file of each cgroup to enter.
     pub(crate) procs_files: Vec<(String, File)>,
     /// The stage's stdin. `None` gives it no input.
     pub(crate) stdin: Option<OwnedFd>,

@@ -24,6 +24,7 @@ impl WorkerSpec {
         for argument in &self.argv {
             put("arg", argument.as_bytes());
         }
+        // The same command without its shell, which the shim tries first.
         for argument in &self.direct_argv {
             put("direct", argument.as_bytes());
         }
@@ -54,6 +55,7 @@ impl WorkerSpec {
             let pair = [host.as_os_str().as_bytes(), mount_point.as_os_str().as_bytes()];
             put("readonly", &pair.join(&0));
         }
+        // The device files that the stage must not open.
         for device in &self.closed_devices {
             put("closed", device.as_os_str().as_bytes());
         }

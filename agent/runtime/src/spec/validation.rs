@@ -21,7 +21,7 @@ impl WorkerSpec {
         Ok(())
     }
 
-    /// Returns the arguments of both forms of the command.
+    /// Returns the arguments of both forms of the command: with a shell, and direct.
     fn arguments(&self) -> impl Iterator<Item = &OsString> {
         self.argv.iter().chain(&self.direct_argv)
     }
@@ -37,6 +37,7 @@ impl WorkerSpec {
     }
 
     fn check_variables(&self) -> Result<(), SpecError> {
+        // Closed devices are those that the stage must not open.
         for (name, value) in self.env.iter().chain(&self.env_if_devices_closed) {
             if name.is_empty() || name.as_bytes().iter().any(|byte| *byte == b'=' || *byte == 0) {
                 return reject("env", format!("{name:?} is not a valid variable name"));
@@ -57,7 +58,7 @@ impl WorkerSpec {
     }
 
     /// Checks the kernel's limits (execve(2)): a quarter of the stack in total and 128 KiB per
-    /// string. This names the offender, where the start would fail with a bare E2BIG (A9).
+    /// string. This names the offender, where the start would fail with a bare E2BIG.
     fn check_exec_size(&self) -> Result<(), SpecError> {
         const STRING_BYTES_MAX: usize = 128 << 10;
         const TOTAL_BYTES_MAX: usize = 2 << 20;

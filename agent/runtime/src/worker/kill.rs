@@ -80,7 +80,7 @@ impl WorkerDir {
     }
 
     /// Returns the shim's PID if it still belongs to the shim. The start time is compared to detect
-    /// PID reuse (F30).
+    /// PID reuse (F30 in docs/reference/faults.md).
     pub(crate) fn verified_shim_pid(&self) -> Result<Option<i32>, WorkerError> {
         let record = self.lock_record()?.filter(|record| record.boot_id == boot_id());
         Ok(record.and_then(|record| {

@@ -97,8 +97,9 @@ fn unseen_part(
 ) -> Option<v1::LogRecord> {
     // `cut_bytes` were dropped from the log, but offsets still count them.
     let end = record.offset + record.data.len() as u64 + record.cut_bytes;
+    let is_log_complete = record.end;
     match end_offsets.get(&record.worker) {
-        Some(&returned_until) if end <= returned_until && !record.end => return None,
+        Some(&returned_until) if end <= returned_until && !is_log_complete => return None,
         Some(&returned_until) if record.offset < returned_until => {
             let skip = usize::try_from(returned_until - record.offset).unwrap_or(usize::MAX);
             record.data = record.data.slice(skip.min(record.data.len())..);

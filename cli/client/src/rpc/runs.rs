@@ -149,7 +149,8 @@ impl Client {
     }
 }
 
-/// Returns the exit code for a gate's decision and verdict. `cannot_test` counts as rejected.
+/// Returns the exit code for a gate's verdict (what its tests found) and decision (what became of
+/// the candidate). `cannot_test` counts as rejected.
 pub fn gate_exit_outcome(gate: &v1::GateView) -> ExitOutcome {
     match (gate.decision.as_str(), gate.verdict.as_str()) {
         ("waiting", _) => ExitOutcome::of(CliErrorKind::Pending),

@@ -205,6 +205,7 @@ impl Client {
         Ok((bar, uploader))
     }
 
+    /// Returns the project's blob store. It allows stale reads if this client fell back to them.
     pub(super) fn remote_store(&self) -> Result<RemoteStore> {
         let project =
             ProjectName::new(&self.project).map_err(|error| CliError::usage(error.to_string()))?;

@@ -22,6 +22,7 @@ use crate::role::{OptionRole, WRITES_MODEL, WRITES_NO_MODEL, role};
 /// Accumulates the generated stages, parameters and notes.
 pub(super) struct PipelineComposer<'a> {
     repository: &'a Repository,
+    /// The pipeline's name.
     name: &'a str,
     root: &'a Path,
     params: Vec<ScriptOption>,
@@ -62,7 +63,7 @@ const DEFAULT_MODEL_DIR: &str = "out";
 enum ResultsFormat {
     /// One row per example.
     PerExample,
-    /// Flat metrics only.
+    /// Aggregate metrics only.
     Flat,
     Nothing,
 }

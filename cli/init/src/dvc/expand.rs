@@ -24,7 +24,7 @@ pub(super) fn stages(
     max_stages: usize,
 ) -> Result<Vec<DvcStage>, String> {
     let too_many = || format!("the pipeline would have more than {STAGES_MAX} stages");
-    let mut loop_items = LoopItems { scope, keys: Vec::new(), size: 0 };
+    let mut loop_items = LoopItems { scope, variable_keys: Vec::new(), size: 0 };
     let (body, iterations): (&DvcValue, Vec<Iteration>) =
         match (definition.get("foreach"), definition.get("matrix")) {
             (None, None) if max_stages == 0 => return Err(too_many()),
@@ -45,16 +45,17 @@ pub(super) fn stages(
     let read_iteration = |(key, has_key, item): Iteration| {
         let scope = scope.with_item(has_key.then_some(key.as_str()), item);
         let mut stage = DvcStage::read(&format!("{name}@{key}"), body, folder, &scope)?;
-        stage.fixed_variable_keys.extend(loop_items.keys.iter().cloned());
+        stage.fixed_variable_keys.extend(loop_items.variable_keys.iter().cloned());
         Ok(stage)
     };
     iterations.into_iter().map(read_iteration).collect()
 }
 
-/// Resolves the templates in a loop's items, and records the keys that they use.
+/// Resolves the templates in a loop's items, and records the variables that they use. Those are
+/// *fixed*: they decide which stages exist, so they cannot become parameters of the pipeline.
 struct LoopItems<'s, 'a> {
     scope: &'s VariableScope<'a>,
-    keys: Vec<String>,
+    variable_keys: Vec<String>,
     size: usize,
 }
 
@@ -63,13 +64,13 @@ impl LoopItems<'_, '_> {
         let resolved = match value {
             DvcValue::Text(text) => match self.scope.lookup_sole_variable(text).transpose()? {
                 Some(variable) => {
-                    self.keys.push(variable.key);
+                    self.variable_keys.push(variable.key);
                     variable.value
                 }
                 None => {
                     let is_command = false;
                     let parts = self.scope.split_template(text, is_command)?;
-                    self.keys.extend(parts.iter().filter_map(|part| match part {
+                    self.variable_keys.extend(parts.iter().filter_map(|part| match part {
                         CommandPart::Variable(variable) => Some(variable.key.clone()),
                         CommandPart::Text(_) => None,
                     }));

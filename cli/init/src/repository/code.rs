@@ -77,12 +77,12 @@ impl CodeIndex {
     ) -> Self {
         let Some(references) = References::read(root, files) else { return Self::default() };
         let standalone_scripts: BTreeSet<String> =
-            scripts.iter().filter(|script| !references.has_script(script)).cloned().collect();
+            scripts.iter().filter(|script| !references.mentions_script(script)).cloned().collect();
 
         let is_shared = |path: &str| {
             !standalone_scripts.contains(path)
                 && !input_paths.iter().any(|outer| is_within(path, outer))
-                && (!is_tool_file(path) || references.has_file(path))
+                && (!is_tool_file(path) || references.mentions_file(path))
         };
         let paths = files.paths().chain(files.symlink_copies.iter().map(String::as_str));
         let files = paths.map(|path| (path.to_owned(), is_shared(path))).collect();
@@ -172,16 +172,16 @@ impl References {
     }
 
     /// Returns whether another file imports or names the script.
-    fn has_script(&self, path: &str) -> bool {
+    fn mentions_script(&self, path: &str) -> bool {
         let stem = file_name(path).trim_end_matches(".py");
         let module = format!("{}.{stem}", file_name(folder_of(path)));
         stem.starts_with("__")
             || self.import_words.contains(stem)
-            || self.has_file(path)
+            || self.mentions_file(path)
             || path.contains('/') && self.texts.iter().any(|(_, text)| text.contains(&module))
     }
 
-    fn has_file(&self, path: &str) -> bool {
+    fn mentions_file(&self, path: &str) -> bool {
         self.texts
             .iter()
             .any(|(source_path, text)| source_path != path && text.contains(file_name(path)))

@@ -60,7 +60,7 @@ pub(super) fn read_paths(
     root: &Path,
     files: &RepositoryFiles,
     script: &Script,
-    text: &str,
+    script_source: &str,
     arguments: &[String],
 ) -> ConfiguredPaths {
     let defaults = script.options.iter().filter_map(|option| match &option.default {
@@ -78,7 +78,7 @@ pub(super) fn read_paths(
         .filter(|path| (path.ends_with(".yaml") || path.ends_with(".yml")) && files.has(path))
         .map(str::to_owned)
         .collect();
-    paths.extend(hydra_config_file(files, &script.path, text));
+    paths.extend(hydra_config_file(files, &script.path, script_source));
     paths.sort();
     paths.dedup();
 

@@ -42,33 +42,35 @@ pub(super) fn launch(
     // fail.
     let in_package = !folder.is_empty() && files.has(&join_path(folder, "__init__.py"));
     let is_module = in_package || text.contains("\nfrom .");
-    let (source, script, module) = if is_module {
-        let source = package_source(folder, files);
-        let module = path.strip_prefix(source).unwrap_or(path).trim_start_matches('/');
+    let (import_root, script, module) = if is_module {
+        let import_root = package_import_root(folder, files);
+        let module = path.strip_prefix(import_root).unwrap_or(path).trim_start_matches('/');
         let module = module.trim_end_matches(".py").trim_end_matches("/__main__").replace('/', ".");
-        (Some(source.to_owned()), format!("-m {}", quote_path_for_shell(&module)), module)
+        (Some(import_root.to_owned()), format!("-m {}", quote_path_for_shell(&module)), module)
     } else {
         let import_dirs =
             imports(text).filter_map(|module| files.module_source_dir(module, folder));
         let module = path.trim_end_matches(".py").replace('/', ".");
         (
-            import_dirs.into_iter().find(|source| source != folder),
+            import_dirs.into_iter().find(|import_root| import_root != folder),
             quote_path_for_shell(path).into_owned(),
             module,
         )
     };
 
     // `-m` already searches the working directory.
-    let is_on_path = match &source {
+    let is_on_path = match &import_root {
         None => true,
-        Some(source) => source.is_empty() && is_module || environment.is_on_module_path(source),
+        Some(import_root) => {
+            import_root.is_empty() && is_module || environment.is_on_module_path(import_root)
+        }
     };
-    let python = match source {
-        Some(source) if !is_on_path => {
-            let source = if source.is_empty() { "." } else { &source };
+    let python = match import_root {
+        Some(import_root) if !is_on_path => {
+            let import_root = if import_root.is_empty() { "." } else { &import_root };
             format!(
                 "PYTHONPATH={}{} {python}",
-                quote_path_for_shell(source),
+                quote_path_for_shell(import_root),
                 environment.python_path_suffix()
             )
         }
@@ -85,17 +87,17 @@ pub(crate) fn quote_path_for_shell(path: &str) -> Cow<'_, str> {
 }
 
 /// Returns the directory that contains the outermost package around `folder`.
-fn package_source<'f>(folder: &'f str, files: &RepositoryFiles) -> &'f str {
-    let mut source = folder;
-    while !source.is_empty() && files.has(&join_path(source, "__init__.py")) {
-        source = folder_of(source);
+fn package_import_root<'f>(folder: &'f str, files: &RepositoryFiles) -> &'f str {
+    let mut import_root = folder;
+    while !import_root.is_empty() && files.has(&join_path(import_root, "__init__.py")) {
+        import_root = folder_of(import_root);
     }
 
     // A package may lack `__init__.py`. `src` itself is not a package.
-    if source == folder && !source.is_empty() {
-        return if source == "src" || source.starts_with("src/") { "src" } else { "" };
+    if import_root == folder && !import_root.is_empty() {
+        return if import_root == "src" || import_root.starts_with("src/") { "src" } else { "" };
     }
-    source
+    import_root
 }
 
 /// Returns the top-level modules that `text` imports.

@@ -32,6 +32,7 @@ pub(crate) struct Script {
     pub(crate) indirect_writes: Vec<String>,
     /// Paths that the script is known to read.
     pub(crate) reads: Vec<String>,
+    /// The source of the script, or only of its subcommand's function.
     pub(crate) text: String,
 }
 
@@ -57,14 +58,14 @@ impl Script {
         finder: &ScriptFinder<'_>,
         path: &str,
         text: String,
-        launch: String,
-        command: Option<ScriptSubcommand>,
+        base_command: String,
+        subcommand: Option<ScriptSubcommand>,
         documented_args: &[String],
         is_example: bool,
     ) -> Self {
-        let command_source = command
+        let command_source = subcommand
             .as_ref()
-            .map_or(text.as_str(), |command| function_source(&text, &command.function));
+            .map_or(text.as_str(), |subcommand| function_source(&text, &subcommand.function));
         let modules = imported_module_sources(finder.root, finder.files, path, &text);
         let mut path_constants = constants(&text);
         for module in &modules {
@@ -73,11 +74,11 @@ impl Script {
             }
         }
 
-        let mut options = match &command {
-            Some(command) => command.options.clone(),
+        let mut options = match &subcommand {
+            Some(subcommand) => subcommand.options.clone(),
             None => top_level_options(&text),
         };
-        if options.is_empty() && command.is_none() {
+        if options.is_empty() && subcommand.is_none() {
             options = positional_options(&text);
         }
 
@@ -100,7 +101,7 @@ impl Script {
         let indirect_writes = output_arguments.map(|pair| pair[1].clone()).collect();
         let mut script = Self {
             path: path.to_owned(),
-            launch_command: [vec![launch], passthrough_args].concat().join(" "),
+            launch_command: [vec![base_command], passthrough_args].concat().join(" "),
             literals: strings(&text).into_iter().collect(),
             writes: paths_written(command_source, &path_constants),
             reads: paths_read(command_source, &path_constants),

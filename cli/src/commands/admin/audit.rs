@@ -141,6 +141,7 @@ impl ListItem for v1::AuditEntry {
     }
 
     fn table(items: &[Self], options: &RenderOptions) -> Table {
+        // `times` counts the repeats of a refused request, and `request` is a request's ID.
         let columns = [
             Column::untruncated("TIME"),
             Column::new("USER"),

@@ -86,6 +86,7 @@ async fn list_certificates(env: &CommandContext, client: &Client) -> Result<Cert
     });
     let v1::ListCertificatesResponse { index, items } = response.await?;
 
+    // `trouble` says why a coordinator could not report, and is otherwise empty.
     let (unreported, items): (Vec<_>, Vec<_>) =
         items.into_iter().partition(|cert| !cert.trouble.is_empty());
     for cert in unreported {

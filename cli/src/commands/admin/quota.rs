@@ -183,6 +183,7 @@ impl ListItem for v1::Quota {
                 Cell::new(quota.tasks_used),
                 Cell::new(format_limit(quota.tasks)),
                 match quota.gpu_thousandths_used {
+                    // An older coordinator reports only whole GPUs.
                     0 => Cell::new(quota.gpus_used),
                     thousandths => Cell::new(runyard_output::gpu_amount(thousandths)),
                 },

@@ -97,14 +97,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 let mut fleet = client.fleet();
                 async move { fleet.rotate_sealing_key(v1::RotateSealingKeyRequest {}).await }
             });
-            let key = rotated.await?.key;
+            let key_id = rotated.await?.key;
 
             // The old key cannot decrypt backups made from now on.
             env.printer.warn(&format!(
-                "the cluster's sealing key is now {key}; copy `sealing.key` from a coordinator's directory \
+                "the cluster's sealing key is now {key_id}; copy `sealing.key` from a coordinator's directory \
                  to a safe place again, because the old key cannot decrypt new backups"
             ));
-            env.printer.show_if_structured(&json!({ "key": key }))?;
+            env.printer.show_if_structured(&json!({ "key": key_id }))?;
         }
     }
     Ok(ExitOutcome::OK)

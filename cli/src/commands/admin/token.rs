@@ -313,6 +313,7 @@ impl Printable for TokenList {
 
         let mut table = Table::new(columns, "No tokens.");
         for token in &self.0.items {
+            // An expiry time of 0 means never.
             let expired = token.expires_ms > 0 && token.expires_ms <= options.now_ms;
             let state = match (token.revoked, token.used, expired) {
                 (true, ..) => "revoked",

@@ -27,7 +27,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     if let Some(reason) = &args.reason {
         return StageDecision::Approve.send(env, &client, &target, reason).await;
     }
-    if !target.subpath.is_empty() {
+    let names_stage = !target.subpath.is_empty();
+    if names_stage {
         let key = target.key();
         return Err(CliError::usage(format!("approving `{key}` needs a reason")).help(format!(
             "add `--reason TEXT`, or use `runyard gate approve {key} --reason TEXT` for a model that \

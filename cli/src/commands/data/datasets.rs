@@ -130,6 +130,7 @@ async fn fetch_page(
                         name,
                         selector,
                         before: before_version,
+                        // As many as fit in a response.
                         limit: 0,
                     })
                     .await

@@ -1,4 +1,4 @@
-//! The `runyard backup` commands that read a backup file, which takes the coordinator's code.
+//! The `runyard backup` commands that read a backup file, and so depend on the server crate.
 
 pub(crate) mod inspect;
 pub(crate) mod restore;

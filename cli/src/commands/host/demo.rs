@@ -210,6 +210,7 @@ async fn run_steps(
     let web_ui = if args.stay {
         login_hint(&demo, dir).await?
     } else {
+        // `page` is the web UI's URL.
         format!("{}  (use `runyard demo --stay` to keep it up)", status.page)
     };
     print_summary(&demo, &summaries, &web_ui).await?;

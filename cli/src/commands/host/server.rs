@@ -202,6 +202,7 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
     // An immediate exit is safe: the log is always consistent, and the agents are not child
     // processes.
     let stop = signals::stop_on_signals(/* allows_forced_exit */ true)?;
+    // The coordinator runs this binary again to compute a gate's statistics.
     let program = super::full_binary()?;
     let reexec_binary = current_binary()?;
     let mut hosts = args.hosts;

@@ -41,6 +41,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
 
     let has_failure = checks.iter().any(|check| check.state == "fail");
+    // The checks do not come from the replicated state, so they have no Raft index.
     env.printer.show(&HostCheckList(IndexedList { raft_index: 0, items: checks }))?;
     Ok(if has_failure { ExitOutcome::of(CliErrorKind::Failed) } else { ExitOutcome::OK })
 }

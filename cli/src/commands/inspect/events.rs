@@ -65,6 +65,7 @@ async fn follow(
     request: &mut v1::EventsRequest,
     items: &mut StreamingList,
 ) -> Result<()> {
+    // A limit of 0 means no limit.
     let mut remaining = request.limit;
     loop {
         let mut stream = client.events(request.clone()).await?;

@@ -84,6 +84,7 @@ impl Printable for QueueView {
         let mut table = Table::new(columns, EMPTY_MESSAGE);
         for item in items {
             let position = match (item.position, item.last_position) {
+                // Starting and deferred tasks have no position.
                 (0, _) => Cell::with_csv("-", ""),
                 (first, last) if last > first => Cell::with_csv(format!("{first}-{last}"), first),
                 (first, _) => Cell::new(first),

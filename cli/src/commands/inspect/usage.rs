@@ -134,6 +134,7 @@ impl Printable for UsageView {
     }
 
     fn names(&self) -> Vec<String> {
+        // The hidden row is the sum of all projects that the caller may not read.
         let visible = self.response.items.iter().filter(|item| !item.hidden);
         visible
             .map(|item| self.grouping_keys(item.project.as_str(), item.user.as_str()).join("/"))

@@ -53,7 +53,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let mut run = client.get_run(&target.run).await?;
     for stage in &mut run.stages {
         stage.tasks.retain(|task| target.overlaps_task(&task.key));
-        if target.subpath.contains('[') {
+        let names_one_task = target.subpath.contains('[');
+        if names_one_task {
             // A single trial has its own status, whatever becomes of its sweep.
             stage.sweep = None;
         }

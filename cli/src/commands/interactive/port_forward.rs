@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext, ExitOutcome, Result};
 use runyard_output::Printer;
-use runyard_proto::v1::{Exec, errand::What};
+use runyard_proto::v1::{Exec, errand::What as StreamPurpose};
 use runyard_transport::task;
 use tokio::io::{duplex, sink};
 use tokio::net::{TcpListener, TcpStream};
@@ -47,7 +47,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     // Keep a `cat` running in the worker on input that never arrives. This confirms up front that
     // the worker exists, signals when it ends, and makes the worker count as in use for idle
     // detection.
-    let keepalive_command = What::Exec(Exec { argv: vec!["cat".to_owned()], ..Exec::default() });
+    let keepalive_command =
+        StreamPurpose::Exec(Exec { argv: vec!["cat".to_owned()], ..Exec::default() });
     let keepalive = client
         .open_exec_stream(&args.selector.target, args.selector.rank, keepalive_command)
         .await?;
@@ -117,7 +118,8 @@ async fn accept(
 async fn forward(client: &Client, worker: &str, port: u16, stream: TcpStream) -> Result<()> {
     // Disable Nagle's algorithm so that keystrokes are sent immediately.
     let _ = stream.set_nodelay(true);
-    let tunnel = client.open_exec_stream(worker, /* rank */ None, What::Port(port.into())).await?;
+    let tunnel =
+        client.open_exec_stream(worker, /* rank */ None, StreamPurpose::Port(port.into())).await?;
     let (reader, writer) = stream.into_split();
     tunnel.copy_until_exit(reader, writer, sink()).await.map(drop)
 }

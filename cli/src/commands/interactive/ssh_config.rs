@@ -111,7 +111,7 @@ async fn worker_and_user(client: &Client, selector: &WorkerTargetArgs) -> Result
     let code = stream.copy_until_exit(empty(), &mut stdout, sink()).await?;
 
     let stdout = String::from_utf8_lossy(&stdout);
-    let (user, entry) = stdout.split_once('\n').unwrap_or_default();
+    let (user, passwd_entry) = stdout.split_once('\n').unwrap_or_default();
     let is_name =
         !user.is_empty() && user.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     if code != 0 || !is_name {
@@ -120,7 +120,7 @@ async fn worker_and_user(client: &Client, selector: &WorkerTargetArgs) -> Result
         ))
         .help("ssh requires a user name; `runyard shell` does not"));
     }
-    if !has_shell(entry) {
+    if !has_shell(passwd_entry) {
         let text = format!(
             "{user}, the user that {worker} runs as, has no login shell, which ssh requires"
         );
@@ -134,8 +134,8 @@ async fn worker_and_user(client: &Client, selector: &WorkerTargetArgs) -> Result
 
 /// Returns `true` if the passwd entry has a login shell. An empty entry is accepted, leaving ssh to
 /// report any problem.
-fn has_shell(entry: &str) -> bool {
-    let shell = entry.trim().rsplit(['/', ':']).next().unwrap_or_default();
+fn has_shell(passwd_entry: &str) -> bool {
+    let shell = passwd_entry.trim().rsplit(['/', ':']).next().unwrap_or_default();
     !["nologin", "false"].contains(&shell)
 }
 

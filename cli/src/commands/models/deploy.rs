@@ -155,6 +155,7 @@ impl ListItem for v1::Deployment {
                 Cell::new(&deployment.name),
                 Cell::state_with_details(&deployment.state, wait_note),
                 Cell::new(match deployment.serving_revision {
+                    // No revision is serving.
                     0 => String::new(),
                     number => format!("revision {number}"),
                 }),

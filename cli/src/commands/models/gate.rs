@@ -109,6 +109,10 @@ async fn decide(
 }
 
 /// Printable view of a gate's decision.
+///
+/// The `verdict` is the result of the checks, and the `decision` is what became of the candidate.
+/// `no_promote` says why the run may not promote, and `not_promoted` why the alias stayed although
+/// the gate passed. Each is empty if it does not apply.
 #[derive(Debug)]
 pub(crate) struct GateOutput(pub(crate) v1::GateView);
 

@@ -238,6 +238,7 @@ impl ListItem for v1::Model {
             "No models yet; a gate's `promote` or `runyard models add` registers them.",
         );
         for model in items {
+            // A version is outdated if a newer run had already registered one.
             let latest = model.versions.iter().rfind(|version| !version.outdated);
             let aliases: Vec<String> = model
                 .aliases

@@ -42,6 +42,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// which a cluster before state version 5 always gives.
 pub(super) async fn list_for_model(client: &Client, name: &str) -> Vec<v1::Release> {
     let (project, name, kind) = (client.project.clone(), name.to_owned(), "model".to_owned());
+    // A limit of 0 asks for the most that the coordinator returns.
     let history = list(client, v1::ListReleasesRequest { project, name, kind, limit: 0 }).await;
     history.map(|history| history.items).unwrap_or_default()
 }

@@ -211,6 +211,7 @@ impl Printable for ResultsCheckView {
                 Cell::new(discordance.map(|value| number(*value)).unwrap_or_default()),
             ]);
         }
+        // Metrics such as F1, which have a value only for the whole set of examples.
         for (name, metric) in &self.0.set_metrics {
             table.row([
                 Cell::new(name),

@@ -54,18 +54,19 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 fn describe_rollback(before: &v1::Deployment, after: &v1::Deployment) -> String {
     let (name, serving) = (&after.name, after.serving_revision);
     let last_number = before.revisions.last().map_or(0, |revision| revision.number);
-    let is_finished =
+    let has_failed =
         |revision: &v1::Revision| matches!(revision.state.as_str(), "failed" | "rolled_back");
     let mut new_revisions = after.revisions.iter().filter(|revision| revision.number > last_number);
 
-    let Some(restarted) = new_revisions.rfind(|revision| !is_finished(revision)) else {
+    let Some(restarted) = new_revisions.rfind(|revision| !has_failed(revision)) else {
         let restored = after.revisions.iter().find(|revision| revision.number == serving);
         let release =
             restored.map(|revision| format!(": {} will serve", describe_release(after, revision)));
         return format!("rolling {name} back to revision {serving}{}", release.unwrap_or_default());
     };
 
-    let meanwhile = if serving == 0 || serving == restarted.number {
+    let is_nothing_serving = serving == 0;
+    let meanwhile = if is_nothing_serving || serving == restarted.number {
         "no requests are served until it is ready".to_owned()
     } else {
         format!("revision {serving} keeps serving until it is ready")

@@ -120,6 +120,7 @@ fn split_output(text: &str) -> (&str, Option<&str>) {
 /// An output and the task that produced it.
 struct ArtifactEntry {
     task: String,
+    /// The task's matrix values, such as `seed=0`, or empty if it has none.
     label: String,
     output: v1::Output,
 }

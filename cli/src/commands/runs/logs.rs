@@ -98,6 +98,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         _ => Some(client.resolve_target(&name).await?),
     };
 
+    // In the request, 0 stands for a filter that is not set.
     let attempt = match (&target, args.previous) {
         (Some(target), true) => previous_attempt(&client, target).await?,
         (None, true) => {

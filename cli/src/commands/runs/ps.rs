@@ -89,6 +89,7 @@ fn next_command(runs: &[v1::Run]) -> Option<String> {
 /// A printable list of runs.
 struct RunList {
     list: IndexedList<v1::Run>,
+    /// Whether finished runs are included.
     all: bool,
 }
 

@@ -56,6 +56,7 @@ fn connection_settings(env: &CommandContext) -> Vec<EffectiveSetting> {
     let token_source = match (&global.token_file, var("RUNYARD_TOKEN")) {
         _ if connection.token.is_none() => String::new(),
         (Some(_), _) => "--token-file".to_owned(),
+        // A cluster that a directory's config file names never gets `RUNYARD_TOKEN`.
         (None, Some(_)) if !config.has_folder_credentials || is_explicit_cluster => {
             "RUNYARD_TOKEN".to_owned()
         }

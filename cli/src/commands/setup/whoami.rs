@@ -36,6 +36,7 @@ struct WhoamiView {
     grants: Vec<v1::Grant>,
     project: String,
     addresses: Vec<String>,
+    /// Where the connection settings came from.
     origin: String,
 }
 

@@ -29,6 +29,7 @@ pub(super) async fn send(
     let OutboxMessage::Notification { target, on: occasion, event, run } = message else {
         return Ok(());
     };
+    // The event's project, or `default` for a cluster-wide event.
     let project = event.archive_project();
     let secret =
         |name| ctx.repository_access.secret(&ctx.replicated.local_view().state, &project, name);

@@ -3,6 +3,8 @@
 //! Items go oldest first. One that keeps failing is set aside, so that the others get their turn.
 //! The more items are set aside, the likelier an outage, and the longer the whole queue pauses.
 //! Times are milliseconds on the caller's monotonic clock.
+//!
+//! An item's *revision* increases across the outbox, and is renewed when the item is queued again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -19,7 +19,7 @@ const LOG_BYTES_MAX: usize = 3_000;
 /// Timeout for reading a log, which may have to come from its node.
 const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Fills in the report's verdict tables and logs. The views of `ctx` must hold its run.
+/// Fills in the report's verdict tables and logs. The state that `ctx` reads must contain its run.
 pub(super) async fn add(ctx: CiContext, mut report: CheckReport) -> CheckReport {
     if let Some(run) = &mut report.run {
         join_all(run.gates.iter_mut().map(|gate| add_verdict_table(&ctx, gate))).await;

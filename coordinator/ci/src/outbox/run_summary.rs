@@ -57,7 +57,9 @@ pub(super) struct RunSummary {
 /// Why a run has not started, or does not continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum HoldReason {
+    /// A fork's commit has not been approved.
     Approval,
+    /// This earlier run of the same concurrency group has not finished.
     Behind(RunName),
     StageApproval(StageName),
 }

@@ -1,4 +1,7 @@
 //! Maps a check to the commit status that the forge shows.
+//!
+//! A *check* is the outcome of one pipeline file for a commit. A run's *changed gates* are those
+//! that differ from the base branch.
 
 use runyard_forge::{CommitStatus, StatusState};
 use runyard_state::entity::{CheckOutcome, GateDecision, GateVerdict, RunState};

@@ -1,4 +1,6 @@
 //! Records the data triggers of the default branch's pipeline files, and starts their runs.
+//!
+//! A *firing* is one change of a trigger's watched data, which is to start one run.
 
 use std::collections::{BTreeMap, BTreeSet};
 

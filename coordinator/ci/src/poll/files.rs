@@ -79,18 +79,18 @@ pub(super) fn commit_status_names(
     sources: &[&PipelineFiles],
     suffix: &str,
 ) -> BTreeMap<String, String> {
-    let mut contexts = BTreeMap::new();
+    let mut status_names = BTreeMap::new();
     for path in paths {
         let pipeline = sources.iter().find_map(|files| files.get(path)?.pipeline());
         let name = pipeline.map_or(path.as_str(), |pipeline| pipeline.name.as_str());
-        let mut context = format!("runyard/{name}{suffix}");
+        let mut status_name = format!("runyard/{name}{suffix}");
         // Two pipelines of the same name must not overwrite each other's status.
-        if contexts.values().any(|taken| *taken == context) {
-            context = format!("runyard/{name} [{path}]{suffix}");
+        if status_names.values().any(|taken| *taken == status_name) {
+            status_name = format!("runyard/{name} [{path}]{suffix}");
         }
-        contexts.insert(path.clone(), context);
+        status_names.insert(path.clone(), status_name);
     }
-    contexts
+    status_names
 }
 
 impl Poll<'_> {

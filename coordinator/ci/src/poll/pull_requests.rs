@@ -134,14 +134,14 @@ impl Poll<'_> {
         // Anyone who can push can create a base branch with a weaker gate, so a pull request into
         // another branch must not set the status that the default branch requires.
         let is_default = remote.default_branch.as_ref() == Some(&pull.target_branch);
-        let suffix =
+        let status_suffix =
             if is_default { String::new() } else { format!(" (into {})", pull.target_branch) };
 
         let base = self.fetch_commit(&base_ref, base_commit).await?;
         let head = match self.fetch_commit(&pull.head_ref, &pull.head_commit).await {
             Err(error) if error.is_permanent() => {
                 let reason = format!("{error}; {}", error.remedy());
-                return self.refuse(pull, base_commit, &suffix, &reason).await;
+                return self.refuse(pull, base_commit, &status_suffix, &reason).await;
             }
             head => head?,
         };
@@ -170,18 +170,20 @@ impl Poll<'_> {
 
         let paths = self.repository.settings.files.clone();
         let mut checks = Vec::new();
-        for (path, context) in commit_status_names(&paths, &[&base_files, &files], &suffix) {
+        for (path, status_name) in
+            commit_status_names(&paths, &[&base_files, &files], &status_suffix)
+        {
             let [base, file] = [&base_files, &files]
                 .map(|files| files.get(&path).unwrap_or(&PipelineFile::Missing));
-            let no_run = match self.start_pull_request(&fetched, &path, &context, base, file).await
-            {
-                Ok(()) => {
-                    comments.mark_used();
-                    continue;
-                }
-                Err(Failure::Retry(problem)) => return Err(problem),
-                Err(Failure::NoRun(no_run)) => no_run,
-            };
+            let no_run =
+                match self.start_pull_request(&fetched, &path, &status_name, base, file).await {
+                    Ok(()) => {
+                        comments.mark_used();
+                        continue;
+                    }
+                    Err(Failure::Retry(problem)) => return Err(problem),
+                    Err(Failure::NoRun(no_run)) => no_run,
+                };
 
             let previous = recorded.checks.get(&path).filter(|check| check.commit == head.id);
             let is_recorded = |outcome: &CheckOutcome| match (outcome, previous) {
@@ -196,7 +198,7 @@ impl Poll<'_> {
             if let NoRun::Reported(outcome) = no_run {
                 checks.push(CommitCheck {
                     file: path,
-                    status_name: context,
+                    status_name,
                     commit: head.id.clone(),
                     outcome,
                 });
@@ -216,14 +218,15 @@ impl Poll<'_> {
         &mut self,
         pull: &PullRequest,
         base_commit: &str,
-        suffix: &str,
+        status_suffix: &str,
         reason: &str,
     ) -> Result<(), Problem> {
         let files = self.files_at(base_commit).await?;
-        let contexts = commit_status_names(&self.repository.settings.files, &[&files], suffix);
-        let checks = contexts.into_iter().map(|(file, context)| CommitCheck {
+        let status_names =
+            commit_status_names(&self.repository.settings.files, &[&files], status_suffix);
+        let checks = status_names.into_iter().map(|(file, status_name)| CommitCheck {
             file,
-            status_name: context,
+            status_name,
             commit: pull.head_commit.clone(),
             outcome: CheckOutcome::Failed(reason.to_owned()),
         });
@@ -261,7 +264,7 @@ impl Poll<'_> {
         &mut self,
         fetched: &FetchedPull<'_>,
         path: &str,
-        context: &str,
+        status_name: &str,
         base: &PipelineFile,
         file: &PipelineFile,
     ) -> Result<(), Failure> {
@@ -281,7 +284,7 @@ impl Poll<'_> {
 
         // A pull request that repairs an invalid file must be able to pass its required check.
         let repair_trigger = PullRequestTrigger::default();
-        let on_pull = match base {
+        let pull_trigger = match base {
             PipelineFile::Invalid(_) if is_fork => {
                 return Err(Failure::invalid(format!(
                     "pull requests from forks do not run while {path} is invalid on the base \
@@ -291,11 +294,11 @@ impl Poll<'_> {
             PipelineFile::Invalid(_) => Some(&repair_trigger),
             _ => base.pipeline().and_then(|pipeline| pipeline.triggers.pull_request.as_ref()),
         };
-        let on_pull = on_pull.ok_or_else(|| {
+        let pull_trigger = pull_trigger.ok_or_else(|| {
             Failure::ignored("the base branch has no `triggers.pull_request` in this file")
         })?;
 
-        let paths = if on_pull.paths.is_empty() {
+        let paths = if pull_trigger.paths.is_empty() {
             None
         } else {
             self.changed_paths_since(base_commit, &head.id).await?
@@ -309,7 +312,7 @@ impl Poll<'_> {
         };
         let change =
             Change { message: &head.message, paths: paths.as_deref(), pipeline_file: path };
-        origin.approval = decide_pull_request(on_pull, facts, change)?;
+        origin.approval = decide_pull_request(pull_trigger, facts, change)?;
         let file = file.valid(path).map_err(Failure::invalid)?;
         origin.changed_gates = changed_gates(&file.parsed.pipeline, base.pipeline());
 
@@ -319,7 +322,7 @@ impl Poll<'_> {
             git_ref: pull.head_ref.clone(),
             commit: head.id.clone(),
             event: TriggerEvent::PullRequest(origin),
-            status_name: context.to_owned(),
+            status_name: status_name.to_owned(),
             withheld_secrets: BTreeSet::new(),
             warnings: Vec::new(),
         };
@@ -328,7 +331,7 @@ impl Poll<'_> {
             Some(owner) => format!("{owner}:{}", pull.source_branch),
             None => pull.source_branch.clone(),
         };
-        let params = &on_pull.params;
+        let params = &pull_trigger.params;
         let trusted_commit = is_fork.then_some(base_commit);
         self.submit(RunRequest { trigger, commit: head, branch, file, params, trusted_commit })
             .await

@@ -163,16 +163,16 @@ impl Poll<'_> {
             (Some(branch), _) => format!(" (push to {branch})"),
             (None, _) => format!(" (tag {})", git_ref.trim_start_matches("refs/tags/")),
         };
-        let contexts = commit_status_names(&paths, &[&files, &default_files], &suffix);
+        let status_names = commit_status_names(&paths, &[&files, &default_files], &suffix);
 
-        for (path, context) in contexts {
+        for (path, status_name) in status_names {
             let trigger = RunTrigger {
                 repository: self.repository.name.clone(),
                 file: path.clone(),
                 git_ref: git_ref.to_owned(),
                 commit: commit.id.clone(),
                 event: TriggerEvent::Push,
-                status_name: context.clone(),
+                status_name: status_name.clone(),
                 withheld_secrets: BTreeSet::new(),
                 warnings: Vec::new(),
             };
@@ -186,12 +186,8 @@ impl Poll<'_> {
 
             self.record_no_run(git_ref, commit.into(), &path, reason_of(&no_run)).await?;
             if let NoRun::Reported(outcome) = no_run {
-                let check = CommitCheck {
-                    file: path,
-                    status_name: context,
-                    commit: commit.id.clone(),
-                    outcome,
-                };
+                let check =
+                    CommitCheck { file: path, status_name, commit: commit.id.clone(), outcome };
                 self.record(PollUpdate::Status(check)).await?;
             }
         }

@@ -42,18 +42,19 @@ impl Poll<'_> {
         self.flush_updates().await?;
 
         let trigger = &request.trigger;
-        let no_promote = match trigger.event {
+        let no_promote_reason = match trigger.event {
             TriggerEvent::PullRequest(_) => Some("the run is for a pull request".to_owned()),
             _ if self.is_release_ref(&trigger.git_ref) => None,
             _ => Some(format!("{} is not a release ref", trigger.git_ref)),
         };
-        if no_promote.is_none() {
+        if no_promote_reason.is_none() {
             self.check_not_older(trigger).await?;
         }
 
         // Protects the commit's files from garbage collection until the run refers to them.
         let _guard = self.ctx.store.guard_against_collection();
         let (mut command, warnings) = self.build(&request).await?;
+        // Set if a data trigger started the run.
         let firing = trigger.event.firing().cloned().map(Box::new);
         command.data_trigger = firing.is_some().then(|| {
             DataTriggerChange::Fire(TriggerOwner::Repository {
@@ -64,7 +65,7 @@ impl Poll<'_> {
 
         // A run that may not release takes `notify:` and `concurrency:` from the default branch. Any
         // branch could otherwise call the webhook URLs in secrets, or hold up other runs.
-        if no_promote.is_some() {
+        if no_promote_reason.is_some() {
             let files = self.default_branch_files().await?;
             let default_pipeline = files.get(&trigger.file).and_then(|file| file.pipeline());
             command.pipeline.notify =
@@ -74,8 +75,12 @@ impl Poll<'_> {
         }
 
         let trigger = Some(Box::new(RunTrigger { warnings, ..request.trigger }));
-        command.policy =
-            RunPolicy { trigger, no_promote, data_firing: firing, ..RunPolicy::default() };
+        command.policy = RunPolicy {
+            trigger,
+            no_promote: no_promote_reason,
+            data_firing: firing,
+            ..RunPolicy::default()
+        };
         limit_secrets(&self.ctx.replicated.local_view().state, &mut command)?;
         command.policy.groups = concurrency_groups(&command).map_err(Failure::invalid)?;
 
@@ -103,6 +108,7 @@ impl Poll<'_> {
     /// Starts no run for an ancestor of the commit of the newest release run, as after a force push that
     /// rewinds a branch. The release policy would skip its release, but only after the training.
     async fn check_not_older(&self, trigger: &RunTrigger) -> Result<(), Failure> {
+        // A release line groups the runs whose releases must stay in commit order.
         let newest = self.repository.newest_release_runs.get(&trigger.release_line());
         let Some((run, newer)) = newest.filter(|(_, commit)| *commit != trigger.commit) else {
             return Ok(());

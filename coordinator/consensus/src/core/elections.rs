@@ -29,7 +29,7 @@ pub(super) struct ElectionTimer {
     /// The (term, role, leader) at the last update.
     last_state: (u64, StateRole, u64),
     state_changes: u64,
-    /// The last known leader.
+    /// The last known leader, or 0 if there has been none.
     last_leader: u64,
     /// Number of campaigns since a leader was last known.
     failed_campaigns: u32,

@@ -112,7 +112,7 @@ impl RaftCore {
     }
 
     /// Transfers leadership to the requested successor, or else to the most up-to-date active
-    /// voter.
+    /// voter. Each tick tries again until `transfer_deadline`, so setting that to 0 ends the tries.
     pub(super) fn try_transfer_leadership(&mut self) {
         let (requested_term, requested_at) = self.last_transfer;
         let is_eligible = |id: u64| self.successor.is_none_or(|successor| successor == id);

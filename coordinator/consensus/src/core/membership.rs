@@ -40,8 +40,9 @@ const ROUND_TICKS: u64 = 20;
 pub(super) struct MembershipTracker {
     /// Ticks since startup.
     now: u64,
-    /// Index of the last change, and the tick at which it was committed.
+    /// Index of the last change (0 if there was none), and the tick at which it was committed.
     last_change: (u64, u64),
+    /// How long a learner must keep up before it is promoted.
     promote_ticks: u64,
     learners: BTreeMap<u64, CatchUpRound>,
     /// Whether two voters are allowed, although such a cluster tolerates no failure.

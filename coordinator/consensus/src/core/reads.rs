@@ -17,6 +17,7 @@ const READ_TIMEOUT_TICKS: u64 = 60;
 #[derive(Debug)]
 pub(super) struct ReadIndexQueue {
     peer: u64,
+    /// Number of times that this peer has started.
     incarnation: u64,
     election_ticks: u64,
     /// Sequence number of the last request.
@@ -36,6 +37,7 @@ pub(super) struct ReadIndexQueue {
 
 #[derive(Debug)]
 struct ReadIndexRequest {
+    /// The reads that it covers, as (read ID, arrival tick).
     reads: Vec<(u64, u64)>,
     sent_at: u64,
 }

@@ -26,7 +26,7 @@ impl RaftCore {
         }
 
         let mut items = Vec::new();
-        let mut restore = None;
+        let mut snapshot_to_restore = None;
         if let Some(hard_state) = ready.hs() {
             if self.vote_written != (hard_state.term, hard_state.vote) {
                 // Write the term first: no entry on disk may have a later term than the recorded
@@ -46,7 +46,7 @@ impl RaftCore {
                 self.dispatched_index = meta.index;
                 self.restoring_index = Some(meta.index);
                 items.push(WalItem::Snapshot(meta.clone()));
-                restore = Some(meta);
+                snapshot_to_restore = Some(meta);
             }
         }
 
@@ -82,7 +82,7 @@ impl RaftCore {
             term: written_term,
             bytes,
             messages,
-            restore,
+            restore: snapshot_to_restore,
         });
         self.release_synced(out);
     }
@@ -138,7 +138,7 @@ impl RaftCore {
     /// Notifies raft-rs of the writes that are now durable, and sends the messages that waited for
     /// them.
     fn release_synced(&mut self, out: &mut RaftOutputs) {
-        let mut restore = None;
+        let mut snapshot_to_restore = None;
         while self
             .unsynced
             .front()
@@ -148,7 +148,7 @@ impl RaftCore {
                 self.unsynced_bytes -= first.bytes;
                 self.durable_term = first.term;
                 self.raw_node.on_persist_ready(first.ready_number);
-                restore = first.restore.or(restore);
+                snapshot_to_restore = first.restore.or(snapshot_to_restore);
                 for message in &first.messages {
                     out.send(message);
                 }
@@ -159,7 +159,7 @@ impl RaftCore {
         // after the snapshot are persisted later, so they are applied after it. If several
         // snapshots arrived while the disk was stalled, restore only the last: it covers the
         // others, whose files may already be gone.
-        out.apply.extend(restore.map(ApplyItem::Restore));
+        out.apply.extend(snapshot_to_restore.map(ApplyItem::Restore));
     }
 
     fn dispatch_committed(&mut self, entries: Vec<Entry>, out: &mut RaftOutputs) {

@@ -40,6 +40,7 @@ pub(crate) fn create(
         let path = path.to_owned();
         move |source| StartError::Io { operation, path, source }
     };
+    // The reserve is the next segment, preallocated in case the disk fills up.
     segment::create_reserve_segment(disk, dir, segment_bytes).map_err(io_error("making", dir))?;
 
     let temp = dir.join(FIRST_SEGMENT_TEMP);

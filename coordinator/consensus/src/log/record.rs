@@ -17,7 +17,7 @@ pub(crate) enum WalItem {
     Genesis(Members),
     /// The peer has started for the `incarnation`-th time.
     Started { incarnation: u64 },
-    /// The cluster's generation.
+    /// The cluster's generation, which rises with each restore or recovery.
     Generation(u64),
     /// The Raft term and the peer voted for in it (0 for none).
     Vote { term: u64, vote: u64 },

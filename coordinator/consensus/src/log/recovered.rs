@@ -21,6 +21,7 @@ pub(crate) struct WalMetadata {
     /// Raised by every restore or recovery of the cluster.
     pub(crate) generation: u64,
     pub(crate) term: u64,
+    /// The peer that got this peer's vote in `term`, or 0.
     pub(crate) vote: u64,
     pub(crate) commit: u64,
     /// The last two snapshots, oldest first.

@@ -24,7 +24,9 @@ pub(crate) struct ScannedSegment {
     /// The offset of the last record, if there is one.
     pub(crate) last_record_offset: Option<usize>,
     pub(crate) tail: SegmentEnd,
+    /// The rolling checksum after the last record.
     pub(crate) crc: u32,
+    /// The sequence number that the next record must have.
     pub(crate) next_record: u64,
 }
 

@@ -88,6 +88,7 @@ pub(super) struct PendingRequests<R> {
     reads: BTreeMap<u64, PendingRead>,
     /// Writes that are not yet durable, as (number, maximum WAL bytes, submission time).
     unsynced_writes: VecDeque<(u64, u64, Instant)>,
+    /// The sum of the WAL bytes of `unsynced_writes`.
     queued_bytes: u64,
     /// Proposals not yet passed to the core, in order, as (data, required term, proposal). They
     /// wait only while the next segment is being allocated, and count towards the proposal limits.

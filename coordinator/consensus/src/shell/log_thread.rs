@@ -1,4 +1,6 @@
 //! The WAL thread. It batches all pending writes into one record and one fsync (group commit).
+//!
+//! It also keeps the *reserve* ready: a preallocated file that becomes the next segment.
 
 use std::{
     collections::VecDeque,
@@ -46,13 +48,13 @@ impl<R: Send + 'static> LogThread<R> {
     pub(super) fn new(
         log: WalWriter,
         inbox: Inbox<LogThreadMessage>,
-        raft: DriverHandle<R>,
+        driver: DriverHandle<R>,
         on_write: Option<WriteHook>,
     ) -> Self {
         Self {
             log,
             inbox,
-            driver: raft,
+            driver,
             held_items: VecDeque::new(),
             last_held_write: 0,
             reserve_thread: None,

@@ -20,6 +20,7 @@ pub(super) struct SimFileSystem {
     pub(super) dirs: BTreeSet<PathBuf>,
     pub(super) locks: BTreeSet<PathBuf>,
     pub(super) operations: u64,
+    /// The faults to inject, by the number of the operation that they hit.
     pub(super) faults: BTreeMap<u64, DiskFault>,
     pub(super) is_powered_off: bool,
     pub(super) capacity: Option<u64>,

@@ -49,6 +49,7 @@ impl SummaryCache {
         stream: &MetricStream,
     ) -> Result<StreamSummary, CurveError> {
         let worker = &stream.worker;
+        // A curve keeps only the start of a series after a later attempt has resumed from it.
         let is_cut = stream.resume_cut.is_some();
         let key = format!("{FORMAT} {} {worker} {is_cut}", worker.attempt.task.project);
         let key = Digest::of(key.as_bytes());

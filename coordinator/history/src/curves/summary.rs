@@ -27,6 +27,7 @@ const POINT_BYTES: usize = 32;
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct StreamSummary {
     pub(super) series: BTreeMap<String, CurveSample>,
+    /// How many of `series` are GPU metrics.
     gpu_names: usize,
     /// A digest of the stream's resume cut, which drops the points that a later attempt repeats.
     cut: Option<Digest>,

@@ -71,6 +71,7 @@ impl CurveReader<'_> {
 
         // Read the newest attempt first, because its steps say where the one before it ends.
         let mut series_by_stream = Vec::new();
+        // Where the attempt's series end, because a later attempt resumed from there.
         let mut cut = None::<ResumeCut>;
         for attempt in attempts_newest_first(task, selection) {
             let mut streams = streams(task, attempt, selection, cut.as_ref());

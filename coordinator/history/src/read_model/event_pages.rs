@@ -1,6 +1,8 @@
 //! Stores each project's events in pages, with an index of the subjects in each page. With one row
 //! per event or per subject, events would account for most of a busy coordinator's writes.
 //!
+//! A *subject* names what an event is about, such as a run, one of its tasks, or a node.
+//!
 //! Invariant: a page's range of event numbers ends where the project's next page begins.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,7 +165,7 @@ impl<'a> EventPages<'a> {
 }
 
 /// Returns the pages that may contain events about `subject`, starting at event `from`. A `project`
-/// of `None` selects cluster-wide events.
+/// of `None` selects cluster-wide events, and an empty `subject` selects all pages.
 pub(super) fn pages_about<'a>(
     db: &'a sled::Db,
     project: Option<&ProjectName>,

@@ -33,7 +33,7 @@ pub struct EventQueryResult {
 pub struct RunQuery {
     pub pipeline: String,
     pub state: String,
-    /// Only runs older than this one.
+    /// Only runs older than the run with this name.
     pub before: String,
     pub limit: usize,
 }
@@ -44,7 +44,7 @@ pub(super) fn meta(db: &sled::Db) -> Result<ReadModelMeta, ReadModelError> {
 }
 
 /// Returns project and cluster-wide events starting at `from`. A non-empty `subject` restricts them
-/// to that subject and its parts.
+/// to that subject and its parts, such as a run and its tasks.
 pub(super) fn events(
     db: &sled::Db,
     project: &ProjectName,

@@ -62,6 +62,7 @@ struct ReadModelWriter {
     meta: Option<ReadModelMeta>,
     /// The log index at the last flush.
     flushed_index: u64,
+    /// The corrupt or lost parts of the archives.
     gaps: ArchiveGaps,
 }
 

@@ -62,7 +62,8 @@ pub(super) fn index_next_batch(
     Ok(!is_batch_full)
 }
 
-/// Returns whether the state has dropped events that are not indexed yet.
+/// Returns whether the state has dropped events that are not indexed yet. `floor` is the newest
+/// event that it has dropped.
 fn is_behind(next: EventNumber, floor: EventNumber) -> bool {
     floor != (0, 0) && next <= floor
 }
@@ -164,7 +165,7 @@ impl<'a> ReadModelBatch<'a> {
         Ok(())
     }
 
-    /// Removes the events of an archived run.
+    /// Removes the events of an archived or deleted run.
     pub(super) fn remove_archived_run_events(&mut self, project: &ProjectName, run: &RunName) {
         self.removed_runs.entry(project.clone()).or_default().insert(run.clone());
     }

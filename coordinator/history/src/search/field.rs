@@ -108,8 +108,8 @@ impl RunField {
     /// Returns the field's values in `row`: none if the run lacks it, and several if several of its
     /// tasks have it. Times are in milliseconds.
     pub(super) fn values<'a>(&self, row: &'a SearchRow, now_ms: u64) -> Vec<FieldValue<'a>> {
-        let message = &row.message;
-        let (run, mlflow) = (message.run.as_ref(), message.mlflow.as_ref());
+        let summary = &row.message;
+        let (run, mlflow) = (summary.run.as_ref(), summary.mlflow.as_ref());
         let git = run.and_then(|run| run.git.as_ref());
         let trigger = run.and_then(|run| run.trigger.as_ref());
         let text =
@@ -120,15 +120,15 @@ impl RunField {
 
         match self {
             Self::Name => {
-                text(Some(if mlflow.is_some() { &message.label } else { &message.target }))
+                text(Some(if mlflow.is_some() { &summary.label } else { &summary.target }))
             }
-            Self::State => text(Some(&message.state)),
+            Self::State => text(Some(&summary.state)),
             Self::User => text(run.map(|run| &run.principal).or(mlflow.map(|info| &info.user))),
-            Self::Created => number(Some(message.created_ms)),
-            Self::Age => number(Some(now_ms.saturating_sub(message.created_ms))),
+            Self::Created => number(Some(summary.created_ms)),
+            Self::Age => number(Some(now_ms.saturating_sub(summary.created_ms))),
             Self::Duration => {
-                let started = run.map_or(message.created_ms, |run| run.started_ms);
-                let ended = if message.ended_ms == 0 { now_ms } else { message.ended_ms };
+                let started = run.map_or(summary.created_ms, |run| run.started_ms);
+                let ended = if summary.ended_ms == 0 { now_ms } else { summary.ended_ms };
                 number((started > 0).then(|| ended.saturating_sub(started)))
             }
             Self::Pipeline => text(run.map(|run| &run.pipeline)),

@@ -35,14 +35,16 @@ pub struct RunSearch {
     lowercase_text: String,
     is_active_only: bool,
     order: SearchOrder,
+    /// Where the previous page ended.
     after: Option<SortPosition>,
     limit: usize,
     columns: Vec<RunField>,
     now_ms: u64,
     /// The request's parameters, metrics and tags that no run has had so far.
     unseen_fields: Vec<RunField>,
-    /// The names of all runs, for suggestions; counted only while `unseen_fields` has a field.
+    /// The field names in all runs, for suggestions; counted only while a field is unseen.
     all_names: NameCounts,
+    /// The field names in the runs that match.
     matching_names: NameCounts,
     total: u64,
     rows: Vec<(SortPosition, SearchRow)>,
@@ -198,7 +200,7 @@ fn column_text(field: &RunField, row: &SearchRow, now_ms: u64) -> String {
     texts.join(", ")
 }
 
-/// How many runs have each name.
+/// How many runs have each parameter, metric and tag.
 #[derive(Debug, Default)]
 struct NameCounts {
     params: HashMap<String, u64>,

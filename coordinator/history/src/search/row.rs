@@ -7,7 +7,8 @@ use crate::run_values::RunValues;
 /// A pipeline run, a part of one, or an MLflow run.
 #[derive(Debug, Clone, Default)]
 pub struct SearchRow {
-    /// The run's message, without parameters and metrics.
+    /// The run's API message, without parameters and metrics. Its `target` identifies the run, and
+    /// its `label` is an MLflow run's name or the values of a matrix task or trial.
     pub message: v1::ExperimentRun,
     pub values: RunValues,
 }

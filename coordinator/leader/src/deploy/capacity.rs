@@ -54,6 +54,7 @@ pub(super) fn free_capacity_command(
     let mut fleet =
         without_attempts(state, cluster_snapshot(state), |_, attempt| attempt.stop.is_some());
     mark_old_agents(soft_state, &mut fleet);
+    // Adds what the scheduler needs for fair share.
     add_sharing_snapshot(soft_state, state, now, &mut fleet);
     evict_warm_revision(soft_state, state, now, &fleet, &queue)
         .or_else(|| make_capacity_for_rollout(soft_state, state, now, &fleet, &queue))
@@ -173,6 +174,7 @@ fn scale_down_serving(
         };
         all_fit(&without_attempts(state, fleet.clone(), |task, _| is_removed(task)), waiting)
     };
+    // From the revision's initial number of replicas up to its current one.
     let counts: Vec<u32> = (serving.spec.replicas..serving.wanted_replicas()).collect();
     let replicas = *counts.get(counts.partition_point(fits_beside).checked_sub(1)?)?;
 

@@ -1,4 +1,7 @@
 //! Decides when a revision starts serving, takes its next step, raises an alarm or retires.
+//!
+//! A *warm* revision was replaced, but keeps its replicas for a quick rollback. A step's *hold* is
+//! how long it lasts. A new *watch epoch* restarts the gateways' statistical tests of a revision.
 
 use runyard_proto::agent::RevisionReport;
 use runyard_state::entity::{Deployment, Revision, RevisionState, TaskState};

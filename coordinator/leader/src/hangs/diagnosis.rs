@@ -101,7 +101,8 @@ fn compare_stacks(groups: &[RankGroup<'_>], rank_count: usize) -> Finding {
     }
 
     // A rank in a collective is a victim as long as some other rank is not in one.
-    let (waiting, elsewhere): (Vec<_>, Vec<_>) = groups.iter().partition(|group| is_waiting(group));
+    let (waiting, elsewhere): (Vec<_>, Vec<_>) =
+        groups.iter().partition(|group| is_in_collective(group));
     let has_victims = !waiting.is_empty() && !elsewhere.is_empty();
     let (suspects, agreeing_ranks): (Vec<_>, usize) = if has_victims {
         (elsewhere, waiting.iter().map(|group| group.ranks.len()).sum())
@@ -126,7 +127,7 @@ fn compare_stacks(groups: &[RankGroup<'_>], rank_count: usize) -> Finding {
     }
 }
 
-fn is_waiting(group: &RankGroup<'_>) -> bool {
+fn is_in_collective(group: &RankGroup<'_>) -> bool {
     group
         .frames
         .first()

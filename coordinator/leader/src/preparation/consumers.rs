@@ -52,13 +52,15 @@ impl StageOutlooks {
     fn predict(&self, state: &State, run: &Run, stage: &Stage) -> StageOutlook {
         let mut has_unfinished_need = false;
         let mut has_undecided_need = false;
-        let mut is_blocked = false;
+        let mut has_unsuccessful_need = false;
         for need in stage.needs.iter().filter(|need| !Preparation::is_stage_name(need)) {
             match run.stages.get(need) {
-                Some(progress) if progress.is_final() => is_blocked |= !progress.is_success(),
+                Some(progress) if progress.is_final() => {
+                    has_unsuccessful_need |= !progress.is_success()
+                }
                 Some(_) => {
                     has_unfinished_need = true;
-                    is_blocked |= self.0.get(need) == Some(&StageOutlook::Skipped);
+                    has_unsuccessful_need |= self.0.get(need) == Some(&StageOutlook::Skipped);
                     has_undecided_need |= self.0.get(need) == Some(&StageOutlook::Undecided);
                 }
                 None => {}
@@ -67,16 +69,16 @@ impl StageOutlooks {
 
         // A condition that does not parse or evaluate fails its task, which is not a skip.
         let condition = stage.condition.as_deref().and_then(|source| Expr::parse(source).ok());
-        let asks_status = condition.as_ref().is_some_and(Expr::asks_status);
+        let calls_status_function = condition.as_ref().is_some_and(Expr::asks_status);
         let is_forbidden_deploy =
             matches!(stage.kind, StageKind::Deploy(_)) && run.policy.no_promote.is_some();
-        if is_forbidden_deploy || is_blocked && !asks_status {
+        if is_forbidden_deploy || has_unsuccessful_need && !calls_status_function {
             return StageOutlook::Skipped;
         }
 
         if let Some(condition) = condition {
             let reads_results = condition.references().any(|(name, _)| name.stage().is_some());
-            if has_unfinished_need && (asks_status || reads_results) {
+            if has_unfinished_need && (calls_status_function || reads_results) {
                 return StageOutlook::Undecided;
             }
 

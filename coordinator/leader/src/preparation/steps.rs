@@ -61,6 +61,7 @@ pub fn preparation_readiness(
     }
 
     let skip = |reason: String| Ok(PreparationReadiness::Resolved(Resolution::Skip { reason }));
+    // Whether a stage that uses the input will run, if no further stage fails.
     let outlook = outlooks.built_in_outlook(run, &stage.name);
     if outlook == StageOutlook::Skipped {
         return skip("no stage that runs uses the input".to_owned());

@@ -1,5 +1,8 @@
 //! Collects the sources of a release: the settings, parameters, inputs and files of its stages.
 //! A rolled-back release is recognized by them, so that it does not go live again.
+//!
+//! Most sources are `Declared` in the commit. `Data` can change without a commit, `Resolved`
+//! sources are looked up when a stage starts, and `Unlisted` stands for too many to list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -293,11 +296,11 @@ impl StageFiles {
         let Some(root) = root else { return Some(Self::default()) };
         let listing = snapshots.listing(&run.project, root)?;
 
-        let mut roots = Vec::from_iter(
+        let mut known_paths = Vec::from_iter(
             stage_spec::python_environment(stage).map(|python| python.requirements_path),
         );
         if let StageKind::Deploy(deploy) = &stage.kind {
-            roots.extend(deploy.ready.warm_up.clone());
+            known_paths.extend(deploy.ready.warm_up.clone());
         }
 
         // A variable or a parameter may name a file too, such as a configuration.
@@ -307,8 +310,12 @@ impl StageFiles {
         let texts = stage.command().into_iter().chain(values);
         let paths = listing.iter().map(|file| file.path.as_str()).collect();
         let command = Vec::from_iter(texts).join("\n");
-        let references =
-            named_files::find(&command, &roots, &paths, &snapshots.reader(&run.project, root));
+        let references = named_files::find(
+            &command,
+            &known_paths,
+            &paths,
+            &snapshots.reader(&run.project, root),
+        );
 
         let digests = |listing: &[_], patterns: &[String]| {
             let stage = Stage { code: patterns.to_vec(), python: None, ..stage.clone() };

@@ -1,4 +1,5 @@
 //! Turns agents' checkpoint reports into commands. A gang's checkpoint has one *part* per worker.
+//! To *pair* parts is to decide which of them form one checkpoint. `step` is a checkpoint's name.
 
 use std::collections::{BTreeMap, BTreeSet};
 

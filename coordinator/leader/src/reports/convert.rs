@@ -125,11 +125,11 @@ fn reachability(
         .collect();
     let is_local = |address: IpAddr| interfaces.iter().any(|(_, local)| *local == address);
 
-    let bound_networks =
+    let join_token_networks =
         state.nodes.get(node).map_or(&[][..], |node| node.join_binding.networks.as_slice());
     let mut networks = BTreeMap::new();
     for (name, address) in &interfaces {
-        if inventory.networks.iter().chain(bound_networks).any(|network| network == name) {
+        if inventory.networks.iter().chain(join_token_networks).any(|network| network == name) {
             networks.entry((*name).to_owned()).or_insert_with(|| address.to_string());
         }
     }

@@ -14,6 +14,9 @@ const DEVICES_MAX: usize = 64;
 const TIME_SLICES_MAX: usize = 64;
 
 /// Converts the devices in a hello or a report to the state's representation.
+///
+/// On the wire, `busy` names a device's user outside Runyard, and `sign` is a hardware symptom that
+/// leaves it schedulable. Each is empty if there is none.
 pub fn node_devices(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
     let convert = |device: &Device| {
         let is_healthy = device.health.is_empty() || device.health == "ok";

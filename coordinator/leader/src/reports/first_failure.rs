@@ -19,6 +19,7 @@ pub(super) enum FailureKind {
     OwnFailure,
     /// The worker had logged an error, but its peers exited sooner.
     StoppedAfterError,
+    /// The worker failed because it lost its connection to another rank.
     LostPeer,
     Stopped,
 }
@@ -42,6 +43,7 @@ pub(super) fn first_failure<'a>(
 fn failure_kind(report: &WorkerReport, stop_ms: Option<u64>) -> FailureKind {
     let cause = report.result.as_ref().map_or("", |result| &result.cause);
     match (cause, &report.logged_error) {
+        // `struck` describes the device fault that hit the worker, if any.
         _ if !report.struck.is_empty() => FailureKind::DeviceFault,
         ("cancelled", Some(error)) if !error.is_lost_peer && Some(error.at_ms) <= stop_ms => {
             FailureKind::StoppedAfterError

@@ -38,6 +38,7 @@ fn matching_part<'a>(
     }
 
     let status = worker.checkpoint_status.as_ref()?;
+    // `unwritten_until_ms` is a time by which the worker had written nothing, or 0 once it has.
     if status.unwritten_until_ms
         >= first_worker.checkpoints.first()?.saved_ms.saturating_add(UNWRITTEN_MS)
     {

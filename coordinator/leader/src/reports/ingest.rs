@@ -80,6 +80,7 @@ pub fn ingest_reports(
             continue;
         }
 
+        // Lets the node access the project's blobs.
         ctx.soft_state().grant_project(node, &key.attempt.task.project);
         ctx.soft_state().record_large_inputs(node, &report.large_inputs);
         ctx.soft_state().set_worker_report(key.clone(), report.clone());
@@ -98,12 +99,13 @@ pub fn ingest_reports(
             steps.push((key.clone(), step));
         }
         // After a device fault the worker cannot continue, whatever phase it reports.
-        let has_device_fault = !report.struck.is_empty() && report.phase < Phase::Finished as i32;
+        let device_fault = &report.struck;
+        let has_device_fault = !device_fault.is_empty() && report.phase < Phase::Finished as i32;
         if has_device_fault && attempt.outcome.is_none() && attempt.stop.is_none() {
             ingested.commands.push(Command::StopAttempt(StopAttempt {
                 attempt: key.attempt.clone(),
                 cause: Cause::Error,
-                reason: size_limits::truncate_reason(&report.struck),
+                reason: size_limits::truncate_reason(device_fault),
                 requeue: false,
             }));
         }
@@ -270,6 +272,7 @@ fn are_predecessors_released(
 /// Returns the worker step that a report implies, unless the state has already reached it.
 pub(crate) fn implied_step(report: &WorkerReport, phase: WorkerPhase) -> Option<WorkerStep> {
     let port = u16::try_from(report.port).unwrap_or(0);
+    // `wedged` names the worker's processes that could not be killed.
     if !report.wedged.is_empty() && phase != WorkerPhase::Released {
         return Some(WorkerStep::Wedged { reason: size_limits::truncate_reason(&report.wedged) });
     }

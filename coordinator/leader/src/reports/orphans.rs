@@ -52,6 +52,7 @@ pub fn set_orphans_command(
     let recorded_node = state.nodes.get(node)?;
     let orphans = without_known_workers(state, node, soft_state.orphans(node));
     let is_unchanged = orphans.iter().eq(recorded_node.orphans.keys());
+    // Forgotten orphans are attempts of known tasks that a restore lost. The command stops them.
     if is_unchanged && state.forgotten_orphans(node).is_empty() {
         return None;
     }

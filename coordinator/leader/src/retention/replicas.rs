@@ -55,6 +55,7 @@ struct ArchivableReplicas<'a> {
 }
 
 /// Returns the replicas to archive from every project that has accumulated enough attempts.
+/// Skips `stuck_projects`, whose archives cannot be written at present.
 pub(super) fn replicas_to_archive(
     state: &State,
     stuck_projects: &BTreeSet<ProjectName>,

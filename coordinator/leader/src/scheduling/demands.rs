@@ -1,4 +1,4 @@
-//! Converts the task queue into scheduler demands.
+//! Converts the task queue into scheduler demands: what each task needs in order to be placed.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -286,6 +286,7 @@ pub fn demand(state: &State, task: &Task) -> Demand {
 }
 
 pub(super) fn preemption_behavior(stage: &Stage) -> PreemptionBehavior {
+    // A stage with a lease is exclusive: two of its attempts must never run at once.
     match (stage.lease, &stage.checkpoint) {
         (Some(_), _) => PreemptionBehavior::Forbidden,
         (None, None) => PreemptionBehavior::Restarts,

@@ -140,8 +140,9 @@ fn drain_action(soft_state: &LeaderSoftState, state: &State, key: &WorkerKey) ->
     let reports = soft_state.revision_reports(&(project.clone(), name.clone(), *number));
     // A new leader has no gateway reports yet. Reports may also predate another replica's eviction,
     // so check the state as well.
-    let is_routed = revision.is_none_or(|revision| revision.spec.protocol != Protocol::None);
-    let are_all_serving = !(is_routed && reports.is_empty())
+    let is_behind_gateway =
+        revision.is_none_or(|revision| revision.spec.protocol != Protocol::None);
+    let are_all_serving = !(is_behind_gateway && reports.is_empty())
         && reports.iter().all(|report| report.ready_replicas >= replica_count)
         && replicas().all(|replica| {
             is_running(replica)

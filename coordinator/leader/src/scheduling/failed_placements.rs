@@ -19,6 +19,7 @@ pub(super) fn hung_nodes(task: &Task, node_count: usize) -> (BTreeSet<NodeName>,
     let spare_nodes = node_count.saturating_sub(task.nodes as usize);
     let attempts = task.attempts.iter().rev().filter(|attempt| !was_requeued(attempt));
     let mut blamed = BTreeSet::new();
+    // `stopping_hang` is the diagnosis of the hang for which an attempt was stopped.
     for node in attempts.map_while(Attempt::stopping_hang).flat_map(|hang| &hang.nodes_to_avoid) {
         if blamed.len() < spare_nodes {
             blamed.insert(node.clone());

@@ -59,7 +59,8 @@ fn without_attempt(fleet: &ClusterSnapshot, task: &Task, attempt: &Attempt) -> C
     let mut fleet = fleet.clone();
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     for (rank, worker) in (0..).zip(&attempt.workers) {
-        if worker.phase == WorkerPhase::Released || worker.wedged.is_some() {
+        let is_unkillable = worker.wedged.is_some();
+        if worker.phase == WorkerPhase::Released || is_unkillable {
             continue;
         }
         let Some(node) = fleet.nodes.get_mut(&worker.node) else { continue };

@@ -48,13 +48,13 @@ pub fn place_queued_tasks(
 
     let per_stage_max = PER_STAGE_MAX.min(PER_STAGE_AND_NODE_MAX * (state.nodes.size() + 1));
     let fleet = connected_cluster(soft_state, state, now);
-    let reserved: Vec<&TaskKey> = fleet
+    let reserved_tasks: Vec<&TaskKey> = fleet
         .sharing
         .queue_memory
         .reserved_tasks()
         .chain(state.preemption_reservations.keys())
         .collect();
-    let mut queue = demands_including(state, now, per_stage_max, &reserved);
+    let mut queue = demands_including(state, now, per_stage_max, &reserved_tasks);
     soft_state.prefer_input_nodes(state, &mut queue.demands);
 
     let (mut placements, mut plan) = plan_placements(state, &fleet, now, &queue.demands);
@@ -62,7 +62,7 @@ pub fn place_queued_tasks(
         // The omitted tasks may differ from those that did not fit, in their mounts or their failed
         // placements.
         if soft_state.is_due("full queue scan", FULL_SCAN_INTERVAL) {
-            queue = demands_including(state, now, usize::MAX, &reserved);
+            queue = demands_including(state, now, usize::MAX, &reserved_tasks);
             soft_state.prefer_input_nodes(state, &mut queue.demands);
             (placements, plan) = plan_placements(state, &fleet, now, &queue.demands);
         } else {
@@ -141,7 +141,7 @@ fn plan_placements(
     // Other reservations need no protection from prefetching, which stops at the first waiting task
     // that cannot be prefetched itself.
     let being_freed = demands.iter().filter(|demand| demand.is_awaiting_preemption);
-    let reserved: Vec<NodeName> =
+    let reserved_nodes: Vec<NodeName> =
         being_freed.flat_map(|demand| demand.promised_nodes.iter().cloned()).collect();
 
     let mut placements: Vec<Placement> = std::mem::take(&mut plan.placements)
@@ -158,7 +158,8 @@ fn plan_placements(
         .collect();
 
     let waiting = plan.waiting.iter().map(|waiting| &waiting.task);
-    let prefetched = prefetch::prefetch_placements(state, now, &placements, waiting, &reserved);
+    let prefetched =
+        prefetch::prefetch_placements(state, now, &placements, waiting, &reserved_nodes);
     placements.extend(prefetched);
     (placements, plan)
 }
@@ -342,7 +343,7 @@ pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
 }
 
 /// Returns, for each network that a gang might request, the reason why no gang can include this
-/// node.
+/// node. The key `""` is for gangs that request no network.
 fn gang_exclusions(node: &entity::Node) -> BTreeMap<String, String> {
     if node.gang_exclusions.is_empty() {
         return BTreeMap::new();

@@ -36,6 +36,7 @@ pub(super) fn preemption_commands(
         return None;
     }
 
+    // A class of `i32::MIN` outranks nothing.
     let class = |key: &TaskKey| match state.tasks.get(key) {
         Some(task) if state.queued_tasks.contains(key) => task.priority_class(),
         _ => i32::MIN,
@@ -108,6 +109,8 @@ fn preemptible_attempt(state: &State, now: DurationMs, task: &Task) -> Option<Pr
             node.liveness == Liveness::Ready && !node.prefetch_successors.contains_key(&key)
         })
     };
+    // An attempt with a `predecessor` still waits for that one's resources, and a `wedged` worker
+    // cannot be killed.
     let is_preemptible = matches!(task.key.parent, Parent::Stage { .. })
         && attempt.outcome.is_none()
         && attempt.stop.is_none()
@@ -151,7 +154,8 @@ fn protection_period(task: &Task) -> DurationMs {
     }
 }
 
-/// Returns what preempting the worker would free, which excludes withheld devices.
+/// Returns what preempting the worker would free, which excludes the devices that are withheld from
+/// scheduling, such as unhealthy ones.
 fn freed_placement(state: &State, worker: &Worker) -> WorkerPlacement {
     let node = state.nodes.get(&worker.node);
     let devices = node.iter().flat_map(|node| &node.devices);

@@ -1,5 +1,6 @@
 //! Prefetches short tasks: places a task on a node in advance, to take over the allocation of
 //! another task of its stage. The attempts that hold and wait for one allocation form a *chain*.
+//! An attempt's *predecessor* is the one just ahead of it in the chain.
 //!
 //! Otherwise a freed allocation would stay idle for two commits, one to finish a task and one to
 //! place the next. For long tasks that is negligible and late placement is better. So only stages
@@ -38,7 +39,7 @@ pub(super) fn prefetch_placements<'a>(
     now: DurationMs,
     placed: &[Placement],
     waiting: impl Iterator<Item = &'a TaskKey>,
-    reserved: &[NodeName],
+    reserved_nodes: &[NodeName],
 ) -> Vec<Placement> {
     let mut placements = Vec::new();
     let mut tails_by_stage: BTreeMap<(&ProjectName, &Parent), ChainTails> = BTreeMap::new();
@@ -49,7 +50,7 @@ pub(super) fn prefetch_placements<'a>(
         let stage = (&key.project, &key.parent);
         let tails = tails_by_stage
             .entry(stage)
-            .or_insert_with(|| chain_tails(state, now, placed, task, reserved));
+            .or_insert_with(|| chain_tails(state, now, placed, task, reserved_nodes));
 
         // Refill chains in batches, because each log entry and each desired set has a cost.
         let full_depth = chain_depth(state, task);
@@ -145,7 +146,7 @@ fn chain_tails(
     now: DurationMs,
     placed: &[Placement],
     task: &Task,
-    reserved: &[NodeName],
+    reserved_nodes: &[NodeName],
 ) -> ChainTails {
     let mut tails = ChainTails::new();
     // Skip nodes with an end time: whether a task finishes before then is known only if it starts
@@ -154,7 +155,7 @@ fn chain_tails(
         node.supports_prefetch
             && node.accepts_new_work()
             && node.ends_at.is_none()
-            && !reserved.contains(&node.name)
+            && !reserved_nodes.contains(&node.name)
             && node.all_taints().into_iter().all(|taint| task.resources.tolerates(taint))
             && has_labels(node, &task.resources)
     };

@@ -46,7 +46,8 @@ pub(super) fn is_stopping(attempt: &Attempt) -> bool {
 pub(super) fn remove_stopping(state: &State, now: DurationMs, sharing: &mut SharingSnapshot) {
     sharing.workers = allocations(state, now, |attempt| !is_stopping(attempt));
     for task in state.active_tasks.iter().filter_map(|key| state.tasks.get(key)) {
-        // The usage has only the attempts that have an allocation and no outcome.
+        // The usage has only the attempts that have an allocation and no outcome. One with a
+        // `predecessor` still waits for that attempt's allocation.
         let is_counted =
             |attempt: &&Attempt| attempt.outcome.is_none() && attempt.predecessor.is_none();
         let Some(attempt) = task.attempts.last().filter(is_counted) else { continue };
@@ -75,7 +76,7 @@ pub(super) fn lenders_by_borrower(state: &State) -> BTreeMap<&AttemptKey, &TaskK
 }
 
 /// Returns what the workers hold on each node, for the attempts that `is_included` selects. Wedged
-/// workers are always included.
+/// (unkillable) workers are always included.
 fn allocations(
     state: &State,
     now: DurationMs,
@@ -116,7 +117,8 @@ fn allocations(
         .collect()
 }
 
-/// Returns whether a revision may be stopped to free capacity: it is warm, or its successor is starting.
+/// Returns whether a revision may be stopped to free capacity: it is warm (kept running only for a
+/// rollback), or its successor is starting.
 fn is_evictable_revision(deployment: &Deployment, number: u32) -> bool {
     let is_warm =
         deployment.revision(number).is_some_and(|revision| revision.state == RevisionState::Warm);

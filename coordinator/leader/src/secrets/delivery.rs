@@ -33,6 +33,7 @@ pub fn secrets_for_worker(
     let names = authorized_secret_names(state, node, worker)?;
     let key = key()?;
     let mut secrets = decrypt_secrets(&key, state, &worker.attempt.task.project, worker, &names)?;
+    // A key that only this attempt's workers share, if they need one.
     secrets.extend(launcher::gang_key(state, &worker.attempt, &key));
     Ok(secrets)
 }
@@ -58,7 +59,7 @@ pub fn secrets_for_git_lookup(
 
 /// Returns the names of the secrets that a node may receive for a worker. The node must be about to
 /// start the worker, the stage must name the secrets, and the run's owner must still be allowed to
-/// submit to the project (requirements A15, A16 and A24).
+/// submit to the project.
 fn authorized_secret_names(
     state: &State,
     node: &NodeName,

@@ -66,12 +66,12 @@ pub fn set_secret_command(
         check_value(value)?;
     }
 
-    let sealed = encrypt_secret_with_nonce(nonce, key, &project, &name, value);
-    let sealed = sealed.map_err(|error| Status::internal(error.to_string()))?;
+    let ciphertext = encrypt_secret_with_nonce(nonce, key, &project, &name, value);
+    let ciphertext = ciphertext.map_err(|error| Status::internal(error.to_string()))?;
     Ok(SetSecret {
         project,
         name,
-        ciphertext: sealed,
+        ciphertext,
         key_number: state.encryption_key_number(),
         principal,
     })

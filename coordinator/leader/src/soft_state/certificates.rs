@@ -1,4 +1,6 @@
 //! The certificates and trusted CAs of the connected agents.
+//!
+//! `authorities` are the fingerprints of CAs. An agent without support for CA rotation has none.
 
 use runyard_types::NodeName;
 

@@ -46,6 +46,7 @@ impl LeaderSoftState {
         self.with_serving_memory(|memory| memory.replica_needs.retain(|key, _| keep(key)));
     }
 
+    /// Runs `f` on what the leader remembers of the replicas that are needed and in use.
     pub(crate) fn with_serving_memory<T>(&self, f: impl FnOnce(&mut ServingMemory) -> T) -> T {
         self.with_inner(|inner| f(&mut inner.serving))
     }

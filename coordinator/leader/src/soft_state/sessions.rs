@@ -215,9 +215,14 @@ impl LeaderSoftState {
     /// Records a heartbeat that reached a coordinator that is confirmed to still be the leader.
     /// Returns `false` if the node must send a new hello. That includes a lost node, whose work may
     /// have been replaced.
-    pub fn record_confirmed_heartbeat(&self, state: &State, node: &NodeName, session: u64) -> bool {
+    pub fn record_confirmed_heartbeat(
+        &self,
+        state: &State,
+        node: &NodeName,
+        session_id: u64,
+    ) -> bool {
         let is_lost = state.nodes.get(node).is_none_or(|node| node.liveness == Liveness::Lost);
-        !is_lost && self.record_heartbeat(node, session)
+        !is_lost && self.record_heartbeat(node, session_id)
     }
 
     /// Returns how long ago a node was last seen, or `None` if this leader has never seen it.

@@ -52,7 +52,7 @@ impl LeaderSoftState {
         });
     }
 
-    /// Clears a node's orphans, because its hello lists them all again.
+    /// Clears a node's orphans, because the first message of its session lists them all again.
     pub fn clear_orphans(&self, node: &NodeName) {
         self.with_inner(|inner| drop(inner.orphans.remove(node)));
     }

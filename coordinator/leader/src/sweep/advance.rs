@@ -1,4 +1,7 @@
 //! Decides the next step of each running sweep.
+//!
+//! A sweep's *origin* is what it starts from, and is `None` until it has started. A *rung* is a
+//! training step at which the early stopping rule compares trials.
 
 use runyard_state::entity::{Run, Task};
 use runyard_state::{AdvanceSweep, Command, State, SweepStep};

@@ -1,4 +1,6 @@
 //! Decides how a sweep ends, and describes its result.
+//!
+//! A *confirmation run* repeats the best trial with a fresh seed.
 
 use std::collections::BTreeSet;
 

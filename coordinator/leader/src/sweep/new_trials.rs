@@ -1,5 +1,8 @@
 //! Decides which trials a sweep opens next, and which confirmation runs: repeats of the best trial
 //! with other seeds.
+//!
+//! A *point* is one trial's hyperparameter values. A *rung* is a step at which a trial may be
+//! stopped early.
 
 use runyard_pipeline::SearchPoint;
 use runyard_state::entity::{Run, TaskState, Trial};
@@ -33,6 +36,7 @@ pub(super) fn search_step(
         return Some(SweepStep::Rerun(sweep.reruns.iter().take(count).copied().collect()));
     }
 
+    // The origin is what the sweep starts from: a cache key, `start-with` and earlier trials.
     let origin = sweep.origin.as_ref()?;
     let next_number = sweep.trials_created;
     let count = count.min(sweep.trials_max.saturating_sub(next_number) as usize);
@@ -43,11 +47,11 @@ pub(super) fn search_step(
     // Points come from a cached sweep with the same key, else from `start-with`, else from the
     // sampler. Each is paired with its early stop in the cached sweep, if any.
     let key = if run.no_cache { None } else { origin.cache_key };
-    let remembered = key.map(|key| store.remembered(&key)).unwrap_or_default();
+    let cached_trials = key.map(|key| store.remembered(&key)).unwrap_or_default();
     // If all replayed trials were stopped early, repeating those stops would leave no winner.
     let keeps_stops =
-        remembered.iter().take(sweep.trials_max as usize).any(|trial| trial.stopped.is_none());
-    let replayed = remembered.into_iter().skip(next_number as usize).take(count);
+        cached_trials.iter().take(sweep.trials_max as usize).any(|trial| trial.stopped.is_none());
+    let replayed = cached_trials.into_iter().skip(next_number as usize).take(count);
     let mut points: Vec<_> = replayed
         .map(|trial| (trial.point, if keeps_stops { trial.stopped } else { None }))
         .collect();

@@ -13,7 +13,7 @@ pub(crate) fn best_trial_output(
     stage: &StageName,
     output: &Name,
 ) -> Result<Digest, String> {
-    root(state.result_task(run, stage).ok_or_else(|| no_result(stage))?, output)
+    output_root(state.result_task(run, stage).ok_or_else(|| no_result(stage))?, output)
 }
 
 /// Returns the roots of an output of the `count` best complete trials, at the paths `1`, `2` and so
@@ -33,7 +33,7 @@ pub(crate) fn top_trial_outputs(
     let mut parts = Vec::new();
     for (trial, rank) in complete.zip(1..=count) {
         match output {
-            Some(output) => parts.push((rank.to_string(), root(trial.task, output)?)),
+            Some(output) => parts.push((rank.to_string(), output_root(trial.task, output)?)),
             None => {
                 let outputs = trial.task.result.outputs.iter();
                 parts.extend(outputs.map(|(name, output)| (format!("{rank}/{name}"), output.root)));
@@ -43,7 +43,7 @@ pub(crate) fn top_trial_outputs(
     Ok(parts)
 }
 
-fn root(trial: &Task, output: &Name) -> Result<Digest, String> {
+fn output_root(trial: &Task, output: &Name) -> Result<Digest, String> {
     let root = trial.result.outputs.get(output.as_str()).map(|output| output.root);
     root.ok_or_else(|| format!("{} did not produce output `{output}`", trial.key))
 }

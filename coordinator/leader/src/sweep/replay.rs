@@ -76,6 +76,7 @@ pub fn trials_to_remember(state: &State, task: &Task) -> Option<(Digest, Vec<Rem
 
     let tasks = state.stage_tasks(&run.project, &run.name, task.stage.as_ref()?);
     let trials = tasks.filter_map(|task| Some((task, task.trial()?)));
+    // A confirmation run only repeats the trial that it `confirms`.
     let remembered =
         trials.filter(|(_, trial)| trial.confirms.is_none()).map(|(trial_task, trial)| {
             // A trial that read a mount after it changed says nothing about this key.

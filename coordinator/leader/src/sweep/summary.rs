@@ -1,4 +1,7 @@
 //! Summarizes a sweep from its run and tasks.
+//!
+//! A trial's *score* is its metric's last value, but only if the trial is complete. A *loss* is a
+//! value signed so that lower is better.
 
 use runyard_pipeline::Tune;
 use runyard_state::State;

@@ -35,7 +35,9 @@ pub(super) struct ModelCatalog {
 pub(super) struct RegisteredModel<'a> {
     /// Its name in Runyard.
     pub(super) id: ModelName,
+    /// What only MLflow records about it.
     pub(super) details: ModelDetails,
+    /// Its entry in the replicated state, once it has a version.
     stored: Option<&'a Model>,
     tracking: &'a TrackingSnapshot,
 }

@@ -25,16 +25,19 @@ pub(super) struct ModelDetails {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct VersionDetails {
+    /// The URI that the version was registered from.
     pub(super) source: String,
     pub(super) run_id: String,
     pub(super) run_link: String,
     pub(super) is_archived: bool,
 }
 
+/// Returns the name of the document with a model's details.
 pub(super) fn model_document(model: &ModelName) -> String {
     format!("{MODEL_PREFIX}{model}")
 }
 
+/// Returns the name of the document with a version's details.
 pub(super) fn version_document(model: &ModelName, number: u64) -> String {
     format!("model-version/{model}/{number}")
 }

@@ -46,6 +46,7 @@ fn model_field<'a>(model: &'a RegisteredModel<'_>, field: &SearchField) -> Field
     }
 }
 
+/// Reads a field from the version in the replicated state (`stored`) or from its MLflow `details`.
 fn version_field<'a>(version: &'a RegisteredVersion<'_>, field: &SearchField) -> FieldValue<'a> {
     match (field.kind, field.key.as_str()) {
         (FieldKind::Tag, PROMPT_TAG) => NOT_A_PROMPT,

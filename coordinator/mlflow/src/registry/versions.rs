@@ -105,7 +105,7 @@ pub(super) async fn download_uri(
 }
 
 /// Changes the notes of the version that the request names. Removing a tag that it lacks is no error.
-async fn change(
+async fn change_notes(
     ctx: &MlflowContext,
     caller: &MlflowCaller,
     request: &MlflowRequest,
@@ -137,7 +137,7 @@ pub(super) async fn update(
     request: MlflowRequest,
 ) -> MlflowResult {
     let description = request.fields().text_if_present("description")?.map(str::to_owned);
-    change(&ctx, &caller, &request, ModelNotes { description, ..Default::default() }).await?;
+    change_notes(&ctx, &caller, &request, ModelNotes { description, ..Default::default() }).await?;
     get(State(ctx), caller, request).await
 }
 
@@ -148,7 +148,7 @@ pub(super) async fn set_tag(
 ) -> MlflowResult {
     let (key, value) = request.fields().key_value()?;
     let notes = ModelNotes { description: None, tags: [(key, Some(value))].into() };
-    change(&ctx, &caller, &request, notes).await?;
+    change_notes(&ctx, &caller, &request, notes).await?;
     empty_reply()
 }
 
@@ -159,6 +159,6 @@ pub(super) async fn delete_tag(
 ) -> MlflowResult {
     let key = request.fields().text("key")?.to_owned();
     let notes = ModelNotes { description: None, tags: [(key, None)].into() };
-    change(&ctx, &caller, &request, notes).await?;
+    change_notes(&ctx, &caller, &request, notes).await?;
     empty_reply()
 }

@@ -26,6 +26,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 struct DedupKey {
     user: String,
     address: String,
+    /// The name of the RPC or route.
     call: String,
     project: String,
     result: String,

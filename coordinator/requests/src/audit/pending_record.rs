@@ -99,6 +99,7 @@ pub struct PendingAuditRecord {
     /// The token's ID, whether it came in a header or a cookie.
     pub token_id: String,
     pub project: String,
+    /// The name of what the request acts on, such as a run.
     pub subject: String,
     /// The request's other audited fields.
     pub(crate) request_fields: String,
@@ -179,6 +180,7 @@ impl PendingAuditRecord {
             subject: sanitize(subject),
             result: result.to_owned(),
             message: sanitize(&message_parts.join("; ")),
+            // The record's unique ID, and the number of requests that it stands for.
             request: ulid::Ulid::generate().to_string(),
             times: 1,
         }

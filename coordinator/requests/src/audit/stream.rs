@@ -85,6 +85,7 @@ fn to_entry(record: AuditRecord, peer: u64) -> AuditEntry {
         result,
         message,
         request,
+        // The number of repeated requests that the record stands for.
         times,
         peer,
         // Set only in the placeholder for a coordinator whose entries are unavailable.

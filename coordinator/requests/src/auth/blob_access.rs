@@ -39,6 +39,7 @@ pub fn check_blob_access(
             return Err(Status::permission_denied("this node is not a member of the cluster"));
         };
 
+        // The leader grants a node the projects whose work it runs or has run.
         let has_work = enrolled.workers.iter().any(|key| key.attempt.task.project == *project)
             || soft_state.is_project_granted(node, project);
         let is_fetching_upgrade = project.as_str() == PROGRAMS_PROJECT

@@ -103,6 +103,7 @@ async fn guard_rpc(
     };
 
     if policy.callers == CallerKind::Agents {
+        // Keeps tonic from reserving twice a message's size for the life of an agent's stream.
         request = request.map(|body| Body::new(SplitPrefixBody::new(body)));
     }
     let processing_permit = match (&admission_permit, &caller) {
@@ -251,8 +252,9 @@ async fn authorize_rpc_user(
     audit_record.user.clone_from(&principal.name);
 
     let mut scope = AuthzScope::AnyProject;
+    let has_audit_subject = policy.subject_field > 0;
     if policy.conditional_role.is_some()
-        || policy.subject_field > 0
+        || has_audit_subject
         || !policy.audit_fields.is_empty()
         || matches!(required.scope, RoleScope::Project | RoleScope::ProjectOrAll(_))
     {
@@ -260,7 +262,7 @@ async fn authorize_rpc_user(
         let (message, body) = request_peek::peek_first_message(body).await?;
         *request.body_mut() = body;
 
-        if policy.subject_field > 0 {
+        if has_audit_subject {
             audit_record.subject =
                 request_peek::string_field(&message, policy.subject_field)?.to_owned();
         }
@@ -312,10 +314,10 @@ fn authorize_http_user(
     authorize(ctx, principal.token_id, required, scope, audit_record)
 }
 
-/// Checks that `token` has the required role in `scope`, and fills in the audit record.
+/// Checks that `token_id` has the required role in `scope`, and fills in the audit record.
 fn authorize(
     ctx: &AuthContext,
-    token: String,
+    token_id: String,
     required: RequiredRole,
     scope: AuthzScope,
     audit_record: &mut PendingAuditRecord,
@@ -323,9 +325,9 @@ fn authorize(
     if let AuthzScope::Project(project) = &scope {
         audit_record.project = project.to_string();
     }
-    audit_record.token_id.clone_from(&token);
+    audit_record.token_id.clone_from(&token_id);
 
-    let authz = AuthzContext { token_id: token, role: required.role, scope };
+    let authz = AuthzContext { token_id, role: required.role, scope };
     authz.authorize(&ctx.replicated.local_view().state)?;
     audit_record.is_authorized = true;
     Ok(authz)

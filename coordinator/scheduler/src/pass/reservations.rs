@@ -6,6 +6,10 @@
 //!
 //! A *hold* is a reservation as the pass keeps it, and a *lasting* one carries over to the next pass.
 //! Nodes are given as pairs of node index and *shortfall*: how much of the request the node lacks.
+//!
+//! A *demand* is a waiting task, given by its queue index. Its *promised* nodes are those that
+//! preemption frees for it, and its *borrowers* are preemptible tasks on its reserved resources.
+//! The pass's `classes` group demands with equal requests, and are not priority classes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Finds the cheapest attempts whose preemption lets one demand start.
+//! Finds the cheapest attempts whose preemption lets one demand (a waiting task) start.
 
 mod within_quota;
 
@@ -22,6 +22,7 @@ pub(super) struct Preemptor<'p> {
     pub(super) class: &'p DemandClass,
     /// The priority class.
     pub(super) priority: i32,
+    /// Whether the task's owner is below their fair share.
     pub(super) is_below_share: bool,
     /// The nodes on which resources are reserved for demands that are ahead.
     pub(super) reserved: BTreeMap<usize, NodeAccess>,
@@ -43,9 +44,13 @@ pub(super) enum NodeAccess {
 /// Why an attempt may be preempted. Attempts with an earlier reason are chosen first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum VictimReason {
+    /// It runs on resources that are reserved for the preemptor.
     Borrower,
+    /// It has a lower priority class.
     LowerClass,
+    /// It is a trial of the same priority class that resumes from a checkpoint.
     ResumingTrial,
+    /// It is a trial of the same priority class that must start over.
     RestartingTrial,
 }
 

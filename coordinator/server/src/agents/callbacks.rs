@@ -51,11 +51,11 @@ impl<T> PendingCallbacks<T> {
     /// is not connected.
     pub(crate) async fn send_request(
         &self,
-        live: &LeaderSoftState,
+        soft_state: &LeaderSoftState,
         node: &NodeName,
         request: impl FnOnce(String) -> to_agent::Message,
     ) -> Option<PendingCallback<'_, T>> {
-        let session = live.wait_for_session(node).await?;
+        let session = soft_state.wait_for_session(node).await?;
         let ticket = self.open();
         let message = ToAgent { message: Some(request(ticket.id.clone())) };
         session.sender.send(Box::new(message)).await.ok()?;

@@ -138,6 +138,7 @@ async fn probe_next_path(ctx: &ConnectivityContext) -> Duration {
         planner::reachability_updates(&view.state, &paths, &probes.results, can_probe)
     });
     for update in updates {
+        // `SetApart` records whether a node is excluded from gangs.
         // On failure, the next pass proposes the change again.
         if let Err(error) = ctx.replicated.propose(Command::SetApart(update)).await {
             tracing::debug!(%error, "failed to record node connectivity");

@@ -35,6 +35,7 @@ async fn watch(ctx: &ConnectivityContext) {
     let mut changes = ctx.replicated.watch();
     loop {
         changes.mark_unchanged();
+        // An attempt is unsettled until its workers are released and their logs are stored.
         let is_idle = in_diagnosis.is_empty()
             && ctx.replicated.local_view().state.unsettled_attempts.is_empty();
         if is_idle && changes.changed().await.is_err() {

@@ -1,4 +1,6 @@
 //! Applies agents' reports: updates the leader's soft state and proposes the resulting commands.
+//!
+//! A worker is *released* once its agent has cleaned it up completely.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -146,14 +148,19 @@ async fn ingest_work(ctx: &ReportContext, node: &NodeName, report: Report) -> Re
 async fn propose_health(
     ctx: &ReportContext,
     node: &NodeName,
-    trouble: Option<String>,
+    health_problem: Option<String>,
 ) -> Result<(), Status> {
     let view = ctx.replicated.local_view();
-    if view.state.nodes.get(node).is_some_and(|stored_node| stored_node.health_problem == trouble) {
+    if view
+        .state
+        .nodes
+        .get(node)
+        .is_some_and(|stored_node| stored_node.health_problem == health_problem)
+    {
         return Ok(());
     }
 
-    let command = SetHealth { node: node.clone(), health_problem: trouble };
+    let command = SetHealth { node: node.clone(), health_problem };
     ctx.replicated
         .propose(Command::SetHealth(command))
         .await
@@ -192,9 +199,9 @@ pub(crate) async fn ingest_workers(
     // Garbage collection must spare outputs and checkpoints from their check until their commit.
     let _guard = ctx.store.guard_against_collection();
     // The liveness monitor applies a report again if the store could not answer at once.
-    let IngestedReports { commands, finished, reusable } = ctx
-        .store
-        .without_waiting(|| ingest_reports(ctx, &ctx.replicated.local_view(), node, reports));
+    let IngestedReports { commands, finished: finished_attempts, reusable: cacheable_attempts } =
+        ctx.store
+            .without_waiting(|| ingest_reports(ctx, &ctx.replicated.local_view(), node, reports));
     if commands.is_empty() {
         return Ok(());
     }
@@ -207,8 +214,8 @@ pub(crate) async fn ingest_workers(
         }
     }
 
-    stage_cache::store_results(&ctx.replicated, &ctx.store, &reusable).await;
-    for attempt in finished {
+    stage_cache::store_results(&ctx.replicated, &ctx.store, &cacheable_attempts).await;
+    for attempt in finished_attempts {
         let commands =
             gang_release_commands(&ctx.soft_state, &ctx.replicated.local_view().state, &attempt);
         if !commands.is_empty() {

@@ -80,6 +80,7 @@ pub(crate) struct FingerprintLookups {
     lookups: Mutex<BTreeMap<(StageRef, FingerprintSubject), PendingLookup>>,
     /// Notified when a lookup is added.
     lookup_added: Notify,
+    /// The requests that wait for an agent's answer. The protocol calls a lookup a *survey*.
     pub(crate) tickets: PendingCallbacks<SurveyReport>,
 }
 

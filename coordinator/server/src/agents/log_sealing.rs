@@ -95,9 +95,10 @@ pub(super) async fn seal(
     };
     let reply = ctx.replicated.propose(Command::Seal(command)).await.map_err(proposal_status)?;
     if channel == SealChannel::Log {
+        let dropped_bytes = request.cut_bytes;
         ctx.counters
             .latency
-            .record_log_segment(request.to.saturating_sub(request.from), request.cut_bytes);
+            .record_log_segment(request.to.saturating_sub(request.from), dropped_bytes);
     }
 
     match reply {

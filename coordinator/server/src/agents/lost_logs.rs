@@ -1,5 +1,5 @@
 //! Closes logs whose remainder is lost because the agent no longer has it or the node was removed.
-//! They are sealed as they are, with a marker for the gap.
+//! They are sealed (recorded in the blob store) as they are, with a marker for the gap.
 //!
 //! The hello message that opens a session lists every worker for which the agent has any data.
 //! If a finished worker's log is incomplete in the store and the hello omits the worker, the rest is
@@ -53,7 +53,7 @@ pub(super) async fn seal_lost_logs(
     ctx: ReportContext,
     node: NodeName,
     mut lost_workers: BTreeSet<WorkerKey>,
-    session: u64,
+    session_id: u64,
     sender: SessionSender,
 ) {
     let mut changes = ctx.replicated.watch();
@@ -66,7 +66,7 @@ pub(super) async fn seal_lost_logs(
     while !lost_workers.is_empty() {
         changes.mark_unchanged();
         let view = ctx.replicated.local_view();
-        if ctx.soft_state.session(&node).is_none_or(|newest| newest.id != session) {
+        if ctx.soft_state.session(&node).is_none_or(|newest| newest.id != session_id) {
             return;
         }
 

@@ -30,6 +30,7 @@ pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, sender: Se
             &node,
             now_ms,
         ) {
+            // These two change the set only for an agent that is too old for parts of it.
             refuse_unstarted_workers(&mut desired_set, capabilities);
             hide_serving_features(&mut desired_set, capabilities);
             permit

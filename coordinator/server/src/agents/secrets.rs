@@ -47,6 +47,7 @@ pub(super) async fn deliver(
         subject: worker.to_string(),
         result: result.to_owned(),
         message,
+        // The record's unique ID, and the number of requests that it stands for.
         request: ulid::Ulid::generate().to_string(),
         times: 1,
         ..AuditRecord::default()

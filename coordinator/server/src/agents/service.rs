@@ -1,4 +1,8 @@
 //! The gRPC service that agents call.
+//!
+//! `checked`, `cached`, `surveyed` and `enter` bring an agent's answer to a host check, a cache
+//! request, an input lookup and an exec request. A *ticket* names the request that is answered.
+//! `seal` commits an uploaded part of a worker's log, and `track` carries a stage's MLflow calls.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;

@@ -199,7 +199,9 @@ impl Datasets for DatasetsService {
         )
         .await?
         {
-            CommandReply::Version(removed) => Ok(Response::new(RemoveDatasetResponse { removed })),
+            CommandReply::Version(removed_count) => {
+                Ok(Response::new(RemoveDatasetResponse { removed: removed_count }))
+            }
             reply => Err(unexpected_reply("remove the dataset", &reply)),
         }
     }

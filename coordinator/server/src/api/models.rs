@@ -90,6 +90,7 @@ impl Models for ModelsService {
 
         let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let model = names::find_model(&view.state, &project, &name)?;
+        // A selector names one version. Without it, list the versions numbered below `before`.
         if request.selector.is_empty() {
             return Ok(Response::new(view::with_version_page(
                 &view.state,

@@ -85,6 +85,7 @@ fn queued_tasks<'a>(state: &'a State, report: &'a QueueReport) -> Vec<QueuedTask
     });
 
     let listed: BTreeSet<&TaskKey> = report.waiting.iter().collect();
+    // Tasks that may not be placed yet, for example during a retry's backoff.
     let deferred = state.queued_tasks.iter().filter(|key| !listed.contains(key));
     ordered.chain(deferred.map(|key| QueuedTask { key, status: "deferred", position: 0 })).collect()
 }

@@ -173,6 +173,7 @@ impl Runs for RunsService {
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
         let run = names::resolve_run(&view.state, &project, &request.run)?;
+        // `no_promote` holds the reason if the run may neither promote nor deploy.
         if run.policy.no_promote.is_none() {
             authorization::authorize_pipeline_run(
                 &view.state,

@@ -104,8 +104,8 @@ pub(super) fn check_available(
     state: &State,
     project: &ProjectName,
     pipeline: &Pipeline,
-    file: &str,
-    text: &str,
+    pipeline_path: &str,
+    pipeline_text: &str,
 ) -> Result<(), Status> {
     let used_secrets = pipeline.stages.iter().flat_map(|stage| &stage.secrets);
     for secret in used_secrets.clone() {
@@ -117,12 +117,12 @@ pub(super) fn check_available(
     let missing = used_secrets
         .filter(|name| !state.secrets.contains_key(&(project.clone(), (*name).clone())));
     let missing = missing.cloned().collect();
-    let diagnostics = missing_secrets(file, text, &missing);
+    let diagnostics = missing_secrets(pipeline_path, pipeline_text, &missing);
     if diagnostics.is_empty() {
         return Ok(());
     }
 
     let diagnostics: Vec<String> =
-        diagnostics.iter().map(|diagnostic| diagnostic.render(text)).collect();
+        diagnostics.iter().map(|diagnostic| diagnostic.render(pipeline_text)).collect();
     Err(Status::invalid_argument(diagnostics.join("\n")))
 }

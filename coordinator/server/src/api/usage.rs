@@ -76,6 +76,7 @@ fn report(
 }
 
 fn row(usage: UsageTotals) -> Usage {
+    // `measured_ms` is the part of `gpu_ms` for which a driver reported utilization.
     let UsageTotals { gpu_ms, measured_ms, busy_ms, cpu_ms } = usage;
     Usage {
         gpu_ms,

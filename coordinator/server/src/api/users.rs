@@ -100,6 +100,8 @@ pub(super) async fn set_user(
     validate_user_name(&request.name)?;
     let project = optional_project(&request.project)?;
     let grant_project = project.clone();
+    // An empty role leaves the user's grants as they are, and `none` removes the one for this
+    // scope.
     let grant = match request.role.as_str() {
         "" => None,
         "none" => Some(runyard_state::Grant { project: grant_project, role: None }),

@@ -119,6 +119,7 @@ impl WorkersService {
                 "timed out after {CALLBACK_TIMEOUT:?} waiting for the agent on node {node} to open the tunnel; try again"
             ))
         })?;
+        // The agent's first message has the reason for a refusal, or an empty one.
         match agent_stream.first.refused.as_str() {
             "" => Ok(agent_stream),
             reason => Err(Status::failed_precondition(format!("{reason} (on node {node})"))),

@@ -142,6 +142,7 @@ pub(crate) fn peer_views(ctx: &ClusterContext) -> Vec<PeerView> {
         healths.values().map(|health| health.applied_index).max().unwrap_or_default();
 
     let silence_of = |id: u64, peer: &Peer| {
+        // `halted_at` is the log index at which the peer's state diverged, or 0 if it has not.
         let should_be_running = !peer.removed && peer.halted_at == 0;
         should_be_running.then(|| silence_ms(&ctx.replicated, &status, id)).flatten()
     };
@@ -180,6 +181,7 @@ pub(crate) fn peer_views(ctx: &ClusterContext) -> Vec<PeerView> {
         PeerView {
             id: format!("{id:016x}"),
             role: role_of(*id, peer).to_owned(),
+            // `address` is for the other coordinators, and `addresses` are for users and agents.
             address: peer.address.clone(),
             addresses: peer.addresses.clone(),
             version: peer.version.clone(),
@@ -204,6 +206,7 @@ pub(crate) fn peer_views(ctx: &ClusterContext) -> Vec<PeerView> {
             behind: health.map(|health| newest_index - health.applied_index),
             log_disk: health.and_then(|health| health.log_disk.clone()),
             blobs_disk: health.and_then(|health| health.blobs_disk.clone()),
+            // The replacement's ID is empty until it has joined.
             successor: replacement.map(|replacement| {
                 replacement.new_peer.map(|by| format!("{by:016x}")).unwrap_or_default()
             }),

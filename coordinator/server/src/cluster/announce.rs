@@ -1,4 +1,6 @@
 //! Announces this peer's addresses and version to the cluster.
+//!
+//! A peer's `address` is for other coordinators, and its `addresses` are for users and agents.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,8 +54,8 @@ pub(crate) async fn announce(
             return wait_for_removal(&transport, &replicated, &stop).await;
         }
 
-        // A halted peer that has since installed the cluster's state is healthy again, and
-        // announces that.
+        // `halted_at` is the log index at which this peer's state diverged, or 0. A halted peer
+        // that has since installed the cluster's state is healthy again, and announces that.
         let is_announced = recorded.is_some_and(|recorded| {
             recorded.halted_at == 0
                 && (

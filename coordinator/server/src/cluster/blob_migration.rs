@@ -189,6 +189,7 @@ async fn start_or_poll(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsRespo
 
     if ctx.store.is_shared() && is_same_location(ctx.store.location(), &target) {
         let old_location = match recorded.number {
+            // The state records no move, as when a standalone coordinator moved its blobs.
             0 => Some(retired_blob_dir(&migration.data_dir))
                 .filter(|old_location| old_location.exists())
                 .map(|old_location| old_location.display().to_string()),

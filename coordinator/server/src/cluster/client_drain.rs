@@ -48,7 +48,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Calls `set_serving` as the leader becomes unreachable or reachable. `probe_leader` probes a leader with
+/// Calls `set_serving` as the leader becomes unreachable or reachable. `silent_leader` holds the
+/// leader's ID if it did not answer the last forwarded request. `probe_leader` probes a leader with
 /// this peer's own request.
 async fn follow_reachability<F: Future<Output = bool>>(
     set_serving: impl Fn(bool),

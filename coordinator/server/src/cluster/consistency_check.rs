@@ -87,6 +87,7 @@ async fn compare(
     ctx: &ClusterContext,
     transport: &PeerTransport,
 ) -> Result<Option<(u64, ConsistencyVerdict)>, ProposalError> {
+    // The marker is a log entry at which every peer keeps a snapshot of its state.
     let Some(snapshot) = ctx.replicated.snapshot_at_marker().await? else { return Ok(None) };
     let local_id = ctx.identity.peer_id;
     let index = snapshot.index;

@@ -64,6 +64,7 @@ pub(crate) fn expiring_certificates(
     now_ms: u64,
 ) -> Vec<EndingCertificate> {
     let mut expiring = expiring_cluster_certificates(cluster, now_ms);
+    // A role in any scope allows listing nodes.
     if grants.highest().is_none() {
         return expiring;
     }

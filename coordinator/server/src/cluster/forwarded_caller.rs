@@ -21,6 +21,7 @@ pub(super) fn write<B>(request: &mut Request<B>) -> Result<(), Status> {
 
     let mut caller = Caller {
         address: info.peer_addr.to_string(),
+        // When the caller's certificate expires, or 0 if it has none.
         not_after_ms: info.not_after_ms.unwrap_or_default(),
         authority: authority(request).unwrap_or_default(),
         ..Caller::default()

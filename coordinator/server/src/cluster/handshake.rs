@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone)]
 pub(crate) struct LocalPeer {
     pub(crate) cluster_id: u128,
+    /// Raised by every restore or recovery of the cluster.
     pub(crate) generation: u64,
     pub(crate) peer: u64,
     /// The `host:port` at which other peers reach it.

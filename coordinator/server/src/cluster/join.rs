@@ -1,4 +1,5 @@
 //! Joins a coordinator to a cluster. Contains both the new peer's side and the leader's.
+//! The protocol calls the cluster a *group*, and joining it *entering*.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -151,6 +152,7 @@ fn derive_peer_id(key: &RequestKey) -> u64 {
 pub(crate) struct PeerJoinService {
     ctx: ClusterContext,
     verifier: JoinTokenVerifier,
+    /// The peer IDs of the cluster's initial voters.
     founders: Vec<u64>,
     /// This peer's address, which may not be in the replicated state yet.
     address: String,

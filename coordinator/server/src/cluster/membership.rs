@@ -153,6 +153,7 @@ fn next_change(replicated: &ReplicatedState) -> Option<MembershipChange> {
         let id = PeerId(*id);
         match (peer.removed, members.contains(id)) {
             (true, true) => Some(MembershipChange::Remove(id)),
+            // The address is empty until the peer has announced itself.
             (false, false) if !peer.address.is_empty() => Some(MembershipChange::Add(id)),
             (true | false, _) => None,
         }

@@ -37,7 +37,8 @@ use crate::health::disks::DiskMonitor;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a request, including connecting.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// A peer counts as able to lead only if its last successful check is more recent than this.
+/// A peer counts as able to lead only if it last passed the check of its eligibility to lead within
+/// this time.
 const ELIGIBILITY_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The transport to the other peers. Cheap to clone.

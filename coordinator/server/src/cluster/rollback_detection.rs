@@ -114,7 +114,7 @@ impl PeerProgressStore {
         result.map(drop)
     }
 
-    /// Advances a peer's durable index.
+    /// Advances the index up to which a peer's log is both committed and durable.
     pub(super) fn advance_index(&self, peer: u64, committed_index: u64) {
         let mut state = self.state();
         if let Some(progress) = state.file.peers.get_mut(&peer)

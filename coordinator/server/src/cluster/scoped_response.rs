@@ -47,24 +47,25 @@ pub(super) fn refusal_response(is_grpc: bool, status: &Status) -> Response<Body>
     response
 }
 
-/// Wraps `response` so that it ends early if `route_ended` is cancelled or its source fails. gRPC clients
-/// then get a retryable status.
+/// Wraps `response` so that it ends early if `leadership_ended` is cancelled or its source fails.
+/// gRPC clients then get a retryable status.
 pub(super) fn end_on_cancel(
     response: Response<Body>,
-    route_ended: &CancellationToken,
+    leadership_ended: &CancellationToken,
 ) -> Response<Body> {
     if response.body().is_end_stream() {
         return response;
     }
     let is_grpc = is_grpc(response.headers());
-    let route_ended = Box::pin(route_ended.clone().cancelled_owned());
-    response
-        .map(|inner| Body::new(LeaderScopedBody { inner, route_ended, is_grpc, has_ended: false }))
+    let leadership_ended = Box::pin(leadership_ended.clone().cancelled_owned());
+    response.map(|inner| {
+        Body::new(LeaderScopedBody { inner, leadership_ended, is_grpc, has_ended: false })
+    })
 }
 
 struct LeaderScopedBody {
     inner: Body,
-    route_ended: Pin<Box<WaitForCancellationFutureOwned>>,
+    leadership_ended: Pin<Box<WaitForCancellationFutureOwned>>,
     is_grpc: bool,
     has_ended: bool,
 }
@@ -104,7 +105,7 @@ impl hyper::body::Body for LeaderScopedBody {
             }
             Poll::Ready(frame) => Poll::Ready(frame),
             Poll::Pending => {
-                std::task::ready!(this.route_ended.as_mut().poll(cx));
+                std::task::ready!(this.leadership_ended.as_mut().poll(cx));
                 Poll::Ready(Some(this.end_early("the leader has changed; try again")))
             }
         }

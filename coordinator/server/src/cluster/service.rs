@@ -140,6 +140,7 @@ impl Peer for PeerService {
         let hello =
             envelopes.message().await?.ok_or_else(|| refuse(&PeerHandshakeError::NoHello))?;
         self.accept_hello(&hello, peer).map_err(|error| refuse(&error))?;
+        // A peer sends log entries on a second stream, so the first carries everything else.
         let is_heartbeat_stream = !hello.is_second;
         if is_heartbeat_stream {
             // The peer's earlier responses may have been lost with its previous stream, so have
@@ -192,6 +193,7 @@ impl Peer for PeerService {
         request: Request<Announcement>,
     ) -> Result<Response<Announced>, Status> {
         let peer = self.authenticate_peer(&request)?;
+        // `address` is for other coordinators, and `addresses` are for users and agents.
         let Announcement { address, addresses, version, state_version } = request.into_inner();
         let command = SetPeer { peer, address, addresses, version, state_version };
         self.replicated.propose(Command::SetPeer(command)).await.map_err(proposal_status)?;
@@ -236,6 +238,7 @@ impl Peer for PeerService {
         Ok(Response::new(self.identity.certificates.presented()))
     }
 
+    /// Succeeds if this peer could take over as the leader.
     async fn reach(&self, request: Request<ReachRequest>) -> Result<Response<Reached>, Status> {
         self.authenticate_peer(&request)?;
         if self.transport.can_lead(&self.replicated.raft_status().members.voters) {

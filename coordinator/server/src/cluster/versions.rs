@@ -104,6 +104,7 @@ pub(crate) async fn upgrade_new_cluster(replicated: &ReplicatedState) {
 /// Returns the highest state version that all coordinators support, and the highest that any of
 /// them supports.
 pub(crate) fn supported_state_versions(state: &State) -> (u32, u32) {
+    // A peer without an address has never started.
     let peers = state.peers.values().filter(|peer| !peer.removed && !peer.address.is_empty());
     peers.fold((STATE_VERSION, STATE_VERSION), |(lowest, highest), peer| {
         (lowest.min(peer.max_state_version()), highest.max(peer.max_state_version()))

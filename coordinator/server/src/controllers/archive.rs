@@ -18,6 +18,7 @@ use tonic::Status;
 
 use super::context::ControllerContext;
 
+/// How many finished tasks stay in the state, and how many excess tasks or events make a batch.
 const RETENTION: RetentionPolicy =
     RetentionPolicy { tasks: 4_000, tasks_batch: 1_000, events_batch: 10_000 };
 /// Retry interval when archiving is blocked.

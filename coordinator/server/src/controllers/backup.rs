@@ -27,17 +27,17 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum delay before a schedule change is noticed.
 const SCHEDULE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between removals of the expired copies of saved backups.
+/// Interval between removals of the store's expired copies of what `runyard backup save` fetched.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Creates backups when they are due and prunes old ones. Runs on the leader until `stop` is
 /// cancelled.
 pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
     // Cancel-safe: the next leader removes the remaining copies.
-    tokio::join!(follow_schedule(&ctx, &stop), stop.run_until_cancelled(expire_saved(&ctx)));
+    tokio::join!(follow_schedule(&ctx, &stop), stop.run_until_cancelled(expire_saved_copies(&ctx)));
 }
 
-async fn expire_saved(ctx: &ControllerContext) {
+async fn expire_saved_copies(ctx: &ControllerContext) {
     tokio::time::sleep(FIRST_DELAY).await;
     loop {
         let store = Arc::clone(&ctx.store);

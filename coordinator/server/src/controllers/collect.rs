@@ -2,6 +2,8 @@
 //!
 //! The blob store carries out the steps. This module orders them against the replicated state; see
 //! `docs/design/collection.md`.
+//!
+//! A pack is *condemned* once the replicated state records that it is to be deleted.
 
 pub(crate) mod condemned;
 mod grace;

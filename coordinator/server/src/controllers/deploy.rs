@@ -19,6 +19,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
     let now = ctx.replicated.elapsed(&view.state);
     let read_file = |run: &Run, root, path: &str| read_warm_up_file(&ctx, run, root, path);
+    // A read that would wait for a bucket continues in the background, for a later pass.
     let (commands, due_in_ms) = ctx.store.without_waiting(|| {
         deployment_commands(&ctx.soft_state, &view.state, now, &read_file, &*ctx.store)
     });

@@ -209,6 +209,7 @@ async fn decision_command(
     let promote = match gate_promotion(state, run, gate) {
         Ok(None) => None,
         Ok(Some(mut promote)) => {
+            // The rolled-back revisions of this model whose server the run changes.
             let changed =
                 unless_unavailable(|| changed_servers(&*ctx.store, state, run, promote.root));
             promote.changed_servers = changed.ok_or_else(store_unavailable)?;

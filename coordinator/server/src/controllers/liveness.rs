@@ -33,6 +33,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     }
     prune_reports(&ctx.soft_state, &view.state);
 
+    // An attempt is unsettled until its workers are released and their logs are complete.
     let is_idle = view.state.nodes.is_empty() && view.state.unsettled_attempts.is_empty();
     Ok(if is_idle {
         Requeue::OnChange
@@ -52,12 +53,13 @@ pub(super) async fn close_lost_logs(ctx: ControllerContext) -> Result<Requeue, S
 fn time_to_next_deadline(ctx: &ControllerContext, state: &State) -> Duration {
     let ready_nodes = state.nodes.values().filter(|node| node.liveness == Liveness::Ready);
     let deadlines_ms = ready_nodes.filter_map(|node| {
+        // A node whose connection was reset becomes unreachable sooner than a silent one.
         let silence = ctx.soft_state.silence(&node.name)?;
-        let until_reset_ms = silence
+        let reconnect_within_ms = silence
             .disconnected_ms
             .map_or(POLL_INTERVAL_MS, |ms| UNREACHABLE_AFTER_RESET_MS.saturating_sub(ms));
         Some(
-            until_reset_ms
+            reconnect_within_ms
                 .min(ctx.soft_state.timeouts().unreachable_ms().saturating_sub(silence.silent_ms)),
         )
     });

@@ -231,6 +231,7 @@ struct ResolveContext<'a, 'f> {
     history: &'a mut CacheKeyHistory,
     git: &'a mut GitResolver<'f>,
     built_in: &'a mut BuiltInResolver,
+    /// The digests of the files that inputs' patterns select.
     selected: &'a mut SelectedFiles,
     mounts: MountPolicy,
 }
@@ -313,6 +314,7 @@ fn decide(
     let access = cached
         .as_ref()
         .map(|entry| cache_access(state, run, stage, entry.trust, entry.code.as_ref()));
+    // An adopted result counts as this run's, which has the same code. A plan must not record that.
     if let (Some(cached), Some(CacheAccess::Adopted), MountPolicy::AskAgent) =
         (&cached, access, mounts)
     {

@@ -30,6 +30,7 @@ const MIN_FREE_DIVISOR: u64 = 20;
 
 /// Values of [`DiskRoom::state`].
 pub(crate) const DISK_OK: &str = "ok";
+/// The WAL is writing to its preallocated segment, and has no room for another.
 const RESERVE: &str = "reserve";
 pub(crate) const DISK_FULL: &str = "full";
 pub(crate) const DISK_UNREACHABLE: &str = "away";

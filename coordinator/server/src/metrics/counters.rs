@@ -31,6 +31,7 @@ const STAGES_MAX: usize = 100;
 pub(crate) struct EventCounters {
     counts: Mutex<EventCounts>,
     pub(crate) latency: Arc<LatencyMetrics>,
+    /// The garbage collections of the blob store.
     pub(crate) collections: CollectionMetrics,
 }
 
@@ -40,6 +41,7 @@ struct EventCounts {
     last_counted: EventNumber,
     /// Finished runs by final state.
     runs: BTreeMap<String, u64>,
+    /// Finished attempts by outcome.
     attempts: BTreeMap<String, u64>,
     lost_attempts: u64,
     /// Retries, by how the previous attempt ended.

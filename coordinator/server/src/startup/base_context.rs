@@ -33,6 +33,7 @@ pub(crate) struct BaseContext {
     pub(super) replicated: ReplicatedState,
     pub(super) read_model: Arc<ReadModel>,
     pub(super) metric_summaries: Arc<SummaryCache>,
+    /// This coordinator's keys and certificates.
     pub(super) identity: Arc<ClusterIdentity>,
     /// The git commit that this binary was built from.
     pub(super) commit: &'static str,
@@ -41,6 +42,7 @@ pub(crate) struct BaseContext {
     pub(super) store: Arc<BlobStore>,
     /// The MLflow tracking store of the term in which this coordinator leads.
     pub(super) leader_tracking: Arc<ArcSwapOption<TrackingStore>>,
+    /// The identity that the data directory stores in `group.json`.
     pub(super) server_identity: Arc<ServerIdentity>,
     pub(super) audit: Arc<AuditLog>,
     pub(super) admission: Arc<AdmissionControl>,

@@ -62,6 +62,7 @@ pub enum ServerError {
     Certificate(#[from] runyard_transport::ca::CaError),
     #[error(transparent)]
     Renew(#[from] CertRenewalError),
+    /// The cluster's certificate authorities cannot be used.
     #[error(transparent)]
     Authority(#[from] CaSetError),
     #[error("failed to serve requests")]

@@ -145,6 +145,7 @@ impl PeerListener {
             handed_over.cancel();
         }));
 
+        // The peers' last known log positions, which reveal a disk that was rolled back.
         let save_progress =
             Arc::clone(transport.peer_progress()).save_periodically(closing.clone());
         drop(task::spawn("heard-logs", tracker.track_future(save_progress)));

@@ -35,7 +35,9 @@ pub(super) struct RecoveredServer {
     pub(super) read_model: BlockingTask<ReadModel>,
     /// `None` for a standalone coordinator.
     pub(super) peer_listener: Option<PeerListener>,
+    /// Announces each change of leader.
     pub(super) leaders: watch::Receiver<LeaderInfo>,
+    /// Where the state machine publishes each new view of the replicated state.
     pub(super) published: Arc<PublishedState>,
     pub(super) identity: Arc<ServerIdentity>,
     pub(super) authorities: CaSet,
@@ -46,7 +48,7 @@ pub(super) struct RecoveredServer {
 /// and `stop` is cancelled.
 pub(super) async fn recover(
     config: &ServerConfig,
-    shared_location: Option<BlobLocation>,
+    shared_blob_location: Option<BlobLocation>,
     counters: Arc<EventCounters>,
     stop_reason: &Arc<OnceLock<String>>,
     stop: &CancellationToken,
@@ -59,7 +61,7 @@ pub(super) async fn recover(
 
     let published = PublishedState::new();
     let (leader_sender, leaders) = watch::channel(LeaderInfo::default());
-    let mut peer_listener = match &shared_location {
+    let mut peer_listener = match &shared_blob_location {
         Some(_) => Some(PeerListener::open(config, &identity, &authorities).await?),
         None => None,
     };
@@ -102,14 +104,16 @@ pub(super) async fn recover(
         tracing::warn!(%note, "issue found at startup");
     }
     let is_sole_member = status.members.is_sole_member(PeerId(identity.peer));
-    if shared_location.is_none() && !is_sole_member {
+    if shared_blob_location.is_none() && !is_sole_member {
         return Err(ServerError::MissingSharedStore { dir: config.dir.clone() });
     }
 
     let identity = Arc::new(identity);
     let opening = {
         let (dir, identity) = (config.dir.clone(), Arc::clone(&identity));
-        blocking(move || blob_store::open(&dir, &identity, shared_location, &state, is_sole_member))
+        blocking(move || {
+            blob_store::open(&dir, &identity, shared_blob_location, &state, is_sole_member)
+        })
     };
     match opening.await.map_err(ServerError::task_failed("opening the blob store"))? {
         Ok((store, store_number)) => Ok(RecoveredServer {

@@ -68,6 +68,7 @@ pub(super) fn routes(ctx: &ServerContext, base: &BaseContext) -> axum::Router {
             base.server_identity.initial_voters(),
             address.clone(),
         );
+        // `Group` is the service through which a new coordinator joins the cluster.
         services = services.add_service(GroupServer::new(join_service));
     }
     with_auth(ctx, services)

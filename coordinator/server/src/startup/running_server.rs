@@ -22,6 +22,7 @@ pub struct RunningServer {
     pub peer_address: Option<SocketAddr>,
     pub(super) serving: tokio::task::JoinHandle<Result<(), tonic::transport::Error>>,
     pub(super) tracker: TaskTracker,
+    /// Ends all tasks. Cancelled after `shutdown`, or when the coordinator stops by itself.
     pub(super) stop: CancellationToken,
     /// Cancelled when the caller requests shutdown.
     pub(super) shutdown: CancellationToken,

@@ -9,7 +9,9 @@ use runyard_types::Digest;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StorageRoot<'a> {
     pub(crate) digest: Digest,
+    /// How the object is stored: as a tree, a single blob or a manifest.
     pub(crate) shape: BlobKind,
+    /// The category of the data, such as logs or models.
     pub(crate) kind: StorageKind,
     pub(crate) keeper: RootKeeper<'a>,
     /// Whether the store must have all of it. Cache entries and backups may name data that is gone.

@@ -71,6 +71,7 @@ impl<'a> RootSources<'a> {
     }
 
     fn visit_agent_binaries(&self, project: &ProjectName, visit: &mut dyn FnMut(StorageRoot<'_>)) {
+        // Agent binaries are stored under this reserved project.
         if project.as_str() != PROGRAMS_PROJECT {
             return;
         }

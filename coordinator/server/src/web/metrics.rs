@@ -23,7 +23,7 @@ use crate::context::ServerContext;
 const SAMPLE_AGE_MS_MAX: u64 = 30_000;
 
 /// The `reason` label of queued tasks that are only waiting to be placed.
-const REASON_PLACE: &str = "place";
+const REASON_AWAITS_PLACEMENT: &str = "place";
 
 /// The query parameters that enable additional metrics.
 #[derive(Debug, Default, serde::Deserialize)]
@@ -239,11 +239,11 @@ fn encode_queue(ctx: &ServerContext, state: &ClusterState, encoder: &mut Prometh
     // Always report the default project, even with an empty queue, so that an alert can distinguish
     // 0 from absent.
     let default_project = runyard_types::ProjectName::default_project();
-    let mut waiting = BTreeMap::from([((default_project, REASON_PLACE), 0_u64)]);
+    let mut waiting = BTreeMap::from([((default_project, REASON_AWAITS_PLACEMENT), 0_u64)]);
     let mut oldest: BTreeMap<_, TimestampMs> = BTreeMap::new();
     for task in state.queued_tasks.iter().filter_map(|key| state.tasks.get(key)) {
         let project = &task.key.project;
-        let reason = if task.not_before > now { "pause" } else { REASON_PLACE };
+        let reason = if task.not_before > now { "pause" } else { REASON_AWAITS_PLACEMENT };
         *waiting.entry((project.clone(), reason)).or_default() += 1;
         if let Some(since) = task.queued_at {
             let earliest = oldest.entry(project).or_insert(since);

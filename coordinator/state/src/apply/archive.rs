@@ -1,5 +1,7 @@
 //! Removes archived runs and old events from the state. The proposer must first have made their
 //! archive segment durable.
+//!
+//! A worker's log or metrics are *sealed* as far as they are in the blob store.
 
 use std::sync::Arc;
 

@@ -20,6 +20,7 @@ impl State {
             ));
         }
 
+        // A rotation adds `next`, switches to it, and then retires the `previous` CA.
         let change = match (&authorities.next, &authorities.previous) {
             (Some(_), _) => self.wording().ca_added(),
             (None, Some(_)) => self.wording().ca_switched(),

@@ -56,11 +56,11 @@ impl State {
         stage: Option<&StageName>,
         reason: &str,
     ) -> Vec<TaskKey> {
-        let Some(entity) = self.run(project, run).cloned() else { return Vec::new() };
+        let Some(stored_run) = self.run(project, run).cloned() else { return Vec::new() };
 
         let mut stopping = Vec::new();
         for name in
-            entity.stages.keys().filter(|name| stage.is_none_or(|selected| selected == *name))
+            stored_run.stages.keys().filter(|name| stage.is_none_or(|selected| selected == *name))
         {
             let open_tasks: Vec<_> = self
                 .stage_tasks(project, run, name)

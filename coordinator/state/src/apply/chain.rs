@@ -70,11 +70,11 @@ impl State {
         let mut chain_length = 1;
         let mut current = predecessor_attempt;
         loop {
-            let is_wedged = current.workers.iter().any(|worker| worker.wedged.is_some());
+            let is_unkillable = current.workers.iter().any(|worker| worker.wedged.is_some());
             if current.is_released()
                 || current.outcome.is_some()
                 || current.stop.is_some()
-                || is_wedged
+                || is_unkillable
             {
                 return refuse("that attempt is stopping or has ended".to_owned());
             }

@@ -2,6 +2,7 @@
 //!
 //! Checkpoints are stored with the attempt that saved them, and only a task's current attempt can
 //! add one. Late reports and reports from a superseded worker are therefore rejected.
+//! A checkpoint's `step` is its name within the stage's checkpoint directory.
 
 use runyard_pipeline::{self as pipeline, Collect};
 use runyard_types::{AttemptKey, Cause, DurationMs, Outcome, TaskKey};

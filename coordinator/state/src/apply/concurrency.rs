@@ -82,6 +82,7 @@ impl State {
                 None => drop(self.ci.concurrency_groups.remove_mut(&key)),
                 Some(next) => {
                     self.ci.concurrency_groups.insert_mut(key, remaining);
+                    // A run that has waited resolves its `model://` inputs when its turn comes.
                     self.pin_models(project, &next);
                 }
             }

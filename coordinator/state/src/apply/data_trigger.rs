@@ -176,6 +176,7 @@ impl State {
                 self.check_pending(&(project.clone(), owner.clone()), number)
             }
             Some(DataTriggerChange::Declare(declaration, _)) => {
+                // Only a submitted pipeline's trigger has a run template; a repository's has none.
                 let other_triggers = self.data_triggers_of(project).filter(|(_, trigger)| {
                     trigger.template.is_some()
                         && trigger.declaration.pipeline != declaration.pipeline
@@ -243,7 +244,7 @@ impl State {
         key @ (project, _): &DataTriggerKey,
         declaration: TriggerDeclaration,
         template: Option<RunTemplate>,
-        by: &str,
+        changed_by: &str,
     ) {
         let is_dropped = |firing: &DataFiring| !declaration.watched.contains(&firing.data);
         self.refuse_pending(ctx, key, is_dropped, "the pipeline no longer watches it");
@@ -262,7 +263,7 @@ impl State {
             self.emit(
                 ctx,
                 Some(project),
-                EventKind::TriggerChanged { pipeline, watched, by: by.to_owned() },
+                EventKind::TriggerChanged { pipeline, watched, by: changed_by.to_owned() },
             );
         }
 
@@ -291,7 +292,7 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext,
         key @ (project, _): &DataTriggerKey,
-        by: &str,
+        changed_by: &str,
     ) {
         let every_firing = |_: &DataFiring| true;
         self.refuse_pending(ctx, key, every_firing, "the trigger was removed");
@@ -299,7 +300,8 @@ impl State {
         let pipeline = trigger.declaration.pipeline.clone();
 
         self.data_triggers.triggers.remove_mut(key);
-        let event = EventKind::TriggerChanged { pipeline, watched: Vec::new(), by: by.to_owned() };
+        let event =
+            EventKind::TriggerChanged { pipeline, watched: Vec::new(), by: changed_by.to_owned() };
         self.emit(ctx, Some(project), event);
     }
 
@@ -335,15 +337,21 @@ impl State {
         self.remove_repository_triggers(ctx, &key, |file| !files.contains_key(file));
 
         let (project, repository) = key;
-        let by = format!("repository {repository}");
+        let changed_by = format!("repository {repository}");
         for (file, declaration) in files {
             // The repository takes over, or one version would start the pipeline twice.
             let submitted =
                 (project.clone(), TriggerOwner::Submitted(declaration.pipeline.clone()));
-            self.remove_trigger(ctx, &submitted, &by);
+            self.remove_trigger(ctx, &submitted, &changed_by);
             let owner = TriggerOwner::Repository { repository: repository.clone(), file };
             let run_template = None;
-            self.set_trigger(ctx, &(project.clone(), owner), declaration, run_template, &by);
+            self.set_trigger(
+                ctx,
+                &(project.clone(), owner),
+                declaration,
+                run_template,
+                &changed_by,
+            );
         }
         Ok(CommandReply::Done)
     }

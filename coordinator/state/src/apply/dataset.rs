@@ -1,4 +1,6 @@
 //! Adds and removes dataset versions, and moves their aliases.
+//!
+//! An *in-place* version leaves its data in a bucket or on a mount, outside the blob store.
 
 use std::sync::Arc;
 
@@ -64,7 +66,7 @@ impl State {
         ctx: &mut ApplyContext,
         key: (ProjectName, DatasetName),
         version: DatasetVersion,
-        causes: &[PipelineName],
+        causing_pipelines: &[PipelineName],
     ) -> Result<(u64, bool), CommandError> {
         let (project, name) = key.clone();
         let existing = self.dataset(&project, &name);
@@ -99,13 +101,20 @@ impl State {
             principal: version.principal.clone(),
             task: version.task.clone(),
         };
+        // A version is outdated if a newer run has already registered one.
         let is_latest = !version.outdated;
         dataset.versions.push_back_mut(DatasetVersion { number, ..version });
         self.datasets.insert_mut(key, Arc::new(dataset));
 
         self.emit(ctx, Some(&project), kind);
         if is_latest {
-            self.fire_data_triggers(ctx, &project, &WatchedData::Dataset(name), number, causes);
+            self.fire_data_triggers(
+                ctx,
+                &project,
+                &WatchedData::Dataset(name),
+                number,
+                causing_pipelines,
+            );
         }
         Ok((number, false))
     }
@@ -182,6 +191,7 @@ impl State {
         let kind =
             EventKind::DatasetAliasMoved { dataset: name, alias, from, to: version, principal };
         self.emit(ctx, Some(&project), kind);
+        // Version 0 means that the alias was removed.
         Ok(CommandReply::Version(version.unwrap_or(0)))
     }
 

@@ -137,6 +137,7 @@ impl State {
         alias.or_else(|| {
             let deployments =
                 self.deployments.values().filter(|deployment| deployment.project == *project);
+            // A displaced revision was stopped for a rollout, and serves again if that fails.
             let serving = deployments
                 .filter_map(|deployment| Some((deployment, deployment.serving_or_displaced()?)));
             let mut serving = serving.filter(|(_, revision)| {

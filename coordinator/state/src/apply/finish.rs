@@ -46,8 +46,9 @@ impl State {
             && command.outcome == Outcome::Succeeded
             && !attempt.may_start
         {
+            // A prefetched attempt is placed early, and waits for another attempt's allocation.
             let reason = match &attempt.predecessor {
-                Some(predecessor) => format!("{predecessor} has not been released"),
+                Some(holder) => format!("{holder} has not been released"),
                 None => "its gang was never prepared".to_owned(),
             };
             return Err(CommandError::precondition(format!(

@@ -14,7 +14,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: RecordHang,
     ) -> Result<CommandReply, CommandError> {
-        let RecordHang { attempt: key, diagnosis, stop } = command;
+        let RecordHang { attempt: key, diagnosis, stop: stop_cause } = command;
         let detected_at = self.clock.wall;
         let attempt = self.running_attempt_mut(&key)?;
         if attempt.ongoing_hang().is_some() {
@@ -23,13 +23,13 @@ impl State {
 
         let reason = diagnosis.summary.clone();
         let stop_reason = format!("it hung: {reason}");
-        let status = if stop.is_some() { HangStatus::Stopped } else { HangStatus::Warned };
+        let status = if stop_cause.is_some() { HangStatus::Stopped } else { HangStatus::Warned };
         attempt.hang = Some(Box::new(HangRecord { detected_at, status, diagnosis }));
 
         let kind =
             EventKind::AttemptHung { attempt: key.to_string(), task: key.task.clone(), reason };
         self.emit(ctx, Some(&key.task.project), kind);
-        if let Some(cause) = stop {
+        if let Some(cause) = stop_cause {
             self.request_stop(ctx, &key, cause, &stop_reason);
         }
         Ok(CommandReply::Done)

@@ -33,6 +33,7 @@ impl State {
             return Ok(cached.reply.clone());
         }
 
+        // An operator may retry a coordinator's join hours later, so its reply keeps the long TTL.
         let is_join = matches!(request.command, Command::EnterPeer(_));
         // Errors are not cached: a rejected command changed nothing and may be retried.
         let reply = self.dispatch(ctx, request.command)?;

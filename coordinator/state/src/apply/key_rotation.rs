@@ -1,4 +1,6 @@
 //! Rotates the cluster's encryption key (the sealing key) and re-encrypts secrets with it.
+//!
+//! A *wrapped key* is a new key, encrypted with the one before it. Together they form a chain.
 
 use std::sync::Arc;
 

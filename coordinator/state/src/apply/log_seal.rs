@@ -1,4 +1,7 @@
 //! Records how much of a worker's log and metrics has been sealed into the blob store.
+//!
+//! A `manifest` lists the sealed segments. An attempt is *settled* once it has ended, its workers
+//! are released and their logs are complete.
 
 use crate::command::{SealChannel, SealSegment};
 use crate::entity::WorkerPhase;

@@ -57,6 +57,7 @@ impl State {
         let number = self.tasks.get(task).map_or(0, |task| task.newest_attempt_number());
         let key = AttemptKey { task: task.clone(), number };
 
+        // A deliberate bug that tests the simulation; never active in a release.
         if !planted(Bug::LostFence) {
             self.stop_abandoned_attempt(ctx, &key, &reason);
         }
@@ -74,7 +75,8 @@ impl State {
         reason: &str,
     ) {
         self.replaceable_tasks.remove_mut(&key.task);
-        // As far as is known, a prefetched attempt has not started, so it does not count as a try.
+        // As far as is known, a prefetched attempt (one that waits for another's allocation) has
+        // not started, so it does not count as a try.
         if self.attempt(key).is_some_and(|(_, attempt)| attempt.is_prefetched()) {
             self.requeue_prefetched_attempt(ctx, key, reason);
         } else {
@@ -123,6 +125,7 @@ impl State {
     fn would_retry_after_node_loss(&self, key: &AttemptKey, reason: &str) -> bool {
         let Some((_, attempt)) = self.attempt(key) else { return false };
         let outcome = Outcome::Ended { cause: Cause::Error, reason: reason.to_owned() };
+        // The task's error count does not include this attempt yet.
         let uncounted_ends = 1;
         attempt.stop.is_none()
             && (attempt.is_prefetched()

@@ -1,5 +1,8 @@
 //! Maintenance windows, during which nodes must be empty. Operators schedule them, and the leader
 //! begins and ends them when the state's clock reaches their times.
+//!
+//! A window's `drained` is `None` until it begins. It *controls* the nodes that it has drained,
+//! except those recorded in `reopened`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

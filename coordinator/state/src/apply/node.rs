@@ -109,7 +109,7 @@ impl State {
         node.version = command.version;
         node.cpu = command.cpu;
         node.memory = command.memory;
-        let previous = std::mem::replace(&mut node.devices, command.devices);
+        let previous_devices = std::mem::replace(&mut node.devices, command.devices);
         node.labels = command.labels;
         node.networks = command.networks;
         node.isolation = command.isolation;
@@ -136,7 +136,7 @@ impl State {
             self.retain_reconnected_attempts(ctx, &command.name);
         }
         if self.records_device_updates() {
-            self.emit_device_health_events(ctx, &command.name, &previous);
+            self.emit_device_health_events(ctx, &command.name, &previous_devices);
         }
         self.enforce_minimum_agent_version(ctx, &command.name);
         self.record_health(ctx, command.name, command.health_problem);
@@ -252,6 +252,7 @@ impl State {
         name: NodeName,
         change: impl FnOnce(&mut Node),
     ) {
+        // Messages are part of the state, so their text depends on the state version.
         let wording = self.wording();
         let Ok(node) = self.node_mut(&name) else { return };
         let previous = node.unavailable_reason_in(wording);

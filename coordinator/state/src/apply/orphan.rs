@@ -57,13 +57,13 @@ impl State {
         if !self.was_rebootstrapped() {
             return Vec::new();
         }
-        let Some(entity) = self.nodes.get(node) else { return Vec::new() };
+        let Some(stored_node) = self.nodes.get(node) else { return Vec::new() };
 
         let is_forgotten = |key: &WorkerKey| {
             let is_placed_here = self.worker(key).is_some_and(|(_, worker)| worker.node == *node);
             self.tasks.contains_key(&key.attempt.task) && !is_placed_here
         };
-        let unstopped = entity.orphans.iter().filter(|(_, stop)| stop.is_none());
+        let unstopped = stored_node.orphans.iter().filter(|(_, stop)| stop.is_none());
         unstopped.map(|(key, _)| key).filter(|key| is_forgotten(key)).cloned().collect()
     }
 

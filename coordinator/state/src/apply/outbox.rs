@@ -43,6 +43,7 @@ impl State {
                 }
             }
             EventKind::VersionRegistered { model, version, .. } => {
+                // Overtaken means that the gate left the alias to a newer release.
                 let is_overtaken =
                     self.is_promotion_overtaken(project, model, *version) == Some(true);
                 (!is_overtaken).then_some(NotifyOn::ModelPromoted)
@@ -117,6 +118,8 @@ impl State {
         }
     }
 
+    /// Keeps the deploying run's webhooks for all later events of the deployment: rollbacks, but
+    /// also alarms and waits for approval.
     fn remember_rollback_webhooks(
         &mut self,
         project: &ProjectName,

@@ -1,5 +1,8 @@
 //! Applies membership commands: coordinators join, announce their addresses, and are halted,
 //! replaced or removed.
+//!
+//! A peer's `address` is for other coordinators, and its `addresses` are for users and agents.
+//! `halted_at` is the log index at which its state diverged, or 0 if it is not halted.
 
 use crate::command::{HaltPeer, JoinPeer, RemovePeer, ReplacePeer, SetPeer};
 use crate::entity::{JoinedMember, Peer, PendingReplacement, TokenKind};

@@ -51,9 +51,9 @@ impl Run {
     /// the task starts: one that is not pinned, or whose alias an earlier gate of this run moves.
     pub fn pin_for(&self, stage: &StageName, source: &Source) -> Option<&PinnedVersion> {
         let pin = self.pinned.get(&source.to_string())?;
-        let is_moved = self.policy.no_promote.is_none()
+        let is_alias_moved = self.policy.no_promote.is_none()
             && matches!(source, Source::Model(model) if follows_promotion(&self.pipeline, stage, model));
-        (!is_moved).then_some(pin)
+        (!is_alias_moved).then_some(pin)
     }
 
     /// Returns the dataset versions that the run reads, and those that it has registered, which its

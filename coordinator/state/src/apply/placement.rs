@@ -1,5 +1,8 @@
 //! Applies placements, which create a task's next attempt and allocate all of its nodes and devices
 //! atomically.
+//!
+//! A *prefetched* attempt is placed early, to inherit the allocation of its *predecessor*: another
+//! task's attempt that still holds it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -275,9 +278,9 @@ impl State {
                     "device {name}/{uuid} is unhealthy: {reason}"
                 )));
             }
-            if let Some(user) = &device.occupied_by {
+            if let Some(occupant) = &device.occupied_by {
                 return Err(CommandError::precondition(format!(
-                    "device {name}/{uuid} is busy ({user})"
+                    "device {name}/{uuid} is busy ({occupant})"
                 )));
             }
             if let Some(holder) = node.used.devices.get(uuid)

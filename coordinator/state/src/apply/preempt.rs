@@ -55,6 +55,7 @@ impl State {
         let grounds = victims.iter().map(|victim| self.check_victim(victim, task));
         let grounds = grounds.collect::<Result<Vec<_>, _>>()?;
 
+        // The texts depend on the state version.
         let wording = self.wording();
         for (victim, ground) in victims.iter().zip(grounds) {
             let preemptor = if victim.task.project == key.project {

@@ -32,12 +32,12 @@ impl State {
         Some(last.number)
     }
 
-    /// Returns a digest that detects whether the replica's attempts up to number `to` have changed
-    /// since they were copied to the archive.
-    pub fn archived_attempts_digest(&self, task: &Task, to: u32) -> Digest {
+    /// Returns a digest that detects whether the replica's attempts up to number `last_attempt`
+    /// have changed since they were copied to the archive.
+    pub fn archived_attempts_digest(&self, task: &Task, last_attempt: u32) -> Digest {
         let archived_count =
-            task.attempts.iter().take_while(|attempt| attempt.number <= to).count();
-        let mut bytes = encode(&(&task.key, &task.archived_attempts, to));
+            task.attempts.iter().take_while(|attempt| attempt.number <= last_attempt).count();
+        let mut bytes = encode(&(&task.key, &task.archived_attempts, last_attempt));
         append_seal_progress(&mut bytes, &task.attempts[..archived_count]);
         Digest::of(&bytes)
     }
@@ -64,6 +64,7 @@ impl State {
         Ok(())
     }
 
+    /// Drops the archived attempts from the state, and records their `offset` in the archive.
     pub(super) fn remove_archived_replica(&mut self, replica: ArchivedReplica) {
         let ArchivedReplica { task: key, last_attempt, offset, .. } = replica;
         let Ok(task) = self.task_mut(&key) else { return };

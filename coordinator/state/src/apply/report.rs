@@ -1,4 +1,7 @@
 //! Applies the worker progress that nodes report. A worker's phase only moves forward.
+//!
+//! A *wedged* worker cannot be killed. A prefetched attempt is placed in advance, and inherits the
+//! allocation of its *predecessor* when that is released.
 
 use runyard_types::{Cause, NodeName, Outcome, WorkerKey};
 
@@ -99,7 +102,8 @@ impl State {
                 );
             }
             WorkerStep::Idle { reason } => {
-                // Reports repeat the idle status too, so accept only a transition.
+                // Reports repeat the idle status too, so accept only a transition. An empty reason
+                // means that the worker uses its devices again.
                 if phase != WorkerPhase::Running || has_ended || was_idle != reason.is_empty() {
                     return Err(already_past_error(key, phase));
                 }

@@ -1,4 +1,7 @@
 //! Adds, changes and removes repositories, and records what their polls found.
+//!
+//! A repository *knows* its refs or pull requests once those that already existed are recorded. A
+//! *decision* records why a commit did or did not start a run.
 
 use std::sync::Arc;
 
@@ -113,6 +116,7 @@ impl State {
             schedules: Default::default(),
             newest_release_runs: Default::default(),
             decisions: Default::default(),
+            // The run that each recent event started, so that no event starts two.
             started: Default::default(),
             started_order: Default::default(),
         };
@@ -146,6 +150,7 @@ impl State {
                 PollUpdate::Status(check) => self.queue_commit_status(&key, check),
                 PollUpdate::Schedules(schedules) => repository.schedules = schedules,
                 PollUpdate::Decision(decision) => repository.record_decision(now, decision),
+                // Reserves the secrets that a `notify:` block uses.
                 PollUpdate::NotifySecrets(secrets) => {
                     let (project, _) = &key;
                     for secret in secrets {

@@ -1,5 +1,5 @@
-//! Applies resolutions, which queue, restore, start, skip or fail tasks whose dependencies have
-//! finished.
+//! Applies resolutions: the leader's decisions on tasks whose dependencies have finished. A task is
+//! queued, restored from the cache, begun on the leader itself, skipped or failed.
 
 use runyard_pipeline::StageKind;
 use runyard_types::{Cause, TaskKey};

@@ -1,4 +1,7 @@
 //! Sets retention periods, expires data, and keeps a reopened run from using what has expired.
+//!
+//! Data expires by the *expiry clock*, which follows the wall clock at a limited speed, so that a
+//! jump cannot expire everything at once. The *elapsed clock* is the state's monotonic clock.
 
 use runyard_types::{DurationMs, ProjectName, TaskKey, TimestampMs};
 

@@ -58,6 +58,7 @@ impl State {
             return Err(CommandError::not_found("secret", name));
         }
 
+        // A secret that a `notify:` block has used stays reserved until now.
         self.ci.notify_secrets.remove_mut(&key);
         let name = name.to_string();
         self.emit(ctx, Some(project), EventKind::SecretRemoved { name, principal });

@@ -38,6 +38,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetSettings,
     ) -> Result<CommandReply, CommandError> {
+        // `oldest_agent` is the minimum agent version.
         let SetSettings { backups, oldest_agent, allows_two_voters, expected_revision, principal } =
             command;
         let revision = self.settings.revision;

@@ -44,9 +44,9 @@ impl State {
             None => self.check_not_skipped(&command.project, &command.policy)?,
         }
         self.check_key_age(uid)?;
-        let (count, points) = expand_pipeline(&command.pipeline, self.limits.open_tasks)?;
+        let (task_count, points) = expand_pipeline(&command.pipeline, self.limits.open_tasks)?;
         let pinned = self.resolve_pins(&command.project, &command.pipeline, &command.pinned)?;
-        self.check_run_limits(&command.project, count)?;
+        self.check_run_limits(&command.project, task_count)?;
 
         self.expire_idempotency_keys();
         let name = self.assign_run_name(&command.project, &command.pipeline);

@@ -1,5 +1,8 @@
 //! Applies `AdvanceSweep`: creates a sweep's trials, stops them at rungs, and ends the sweep.
 //! A rung is a training step at which trials are compared for early stopping.
+//!
+//! A confirmation run repeats the trial that it `confirms` with another seed. A sweep's `revision`
+//! counts its changes, so that a step decided on an outdated state is refused.
 
 use std::sync::Arc;
 
@@ -88,6 +91,7 @@ impl State {
             SweepStep::Start(_) if sweep.origin.is_some() => refuse("has already started"),
             SweepStep::AddTrials(trials) => {
                 let search_trials = trials.iter().filter(|trial| trial.confirms.is_none()).count();
+                // A trial that an identical sweep stopped early does not run, so it needs no slot.
                 if trials.iter().filter(|trial| trial.rungs_of_earlier_stop.is_none()).count()
                     > slots
                 {

@@ -1,5 +1,8 @@
 //! Applies the users' commands for sweeps, `ExtendSweep` and `StopSweep`, and prepares a sweep for
 //! a retry.
+//!
+//! Each change increments the sweep's `revision`, so that a decision of the leader that rests on an
+//! older state is refused.
 
 use std::collections::BTreeSet;
 
@@ -47,6 +50,7 @@ impl State {
         let kind = EventKind::SweepStopped { task: key.clone(), principal, now: is_immediate };
         self.emit(ctx, Some(&key.project), kind);
 
+        // A trial that `confirms` another one repeats it, and is no part of the search.
         let is_searching = |task: &Task| task.trial().is_some_and(|trial| trial.confirms.is_none());
         self.cancel_trials(
             ctx,
@@ -125,6 +129,7 @@ impl State {
                 matches!(task.state, TaskState::Skipped | TaskState::Cancelled)
                     && task.attempts.is_empty()
                     && task.inputs.is_empty()
+                    // A sweep gets its `origin` when the leader looks up what it starts from.
                     && task.sweep().is_none_or(|sweep| sweep.origin.is_none())
             };
             if !run.state.is_final() || !tasks().all(|task| never_began(task)) {

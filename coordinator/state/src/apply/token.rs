@@ -91,6 +91,7 @@ impl State {
         // Use the unadjusted wall time, so that a clock that jumped ahead and was corrected does not
         // make all tokens look expired.
         let now = self.clock.unadjusted_wall;
+        // A user token that came with a data directory must stay, or it would be recreated from it.
         let is_purgeable = |token: &Token| {
             (token.kind != TokenKind::User || token.is_issued_on_request)
                 && token

@@ -86,78 +86,83 @@ impl State {
     fn count_task_transition(
         &mut self,
         ctx: &mut ApplyContext,
-        (project, run, stage): (&ProjectName, &RunName, &StageName),
+        (project, run_name, stage): (&ProjectName, &RunName, &StageName),
         from: TaskState,
         to: TaskState,
         is_trial: bool,
     ) {
         let wall = self.clock.wall;
-        let Ok(entity) = self.run_mut(project, run) else { return };
-        let Some(progress) = entity.stages.get_mut(stage) else { return };
+        let Ok(run) = self.run_mut(project, run_name) else { return };
+        let Some(progress) = run.stages.get_mut(stage) else { return };
         *progress.counter_mut(from, is_trial) -= 1;
         *progress.counter_mut(to, is_trial) += 1;
         let waiting = progress.waiting;
         let is_stage_final = progress.is_final();
 
-        if to == TaskState::Active && entity.started_at.is_none() {
-            entity.started_at = Some(wall);
-            entity.state = RunState::Running;
-            self.emit(ctx, Some(project), EventKind::RunStarted { run: run.clone() });
+        if to == TaskState::Active && run.started_at.is_none() {
+            run.started_at = Some(wall);
+            run.state = RunState::Running;
+            self.emit(ctx, Some(project), EventKind::RunStarted { run: run_name.clone() });
         }
 
         if from == TaskState::Waiting && waiting == 0 {
-            self.resolvable_stages.remove_mut(&(project.clone(), run.clone(), stage.clone()));
+            self.resolvable_stages.remove_mut(&(project.clone(), run_name.clone(), stage.clone()));
         }
         if is_stage_final {
-            self.unlock_dependants(project, run, stage);
-            self.finish_run_if_done(ctx, project, run);
+            self.unlock_dependants(project, run_name, stage);
+            self.finish_run_if_done(ctx, project, run_name);
         }
     }
 
     /// Marks the stages whose last unfinished dependency was `stage` as resolvable.
-    fn unlock_dependants(&mut self, project: &ProjectName, run: &RunName, stage: &StageName) {
-        let Some(entity) = self.run(project, run).cloned() else { return };
+    fn unlock_dependants(&mut self, project: &ProjectName, run_name: &RunName, stage: &StageName) {
+        let Some(run) = self.run(project, run_name).cloned() else { return };
         for dependant in
-            entity.pipeline.stages.iter().filter(|candidate| candidate.needs.contains(stage))
+            run.pipeline.stages.iter().filter(|candidate| candidate.needs.contains(stage))
         {
             let is_ready = dependant
                 .needs
                 .iter()
-                .all(|need| entity.stages.get(need).is_none_or(|progress| progress.is_final()));
+                .all(|need| run.stages.get(need).is_none_or(|progress| progress.is_final()));
             let has_waiting =
-                entity.stages.get(&dependant.name).is_some_and(|progress| progress.waiting > 0);
+                run.stages.get(&dependant.name).is_some_and(|progress| progress.waiting > 0);
             if is_ready && has_waiting {
                 self.resolvable_stages.insert_mut((
                     project.clone(),
-                    run.clone(),
+                    run_name.clone(),
                     dependant.name.clone(),
                 ));
             }
         }
     }
 
-    fn finish_run_if_done(&mut self, ctx: &mut ApplyContext, project: &ProjectName, run: &RunName) {
+    fn finish_run_if_done(
+        &mut self,
+        ctx: &mut ApplyContext,
+        project: &ProjectName,
+        run_name: &RunName,
+    ) {
         let wall = self.clock.wall;
-        let Ok(entity) = self.run_mut(project, run) else { return };
-        if entity.state.is_final() || !entity.stages.values().all(StageProgress::is_final) {
+        let Ok(run) = self.run_mut(project, run_name) else { return };
+        if run.state.is_final() || !run.stages.values().all(StageProgress::is_final) {
             return;
         }
 
         let count = |counter: fn(&StageProgress) -> u32| -> u32 {
-            entity.stages.values().filter(|progress| !progress.is_added_by_gate).map(counter).sum()
+            run.stages.values().filter(|progress| !progress.is_added_by_gate).map(counter).sum()
         };
         let failed = count(|progress| progress.failed);
         let errors = count(|progress| progress.error);
         let cancelled = count(|progress| progress.cancelled);
         let state = match (failed, errors, cancelled) {
-            _ if entity.cancelled.is_some() => RunState::Cancelled,
+            _ if run.cancelled.is_some() => RunState::Cancelled,
             (1.., _, _) => RunState::Failed,
             (0, 1.., _) => RunState::Error,
             (0, 0, 1..) => RunState::Cancelled,
             (0, 0, 0) => RunState::Succeeded,
         };
 
-        let failed_stages: Vec<&str> = entity
+        let failed_stages: Vec<&str> = run
             .stages
             .iter()
             .filter(|(_, progress)| {
@@ -165,20 +170,23 @@ impl State {
             })
             .map(|(name, _)| name.as_str())
             .collect();
-        let reason = match (&entity.cancelled, failed_stages.is_empty()) {
+        let reason = match (&run.cancelled, failed_stages.is_empty()) {
             (Some(reason), _) => reason.clone(),
             (None, false) => format!("{} did not succeed", failed_stages.join(", ")),
             (None, true) => String::new(),
         };
 
-        entity.state = state;
-        entity.ended_at = Some(wall);
+        run.state = state;
+        run.ended_at = Some(wall);
         let is_opening = false;
         self.update_unfinished_run_count(project, is_opening);
-        self.leave_concurrency_groups(project, run);
+        self.leave_concurrency_groups(project, run_name);
 
-        let kind =
-            EventKind::RunFinished { run: run.clone(), state: state.as_str().to_owned(), reason };
+        let kind = EventKind::RunFinished {
+            run: run_name.clone(),
+            state: state.as_str().to_owned(),
+            reason,
+        };
         self.emit(ctx, Some(project), kind);
     }
 }

@@ -1,5 +1,8 @@
 //! Rolling upgrades of the agent binary. The leader decides when each node is upgraded and reports
 //! the outcome; this module validates those steps.
+//!
+//! A node is `Asked` with a numbered *order*, and is then `Settling`: observed while it runs the
+//! new binary. A `Left` node was skipped. An upgrade is `Halted` when a node has failed.
 
 use std::sync::Arc;
 

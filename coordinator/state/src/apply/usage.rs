@@ -2,6 +2,8 @@
 //!
 //! Fair share counts an attempt from its placement, because its devices are unavailable to others
 //! from then on. Reports count it from its start, as the GPU time and cost of its run do.
+//!
+//! An *account* is a project and a user. *Decayed* usage counts for less the older it is.
 
 use std::collections::BTreeMap;
 
@@ -24,6 +26,7 @@ impl State {
     /// Returns the decayed usage and the current allocation of each account that has either. `now`
     /// is the leader's wall clock. Before state version 4, only live attempts count.
     pub fn recent_usage(&self, now: TimestampMs) -> BTreeMap<UsageAccount, RecentUsage> {
+        // Convert `now` to the elapsed clock, on which usage decays.
         let now = DurationMs(
             self.clock.elapsed.0.saturating_add(now.since(self.clock.unadjusted_wall).0),
         );

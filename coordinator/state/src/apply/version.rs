@@ -52,6 +52,7 @@ impl State {
         if self.records_usage() {
             self.usage.since.get_or_insert(self.clock.wall);
         }
+        // Starts the clock by which the data of finished runs expires.
         self.start_retention();
 
         self.emit(ctx, NO_PROJECT, EventKind::VersionRaised { from, to: version, principal });

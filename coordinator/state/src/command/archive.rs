@@ -63,6 +63,7 @@ pub struct RewriteArchive {
     pub project: ProjectName,
     /// The manifest of the archive that was rewritten.
     pub from: Digest,
+    /// The manifest of the copy that replaces it.
     pub to: Digest,
     /// The deletions that the rewrite covers.
     pub deleted: DeletedRuns,

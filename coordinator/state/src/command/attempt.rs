@@ -15,8 +15,8 @@ pub struct Placement {
     pub task: TaskKey,
     /// The workers, in rank order.
     pub workers: Vec<WorkerPlacement>,
-    /// For a prefetched placement, the attempt on the same node whose allocation this one will
-    /// inherit. It takes no resources of its own.
+    /// The attempt on the same node whose allocation this one will inherit. Such a *prefetched*
+    /// attempt is prepared in advance, and takes no resources of its own.
     #[serde(rename = "after", default)]
     pub predecessor: Option<AttemptKey>,
 }
@@ -36,7 +36,7 @@ pub struct ReportWorkers {
     pub items: Vec<(WorkerKey, WorkerStep)>,
 }
 
-/// A change in a worker's status.
+/// A change in a worker's status. `port` is that of a replica's server, or of a gang's rendezvous.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerStep {
     Prepared {
@@ -160,10 +160,12 @@ pub struct SealSegment {
     pub node: NodeName,
     pub worker: WorkerKey,
     pub channel: SealChannel,
+    /// The segment's start offset in the stream. `to` is its end.
     pub from: u64,
     pub to: u64,
     /// The manifest that lists all segments, including this one.
     pub manifest: Option<Digest>,
+    /// Whether the stream ends with this segment.
     pub complete: bool,
 }
 

@@ -10,6 +10,7 @@ use crate::entity::{BackupSchedule, CaBundle, CompletedBackup, ReleaseVersion};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinPeer {
     pub peer: u64,
+    /// The ID of the join token.
     pub token: String,
     pub secret_hash: Digest,
 }
@@ -18,7 +19,9 @@ pub struct JoinPeer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetPeer {
     pub peer: u64,
+    /// The `host:port` for other coordinators.
     pub address: String,
+    /// The `host:port` addresses for users and agents.
     pub addresses: Vec<String>,
     pub version: String,
     /// The newest state version that the coordinator's binary supports, or 0 if it does not report
@@ -64,6 +67,7 @@ pub struct SetVersion {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetSettings {
     pub backups: BackupSchedule,
+    /// The minimum agent version. Older agents get no new work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_agent: Option<ReleaseVersion>,
     #[serde(rename = "allows_two", default, skip_serializing_if = "std::ops::Not::not")]
@@ -88,6 +92,7 @@ pub struct SetCaBundle {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordBlobMove {
     /// Makes `to` the cluster's store. The leader has stopped writing to `from` and copied it all.
+    /// `number` increases with each move.
     Switch { number: u64, from: String, to: String },
     /// Sets or clears the reason why a move failed.
     SetFailure(Option<String>),

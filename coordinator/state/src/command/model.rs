@@ -33,6 +33,7 @@ pub struct Promotion {
     pub alias: AliasName,
     /// The task whose output is promoted.
     pub from: TaskKey,
+    /// The digest of that output's tree.
     pub root: Digest,
     /// The rolled-back revisions of this model whose server code or settings the run changes. Their
     /// rollbacks do not block the model. Only state version 4 reads this.
@@ -62,8 +63,8 @@ pub struct SetAlias {
     pub principal: String,
     /// An admin's reason for moving a protected alias, or for using a model that was rolled back.
     pub override_reason: Option<String>,
-    /// If set, the command is rejected unless the alias is at this revision. 0 means that the alias
-    /// must not exist.
+    /// If set, the command is rejected unless the alias's change counter has this value. 0 means
+    /// that the alias must not exist.
     #[serde(default)]
     pub expected_revision: Option<u64>,
     /// The running task that asks for the change through MLflow. `None` for a person.
@@ -132,7 +133,7 @@ pub enum RevisionOutcome {
     /// The revision did not become ready before its timeout.
     Failed { reason: String },
     /// The gateway's monitoring crossed its threshold, and the gateway has already rolled back.
-    /// `affected` counts requests.
+    /// `affected` counts the requests whose errors reached a client.
     RolledBack { reason: String, affected: u64 },
 }
 

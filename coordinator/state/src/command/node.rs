@@ -15,6 +15,7 @@ pub struct JoinNode {
     pub name: NodeName,
     /// The hash of the public key in the node's certificate.
     pub fingerprint: Digest,
+    /// The join token's ID.
     pub token: String,
     pub secret_hash: Digest,
 }
@@ -24,6 +25,7 @@ pub struct JoinNode {
 pub struct NodeHello {
     pub name: NodeName,
     pub boot_id: String,
+    /// Increases with each session that the agent opens.
     pub session_counter: u64,
     pub version: String,
     pub cpu: CpuMilli,
@@ -31,8 +33,11 @@ pub struct NodeHello {
     pub devices: Vec<NodeDevice>,
     pub labels: BTreeMap<String, String>,
     pub networks: Vec<String>,
+    /// Describes how the node isolates its workers.
     pub isolation: String,
+    /// The address at which other nodes reach this one.
     pub address: String,
+    /// The address of the node's gateway, or empty if it runs none.
     pub gateway: String,
     /// The gateway's base URL, or empty if that is `http://` followed by `gateway`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -40,6 +45,7 @@ pub struct NodeHello {
     #[serde(rename = "reach", default, skip_serializing_if = "NodeReachability::is_plain")]
     pub reachability: NodeReachability,
     pub platform: String,
+    /// The directories under which `mount:` inputs are allowed.
     pub mounts: Vec<String>,
     /// The node's container runtime, or empty if it has none.
     #[serde(rename = "containers", default, skip_serializing_if = "String::is_empty")]
@@ -50,8 +56,8 @@ pub struct NodeHello {
     /// Taints, each of which excludes the tasks that do not tolerate it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub taints: BTreeSet<Taint>,
-    /// Whether the agent supports prefetching, that is, holding a worker until its predecessor is
-    /// gone.
+    /// Whether the agent supports prefetching, that is, holding a worker until the one whose
+    /// resources it inherits is gone.
     #[serde(rename = "chains", default)]
     pub supports_prefetch: bool,
     /// A health problem because of which the node should get no new work.

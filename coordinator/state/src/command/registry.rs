@@ -117,6 +117,7 @@ pub struct SetRepositoryTriggers {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefuseFiring {
     pub trigger: DataTriggerKey,
+    /// The firing's number.
     pub firing: u64,
     pub reason: String,
     /// Whether the firing stays pending, because the obstacle may go away.

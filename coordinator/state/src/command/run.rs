@@ -26,7 +26,9 @@ pub struct SubmitRun {
     pub idempotency: IdempotencyKey,
     pub pipeline: Pipeline,
     pub params: BTreeMap<String, String>,
+    /// The root of the code snapshot in the blob store.
     pub code_root: Option<Digest>,
+    /// The roots of the `file:` inputs, by path.
     pub files: BTreeMap<String, Digest>,
     /// For each parameter that other stages reference, the stages whose own code reads it.
     #[serde(rename = "readers", default)]
@@ -129,6 +131,7 @@ pub struct AddReferenceTask {
     pub name: StageName,
     /// The name of the input that is replaced with `root`.
     pub input: String,
+    /// The other model's root in the blob store.
     pub root: Digest,
 }
 

@@ -15,7 +15,8 @@ pub struct UpdateRevision {
 }
 
 /// A change to a revision's progress. `step` and `epoch` are the rollout step and the watch epoch
-/// that the leader saw, so that a stale decision fails.
+/// that the leader saw, so that a stale decision fails. A new watch epoch clears the alarm and
+/// restarts the gateways' statistical tests of the revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RevisionUpdate {
     /// The step has lasted for its hold time: take the next step, or ask for approval.

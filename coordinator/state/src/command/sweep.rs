@@ -20,7 +20,7 @@ pub struct AdvanceSweep {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum SweepStep {
     Start(SweepOrigin),
-    /// Creates the next trials and confirmation runs.
+    /// Creates the next trials and confirmation runs, which repeat the best trial with fresh seeds.
     AddTrials(Vec<NewTrial>),
     /// Runs ended trials again after a retry.
     Rerun(Vec<u32>),
@@ -58,6 +58,7 @@ pub struct NewTrial {
 /// compared for early stopping.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RungReport {
+    /// The trial's number.
     pub number: u32,
     pub values: RungValues,
     /// Whether the trial is stopped at the last of these rungs.

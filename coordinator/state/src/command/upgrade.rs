@@ -67,6 +67,7 @@ pub enum UpgradeStep {
     Settle {
         order: u64,
     },
+    /// The node has stayed healthy for the `settle_time`.
     Finish {
         order: u64,
     },

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use runyard_types::{Digest, DurationMs, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of partial checkpoints per attempt. This limits how far apart a gang's workers
-/// may drift.
+/// Maximum number of partial checkpoints, which still lack some worker's part, per attempt. This
+/// limits how far apart a gang's workers may drift.
 const PARTIAL_MAX: usize = 20;
 
 /// The checkpoint state of an attempt whose stage saves checkpoints.

@@ -1,4 +1,6 @@
 //! Datasets, their immutable versions and aliases.
+//!
+//! The data of an *in-place* version stays in its bucket or mount. Only a manifest is stored.
 
 use std::collections::BTreeMap;
 

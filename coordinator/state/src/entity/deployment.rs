@@ -17,7 +17,7 @@ use crate::compact_types::is_default;
 pub struct Deployment {
     pub project: ProjectName,
     pub name: DeploymentName,
-    /// The revisions, sorted by number. A re-bootstrap leaves a gap in the numbers.
+    /// The revisions, sorted by number. Restoring the cluster leaves a gap in the numbers.
     pub revisions: Vec<Revision>,
     /// The revision that receives all traffic not sent to a canary.
     pub serving: Option<u32>,
@@ -44,8 +44,10 @@ pub struct Deployment {
     /// When an alarm last started a run, on the elapsed clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_alarm_run: Option<DurationMs>,
+    /// The stage whose `approval:` every release to this deployment needs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval: Option<RequiredApproval>,
+    /// The request for approval to follow an alias that a person moved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follow_request: Option<FollowRequest>,
 }
@@ -195,7 +197,8 @@ pub struct RevisionSpec {
     pub ready_within: DurationMs,
     /// Warm-up requests as JSON lines, replayed before the revision receives traffic.
     pub warm_up: String,
-    /// The canary's share of traffic, in thousandths. With 1000, `options` has the steps, if any.
+    /// The canary's share of traffic, in thousandths. 1000 means no single canary step; the rollout
+    /// then follows `options.steps`, if there are any.
     pub canary_permille: u32,
     /// How long the canary step lasts.
     #[serde(rename = "hold")]
@@ -229,10 +232,13 @@ impl RevisionSpec {
 /// What an agent needs to build a Python environment.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PythonEnvironment {
+    /// The text of the file at `requirements_path`.
     pub requirements: String,
     pub requirements_path: String,
     pub version: String,
+    /// The package index, or empty for the default.
     pub index: String,
+    /// The path of an existing virtual environment to use instead, or empty.
     pub venv: String,
     #[serde(default, skip_serializing_if = "is_default")]
     pub no_build_isolation: Vec<String>,
@@ -255,6 +261,7 @@ pub struct Revision {
     pub task: Option<TaskKey>,
     pub requests: u64,
     pub errors: u64,
+    /// Why the revision entered its current state.
     pub reason: String,
     /// Archived replicas, as pairs of replica index and offset in the archive log.
     #[serde(rename = "archived", default, skip_serializing_if = "Vec::is_empty")]

@@ -19,6 +19,7 @@ pub struct HangRecord {
 pub enum HangStatus {
     /// The attempt was left running, and has made no progress since.
     Warned,
+    /// The attempt made progress again.
     Resumed,
     /// The attempt was asked to stop because of the hang.
     Stopped,

@@ -33,11 +33,13 @@ impl GateVerdict {
 #[serde(rename_all = "snake_case")]
 pub enum GateDecision {
     Passed,
+    /// The gate itself turned the candidate down.
     Rejected,
     /// The gate is waiting for an approver: the verdict was inconclusive, or the model was rolled
     /// back earlier.
     Waiting,
     Approved,
+    /// An approver turned the candidate down.
     Refused,
 }
 
@@ -51,6 +53,7 @@ pub struct GateOutcome {
     /// A one-line summary for users.
     pub summary: String,
     pub approver: Option<String>,
+    /// The reason that the approver gave, if any.
     pub reason: String,
     /// The model that the candidate was compared with.
     #[serde(default)]

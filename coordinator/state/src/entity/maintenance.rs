@@ -20,6 +20,7 @@ pub struct Maintenance {
     pub drain_lead_time: DurationMs,
     /// The operator's reason, which may be empty.
     pub reason: String,
+    /// Who scheduled the window.
     pub principal: String,
     /// The nodes that this window has drained, or `None` before draining starts. A node that an
     /// operator reopens is not drained again.

@@ -56,6 +56,7 @@ pub struct ModelVersion {
     pub task: Option<TaskKey>,
     /// The gate that promoted the version.
     pub gate: Option<TaskKey>,
+    /// The blob that holds the record of that gate's decision.
     pub gate_record: Option<Digest>,
     pub approver: Option<String>,
     pub created_at: TimestampMs,

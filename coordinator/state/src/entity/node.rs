@@ -42,7 +42,9 @@ pub struct Node {
     #[serde(rename = "outdated", default, skip_serializing_if = "Option::is_none")]
     pub unmet_min_version: Option<ReleaseVersion>,
     pub boot_id: String,
+    /// A number that the agent raises for each session that it opens.
     pub session_counter: u64,
+    /// The agent's version.
     pub version: String,
     pub cpu: CpuMilli,
     pub memory: ByteSize,
@@ -53,8 +55,11 @@ pub struct Node {
     #[serde(rename = "given_labels", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub operator_labels: BTreeMap<String, String>,
     pub networks: Vec<String>,
+    /// The agent's description of how it isolates stages.
     pub isolation: String,
+    /// The main address at which other nodes reach this one.
     pub address: String,
+    /// The `host:port` of the node's gateway, or empty if it has none.
     pub gateway: String,
     /// The gateway's base URL, or empty if that is `http://` followed by `gateway`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -66,6 +71,7 @@ pub struct Node {
     #[serde(rename = "apart", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub gang_exclusions: BTreeMap<String, String>,
     pub platform: String,
+    /// The host directories that `mount:` inputs may use.
     pub mounts: Vec<String>,
     /// The container runtime, such as `podman 4.3.1`, or empty if there is none.
     #[serde(rename = "containers", default, skip_serializing_if = "String::is_empty")]

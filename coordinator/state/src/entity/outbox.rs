@@ -49,6 +49,7 @@ pub enum OutboxMessage {
     Comment(Vec<CommitCheck>),
     Notification {
         target: Notify,
+        /// The condition under `notify:` that the event meets.
         on: NotifyOn,
         event: Box<Event>,
         run: Option<RunName>,

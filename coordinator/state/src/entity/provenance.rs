@@ -52,7 +52,7 @@ impl fmt::Display for Ancestor {
 pub struct PinnedVersion {
     pub number: u64,
     pub root: Digest,
-    /// See [`DatasetVersion::in_place`].
+    /// The bucket or mount of data that is not in the blob store ([`DatasetVersion::in_place`]).
     pub in_place: Option<String>,
 }
 

@@ -33,7 +33,7 @@ pub struct ReleaseState {
     #[serde(rename = "registrars")]
     pub(crate) newest_registering_runs:
         RedBlackTreeMapSync<(ProjectName, RegisterAs), Arc<RunOrigin>>,
-    /// The highest submission number assigned.
+    /// The highest number given to a run, which counts runs in the order of their submission.
     #[serde(rename = "submissions")]
     pub(crate) last_submission_number: u64,
 }
@@ -46,6 +46,7 @@ pub struct Release {
     pub model: ModelRef,
     /// Increases with each release of the model.
     pub number: u64,
+    /// The digest of the model's files.
     pub root: Digest,
     /// `None` until a gate has passed the model.
     pub version: Option<u64>,
@@ -97,7 +98,7 @@ pub struct RevisionRelease {
     pub number: u64,
     /// The newest run that deployed this server, or found it unchanged.
     pub origin: Option<Arc<RunOrigin>>,
-    /// See [`ServerSources::code`](super::ServerSources::code).
+    /// Identifies the server's code; see [`ServerSources::code`](super::ServerSources::code).
     #[serde(rename = "code")]
     pub server_code: Option<Fingerprint>,
     /// Whether the pipeline goes on to deploy the model elsewhere.
@@ -138,6 +139,7 @@ impl Objection {
 /// What an approval of an [`Objection`] covers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectionKind {
+    /// The release repeats what was rolled back with this revision.
     RolledBack(RevisionRef),
     /// The release is older than that of the run with this submission number.
     Older(u64),
@@ -176,6 +178,7 @@ pub struct AliasTarget {
     pub by_hand: bool,
     /// The number of the release that moved the alias.
     pub release: Option<u64>,
+    /// The run that put the version there, if any.
     pub origin: Option<Arc<RunOrigin>>,
 }
 

@@ -102,7 +102,8 @@ impl Run {
             }
         }
 
-        // Without a submission number, a retry keeps its place by the number of the original run.
+        // Before state version 5 the submission number is 0, and a retry keeps its place by the
+        // number of the original run.
         let original =
             if self.policy.submission_number == 0 { self.resubmits.as_ref() } else { None };
         RunOrigin {

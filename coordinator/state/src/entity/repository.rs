@@ -33,7 +33,8 @@ pub struct Repository {
     pub pull_requests: RedBlackTreeMapSync<u64, PullRequest>,
     /// By file and schedule, the time up to which firings have been handled.
     pub schedules: BTreeMap<(String, String), TimestampMs>,
-    /// The newest run of each release line, and its commit.
+    /// The newest run of each release line (a pipeline file on one branch, or on all tags), and its
+    /// commit.
     #[serde(rename = "releases")]
     pub newest_release_runs: BTreeMap<ReleaseLine, (RunName, String)>,
     /// Why recent commits did or did not start a run, oldest first.
@@ -100,7 +101,9 @@ pub struct PullRequest {
 /// A pull request as it was last handled.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PullRequestSeen {
+    /// The head commit.
     pub head: String,
+    /// The base branch.
     pub base: String,
     pub draft: bool,
     /// A digest of the labels.

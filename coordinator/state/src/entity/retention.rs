@@ -108,7 +108,7 @@ pub struct ClusterRetention {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExpiryClock {
     pub(crate) wall: TimestampMs,
-    /// When it was last advanced, on the elapsed clock.
+    /// When it was last advanced, on the state's monotonic clock.
     pub(crate) elapsed: DurationMs,
 }
 

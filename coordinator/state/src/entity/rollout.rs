@@ -27,7 +27,8 @@ pub struct RevisionProgress {
     pub watch_epoch: u32,
 }
 
-/// A threshold that was crossed when gateways had no warm revision to roll back to.
+/// A threshold that was crossed when gateways had no earlier revision still running to roll back
+/// to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
     pub reason: String,
@@ -51,6 +52,7 @@ impl From<ApproverRole> for Role {
 impl RevisionSpec {
     /// Returns the steps before the revision gets all traffic.
     pub fn steps(&self) -> Vec<RolloutStep> {
+        // A canary share of 1000 means that there is no single canary step.
         match u16::try_from(self.canary_permille) {
             Ok(weight_permille @ ..1000) => {
                 let hold = self.canary_hold;

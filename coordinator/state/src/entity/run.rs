@@ -39,6 +39,7 @@ pub struct Run {
     pub project: ProjectName,
     pub name: RunName,
     pub uid: Uid,
+    /// Who submitted the run.
     pub principal: String,
     pub created_at: TimestampMs,
     pub started_at: Option<TimestampMs>,

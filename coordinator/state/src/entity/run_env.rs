@@ -65,6 +65,7 @@ impl Env for RunEnv<'_> {
                 let policy = original.unwrap_or(self.policy);
                 let trigger = policy.trigger.as_ref();
                 let pull = policy.pull_request();
+                // Set if new data started the run.
                 let firing = policy.data_firing.as_deref();
 
                 Some(match name.as_str() {

@@ -13,6 +13,7 @@ pub struct CommitAncestry {
     /// The committer's time in seconds since the Unix epoch, or 0 if it is unknown.
     committed_at: u64,
     /// If the history goes on beyond `ancestors`, the earliest time among the known commits.
+    /// 0 if `ancestors` is the whole history.
     horizon: u64,
 }
 

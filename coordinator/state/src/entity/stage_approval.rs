@@ -59,7 +59,8 @@ impl Run {
     }
 
     /// Returns the role that has yet to approve `stage` before `task` may start. Trials and the
-    /// evaluations that a gate adds exist only after their stage has started, and need none.
+    /// evaluations that a gate adds (variants) exist only after their stage has started, and need
+    /// none.
     pub fn missing_approval(&self, stage: &Stage, task: &Task) -> Option<ApproverRole> {
         let role = self.approver_role(stage)?;
         if task.variant.is_some() || task.trial().is_some() {

@@ -34,6 +34,7 @@ pub struct Task {
     /// The number of workers per attempt, each on a different node.
     #[serde(default, skip_serializing_if = "is_default")]
     pub nodes: u32,
+    /// The network that the nodes must be on. If `None`, a gang may use any single network.
     #[serde(default, skip_serializing_if = "is_default")]
     pub network: Option<Box<str>>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -46,7 +47,7 @@ pub struct Task {
     pub failures: u32,
     #[serde(default, skip_serializing_if = "is_default")]
     pub errors: u32,
-    /// The earliest time at which the task may be placed, on the elapsed clock.
+    /// The earliest time at which the task may be placed, on the state's monotonic elapsed clock.
     #[serde(default, skip_serializing_if = "is_default")]
     pub not_before: DurationMs,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -165,7 +166,8 @@ pub struct TaskResult {
     /// cache lookup and the end of the task or were not checked again.
     #[serde(rename = "mounts_unsure", default)]
     pub unverified_mounts: BTreeSet<String>,
-    /// For a trial of a sweep with early stopping, its values at the rungs.
+    /// For a trial of a sweep with early stopping, its values at the rungs: the steps at which
+    /// trials are compared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rungs: Option<Box<MetricRungs>>,
     /// For a distributed task that failed, the error of the rank that failed first.

@@ -200,6 +200,7 @@ impl ProjectTracking {
         let path = limits::parse_artifact_path(path)?;
 
         let ignore_buffered_points = |_: &PointBuffer| ();
+        // `cell` holds the project's snapshots, buffered points and waiting writes.
         self.cell
             .read(ignore_buffered_points, move |blobs, snapshot, _| {
                 let (root, tree_path) = owner.locate(snapshot, &path)?;

@@ -16,7 +16,7 @@ impl ProjectTracking {
     ) -> Result<Option<Value>, TrackingError> {
         limits::check_length("document name", name, limits::LOCATION_CHARS_MAX)?;
         let name = name.to_owned();
-        let growth_check = self.check_may_add_data();
+        let quota_check = self.check_may_add_data();
 
         self.commit_without_quota(move |draft| {
             let old_document = draft.data.document(&name);
@@ -37,7 +37,7 @@ impl ProjectTracking {
                     )));
                 }
                 if text.len() > old_bytes {
-                    growth_check?;
+                    quota_check?;
                     draft.data.check_memory_limit()?;
                 }
             }

@@ -54,6 +54,7 @@ impl ProjectTracking {
         self.check_may_add_data()?;
 
         let RunBatch { metrics, params, tags } = batch;
+        // `cell` holds the project's snapshots, buffered points and waiting writes.
         if params.is_empty()
             && tags.is_empty()
             && self.cell.try_buffer_points(run_id, &metrics).await?

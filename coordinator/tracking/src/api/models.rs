@@ -36,6 +36,7 @@ impl ProjectTracking {
         params.iter().chain(&tags).try_for_each(limits::check_model_entry)?;
 
         let id = format!("m-{:032x}", rand::random::<u128>());
+        // The stage that creates the model, or `None` for a user.
         let origin = self.origin.clone();
         self.commit_growth(move |draft| {
             let experiment = draft.data.active_experiment(&experiment_id)?;

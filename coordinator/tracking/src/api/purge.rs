@@ -30,7 +30,7 @@ impl PurgeList {
     ) -> Self {
         let is_expired =
             |deleted_ms: Option<i64>| deleted_ms.is_some_and(|at_ms| at_ms <= deleted_until_ms);
-        let is_orphan = |origin: &Option<StageOrigin>| {
+        let is_from_deleted_run = |origin: &Option<StageOrigin>| {
             let run = origin.as_ref().and_then(|origin| origin.attempt.task.run());
             run.is_some_and(|run| host.is_run_deleted(project, run))
         };
@@ -39,12 +39,12 @@ impl PurgeList {
         let experiments: BTreeSet<&String> = experiments.map(|experiment| &experiment.id).collect();
         let runs = data.runs().filter(|run| {
             is_expired(run.deleted_ms)
-                || is_orphan(&run.origin)
+                || is_from_deleted_run(&run.origin)
                 || experiments.contains(&run.experiment_id)
         });
         let models = data.models().filter(|model| {
             is_expired(model.deleted_ms)
-                || is_orphan(&model.origin)
+                || is_from_deleted_run(&model.origin)
                 || experiments.contains(&model.experiment_id)
         });
 

@@ -40,6 +40,7 @@ impl ProjectTracking {
         limits::check_length("user ID", &new_run.user, limits::USER_CHARS_MAX)?;
 
         let id = format!("{:032x}", rand::random::<u128>());
+        // The stage's attempt that makes this call, or `None` for a user.
         let origin = self.origin.clone();
         let mut tags: BTreeMap<String, String> = new_run.tags.into_iter().collect();
         let name = match (new_run.name, tags.remove(RUN_NAME_TAG).filter(|tag| !tag.is_empty())) {
@@ -178,7 +179,7 @@ impl ProjectTracking {
                         run.dataset_inputs.push(dataset);
                     }
                 }
-                push_new(&mut run.model_inputs, model_ids);
+                push_missing(&mut run.model_inputs, model_ids);
                 Ok(())
             })
         })
@@ -197,7 +198,7 @@ impl ProjectTracking {
         let id = id.to_owned();
         self.commit_growth(move |draft| {
             extend_run(draft, &id, |run| {
-                push_new(&mut run.model_outputs, models);
+                push_missing(&mut run.model_outputs, models);
                 Ok(())
             })
         })
@@ -222,7 +223,7 @@ impl ProjectTracking {
                         TrackingError::Invalid(message)
                     })?;
 
-                push_new(&mut history, vec![model]);
+                push_missing(&mut history, vec![model]);
                 run.set_tag(
                     MODEL_HISTORY_TAG.to_owned(),
                     serde_json::Value::from(history).to_string(),
@@ -247,7 +248,7 @@ pub(super) fn extend_run(
     Ok(())
 }
 
-fn push_new<T: PartialEq>(list: &mut Vec<T>, items: Vec<T>) {
+fn push_missing<T: PartialEq>(list: &mut Vec<T>, items: Vec<T>) {
     for item in items {
         if !list.contains(&item) {
             list.push(item);

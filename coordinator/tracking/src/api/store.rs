@@ -21,6 +21,7 @@ pub struct TrackingStore {
     host: Arc<dyn TrackingHost>,
     cache: Arc<ChunkCache>,
     buffering: Arc<BufferingSwitch>,
+    /// Each project's snapshots, buffered metric points and waiting writes.
     cells: Arc<Mutex<BTreeMap<ProjectName, Arc<ProjectCell>>>>,
 }
 

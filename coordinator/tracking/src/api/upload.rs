@@ -40,6 +40,7 @@ impl ProjectTracking {
             return Err(TrackingError::Invalid("the artifact's path has no file name".to_owned()));
         }
         self.check_may_add_data()?;
+        // Only checks that the owner accepts a file at this path.
         owner.writable_path(&self.snapshot().await?, &path)?;
 
         Ok(ArtifactUpload {

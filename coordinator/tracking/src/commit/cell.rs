@@ -44,6 +44,7 @@ pub(super) struct CellState {
     pub(super) queue: Vec<QueuedWrite>,
     /// Whether the host's root may be ahead of `visible`, by a commit that is not acknowledged yet.
     pub(super) is_proposing: bool,
+    /// Whether a task is committing the queued writes.
     pub(super) has_committer: bool,
     pub(super) has_flush_timer: bool,
 }
@@ -81,8 +82,8 @@ impl ProjectCell {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn check_may_write(&self, within_quota: bool) -> Result<(), TrackingError> {
-        self.host.admit(&self.blobs.project, within_quota)
+    pub(crate) fn check_may_write(&self, enforces_quota: bool) -> Result<(), TrackingError> {
+        self.host.admit(&self.blobs.project, enforces_quota)
     }
 
     pub(crate) fn upload_permit(&self) -> Result<OwnedSemaphorePermit, TrackingError> {

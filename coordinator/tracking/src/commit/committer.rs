@@ -113,7 +113,7 @@ impl ProjectCell {
             changes.into_iter().for_each(|change| change(&mut draft));
             draft.store()
         });
-        let (data, _guards) = store_task.await??;
+        let (data, _collection_guards) = store_task.await??;
 
         if let Some(new_root) = data.root().filter(|new_root| Some(*new_root) != old_root) {
             self.state().is_proposing = true;
@@ -145,6 +145,7 @@ impl ProjectCell {
     /// Makes committed data visible.
     fn publish(self: &Arc<Self>, state: &mut CellState, mut data: TrackingSnapshot) {
         state.pending_points.apply_to(&mut data);
+        // The new snapshot has yet to be checked for abandoned runs.
         state.checked_index = None;
         state.has_uncommitted_run_ends = false;
         if data.has_runs_in_attempts() {

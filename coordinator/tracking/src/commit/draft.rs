@@ -15,6 +15,7 @@ use crate::storage::{ProjectBlobs, TreeEditor, append_run_points};
 pub(crate) struct CommitDraft {
     pub(crate) data: TrackingSnapshot,
     pub(crate) tree: TreeEditor,
+    /// The metric values that this commit adds.
     points: PointBuffer,
     guards: Vec<CollectionGuard>,
 }

@@ -67,6 +67,7 @@ pub struct RunSearch {
     pub experiment_ids: Vec<String>,
     pub filter: String,
     pub order_by: Vec<String>,
+    /// Whether to search active runs, deleted runs or both.
     pub view: LifecycleView,
     pub page: PageRequest,
 }

@@ -10,7 +10,7 @@ pub(super) fn parse_filter(text: &str) -> Result<Vec<FilterTerm>, TrackingError>
     let mut scanner = QueryScanner::new("filter", text)?;
     let mut terms = Vec::new();
     while !scanner.is_at_end() {
-        if !terms.is_empty() && !scanner.keyword("AND") {
+        if !terms.is_empty() && !scanner.take_keyword("AND") {
             return Err(scanner.expected("AND (OR and parentheses are not supported)"));
         }
         terms.push(scanner.term()?);
@@ -22,7 +22,7 @@ pub(super) fn parse_filter(text: &str) -> Result<Vec<FilterTerm>, TrackingError>
 pub(super) fn parse_order(text: &str) -> Result<OrderTerm, TrackingError> {
     let mut scanner = QueryScanner::new("order_by clause", text)?;
     let field = scanner.field()?;
-    let is_ascending = scanner.keyword("ASC") || !scanner.keyword("DESC");
+    let is_ascending = scanner.take_keyword("ASC") || !scanner.take_keyword("DESC");
     if !scanner.is_at_end() {
         return Err(scanner.expected("ASC, DESC or the end"));
     }
@@ -95,7 +95,7 @@ impl<'a> QueryScanner<'a> {
 
     fn operator(&mut self) -> Result<FilterOperator, TrackingError> {
         if let Some((_, comparator)) =
-            Comparator::SYMBOLS.iter().find(|(symbol, _)| self.symbol(symbol))
+            Comparator::SYMBOLS.iter().find(|(symbol, _)| self.take_symbol(symbol))
         {
             return Ok(FilterOperator::Compare(*comparator));
         }
@@ -110,7 +110,7 @@ impl<'a> QueryScanner<'a> {
         ];
         let start = self.rest;
         for (words, operator) in keyword_operators {
-            if words.iter().all(|word| self.keyword(word)) {
+            if words.iter().all(|word| self.take_keyword(word)) {
                 return Ok(operator);
             }
             self.rest = start;
@@ -135,14 +135,14 @@ impl<'a> QueryScanner<'a> {
         let mut items = Vec::new();
         let mut separator = "(";
         // Python writes a tuple of one item with a trailing comma.
-        while self.symbol(separator)
+        while self.take_symbol(separator)
             && let Some(item) = self.quoted(&['"', '\''])?
         {
             items.push(item.to_owned());
             separator = ",";
         }
 
-        if items.is_empty() || !self.symbol(")") {
+        if items.is_empty() || !self.take_symbol(")") {
             return Err(self.expected("a list of quoted strings, such as ('a', 'b')"));
         }
         items.sort();
@@ -179,7 +179,7 @@ impl<'a> QueryScanner<'a> {
         Some(word).filter(|word| !word.is_empty())
     }
 
-    fn keyword(&mut self, keyword: &str) -> bool {
+    fn take_keyword(&mut self, keyword: &str) -> bool {
         let start = self.rest;
         let is_next = self.word(|_| false).is_some_and(|word| word.eq_ignore_ascii_case(keyword));
         if !is_next {
@@ -188,7 +188,7 @@ impl<'a> QueryScanner<'a> {
         is_next
     }
 
-    fn symbol(&mut self, symbol: &str) -> bool {
+    fn take_symbol(&mut self, symbol: &str) -> bool {
         let after_symbol = self.rest.trim_start().strip_prefix(symbol);
         self.rest = after_symbol.unwrap_or(self.rest);
         after_symbol.is_some()

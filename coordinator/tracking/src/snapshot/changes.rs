@@ -1,4 +1,5 @@
-//! Changes a snapshot, and keeps its indexes current.
+//! Changes a snapshot, and keeps its indexes current. A *run* here is an MLflow run; its
+//! `running_in` is the attempt that started or resumed it, with which it ends.
 
 use std::sync::Arc;
 

@@ -93,6 +93,7 @@ impl TrackingSnapshot {
         self.models.values()
     }
 
+    /// Returns a named JSON value that a caller has stored, such as a registered model's details.
     pub fn document(&self, name: &str) -> Option<Value> {
         serde_json::from_str(&self.documents.get(name)?.json).ok()
     }

@@ -1,4 +1,5 @@
-//! Loads a snapshot from its tree, and saves its changes.
+//! Loads a snapshot of a project's tracking data from its tree in the blob store, and saves its
+//! changes. A table's records are stored in numbered pages.
 
 use std::sync::Arc;
 

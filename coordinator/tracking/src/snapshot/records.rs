@@ -11,6 +11,7 @@ const RECORD_BYTES: usize = 1_500;
 /// A metric's name and last value.
 pub(super) const METRIC_BYTES: usize = ENTRY_OVERHEAD_BYTES + 50;
 
+/// JSON for details that have no place in the replicated state.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct NamedDocument {
     pub(super) name: String,

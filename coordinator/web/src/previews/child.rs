@@ -60,6 +60,7 @@ pub(super) fn serve(
 fn table(parent: Arc<ParentPipes>, job: &TableJob) -> Result<Value, PreviewFailure> {
     let failure = |reason: String| PreviewFailure(format!("cannot show {:?}: {reason}", job.path));
     let format = TableFormat::of_path(&job.path).ok_or_else(|| failure("unknown format".into()))?;
+    // `id` names a chunk, or the top of `list_levels` nested lists of chunks.
     let reader =
         ContentReader::new(ContentRef { size: job.size, list_levels: job.list_levels, id: job.id });
     let file = Arc::new(StoredTable { parent, size: job.size, reader: Mutex::new(reader) });

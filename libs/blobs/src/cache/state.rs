@@ -37,7 +37,7 @@ pub(super) struct BlobCacheState {
     pinned: u64,
     /// Bytes reserved for objects that are being written.
     reserved: u64,
-    clock: u64,
+    latest_use_ms: u64,
     objects: HashMap<Digest, CachedObject>,
     /// Unpinned objects, ordered by last use.
     idle: BTreeSet<(u64, Digest)>,
@@ -52,7 +52,7 @@ impl BlobCacheState {
             bytes: 0,
             pinned: 0,
             reserved: 0,
-            clock: 0,
+            latest_use_ms: 0,
             objects: HashMap::new(),
             idle: BTreeSet::new(),
             chunk_locations: HashMap::new(),
@@ -66,8 +66,8 @@ impl BlobCacheState {
     /// Returns a strictly increasing timestamp that tracks the wall clock, so that it is comparable
     /// with file mtimes.
     pub(super) fn next_use_ms(&mut self) -> u64 {
-        self.clock = wall_ms().max(self.clock + 1);
-        self.clock
+        self.latest_use_ms = wall_ms().max(self.latest_use_ms + 1);
+        self.latest_use_ms
     }
 
     pub(super) fn add(&mut self, id: Digest, bytes: u64, used_ms: u64, list: Option<&[ChunkRef]>) {

@@ -24,7 +24,8 @@ const ROUND_FILES: usize = 32_768;
 /// Maximum number of chunks queued for each lane's writer (backpressure): at most 4 MiB of file
 /// chunks.
 const QUEUED_CHUNKS_MAX: usize = 16;
-/// Smaller downloads go over the network without probing for the local fast path.
+/// Smaller downloads go over the network without probing for the local fast path, by which a client
+/// on the coordinator's machine reads the store's files itself.
 const LOCAL_READ_BYTES_MIN: u64 = 1 << 20;
 /// Attempts to fetch a tree node that arrives corrupt. Nodes are read into memory and are never
 /// larger than one chunk.

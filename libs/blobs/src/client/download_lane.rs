@@ -1,4 +1,5 @@
-//! One lane of a download: writes files sequentially, from the cache and from a stream of chunks.
+//! One of a download's parallel writers, called lanes. It writes files sequentially, from the cache
+//! and from a stream of chunks.
 
 use std::fs::File;
 use std::sync::Arc;

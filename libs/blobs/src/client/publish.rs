@@ -184,10 +184,11 @@ impl Uploader {
         let (chunks_tx, chunks_rx) = mpsc::channel(8);
         let (missing_tx, missing_rx) = mpsc::channel(4);
         let (units_tx, units_rx) = mpsc::channel(2);
-        let node_ids = OnceLock::new();
+        let tree_node_ids = OnceLock::new();
         let packing = async { blocking(move || pack_for_upload(missing_rx, &units_tx)).await? };
-        let reading = self.read_files(&listing, unchanged, to_read, &meter, chunks_tx, &node_ids);
-        let filtering = self.filter_missing(chunks_rx, missing_tx, &node_ids);
+        let reading =
+            self.read_files(&listing, unchanged, to_read, &meter, chunks_tx, &tree_node_ids);
+        let filtering = self.filter_missing(chunks_rx, missing_tx, &tree_node_ids);
         let sending = self.upload_units(units_rx, &meter);
         let ((chunked_files, root), new_bytes, (), ()) =
             futures::try_join!(reading, filtering, packing, sending)?;
@@ -250,7 +251,7 @@ impl Uploader {
     }
 
     /// Reads the files in `to_read`, updates the stat cache and builds the tree. Sends both file
-    /// chunks and tree nodes to `chunks_tx`, and sets `node_ids` before it sends the first node.
+    /// chunks and tree nodes to `chunks_tx`, and sets `tree_node_ids` before the first node.
     async fn read_files(
         &self,
         listing: &Arc<FileListing>,
@@ -258,7 +259,7 @@ impl Uploader {
         to_read: Vec<usize>,
         meter: &Arc<ProgressMeter>,
         chunks_tx: mpsc::Sender<Vec<Chunk>>,
-        node_ids: &OnceLock<HashSet<Digest>>,
+        tree_node_ids: &OnceLock<HashSet<Digest>>,
     ) -> Result<(Vec<ChunkedFile>, Digest), TransferError> {
         let reader_count = READER_THREADS.min(to_read.len());
         let queue = ReadQueue::new(listing.clone(), to_read, self.rejects_changes, meter.clone());
@@ -281,7 +282,7 @@ impl Uploader {
         })
         .await??;
 
-        node_ids.get_or_init(|| tree.chunks.iter().map(|chunk| chunk.id).collect());
+        tree_node_ids.get_or_init(|| tree.chunks.iter().map(|chunk| chunk.id).collect());
         for batch in tree.chunks.chunks(64) {
             chunks_tx.send(batch.to_vec()).await.map_err(|_| TransferError::Aborted)?;
         }
@@ -289,12 +290,12 @@ impl Uploader {
     }
 
     /// Deduplicates `chunks_rx` and forwards those that the store lacks to `missing_tx`. Returns
-    /// their size, without that of `node_ids`.
+    /// their size, without that of `tree_node_ids`.
     async fn filter_missing(
         &self,
         chunks_rx: mpsc::Receiver<Vec<Chunk>>,
         missing_tx: mpsc::Sender<Vec<Chunk>>,
-        node_ids: &OnceLock<HashSet<Digest>>,
+        tree_node_ids: &OnceLock<HashSet<Digest>>,
     ) -> Result<u64, TransferError> {
         let mut seen: HashSet<Digest> = HashSet::new();
         let queries = ReceiverStream::new(chunks_rx).ready_chunks(4).map(|batches| {
@@ -318,7 +319,10 @@ impl Uploader {
         while let Some(new_chunks) = queries.next().await {
             let new_chunks = new_chunks?;
             for chunk in &new_chunks {
-                if !node_ids.get().is_some_and(|node_ids| node_ids.contains(&chunk.id)) {
+                if !tree_node_ids
+                    .get()
+                    .is_some_and(|tree_node_ids| tree_node_ids.contains(&chunk.id))
+                {
                     new_bytes += chunk.data.len() as u64;
                 }
             }
@@ -338,7 +342,7 @@ impl Uploader {
                 UploadUnit::Loose(chunks) => {
                     self.remote.put_chunks(&chunks).await?;
                     let wire_bytes = chunks.iter().map(|chunk| chunk.data.len() as u64).sum();
-                    meter.add(0, 0, wire_bytes);
+                    meter.add(/* files */ 0, /* bytes */ 0, wire_bytes);
                     Ok(())
                 }
             }

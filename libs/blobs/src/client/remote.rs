@@ -287,8 +287,8 @@ impl RemoteStore {
                 && pack_status.direct
                 && Box::pin(route.upload(self, pack)).await
             {
-                let wire_bytes = pack.size;
-                meter.add(0, 0, wire_bytes);
+                let (files, bytes, wire_bytes) = (0, 0, pack.size);
+                meter.add(files, bytes, wire_bytes);
                 return Ok(());
             }
 
@@ -361,8 +361,8 @@ impl RemoteStore {
             let offset = head.offset;
             let message = PackMessage { head: std::mem::take(&mut head), data };
             head.offset = offset + message.len() as u64;
-            let wire_bytes = message.len() as u64;
-            meter.add(0, 0, wire_bytes);
+            let (files, bytes, wire_bytes) = (0, 0, message.len() as u64);
+            meter.add(files, bytes, wire_bytes);
             Some(message)
         })
     }
@@ -495,7 +495,8 @@ async fn write_pack_via_fast_path(
     if blocking(move || write_pack(&file, &pack)).await?.is_err() {
         return Ok(0);
     }
-    meter.add(0, 0, size);
+    let (files, bytes, wire_bytes) = (0, 0, size);
+    meter.add(files, bytes, wire_bytes);
     Ok(size)
 }
 

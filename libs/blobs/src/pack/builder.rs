@@ -17,7 +17,7 @@ pub struct Pack {
     pub index: Bytes,
     /// The pack's bytes in order, from header to footer.
     pub buffers: Vec<Bytes>,
-    /// Total size of all parts in bytes.
+    /// Total size of `buffers` in bytes.
     pub size: u64,
     pub entries: Vec<PackEntry>,
 }

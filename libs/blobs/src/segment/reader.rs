@@ -1,4 +1,6 @@
 //! Reads a segment's records, starting at any offset.
+//!
+//! An *offset* counts bytes of the worker's output, and a *position* bytes of the encoded segment.
 
 use std::ops::Range;
 

@@ -24,8 +24,10 @@ pub struct SegmentWriter {
     block_count: u32,
     block: Vec<u8>,
     block_start_offset: u64,
+    /// The timestamp of the current block's first record.
     block_at_ms: u64,
     block_lines: u32,
+    /// The offset in the worker's log at which the segment starts.
     from: u64,
     end: u64,
     lines: u64,

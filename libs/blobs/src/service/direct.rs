@@ -70,6 +70,7 @@ impl BlobService {
         let (store, traffic) = (self.store.clone(), self.traffic.clone());
         let finish = blocking(move || {
             let _permit = permit;
+            // A client gives up its upload by sending no ETag.
             if request.etag.is_empty() {
                 store.abandon_direct_upload(&project, &request.ticket);
                 traffic.direct_uploads_abandoned.fetch_add(1, Ordering::Relaxed);
@@ -85,6 +86,8 @@ impl BlobService {
         Ok(FinishDirectUploadResponse { chunks })
     }
 
+    /// Responds with *windows*: consecutive groups of the requested chunks, each with the presigned
+    /// byte ranges that hold them.
     pub(super) async fn presign(
         &self,
         request: Request<PresignChunksRequest>,

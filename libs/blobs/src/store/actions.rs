@@ -1,4 +1,5 @@
-//! Action objects: the small results of the stage cache, evicted least recently used first.
+//! Action objects: the stage cache's entries, each a task's small result under its cache key. The
+//! least recently used are evicted first.
 //!
 //! Objects are stored in append-only files, because nearly every task has one and a file per object
 //! would cost more than everything else stored for a task. An object read from an old file is

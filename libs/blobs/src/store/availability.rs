@@ -39,6 +39,7 @@ pub fn unless_unavailable<T>(decide: impl FnOnce() -> T) -> Option<T> {
 pub(super) fn record_failure(error: &StoreError) {
     if error.is_transient() && HAS_FAILED.get().is_some() {
         HAS_FAILED.set(Some(true));
+        // A read that is still running in the background is no outage.
         if !error.is_pending() {
             warn_of_outage(error);
         }

@@ -21,7 +21,7 @@
 //!   process that was stopped during a takeover resumes years later.
 //!
 //! A stale writer that does not know it was fenced does no harm: chunks and packs are
-//! content-addressed, action objects are only a cache, everything else it writes is in its own
+//! content-addressed, stage cache entries are only a cache, everything else it writes is in its own
 //! directory, and none of its writes are acknowledged.
 //!
 //! On NFS this relies on close-to-open consistency, so that opening a directory shows its current
@@ -153,7 +153,8 @@ impl WriteClaim {
     }
 
     /// Makes [`Self::name_pack`] return names that are never reused, and waits for the uploads
-    /// that have chosen a plain name. One of them could otherwise bring back a condemned name.
+    /// that have chosen a plain name. One of them could otherwise bring back a name that garbage
+    /// collection is deleting.
     pub(super) fn use_unique_names(&self) {
         if !self.has_unique_names.swap(true, Ordering::AcqRel) {
             drop(self.naming_lock.write());

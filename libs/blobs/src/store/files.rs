@@ -15,7 +15,7 @@ use super::backend::{
 use super::{BlobLocation, StoreError, fence, format};
 
 /// Reads and writes named files in a store's location, such as the backups beside the packs. It
-/// works whether or not the store is open, and is not fenced.
+/// works whether or not the store is open, and whether or not this process is its writer.
 ///
 /// Names are relative and `/`-separated, and `""` is the top directory. Methods block. Clones share
 /// connections and caches.
@@ -62,7 +62,8 @@ impl StoreFiles {
         self.backend.as_bucket().is_some()
     }
 
-    /// Call before waiting for a lock that is held during a request to a bucket.
+    /// Counts this thread among the limited number that may wait for a bucket. Call before waiting
+    /// for a lock that is held during a request to it.
     pub(super) fn acquire_wait_permit(&self) -> Result<WaitPermit<'_>, StoreError> {
         let bucket = self.backend.as_bucket();
         bucket.map_or_else(|| Ok(WaitPermit::default()), BucketBackend::acquire_wait_permit)

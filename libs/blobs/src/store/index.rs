@@ -16,7 +16,7 @@ use super::PackName;
 use crate::pack::{ChunkEncoding, PackEntry, PackId};
 pub(super) use use_time::UseTime;
 
-/// A file that holds chunks.
+/// A file that holds chunks. A journal collects small writes until there are enough for a pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum ChunkFile {
     Pack(PackName),

@@ -46,13 +46,13 @@ pub struct StoreOptions {
 
 impl Default for StoreOptions {
     fn default() -> Self {
-        let open_threads =
+        let scan_threads =
             std::thread::available_parallelism().map_or(2, |cores| cores.get().min(8));
         Self {
             stage_cache_bytes_max: 256 << 20,
             uploads_max: 64,
             partial_upload_bytes_max: 8 << 30,
-            scan_threads: open_threads,
+            scan_threads,
         }
     }
 }
@@ -82,6 +82,7 @@ pub struct BlobStore {
     /// shared mode, to exclude a standalone coordinator. Readers do not need it. The inner value is
     /// `None` if the file system does not support locks.
     lock: OnceLock<Option<Flock<std::fs::File>>>,
+    /// What currently protects data from garbage collection, or holds it up.
     pub(super) guards: GuardSet,
     pub(super) prefetcher: Prefetcher,
 }
@@ -559,9 +560,9 @@ impl BlobStore {
         Ok(id)
     }
 
-    /// Flushes the project's journal to a pack, so that other coordinators find its chunks at their
-    /// next [scan](Self::index_new_packs) instead of only when the journal is full. The chunks are
-    /// durable even if this fails.
+    /// Flushes the project's journal, the log of its newest small chunks, to a pack, so that other
+    /// coordinators find its chunks at their next [scan](Self::index_new_packs) instead of only
+    /// when the journal is full. The chunks are durable even if this fails.
     pub fn flush_journal(&self, project: &ProjectName) -> Result<(), StoreError> {
         let (project, writer) = self.project_and_writer(project)?;
         project.flush_journals(&writer)

@@ -138,9 +138,9 @@ impl StoreCopy<'_> {
             if is_stopped.load(Ordering::Relaxed) {
                 return Ok(0);
             }
-            let existed = self.copy_file(name)?;
+            let was_copied = self.copy_file(name)?;
             let _ = sizes_tx.send(*size);
-            Ok(if existed { *size } else { 0 })
+            Ok(if was_copied { *size } else { 0 })
         };
 
         std::thread::scope(|scope| {

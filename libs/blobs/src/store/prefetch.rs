@@ -166,6 +166,7 @@ impl BlobStore {
         self.prefetcher.finished.subscribe()
     }
 
+    /// Tells those whose calls failed with [`StoreError::Pending`] to try again.
     pub(super) fn notify_pending(&self) {
         self.prefetcher.finished.send_replace(());
     }

@@ -104,6 +104,7 @@ impl ProjectStore {
         self.writer.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Returns whether the project has an intact copy of the pack.
     pub(super) fn has_pack(&self, pack: PackId) -> bool {
         self.index.read().unwrap_or_else(PoisonError::into_inner).has_pack(pack)
     }
@@ -112,6 +113,7 @@ impl ProjectStore {
         self.index.read().unwrap_or_else(PoisonError::into_inner).pack_name(pack)
     }
 
+    /// Returns whether this copy's index has been read or found corrupt.
     fn knows_pack(&self, pack: PackName) -> bool {
         self.index.read().unwrap_or_else(PoisonError::into_inner).knows_pack(pack)
     }

@@ -46,6 +46,7 @@ impl ChunkSource for ProjectReader<'_> {
     type Error = StoreError;
 
     fn chunk(&self, id: &Digest) -> Result<Bytes, StoreError> {
+        // A new leader is catching up until it knows everything that the store holds.
         let was_catching_up = self.store.is_catching_up();
         match self.read(id) {
             Err(StoreError::NotFound(_)) if was_catching_up => Err(StoreError::CatchingUp),

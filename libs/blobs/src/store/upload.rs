@@ -1,5 +1,8 @@
 //! Resumable pack uploads. Data is appended in order and verified on arrival, and the pack becomes
 //! visible only when it is complete.
+//!
+//! The *write claim* is this process's right to write to the store. It is *fenced* once another
+//! writer has taken over.
 
 use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
@@ -208,11 +211,11 @@ impl PackUpload {
             return Ok(chunks);
         }
 
-        let explain = |error| self.writer.write_claim.prefer_fenced_error(error);
-        let received = partial.received().map_err(explain)?;
+        let prefer_fenced = |error| self.writer.write_claim.prefer_fenced_error(error);
+        let received = partial.received().map_err(prefer_fenced)?;
         let Some(entries) = partial.verifier.finish().map(<[PackEntry]>::to_vec) else {
             let offset = partial.verifier.size();
-            return Err(explain(StoreError::UploadGap { pack: self.pack, received, offset }));
+            return Err(prefer_fenced(StoreError::UploadGap { pack: self.pack, received, offset }));
         };
 
         let _naming = self.writer.write_claim.lock_pack_naming();

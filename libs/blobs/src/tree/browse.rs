@@ -37,7 +37,7 @@ impl<'a, S: ChunkSource> TreeBrowser<'a, S> {
 
     /// Returns the item at `path`, or `None` if there is none.
     pub fn find(&mut self, path: &RelPath) -> Result<Option<TreeItem>, S::Error> {
-        self.descend(path, true)
+        self.descend(path, /* follow_links */ true)
     }
 
     /// Returns the item of a directory's entry, or `None` for a dangling link.
@@ -46,7 +46,7 @@ impl<'a, S: ChunkSource> TreeBrowser<'a, S> {
             DirEntryKind::File { content, .. } => Ok(Some(TreeItem::File(*content))),
             DirEntryKind::Dir(node) => Ok(Some(TreeItem::Dir(*node))),
             // A valid target contains no link, which also rules out cycles.
-            DirEntryKind::Link(target) => self.descend(target, false),
+            DirEntryKind::Link(target) => self.descend(target, /* follow_links */ false),
         }
     }
 

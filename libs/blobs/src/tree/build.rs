@@ -18,7 +18,7 @@ pub struct BuiltTree {
 #[derive(Debug, Default)]
 pub struct TreeBuilder {
     root: PendingDir,
-    lists: Vec<Chunk>,
+    chunk_lists: Vec<Chunk>,
     link_targets: Vec<RelPath>,
 }
 
@@ -47,7 +47,7 @@ impl TreeBuilder {
     ) -> Result<(), TreeError> {
         let (dir, name) =
             path.parent_and_name().ok_or_else(|| TreeError::Duplicate(path.to_string()))?;
-        let content = ContentRef::from_chunks(chunks, &mut self.lists)?;
+        let content = ContentRef::from_chunks(chunks, &mut self.chunk_lists)?;
         let entries_by_name = &mut self.root.ensure_dir(&dir)?.0;
         match entries_by_name.insert(name.to_owned(), PendingDirEntry::File { executable, content })
         {
@@ -81,7 +81,7 @@ impl TreeBuilder {
             return Err(TreeError::DanglingLink(target.to_string()));
         }
 
-        let mut chunks = std::mem::take(&mut self.lists);
+        let mut chunks = std::mem::take(&mut self.chunk_lists);
         let root = self.root.encode(&mut chunks)?;
         Ok(BuiltTree { root, chunks })
     }

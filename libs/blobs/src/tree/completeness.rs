@@ -70,10 +70,10 @@ impl SubtreeTotals {
         self.height = self.height.max(subdir.height + 1);
     }
 
-    fn add_path(&mut self, longest: u64, component_len: u64) {
+    fn add_path(&mut self, longest_path_bytes: u64, added_bytes: u64) {
         self.paths = self.paths.saturating_add(1);
-        self.path_bytes = self.path_bytes.saturating_add(component_len);
-        self.path_bytes_max = self.path_bytes_max.max(longest);
+        self.path_bytes = self.path_bytes.saturating_add(added_bytes);
+        self.path_bytes_max = self.path_bytes_max.max(longest_path_bytes);
     }
 
     fn check(&self, limits: &TreeLimits) -> Result<(), TreeError> {

@@ -22,6 +22,7 @@ impl Tree {
 
         let mut needed_dirs: HashSet<&str> =
             self.files.iter().flat_map(|file| parents(file.path.as_str())).collect();
+        // An empty target is the tree's root.
         self.links
             .retain(|link| link.target.is_empty() || needed_dirs.contains(link.target.as_str()));
         needed_dirs.extend(self.links.iter().flat_map(|link| parents(link.path.as_str())));

@@ -69,6 +69,7 @@ fn promised_cases() -> Vec<Case> {
     use Population::{LogNormal, Normal, PairedLogNormal, PairedShare, RareZeros, Set, Share};
 
     let mut cases = Vec::new();
+    // A `Share` population has 0/1 scores, with that share of ones.
     for population in [Share(0.95), PairedShare, LogNormal, PairedLogNormal] {
         cases.extend([Plain, Clustered, Weighted].map(|layout| Case::new(population, layout)));
     }

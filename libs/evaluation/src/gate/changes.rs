@@ -44,7 +44,7 @@ pub struct ScoreChanges {
     pub is_share: bool,
     /// The checks that use the score.
     pub checks: Vec<String>,
-    /// The metrics of the whole set that the score stands in for.
+    /// The metrics without a per-example value, such as F1, that the score stands in for.
     pub stands_in_for: Vec<String>,
     /// How many examples changed.
     pub counts: ChangeCounts,
@@ -90,9 +90,12 @@ pub(crate) fn summarize(input: &GateInput<'_>) -> Option<ChangeSummary> {
     value_counts.retain(|column, _| columns.contains(column) || by_columns.contains(column));
 
     let score_changes = |(diff, checks): (Diff<'_>, Vec<&CheckSpec>)| {
-        let is_set_metric = |metric: &String| candidate.find_metric(metric).is_err();
-        let mut stands_in_for: Vec<String> =
-            checks.iter().map(|check| check.metric.clone()).filter(is_set_metric).collect();
+        let has_no_per_example_value = |metric: &String| candidate.find_metric(metric).is_err();
+        let mut stands_in_for: Vec<String> = checks
+            .iter()
+            .map(|check| check.metric.clone())
+            .filter(has_no_per_example_value)
+            .collect();
         stands_in_for.sort();
         stands_in_for.dedup();
 

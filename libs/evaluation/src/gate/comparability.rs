@@ -12,8 +12,8 @@ with open(os.path.join(os.environ.get(\"RUNYARD_RESULTS\", \"/tmp\"), \"rows.csv
     csv.writer(f).writerows([(\"id\", \"y_true\", \"y_pred\"), *zip(ids, y_true, y_pred)])";
 
 /// Returns the rows of both sides if they cover the same examples under the same evaluation, or the
-/// reason they are not comparable. With `allows_stored`, the evaluation and the targets may differ,
-/// but the examples must still match.
+/// reason they are not comparable. `allows_stored` accepts the rows of the baseline's earlier
+/// evaluation: the evaluation and the targets may then differ, but the examples must still match.
 pub(crate) fn comparable_tables<'a>(
     candidate: &'a Side,
     baseline: &'a Side,

@@ -1,4 +1,6 @@
 //! Expands a check into conditions (one per bound, baseline model and slice) and evaluates them.
+//!
+//! A baseline is the champion or the *anchor*: a fixed reference model that the gate does not move.
 
 use std::collections::BTreeMap;
 
@@ -91,7 +93,8 @@ fn evaluate_margin(
             }
         };
 
-    if !baseline.model.is_empty() && input.candidate.model == baseline.model {
+    let has_model_digest = !baseline.model.is_empty();
+    if has_model_digest && input.candidate.model == baseline.model {
         // Identical models pass without a test: random noise could make them look different, and no
         // number of examples could prove them equal.
         let reason =

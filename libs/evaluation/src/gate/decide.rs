@@ -1,4 +1,8 @@
 //! Combines the verdicts of all conditions into a gate decision, and recomputes stored decisions.
+//!
+//! A *side* is one model with its results: the candidate, the champion, or the *anchor*, a fixed
+//! older version. The *set* is the evaluation's examples. A *set metric*, such as F1, is computed
+//! from all of them and has no value per example.
 
 use runyard_types::Digest;
 
@@ -40,6 +44,7 @@ pub fn decide(input: &GateInput<'_>) -> Result<DecisionRecord, SpecError> {
         reasons,
         spec: input.spec.clone(),
         seed: input.seed,
+        // How often the set was used before.
         set_uses: input.set_uses,
         candidate: side_record(input.candidate),
         champion,

@@ -3,6 +3,8 @@
 //!
 //! An example's *influence* is its contribution to the estimate's error. A *step* is how far one
 //! changed example can move the estimate, and a *share* is a proportion between 0 and 1.
+//! A *set metric*, such as F1, is computed over all examples instead of averaged. The `allow_*`
+//! methods adjust an interval to allow for steps, skew or bias.
 
 use std::collections::BTreeSet;
 

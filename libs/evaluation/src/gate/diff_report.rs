@@ -48,7 +48,7 @@ impl<'a> Diff<'a> {
 pub struct DiffReport<'a> {
     /// The gate's task.
     pub task: &'a str,
-    /// `champion` or `anchor`.
+    /// The baseline's role: `champion`, or `anchor` for a fixed older version.
     pub role: &'a str,
     /// The names of the baseline model and the candidate.
     pub labels: [&'a str; 2],

@@ -1,4 +1,6 @@
 //! Rejects results of which `error-rows: drop` would remove too much.
+//!
+//! An error row is a row for which the model gave no answer.
 
 use std::collections::BTreeMap;
 

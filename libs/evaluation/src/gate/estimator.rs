@@ -20,9 +20,9 @@ pub(crate) enum Estimator {
     AgrestiMin(PairedCounts),
     T(MeanSummary),
     ClusteredT(ClusteredMean),
-    /// A score interval, with the method's name for the record.
+    /// An interval from inverting a score test, with the method's name for the decision record.
     Score(ScoreInterval, &'static str),
-    /// A score between `range_min` and 1, with the method's name for the record.
+    /// A metric between `range_min` and 1, rescaled to a proportion, with the method's name.
     Share {
         share: EffectiveShare,
         range_min: f64,
@@ -35,6 +35,7 @@ pub(crate) enum Estimator {
     /// contain the interval of `narrowest`, the default method.
     Bootstrap {
         bootstrap: Bootstrap,
+        /// Whether to use the bias-corrected and accelerated (BCa) interval.
         accelerated: bool,
         narrowest: Box<Estimator>,
     },

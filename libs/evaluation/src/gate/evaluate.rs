@@ -208,6 +208,7 @@ impl ConditionSpec<'_> {
         let interval = estimator.interval(self.alpha);
         let verdict = self.verdict(interval);
 
+        // A share is a proportion between 0 and 1, such as accuracy.
         let is_share = match &sample.data {
             SampleData::Values(values) => values.binary && check.stat == Stat::Mean,
             SampleData::Set { metric, .. } => metric.is_share(),

@@ -1,4 +1,7 @@
 //! The figures that a condition reports beside its interval. None of them affects the verdict.
+//!
+//! `SampleData::Set` holds a metric of the whole set of examples, such as ROC AUC, with each
+//! example's influence on it. A sample's *design* is its weights and clusters.
 
 use runyard_types::SetMetric;
 
@@ -151,6 +154,7 @@ pub(super) fn examples_needed(
     estimator: &Estimator,
 ) -> Option<u64> {
     let estimate = estimator.estimate();
+    // The check's bound, negated if it limits how far a higher-is-better metric may drop.
     let threshold = condition.threshold();
     let interval = estimator.interval(condition.alpha);
     let interval_radius =

@@ -1,5 +1,5 @@
 //! Formats numbers for display: proportions as percentages or points, other numbers with four
-//! digits.
+//! digits. `is_share` marks a proportion. The anchor is a gate's fixed reference version.
 
 use super::record::{ConditionKind, ConditionRecord};
 

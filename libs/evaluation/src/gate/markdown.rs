@@ -57,7 +57,10 @@ impl DecisionRecord {
         );
         let notes = self.all_notes();
         let notes = notes.iter().map(|note| list_item("note: ", note));
-        write_limited_lines(&mut out, notes.chain(self.checks.iter().filter_map(detectable_item)));
+        write_limited_lines(
+            &mut out,
+            notes.chain(self.checks.iter().filter_map(detectable_difference_item)),
+        );
 
         if let (Some(summary), Some(changes)) = (&self.changes, self.main_changes()) {
             write_changed_examples(&mut out, summary, changes);
@@ -66,7 +69,8 @@ impl DecisionRecord {
     }
 }
 
-/// Groups the conditions into rows, the most severe first.
+/// Groups the conditions into rows, the most severe first. `is_anchor` selects the comparisons with
+/// the anchor (a fixed older version) instead of all other conditions.
 fn rows(checks: &[CheckRecord], is_anchor: bool) -> Vec<Row<'_>> {
     let mut rows = Vec::new();
     for check in checks {
@@ -197,7 +201,7 @@ fn write_changed_examples(out: &mut String, summary: &ChangeSummary, changes: &S
     write_table(out, &["lost most", "examples", "champion", "candidate", "difference"], slices);
 }
 
-fn detectable_item(check: &CheckRecord) -> Option<String> {
+fn detectable_difference_item(check: &CheckRecord) -> Option<String> {
     let overall = check
         .conditions
         .iter()

@@ -44,6 +44,7 @@ pub(crate) fn named_estimator(
             return Ok(Estimator::Bootstrap {
                 bootstrap: bootstrap(check.stat, sample, values, resamples),
                 accelerated: method == MethodName::Bca,
+                // The interval is widened to include the default method's.
                 narrowest: Box::new(default),
             });
         }

@@ -4,7 +4,8 @@ use super::input::{Against, GateInput, Side};
 use super::selection::{Scores, filter_examples};
 use crate::results::{ErrorRows, Results, Table, format_first_five_ids};
 
-/// Returns the notes on every model's results.
+/// Returns the notes on each side's results: those of the candidate, the champion and the anchor (a
+/// fixed older version).
 pub(super) fn notes(input: &GateInput<'_>) -> Vec<String> {
     let mut sides = vec![("candidate", input.candidate)];
     for (role, against) in [("champion", input.champion), ("anchor", input.anchor)] {
@@ -36,14 +37,14 @@ fn side_notes(input: &GateInput<'_>, side: &Side, role: &'static str) -> Vec<Str
     };
 
     let mut notes = table.notes().warnings.clone();
-    let crashed: Vec<usize> =
+    let examples_with_errors: Vec<usize> =
         (0..table.len()).filter(|example| table.is_hurt_by_errors(*example)).collect();
     let effect = match (role, table.error_row_policy) {
         ("candidate", ErrorRows::Drop) => "`error-rows: drop` leaves them out",
         ("candidate", _) => "their error rows score 0",
         _ => "they have error rows, and are left out of the comparison",
     };
-    notes.extend(note_on_examples(table, &crashed, effect));
+    notes.extend(note_on_examples(table, &examples_with_errors, effect));
 
     for check in &input.spec.checks {
         if let Ok(scores) = Scores::of(table, &check.metric, role) {

@@ -38,7 +38,7 @@ pub struct DecisionRecord {
     pub champion: Option<SideRecord>,
     /// The reason the champion has no results, if it exists but could not be evaluated.
     pub champion_broken: Option<String>,
-    /// The anchor, if its results were available.
+    /// The anchor, a fixed second baseline model, if its results were available.
     pub anchor: Option<SideRecord>,
     /// The reason the anchor has no results, if it exists but could not be evaluated.
     pub anchor_broken: Option<String>,

@@ -1,4 +1,6 @@
 //! Extracts the sample of values on which a condition is evaluated.
+//!
+//! A *set metric*, such as F1, is computed over all examples and has no value per example.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,8 @@
 //! Decides which examples a condition is evaluated on, and rejects results in which missing values
 //! or crashed rows could flatter a model.
+//!
+//! An *error row* records that the model crashed on an example or gave no answer. The *baseline* is
+//! the champion, or the anchor, which is a fixed reference version.
 
 use runyard_types::SetMetric;
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A stage's `gate:` block, without its references.
+/// A stage's `gate:` block, without the stages and models that it names.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GateSpec {
@@ -25,8 +25,8 @@ pub struct GateSpec {
     /// Whether stored results from a different evaluation (a different evaluation key) may be
     /// compared.
     pub stored: bool,
-    /// How much worse than the anchor the candidate may be. Applies to every check that has a
-    /// margin.
+    /// How much worse than the anchor, a fixed older version, the candidate may be. Applies to
+    /// every check that has a margin.
     pub anchor_margin: Option<f64>,
     /// The number of bootstrap resamples.
     pub resamples: u32,

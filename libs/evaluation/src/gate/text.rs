@@ -12,6 +12,7 @@ use crate::results::replace_control_chars;
 
 /// Returns the human-readable reason for a condition's verdict.
 pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
+    // A share is a proportion between 0 and 1, such as accuracy.
     let is_share = record.is_share;
     let is_difference = format::baseline_role(record.kind).is_some();
     let figures = format!(
@@ -106,6 +107,7 @@ impl DecisionRecord {
         let verdict =
             check.verdict.map_or_else(|| "skipped".to_owned(), |verdict| verdict.to_string());
         let warn_suffix = if check.on_fail == OnFail::Warn { ", warn-only" } else { "" };
+        // A metric of the whole set, such as F1, has no statistic to name.
         let stat =
             if check.stat == SET_STAT { String::new() } else { format!("{} of ", check.stat) };
         let _ = writeln!(

@@ -28,7 +28,8 @@ impl DecisionRecord {
         (changes.counts.worse + changes.counts.better > 0).then_some(changes)
     }
 
-    /// Names the candidate and the models that it was compared with.
+    /// Names the candidate and the models that it was compared with: the champion, and the anchor
+    /// (a fixed older version).
     pub(super) fn models_headline(&self) -> String {
         let champion = match (&self.champion, &self.champion_broken) {
             (Some(champion), _) => format!(" against {}", champion.label),
@@ -65,8 +66,8 @@ fn importance(check: &CheckRecord) -> (bool, u8, bool) {
 }
 
 impl ChangeCounts {
-    /// Describes the counts in one sentence. `stands_in_for` lists the metrics of the whole set that
-    /// `score` replaces.
+    /// Describes the counts in one sentence. `stands_in_for` lists the metrics without per-example
+    /// values, such as F1, in whose place `score` is compared.
     pub fn sentence(&self, score: &str, goal: Goal, stands_in_for: &[String]) -> String {
         let mut remarks = Vec::new();
         if !stands_in_for.is_empty() {

@@ -23,7 +23,7 @@ use super::table::{Metric, Origin, Table, TableNotes};
 use super::{attributes, lm_eval, slices};
 
 /// The default for the largest share of rows that `error-rows: drop` may remove.
-const ERROR_ROWS_MAX: f64 = 0.05;
+const DEFAULT_ERROR_SHARE_MAX: f64 = 0.05;
 const WARNINGS_MAX: usize = 50;
 
 pub(crate) fn aggregate(
@@ -98,7 +98,7 @@ pub(crate) fn aggregate(
         has_error_row: errors,
         dropped,
         error_row_policy: options.error_rows,
-        error_share_max: options.error_rows_max.unwrap_or(ERROR_ROWS_MAX),
+        error_share_max: options.error_rows_max.unwrap_or(DEFAULT_ERROR_SHARE_MAX),
         missing_policy: options.missing,
         notes,
         rows,
@@ -142,10 +142,10 @@ fn flag_errors(
 fn column_metric(rows: &Rows, column: &Column, policy: ErrorRows) -> Metric {
     // An error row scores 0, except in a log-likelihood, where 0 would be the best value.
     let error_score = if lm_eval::is_log_likelihood(&column.name) { f64::NAN } else { 0.0 };
-    let sources =
+    let answer_cells =
         |example| rows.answers(example).filter_map(|answer| rows.answer_cell(column, answer));
     let example_mean = |example| {
-        mean(sources(example).filter_map(|(cell, is_error)| {
+        mean(answer_cells(example).filter_map(|(cell, is_error)| {
             if is_error {
                 (policy != ErrorRows::Drop).then_some(error_score)
             } else {
@@ -154,11 +154,12 @@ fn column_metric(rows: &Rows, column: &Column, policy: ErrorRows) -> Metric {
         }))
     };
 
-    let uncovered = rows.examples().map(|example| sources(example).next().is_none());
+    let uncovered = rows.examples().map(|example| answer_cells(example).next().is_none());
     Metric::new(rows.examples().map(example_mean).collect(), Origin::Column, uncovered.collect())
 }
 
 /// Names the columns, such as `accuracy` or `f1`, that a check finds instead of a computed metric.
+/// A `SetMetric` is computed from the whole set of examples, not per example.
 fn shadowing_warnings(
     metrics: &BTreeMap<String, Metric>,
     derived: &DerivedPredictions,

@@ -1,4 +1,6 @@
 //! Reads what belongs to an example whatever the model: its weight, target and cluster.
+//!
+//! A cluster is a group of correlated examples. An error row records that the model gave no answer.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

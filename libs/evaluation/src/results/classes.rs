@@ -167,18 +167,20 @@ fn partial_mismatch(truth: &[&str], predicted: &[&str]) -> Option<String> {
     }
 
     let unknown_labels = || predicted.iter().copied().filter(|label| !truth.contains(label));
-    let is_variant = |label: &str| truth.iter().any(|class| class.eq_ignore_ascii_case(label));
+    let differs_only_in_case =
+        |label: &str| truth.iter().any(|class| class.eq_ignore_ascii_case(label));
     let has_unpredicted_class = truth.iter().any(|class| predicted.binary_search(class).is_err());
     let share_a_label = unknown_labels().count() < predicted.len();
 
-    (share_a_label && unknown_labels().any(|label| has_unpredicted_class || is_variant(label)))
-        .then(|| {
-            format!(
-                "some predictions ({}) are not among the targets ({}), and count as wrong",
-                quote_cells(unknown_labels()),
-                quote_cells(truth.iter().copied())
-            )
-        })
+    (share_a_label
+        && unknown_labels().any(|label| has_unpredicted_class || differs_only_in_case(label)))
+    .then(|| {
+        format!(
+            "some predictions ({}) are not among the targets ({}), and count as wrong",
+            quote_cells(unknown_labels()),
+            quote_cells(truth.iter().copied())
+        )
+    })
 }
 
 /// Says how lists were compared, if that decided any row.

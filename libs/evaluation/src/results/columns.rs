@@ -1,4 +1,5 @@
-//! Decides from their contents which columns are metrics, and which rows are error rows.
+//! Decides from their contents which columns are metrics, and which rows are error rows: those
+//! for which the model gave no answer.
 
 use super::cell::{Cell, CellKind};
 use super::roles::Role;
@@ -11,7 +12,7 @@ const CLASS_PREFIX: &str = "proba_";
 pub(super) enum ColumnUsage {
     /// The column has a fixed role, such as the ID, the ground truth or the weight.
     Role,
-    /// A metric. With `has_text`, some cells are strings, so it is listed as a slice too.
+    /// A metric. With `has_text`, some cells are strings, so examples can also be grouped by it.
     Metric {
         has_text: bool,
     },
@@ -31,13 +32,14 @@ pub(super) fn probability_class(name: &str) -> Option<&str> {
 #[derive(Default)]
 pub(super) struct CellCounts {
     numbers: usize,
-    /// The cells that are neither numbers nor a spelling of a missing value.
+    /// The cells that are neither numbers nor a word for a missing value.
     non_numbers: usize,
     first_non_number: Option<RowRef>,
     /// The cells with a word such as `n/a`.
     placeholders: usize,
     first_placeholder: Option<RowRef>,
     has_content: bool,
+    /// Whether a number is stored as a string.
     has_strings: bool,
     has_nested: bool,
 }
@@ -144,25 +146,25 @@ pub(super) fn mark_error_rows(rows: &mut Rows, is_mapped: bool, warnings: &mut V
     };
 
     let column = &rows.columns[index];
-    let is_unusual = |value: f64| value.is_finite() && value != 0.0 && value != 1.0;
-    let unusual_cell =
-        column.cells().find(|(_, cell)| cell.lenient_number().is_some_and(is_unusual));
-    let unusual_cell = if is_mapped {
+    let is_non_binary = |value: f64| value.is_finite() && value != 0.0 && value != 1.0;
+    let non_binary_cell =
+        column.cells().find(|(_, cell)| cell.lenient_number().is_some_and(is_non_binary));
+    let non_binary_cell = if is_mapped {
         None
     } else {
-        unusual_cell.map(|(row_ref, _)| rows.quote_with_location(column, row_ref))
+        non_binary_cell.map(|(row_ref, _)| rows.quote_with_location(column, row_ref))
     };
-    let has_residuals = unusual_cell.is_some() && holds_residuals(rows, column);
+    let has_residuals = non_binary_cell.is_some() && holds_residuals(rows, column);
 
     let name = &column.name;
     let has_one = || column.cells().any(|(_, cell)| cell.lenient_number() == Some(1.0));
-    if !is_mapped && unusual_cell.is_none() && has_one() && holds_residuals(rows, column) {
+    if !is_mapped && non_binary_cell.is_none() && has_one() && holds_residuals(rows, column) {
         warnings.push(format!(
             "`{name}` is 1 exactly where the prediction is wrong, and marks those rows as without \
              an answer; if it is a metric, rename it"
         ));
     }
-    warnings.extend(unusual_cell.map(|cell| {
+    warnings.extend(non_binary_cell.map(|cell| {
         if has_residuals {
             format!(
                 "`{name}` holds measurements ({cell}), so its numbers mark no error rows; if they \

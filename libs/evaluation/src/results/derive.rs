@@ -1,4 +1,5 @@
-//! Derives per-example metrics, and the input of set metrics, from predictions and ground truth.
+//! Derives per-example metrics from predictions and ground truth. Also collects the input of set
+//! metrics, which are computed over all examples at once, such as F1 or AUC.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +29,7 @@ pub(super) struct DerivedPredictions {
 pub(super) struct Derivation<'a> {
     pub(super) rows: &'a Rows,
     pub(super) label_kind: LabelKind,
+    /// Each row's index among the answers of `rows`.
     answers: Vec<u32>,
     /// Each row's ground truth.
     pub(super) truth: Vec<Cell<'a>>,
@@ -189,12 +191,12 @@ impl<'a> Derivation<'a> {
         let predicted = prediction.map(|column| self.cells(column)).unwrap_or_default();
         let has_text = self.label_kind != LabelKind::Numbers
             || self.truth.iter().chain(&predicted).any(|cell| cell.number().is_none());
-        let measurement = match self.label_kind {
+        let continuous_evidence = match self.label_kind {
             LabelKind::Lists(ListKind::Vectors) => Some("lists of fractions".to_owned()),
             LabelKind::Numbers if !has_text => first_fraction(&self.truth),
             _ => None,
         };
-        if measurement.is_none() {
+        if continuous_evidence.is_none() {
             classes::read_truth(self);
         }
 
@@ -214,7 +216,7 @@ impl<'a> Derivation<'a> {
                  no `correct`"
             )
         };
-        if let Some(evidence) = measurement {
+        if let Some(evidence) = continuous_evidence {
             self.no_correct_reason = Some(not_labels(&truth.name, evidence));
         } else if !has_text && let Some(evidence) = first_fraction(&predicted) {
             let remedy = "; if they are probabilities, name the column y_score";

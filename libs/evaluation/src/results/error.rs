@@ -120,7 +120,7 @@ pub enum ResultsError {
         /// The conflicting value and its location.
         second: String,
     },
-    /// `columns:` has a key that is not a role.
+    /// `columns:` has a key that is not a role: a column's meaning, such as target or weight.
     #[error("`{role}` is not a column role; the roles are {roles}")]
     UnknownRole {
         /// The key.

@@ -33,7 +33,7 @@ pub fn parse_parts(
     let mut tables = Vec::new();
     let mut lm_eval_samples = Vec::new();
     let mut flat_files = Vec::new();
-    let mut budget = LimitUsage::default();
+    let mut limit_usage = LimitUsage::default();
     for part in parts {
         // If one task wrote nothing, the other tasks' examples must not pass for the whole
         // evaluation.
@@ -41,7 +41,7 @@ pub fn parse_parts(
             return Err(ResultsError::NoFile);
         }
         for &(file, bytes) in part.files {
-            match formats::read(&mut Source { file, options, used: &mut budget }, bytes)? {
+            match formats::read(&mut Source { file, options, used: &mut limit_usage }, bytes)? {
                 ParsedFile::Flat(flat) => flat_files.push((file, flat)),
                 ParsedFile::Rows(mut raw) => {
                     raw.matrix_axes = part.axes.to_vec();

@@ -1,4 +1,4 @@
-//! Decodes the bytes of a results file into rows or flat metrics.
+//! Decodes the bytes of a results file into per-example rows, or into flat (aggregate) metrics.
 
 mod delimited;
 mod encoding;

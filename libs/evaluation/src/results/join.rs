@@ -27,13 +27,14 @@ pub(super) fn join(
     }
 
     let files = rows.files.iter().zip(&measured_by_file);
-    let answered_column_sets: BTreeSet<&BTreeSet<usize>> = files
+    let measured_in_successful_files: BTreeSet<&BTreeSet<usize>> = files
         .filter(|(file, _)| file.is_error_row.contains(&false))
         .map(|(_, measured)| measured)
         .collect();
     for (file, measured) in rows.files.iter_mut().zip(&measured_by_file) {
         // A crashed shard may still record something, such as its latency or exit code.
-        file.has_no_metrics = measured.is_empty() || !answered_column_sets.contains(measured);
+        file.has_no_metrics =
+            measured.is_empty() || !measured_in_successful_files.contains(measured);
     }
 
     // Files with the same measured columns are of one kind: shards of one test suite. Files without
@@ -109,8 +110,9 @@ fn find_conflict(rows: &Rows, ids: &[String], column: &Column) -> Option<Results
         .examples()
         .flat_map(|example| rows.answers(example).map(move |answer| (example, answer)));
     answers.into_iter().find_map(|(example, answer)| {
-        let answered = rows.answer_rows(answer).iter().filter(|row_ref| !rows.is_error(**row_ref));
-        let cells = answered.filter_map(|row_ref| Some((*row_ref, column.get(*row_ref)?)));
+        let non_error_rows =
+            rows.answer_rows(answer).iter().filter(|row_ref| !rows.is_error(**row_ref));
+        let cells = non_error_rows.filter_map(|row_ref| Some((*row_ref, column.get(*row_ref)?)));
         let mut cells = cells.filter(|(_, cell)| !cell.is_blank());
         let (first, cell) = cells.next()?;
         let (second, _) = cells.find(|(_, other)| !is_same(cell, *other))?;

@@ -1,4 +1,7 @@
 //! Converts the sample files written by lm-evaluation-harness into results tables.
+//!
+//! In the harness, a *task* is a benchmark, a *document* is an example, and a *filter* is one way
+//! of extracting the answer from the model's output.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,6 +52,7 @@ pub(crate) fn tables(files: Vec<(String, RawTable)>) -> Result<Vec<RawTable>, Re
         if let Some(first) =
             file_by_task.insert((task.clone(), raw.matrix_axes.clone()), raw.file.clone())
         {
+            // Two runs of one task, whose file names differ in their time.
             return Err(ResultsError::TwoTimes { task, first, second: raw.file });
         }
         tables.push(table(&task, raw)?);

@@ -54,10 +54,11 @@ impl Table {
 
     /// Looks up a per-example metric as a check names it, or explains why there is none.
     pub(crate) fn find_metric(&self, name: &str) -> Result<&Metric, String> {
-        let is_correct =
+        let asks_for_accuracy =
             ["correct", "accuracy"].iter().any(|spelling| spelling.eq_ignore_ascii_case(name));
+        // Why the derived metric `correct` is absent or meaningless.
         let no_correct_reason =
-            if is_correct { self.derived.no_correct_reason.clone() } else { None };
+            if asks_for_accuracy { self.derived.no_correct_reason.clone() } else { None };
 
         match self.matches(name)[..] {
             [sole_match] => {

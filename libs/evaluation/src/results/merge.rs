@@ -13,7 +13,7 @@ use super::table::TableNotes;
 const ID_BYTES_MAX: usize = 1024;
 /// The limit on examples × distinct columns, which files with unrelated columns multiply.
 const CELLS_MAX: usize = 128 << 20;
-/// The roles that a matrix axis can have. An axis named `target` or `weight` is a setting.
+/// The roles that a matrix axis can have. An axis named `target` or `weight` gets no role.
 const AXIS_ROLES: [Role; 3] = [Role::Sample, Role::Seed, Role::Cluster];
 
 /// What makes columns of different files the same column.
@@ -52,7 +52,7 @@ pub(super) fn merge(
             }
 
             let parent = name.split_once('.').map(|(parent, _)| parent);
-            let is_descriptive = axes.contains(&name)
+            let is_metadata = axes.contains(&name)
                 || name == INDEX_COLUMN
                 || parent.is_some_and(|parent| {
                     roles.contains_key(parent) || (is_lm_eval && parent == "doc")
@@ -68,10 +68,10 @@ pub(super) fn merge(
             let column = columns.entry(key).or_insert_with(|| Column {
                 name: name.clone(),
                 role,
-                is_metadata: is_descriptive,
+                is_metadata,
                 by_file: BTreeMap::new(),
             });
-            column.is_metadata &= is_descriptive;
+            column.is_metadata &= is_metadata;
             column.by_file.insert(file, (name, cells));
         }
 
@@ -92,7 +92,7 @@ pub(super) fn merge(
     Ok((rows, ids))
 }
 
-/// Returns, in lower case, the names that one file uses in two spellings.
+/// Returns, in lower case, the names that one file has twice, such as `Score` and `score`.
 fn names_that_differ_only_by_case(tables: &[RawTable]) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for raw in tables {

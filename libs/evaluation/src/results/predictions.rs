@@ -1,4 +1,6 @@
 //! The ground truth, predictions and scores of every row, from which set metrics are computed.
+//!
+//! A set metric, such as F1, is a property of the whole evaluation set, not a mean over examples.
 
 use std::ops::Range;
 

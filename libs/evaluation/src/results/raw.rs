@@ -21,6 +21,7 @@ pub(crate) const CELLS_MAX: usize = 64 << 20;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct RawColumn {
     text: String,
+    /// The offset in `text` at which each cell ends.
     ends: Vec<u32>,
     kinds: Vec<CellKind>,
 }

@@ -13,8 +13,11 @@ pub(super) enum Role {
     Truth,
     Prediction,
     Score,
+    /// A hash that stands in for the true answer, to check that two models had the same targets.
     TargetHash,
+    /// A group of correlated examples.
     Cluster,
+    /// Tells apart several answers to one example.
     Sample,
     Seed,
     Weight,

@@ -21,7 +21,7 @@ pub(super) struct RowRef {
 #[derive(Debug, Clone)]
 pub(super) struct SourceFile {
     pub(super) name: String,
-    /// Flags the error rows.
+    /// Flags the rows in which the evaluation reported an error.
     pub(super) is_error_row: Vec<bool>,
     /// Whether the file has no metric of its own. The other files' metrics then count as missing
     /// for its rows, rather than as not applicable.

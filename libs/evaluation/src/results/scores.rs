@@ -103,10 +103,10 @@ fn from_probabilities<'a>(derivation: &mut Derivation<'a>, truth: &Labels, colum
     let class_name = |column: &&Column| {
         let cell = Cell::new(CellKind::Text, probability_class(&column.name).unwrap_or_default());
         let name = derivation.label_kind.class_label(cell);
-        let variant = || true_classes.iter().find(|class| class.eq_ignore_ascii_case(&name));
+        let ignoring_case = || true_classes.iter().find(|class| class.eq_ignore_ascii_case(&name));
         let exact =
             true_classes.binary_search(&name.as_ref()).ok().map(|index| &true_classes[index]);
-        exact.or_else(variant).map_or_else(|| name.to_string(), |class| (*class).to_owned())
+        exact.or_else(ignoring_case).map_or_else(|| name.to_string(), |class| (*class).to_owned())
     };
     let names: Vec<String> = columns.iter().map(class_name).collect();
 
@@ -131,7 +131,7 @@ fn from_probabilities<'a>(derivation: &mut Derivation<'a>, truth: &Labels, colum
     for (name, column) in names.iter().zip(columns) {
         scores.push((derivation.class_index.intern(name), numbers(&derivation.cells(column))));
     }
-    // The probabilities of multi-label classes are independent, and yield only set metrics.
+    // The probabilities of multi-label classes are independent, and yield no metric per row.
     if !derivation.predictions.multi_label {
         normalize(&mut scores, derivation.warnings);
         store_outcomes(derivation, |row| {

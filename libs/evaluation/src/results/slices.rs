@@ -14,7 +14,7 @@ const VALUES_MAX: usize = 1000;
 const BYTES_MAX: usize = 256;
 
 /// Returns a function that formats the column's cells. Text is kept as written; numbers and
-/// booleans get one spelling, whichever library wrote them.
+/// booleans are normalized, so that they read the same whichever library wrote them.
 pub(super) fn cell_formatter(column: &Column) -> for<'a> fn(Cell<'a>) -> Cow<'a, str> {
     if column.cells().all(|(_, cell)| cell.number().is_some()) {
         |cell| text_label(cell).unwrap_or_default()

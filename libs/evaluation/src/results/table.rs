@@ -17,6 +17,7 @@ use super::slices;
 pub struct Table {
     pub(crate) ids: Vec<String>,
     pub(crate) metrics: BTreeMap<String, Metric>,
+    /// Each example's ground truth.
     pub(crate) targets: Option<RawColumn>,
     pub(crate) clusters: Option<Vec<u32>>,
     pub(crate) weights: Option<Vec<f64>>,
@@ -57,10 +58,11 @@ pub struct Metric {
 }
 
 impl Metric {
-    pub(super) fn new(values: Vec<f64>, origin: Origin, uncovered: Vec<bool>) -> Self {
+    pub(super) fn new(values: Vec<f64>, origin: Origin, not_applicable: Vec<bool>) -> Self {
         let binary = values.iter().all(|value| value.is_nan() || *value == 0.0 || *value == 1.0);
-        let uncovered = if uncovered.contains(&true) { uncovered } else { Vec::new() };
-        Self { values, binary, origin, not_applicable: uncovered }
+        let not_applicable =
+            if not_applicable.contains(&true) { not_applicable } else { Vec::new() };
+        Self { values, binary, origin, not_applicable }
     }
 
     /// Returns whether `other` has a value that this metric lacks, or that differs beyond rounding.
@@ -120,7 +122,7 @@ impl Table {
         self.ids.is_empty()
     }
 
-    /// Returns the input of set metrics, or explains why there is none.
+    /// Returns the input of whole-set metrics such as F1, or explains why there is none.
     pub(crate) fn predictions(&self) -> Result<&Predictions, String> {
         self.derived.predictions.as_ref().map_err(String::clone)
     }

@@ -38,6 +38,7 @@ pub(super) fn ece(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
 
     let total = rows.total_weight();
     let value = gaps.iter().map(|gap| gap.sum.abs()).sum::<f64>() / total.sum;
+    // Each example's first-order effect on the value, from which its variance is estimated.
     let influence = rows.influence(|row| {
         let (bin, residual) = residual(row);
         (gaps[bin].sum.signum() * residual - value) / total.sum
@@ -46,6 +47,7 @@ pub(super) fn ece(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     Ok(SetScore {
         value,
         influence,
+        // How far one example of average weight can move the value.
         step_per_example: total.inverse_effective_size(),
         bias: bias.min(value),
     })

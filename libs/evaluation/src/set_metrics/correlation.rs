@@ -78,6 +78,7 @@ pub(super) fn mcc(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     let scale = (truth_variance * predicted_variance).sqrt();
     let value = covariance / scale;
     let smallest = TopTwo::of(spread_predicted.iter().map(|sum| -sum));
+    // An example's influence is its weight times the coefficient's derivative by that weight.
     let influence = rows.influence(|row| {
         let true_class = rows.truth(row).first().map_or(error_class, |&class| class as usize);
         let predicted_class = rows

@@ -1,7 +1,8 @@
 //! Root mean squared error and the coefficient of determination.
 //!
 //! Both come with each example's influence (its weight times the derivative by that weight), from
-//! which the interval is computed. They need no allowance for discrete steps or for bias.
+//! which the interval is computed. Unlike a metric of counts, they do not move in discrete steps
+//! (`step_per_example`), and the interval needs no allowance for bias.
 
 use super::rows::{Row, Rows};
 use super::{SetMetricError, SetScore, undefined_error, unsuitable_error};

@@ -173,7 +173,7 @@ impl Bootstrap {
         super::mean::MeanSummary::of(&self.sorted).map_or(0.0, |summary| summary.sd)
     }
 
-    /// Returns the plain percentile interval.
+    /// Returns the plain percentile interval that leaves out `tail` on each side.
     pub fn percentile(&self, tail: f64) -> Interval {
         Interval { low: quantile(&self.sorted, tail), high: quantile(&self.sorted, 1.0 - tail) }
     }

@@ -24,7 +24,7 @@ pub struct ClusteredMean {
 impl ClusteredMean {
     /// Computes the clustered mean from values and their cluster indices (0-based, less than
     /// `clusters`). Returns `None` for fewer than two clusters.
-    pub fn of(values: &[f64], groups: &[usize], clusters: usize) -> Option<Self> {
+    pub fn of(values: &[f64], cluster_indices: &[usize], clusters: usize) -> Option<Self> {
         if clusters < 2 || values.len() < 2 {
             return None;
         }
@@ -32,8 +32,8 @@ impl ClusteredMean {
         let n = values.len() as f64;
         let mean = values.iter().sum::<f64>() / n;
         let mut sums = vec![0.0; clusters];
-        for (value, group) in values.iter().zip(groups) {
-            sums[*group] += value - mean;
+        for (value, cluster) in values.iter().zip(cluster_indices) {
+            sums[*cluster] += value - mean;
         }
 
         let squares: f64 = sums.iter().map(|sum| sum * sum).sum();
@@ -43,7 +43,7 @@ impl ClusteredMean {
         Some(Self { n: values.len(), clusters, mean, se })
     }
 
-    /// Returns the confidence interval of the mean.
+    /// Returns the confidence interval of the mean that leaves out `tail` on each side.
     pub fn interval(&self, tail: f64) -> Interval {
         let half_width = self.quantile_upper(tail) * self.se;
         Interval { low: self.mean - half_width, high: self.mean + half_width }

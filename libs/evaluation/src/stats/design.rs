@@ -7,7 +7,8 @@
 use super::dist::{normal_quantile_upper, student_quantile_upper};
 
 /// The number of pseudo-errors that are added to the observed ones when a design effect is
-/// estimated. With few observed errors, they dominate. The value was chosen by simulation.
+/// estimated. An error here is an example with the rarer outcome, such as a wrong answer. With few
+/// observed errors, they dominate. The value was chosen by simulation.
 pub(crate) const PRIOR_ERRORS: f64 = 4.0;
 
 /// How a sample's examples are weighted and grouped into independent units.

@@ -17,17 +17,27 @@ pub(crate) struct EffectiveShare {
 }
 
 impl EffectiveShare {
-    /// Describes an estimate that one example can change by `step`.
-    pub(crate) fn of(share: f64, spread: &Spread, step: f64, design: SampleDesign) -> Self {
+    /// Describes an estimate that one example can change by `example_influence`.
+    pub(crate) fn of(
+        share: f64,
+        spread: &Spread,
+        example_influence: f64,
+        design: SampleDesign,
+    ) -> Self {
         let share = share.clamp(0.0, 1.0);
-        let step = step.clamp(f64::EPSILON, 1.0);
+        let example_influence = example_influence.clamp(f64::EPSILON, 1.0);
         // `PRIOR_ERRORS` imagined errors set the size near 0 and 1, where the observed variance
         // vanishes.
-        let prior_share = PRIOR_ERRORS * step;
+        let prior_share = PRIOR_ERRORS * example_influence;
         let variance = spread.variance.max(spread.independent_variance);
         let size = (share * (1.0 - share) + prior_share)
-            / (variance + prior_share * step * design.cluster_size());
-        Self { share, size, size_of_copies: 1.0 / (step * design.cluster_size()), design }
+            / (variance + prior_share * example_influence * design.cluster_size());
+        Self {
+            share,
+            size,
+            size_of_copies: 1.0 / (example_influence * design.cluster_size()),
+            design,
+        }
     }
 
     /// Returns the interval with probability `tail` in each tail.

@@ -76,6 +76,7 @@ impl MeanSummary {
     }
 
     /// Returns Student's t interval for the mean, or `None` whenever [`MeanSummary::t_test`] does.
+    /// `tail` is the probability in each tail.
     pub fn t_interval(&self, tail: f64) -> Option<Interval> {
         if self.n < 2 || self.sd == 0.0 {
             return None;

@@ -1,4 +1,6 @@
 //! Statistics for paired binary outcomes: two models scored right or wrong on the same examples.
+//!
+//! `tail` is the probability that an interval leaves out on each side.
 
 use statrs::distribution::{Binomial, Discrete};
 

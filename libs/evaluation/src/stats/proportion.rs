@@ -1,4 +1,6 @@
 //! Confidence intervals for a single proportion.
+//!
+//! `tail` is the error probability on each side: 0.025 gives a two-sided 95% interval.
 
 use super::dist::{beta_quantile, normal_quantile_upper};
 use super::interval::Interval;

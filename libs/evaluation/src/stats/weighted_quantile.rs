@@ -1,4 +1,6 @@
 //! Intervals for quantiles with weights or clusters, and for the difference of paired quantiles.
+//!
+//! An example's *influence* is how far it moves an estimate.
 
 use super::design::{PRIOR_ERRORS, SampleDesign};
 use super::dist::beta_cdf;
@@ -116,6 +118,7 @@ fn effective_size(q: f64, influence: &[f64], ranks: &[f64], design: &SampleDesig
     let (prior_step, prior_effect) = (0.0, 1.0);
     let rank_design_effect = design.spread(&rank_influence).design_effect(prior_step, prior_effect);
 
+    // Add pseudo-errors, each of which moves the share by `step`, as few real ones are observed.
     let step = 1.0 / design.effective_examples;
     let prior_share = PRIOR_ERRORS * step;
     let variance = design.spread(influence).variance + prior_share * step * rank_design_effect;

@@ -82,7 +82,7 @@ impl Default for BettingTest {
 impl BettingTest {
     /// Records an observation. `payoff` must be at least −1, and have a mean of at most 0 under the
     /// null hypothesis.
-    pub(super) fn observe(&mut self, payoff: f64, is_new: bool, is_event: bool) {
+    pub(super) fn observe(&mut self, payoff: f64, is_new_revision: bool, is_event: bool) {
         let observations = self.counts.new.total + self.counts.old.total + 1;
         let reserve = RESERVE / (1.0 + observations as f64 / RESERVE_SPAN).sqrt();
         let deposit = self.reserve - reserve;
@@ -102,7 +102,7 @@ impl BettingTest {
 
         self.reserve = reserve;
         self.e_value = reserve + sum / STAKES.len() as f64;
-        if is_new { self.counts.new.add(is_event) } else { self.counts.old.add(is_event) }
+        if is_new_revision { self.counts.new.add(is_event) } else { self.counts.old.add(is_event) }
     }
 
     pub(super) fn e_value(&self) -> f64 {

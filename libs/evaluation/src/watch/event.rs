@@ -58,10 +58,10 @@ pub(super) enum Event {
 }
 
 impl Event {
-    pub(super) fn occurs(&self, value: &WatchValue, is_new: bool) -> bool {
+    pub(super) fn occurs(&self, value: &WatchValue, is_new_revision: bool) -> bool {
         match (self, value) {
             (Self::Slow { old_ms, new_ms }, WatchValue::Number(ms)) => {
-                *ms > if is_new { *new_ms } else { *old_ms }
+                *ms > if is_new_revision { *new_ms } else { *old_ms }
             }
             (Self::Below(limit), WatchValue::Number(number)) => *number < *limit,
             (Self::Equal(expected), _) => expected == value,

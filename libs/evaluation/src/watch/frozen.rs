@@ -1,5 +1,8 @@
 //! Compares a revision that serves all traffic with a *frozen* sample of earlier values, which no
 //! longer changes. A [`Shift`] is the claim that some event has become more or less frequent.
+//!
+//! An *event* is a property of one value, such as being slow. Each shift is tested by betting on
+//! it, and the bet's *e-value* grows with the evidence for it.
 
 use serde::{Deserialize, Serialize};
 
@@ -42,10 +45,12 @@ fn count_events(measure: &Measure, sample: &[&WatchValue]) -> Vec<(Shift, EventC
             position < u32::MAX / 5
         });
 
-    let is_new = false;
+    let is_new_revision = false;
     let count = |shift: Shift| {
-        let events =
-            holdout_values.iter().filter(|value| shift.event.occurs(value, is_new)).count();
+        let events = holdout_values
+            .iter()
+            .filter(|value| shift.event.occurs(value, is_new_revision))
+            .count();
         (shift, EventCount { events: events as u64, total: holdout_values.len() as u64 })
     };
     measure.choose_shifts(&selection_values).into_iter().map(count).collect()
@@ -74,11 +79,11 @@ impl FrozenTest {
     }
 
     pub(super) fn observe(&mut self, value: &WatchValue) {
-        let is_new = true;
+        let is_new_revision = true;
         let mut sum = 0.0;
         for ((shift, _), (limit, bet)) in self.sample.counts.iter().zip(&mut self.bets) {
-            let occurs = shift.event.occurs(value, is_new);
-            bet.observe(capped_payoff(occurs == shift.rises, *limit), is_new, occurs);
+            let occurs = shift.event.occurs(value, is_new_revision);
+            bet.observe(capped_payoff(occurs == shift.rises, *limit), is_new_revision, occurs);
             sum += bet.e_value();
         }
         self.e_value = sum / self.bets.len().max(1) as f64;

@@ -16,7 +16,7 @@ use super::value_signal::{SignalBaseline, ValueSignal};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MonitorSpec {
     pub revision: u32,
-    /// The revision that it is compared with, or 0.
+    /// The revision that it is compared with, or 0 if there is none.
     pub old_revision: u32,
     pub settings: WatchSettings,
 }
@@ -81,7 +81,7 @@ impl RevisionMonitor {
         self.errors.old_in_cluster = if is_usable { errors } else { EventCount::default() };
     }
 
-    /// Records whether a request failed.
+    /// Records whether a request failed. `role` says how it counts for the revision under test.
     pub fn observe_outcome(&mut self, role: SampleRole, is_error: bool) {
         self.baseline_changed |= self.errors.observe(self.context, role, is_error);
     }

@@ -16,9 +16,12 @@ const USERS_MAX: usize = 200_000;
 /// The kinds of observation, which are selected separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SampleKind {
+    /// Whether a request failed.
     Outcome,
     Timing,
+    /// The watched fields of a response's body.
     Fields,
+    /// A client's feedback on a response.
     Score,
 }
 

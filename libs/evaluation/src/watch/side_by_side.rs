@@ -9,7 +9,7 @@ use super::measure::{LatestValues, Measure};
 /// The old revision's sample sizes at which the events are chosen and a new test starts.
 pub(super) const SPLIT_ROUND_SIZES: [u64; 2] = [20, SAMPLE_MAX as u64];
 const SAMPLE_MAX: usize = 500;
-/// A time's quantile is estimated again after this many observations, to follow the load.
+/// A latency quantile is estimated again after this many observations, to follow the load.
 const QUANTILE_INTERVAL: u64 = 100;
 /// The approximate number of observations in the running estimate of an event's share.
 const SHARE_MEMORY: f64 = 100.0;
@@ -43,15 +43,15 @@ impl SplitTest {
         &mut self,
         measure: &Measure,
         value: &WatchValue,
-        is_new: bool,
+        is_new_revision: bool,
         weight: f64,
     ) {
         let margin = measure.tolerance() * weight * (1.0 - weight);
-        let centred_assignment = f64::from(is_new) - weight;
+        let centred_assignment = f64::from(is_new_revision) - weight;
 
         let mut sum = 0.0;
         for SplitBet { shift, old_share, bet } in &mut self.bets {
-            let occurs = shift.event.occurs(value, is_new);
+            let occurs = shift.event.occurs(value, is_new_revision);
             let (y, c) = (f64::from(occurs == shift.rises), *old_share);
             // The scale limits the loss. For times it also limits the gain, because a replica's slow
             // responses come in bursts.
@@ -60,15 +60,19 @@ impl SplitTest {
             } else {
                 ((1.0 - weight) * c).max(weight * (1.0 - c))
             };
-            bet.observe((centred_assignment * (y - c) - margin) / (scale + margin), is_new, occurs);
+            bet.observe(
+                (centred_assignment * (y - c) - margin) / (scale + margin),
+                is_new_revision,
+                occurs,
+            );
             sum += bet.e_value();
-            if !is_new {
+            if !is_new_revision {
                 *old_share += (y - c) / SHARE_MEMORY;
             }
         }
         self.e_value = sum / self.bets.len().max(1) as f64;
 
-        if !is_new {
+        if !is_new_revision {
             self.sample_old(measure, value);
         }
     }
@@ -94,10 +98,11 @@ impl SplitTest {
             }
         } else if SPLIT_ROUND_SIZES.contains(&self.old_count) {
             let sample = self.old_values.last(SAMPLE_MAX);
-            let is_new = false;
+            let is_new_revision = false;
             let start_bet = |shift: Shift| {
-                let agreeing =
-                    sample.iter().filter(|value| shift.event.occurs(value, is_new) == shift.rises);
+                let agreeing = sample
+                    .iter()
+                    .filter(|value| shift.event.occurs(value, is_new_revision) == shift.rises);
                 let old_share = agreeing.count() as f64 / sample.len() as f64;
                 SplitBet { shift, old_share, bet: BettingTest::default() }
             };

@@ -64,6 +64,7 @@ fn hyperparameter_types(stage: &StageDraft) -> BTreeMap<Name, Type> {
 #[derive(Clone, Copy)]
 struct ExprScope<'d> {
     params: &'d BTreeMap<Name, (Param, Range<usize>)>,
+    /// All declared parameters, including the invalid ones that `params` lacks.
     param_names: &'d [(Name, Range<usize>)],
     /// The hyperparameters of each sweep.
     sweeps: &'d BTreeMap<StageName, BTreeMap<Name, Type>>,

@@ -86,6 +86,7 @@ fn check_first_model_testable(
     against: &Against,
 ) {
     let rejects_without_baseline = |check: &Check| {
+        // The anchor is a fixed second model, against which a margin can still be tested.
         let is_anchored = check.margin.is_some() && against.anchor.is_some();
         check.on_fail == OnFail::Reject
             && (check.min.is_some() || check.max.is_some() || is_anchored)
@@ -123,11 +124,11 @@ fn check_promoted_model(
         return;
     }
 
-    let is_best = stage
+    let promotes_best_trial = stage
         .links
         .iter()
         .any(|link| link.kind == LinkKind::Promote && link.trial_reference.is_some());
-    let best_infix = if is_best { ".best" } else { "" };
+    let best_infix = if promotes_best_trial { ".best" } else { "" };
     let message = format!(
         "the gate promotes `{}{best_infix}.{}`, but `{}` does not evaluate it",
         promote.stage, promote.output, evaluation.stage.name

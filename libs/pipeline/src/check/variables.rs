@@ -78,12 +78,13 @@ fn warn_unused_parameters(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
 /// Returns whether every trial of `stage` has its own value of the parameter.
 fn is_overridden(stage: &Stage, name: &Name) -> bool {
     let parameter = stage.tune.as_ref().and_then(|tune| tune.parameter(name.as_str()));
+    // With `when` conditions, only some trials have it.
     parameter.is_some_and(|parameter| parameter.when.is_empty())
 }
 
 /// The parameters that a stage visibly uses.
 struct ParameterUsage<'s> {
-    has_args: bool,
+    appends_all_params: bool,
     in_expressions: BTreeSet<String>,
     variables: BTreeSet<&'s str>,
 }
@@ -101,11 +102,11 @@ impl<'s> ParameterUsage<'s> {
         let only_expansions = false;
         let command = stage.command().unwrap_or_default();
         let variables = mentioned_variables(command, only_expansions).collect();
-        Self { has_args: stage.args.is_some(), in_expressions, variables }
+        Self { appends_all_params: stage.args.is_some(), in_expressions, variables }
     }
 
     fn includes(&self, name: &Name, variable: &str) -> bool {
-        self.has_args
+        self.appends_all_params
             || self.in_expressions.contains(name.as_str())
             || self.variables.contains(variable)
     }

@@ -4,9 +4,12 @@ use crate::expr::ast::{Ast, ExprNode, NodeId};
 use crate::expr::ops::{binary_type, call_type};
 use crate::expr::{ExprError, ExprErrorKind, Reference, Type};
 
-pub(super) fn infer(ast: &Ast, types: &dyn Fn(&Reference) -> Type) -> Result<Type, ExprError> {
+pub(super) fn infer(
+    ast: &Ast,
+    reference_type: &dyn Fn(&Reference) -> Type,
+) -> Result<Type, ExprError> {
     let Some(root) = ast.root() else { return Ok(Type::Any) };
-    node_type(ast, types, root)
+    node_type(ast, reference_type, root)
 }
 
 fn expect_type(
@@ -24,11 +27,15 @@ fn expect_type(
 }
 
 /// Infers the type of a node. As in the evaluator, the parser's nesting limit bounds the recursion.
-fn node_type(ast: &Ast, types: &dyn Fn(&Reference) -> Type, id: NodeId) -> Result<Type, ExprError> {
-    let type_of = |id: NodeId| node_type(ast, types, id);
+fn node_type(
+    ast: &Ast,
+    reference_type: &dyn Fn(&Reference) -> Type,
+    id: NodeId,
+) -> Result<Type, ExprError> {
+    let type_of = |id: NodeId| node_type(ast, reference_type, id);
     match ast.node(id) {
         ExprNode::Literal(value) => Ok(value.kind()),
-        ExprNode::Name(reference) => Ok(types(reference)),
+        ExprNode::Name(reference) => Ok(reference_type(reference)),
         ExprNode::Status(_) | ExprNode::Always => Ok(Type::Bool),
         ExprNode::Not(operand) => {
             expect_type(ast, *operand, type_of(*operand)?, &[Type::Bool], "`!` expects a bool")?;

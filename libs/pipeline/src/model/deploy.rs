@@ -69,6 +69,7 @@ pub struct ServingOptions {
     /// The service named in gRPC health checks. Empty for the server as a whole.
     pub health_service: String,
     pub traffic: TrafficSettings,
+    /// What gateways compare with the previous revision, to detect a regression.
     pub watch: WatchSettings,
 }
 

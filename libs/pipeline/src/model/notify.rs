@@ -46,7 +46,8 @@ pub enum NotifyOn {
     GateRejected,
     ModelPromoted,
     RolledBack,
-    /// A deployment's watch crossed its threshold with no warm revision to roll back to.
+    /// A deployment's monitoring found the serving revision worse, and no earlier revision is still
+    /// running to roll back to.
     Alarm,
     /// A stage or a rollout step waits for an approval.
     ApprovalWaiting,

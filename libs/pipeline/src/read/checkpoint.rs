@@ -8,6 +8,7 @@ use crate::yaml::{YamlNode, YamlValue};
 
 const CHECKPOINT: MapShape = MapShape::new("`checkpoint`", schema::Checkpoint::KEYS);
 
+/// The signals that can give a stage notice to save a checkpoint and exit.
 const SIGNALS: &[(&str, Notice)] = &[
     ("USR1", Notice::Usr1),
     ("USR2", Notice::Usr2),
@@ -18,6 +19,7 @@ const SIGNALS: &[(&str, Notice)] = &[
 
 /// Parses `checkpoint:`, which is a path or a map.
 pub(super) fn read_checkpoint(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Checkpoint> {
+    /// Which of a gang's workers supply the checkpoint's files.
     const COLLECT_CHOICES: &[(&str, Collect)] = &[("first", Collect::First), ("all", Collect::All)];
 
     let mut checkpoint = Checkpoint::default();

@@ -47,11 +47,13 @@ pub(crate) enum StagePart {
     Tune,
     Hyperparameter(Name),
     GateResults,
+    /// A gate's `against:`, the model that it compares with.
     Against,
     Promote,
     Checks,
     /// The value of a key of the named check.
     CheckKey(Name, &'static str),
+    /// The `margin` of a gate's anchor, which is a fixed older model version.
     AnchorMargin,
     Launch,
     Checkpoint,

@@ -124,7 +124,7 @@ fn read_stat(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     None
 }
 
-/// Parses the `margin:` of a check or an anchor.
+/// Parses the `margin:` of a check or of an anchor, which is a gate's fixed second baseline model.
 pub(super) fn read_margin(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
     if let YamlValue::Text(text) = &node.value
         && text.ends_with('%')

@@ -1,4 +1,6 @@
 //! Parses scalar values: strings, numbers, durations, sizes, choices, paths and glob patterns.
+//!
+//! In each method, `subject` names the value in error messages.
 
 use std::fmt;
 use std::ops::RangeInclusive;

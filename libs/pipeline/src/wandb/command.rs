@@ -126,6 +126,7 @@ impl CommandTemplate {
         })
     }
 
+    /// Returns how the command's macro formats values, such as `True` or `true`.
     pub(super) fn spelling(&self) -> ValueSpelling {
         match self.macros().next() {
             Some(ArgsMacro::Flags | ArgsMacro::NoEquals | ArgsMacro::NoHyphens) => {

@@ -4,12 +4,13 @@ use super::ConversionRemarks;
 use crate::read::json_text;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
-/// How a command's macros format values.
+/// How values are written as text, which depends on the macro in the sweep's `command`, such as
+/// `${args}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ValueSpelling {
     /// As Python's `str` does: `True`, `None`, `['a', 'b']`.
     Python,
-    /// Like `Python`, except that booleans are switches.
+    /// Like `Python`, except that a boolean is a flag that is present or absent.
     Switches,
     Json,
 }

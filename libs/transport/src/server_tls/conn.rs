@@ -69,7 +69,7 @@ pub struct TlsConn {
     info: ConnectInfo,
     /// Set until the client has sent enough bytes to start a request.
     first_bytes: Option<FirstBytesDeadline>,
-    /// The permit held by a connection without a client certificate.
+    /// Counts a connection without a client certificate against the limit on such connections.
     permit: Option<FairPermit>,
     /// Aborts the connection when it completes, if set.
     abort_signal: Option<Pin<Box<WaitForCancellationFutureOwned>>>,

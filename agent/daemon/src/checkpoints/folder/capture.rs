@@ -1,4 +1,5 @@
 //! Captures the changed files of a snapshot, so that the stage can go on writing during the upload.
+//! A *snapshot* here is a consistent state of the stage's checkpoint directory.
 
 use std::io::{self, Read as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -21,7 +22,7 @@ const COPY_BYTES_MAX: u64 = 64 << 20;
 /// The changed files of a snapshot and its manifest, in a directory that is removed on drop.
 #[derive(Debug)]
 pub(super) struct CapturedSnapshot {
-    pinned: PinnedCheckpoint,
+    capture_dir: PinnedCheckpoint,
     pub(super) listing: FileListing,
     pub(super) manifest: FolderManifest,
     linked: Vec<(String, FileVersion)>,
@@ -38,13 +39,13 @@ impl CapturedSnapshot {
         copy_all: bool,
     ) -> io::Result<Option<Self>> {
         let io_error = |error: FileError| io::Error::other(error_chain(&error));
-        let pinned = PinnedCheckpoint::empty(worker_dir)?;
+        let capture_dir = PinnedCheckpoint::empty(worker_dir)?;
         // Scanning no paths gives an empty listing that is rooted in the capture directory.
-        let listing = RootDir::open(pinned.path())
+        let listing = RootDir::open(capture_dir.path())
             .and_then(|dir| runyard_blobs::files::scan_paths(dir, &[], ScanLimits::default()))
             .map_err(io_error)?;
         let manifest = snapshot.manifest.clone();
-        let mut captured = Self { pinned, listing, manifest, linked: Vec::new() };
+        let mut captured = Self { capture_dir, listing, manifest, linked: Vec::new() };
 
         let owner = root.stat(&RelPath::default()).map_err(io_error)?.st_uid;
         for (path, role) in &snapshot.changed {
@@ -76,7 +77,7 @@ impl CapturedSnapshot {
 
         captured.manifest.normalize();
         fs::write(
-            captured.pinned.path().join(MANIFEST_FILE),
+            captured.capture_dir.path().join(MANIFEST_FILE),
             serde_json::to_vec(&captured.manifest)?,
         )?;
         let executable = false;
@@ -94,7 +95,7 @@ impl CapturedSnapshot {
         copy_all: bool,
     ) -> io::Result<bool> {
         let Some(version) = self.manifest.files.get(path).copied() else { return Ok(false) };
-        let destination = self.pinned.path().join(path);
+        let destination = self.capture_dir.path().join(path);
         let meta = source.metadata()?;
         destination.parent().map(fs::create_dir_all).transpose()?;
 
@@ -122,7 +123,7 @@ impl CapturedSnapshot {
     }
 
     fn add_to_listing(&mut self, path: &str, executable: bool) -> io::Result<()> {
-        let meta = fs::symlink_metadata(self.pinned.path().join(path))?;
+        let meta = fs::symlink_metadata(self.capture_dir.path().join(path))?;
         let FileVersion { size, modified_ns } = FileVersion::of(&meta);
         let stat = FileStat { dev: meta.dev(), ino: meta.ino(), size, modified_ns, changed_ns: 0 };
         let path = RelPath::parse(path).map_err(io::Error::other)?;
@@ -133,7 +134,7 @@ impl CapturedSnapshot {
     /// Returns whether no hard-linked file has been overwritten since it was captured.
     pub(super) fn is_intact(&self) -> bool {
         self.linked.iter().all(|(path, version)| {
-            let meta = self.pinned.path().join(path).symlink_metadata();
+            let meta = self.capture_dir.path().join(path).symlink_metadata();
             meta.is_ok_and(|meta| FileVersion::of(&meta) == *version)
         })
     }

@@ -1,5 +1,7 @@
 //! Learns which files make up one save, for files outside step directories. A save ends where the
 //! stage writes one of its files again.
+//!
+//! A *step directory* holds the save of one training step, such as `checkpoint-500`.
 
 use std::collections::{BTreeSet, VecDeque};
 

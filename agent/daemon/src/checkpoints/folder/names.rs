@@ -99,7 +99,7 @@ pub(super) fn step_dir(dir: &str) -> Option<&str> {
     first_matching(is_hf_checkpoint_name).or_else(|| first_matching(is_step_name))
 }
 
-/// Returns the step directory that contains a file, or `""`.
+/// Returns the step directory that contains a file, or `""` for the files outside all of them.
 pub(super) fn step_group_of(path: &str) -> &str {
     step_dir(parent(path)).unwrap_or_default()
 }

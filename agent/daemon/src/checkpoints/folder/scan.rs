@@ -36,7 +36,9 @@ pub(super) struct FolderScan {
 /// A file in a [`FolderScan`].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ScannedEntry {
+    /// Identifies the file's content.
     pub(super) version: FileVersion,
+    /// What the file is for, such as weights or a log, judging by its name.
     pub(super) role: FileRole,
     /// When this version was written, in Unix ms. Unlike the mtime, a program cannot set it.
     pub(super) written_ms: u64,

@@ -1,10 +1,13 @@
 //! Tells training state from the other files in a checkpoint directory.
+//!
+//! A file's *step group* is the directory of one training step that contains it, or empty if none.
 
 use super::names::{self, FileRole, step_group_of};
 use super::scan::{FolderScan, ScannedEntry};
 
 /// Decides which files of a scan hold training state. Only those make a checkpoint.
 pub(super) struct StateRules {
+    /// Whether the scan has weights that are more than a finished model.
     has_weights: bool,
     /// Whether a finished model (an export) outside step directories is only a result of the stage,
     /// because the scan has checkpoints under other names.

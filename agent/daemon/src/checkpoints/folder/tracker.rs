@@ -4,7 +4,8 @@
 //! `checkpoint-500`, and of the remaining files, whose directory is given as `""`. Where a save is
 //! in progress, it keeps what the previous snapshot had.
 //!
-//! A path's shape has `#` for its step numbers, so it is the same in successive saves.
+//! A path's shape has `#` for its step numbers, so it is the same in successive saves. A save's
+//! pattern lists the shapes and sizes of its files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,6 +65,7 @@ pub(super) struct FolderTracker {
     position: GangPosition,
     /// The last snapshot that was saved or restored.
     saved: FolderManifest,
+    /// Divides the writes outside step directories into saves.
     cycle: SaveCycle,
     /// The last complete version seen of each file.
     seen: BTreeMap<String, FileVersion>,
@@ -71,10 +73,11 @@ pub(super) struct FolderTracker {
     rewritten: BTreeSet<String>,
     /// For each open file that does not hold weights, how many saves began while it was open.
     open_for_saves: BTreeMap<String, u32>,
-    /// The entries of the last scan, and those removed since the start. Only kept in a gang.
+    /// The entries of the last scan. Only kept in a gang.
     present: BTreeSet<String>,
+    /// When each removed entry was found missing, in Unix ms. Only kept in a gang.
     removed: BTreeMap<String, u64>,
-    has_written: bool,
+    has_written_state: bool,
 }
 
 impl FolderTracker {
@@ -87,7 +90,7 @@ impl FolderTracker {
             open_for_saves: BTreeMap::new(),
             present: saved.files.keys().chain(&saved.dirs).cloned().collect(),
             removed: saved.removed.clone(),
-            has_written: false,
+            has_written_state: false,
             saved,
         }
     }
@@ -103,7 +106,7 @@ impl FolderTracker {
 
     /// Returns whether the stage has begun to write any training state.
     pub(super) fn has_written_state(&self) -> bool {
-        self.has_written
+        self.has_written_state
     }
 
     /// Returns the shortest recent time between saves outside step directories; 0 if unknown.
@@ -121,7 +124,7 @@ impl FolderTracker {
 
         for (path, entry) in changed_files {
             let is_state = rules.is_training_state(path, entry);
-            self.has_written |= is_state;
+            self.has_written_state |= is_state;
             if entry.is_partial() {
                 if entry.is_open && entry.role == FileRole::Data && !self.seen.contains_key(path) {
                     self.open_for_saves.entry(path.to_owned()).or_default();
@@ -133,8 +136,9 @@ impl FolderTracker {
                 self.rewritten.insert(path.to_owned());
             }
             // A model that every save writes belongs to it, although it makes no checkpoint alone.
-            let is_regular = is_state || entry.role == FileRole::Data || names::is_model_file(path);
-            if is_regular && step_group_of(path).is_empty() && !names::is_best_model(path) {
+            let belongs_to_save =
+                is_state || entry.role == FileRole::Data || names::is_model_file(path);
+            if belongs_to_save && step_group_of(path).is_empty() && !names::is_best_model(path) {
                 let write = FileWrite {
                     shape: names::path_shape(path),
                     size: entry.version.size,

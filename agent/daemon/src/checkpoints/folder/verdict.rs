@@ -2,6 +2,8 @@
 //!
 //! The evidence, from strongest to weakest: a marker that the writer creates last, the same files
 //! as in the previous save, and a time without writes.
+//!
+//! A *step directory* holds the save of one training step, such as `checkpoint-500`.
 
 use super::manifest::SavePattern;
 use super::names::{self, FileRole, file_name, parent};

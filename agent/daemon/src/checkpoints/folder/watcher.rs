@@ -60,9 +60,11 @@ pub(crate) struct FolderWatcher {
     snapshot_ms: u64,
     /// The save in progress, and since when some save has been incomplete.
     incomplete: Option<(IncompleteSave, u64)>,
-    /// Why the last scan or snapshot failed, and when to try again, in Unix ms; 0 after a scan.
+    /// Why the last scan or snapshot failed, and when to try again, in Unix ms. The time is 0 if it
+    /// was the scan that failed.
     failure: Option<(String, u64)>,
-    /// Set once the stage has overwritten a hard-linked file during its upload.
+    /// Whether snapshots copy files instead of hard-linking them. Set once the stage has
+    /// overwritten a hard-linked file during its upload.
     copy_all: bool,
 }
 
@@ -230,6 +232,7 @@ impl FolderWatcher {
         }
         let Some(tree) = published? else {
             tracing::warn!(worker = %ctx.key, "previous checkpoint is lost; uploading all files again");
+            // Keep only the patterns, which describe what the stage writes in one save.
             let patterns = self.tracker.saved_manifest().patterns.clone();
             self.tracker.commit(FolderManifest { patterns, ..FolderManifest::default() });
             self.index.roots.clear();

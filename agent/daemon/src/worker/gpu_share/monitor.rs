@@ -39,10 +39,10 @@ pub(crate) async fn watch_gpu_shares(
         // The task fails only by panicking, which is logged.
         (monitor, to_stop) = checked.await.unwrap_or_default();
 
-        for job in to_stop {
+        for worker in to_stop {
             let task_ctx = ctx.clone();
-            let grace_ms = job.spec().grace_ms.min(GRACE_MS_MAX);
-            ctx.tasks.spawn("over-share", async move { stop(&task_ctx, &job, grace_ms).await });
+            let grace_ms = worker.spec().grace_ms.min(GRACE_MS_MAX);
+            ctx.tasks.spawn("over-share", async move { stop(&task_ctx, &worker, grace_ms).await });
         }
     }
 }
@@ -66,25 +66,26 @@ impl ShareMonitor {
                 continue;
             }
 
-            let jobs: Vec<_> =
+            let workers: Vec<_> =
                 info.shares.iter().filter_map(|share| ctx.registry.get(&share.worker)).collect();
-            let attribution = attribute_sample(ctx, sample, &jobs);
+            let attribution = attribute_sample(ctx, sample, &workers);
             self.0.insert(info.uuid.clone(), (sample.at, attribution.foreign_pid));
 
             let mut reading = SharedDeviceReading::default();
-            for (index, (job, pids)) in jobs.iter().zip(attribution.pids).enumerate() {
+            for (index, (worker, pids)) in workers.iter().zip(attribution.pids).enumerate() {
                 let used = attribution.used_bytes.as_ref().map(|used| used[index]);
-                if check_worker(ctx, info, sample, job, pids, used) {
-                    to_stop.push(job.clone());
+                if check_worker(ctx, info, sample, worker, pids, used) {
+                    to_stop.push(worker.clone());
                 }
-                reading.memory_used.extend(used.map(|used| (job.key.clone(), ByteSize(used))));
-                reading.is_memory_unattributed |= job.with_gpu_share(|share| share.is_unchecked());
+                reading.memory_used.extend(used.map(|used| (worker.key.clone(), ByteSize(used))));
+                reading.is_memory_unattributed |=
+                    worker.with_gpu_share(|share| share.is_unchecked());
             }
 
             // One sample may catch a short-lived process.
             let foreign = if foreign_before.is_some() { attribution.foreign_pid } else { None };
             // The cluster does not count an orphan's share, and would give it to another worker.
-            let orphan = jobs.iter().find(|job| ctx.outbox.is_orphan(&job.key));
+            let orphan = workers.iter().find(|worker| ctx.outbox.is_orphan(&worker.key));
             reading.occupant = foreign
                 .map(|pid| format!("pid {pid}, which holds no share"))
                 .or_else(|| orphan.map(|_| "the share of an orphaned worker".to_owned()));
@@ -94,25 +95,25 @@ impl ShareMonitor {
     }
 }
 
-/// Attributes the processes in `sample` to `jobs`.
+/// Attributes the processes in `sample` to `workers`.
 fn attribute_sample(
     ctx: &WorkerContext,
     sample: &DeviceSample,
-    jobs: &[Arc<WorkerHandle>],
+    workers: &[Arc<WorkerHandle>],
 ) -> MemoryAttribution {
     let previous_pids: Vec<_> =
-        jobs.iter().map(|job| job.with_gpu_share(|share| share.pids.clone())).collect();
+        workers.iter().map(|worker| worker.with_gpu_share(|share| share.pids.clone())).collect();
     let Some(processes) = sample.processes.as_deref() else {
         return MemoryAttribution { pids: previous_pids, used_bytes: None, foreign_pid: None };
     };
 
     // A worker that is still being prepared has no shim directory.
-    let shims = jobs
+    let shims = workers
         .iter()
         .enumerate()
-        .filter_map(|(index, job)| Some((index, job.open_shim_dir(&ctx.paths).ok()??)));
+        .filter_map(|(index, worker)| Some((index, worker.open_shim_dir(&ctx.paths).ok()??)));
     let (positions, shims): (Vec<usize>, Vec<WorkerDir>) = shims.unzip();
-    let has_container = jobs.iter().any(|job| !job.spec().image.is_empty());
+    let has_container = workers.iter().any(|worker| !worker.spec().image.is_empty());
     let mut attribution =
         attribute(processes, &previous_pids, |pid| match process_owner(pid, &shims) {
             ProcessOwner::Worker(index) => ProcessOwner::Worker(positions[index]),
@@ -134,17 +135,17 @@ fn check_worker(
     ctx: &WorkerContext,
     info: &DeviceInfo,
     sample: &DeviceSample,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     pids: BTreeSet<u32>,
     used: Option<u64>,
 ) -> bool {
-    let Some(share) = job.spec().gpu_share else { return false };
+    let Some(share) = worker.spec().gpu_share else { return false };
     let free =
         info.memory.zip(sample.memory_used).map(|(total, taken)| total.saturating_sub(taken).get());
     // The driver keeps some memory for itself, so a full device alone leaves a little less.
     let is_crowded =
         |(used, free): (u64, u64)| used.saturating_add(free) < share.memory_bytes / 10 * 9;
-    let (is_over_limit, is_stopping) = job.with_gpu_share(|state| {
+    let (is_over_limit, is_stopping) = worker.with_gpu_share(|state| {
         state.pids = pids;
         state.add_sample(used, share.memory_bytes);
         if used.zip(free).is_some_and(is_crowded) {
@@ -152,26 +153,26 @@ fn check_worker(
         }
         (state.is_over_limit(), state.is_stopping)
     });
-    if is_stopping || job.is_finished() {
+    if is_stopping || worker.is_finished() {
         return false;
     }
 
-    let folder = job.folder(&ctx.paths);
+    let folder = worker.folder(&ctx.paths);
     match used {
         Some(used) if is_over_limit => {
-            tracing::warn!(worker = %job.key, used, share = share.memory_bytes, "worker exceeded its GPU memory share");
+            tracing::warn!(worker = %worker.key, used, share = share.memory_bytes, "worker exceeded its GPU memory share");
             if let Err(error) = directory::save_over_share_reason(
                 &folder,
                 &over_share_message(used, &share, info.index),
             ) {
-                tracing::warn!(worker = %job.key, %error, "failed to record why the worker is stopped");
+                tracing::warn!(worker = %worker.key, %error, "failed to record why the worker is stopped");
             }
         }
         // An earlier agent decided to stop the worker, and may have exited before it could.
-        _ if job.is_adopted() && directory::load_over_share_reason(&folder).is_some() => {}
+        _ if worker.is_adopted() && directory::load_over_share_reason(&folder).is_some() => {}
         _ => return false,
     }
-    job.with_gpu_share(|state| state.is_stopping = true);
+    worker.with_gpu_share(|state| state.is_stopping = true);
     true
 }
 
@@ -180,12 +181,12 @@ fn check_worker(
 /// not count. May block.
 pub(in crate::worker) fn describe_own_leftovers(
     ctx: &WorkerContext,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     uuid: &str,
 ) -> Option<String> {
     let (processes, _) = ctx.devices.occupying_processes(uuid)?;
-    let previous_pids = job.with_gpu_share(|share| share.pids.clone());
-    let shim = job.open_shim_dir(&ctx.paths).ok().flatten();
+    let previous_pids = worker.with_gpu_share(|share| share.pids.clone());
+    let shim = worker.open_shim_dir(&ctx.paths).ok().flatten();
     let belongs_to_worker = |pid: &u32| {
         previous_pids.contains(pid)
             || process_owner(*pid, shim.as_slice()) == ProcessOwner::Worker(0)

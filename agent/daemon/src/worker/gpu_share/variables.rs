@@ -4,11 +4,12 @@ use runyard_proto::agent::GpuShare;
 use runyard_types::GpuMilli;
 
 /// JAX reads either name, and fails if both are set. Only the first works in older releases.
-const JAX_FRACTIONS: [&str; 2] = ["XLA_PYTHON_CLIENT_MEM_FRACTION", "XLA_CLIENT_MEM_FRACTION"];
+const JAX_FRACTION_VARIABLES: [&str; 2] =
+    ["XLA_PYTHON_CLIENT_MEM_FRACTION", "XLA_CLIENT_MEM_FRACTION"];
 /// The part of the share that JAX may preallocate. It is JAX's default for a whole GPU, and leaves
 /// the rest for the CUDA context and libraries.
 const JAX_PART: f64 = 0.75;
-const TENSORFLOW_GROWTH: &str = "TF_FORCE_GPU_ALLOW_GROWTH";
+const TENSORFLOW_GROWTH_VARIABLE: &str = "TF_FORCE_GPU_ALLOW_GROWTH";
 
 /// Returns the variables of a worker with `share`. `is_set` returns whether the stage has set a
 /// variable, which then keeps its value.
@@ -20,12 +21,12 @@ pub(in crate::worker) fn variables(
     if share.memory_bytes > 0 {
         variables.push(("RUNYARD_GPU_MEMORY_BYTES", share.memory_bytes.to_string()));
     }
-    if !JAX_FRACTIONS.into_iter().any(&is_set) {
+    if !JAX_FRACTION_VARIABLES.into_iter().any(&is_set) {
         let fraction = f64::from(share.thousandths) / 1_000.0 * JAX_PART;
-        variables.push((JAX_FRACTIONS[0], format!("{fraction:.5}")));
+        variables.push((JAX_FRACTION_VARIABLES[0], format!("{fraction:.5}")));
     }
-    if !is_set(TENSORFLOW_GROWTH) {
-        variables.push((TENSORFLOW_GROWTH, "true".to_owned()));
+    if !is_set(TENSORFLOW_GROWTH_VARIABLE) {
+        variables.push((TENSORFLOW_GROWTH_VARIABLE, "true".to_owned()));
     }
     variables
 }
@@ -46,8 +47,8 @@ mod tests {
             shown(&[]),
             format!("{OWN} XLA_PYTHON_CLIENT_MEM_FRACTION=0.37500 TF_FORCE_GPU_ALLOW_GROWTH=true")
         );
-        for jax in JAX_FRACTIONS {
-            assert_eq!(shown(&[jax, TENSORFLOW_GROWTH]), OWN);
+        for jax in JAX_FRACTION_VARIABLES {
+            assert_eq!(shown(&[jax, TENSORFLOW_GROWTH_VARIABLE]), OWN);
         }
     }
 }

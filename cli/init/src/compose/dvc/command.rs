@@ -58,7 +58,7 @@ impl DvcImporter<'_> {
     pub(super) fn runs_only_known_programs(&self, stage: &DvcStage) -> bool {
         let text = command_text(stage);
         let files = &self.repository.files;
-        let is_transparent_command = |command: &str| {
+        let runs_known_program = |command: &str| {
             let words = command.split_whitespace().filter(|word| *word != "-u");
             match words.skip_while(|word| word.contains('=')).take(3).collect::<Vec<_>>()[..] {
                 [] => true,
@@ -70,8 +70,7 @@ impl DvcImporter<'_> {
             }
         };
 
-        !text.contains(['$', '`', '*'])
-            && text.split(['\n', ';', '&', '|']).all(is_transparent_command)
+        !text.contains(['$', '`', '*']) && text.split(['\n', ';', '&', '|']).all(runs_known_program)
     }
 
     /// Chooses the variables that become parameters: those that reach the stages only through their
@@ -79,7 +78,7 @@ impl DvcImporter<'_> {
     /// file, or not the paths of the inputs and outputs.
     pub(super) fn choose_params(&self) -> Vec<(DvcVariable, ScriptOption)> {
         let stages = &self.project.stages;
-        let fixed_keys: BTreeSet<&String> =
+        let keys_in_paths_or_loops: BTreeSet<&String> =
             stages.iter().flat_map(|stage| &stage.fixed_variable_keys).collect();
         let file_params: BTreeSet<_> = stages.iter().flat_map(|stage| &stage.file_params).collect();
 
@@ -107,7 +106,7 @@ impl DvcImporter<'_> {
                         || source.contains("params_show")
                 });
                 let is_usable = !is_read_from_file
-                    && !fixed_keys.iter().any(|key| is_under(&variable.key, key))
+                    && !keys_in_paths_or_loops.iter().any(|key| is_under(&variable.key, key))
                     && !self.names_path(stage, &variable.value)
                     // Quoting works differently in a here-document or a substitution.
                     && !["<<", "$(", "`"].iter().any(|syntax| command.contains(syntax));

@@ -146,9 +146,9 @@ impl<'a> DvcImporter<'a> {
                     && stage.outputs.iter().any(|path| is_within(folder, path))
             };
             match advice {
-                Some(CheckpointAdvice { folder: Some(folder), todo: gap }) if is_declared(&folder) => {
+                Some(CheckpointAdvice { folder: Some(folder), todo }) if is_declared(&folder) => {
                     imported.write_line(&format!("checkpoint: {}", yaml::string(&folder)));
-                    gap.iter().for_each(|message| imported.add_todo(message));
+                    todo.iter().for_each(|message| imported.add_todo(message));
                     break;
                 }
                 Some(_) => imported.add_todo(&format!(

@@ -14,6 +14,7 @@ impl PipelineComposer<'_> {
             script.options.iter().find(|option| role(option, WRITES_NO_MODEL) == OptionRole::Model);
         let folder = self.model_folder.clone().unwrap_or_else(|| DEFAULT_MODEL_DIR.into());
         let mut line = self.build_command(script, WRITES_NO_MODEL);
+        // The input's `at:` path. Empty if the model can stay in its default place.
         let mut model_destination = String::new();
         let mut command_prefix = String::new();
         match model_option {

@@ -108,6 +108,7 @@ pub(super) fn choose(repository: &Repository, format: ResultsFormat) -> Option<&
     let has_scores = TRUTH.column(eval).is_some() && SCORE.column(eval).is_some();
 
     match format {
+        // Flat results have only aggregate metrics.
         ResultsFormat::Flat => mentioned_metrics.next(),
         ResultsFormat::PerExample if has_predictions => Some(derived_metric),
         ResultsFormat::PerExample if has_literal(&"correct") => Some("correct"),

@@ -15,6 +15,7 @@ impl PipelineComposer<'_> {
         let metric = chosen_metric.unwrap_or("accuracy");
         let checks = metric::format_check(metric, self.results_format);
         let against = match self.results_format {
+            // Aggregate metrics cannot be compared with the champion's.
             ResultsFormat::Flat => String::new(),
             _ => format!("      against: {{ model: {name}@champion, if-none: absolute }}\n"),
         };
@@ -55,13 +56,13 @@ impl PipelineComposer<'_> {
         let listens_on_port = script.source_contains("PORT")
             || script.launch_command.contains("$PORT")
             || has_option(OptionRole::Port);
-        let model_prefix =
+        let command_prefix =
             if script.source_contains("RUNYARD_MODEL") || has_option(OptionRole::Model) {
                 Some(String::new())
             } else {
                 self.copy_model_prefix(script)
             };
-        let obstacle = match (listens_on_port, &model_prefix, self.has_gate) {
+        let obstacle = match (listens_on_port, &command_prefix, self.has_gate) {
             (false, ..) => Some("must listen on $PORT"),
             (_, None, _) => Some("must load its model from $RUNYARD_MODEL"),
             (.., false) => Some("needs the gate"),
@@ -87,7 +88,7 @@ impl PipelineComposer<'_> {
         }
         self.is_commented_out = false;
 
-        let command = format!("{}{}", model_prefix.unwrap_or_default(), line.text(script));
+        let command = format!("{}{}", command_prefix.unwrap_or_default(), line.text(script));
         let block = format!(
             "  serve:\n    needs: gate\n    deploy:\n      name: {name}\n      model: {name}@champion\n      \
              run: {}\n      ready: {{ path: {}, within: 60s }}\n      \

@@ -20,8 +20,11 @@ pub(super) struct ResultsLocation {
     pub(super) folder_to_create: Option<String>,
 }
 
-/// Infers the results location, and adds the necessary output options to `line`.
-pub(super) fn infer_location(script: &Script, line: &mut ScriptCommandLine) -> ResultsLocation {
+/// Infers the results location, and adds the necessary output options to `command_line`.
+pub(super) fn infer_location(
+    script: &Script,
+    command_line: &mut ScriptCommandLine,
+) -> ResultsLocation {
     let output_options: Vec<&ScriptOption> = script
         .options
         .iter()
@@ -40,12 +43,12 @@ pub(super) fn infer_location(script: &Script, line: &mut ScriptCommandLine) -> R
     for other_output in output_options.iter().filter(|option| Some(**option) != results_option) {
         // The other outputs keep the script's default unless they are required.
         if other_output.required {
-            line.pass_option(script, other_output, &guess_file_name(other_output, script));
+            command_line.pass_option(script, other_output, &guess_file_name(other_output, script));
         }
     }
 
     if let Some(option) = results_option {
-        return location_from_option(script, option, line);
+        return location_from_option(script, option, command_line);
     }
     if let Some(path) = likeliest_rows_file(script.writes.iter().filter(|path| is_rows_file(path)))
     {
@@ -86,7 +89,7 @@ pub(super) fn infer_location(script: &Script, line: &mut ScriptCommandLine) -> R
 fn location_from_option(
     script: &Script,
     option: &ScriptOption,
-    line: &mut ScriptCommandLine,
+    command_line: &mut ScriptCommandLine,
 ) -> ResultsLocation {
     let is_file = |path: &str| path.rsplit('/').next().is_some_and(|name| name.contains('.'));
     let usable_default = default_path(option)
@@ -103,7 +106,7 @@ fn location_from_option(
     {
         let folder = usable_default.unwrap_or_else(|| "results".into());
         let folder = folder.trim_end_matches('/').to_owned();
-        line.pass_option(script, option, &folder);
+        command_line.pass_option(script, option, &folder);
         let pattern = Some(format!("{folder}/{name}"));
         return ResultsLocation {
             pattern,
@@ -115,7 +118,7 @@ fn location_from_option(
     let value = usable_default.unwrap_or_else(|| {
         if takes_folder { "results".into() } else { guess_file_name(option, script) }
     });
-    line.pass_option(script, option, &value);
+    command_line.pass_option(script, option, &value);
 
     let folder = value.rsplit_once('/').map(|(folder, _)| folder.to_owned());
     let (pattern, folder_to_create) = if is_file(&value) {

@@ -18,6 +18,7 @@ pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()>
     if let Some(dir) = dir {
         let (folder, items) = host::backup::list_dir(dir)?;
         let empty_message = format!("No backups in {}.", folder.display());
+        // No coordinator was asked, so there is no Raft index.
         return env
             .printer
             .show(&BackupList { list: IndexedList { raft_index: 0, items }, empty_message });

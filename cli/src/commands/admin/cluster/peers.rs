@@ -206,6 +206,7 @@ impl Printable for PeerList {
                     None if matches!(peer.role.as_str(), "removed" | "halted") => Cell::new(""),
                     None => Cell::new("now"),
                 },
+                // `address` is for other coordinators, and `addresses` are for users and agents.
                 Cell::new(&peer.address),
                 addresses_cell(options, peer),
                 Cell::new(peer.applied_index.map_or(String::new(), |index| index.to_string())),

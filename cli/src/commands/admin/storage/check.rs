@@ -28,7 +28,8 @@ pub(super) async fn run(project: String, env: &CommandContext) -> Result<ExitOut
         return Ok(ExitOutcome::OK);
     }
 
-    if view.0.items.iter().any(|problem| problem.kind != "store") {
+    let has_damaged_data = view.0.items.iter().any(|problem| problem.kind != "store");
+    if has_damaged_data {
         env.printer.note(
             "to repair the store, put the packs back from a copy and restart the coordinators, or upload \
              the same content again",

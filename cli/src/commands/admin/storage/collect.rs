@@ -47,6 +47,7 @@ pub(super) async fn run(args: Args, project: String, env: &CommandContext) -> Re
         .map(|item| format!("failed to collect project {}: {}", item.project, item.error))
         .collect();
     let freed_nothing = !items.is_empty() && items.iter().all(|item| item.freed_bytes == 0);
+    // The result is not read from the replicated state, so it has no Raft index.
     env.printer.show(&IndexedList { raft_index: 0, items })?;
 
     if !failures.is_empty() {

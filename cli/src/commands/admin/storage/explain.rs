@@ -63,9 +63,9 @@ impl ListItem for v1::StoredItem {
             }
             match (item.keepers.is_empty(), item.expired.as_str()) {
                 (true, "") => add_row("nothing", "it is collected"),
-                (true, expired) => add_row("nothing", expired),
+                (true, expiry_note) => add_row("nothing", expiry_note),
                 (false, "") => {}
-                (false, expired) => add_row("no longer itself", expired),
+                (false, expiry_note) => add_row("no longer itself", expiry_note),
             }
         }
         table

@@ -52,6 +52,7 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     });
     let mut policy = current.await?;
 
+    // An empty period leaves the setting as it is.
     let periods =
         [args.outputs, args.checkpoints, args.logs, args.cache].map(Option::unwrap_or_default);
     if periods.iter().any(|period| !period.is_empty()) {
@@ -114,6 +115,7 @@ impl Printable for RetentionView {
     }
 
     fn table(&self, _options: &RenderOptions) -> Table {
+        // `expired_before_ms` is 0 until some data has expired.
         let has_none_expired = self.0.rules.iter().all(|rule| rule.expired_before_ms == 0);
         let columns = [
             Column::new("KIND"),

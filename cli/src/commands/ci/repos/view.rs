@@ -23,8 +23,10 @@ pub(super) struct RepositoryView<'a> {
 
 /// Returns the URL to which the forge sends webhooks.
 pub(super) fn webhook_url(repository: &v1::Repository) -> String {
-    let link = repository.settings.as_ref().map(|settings| settings.link.as_str());
-    let base = link.filter(|link| !link.is_empty()).unwrap_or("https://COORDINATOR");
+    let coordinator_url = repository.settings.as_ref().map(|settings| settings.link.as_str());
+    let base = coordinator_url
+        .filter(|coordinator_url| !coordinator_url.is_empty())
+        .unwrap_or("https://COORDINATOR");
     escape_controls(&format!("{base}/hooks/{}/{}", repository.project, repository.name))
 }
 
@@ -54,7 +56,7 @@ impl RepositoryView<'_> {
             "" => "none (no pull requests or statuses; see --forge)".to_owned(),
             api => format!("{} ({api})", settings.forge),
         };
-        let release = match (settings.release.is_empty(), repository.default_branch.as_str()) {
+        let release_refs = match (settings.release.is_empty(), repository.default_branch.as_str()) {
             (false, _) => settings.release.join(", "),
             (true, "") => "the default branch".to_owned(),
             (true, branch) => format!("{branch} (the default branch)"),
@@ -82,7 +84,7 @@ impl RepositoryView<'_> {
             ("credential", settings.credential),
             ("ssh key", settings.ssh_key),
             ("files", settings.files.join(", ")),
-            ("release", release),
+            ("release", release_refs),
             ("branch secrets", settings.branch_secrets.join(", ")),
             ("webhook", webhook),
             ("link", settings.link),

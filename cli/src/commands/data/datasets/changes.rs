@@ -38,7 +38,7 @@ pub(super) struct FileChange<'l> {
     pub(super) files: [Option<ListedFile<'l>>; 2],
     /// For a table that was read: its old and new summary.
     pub(super) table_summaries: [Option<TableSummary>; 2],
-    /// Why a table was not compared.
+    /// Why a table was not compared; empty otherwise.
     pub(super) skip_reason: String,
 }
 

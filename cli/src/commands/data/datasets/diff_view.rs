@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::changes::{ChangeKind, ColumnChange, FileChange, ListedFile, column_changes};
 
 pub(super) struct DiffView<'l> {
+    /// The older version's name, such as `a@1`.
     pub(super) old: String,
     pub(super) new: String,
     pub(super) changes: Vec<FileChange<'l>>,

@@ -1,4 +1,6 @@
 //! Views of the list of datasets, of a dataset and of a version.
+//!
+//! A version's `in_place` is where its data stays, and is empty if that was uploaded instead.
 
 use runyard_errors::Result;
 use runyard_output::{

@@ -34,7 +34,7 @@ pub(super) fn spawn_upgrader(dir: PathBuf) -> mpsc::Sender<UpgradeBinary> {
 fn start_upgrade(dir: &Path, binary: &UpgradeBinary) -> std::io::Result<()> {
     let mut shell = Command::new("/bin/sh");
     // Run the current binary even if its file has been replaced. It is passed as a file descriptor
-    // because other processes may not open this one's `/proc/PID/exe` (see `hardening`).
+    // because this process is not dumpable, so others may not open its `/proc/PID/exe`.
     shell.stdin(File::open("/proc/self/exe")?);
     shell.args(["-c", r#"exec 3<&0; "$@" </dev/null >/dev/null &"#, "runyard-upgrade"]);
     shell.arg("/proc/self/fd/3");

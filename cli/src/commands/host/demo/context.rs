@@ -145,6 +145,7 @@ impl DemoContext<'_> {
         retry(|| {
             let mut models = self.client.models();
             let request = v1::GetModelRequest {
+                // Ask for the whole model, with its newest page of versions.
                 selector: String::new(),
                 before: 0,
                 project: self.client.project.clone(),

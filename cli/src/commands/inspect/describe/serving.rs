@@ -189,6 +189,7 @@ impl Printable for DeploymentView {
                 Cell::new(revision.errors),
                 Cell::age(options, revision.created_ms),
                 Cell::new(&revision.reason),
+                // The sequential test's evidence of a regression.
                 Cell::new(runyard_output::number(revision.e_value)),
                 Cell::new(&revision.run),
                 Cell::new(&revision.image),

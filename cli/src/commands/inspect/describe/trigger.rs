@@ -89,6 +89,7 @@ fn describe_event(trigger: &v1::Trigger) -> String {
         }
         "push" => format!("push of {}", short_ref(&trigger.r#ref)),
         "dataset" | "model" => {
+            // `causes` are the pipelines whose runs led to this version.
             let causes = if trigger.causes.is_empty() {
                 String::new()
             } else {

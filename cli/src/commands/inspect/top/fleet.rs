@@ -204,6 +204,7 @@ impl FleetSnapshot {
                 } else {
                     Cell::new(percent(utilization)).with_tone(Tone::Active)
                 },
+                // An end time of 0 means that it is still running.
                 Cell::duration(options, started_ms, 0),
                 Cell::new(owner),
                 Cell::new(nodes.join(",")),

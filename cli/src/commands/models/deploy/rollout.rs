@@ -46,6 +46,7 @@ pub(super) async fn control(
                 deployment: name.clone(),
                 action: action.to_owned(),
                 reason: reason.clone().unwrap_or_default(),
+                // These three are preconditions, and 0 stands for none.
                 revision: revision.map_or(0, u32::from),
                 step: step.map_or(0, u32::from),
                 model_version: model_version.unwrap_or(0),

@@ -133,7 +133,7 @@ impl DiffView<'_> {
     }
 
     /// Returns the check's metric if it has no value per example, like F1, so that another score is shown.
-    fn stands_in_for(&self) -> Option<String> {
+    fn replaced_metric(&self) -> Option<String> {
         self.diff.is_stand_in().then(|| self.check.metric.clone())
     }
 
@@ -142,7 +142,7 @@ impl DiffView<'_> {
         let ([baseline, candidate], diff) = (self.labels, &self.diff);
         let counts = diff.counts();
         let mut sentence =
-            counts.sentence(diff.score(), diff.goal(), self.stands_in_for().as_slice());
+            counts.sentence(diff.score(), diff.goal(), self.replaced_metric().as_slice());
         if counts.worse.max(counts.better) > self.limit as u64 {
             sentence.push_str(&format!("; the lists stop at {} (-n 0 shows all)", self.limit));
         }

@@ -23,7 +23,7 @@ pub(crate) enum DiagnosticFormat {
     Sarif,
 }
 
-/// Prints diagnostics in the given format.
+/// Prints the diagnostics of the file `name`, whose source is `text`, in the given format.
 pub(super) fn print(
     env: &CommandContext,
     format: DiagnosticFormat,
@@ -81,9 +81,9 @@ fn render_annotated(
     }
 
     let spans: Vec<_> = diagnostic.labels.iter().map(|label| label.span.clone()).collect();
-    let lines = diagnostic.labels.iter().map(|label| label.line + 1).max().unwrap_or(1);
+    let last_line_number = diagnostic.labels.iter().map(|label| label.line + 1).max().unwrap_or(1);
     // Leave space for the gutter: the line number, a vertical rule and padding.
-    let columns = width.saturating_sub(lines.to_string().len() + 6);
+    let columns = width.saturating_sub(last_line_number.to_string().len() + 6);
     let source =
         ClippedSource::new(&escape_controls(name), &mask_control_chars(text), &spans, columns);
     let labels: Vec<LabeledSpan> = diagnostic

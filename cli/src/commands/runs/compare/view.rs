@@ -1,4 +1,6 @@
 //! Prints a comparison as tables and charts, as Markdown, or as one row per run.
+//!
+//! A curve's `name` is that of its metric, and its `key` may add the task: `TASK:NAME`.
 
 use runyard_errors::Result;
 use runyard_output::{

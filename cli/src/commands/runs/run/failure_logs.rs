@@ -69,6 +69,7 @@ pub(crate) fn describe_first_rank_error(
 
 /// Returns the tasks that made a stage fail. For a failed sweep, returns only its first failed trial.
 pub(super) fn failed_tasks(stage: &v1::Stage) -> impl Iterator<Item = &v1::Task> {
+    // `task.trial` is the task's state as a trial of the sweep.
     let failed = stage.tasks.iter().filter(move |task| match stage.sweep {
         Some(_) => is_failed_sweep(stage) && (task.trial == "failed" || task.state == "error"),
         None => matches!(task.state.as_str(), "failed" | "error"),

@@ -23,6 +23,7 @@ pub(super) async fn check(
     })
     .await?;
     let quota = quotas.items.into_iter().find(|quota| quota.name == client.project);
+    // `stored_bytes` is the quota's limit, if it has one.
     let Some((used, limit)) =
         quota.and_then(|quota| Some((quota.stored_bytes_used, quota.stored_bytes?)))
     else {

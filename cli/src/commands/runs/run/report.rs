@@ -50,6 +50,7 @@ impl RunReport {
     fn verdicts(&self) -> String {
         let mut out = String::new();
         for gate in &self.gates {
+            // The verdict is the checks' result; the decision, such as `promoted`, follows it.
             let decision = if gate.decision.is_empty() { &gate.verdict } else { &gate.decision };
             let reason: String = match gate.reason.lines().count() {
                 0 => String::new(),
@@ -235,6 +236,7 @@ impl Printable for RunReport {
         } else {
             format!(": {}", escape(&run.reason))
         };
+        // As a pull request comment, the report must have no line that reads as a command.
         Some(disarm_commands(&format!(
             "## {} {} {}{reason}\n{}{}{}{}{}{}{}",
             glyph(&run.state),

@@ -160,7 +160,8 @@ async fn build_request_without_files(
 /// Returns the warning for a run without Git metadata, if it needs one.
 ///
 /// # Errors
-/// From version 2, fails if git refused and the pipeline's expressions depend on its answer.
+/// From version 2 of the pipeline file, fails if git refused and the pipeline's expressions depend
+/// on its answer.
 fn missing_git_warning(pipeline: &Pipeline, reason: &git::NoGitState) -> Result<Option<String>> {
     match (reason, uses_git(pipeline)) {
         (git::NoGitState::NoCommit, false) => Ok(None),

@@ -59,6 +59,7 @@ impl SweepView {
     fn trial_counts(&self) -> String {
         let v1::SweepProgress { planned, finished, complete, stopped, failed, running, .. } =
             self.progress;
+        // `finished` counts trials that ended in any way, `complete` those that ran to a score.
         let abandoned = finished.saturating_sub(complete + stopped + failed);
         let counts = [
             (complete, "complete"),

@@ -37,9 +37,8 @@ impl PreemptionPlanner<'_> {
         // Sorts by the reason for preempting a trial, then by the work that it would lose.
         let ranked = self.by_node.values().flatten().filter_map(|&trial| {
             let attempt = &self.running[trial];
-            if attempt.trial_behavior.is_none()
-                || attempt.attempt.task.project != preemptor.task.project
-            {
+            let is_trial = attempt.trial_behavior.is_some();
+            if !is_trial || attempt.attempt.task.project != preemptor.task.project {
                 return None;
             }
             Some((

@@ -51,7 +51,7 @@ enum AgentAvailability {
 #[derive(Debug, Clone)]
 struct NodeFingerprint {
     digest: Digest,
-    /// The commit ID of a git requirement.
+    /// The commit ID of a git requirement; empty for a mount or an image.
     commit: String,
     /// Whether the data is on a file server or in a registry, so that other nodes would get the
     /// same digest.
@@ -258,6 +258,7 @@ async fn look_up_on_node(
     let disconnected =
         || failure(format!("the agent on node {node} disconnected during the lookup"), true);
 
+    // The agent protocol calls a lookup a survey.
     let mut lookup_request = SurveyRequest::default();
     match subject {
         FingerprintSubject::Mount { project, path, content } => {

@@ -101,6 +101,7 @@ pub(crate) async fn save(
     })?;
 
     let is_stale_read = request.metadata().contains_key(STALE_READ_HEADER.as_str());
+    // Pauses blob collection, so that the backup's blobs are not deleted meanwhile.
     let hold = if is_stale_read {
         Err(Status::unavailable("the state may be out of date"))
     } else {

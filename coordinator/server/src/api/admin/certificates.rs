@@ -1,4 +1,7 @@
 //! Lists and renews the cluster's certificates, and rotates its CA.
+//!
+//! A coordinator serves clients at its `address` and other coordinators at its `peer_address`. A
+//! CA's *pin* is the fingerprint of its key.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

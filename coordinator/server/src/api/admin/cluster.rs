@@ -87,8 +87,8 @@ pub(crate) async fn finalize(
     request: Request<FinalizeRequest>,
 ) -> Result<StatusResponse, Status> {
     let principal = authentication::request_principal(&ctx.replicated, &request)?;
-    let oldest_agent = request.get_ref().oldest_agent.as_deref();
-    versions::finalize(&ctx.replicated, &ctx.identity, principal.name, oldest_agent).await?;
+    let min_agent_version = request.get_ref().oldest_agent.as_deref();
+    versions::finalize(&ctx.replicated, &ctx.identity, principal.name, min_agent_version).await?;
     cluster_status(ctx, request.map(|_| StatusRequest {})).await
 }
 

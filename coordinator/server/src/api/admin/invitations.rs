@@ -182,6 +182,7 @@ async fn invite(
         ),
         blobs: ctx.store.location().to_string(),
         dir: absolute_path(log_dir.parent().unwrap_or(log_dir)),
+        // Set only if the coordinator has already joined.
         peer: String::new(),
         host,
     })

@@ -17,9 +17,11 @@ pub(super) fn version(version: &DatasetVersion) -> v1::DatasetVersion {
     v1::DatasetVersion {
         version: version.number,
         root: version.root.to_string(),
+        // The bucket or mount of data that was not copied into the blob store.
         in_place: version.in_place.clone().unwrap_or_default(),
         bytes: version.bytes,
         files: version.files,
+        // Whether a newer run had already registered a version.
         outdated: version.outdated,
         message: version.message.clone(),
         created_ms: version.created_at.0,
@@ -59,6 +61,7 @@ pub(super) fn summary(state: &State, dataset: &Dataset) -> v1::Dataset {
         aliases: aliases.collect(),
         versions_total: dataset.live_versions().count() as u64,
         latest: dataset.latest().map_or(0, |latest| latest.number),
+        // The `before` of the next page, or 0 if there is none.
         next_before: 0,
         triggers: triggered_pipelines(state, &dataset.project, &dataset.name),
     }
@@ -118,6 +121,7 @@ pub(super) fn trigger(
         view.repository = repository.to_string();
         view.file = file.clone();
     }
+    // The submitted run that each firing repeats.
     if let Some(template) = &trigger.template {
         view.run = template.run.to_string();
         view.principal = template.principal.clone();

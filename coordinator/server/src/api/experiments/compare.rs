@@ -27,6 +27,7 @@ pub(super) async fn compare(
     let project = names::parse_project(&request.project)?;
     let query = CurveQuery::new(&request)?;
     ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+    // If the MLflow data cannot be read, the error becomes a note in the response.
     let tracking_data = mlflow_runs::snapshot_or_note(&ctx.tracking.project(&project)).await;
 
     let read = |target: String| read_target(ctx, &project, target, &query, &tracking_data);

@@ -14,14 +14,18 @@ const CURVE_POINTS_DEFAULT: usize = 500;
 /// The points that a curve gets however many curves there are.
 const CURVE_POINTS_MIN: usize = 16;
 
-/// What a comparison returns of each target. The limits are those of one target.
+/// What a comparison returns of each target (each compared run). The limits are those of one
+/// target.
 #[derive(Debug, Clone)]
 pub(super) struct CurveQuery {
+    /// The requested metrics; empty for all.
     names: Vec<String>,
     pub(super) is_summary_only: bool,
     /// The steps to zoom in on, if any.
     pub(super) steps: Option<RangeInclusive<i64>>,
+    /// Maximum number of points in one curve.
     curve_points_max: usize,
+    /// The points that all metric curves share. The GPU curves share `gpu_points_max`.
     pub(super) points_max: usize,
     pub(super) gpu_points_max: usize,
     /// Maximum number of curves that were not asked for by name.

@@ -59,7 +59,8 @@ pub(super) fn add_logged_params(snapshot: &TrackingSnapshot, values: &mut RunVal
     }
 }
 
-/// Returns up to `limit` MLflow runs that `stages`, or the producers of their results, logged.
+/// Returns up to `limit` MLflow runs that `stages` logged. For a task that was restored from the
+/// cache, these are the runs of the task that produced the result.
 pub(super) fn logged_by(
     snapshot: &TrackingSnapshot,
     stages: &[Vec<NamedTask<'_>>],
@@ -79,7 +80,7 @@ pub(super) fn search_row(snapshot: &TrackingSnapshot, run: &TrackedRun) -> Searc
 
     let experiment =
         snapshot.experiment(&run.experiment_id).map(|experiment| experiment.name.clone());
-    let head = ExperimentRun {
+    let message = ExperimentRun {
         target: run.id.clone(),
         label: run.name.clone(),
         state: match run.status {
@@ -106,7 +107,7 @@ pub(super) fn search_row(snapshot: &TrackingSnapshot, run: &TrackedRun) -> Searc
         }),
         ..ExperimentRun::default()
     };
-    SearchRow { message: head, values }
+    SearchRow { message, values }
 }
 
 fn unsigned_ms(ms: i64) -> u64 {

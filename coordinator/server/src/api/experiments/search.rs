@@ -1,4 +1,6 @@
 //! Searches a project's live and archived runs, or its MLflow runs.
+//!
+//! Each candidate is *offered* to a [`RunSearch`], which keeps those that belong on the page.
 
 use std::ops::ControlFlow;
 use std::time::Duration;

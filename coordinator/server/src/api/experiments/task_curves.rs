@@ -173,6 +173,7 @@ impl ComparedRunBuilder<'_> {
             query.points_per_curve(query.points_max / self.task_count, requested_curves().count());
 
         let steps = query.steps.clone().unwrap_or(CurveQuery::ALL_STEPS);
+        // The detail is a range of steps, read again from the full series at a finer resolution.
         let may_read_detail = query.steps.is_some()
             && curves.bytes() <= query.detail_bytes_max / self.task_count as u64;
         let coarse_names = requested_curves()

@@ -27,10 +27,10 @@ pub(super) fn deployment(
         (None, None) => newest.map_or("retired", |newest| newest.state.as_str()),
     };
 
-    let leading_revision = rolling
+    let shown_revision = rolling
         .or_else(|| deployment.serving.and_then(|number| deployment.revision(number)))
         .or(newest);
-    let protocol = leading_revision.map(|revision| revision.spec.protocol).unwrap_or_default();
+    let protocol = shown_revision.map(|revision| revision.spec.protocol).unwrap_or_default();
     let addresses = if protocol == Protocol::None {
         Vec::new()
     } else {
@@ -41,8 +41,8 @@ pub(super) fn deployment(
     v1::Deployment {
         project: deployment.project.to_string(),
         name: deployment.name.to_string(),
-        model: leading_revision.map(|revision| revision.spec.model.to_string()).unwrap_or_default(),
-        alias: leading_revision
+        model: shown_revision.map(|revision| revision.spec.model.to_string()).unwrap_or_default(),
+        alias: shown_revision
             .and_then(|revision| revision.spec.alias.as_ref())
             .map(ToString::to_string)
             .unwrap_or_default(),
@@ -88,6 +88,7 @@ fn rollout(deployment: &Deployment, revision: &Revision, now: DurationMs) -> v1:
     v1::Rollout {
         revision: revision.number,
         steps: steps.collect(),
+        // Counted from 1, with 0 outside of a step.
         step: current_step.map_or(0, |_| revision.progress.step + 1),
         hold_left_ms: current_step.map_or(0, |step| step.hold.0.saturating_sub(held_ms)),
         paused_by: revision.progress.paused_by.clone().unwrap_or_default(),
@@ -124,16 +125,16 @@ fn revision(
         revision.spec.protocol == Protocol::None || reports.iter().any(|report| report.ready);
     let current_reports = if revision.state.wants_replicas() { reports.as_slice() } else { &[] };
 
-    let mut latency_ms = BTreeMap::<u32, u64>::new();
+    let mut latency_histogram = BTreeMap::<u32, u64>::new();
     for (bound, count) in reports.iter().flat_map(|report| &report.latency_ms) {
-        let sum = latency_ms.entry(*bound).or_default();
+        let sum = latency_histogram.entry(*bound).or_default();
         *sum = sum.saturating_add(*count);
     }
 
     v1::Revision {
         number: revision.number,
         model: revision.spec.model.to_string(),
-        latency_ms,
+        latency_ms: latency_histogram,
         model_version: revision.spec.model_version,
         commit: state
             .release_of(&deployment.project, revision)
@@ -167,6 +168,7 @@ fn revision(
             .collect(),
         requests: reports.iter().map(|report| report.requests).sum::<u64>().max(revision.requests),
         errors: reports.iter().map(|report| report.errors).sum::<u64>().max(revision.errors),
+        // The sequential test's evidence of a regression.
         e_value: reports.iter().map(|report| report.e_value).fold(0.0, f64::max),
         created_ms: revision.created_at.0,
         reason: revision.reason.clone(),

@@ -68,6 +68,7 @@ fn to_message(release: &Release, status: &ReleaseStatus) -> v1::Release {
     v1::Release {
         created_ms: release.created_at.0,
         model: release.model.name.to_string(),
+        // Versions count from 1, so 0 means none.
         model_version: release.version.unwrap_or(0),
         model_root: release.root.to_string(),
         alias: match &release.model.at {

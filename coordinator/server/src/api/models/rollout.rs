@@ -57,6 +57,8 @@ pub(super) async fn control(
         )));
     }
 
+    // In the request, 0 means that no particular revision or version is expected, and steps count
+    // from 1.
     let command = ControlRollout {
         project,
         deployment,

@@ -104,18 +104,20 @@ pub(super) fn summary(model: &Model) -> v1::Model {
 /// Converts a gate task to a response, including its decision record if it has one.
 pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateView {
     let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
-    let no_promote = run.and_then(|run| run.policy.no_promote.as_ref());
+    let no_promote_reason = run.and_then(|run| run.policy.no_promote.as_ref());
     let mut view = v1::GateView {
         task: task.key.to_string(),
         reason: task.reason.clone(),
-        no_promote: no_promote.cloned().unwrap_or_default(),
+        no_promote: no_promote_reason.cloned().unwrap_or_default(),
         ..Default::default()
     };
     let Some(gate) = &task.gate else { return view };
 
     view.verdict = gate.verdict.as_str().to_owned();
     view.decision = match gate.decision {
-        GateDecision::Passed if no_promote.is_some() || gate.not_promoted.is_some() => "passed",
+        GateDecision::Passed if no_promote_reason.is_some() || gate.not_promoted.is_some() => {
+            "passed"
+        }
         GateDecision::Passed => "promoted",
         GateDecision::Rejected => "rejected",
         GateDecision::Waiting => "waiting",

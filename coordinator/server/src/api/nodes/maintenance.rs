@@ -94,6 +94,7 @@ fn to_message(state: &State, number: u64, window: &Maintenance) -> v1::Maintenan
         lead_ms: window.drain_lead_time.0,
         reason: window.reason.clone(),
         principal: window.principal.clone(),
+        // The nodes that the window has cordoned.
         closed: window.drained.iter().flatten().map(ToString::to_string).collect(),
         state: state_label.to_owned(),
         every_ms: window.every.map_or(0, |every| every.0),

@@ -36,11 +36,13 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
                 .map(|(key, _)| worker_name(key))
                 .unwrap_or_default(),
             shares: shares(state, node, device, &reported.shares),
+            // Describes a use of the device outside Runyard's workers; empty if there is none.
             busy: match (&device.occupied_by, reported.busy.as_str()) {
                 (None, _) => String::new(),
                 (Some(user), "") => user.clone(),
                 (Some(_), current_user) => current_user.to_owned(),
             },
+            // A hardware symptom that does not keep the device from being scheduled.
             sign: device.warning.clone().unwrap_or_default(),
             ..reported
         })
@@ -86,6 +88,7 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
         networks: node.networks.clone(),
         key_fingerprint: node.fingerprint.to_string(),
         certificate_until_ms: soft_state.certificate_until_ms(&node.name),
+        // The workers for which a drain still waits.
         awaited: awaited_workers(soft_state, state, node)
             .map(|(key, reason)| v1::AwaitedWorker { key: worker_name(key), why: reason })
             .collect(),

@@ -30,8 +30,8 @@ pub(super) async fn approve(
         return Err(nothing_to_approve(state, run));
     };
 
-    let awaits_gates = state.awaits_gate_approval(run);
-    let approves_run = if is_retry {
+    let awaits_gate_approval = state.awaits_gate_approval(run);
+    let approves_start = if is_retry {
         gate_approver(state, run).is_none() && pull_request.fork
     } else {
         state.hold_on(run) == Some(RunHold::Approval)
@@ -39,9 +39,9 @@ pub(super) async fn approve(
     if !is_retry {
         let name = run.name.clone();
         let user = principal.name;
-        let command = if approves_run {
+        let command = if approves_start {
             Command::ApproveRun(ApproveRun { project, run: name, principal: user })
-        } else if awaits_gates {
+        } else if awaits_gate_approval {
             Command::ApproveGateChanges(ApproveGateChanges {
                 repository: (project, trigger.repository.clone()),
                 pull_request: pull_request.number,
@@ -54,9 +54,9 @@ pub(super) async fn approve(
         propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await?;
     }
 
-    let approved = if approves_run { "run" } else { "gates" };
+    let approved = if approves_start { "run" } else { "gates" };
     principal.audit_details.set_text(format!("approved {approved}, commit {}", trigger.commit));
-    let pending_gates = if approves_run && awaits_gates {
+    let pending_gates = if approves_start && awaits_gate_approval {
         pull_request.changed_gates.iter().map(ToString::to_string).collect()
     } else {
         Vec::new()

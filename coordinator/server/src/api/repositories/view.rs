@@ -26,6 +26,7 @@ pub(super) fn summary(
         added_ms: repository.added_at.0,
         default_branch: repository.default_branch.clone().unwrap_or_default(),
         polled_ms: status.polled_ms,
+        // `polled_ms` is 0 before the first poll.
         polling: !repository.paused && (status.polled_ms == 0 || has_pending_poll),
         problems: problems
             .map(|problem| v1::RepositoryProblem { error: problem.error, remedy: problem.remedy })

@@ -51,6 +51,7 @@ pub(super) fn first_failure(task: &Task) -> Option<v1::FirstFailure> {
         return None;
     }
 
+    // The worker whose exit decided the outcome. `error.rank` is the global rank of a process.
     let rank = attempt.decisive_rank?;
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     Some(v1::FirstFailure {

@@ -1,4 +1,6 @@
 //! Streams the logs of runs, stages, tasks, attempts and workers.
+//!
+//! A request with `system` asks for the agents' own logs instead.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

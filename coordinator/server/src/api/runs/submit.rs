@@ -246,6 +246,7 @@ pub(crate) fn validate_except_secrets(
     };
     let pinned = ctx.replicated.local_view().state.resolve_pins(&project, &pipeline, pins);
     let pinned = pinned.map_err(|refusal| refusal_status(&refusal))?;
+    // Adds the built-in stages that fetch remote inputs and check data.
     pipeline.add_preparation_stages(|source| pinned.get(&source.to_string())?.in_place.as_deref());
     pipeline.reuse_preparations_of(&cached_upstream);
 
@@ -493,6 +494,7 @@ pub(super) fn select_stages(
     let selection = Selection { only: stages.to_vec(), ..Selection::default() };
     let selected =
         pipeline.select(&selection).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    // The lenders are the other stages whose results the selected ones use.
     let cached_upstream = pipeline.lenders(&selected);
 
     let mut retained = &selected | &cached_upstream;

@@ -33,6 +33,7 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
         .stages
         .iter()
         .map(|stage| (stage.name.clone(), stage.kind.noun(), stage.needs.clone()));
+    // Gates add stages that evaluate their baseline models.
     let added_stages = run
         .stages
         .keys()
@@ -281,7 +282,8 @@ fn attempt(
 }
 
 /// Returns whether the attempt ended because it was replaced while its node was lost. In that case,
-/// the command that placed the replacement also requested the stop.
+/// the command that placed the replacement also requested the stop. An attempt's fencing token is
+/// the log index of its placement.
 fn is_replaced(task: &Task, attempt: &Attempt) -> bool {
     let stop_index = attempt.stop.as_ref().map(|stop| stop.index);
     let mut later_attempts = task.attempts.iter().filter(|later| later.number > attempt.number);
@@ -325,6 +327,7 @@ fn worker(
         node: worker.node.to_string(),
         devices: worker.devices.clone(),
         share_thousandths: worker.gpu_share,
+        // A wedged worker is one that cannot be killed.
         phase: if worker.wedged.is_some() { "wedged" } else { phase }.to_owned(),
         exit_code: reported_exit
             .map_or_else(|| stored_exit.and_then(|exit| exit.code), |exit| exit.code),

@@ -85,6 +85,7 @@ pub(super) fn why(
         && let Some(hold) = state.hold_on(run)
     {
         response.sentence = format!("its run is waiting for {}", waiting_for(state, run));
+        // `next` is the command that is suggested to the user.
         response.next = match hold {
             RunHold::Approval => format!("runyard approve {}", run.name),
             RunHold::Behind { run: earlier, .. } => format!("runyard why {earlier}"),
@@ -226,6 +227,7 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
     };
 
     response.nodes_total = explanation.nodes_total as u32;
+    // Queue positions start at 1; 0 means that the task does not have to wait.
     response.position = explanation.position.unwrap_or(0) as u32;
     // A pass considers a limited number of tasks, but the position counts all that are ahead.
     if response.position > 0 && queue.len() < state.queued_tasks.size() {

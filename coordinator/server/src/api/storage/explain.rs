@@ -79,6 +79,7 @@ pub(super) async fn resolve(
     }
 }
 
+/// `expired` says why the data is no longer kept, and is empty while it is.
 fn item(name: String, digest: Digest, expired: String) -> (Digest, StoredItem) {
     (digest, StoredItem { name, digest: digest.to_string(), expired, ..Default::default() })
 }

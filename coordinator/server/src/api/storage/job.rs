@@ -66,7 +66,7 @@ impl StorageJob {
         self,
         permit: FairPermit<String>,
         work: impl Future<Output = Result<T, Status>> + Send + 'static,
-        message: fn(Option<StorageProgress>, Option<T>) -> R,
+        build_message: fn(Option<StorageProgress>, Option<T>) -> R,
     ) -> Response<JobStream<R>> {
         let (sender, receiver) = mpsc::channel(1);
         let mut work = Box::pin(work);
@@ -79,10 +79,10 @@ impl StorageJob {
                 }
                 let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 // A client that has not read the last report needs no other.
-                let _ = sender.try_send(Ok(message(Some(progress), None)));
+                let _ = sender.try_send(Ok(build_message(Some(progress), None)));
                 self.is_abandoned.store(sender.is_closed(), Ordering::Relaxed);
             };
-            let _ = sender.send(result.map(|result| message(None, Some(result)))).await;
+            let _ = sender.send(result.map(|result| build_message(None, Some(result)))).await;
         }));
         Response::new(ReceiverStream::new(receiver))
     }

@@ -1,4 +1,7 @@
 //! Converts the summary of a sweep to response messages.
+//!
+//! A trial's `value` is its last known value of the metric, even if it was stopped early. Only a
+//! complete trial has a `score()`, which is that same value.
 
 use std::collections::BTreeMap;
 
@@ -47,6 +50,7 @@ pub(super) fn sweep(summary: &SweepSummary<'_>) -> v1::Sweep {
             .map(|(name, share)| v1::ParameterImportance { name: name.to_string(), share })
             .collect(),
         gpu_ms: summary.gpu_ms,
+        // An estimate of the time that the trials that were stopped early would still have needed.
         gpu_ms_saved: summary.gpu_ms_saved,
         run_ms: summary.run_ms,
         run_ms_saved: summary.run_ms_saved,

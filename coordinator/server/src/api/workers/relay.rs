@@ -75,6 +75,7 @@ impl ExecSession {
                 "session in {} ended after {duration}: {end_reason}",
                 self.location.worker
             ),
+            // The record's unique ID, and the number of requests that it stands for.
             request: ulid::Ulid::generate().to_string(),
             times: 1,
         }

@@ -79,13 +79,13 @@ pub(super) fn find(
     }
 }
 
-/// Checks that a user may enter a worker. That is allowed for operators, and for the run's owner,
-/// who could have run the same command there anyway. Replicas belong to no run and so have no
-/// owner.
+/// Checks that a user may run commands in a worker. That is allowed for operators, and for the
+/// run's owner, who could have run the same command there anyway. Replicas belong to no run and so
+/// have no owner.
 pub(super) fn authorize(
     state: &State,
     user: &str,
-    token: &str,
+    token_id: &str,
     location: &WorkerLocation,
 ) -> Result<(), Status> {
     let task = &location.worker.attempt.task;
@@ -97,7 +97,7 @@ pub(super) fn authorize(
 
     let role = if is_owner { Role::Submitter } else { Role::Operator };
     let scope = authorization::AuthzScope::Project(task.project.clone());
-    let requirement = AuthzContext { token_id: token.to_owned(), role: Some(role), scope };
+    let requirement = AuthzContext { token_id: token_id.to_owned(), role: Some(role), scope };
     requirement.authorize(state).map_err(|status| {
         if is_owner {
             return status;

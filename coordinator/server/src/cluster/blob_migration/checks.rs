@@ -1,5 +1,8 @@
 //! Checks, while the coordinators are still serving, that they can use the target of a blob store
 //! migration (a "move").
+//!
+//! A store is *shared* if several coordinators can use it. Moves are numbered, and `store_number`
+//! is that of the move to the store in use.
 
 use std::path::Path;
 use std::time::Duration;

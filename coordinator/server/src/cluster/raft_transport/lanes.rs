@@ -215,6 +215,7 @@ impl PeerTransport {
 
                 let mut envelope = peer::Envelope {
                     message: message.into(),
+                    // This index never decreases, unless the disk is rolled back.
                     kept_index: status.commit.min(status.last_durable),
                     ..peer::Envelope::default()
                 };

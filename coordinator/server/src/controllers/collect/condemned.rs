@@ -54,6 +54,7 @@ pub(super) async fn delete(
     let deleted = deleting.await.map_err(grpc_status::task_failed("delete packs"))?;
     let packs = deleted.map_err(grpc_status::store_status)?;
 
+    // End-to-end tests can pause the collection here.
     pause_point::wait("deleted").await;
     propose(ctx, Command::ForgetPacks, project, &packs).await
 }

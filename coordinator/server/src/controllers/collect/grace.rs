@@ -25,6 +25,7 @@ pub(super) fn grace_period(
     requested: Duration,
 ) -> GracePeriod {
     let now = ctx.replicated.elapsed(state);
+    // How long ago this leader took over the blob store.
     let time_as_writer = ctx.store.time_as_writer();
     let mut grace = GracePeriod { duration: requested, assumes_use_at_takeover: false };
 

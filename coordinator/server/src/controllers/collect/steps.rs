@@ -1,6 +1,9 @@
 //! Runs the steps of one garbage collection of the blob store, in the order that makes it safe.
 //!
 //! A request that adds a reference to a blob holds a guard, which protects the blob until then.
+//!
+//! A pack is *condemned* once the replicated state records that it is to be deleted. Only tests
+//! stop at a `pause_point`.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -102,8 +102,8 @@ impl<'a> Evaluation<'a> {
         }
 
         // Name a task that failed, rather than one that was cancelled because of it.
-        let unfinished = tasks.iter().filter(|task| task.state != TaskState::Succeeded);
-        Ok(match unfinished.min_by_key(|task| task.state == TaskState::Cancelled) {
+        let unsuccessful = tasks.iter().filter(|task| task.state != TaskState::Succeeded);
+        Ok(match unsuccessful.min_by_key(|task| task.state == TaskState::Cancelled) {
             None => Baseline::Evaluated { label, root, tasks },
             Some(task) => Baseline::Broken(format!(
                 "failed to evaluate the {role} ({}): {}; see `runyard logs {}`",
@@ -128,7 +128,7 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// Lists the results that `tasks` produced for one model.
+    /// Lists the results that `tasks` produced for one model: one side of the gate's comparison.
     pub(super) fn job_side(
         &self,
         label: String,

@@ -43,8 +43,11 @@ pub(super) enum JobBaseline {
 /// One model and its results.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct JobSide {
+    /// The model's name in messages.
     pub(super) label: String,
+    /// The digest of the model's artifact.
     pub(super) model: String,
+    /// The cache key of the evaluation, excluding the model under test.
     pub(super) evaluation_key: String,
     pub(super) parts: Vec<JobPart>,
 }

@@ -1,4 +1,6 @@
 //! Works out a gate's next step: wait, evaluate a baseline model (the champion or the anchor), or judge.
+//!
+//! The anchor is a fixed model that limits the total loss over a chain of promotions.
 
 use runyard_blobs::BlobStore;
 use runyard_leader::resolve::model_root;
@@ -49,6 +51,7 @@ pub(super) fn prepare(
             Err((_, reason)) if against.if_none == IfNone::Block => return Err(reason),
             Err(_) => {}
             Ok(root) => {
+                // `stored_allow` permits the results with which a baseline passed its own gate.
                 let stored_in = against.stored_allow.then_some(state);
                 champion = evaluation.baseline("champion", &against.model, root, stored_in)?;
             }

@@ -73,6 +73,7 @@ fn part(store: &BlobStore, task: &Task) -> Result<JobPart, String> {
         return Err(no_results(task));
     }
 
+    // Only a matrix task has a label, such as `seed=0`.
     let prefix = if task.label.is_empty() { String::new() } else { format!("{}/", task.label) };
     let files = tree.files.iter().map(|file| JobFile {
         name: format!("{prefix}{}", file.path),

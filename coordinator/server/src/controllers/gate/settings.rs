@@ -7,6 +7,8 @@ use runyard_evaluation::results::{ErrorRows, Missing, ResultsOptions};
 use runyard_pipeline as pipeline;
 
 pub(super) fn gate_spec(gate: &pipeline::Gate) -> Result<GateSpec, String> {
+    // What the candidate is compared with: the champion and, as the anchor, a fixed older version.
+    // `if_none` applies if there is no champion; `stored` allows results of another evaluation.
     let against = gate.against.as_ref();
     let checks = gate.checks.iter().map(|(name, check)| {
         check_spec(name.as_str(), check).map_err(|error| format!("check {name}: {error}"))

@@ -1,5 +1,7 @@
 //! Loads the rows with which a baseline model (the champion or the anchor) passed its own gate, for
 //! gates with `stored: allow`. The evaluation may have changed since.
+//!
+//! The *anchor* is a fixed older version, which limits the regression over many promotions.
 
 use std::sync::Arc;
 

@@ -22,6 +22,7 @@ use crate::stage_cache;
 /// What one pass of the controller knows about built-in stages.
 #[derive(Debug, Default)]
 pub(super) struct BuiltInResolver {
+    /// For each run, which of its stages will run if no further stage fails.
     outlooks: BTreeMap<(ProjectName, RunName), StageOutlooks>,
     /// The keys of the fetches that this pass has queued, which are not in the state yet.
     fetches: BTreeSet<(ProjectName, Digest)>,

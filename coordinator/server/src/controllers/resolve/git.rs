@@ -31,7 +31,7 @@ type GitInputs = (Vec<ResolvedInput>, FingerprintStatus);
 /// Resolves the git requirements of the tasks in one pass.
 #[derive(Debug, Default)]
 pub(super) struct GitResolver<'f> {
-    /// The code snapshot of a plan. A plan asks no agent, and assumes that no branch has moved.
+    /// The code snapshot of `runyard plan`, which asks no agent and assumes that no branch moved.
     plan_files: Option<&'f [CodeFile]>,
     stages: BTreeMap<StageRef, Result<GitInputs, ResolveFailure>>,
     /// The commits chosen in this pass, which are not in the state yet. The lookups of two stages

@@ -1,5 +1,6 @@
 //! Resolves a stage's image tag to a digest. A tag is resolved once per run, so later stages and
-//! attempts get the same image. The digest is part of the content key.
+//! attempts get the same image. The digest is part of the task's cache key (content key). An agent
+//! looks it up, on a node that meets the *lookup demand*.
 
 use runyard_leader::content_key;
 use runyard_leader::scheduling::demands::demand;

@@ -16,8 +16,8 @@ use crate::controllers::context::ControllerContext;
 pub(super) enum MountPolicy {
     /// Ask an agent for the current fingerprint.
     AskAgent,
-    /// Assume that the mount is unchanged since the task last ran. Used for plans, which do not
-    /// query agents.
+    /// Assume that the mount is unchanged since the task last ran. Used for plans (dry runs), which
+    /// do not query agents.
     AssumeUnchanged,
 }
 

@@ -1,4 +1,5 @@
 //! Orders runs by commit ancestry, then by dataset versions, then by submission.
+//! A [`RunOrigin`] holds these three for one run.
 
 use std::cmp::Ordering;
 use std::sync::Arc;

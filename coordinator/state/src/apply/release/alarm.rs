@@ -1,4 +1,7 @@
 //! Acts on an alarm that a gateway raises when it has no warm revision to roll back to.
+//!
+//! A *warm* revision is an earlier one whose replicas still run. A revision's *epoch* increases
+//! when its alarm expires, which makes gateways start their tests again.
 
 use runyard_types::{DurationMs, OnAlarm};
 
@@ -26,14 +29,14 @@ impl State {
         }
 
         let now = self.clock.elapsed;
-        let (response, action) = self.alarm_response(deployment, revision);
+        let (response, action_text) = self.alarm_response(deployment, revision);
         // An alarm that could not start a run gets another chance as soon as it can.
         let until = self
             .alarm_run_blocked_until(deployment, revision)
             .unwrap_or_else(|| cool_down_end(revision, now));
         self.revision_progress_mut(deployment, revision)?.alarm = Some(Alarm {
             reason: reason.clone(),
-            action: action.clone(),
+            action: action_text.clone(),
             at: self.clock.wall,
             until,
         });
@@ -42,7 +45,7 @@ impl State {
             deployment: name.clone(),
             revision: number,
             reason: reason.clone(),
-            action,
+            action: action_text,
         };
         self.emit(ctx, Some(project), kind);
 

@@ -56,9 +56,9 @@ impl State {
             return Err(CommandError::not_found("alias", change.model_ref()));
         }
 
-        let changed_servers = &[];
+        let exempt_revisions = &[];
         let rolled_back = change.root.filter(|root| {
-            self.describe_blocking_rollback(project, *root, changed_servers).is_some()
+            self.describe_blocking_rollback(project, *root, exempt_revisions).is_some()
         });
         let moved_by = match (task, reason) {
             (Some(task), _) => format!("stage {task}"),
@@ -72,9 +72,11 @@ impl State {
             self.allow_rolled_back_model(project, root);
         }
 
+        // Unlike a gate's move, this one is final (settled) at once.
         let settled = version
             .map(|version| self.record_alias_release(change, &version, principal, run.as_deref()));
         let targets = AliasTargets { settled, pending: Vec::new() };
+        // The chain of pipelines whose data triggers led to this move.
         let causes = Some(run.as_ref().map(|run| run.causing_pipelines()).unwrap_or_default());
         self.write_alias(
             ctx,

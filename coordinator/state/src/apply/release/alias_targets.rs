@@ -1,5 +1,7 @@
 //! Writes aliases: final (settled) moves, pending moves and their ends, and the moves of rollbacks.
 //! A pending move is undone unless its release reaches production.
+//!
+//! A target's `origin` identifies the run that put it forward. `by_hand` means that a person did.
 
 use std::sync::Arc;
 
@@ -50,7 +52,7 @@ impl State {
         write: AliasWrite,
     ) {
         let (project, model, name) = key;
-        let AliasWrite { targets, moved_by: by, is_explicit, causing_pipelines: causes } = write;
+        let AliasWrite { targets, moved_by, is_explicit, causing_pipelines } = write;
         let before = self.alias_targets(key);
         let [from, to] =
             [&before, &targets].map(|targets| targets.current().map(|target| target.version));
@@ -67,7 +69,8 @@ impl State {
             let alias = aliases.entry(name.clone()).or_default();
             if is_move {
                 let by_hand = is_explicit && target.by_hand;
-                let alias_move = AliasMove { version: target.version, at, by: by.clone(), by_hand };
+                let alias_move =
+                    AliasMove { version: target.version, at, by: moved_by.clone(), by_hand };
                 alias.record_move(alias_move, ctx.index, keeps_moves);
             }
             alias.recorded_targets = keeps_targets.then_some(targets);
@@ -81,17 +84,17 @@ impl State {
                 alias: name.to_string(),
                 from,
                 to,
-                by: by.clone(),
+                by: moved_by.clone(),
             };
             self.emit(ctx, Some(project), event);
         }
 
         // An upgrade that makes a move pending again has nothing new for the triggers.
         if let Some(version) = settled_to.filter(|version| Some(*version) != settled_from)
-            && !by.is_empty()
+            && !moved_by.is_empty()
         {
             let watched = WatchedData::Model(model.clone(), name.clone());
-            self.fire_alias_triggers(ctx, project, watched, version, causes);
+            self.fire_alias_triggers(ctx, project, watched, version, causing_pipelines);
         }
     }
 
@@ -259,8 +262,8 @@ impl State {
         let key = (project, &bad.spec.model, alias);
         let mut targets = self.alias_targets(key);
         let pending_count = targets.pending.len();
-        let number = bad.release.as_ref().map(|release| release.number);
-        targets.pending.retain(|target| target.release != number);
+        let bad_release = bad.release.as_ref().map(|release| release.number);
+        targets.pending.retain(|target| target.release != bad_release);
 
         let production = self.production_revision((project, deployment), bad, good);
         let points_to_bad = targets.settled.as_ref().is_some_and(|settled| {

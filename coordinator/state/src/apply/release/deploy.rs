@@ -72,6 +72,7 @@ impl State {
 
         // Before state version 5 there are no releases, and no fingerprints of the server code.
         let (release, server_code) = (None, None);
+        // `changed_servers` are the rolled-back revisions whose server this run changes.
         self.check_not_rolled_back(deployment_key, &spec, &changed_servers)
             .map_err(CommandError::precondition)?;
         self.check_routable(deployment_key, &spec).map_err(CommandError::precondition)?;
@@ -108,6 +109,7 @@ impl State {
         spec: &RevisionSpec,
     ) -> Result<(), String> {
         let takes_no_requests = |spec: &RevisionSpec| spec.protocol == Protocol::None;
+        // A displaced revision was stopped to make room, and serves again if the rollout fails.
         let serving =
             self.deployment(project, name).and_then(|deployment| deployment.serving_or_displaced());
         if serving

@@ -1,4 +1,7 @@
 //! Lets a deployment follow an alias that a person has moved, after the approval that it requires.
+//!
+//! An alias's *settled* target is its last final move. A *displaced* revision was serving until it
+//! was stopped to free capacity for a rollout.
 
 use std::sync::Arc;
 
@@ -93,8 +96,9 @@ impl State {
         deployment_key @ (project, name): DeploymentKey<'_>,
         spec: RevisionSpec,
     ) -> Result<CommandReply, CommandError> {
-        let stale = || CommandError::precondition(format!("{name} has no such move to follow"));
-        let deployment = self.deployment(project, name).cloned().ok_or_else(stale)?;
+        let no_move_error =
+            || CommandError::precondition(format!("{name} has no such move to follow"));
+        let deployment = self.deployment(project, name).cloned().ok_or_else(no_move_error)?;
         let serving = deployment.serving_or_displaced().filter(|serving| {
             (serving.spec.code_root, &serving.spec.command, &serving.spec.env)
                 == (spec.code_root, &spec.command, &spec.env)
@@ -102,7 +106,7 @@ impl State {
         let target = self
             .alias_move_to_follow(&deployment)
             .filter(|target| target.version == spec.model_version);
-        let (serving, target) = serving.zip(target).ok_or_else(stale)?;
+        let (serving, target) = serving.zip(target).ok_or_else(no_move_error)?;
 
         let objections = match self.may_serve(deployment_key, &spec, ServeCause::FollowedAlias) {
             Ruling::Allow => Vec::new(),

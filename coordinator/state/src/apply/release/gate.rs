@@ -1,4 +1,8 @@
 //! Applies gate verdicts and approvals.
+//!
+//! The *verdict* is the result of a gate's checks, and the *decision* is what follows from it. The
+//! checks *reject* a model, and an approver *refuses* it. An *objection* is a reason why the
+//! release policy asks for an approval.
 
 use runyard_pipeline::{Inconclusive, ModelAt, StageKind};
 use runyard_types::{Digest, Outcome, TaskKey};
@@ -39,7 +43,7 @@ impl State {
         let decision = decision_by_checks(verdict, inconclusive);
         let is_rejected = decision == GateDecision::Rejected;
         let objections = self.gate_objections(&key, verdict, is_rejected, sources.as_ref());
-        let hold = match &promote {
+        let blocker = match &promote {
             Some(promotion) if !self.has_release_policy() && !is_rejected => self
                 .describe_blocking_rollback(
                     &key.project,
@@ -48,8 +52,8 @@ impl State {
                 ),
             _ => (!objections.is_empty()).then(|| Objection::describe_all(&objections)),
         };
-        let (decision, summary) = match &hold {
-            Some(hold) => (GateDecision::Waiting, format!("{hold}\n{summary}")),
+        let (decision, summary) = match &blocker {
+            Some(blocker) => (GateDecision::Waiting, format!("{blocker}\n{summary}")),
             None => (decision, summary),
         };
 
@@ -89,9 +93,9 @@ impl State {
                 } else {
                     "; if the server was at fault, change it and start a new run instead"
                 };
-                self.task_mut(&key)?.reason = match hold {
-                    Some(hold) => format!(
-                        "{hold}; waits for `runyard gate approve {key} --reason TEXT`{advice}"
+                self.task_mut(&key)?.reason = match blocker {
+                    Some(blocker) => format!(
+                        "{blocker}; waits for `runyard gate approve {key} --reason TEXT`{advice}"
                     ),
                     None => {
                         format!("inconclusive, waits for `runyard gate approve {key}`: {summary}")

@@ -175,6 +175,7 @@ impl State {
 
         self.releases.open.contains(key)
             || aliases.any(|alias| {
+                // The settled target is that of the alias's last move that became final.
                 alias.targets().settled.is_some_and(|target| target.release == Some(*number))
             })
             || revisions.any(|revision| revision.release_key(project).as_ref() == Some(key))

@@ -30,6 +30,7 @@ pub(super) struct Candidate<'a> {
 }
 
 impl RollbackHold {
+    /// Returns the sources of the candidate's server for the deployment that was rolled back.
     fn server_of<'a>(&self, candidate: Candidate<'a>) -> Option<&'a SourceSet> {
         Some(&candidate.sources?.servers.get(&self.rollback.deployment)?.sources)
     }

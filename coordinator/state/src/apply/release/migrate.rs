@@ -1,4 +1,6 @@
 //! Derives the release policy's records from a state of version 4.
+//!
+//! The steps that return `Option<()>` stop with `None` where there is nothing more to derive.
 
 use std::sync::Arc;
 
@@ -63,7 +65,7 @@ impl State {
     }
 
     /// Returns the release of a version by `run`, or else by any run, or else a new one.
-    fn earlier_release(
+    fn existing_or_new_release(
         &self,
         model: &Model,
         reference: ModelRef,
@@ -101,7 +103,7 @@ impl State {
         let spec = &revision.spec;
         let run = revision.task.as_ref().and_then(|task| task.run());
         let model = self.model(project, &spec.model)?;
-        let mut release = self.earlier_release(
+        let mut release = self.existing_or_new_release(
             model,
             spec.model_ref(),
             spec.model_version,
@@ -189,7 +191,8 @@ impl State {
 
         let reference = ModelRef { name: model.name.clone(), at: ModelAt::Alias(name.clone()) };
         let any_run = None;
-        let release = self.earlier_release(model, reference, target.version, target.at, any_run)?;
+        let release =
+            self.existing_or_new_release(model, reference, target.version, target.at, any_run)?;
         if !target.by_hand {
             target.origin = self.origin_of_release(&release);
         }

@@ -1,6 +1,9 @@
 //! The release policy: whether a cause may move an alias or change what a deployment serves.
 //!
 //! These functions only decide. Their callers carry the decision out.
+//!
+//! An alias's *settled* target is that of its last move that became final. The *holder* of an alias
+//! or a deployment is the run whose release it has now.
 
 use runyard_pipeline::{ApproverRole, Deploy, Gate, ModelAt, ModelRef, OnFail, Stage};
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, RunName};
@@ -85,10 +88,10 @@ impl State {
         let name = change.model_ref();
         let alias = self.alias(project, change.model, change.alias);
         let is_protected = alias.is_some_and(|alias| alias.protected);
-        let changed_servers = &[];
+        let exempt_revisions = &[];
         let rollback = change
             .root
-            .and_then(|root| self.describe_blocking_rollback(project, root, changed_servers));
+            .and_then(|root| self.describe_blocking_rollback(project, root, exempt_revisions));
 
         match cause {
             AliasCause::Override => Ruling::Allow,
@@ -164,7 +167,7 @@ impl State {
         cause: ServeCause<'_>,
     ) -> Ruling {
         let deployment = self.deployment(project, name);
-        let changed_servers = &[];
+        let exempt_revisions = &[];
 
         match cause {
             ServeCause::Rollback => {
@@ -172,12 +175,12 @@ impl State {
                     return Ruling::Allow;
                 }
                 let rollback =
-                    self.describe_blocking_rollback(project, spec.model_root, changed_servers);
+                    self.describe_blocking_rollback(project, spec.model_root, exempt_revisions);
                 rollback.map_or(Ruling::Allow, Ruling::Refuse)
             }
             ServeCause::FollowedAlias => {
                 if let Err(reason) =
-                    self.check_not_rolled_back((project, name), spec, changed_servers)
+                    self.check_not_rolled_back((project, name), spec, exempt_revisions)
                 {
                     return Ruling::Refuse(reason);
                 }

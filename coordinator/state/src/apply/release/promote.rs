@@ -74,11 +74,13 @@ impl State {
         }
 
         let after = self.alias_targets(key);
-        let holder =
+        let champion_origin =
             after.current().filter(|champion| champion.version != version)?.origin.as_ref()?;
-        let newer = self.describe_newer_run(&run.project, &run.origin(), holder);
-        let reason =
-            format!("it has the release of {}", newer.unwrap_or_else(|| holder.run.to_string()));
+        let newer = self.describe_newer_run(&run.project, &run.origin(), champion_origin);
+        let reason = format!(
+            "it has the release of {}",
+            newer.unwrap_or_else(|| champion_origin.run.to_string())
+        );
         let suffix =
             format!("; registered as {model}@{version}, but {model}@{alias} stays: {reason}");
         self.task_mut(gate).ok()?.gate.as_mut()?.not_promoted =
@@ -131,9 +133,12 @@ impl State {
         let gate = self.model(project, model)?.version(version)?.gate.as_ref()?;
         let Some(StageKind::Gate(definition)) = self.stage_kind_of(gate) else { return None };
         let targets = self.alias_targets((project, model, &definition.promote.as_ref()?.alias));
-        let holder = targets.current()?.origin.as_deref();
+        let champion_origin = targets.current()?.origin.as_deref();
         let unnamed_target = "";
-        Some(self.older_run_objections(self.run_of(gate).ok()?, unnamed_target, holder).is_err())
+        Some(
+            self.older_run_objections(self.run_of(gate).ok()?, unnamed_target, champion_origin)
+                .is_err(),
+        )
     }
 
     /// Returns why the gate's run may not promote, if so.

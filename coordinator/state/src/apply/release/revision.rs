@@ -1,5 +1,8 @@
 //! The lifecycle of a revision. The leader advances a revision; a gateway can only fail it or roll
 //! it back.
+//!
+//! A *warm* revision has been replaced, but keeps its replicas for a rollback. A *displaced* one
+//! was stopped to free capacity for its successor.
 
 use runyard_pipeline::StageKind;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
@@ -69,9 +72,9 @@ impl State {
                 self.set_revision_state(ctx, project, name, previous, to, &reason);
                 self.stop_replicas(ctx, project, name, previous, &reason);
 
-                let entity = self.deployment_mut(project, name)?;
-                entity.set_serving(None);
-                entity.stopped_for_capacity = Some(previous);
+                let stored_deployment = self.deployment_mut(project, name)?;
+                stored_deployment.set_serving(None);
+                stored_deployment.stopped_for_capacity = Some(previous);
             }
             (_, state) => {
                 return Err(CommandError::precondition(format!(
@@ -100,12 +103,12 @@ impl State {
         progress.awaits_approval = false;
         let no_reason = "";
         self.set_revision_state(ctx, project, name, number, RevisionState::Serving, no_reason);
-        let entity = self.deployment_mut(project, name)?;
-        entity.set_serving(Some(number));
+        let stored_deployment = self.deployment_mut(project, name)?;
+        stored_deployment.set_serving(Some(number));
 
         // The revision being rolled back may have been stopped to free capacity, so it can differ
         // from `previous`.
-        let rolled_back = entity.rolling_back_from.take();
+        let rolled_back = stored_deployment.rolling_back_from.take();
         if let Some(bad) = rolled_back {
             self.abort_revision(ctx, project, name, bad, RevisionState::RolledBack, "rolled back")?;
         }
@@ -151,6 +154,7 @@ impl State {
 
         let state = revision.state;
         let is_allowed = match &outcome {
+            // Only updates the request and error counts.
             RevisionOutcome::Counted => true,
             RevisionOutcome::Failed { .. } => state == RevisionState::Starting,
             RevisionOutcome::RolledBack { .. } => {
@@ -275,15 +279,16 @@ impl State {
             deploy_task,
             next.release.clone(),
         )?;
-        let entity = self.deployment_mut(project, name)?;
-        entity.set_serving(Some(number));
+        let stored_deployment = self.deployment_mut(project, name)?;
+        stored_deployment.set_serving(Some(number));
 
-        let was_rolling_back = entity.rolling_back_from.take().is_some();
+        let was_rolling_back = stored_deployment.rolling_back_from.take().is_some();
         let is_same = next.number == stopped.number;
         if was_rolling_back && is_same {
             // There is no better revision, so carry the rolled-back status over to the new number.
-            entity.rolling_back_from = Some(number);
-            entity.highest_rolled_back = entity.highest_rolled_back.max(number);
+            stored_deployment.rolling_back_from = Some(number);
+            stored_deployment.highest_rolled_back =
+                stored_deployment.highest_rolled_back.max(number);
         }
 
         let reason = self.wording().revision_restarted();

@@ -1,4 +1,7 @@
 //! Rolls deployments back, either at a user's request or after a gateway's automatic rollback.
+//!
+//! A *warm* revision is an earlier one whose replicas still run. A *displaced* one was stopped to
+//! free capacity for a rollout. A *hold* keeps out releases with the sources of a rolled-back one.
 
 use runyard_types::DeploymentName;
 
@@ -59,10 +62,10 @@ impl State {
             })?,
         };
 
-        let is_rollback_target = deployment
+        let undoes_rollback = deployment
             .rolling_revision()
             .is_some_and(|rolling| is_rollback_target(&deployment, rolling));
-        if is_rollback_target || deployment.stopped_for_capacity.is_some() {
+        if undoes_rollback || deployment.stopped_for_capacity.is_some() {
             // Treat this like a failed start: the revision that was to be replaced keeps serving or
             // is recreated.
             let serving = deployment.serving_or_displaced().map(|serving| serving.number);
@@ -71,7 +74,7 @@ impl State {
             }
 
             if let Some(leaving) = deployment.rolling_back_from
-                && (is_rollback_target || to.is_some())
+                && (undoes_rollback || to.is_some())
             {
                 // Undoing a rollback also clears the rolled-back status of the revision that it was
                 // leaving.
@@ -88,7 +91,7 @@ impl State {
                 }
             }
             if let Some(bad) = deployment.revision(from)
-                && !is_rollback_target
+                && !undoes_rollback
             {
                 self.record_model_rollback(
                     (project, name),

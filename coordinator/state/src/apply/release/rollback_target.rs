@@ -6,7 +6,7 @@ use crate::state::State;
 
 impl State {
     /// Returns the revision that should replace `bad` now that `ended` has failed to: a warm
-    /// revision, or else an earlier one to recreate.
+    /// (replaced but still running) revision, or else an earlier one to recreate.
     ///
     /// Nothing is recreated if `ended` was itself a rollback target, because `bad` at least answers
     /// requests. Revisions that failed to serve when last started are skipped, because they might
@@ -52,7 +52,7 @@ impl State {
     }
 
     /// Returns the retired revision before `from` to recreate: `requested` if given, otherwise the
-    /// newest proven one.
+    /// newest of the rollback candidates.
     pub(super) fn retired_rollback_target<'a>(
         &self,
         deployment: &'a Deployment,
@@ -80,7 +80,7 @@ impl State {
         })
     }
 
-    /// Returns whether a rollback may not choose `revision` by itself.
+    /// Returns whether a rollback must not choose `revision` unless it is requested.
     pub(super) fn has_rolled_back_model(
         &self,
         deployment: &Deployment,

@@ -38,7 +38,7 @@ impl State {
         (project, name): DeploymentKey<'_>,
         root: Digest,
     ) -> bool {
-        self.blocking_rollbacks(project, root).any(|open| open.deployment == *name)
+        self.blocking_rollbacks(project, root).any(|rollback| rollback.deployment == *name)
     }
 
     /// Describes the newest rollback that keeps the model `root` out, if any. Rollbacks of the
@@ -49,9 +49,10 @@ impl State {
         root: Digest,
         changed_servers: &[RevisionRef],
     ) -> Option<String> {
-        let open = self.blocking_rollbacks(project, root);
-        let rollback =
-            open.filter(|rollback| !changed_servers.contains(&rollback.revision_ref())).last()?;
+        let blocking = self.blocking_rollbacks(project, root);
+        let rollback = blocking
+            .filter(|rollback| !changed_servers.contains(&rollback.revision_ref()))
+            .last()?;
         self.describe_model_rollback(project, rollback)
     }
 

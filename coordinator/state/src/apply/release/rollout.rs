@@ -116,19 +116,19 @@ impl State {
         let deployment: &Deployment =
             &deployment.ok_or_else(|| CommandError::not_found("deployment", name))?.clone();
 
-        let waiting = if deployment.rolling_revision().is_none() {
+        let alias_follow_request = if deployment.rolling_revision().is_none() {
             self.awaited_follow_request(deployment)
         } else {
             None
         };
         if let Some(version) = command.expected_version
-            && waiting.is_none_or(|request| request.version != version)
+            && alias_follow_request.is_none_or(|request| request.version != version)
         {
             return Err(CommandError::precondition(format!(
                 "version {version} is not waiting for approval; see `runyard deploy get {name}`"
             )));
         }
-        if let Some(request) = waiting {
+        if let Some(request) = alias_follow_request {
             return self.approve_follow(ctx, deployment, request, command);
         }
 

@@ -15,6 +15,7 @@ type RevisionKey<'a> = (&'a ProjectName, &'a DeploymentName, u32);
 impl State {
     /// Runs the first `replicas` replicas and stops the others. A replica that is still stopping
     /// cannot start yet, so the leader repeats the command once it has stopped.
+    /// `concurrency`, the number of requests in flight, is only reported in the event.
     pub(super) fn scale(
         &mut self,
         ctx: &mut ApplyContext,

@@ -1,4 +1,6 @@
 //! Brings releases up to date after each command, so that no way of ending a stage can miss them.
+//!
+//! A rollback leaves a *hold*, which *keeps out* the releases that have the same sources.
 
 use runyard_pipeline::Stage;
 use runyard_planted::{Bug, planted};

@@ -1,4 +1,6 @@
 //! Binds a deploy stage to the model that its own run put forward, wherever the alias points now.
+//!
+//! An alias's *settled* target is its last final one, as opposed to its pending ones.
 
 use runyard_pipeline::{Deploy, ModelAt, ModelRef, Source, Stage, StageKind};
 use runyard_planted::{Bug, planted};

@@ -82,7 +82,7 @@ impl State {
         let is_rolling = self
             .deployment(project, name)
             .is_some_and(|deployment| deployment.rolling_revision().is_some());
-        let unchanged = self.identical_serving_revision(
+        let identical_revision = self.identical_serving_revision(
             deployment_key,
             spec,
             release.revision_record().server_code,
@@ -90,12 +90,12 @@ impl State {
         let cause =
             ServeCause::DeployStage { run, stage, deploy, sources: release.sources.as_ref() };
 
-        match (self.may_serve(deployment_key, spec, cause), unchanged) {
+        match (self.may_serve(deployment_key, spec, cause), identical_revision) {
             (Ruling::Allow, Some(number)) if !self.may_confirm(&release, number) => {
                 self.record_required_approval(run, stage, name)?;
                 self.finish_unchanged_deploy(ctx, task, name, number)
             }
-            (Ruling::Allow, _) => self.serve_release(ctx, release, unchanged),
+            (Ruling::Allow, _) => self.serve_release(ctx, release, identical_revision),
             (Ruling::Ask(objections), Some(number)) if !is_rolling => {
                 let mut kinds = objections.iter().map(|objection| &objection.kind);
                 let is_older = kinds.any(|kind| matches!(kind, ObjectionKind::Older(_)));
@@ -121,12 +121,13 @@ impl State {
         }
     }
 
-    /// Starts a revision for a release that the policy allows, or confirms the `unchanged` one.
+    /// Starts a revision for a release that the policy allows, or confirms `identical_revision`,
+    /// which already serves the same.
     fn serve_release(
         &mut self,
         ctx: &mut ApplyContext,
         release: StageRelease<'_>,
-        unchanged: Option<u32>,
+        identical_revision: Option<u32>,
     ) -> Result<CommandReply, CommandError> {
         let StageRelease { run, stage, deploy, task, .. } = release;
         let deployment_key = (&run.project, &deploy.name);
@@ -140,7 +141,7 @@ impl State {
             self.add_pending_alias_move(ctx, run, &recorded);
         }
 
-        let reply = if let Some(number) = unchanged {
+        let reply = if let Some(number) = identical_revision {
             self.confirm_revision(release, number)?;
             self.finish_unchanged_deploy(ctx, task, &deploy.name, number)?
         } else {

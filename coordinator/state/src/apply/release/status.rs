@@ -37,6 +37,7 @@ impl State {
             .filter(|(_, revision)| revision.release_key(&release.project) == Some(release.key()))
             .collect();
 
+        // A staging revision's pipeline goes on to deploy the model elsewhere.
         let is_serving = revisions.iter().any(|(deployment, revision)| {
             revision.state == RevisionState::Serving
                 && deployment.rolling_back_from.is_none()
@@ -90,10 +91,13 @@ impl State {
         deployments: &[&Deployment],
         revisions: &ReleaseRevisions<'_>,
     ) -> (&'static str, String) {
-        let settled = release.alias_key().and_then(|alias| self.alias_targets(alias).settled);
-        let has_alias = settled.is_some_and(|target| target.release == Some(release.number));
+        let last_final_move =
+            release.alias_key().and_then(|alias| self.alias_targets(alias).settled);
+        let has_alias =
+            last_final_move.is_some_and(|target| target.release == Some(release.number));
         let describe = |deployment| self.describe_next_release(deployment).unwrap_or_default();
 
+        // A follow request asks for approval to deploy an alias that a person moved.
         let mut awaiting_approval = deployments
             .iter()
             .filter(|deployment| self.awaited_follow_request(deployment).is_some());

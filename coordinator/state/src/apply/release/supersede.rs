@@ -165,8 +165,9 @@ impl State {
 
         let unnamed_target = "";
         // An older run that a person submitted later waits for an approval instead.
-        let is_overtaken_by =
-            |holder: &_| self.older_run_objections(run, unnamed_target, Some(holder)).is_err();
+        let is_overtaken_by = |rival_origin: &_| {
+            self.older_run_objections(run, unnamed_target, Some(rival_origin)).is_err()
+        };
         let mut rivals = releasing.iter().filter(takes_over);
         if let Some(newer) = rivals
             .find(|rival| self.has_release_candidate(rival) && is_overtaken_by(&rival.origin()))
@@ -174,7 +175,7 @@ impl State {
             return Some(newer.name.to_string());
         }
 
-        let holders = remaining.iter().map(|target| {
+        let overtaking_origins = remaining.iter().map(|target| {
             let origins = match target {
                 ReleaseTarget::Alias(ModelRef { name, at }) => {
                     let ModelAt::Alias(alias) = at else { return None };
@@ -187,9 +188,9 @@ impl State {
                     .cloned()
                     .collect(),
             };
-            origins.into_iter().find(|holder| is_overtaken_by(holder))
+            origins.into_iter().find(|rival_origin| is_overtaken_by(rival_origin))
         });
-        Some(holders.collect::<Option<Vec<_>>>()?.pop()?.run.to_string())
+        Some(overtaking_origins.collect::<Option<Vec<_>>>()?.pop()?.run.to_string())
     }
 
     fn supersede_run(&mut self, ctx: &mut ApplyContext, run: &Run, newer: &str) {
@@ -242,7 +243,8 @@ impl State {
         Ok(true)
     }
 
-    /// Unlike a cancelled rollout, this leaves a final alias alone: the newer release may name it.
+    /// Unlike a cancelled rollout, this leaves an alias alone unless it is pending: the newer
+    /// release may name it.
     fn stop_superseded_rollout(
         &mut self,
         ctx: &mut ApplyContext,

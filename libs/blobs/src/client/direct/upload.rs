@@ -43,7 +43,8 @@ impl DirectRoute {
         };
         let upload = client.begin_direct_upload(remote.request(begin)).await;
         let upload = upload.map_err(|_| DirectFailure::Declined)?.into_inner();
-        if upload.url.is_empty() {
+        let is_declined = upload.url.is_empty();
+        if is_declined {
             return Err(DirectFailure::Declined);
         }
 

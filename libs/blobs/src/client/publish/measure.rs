@@ -62,7 +62,7 @@ impl Uploader {
             self.on_progress.clone(),
         );
         let listing = Arc::new(listing);
-        let node_ids = OnceLock::new();
+        let tree_node_ids = OnceLock::new();
         let (unchanged, to_read) = self.split_unchanged(&listing, &meter).await?;
 
         let (chunks_tx, chunks_rx) = mpsc::channel(8);
@@ -91,8 +91,9 @@ impl Uploader {
             Ok(bytes)
         };
 
-        let reading = self.read_files(&listing, unchanged, to_read, &meter, chunks_tx, &node_ids);
-        let filtering = self.filter_missing(chunks_rx, missing_tx, &node_ids);
+        let reading =
+            self.read_files(&listing, unchanged, to_read, &meter, chunks_tx, &tree_node_ids);
+        let filtering = self.filter_missing(chunks_rx, missing_tx, &tree_node_ids);
         let ((chunked_files, root), _, missing_bytes, (), packed_bytes) =
             futures::try_join!(reading, filtering, counting_missing, packing, counting_packed)?;
 

@@ -342,6 +342,7 @@ impl StoreBackend for BucketBackend {
         self.blocks().remove_file(name);
     }
 
+    /// Returns the limits for reading nearby chunks with one request.
     fn run_limits(&self) -> CoalescingLimits {
         COALESCING_LIMITS
     }

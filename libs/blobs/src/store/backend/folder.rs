@@ -217,6 +217,7 @@ impl StoreBackend for FolderBackend {
         self.open_files().retain(|(open_name, _)| open_name != name);
     }
 
+    /// Returns the limits for reading adjacent chunks with one call.
     fn run_limits(&self) -> CoalescingLimits {
         CoalescingLimits { bytes: COALESCED_READ_BYTES_MAX, gap_bytes: 0 }
     }

@@ -55,7 +55,8 @@ impl Collection {
     }
 
     /// Removes the batch's packs from the index, except those that serve a chunk that has become
-    /// needed. Returns their names. The caller must commit them as condemned before deleting them.
+    /// needed. Returns their names. Before deleting them, the caller must record them in the
+    /// replicated state as condemned (about to be deleted).
     ///
     /// # Errors
     /// Fails if the collection was interrupted.

@@ -103,9 +103,9 @@ pub(super) fn upload_pack(store: &BlobStore, chunks: &[Chunk]) {
 }
 
 pub(super) fn begin(store: &Arc<BlobStore>, mode: CollectionMode) -> Collection {
-    let turn =
+    let permit =
         store.acquire_collection_permit().now_or_never().expect("no other runs").expect("no pause");
-    store.begin_collection(turn, &project(), mode, CancellationToken::new()).expect("begun")
+    store.begin_collection(permit, &project(), mode, CancellationToken::new()).expect("begun")
 }
 
 /// Runs a whole collection that keeps `live`.
@@ -124,8 +124,9 @@ pub(super) fn complete(
     live: &[&TestTree],
     grace: GracePeriod,
 ) -> CollectReport {
+    let is_required = true;
     for tree in live {
-        collection.mark(tree.root, RootShape::Tree, true).expect("marked");
+        collection.mark(tree.root, RootShape::Tree, is_required).expect("marked");
     }
     collection.plan(grace).expect("planned");
     while collection.copy_next_batch().expect("copied") {

@@ -50,7 +50,7 @@ struct Model {
     trees: Vec<TestTree>,
     stores: Vec<Arc<BlobStore>>,
     leader: Origin,
-    /// The replicated state: the roots and the condemned packs.
+    /// The replicated state: the roots, and the packs that are condemned (due for deletion).
     roots: BTreeSet<usize>,
     condemned: BTreeSet<PackName>,
     requests: Vec<CheckedRequest>,
@@ -82,7 +82,7 @@ impl Model {
         };
 
         model.elect(0)?;
-        model.trees[0].upload(&model.stores[0], true);
+        model.trees[0].upload(&model.stores[0], /* as_pack */ true);
         for step in 0..STEPS {
             let stepped = model.step().and_then(|()| model.check_roots());
             stepped.map_err(|reason| format!("seed {seed}, step {step}: {reason}"))?;
@@ -205,13 +205,13 @@ impl Model {
             NextStep::Mark(roots) => {
                 for tree in roots {
                     collection
-                        .mark(self.trees[tree].root, RootShape::Tree, true)
+                        .mark(self.trees[tree].root, RootShape::Tree, /* is_required */ true)
                         .map_err(debug_text)?;
                 }
                 // A cache entry, whose blobs may be gone.
                 if self.random_below(4) == 0 {
                     collection
-                        .mark(self.trees[0].root, RootShape::Tree, false)
+                        .mark(self.trees[0].root, RootShape::Tree, /* is_required */ false)
                         .map_err(debug_text)?;
                 }
                 collection.plan(GracePeriod::default()).map_err(debug_text)?;
@@ -319,6 +319,7 @@ fn model_loses_a_live_chunk_without_any_one_safeguard() {
         S::CommitBeforeDelete,
         S::TermFence,
     ] {
+        // Switches this safeguard off.
         REMOVED.set(Some(safeguard));
         let mut failures =
             (0..2_000).filter_map(|seed| Model::run(SharedBackend::folder(), seed).err());

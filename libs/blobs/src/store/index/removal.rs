@@ -1,4 +1,6 @@
 //! The chunk index's operations for garbage collection. None of them updates a chunk's last use.
+//!
+//! Several files may hold a chunk. The one that the index points to *serves* it.
 
 use std::collections::BTreeSet;
 use std::collections::hash_map::Entry as Slot;

@@ -1,4 +1,7 @@
 //! Opening and recovering a project: indexes all packs and converts leftover journals to packs.
+//!
+//! A [`WriteClaim`] is the right to write to the store. It is *shared* if other coordinators may
+//! use the same store; otherwise the coordinator is *standalone*.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -116,12 +119,12 @@ impl ProjectStore {
         self.sweep_unfinished(&packs_listing, claim)?;
 
         self.fetch_stage_cache()?;
-        let mut actions = self.stage_cache.lock().unwrap_or_else(PoisonError::into_inner);
-        actions.unload_index();
+        let mut stage_cache = self.stage_cache.lock().unwrap_or_else(PoisonError::into_inner);
+        stage_cache.unload_index();
         if self.stage_cache_mirror.is_some() {
-            actions.mirror_in_term(claim.term());
+            stage_cache.mirror_in_term(claim.term());
         }
-        drop(actions);
+        drop(stage_cache);
 
         let in_work_dir =
             journals.iter().filter(|journal| journal.path.parent() == Some(&work_dir));

@@ -96,8 +96,8 @@ impl ProjectStore {
         let [(file, first), .., (_, last)] = span.as_slice() else { return read_only_first() };
 
         let range = first.offset..last.offset + last.stored_len;
-        let stored = match self.files.backend.read_range(&self.file_name(*file), range) {
-            Ok(stored) => stored,
+        let stored_bytes = match self.files.backend.read_range(&self.file_name(*file), range) {
+            Ok(stored_bytes) => stored_bytes,
             Err(PackReadError::Unavailable(error @ StoreError::Bucket(_))) => {
                 return vec![Err(error)];
             }
@@ -106,7 +106,7 @@ impl ProjectStore {
 
         let decode = |(_, entry): &(ChunkFile, PackEntry)| {
             let start = (entry.offset - first.offset) as usize;
-            let data = stored.slice(start..start + entry.stored_len as usize);
+            let data = stored_bytes.slice(start..start + entry.stored_len as usize);
             decode_stored_chunk(entry, data).or_else(|_| read_one(&entry.id))
         };
         span.iter().map(decode).collect()

@@ -1,4 +1,6 @@
 //! A project's write path: small puts through the journal or as small packs, and pack uploads.
+//!
+//! A writer is *fenced* once another coordinator has become the writer.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};

@@ -27,6 +27,7 @@ pub(super) enum Layout {
 pub(super) struct Draw<'a> {
     random: &'a mut Random,
     layout: Layout,
+    /// The number of independent units: examples, or clusters of them.
     units: usize,
 }
 
@@ -62,6 +63,7 @@ impl<'a> Draw<'a> {
 /// What is measured.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Population {
+    /// Scores of 0 or 1, with this probability of a 1.
     Share(f64),
     /// 90% against 92%.
     PairedShare,
@@ -71,7 +73,7 @@ pub(super) enum Population {
     PairedLogNormal,
     /// Scores of 0.9, of which 5% are 0.
     RareZeros,
-    /// A set metric of a classifier with 30% positives, or of a regression.
+    /// A metric of the whole set, such as F1, of a classifier with 30% positives or a regression.
     Set {
         metric: &'static str,
         paired: bool,

@@ -48,10 +48,11 @@ struct Irregularities {
     repeated_headers: usize,
     empty_rows: usize,
     is_from_csv_library: bool,
-    /// The first record whose lines each have as many cells as a row.
-    possible_rows: Option<usize>,
-    /// The first such record whose lines also have the look of rows.
-    probable_rows: Option<usize>,
+    /// The first record that stray quotes may have joined from several rows: each of its lines has
+    /// as many cells as a row.
+    possibly_joined_at: Option<usize>,
+    /// The first such record that is also tab-separated or has a numeric column.
+    probably_joined_at: Option<usize>,
 }
 
 fn read_table(source: &mut Source<'_>, mut records: Records<'_>) -> Result<RawTable, ResultsError> {
@@ -163,7 +164,7 @@ impl Irregularities {
     /// Two stray quotes on different lines are valid CSV, but turn the rows between them into text.
     fn inspect_quotes(&mut self, record: &Record, text: &str, delimiter: u8) {
         self.is_from_csv_library |= record.has_escapes;
-        if !record.spans_lines || self.probable_rows.is_some() {
+        if !record.spans_lines || self.probably_joined_at.is_some() {
             return;
         }
 
@@ -180,23 +181,23 @@ impl Irregularities {
             }
         }
 
-        self.possible_rows.get_or_insert(record.span.start);
+        self.possibly_joined_at.get_or_insert(record.span.start);
         if delimiter == b'\t' || is_numeric.contains(&true) {
-            self.probable_rows = Some(record.span.start);
+            self.probably_joined_at = Some(record.span.start);
         }
     }
 
     fn into_warnings(self, source: &Source<'_>, text: &str) -> Result<Vec<String>, ResultsError> {
         let file = source.file;
         let text = text.as_bytes();
-        let suspect_offset = match (self.is_from_csv_library, self.probable_rows) {
+        let suspect_offset = match (self.is_from_csv_library, self.probably_joined_at) {
             (false, Some(offset)) => {
                 let problem = format!(
                     "a quote opens here and encloses lines that look like rows; {QUOTE_REMEDY}"
                 );
                 return Err(source.error_at(text, offset, problem));
             }
-            (false, None) => self.possible_rows,
+            (false, None) => self.possibly_joined_at,
             (true, probable) => probable,
         };
 

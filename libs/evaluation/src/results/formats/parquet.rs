@@ -56,8 +56,8 @@ fn read_table(source: &mut Source<'_>, bytes: &Arc<Bytes>) -> Result<RawTable, R
     let rows = rows
         .filter(|rows| to_usize(file.num_rows()) == Some(*rows))
         .ok_or_else(|| damaged_file_error(source, "its row counts disagree"))?;
-    let nodes = file.schema().get_fields();
-    source.check_table_size(rows, nodes.len())?;
+    let schema_fields = file.schema().get_fields();
+    source.check_table_size(rows, schema_fields.len())?;
 
     let row_groups: Vec<_> = row_groups.iter().filter(|group| group.num_rows() > 0).collect();
     let mut value_count = 0_usize;
@@ -69,9 +69,9 @@ fn read_table(source: &mut Source<'_>, bytes: &Arc<Bytes>) -> Result<RawTable, R
 
     let mut columns = Vec::new();
     let mut first_leaf = 0;
-    for node in nodes {
-        let field = Field::new(node).ok_or_else(|| {
-            let name = shorten(node.name());
+    for schema_field in schema_fields {
+        let field = Field::new(schema_field).ok_or_else(|| {
+            let name = shorten(schema_field.name());
             let limit = field::DEPTH_MAX;
             source.error(format!("`{name}` has more than {limit} levels of nesting; leave it out"))
         })?;

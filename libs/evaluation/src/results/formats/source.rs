@@ -20,7 +20,7 @@ const JOINED_CELLS_MAX: usize = 4 * CELLS_MAX;
 pub(crate) struct LimitUsage {
     rows: usize,
     cells: usize,
-    names: BTreeSet<String>,
+    column_names: BTreeSet<String>,
     pub(super) text_bytes: usize,
     decompressed_bytes: usize,
 }
@@ -109,9 +109,9 @@ impl Source<'_> {
         self.check_table_size(table.rows, table.columns.len())?;
         self.used.rows += table.rows;
         self.used.cells += table.rows * table.columns.len();
-        self.used.names.extend(table.columns.keys().cloned());
+        self.used.column_names.extend(table.columns.keys().cloned());
 
-        if self.used.rows.saturating_mul(self.used.names.len()) > JOINED_CELLS_MAX {
+        if self.used.rows.saturating_mul(self.used.column_names.len()) > JOINED_CELLS_MAX {
             let limit = format!("{JOINED_CELLS_MAX} cells, counting the columns that a file lacks");
             return Err(self.over_limit(limit));
         }

@@ -24,11 +24,14 @@ const READY: MapShape = MapShape::new("`ready`", schema::deploy::Ready::KEYS);
 #[derive(Debug)]
 pub(super) struct ReadinessSettings {
     pub(super) probe: Ready,
+    /// A check that the agent performs instead of the request in `probe`.
     pub(super) check: Option<ReadyCheck>,
+    /// The service that a gRPC health check names; empty if none is set.
     pub(super) health_service: String,
 }
 
-/// Parses `ready:`, which is an HTTP path or a map. Missing keys come from the preset.
+/// Parses `ready:`, which is an HTTP path or a map. Missing keys come from the preset, the defaults
+/// for a known model server.
 pub(super) fn read_ready(
     cx: &mut ReadContext<'_>,
     node: Option<&YamlNode>,

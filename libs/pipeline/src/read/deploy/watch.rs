@@ -15,8 +15,8 @@ const FIELDS_MAX: usize = 8;
 const FIELD_PATH_BYTES_MAX: usize = 256;
 // The allowed percentages, in thousandths.
 const QUANTILES: RangeInclusive<u16> = 500..=990;
-const SLOWDOWNS: RangeInclusive<u16> = 0..=50_000;
-const SHARE_CHANGES: RangeInclusive<u16> = 0..=900;
+const LATENCY_TOLERANCES: RangeInclusive<u16> = 0..=50_000;
+const DISTRIBUTION_TOLERANCES: RangeInclusive<u16> = 0..=900;
 const FALSE_ALARM_RATES: RangeInclusive<u16> = 1..=500;
 
 const WATCH: MapShape = MapShape::new("`watch`", schema::deploy::Watch::KEYS);
@@ -88,14 +88,14 @@ fn read_latency(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<LatencyWatc
     Some(LatencyWatch {
         quantile_permille: read_percentage(cx, fields, "quantile", QUANTILES)
             .unwrap_or(default.quantile_permille),
-        tolerance_permille: read_percentage(cx, fields, "tolerance", SLOWDOWNS)
+        tolerance_permille: read_percentage(cx, fields, "tolerance", LATENCY_TOLERANCES)
             .map_or(default.tolerance_permille, u32::from),
     })
 }
 
 fn read_feedback(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<FeedbackWatch> {
     let fields = cx.fields(node, &FEEDBACK)?;
-    let tolerance = read_percentage(cx, fields, "tolerance", SHARE_CHANGES);
+    let tolerance = read_percentage(cx, fields, "tolerance", DISTRIBUTION_TOLERANCES);
     Some(
         tolerance
             .map(|tolerance_permille| FeedbackWatch { tolerance_permille })
@@ -120,7 +120,10 @@ fn read_response_fields(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<FieldW
 fn read_response_field(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<FieldWatch> {
     let (path, tolerance) = if matches!(node.value, YamlValue::Map(_)) {
         let fields = cx.fields(node, &FIELD)?;
-        (fields.require(cx, "path")?, read_percentage(cx, fields, "tolerance", SHARE_CHANGES))
+        (
+            fields.require(cx, "path")?,
+            read_percentage(cx, fields, "tolerance", DISTRIBUTION_TOLERANCES),
+        )
     } else {
         (node, None)
     };

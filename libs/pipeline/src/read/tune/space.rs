@@ -26,7 +26,7 @@ const NUMBER_BYTES: usize = 24;
 struct SpaceReader<'n, 's> {
     spans: &'s mut StageSpans,
     unresolved: Vec<UnresolvedParameter<'n>>,
-    /// The variable, written name and span of each hyperparameter so far.
+    /// The environment variable, written name and span of each hyperparameter so far.
     declarations: Vec<(String, String, Range<usize>)>,
     is_valid: bool,
 }

@@ -72,13 +72,13 @@ struct OutcomeCount {
 pub(crate) fn predict(
     ctx: &ServerContext,
     state: &State,
-    index: u64,
+    raft_index: u64,
     submission: &ValidatedSubmission,
     request: &SubmitRequest,
 ) -> Result<CachePrediction, Status> {
     // Cloning is O(1): entities are shared.
     let mut state = state.clone();
-    let mut applier = DryRun { index };
+    let mut applier = DryRun { raft_index };
 
     let key = Uid::parse(&ulid::Ulid::generate().to_string())
         .ok_or_else(|| Status::internal("failed to parse a generated ULID"))?;
@@ -223,7 +223,7 @@ fn describe_pending_needs(run: &Run, stage: &StageName) -> String {
 
 /// Applies commands to the copy of the state.
 struct DryRun {
-    index: u64,
+    raft_index: u64,
 }
 
 impl DryRun {
@@ -253,10 +253,10 @@ impl DryRun {
         state: &mut State,
         command: Command,
     ) -> Result<CommandReply, runyard_state::CommandError> {
-        self.index += 1;
+        self.raft_index += 1;
         let wall = runyard_types::TimestampMs(wall_ms()).max(state.clock.wall);
         let at = EntryTimestamp { wall, delta: DurationMs::ZERO };
-        state.apply(self.index, at, command).outcome
+        state.apply(self.raft_index, at, command).outcome
     }
 }
 

@@ -22,6 +22,7 @@ pub(super) fn explain(state: &State, ctx: WhyContext<'_>, task: &Task, response:
         }
 
         if task.gate.is_some() {
+            // `next` is the command that is suggested to the user.
             response.next = format!("runyard gate approve {} --reason TEXT", task.key);
         }
         response.sentence = match task.reason.as_str() {
@@ -126,7 +127,7 @@ fn describe_unreachable_worker(
         return Some(description);
     }
 
-    let (since, until) = match node.liveness {
+    let (silent_since_ms, replaceable_at_ms) = match node.liveness {
         Liveness::Ready => return None,
         Liveness::Joined => {
             return Some(format!("it is on {}, which has never connected", node.name));
@@ -150,7 +151,7 @@ fn describe_unreachable_worker(
              returns first ({meanwhile})",
             node.name,
             node.liveness.as_str(),
-            format_rfc3339(TimestampMs(since)),
+            format_rfc3339(TimestampMs(silent_since_ms)),
         ));
     }
 
@@ -178,8 +179,8 @@ fn describe_unreachable_worker(
          still be running, and is kept if the node returns)",
         node.name,
         node.liveness.as_str(),
-        format_rfc3339(TimestampMs(since)),
-        format_rfc3339(TimestampMs(until)),
+        format_rfc3339(TimestampMs(silent_since_ms)),
+        format_rfc3339(TimestampMs(replaceable_at_ms)),
     ))
 }
 

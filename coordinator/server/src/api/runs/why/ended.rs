@@ -1,4 +1,6 @@
 //! Explains a finished task: the reason for its outcome, its exit status, and where to look next.
+//!
+//! A task is *overtaken* if a newer release made it skip its deployment or its promotion.
 
 use runyard_history::run_outcome::is_overtaken;
 use runyard_proto::v1::WhyResponse;

@@ -19,7 +19,7 @@ enum Shape {
     /// `1.500`.
     PointOrThousands,
     /// `1.234,5`, `1,2,3` or `007,1`.
-    Digits,
+    GroupedDigits,
     Text,
 }
 
@@ -62,7 +62,7 @@ impl Shape {
                 && rest.contains(',')
                 && rest.chars().all(is_grouping) =>
             {
-                Self::Digits
+                Self::GroupedDigits
             }
             _ if number.parse::<f64>().is_ok() => Self::Neutral,
             _ => Self::Text,
@@ -93,7 +93,10 @@ impl ShapeCounts {
     }
 
     fn has_only_commas(&self) -> bool {
-        self.has(&COMMAS) && !self.has(&POINTS) && !self.has(&[Shape::Digits]) && !self.is_text()
+        self.has(&COMMAS)
+            && !self.has(&POINTS)
+            && !self.has(&[Shape::GroupedDigits])
+            && !self.is_text()
     }
 }
 
@@ -102,7 +105,7 @@ pub(super) fn convert(
     table: &mut RawTable,
     delimiter: u8,
 ) -> Result<(), ResultsError> {
-    let is_code = |name: &str| {
+    let is_identifier = |name: &str| {
         // These roles' keys in `columns:` are also their conventional column names.
         let roles = ["cluster_id", "target_hash"];
         name == INDEX_COLUMN
@@ -120,7 +123,7 @@ pub(super) fn convert(
     }
 
     let columns: Vec<(&String, ShapeCounts, &mut RawColumn)> = (table.columns.iter_mut())
-        .filter(|(name, _)| !is_code(name))
+        .filter(|(name, _)| !is_identifier(name))
         .map(|(name, column)| (name, ShapeCounts::of(column), column))
         .collect();
     let any_column = |predicate: &dyn Fn(&str, &ShapeCounts) -> bool| {
@@ -135,7 +138,7 @@ pub(super) fn convert(
     let keeps_labels = delimiter == b','
         || any_column(&|name, counts| {
             is_label(name)
-                && (counts.has(&[Shape::Digits])
+                && (counts.has(&[Shape::GroupedDigits])
                     || (counts.has(&COMMAS) && !counts.has_only_commas()))
         });
     let commas_are_decimal = match delimiter {
@@ -160,9 +163,12 @@ pub(super) fn convert(
                 ));
             }
             *column = with_points(column);
-        } else if counts.has(&COMMAS) || counts.has(&[Shape::Digits]) {
-            let example =
-                example(if counts.has(&[Shape::Digits]) { &[Shape::Digits] } else { &COMMAS });
+        } else if counts.has(&COMMAS) || counts.has(&[Shape::GroupedDigits]) {
+            let example = example(if counts.has(&[Shape::GroupedDigits]) {
+                &[Shape::GroupedDigits]
+            } else {
+                &COMMAS
+            });
             table.warnings.push(format!(
                 "{file}: {example} (column `{short_name}`) is not read as a number, because its \
                  comma may separate thousands or items; write numbers like 1234.5"

@@ -69,6 +69,7 @@ fn delimiter_fit(mut records: Records<'_>) -> Option<(bool, usize)> {
     }
 
     let width = record.len();
+    // R's `write.table` starts each row with a name that has no column in the header.
     let rows_match_header = (0..SAMPLE_ROWS).all(|_| {
         !records.read_non_blank(&mut record).unwrap_or(false)
             || record.len() == width

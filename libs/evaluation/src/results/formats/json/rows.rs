@@ -11,7 +11,7 @@ use crate::results::raw::{RawColumn, RawTable, check_column_name};
 /// A table whose rows may have different keys.
 #[derive(Debug, Default)]
 pub(super) struct Rows {
-    rows: usize,
+    row_count: usize,
     columns: Vec<(String, RawColumn)>,
     by_name: BTreeMap<String, usize>,
     /// The column after the last one set. Most rows have their keys in the same order.
@@ -39,17 +39,17 @@ impl Rows {
 
         let (_, column) = &mut self.columns[index];
         let cell = value.cell(&mut self.buffer);
-        if column.len() <= self.rows {
-            column.pad_to(self.rows, CellKind::Null);
+        if column.len() <= self.row_count {
+            column.pad_to(self.row_count, CellKind::Null);
             return source.push_cell(column, cell);
         }
 
-        if column.get(self.rows) == cell {
+        if column.get(self.row_count) == cell {
             return Ok(());
         }
         Err(source.error(format!(
             "row {} has the key `{}` twice, with different values; write each key once",
-            self.rows + 1,
+            self.row_count + 1,
             shorten(name)
         )))
     }
@@ -60,16 +60,16 @@ impl Rows {
         }
 
         check_column_name(source.file, name)?;
-        source.check_table_size(self.rows, self.columns.len() + 1)?;
+        source.check_table_size(self.row_count, self.columns.len() + 1)?;
         self.by_name.insert(name.to_owned(), self.columns.len());
         self.columns.push((name.to_owned(), RawColumn::default()));
         Ok(self.columns.len() - 1)
     }
 
     pub(super) fn end_row(&mut self, source: &Source<'_>) -> Result<(), ResultsError> {
-        self.rows += 1;
+        self.row_count += 1;
         self.next_column = 0;
-        source.check_table_size(self.rows, self.columns.len())
+        source.check_table_size(self.row_count, self.columns.len())
     }
 
     /// Adds an object's entries to the current row, and ends it. `text` is the whole file.
@@ -88,6 +88,6 @@ impl Rows {
     }
 
     pub(super) fn into_table(self, source: &Source<'_>) -> Result<RawTable, ResultsError> {
-        source.build_table(self.rows, self.columns)
+        source.build_table(self.row_count, self.columns)
     }
 }

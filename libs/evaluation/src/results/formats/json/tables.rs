@@ -149,20 +149,22 @@ fn read_objects(
     object: Json<'_>,
     entries: &[Entry<'_>],
 ) -> Result<Option<RawTable>, ResultsError> {
-    const ROLES: [&str; 3] = ["y_true", "y_pred", "y_score"];
+    const WELL_KNOWN: [&str; 3] = ["y_true", "y_pred", "y_score"];
 
-    let is_cell = |name: &str, value: Json<'_>| {
+    let is_well_known_cell = |name: &str, value: Json<'_>| {
         if name.eq_ignore_ascii_case("correct") {
             matches!(value.text(), "0" | "1" | "0.0" | "1.0" | "true" | "false" | "null")
         } else {
-            source.is_id_column(name) || source.has_name_or_role(name, &ROLES, &ROLES)
+            source.is_id_column(name) || source.has_name_or_role(name, &WELL_KNOWN, &WELL_KNOWN)
         }
     };
     let keys_are_columns = entries.iter().any(|(name, cells)| {
-        cells.entries().all(|(_, value)| is_cell(name, value)) && cells.items().next().is_some()
+        cells.entries().all(|(_, value)| is_well_known_cell(name, value))
+            && cells.items().next().is_some()
     });
-    let keys_are_rows =
-        entries.iter().all(|(_, row)| row.entries().any(|(name, value)| is_cell(&name, value)));
+    let keys_are_rows = entries
+        .iter()
+        .all(|(_, row)| row.entries().any(|(name, value)| is_well_known_cell(&name, value)));
 
     match (keys_are_columns, keys_are_rows) {
         (false, false) => Ok(None),

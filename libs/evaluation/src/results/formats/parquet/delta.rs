@@ -14,6 +14,7 @@ pub(super) struct CheckedPages<R> {
 }
 
 impl<R> CheckedPages<R> {
+    /// Returns `None` if the page is invalid.
     fn check(&self, page: &Page) -> Option<()> {
         let streams = match page.encoding() {
             Encoding::DELTA_LENGTH_BYTE_ARRAY => 1,

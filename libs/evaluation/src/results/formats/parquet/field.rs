@@ -20,6 +20,7 @@ pub(super) struct Field {
     pub(super) leaves: Range<usize>,
     /// The definition level from which the node is present.
     definition: i16,
+    /// The repetition level of a value that continues this node's list.
     repetition: i16,
     is_repeated: bool,
     shape: Shape,

@@ -51,7 +51,7 @@ pub(super) fn check_footer(source: &Source<'_>, bytes: &[u8]) -> Result<(), Resu
             "more than the limit of {GROUPS_MAX} lists and structs; write fewer columns"
         )));
     }
-    source.check_table_size(0, leaves)
+    source.check_table_size(/* rows */ 0, leaves)
 }
 
 /// Checks a column chunk's codec and page headers.
