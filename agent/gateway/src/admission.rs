@@ -83,7 +83,7 @@ pub(crate) async fn admit(
                 return Ok(attempt);
             }
             // A new route has removed the replicas. Pick again once it is published.
-            Err(SlotShortage::Unavailable) => deployment.await_update(),
+            Err(SlotShortage::Unavailable) => deployment.wait_for_route_update(),
             Err(shortage) => {
                 revision.slots().count_rejection(now);
                 if is_random && let RevisionSelection::Weighted { user } = selection {

@@ -140,7 +140,7 @@ impl Deployment {
     }
 
     /// Waits for an update in progress, which removes replicas before it publishes the new split.
-    pub(crate) fn await_update(&self) {
+    pub(crate) fn wait_for_route_update(&self) {
         drop(self.lock());
     }
 

@@ -63,7 +63,7 @@ impl ReplicaState {
     }
 
     /// Returns whether the replica has ever been ready and is not in `tried`.
-    pub(crate) fn is_untried(&self, tried: &[Arc<Self>]) -> bool {
+    pub(crate) fn is_untried_and_was_ready(&self, tried: &[Arc<Self>]) -> bool {
         self.was_ever_ready() && !tried.iter().any(|candidate| std::ptr::eq(&**candidate, self))
     }
 

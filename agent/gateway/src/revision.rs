@@ -208,6 +208,6 @@ impl Revision {
     /// Returns whether the revision can take a request that has failed on the replicas in `tried`.
     pub(crate) fn can_retry(&self, tried: &[Arc<ReplicaState>]) -> bool {
         self.queues_while_starting() && self.ready_replicas() == 0
-            || self.slots().replicas().iter().any(|replica| replica.is_untried(tried))
+            || self.slots().replicas().iter().any(|replica| replica.is_untried_and_was_ready(tried))
     }
 }

@@ -132,7 +132,7 @@ impl ReplicaSlots {
 
         let start = self.requests as usize % self.replicas.len().max(1);
         let (before, after) = self.replicas.split_at(start);
-        let untried = after.iter().chain(before).filter(|replica| replica.is_untried(tried));
+        let untried = after.iter().chain(before).filter(|replica| replica.is_untried_and_was_ready(tried));
         if untried.clone().next().is_none() {
             return Err(SlotShortage::Unavailable);
         }

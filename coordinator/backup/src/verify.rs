@@ -11,7 +11,7 @@ use runyard_consensus::StateMachine as _;
 use runyard_datadir::blob_dir::parse_location;
 use runyard_encryption::EncryptionKey;
 use runyard_replication::{PublishedState, RaftStateMachine};
-use runyard_state::{BlobKind, State, check_invariants};
+use runyard_state::{BlobShape, State, check_invariants};
 use runyard_transport::ca::Ca;
 use runyard_types::{Digest, ProjectName};
 use serde::Serialize;
@@ -221,12 +221,12 @@ fn is_stored(
     store: &BlobStore,
     project: &ProjectName,
     digest: Digest,
-    kind: BlobKind,
+    kind: BlobShape,
 ) -> Result<bool, StoreError> {
     match kind {
-        BlobKind::Tree => has_tree_of_any_size(store, project, digest),
-        BlobKind::Blob => Ok(store.find_missing(project, &[digest]).is_empty()),
-        BlobKind::Manifest => {
+        BlobShape::Tree => has_tree_of_any_size(store, project, digest),
+        BlobShape::Blob => Ok(store.find_missing(project, &[digest]).is_empty()),
+        BlobShape::Manifest => {
             // A log's manifests form a chain, in which `before` names the next older one.
             let mut next = Some(digest);
             while let Some(digest) = next {
@@ -279,7 +279,7 @@ mod tests {
             let segment = SegmentRef { from: 0, to: 9, digest, lines: 0, last_at_ms: 7 };
             let before = Some(put(&SegmentList { segments: vec![segment], before: None }));
             let newest = put(&SegmentList { segments: Vec::new(), before });
-            let found = is_stored(&store, &project, newest, BlobKind::Manifest).expect("it reads");
+            let found = is_stored(&store, &project, newest, BlobShape::Manifest).expect("it reads");
             assert_eq!(found, is_whole);
         }
     }

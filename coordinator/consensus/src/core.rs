@@ -66,7 +66,7 @@ pub struct RaftCore {
     /// A snapshot offered by a leader and currently being downloaded.
     pending_offer: Option<(SnapshotMeta, Message)>,
     /// Number of messages rejected as protocol violations.
-    rejected_messages: u64,
+    protocol_violations: u64,
     /// Ticks since startup.
     ticks: u64,
     /// Term and tick of this peer's last leadership transfer.
@@ -169,7 +169,7 @@ impl RaftCore {
             commit_unwritten: false,
             vote_written: (term, vote),
             pending_offer: None,
-            rejected_messages: 0,
+            protocol_violations: 0,
             ticks: 0,
             last_transfer: (0, 0),
             last_transfer_target: 0,

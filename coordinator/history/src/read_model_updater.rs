@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use runyard_support::error_chain;
+use runyard_transport::retry::Backoff;
 use runyard_transport::task::{BlockingError, blocking};
 use tokio_util::sync::CancellationToken;
 
@@ -63,7 +64,7 @@ async fn index_events(
     stop: &CancellationToken,
 ) {
     let mut changes = ctx.replicated.watch();
-    let mut pause = RETRY_MIN;
+    let mut failures = 0_u32;
     while !stop.is_cancelled() {
         changes.mark_unchanged();
         // Load the flag before taking the view, so that the view is at least as recent.
@@ -80,15 +81,16 @@ async fn index_events(
         });
 
         if let Some(pause_max) = pause_max(update.await) {
+            let pause = Backoff::new(RETRY_MIN, pause_max).ceiling(failures);
             tokio::select! {
                 // Cancel-safe: a timer and a cancellation token.
                 () = tokio::time::sleep(pause) => {}
                 () = stop.cancelled() => break,
             }
-            pause = (pause * 2).min(pause_max);
+            failures = failures.saturating_add(1);
             continue;
         }
-        pause = RETRY_MIN;
+        failures = 0;
 
         // Each batch wakes every database thread, so wait and combine many changes into one batch.
         tokio::select! {

@@ -41,7 +41,7 @@ pub(crate) fn trigger_view(run: &Run) -> Option<v1::Trigger> {
 /// Returns what keeps the run from starting, as words that follow "waiting for". Empty if nothing
 /// does.
 pub fn waiting_for(state: &State, run: &Run) -> String {
-    match state.hold_on(run) {
+    match state.start_hold(run) {
         None => String::new(),
         Some(RunHold::Approval) => {
             format!("an operator to approve the fork's commit with `runyard approve {}`", run.name)

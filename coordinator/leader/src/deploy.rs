@@ -143,7 +143,7 @@ fn deploy_stage_command(
 
     let command = state.check_may_release(run).and_then(|()| {
         let spec = revision_spec(read_text, state, run, stage, deploy, task)?;
-        if !state.has_release_policy() {
+        if !state.version_has_release_policy() {
             state.check_deploy_stage(run, stage, deploy)?;
         }
         check_gateways(state, &spec)?;

@@ -36,13 +36,13 @@ pub(crate) fn address_variables(state: &State, run: &Run, task: &Task) -> Vec<(S
         };
         Some((deployment_variable(name), url))
     };
-    state.staged_revisions(run, stage).into_iter().filter_map(variable).collect()
+    state.upstream_revisions(run, stage).into_iter().filter_map(variable).collect()
 }
 
 /// Returns `RUNYARD_REVISION_<NAME>` for each deploy stage upstream of `stage`. They are part of its
 /// cache key, so that a smoke test is not restored from a run that tested another revision.
 pub fn revision_variables(state: &State, run: &Run, stage: &Stage) -> BTreeMap<String, String> {
-    let mut revisions = state.staged_revisions(run, stage);
+    let mut revisions = state.upstream_revisions(run, stage);
     revisions.sort_by_key(|(_, _, revision)| revision.number);
     let variable = |(_, deploy, revision): (_, &Deploy, &Revision)| {
         let suffix = variable_suffix(deploy.name.as_str());

@@ -31,7 +31,7 @@ const BYTES_MAX: usize = 16 << 20;
 
 /// Returns whether the stage's git requirements are resolved to commits. Those of a version 1 file
 /// are not, because that would change its cache keys.
-pub fn are_pinned(run: &Run, stage: &Stage) -> bool {
+pub fn needs_pinning(run: &Run, stage: &Stage) -> bool {
     run.pipeline.version >= 2 && requirements_file(stage).is_some()
 }
 

@@ -101,6 +101,6 @@ fn watched_attempt<'a>(state: &'a State, key: &AttemptKey) -> Option<(&'a Stage,
     let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
     let is_running =
         attempt.started_at.is_some() && attempt.outcome.is_none() && attempt.stop.is_none();
-    (is_running && state.records_diagnoses() && hang_policy(stage).is_some())
+    (is_running && state.version_records_diagnoses() && hang_policy(stage).is_some())
         .then_some((stage, attempt))
 }

@@ -73,7 +73,7 @@ pub fn hide_serving_features(set: &mut wire::DesiredSet, capabilities: AgentCapa
 ///
 /// No stage of a version 2 file runs on such an agent, so these stages always store links.
 pub(crate) fn allow_symlinks(state: &State, set: &mut wire::DesiredSet) {
-    if set.workers.is_empty() || !state.supports_symlinks() {
+    if set.workers.is_empty() || !state.version_supports_symlinks() {
         return;
     }
 

@@ -10,7 +10,7 @@ use runyard_state::entity::{Role, Run};
 /// Returns a message that says what the owner lacks and how to proceed.
 pub fn check_owner_may_submit(state: &State, run: &Run) -> Result<(), String> {
     // Older state versions skip the check, because no other user could take over a refused run.
-    if !state.records_retrying_user() {
+    if !state.version_records_retrying_user() {
         return Ok(());
     }
 

@@ -66,7 +66,7 @@ pub fn task_readiness(
     let is_mount = |input: &ResolvedInput| matches!(input.source, ResolvedSource::Mount { .. });
     let is_sweep = task.sweep().is_some();
     let needs_lookup = stage.image.is_some()
-        || git_requirements::are_pinned(run, stage)
+        || git_requirements::needs_pinning(run, stage)
         || is_sweep && inputs.iter().any(is_mount);
     if (is_sweep || stage_spec::runs_on_coordinator(stage)) && !needs_lookup {
         return Ok(TaskReadiness::Resolved(Resolution::Begin { inputs }));

@@ -132,7 +132,7 @@ pub fn next_archive_batch(
         project_runs.map(|run| (Arc::clone(run), state.tasks_of(run).cloned().collect())).collect();
     let names: Vec<RunName> = runs.iter().map(|(run, _)| run.name.clone()).collect();
     let runs_digest = state.archived_runs_digest(&project, &names);
-    let supports_rewrite = state.supports_replica_archive_and_run_delete();
+    let supports_rewrite = state.version_supports_replica_archive_and_run_delete();
     Some(ArchiveBatch {
         project,
         archive,

@@ -90,7 +90,7 @@ pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option
 /// Selects where a stage's worker gets metrics from, in addition to `$RUNYARD_METRICS`.
 pub(crate) fn set_metric_sources(state: &State, spec: &mut WorkerSpec) {
     const URI: &str = "MLFLOW_TRACKING_URI";
-    spec.merges_metrics = state.supports_merged_metrics() && spec.preparation.is_empty();
+    spec.merges_metrics = state.version_supports_merged_metrics() && spec.preparation.is_empty();
     let has_own_server = spec.env.contains_key(URI) || spec.secrets.iter().any(|name| name == URI);
     spec.serves_mlflow = spec.merges_metrics && spec.pipeline_version >= 2 && !has_own_server;
 }

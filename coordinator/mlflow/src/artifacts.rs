@@ -14,7 +14,7 @@ use crate::body;
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::{MlflowError, MlflowResult};
-use crate::ownership::{ChangeKind, check_may_change_model_id, check_may_change_run_id};
+use crate::ownership::{ChangeKind, check_may_change_model_id, check_may_change_run_by_id};
 use crate::request::{MlflowPath, MlflowRequest};
 use crate::response::{empty_reply, reply};
 use crate::route::{MlflowRoute, route};
@@ -47,7 +47,7 @@ async fn locate_writable(
     let location = locate(ctx, caller, path)?;
     match &location.owner {
         ArtifactOwner::Run(id) => {
-            check_may_change_run_id(ctx, caller, id, ChangeKind::Content).await?
+            check_may_change_run_by_id(ctx, caller, id, ChangeKind::Content).await?
         }
         ArtifactOwner::Model(id) => {
             check_may_change_model_id(ctx, caller, id, ChangeKind::Content).await?
@@ -78,7 +78,7 @@ async fn list_of_run(
 ) -> MlflowResult {
     let id = request.fields().run_id()?;
     let tracking = caller.tracking(&ctx);
-    let path = &normalize(request.fields().optional_text("path")?.unwrap_or_default())?;
+    let path = &normalize(request.fields().non_empty_text("path")?.unwrap_or_default())?;
     let root_uri = tracking.snapshot().await?.run(id)?.artifact_uri.clone();
     let entries = tracking.list_artifacts(&ArtifactOwner::Run(id.to_owned()), path).await?;
     reply(json!({ "root_uri": root_uri, "files": file_infos(path, entries) }))
@@ -91,7 +91,7 @@ async fn list_of_model(
     request: MlflowRequest,
 ) -> MlflowResult {
     let tracking = caller.tracking(&ctx);
-    let path = request.fields().optional_text("artifact_directory_path")?.unwrap_or_default();
+    let path = request.fields().non_empty_text("artifact_directory_path")?.unwrap_or_default();
     let path = &normalize(path)?;
     let root_uri = tracking.snapshot().await?.active_model(&id)?.artifact_uri.clone();
     let entries = tracking.list_artifacts(&ArtifactOwner::Model(id), path).await?;

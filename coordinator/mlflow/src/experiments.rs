@@ -31,7 +31,7 @@ async fn create(
 ) -> MlflowResult {
     let fields = request.fields();
     // Every later client of the experiment would write its files there, and load models from there, with its own credentials.
-    if fields.optional_text("artifact_location")?.is_some() {
+    if fields.non_empty_text("artifact_location")?.is_some() {
         return Err(MlflowError::invalid(
             "Runyard stores an experiment's artifacts itself; omit `artifact_location`",
         ));

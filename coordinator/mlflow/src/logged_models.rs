@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::MlflowResult;
-use crate::ownership::{ChangeKind, check_may_change_model_id, check_may_change_run_id};
+use crate::ownership::{ChangeKind, check_may_change_model_id, check_may_change_run_by_id};
 use crate::request::{MlflowPath, MlflowRequest, missing_field_error};
 use crate::response::{empty_reply, reply};
 use crate::route::{MlflowRoute, route};
@@ -55,7 +55,7 @@ async fn create(
 
     // The client resolves `runs:/RUN/NAME` to the newest such model, so this is a change to the run's files.
     if let Some(run_id) = &new_model.source_run_id {
-        check_may_change_run_id(&ctx, &caller, run_id, ChangeKind::Content).await?;
+        check_may_change_run_by_id(&ctx, &caller, run_id, ChangeKind::Content).await?;
     }
 
     let model = caller.tracking(&ctx).create_model(new_model).await?;

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::{MlflowError, MlflowResult};
-use crate::ownership::{self, ChangeKind, check_may_change_run_id};
+use crate::ownership::{self, ChangeKind, check_may_change_run_by_id};
 use crate::request::{MlflowRequest, RequestFields, missing_field_error};
 use crate::response::empty_reply;
 use crate::route::{MlflowRoute, route};
@@ -150,7 +150,7 @@ async fn delete_tag(
     let id = request.fields().run_id()?;
     let key = request.fields().text("key")?;
     tags::check_tag_not_reserved(key)?;
-    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).delete_run_tag(id, key).await?;
     empty_reply()
 }
@@ -180,7 +180,7 @@ async fn log_inputs(
     }
 
     let id = fields.run_id()?;
-    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).log_inputs(id, datasets, models).await?;
     empty_reply()
 }
@@ -197,7 +197,7 @@ async fn log_outputs(
         models.push(ModelOutput { model_id, step: output.integer("step")?.unwrap_or_default() });
     }
 
-    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).log_outputs(id, models).await?;
     empty_reply()
 }
@@ -224,7 +224,7 @@ async fn log_model(
         }
     }
 
-    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).append_model_history(id, model.into()).await?;
     empty_reply()
 }

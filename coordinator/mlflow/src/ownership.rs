@@ -89,7 +89,7 @@ fn check_stage(
 }
 
 /// Checks that the caller may make a change to the run `id`.
-pub(crate) async fn check_may_change_run_id(
+pub(crate) async fn check_may_change_run_by_id(
     ctx: &MlflowContext,
     caller: &MlflowCaller,
     id: &str,

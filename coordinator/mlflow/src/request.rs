@@ -118,23 +118,23 @@ impl<'a> RequestFields<'a> {
 
     /// Returns a required, non-empty string.
     pub(crate) fn text(self, name: &str) -> Result<&'a str, MlflowError> {
-        self.optional_text(name)?.ok_or_else(|| missing_field_error(name))
+        self.non_empty_text(name)?.ok_or_else(|| missing_field_error(name))
     }
 
     /// Returns a string, or `None` if it is absent or empty.
-    pub(crate) fn optional_text(self, name: &str) -> Result<Option<&'a str>, MlflowError> {
+    pub(crate) fn non_empty_text(self, name: &str) -> Result<Option<&'a str>, MlflowError> {
         Ok(self.text_if_present(name)?.filter(|text| !text.is_empty()))
     }
 
     /// Returns an owned string, or `None` if it is absent or empty.
     pub(crate) fn optional_string(self, name: &str) -> Result<Option<String>, MlflowError> {
-        Ok(self.optional_text(name)?.map(str::to_owned))
+        Ok(self.non_empty_text(name)?.map(str::to_owned))
     }
 
     /// Returns `run_id`, which old clients call `run_uuid`.
     pub(crate) fn run_id(self) -> Result<&'a str, MlflowError> {
-        let legacy_id = self.optional_text("run_uuid")?;
-        self.optional_text("run_id")?.or(legacy_id).ok_or_else(|| missing_field_error("run_id"))
+        let legacy_id = self.non_empty_text("run_uuid")?;
+        self.non_empty_text("run_id")?.or(legacy_id).ok_or_else(|| missing_field_error("run_id"))
     }
 
     /// Returns a string, which may be empty, or `None` if it is absent.
@@ -242,7 +242,7 @@ impl<'a> RequestFields<'a> {
 
     /// Returns the offset in `page_token`, which is a decimal number, or 0 for the first page.
     pub(crate) fn page_offset(self) -> Result<usize, MlflowError> {
-        let Some(token) = self.optional_text("page_token")? else { return Ok(0) };
+        let Some(token) = self.non_empty_text("page_token")? else { return Ok(0) };
         let offset = token.parse::<u32>().map(|offset| offset as usize);
         offset.map_err(|_| wrong_type("page_token", "the `next_page_token` of an earlier response"))
     }

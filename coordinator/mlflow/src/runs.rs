@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::MlflowResult;
-use crate::ownership::{ChangeKind, check_may_change_run_id};
+use crate::ownership::{ChangeKind, check_may_change_run_by_id};
 use crate::request::MlflowRequest;
 use crate::response::{empty_reply, reply};
 use crate::route::{MlflowRoute, route};
@@ -77,7 +77,7 @@ async fn update(
     }
 
     let id = fields.run_id()?;
-    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Values).await?;
     let run = caller.tracking(&ctx).update_run(id, update).await?;
     reply(json!({ "run_info": views::run_info(&run) }))
 }
@@ -89,7 +89,7 @@ async fn delete(
 ) -> MlflowResult {
     let id = request.fields().run_id()?;
     // `Content` covers deleting, restoring and changing files; `Values` only what is logged.
-    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Content).await?;
+    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Content).await?;
     caller.tracking(&ctx).delete_run(id).await?;
     empty_reply()
 }
@@ -100,7 +100,7 @@ async fn restore(
     request: MlflowRequest,
 ) -> MlflowResult {
     let id = request.fields().run_id()?;
-    check_may_change_run_id(&ctx, &caller, id, ChangeKind::Content).await?;
+    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Content).await?;
     caller.tracking(&ctx).restore_run(id).await?;
     empty_reply()
 }

@@ -96,8 +96,8 @@ async fn logged_models(
         search.datasets.push(dataset_selector(dataset)?);
     }
     for order in fields.objects("order_by")? {
-        let has_dataset = order.optional_text("dataset_name")?.is_some()
-            || order.optional_text("dataset_digest")?.is_some();
+        let has_dataset = order.non_empty_text("dataset_name")?.is_some()
+            || order.non_empty_text("dataset_digest")?.is_some();
         search.order_by.push(ModelOrder {
             field_name: order.text("field_name")?.to_owned(),
             is_ascending: order.flag("ascending")?.unwrap_or(true),

@@ -31,7 +31,7 @@ pub fn with_idempotency_key(
     view.state.check_version_allows(&command).map_err(|refusal| refusal_status(&refusal))?;
 
     Ok(match key {
-        Some(key) if view.state.caches_command_replies() => {
+        Some(key) if view.state.version_caches_command_replies() => {
             Command::Once(Box::new(IdempotentCommand { key: key.digest(), command }))
         }
         _ => command,

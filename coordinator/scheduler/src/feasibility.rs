@@ -10,7 +10,7 @@ use crate::constraints::{
 };
 use crate::explain::{NodeSummary, count_suitable_devices, largest_node};
 use crate::format::{format_cpus, format_label, format_list, format_share};
-use crate::part_feasibility::missing_part;
+use crate::part_feasibility::missing_gpu_part;
 use crate::{ClusterSnapshot, Device, Node};
 
 /// Maximum number of nodes listed by name, with their exclusion reasons, in an error.
@@ -85,7 +85,7 @@ pub fn check_ever_schedulable(
         return Err(Unschedulable::NoNodes);
     };
     if fitting_count == 0 {
-        if let Some((cause, remedy)) = missing_part(cluster, resources) {
+        if let Some((cause, remedy)) = missing_gpu_part(cluster, resources) {
             return Err(Unschedulable::NoGpuPart { cause, remedy });
         }
         return Err(match node_exclusions(cluster, resources) {

@@ -11,7 +11,7 @@ use crate::{ClusterSnapshot, Device};
 /// Returns the cause and a remedy if the share or the MIG profile is what no device provides.
 /// Returns `None` if some device provides it, or if the other requirements already exclude them
 /// all.
-pub(crate) fn missing_part(
+pub(crate) fn missing_gpu_part(
     cluster: &ClusterSnapshot,
     resources: &Resources,
 ) -> Option<(String, String)> {

@@ -9,7 +9,7 @@ mod reservations;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::reservations::ClassReservations;
+use self::reservations::PriorityReservations;
 use crate::accounts::FairAccounts;
 use crate::backfill::ResourceHold;
 use crate::candidates::{CandidateNodes, pick_once};
@@ -115,7 +115,7 @@ impl<'a> SchedulingPass<'a> {
     }
 
     fn run_priority_class(&mut self, entries: &[QueueEntry]) {
-        let mut reservations = ClassReservations::new(self, entries);
+        let mut reservations = PriorityReservations::new(self, entries);
         let lasting = reservations.lasting_demands();
         for &demand in &lasting {
             self.try_place(demand, &mut reservations);
@@ -167,7 +167,7 @@ impl<'a> SchedulingPass<'a> {
     }
 
     /// Places the demand and returns `true`, or adds it to the waiting demands.
-    fn try_place(&mut self, demand: usize, reservations: &mut ClassReservations) -> bool {
+    fn try_place(&mut self, demand: usize, reservations: &mut PriorityReservations) -> bool {
         let class = self.class_indexes[demand];
         let holds_ahead = self.holds.len();
         let is_over_quota = !self.quotas.admits(&self.queue[demand]);

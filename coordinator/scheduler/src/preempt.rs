@@ -53,7 +53,7 @@ pub struct PreemptibleAttempt {
     /// The waiting task whose reserved resources the attempt uses.
     pub borrowed_from: Option<TaskKey>,
     /// Whether the task was preempted so recently that only `borrowed_from` may preempt it again.
-    pub is_protected: bool,
+    pub was_recently_preempted: bool,
 }
 
 impl PreemptibleAttempt {
@@ -70,7 +70,7 @@ impl PreemptibleAttempt {
             lost_work: PreemptionCost::default(),
             trial_behavior: None,
             borrowed_from: None,
-            is_protected: false,
+            was_recently_preempted: false,
         }
     }
 }

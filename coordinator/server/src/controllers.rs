@@ -75,7 +75,7 @@ pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &Cance
 
 /// Wakes the controllers when the blob store has fetched data in the background that a pass needed.
 async fn wake_after_prefetches(ctx: ControllerContext, stop: CancellationToken) {
-    let mut prefetches_done = ctx.store.watch_pending();
+    let mut prefetches_done = ctx.store.watch_prefetches();
     while let Some(Ok(())) = stop.run_until_cancelled(prefetches_done.changed()).await {
         ctx.soft_state.wake_controllers();
     }

@@ -88,7 +88,7 @@ impl TrackingHost for ReplicatedHost {
 
     fn admit(&self, project: &ProjectName, enforces_quota: bool) -> Result<(), TrackingError> {
         let view = self.replicated.local_view();
-        if !view.state.stores_tracking_data() {
+        if !view.state.version_stores_tracking_data() {
             return Err(TrackingError::Refused(
                 "MLflow tracking starts only after the upgrade is finalized; when all coordinators \
                  are upgraded, run `runyard cluster finalize`"

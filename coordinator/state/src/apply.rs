@@ -85,7 +85,7 @@ impl State {
         let next_event = if entry_has_events { newest_position + 1 } else { 0 };
         let mut ctx = ApplyContext { index, next_event, events: Vec::new() };
 
-        let releases_before = self.has_release_policy().then(|| self.releases.clone());
+        let releases_before = self.version_has_release_policy().then(|| self.releases.clone());
         let outcome = self.dispatch(&mut ctx, command);
         // Whatever starts, ends or holds up a stage or a rollout emits an event, so without one no
         // release can have changed.

@@ -13,7 +13,7 @@ use crate::blob_lifetime::BlobLifetime;
 pub struct BlobRef<'a> {
     pub project: &'a ProjectName,
     pub digest: Digest,
-    pub shape: BlobKind,
+    pub shape: BlobShape,
     pub owner: BlobOwner<'a>,
     pub part: BlobPart<'a>,
     pub kind: StorageKind,
@@ -31,7 +31,7 @@ impl<'a> BlobRef<'a> {
         Self {
             project,
             digest,
-            shape: BlobKind::Tree,
+            shape: BlobShape::Tree,
             owner,
             part: BlobPart::Content,
             kind,
@@ -74,7 +74,7 @@ impl fmt::Display for BlobRef<'_> {
 
 /// How a referenced object is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum BlobKind {
+pub enum BlobShape {
     /// The root of a tree.
     Tree,
     /// A single blob.

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use runyard_types::{Digest, ProjectName};
 
 use crate::blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
-use crate::blob_ref::{BlobKind, BlobOwner, BlobPart, BlobRef, StorageKind};
+use crate::blob_ref::{BlobShape, BlobOwner, BlobPart, BlobRef, StorageKind};
 use crate::entity::{Ancestor, ResolvedSource, RetainedData, Run, Task};
 use crate::state::State;
 
@@ -66,7 +66,7 @@ impl State {
         }
         if let Some(manifest) = self.archives.get(project).and_then(|archive| archive.manifest) {
             let blob = BlobRef::new(project, BlobOwner::Archive, StorageKind::History, manifest);
-            visit(BlobRef { shape: BlobKind::Manifest, ..blob });
+            visit(BlobRef { shape: BlobShape::Manifest, ..blob });
         }
     }
 
@@ -79,7 +79,7 @@ impl State {
                 if let Some(digest) = version.gate_record {
                     visit(BlobRef {
                         digest,
-                        shape: BlobKind::Blob,
+                        shape: BlobShape::Blob,
                         part: BlobPart::GateRecord,
                         ..blob
                     });
@@ -208,7 +208,7 @@ impl RetentionRules {
                     let blob = BlobRef::new(self.project(), owner, StorageKind::Logs, digest);
                     visit(BlobRef {
                         part,
-                        shape: BlobKind::Manifest,
+                        shape: BlobShape::Manifest,
                         ..blob.with_lifetime(lifetime)
                     });
                 }
@@ -246,7 +246,7 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
     // this run, or of the run that made the model which the gate compared with.
     if let Some(gate) = &task.gate {
         let blob = task_blob(StorageKind::History, gate.record);
-        visit(BlobRef { part: BlobPart::GateRecord, shape: BlobKind::Blob, ..blob });
+        visit(BlobRef { part: BlobPart::GateRecord, shape: BlobShape::Blob, ..blob });
     }
 
     let lifetime = retention.lifetime_by_retention(RetainedData::Checkpoints);

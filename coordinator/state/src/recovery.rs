@@ -56,7 +56,7 @@ impl State {
 
         // Gated on the state version: a follower with an older binary would drop the floor and
         // assign different numbers after its upgrade.
-        if self.skips_forgotten_numbers() {
+        if self.version_skips_forgotten_numbers() {
             let newest = self
                 .deployments
                 .values()
@@ -79,7 +79,7 @@ impl State {
     /// reported its workers.
     fn mark_ready_nodes_unreachable(&mut self) {
         let now = self.clock.elapsed;
-        let has_leases = self.supports_exclusive_stages();
+        let has_leases = self.version_supports_exclusive_stages();
         let is_ready = |name: &&NodeName| self.nodes[*name].liveness == Liveness::Ready;
         let ready_nodes: Vec<NodeName> = self.nodes.keys().filter(is_ready).cloned().collect();
 
@@ -95,7 +95,7 @@ impl State {
     /// Returns whether the cluster was ever re-bootstrapped, so that nodes may be running work that
     /// the state does not know.
     pub(crate) fn was_rebootstrapped(&self) -> bool {
-        self.run_numbers_floor > 0 && self.skips_forgotten_numbers()
+        self.run_numbers_floor > 0 && self.version_skips_forgotten_numbers()
     }
 
     /// Returns the attempts of `workers` that the state lost in a re-bootstrap.
@@ -111,7 +111,7 @@ impl State {
     /// Returns the number for a deployment's next revision, skipping any that may have been lost in
     /// a re-bootstrap.
     pub(crate) fn next_revision_number(&self, deployment: &Deployment) -> u32 {
-        let floor = if self.skips_forgotten_numbers() { self.revisions_floor } else { 0 };
+        let floor = if self.version_skips_forgotten_numbers() { self.revisions_floor } else { 0 };
         deployment.newest_revision_number().max(floor) + 1
     }
 

@@ -199,189 +199,189 @@ impl State {
 
     /// Returns the elapsed clock, which attempts record in addition to the wall time because that
     /// may jump. `None` before version 3.
-    pub(crate) fn elapsed_if_recorded(&self) -> Option<DurationMs> {
+    pub(crate) fn elapsed_if_version_records_it(&self) -> Option<DurationMs> {
         (self.version >= V3).then_some(self.clock.elapsed)
     }
 
     /// Returns whether a log's manifest may link to a previous one. Older binaries read only the
     /// newest.
-    pub fn supports_manifest_chains(&self) -> bool {
+    pub fn version_supports_manifest_chains(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether runs record who retried them.
-    pub fn records_retrying_user(&self) -> bool {
+    pub fn version_records_retrying_user(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether replicas can be archived and runs can be deleted.
-    pub fn supports_replica_archive_and_run_delete(&self) -> bool {
+    pub fn version_supports_replica_archive_and_run_delete(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether all coordinators can use a bucket for their blobs, and follow a move of the
     /// shared blob store.
-    pub fn supports_buckets_and_blob_moves(&self) -> bool {
+    pub fn version_supports_buckets_and_blob_moves(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether the cluster makes scheduled backups.
-    pub fn makes_scheduled_backups(&self) -> bool {
+    pub fn version_makes_scheduled_backups(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether device changes during a session, and the device utilization of attempts, are
     /// recorded.
-    pub fn records_device_updates(&self) -> bool {
+    pub fn version_records_device_updates(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether attempts record the cost of their devices.
-    pub(crate) fn records_device_costs(&self) -> bool {
+    pub(crate) fn version_records_device_costs(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether stages may run in containers and nodes report their container runtime.
-    pub fn supports_container_stages(&self) -> bool {
+    pub fn version_supports_container_stages(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether a task can preempt borrowers of its reservation and other users' trials.
-    pub fn preempts_within_class(&self) -> bool {
+    pub fn version_preempts_within_class(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether projects can store what MLflow clients log.
-    pub fn stores_tracking_data(&self) -> bool {
+    pub fn version_stores_tracking_data(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether rollouts record their steps, and revisions their alarms.
-    pub fn has_rollout_steps(&self) -> bool {
+    pub fn version_has_rollout_steps(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether hangs and the errors of ranks are recorded.
-    pub fn records_diagnoses(&self) -> bool {
+    pub fn version_records_diagnoses(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether unreferenced blobs may be deleted.
-    pub fn collects_blobs(&self) -> bool {
+    pub fn version_collects_blobs(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether attempts can be evicted.
-    pub fn supports_eviction(&self) -> bool {
+    pub fn version_supports_eviction(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether nodes may report an end time.
-    pub fn supports_node_end_times(&self) -> bool {
+    pub fn version_supports_node_end_times(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether node reachability details and the results of connectivity probes are
     /// recorded.
-    pub fn records_node_connectivity(&self) -> bool {
+    pub fn version_records_node_connectivity(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether nodes record their gateway's URL in addition to its address.
-    pub fn records_gateway_urls(&self) -> bool {
+    pub fn version_records_gateway_urls(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether nodes can have taints.
-    pub fn supports_taints(&self) -> bool {
+    pub fn version_supports_taints(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether nodes record their unkillable workers and keep the reasons up to date.
-    pub(crate) fn records_wedged_workers(&self) -> bool {
+    pub(crate) fn version_records_wedged_workers(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether exclusive stages are supported.
-    pub(crate) fn supports_exclusive_stages(&self) -> bool {
+    pub(crate) fn version_supports_exclusive_stages(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether the numbers of attempts and revisions that were lost in a re-bootstrap from an
     /// older state are skipped, and the workers of such attempts are stopped.
-    pub(crate) fn skips_forgotten_numbers(&self) -> bool {
+    pub(crate) fn version_skips_forgotten_numbers(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether a task that was restored from the cache and is then rerun is treated like
     /// any other task.
-    pub(crate) fn emits_rerun_events(&self) -> bool {
+    pub(crate) fn version_emits_rerun_events(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether an empty, incomplete seal reopens a completed log.
-    pub(crate) fn supports_log_reopening(&self) -> bool {
+    pub(crate) fn version_supports_log_reopening(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether a completed, non-empty log stays complete when the attempt's result does not
     /// know its length.
-    pub(crate) fn keeps_completed_logs(&self) -> bool {
+    pub(crate) fn version_keeps_completed_logs(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether tokens record when they became invalid and are eventually purged.
-    pub(crate) fn purges_invalid_tokens(&self) -> bool {
+    pub(crate) fn version_purges_invalid_tokens(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether replies are cached, which makes retried commands idempotent.
-    pub fn caches_command_replies(&self) -> bool {
+    pub fn version_caches_command_replies(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether a failed deploy stage reports which revision serves instead.
-    pub(crate) fn reports_serving_revision(&self) -> bool {
+    pub(crate) fn version_reports_serving_revision(&self) -> bool {
         self.version >= V3
     }
 
     /// Returns whether rollbacks are recorded by model digest, and block that model.
-    pub(crate) fn blocks_rolled_back_models(&self) -> bool {
+    pub(crate) fn version_blocks_rolled_back_models(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether `apply` records releases and enforces the release policy.
-    pub fn has_release_policy(&self) -> bool {
+    pub fn version_has_release_policy(&self) -> bool {
         self.version >= V5
     }
 
     /// Returns whether versions record what they were made from, and data triggers exist.
-    pub(crate) fn has_provenance_and_data_triggers(&self) -> bool {
+    pub(crate) fn version_has_provenance_and_data_triggers(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether aliases retain their full history of moves.
-    pub(crate) fn keeps_alias_history(&self) -> bool {
+    pub(crate) fn version_keeps_alias_history(&self) -> bool {
         self.version < V3
     }
 
     /// Returns whether a gate can run a matrix evaluation on another model.
-    pub fn supports_matrix_references(&self) -> bool {
+    pub fn version_supports_matrix_references(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether all coordinators can read trees that have symbolic links.
-    pub fn supports_symlinks(&self) -> bool {
+    pub fn version_supports_symlinks(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether all coordinators can read the lines that agents add to a metric series.
-    pub fn supports_merged_metrics(&self) -> bool {
+    pub fn version_supports_merged_metrics(&self) -> bool {
         self.version >= V4
     }
 
     /// Returns whether the usage of ended attempts is recorded for fair share and reports.
-    pub fn records_usage(&self) -> bool {
+    pub fn version_records_usage(&self) -> bool {
         self.version >= V4
     }
 

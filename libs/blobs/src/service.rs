@@ -117,7 +117,7 @@ impl BlobService {
 
     /// Records the service's byte counts in `traffic`.
     #[must_use]
-    pub fn with_traffic(mut self, traffic: Arc<BlobTraffic>) -> Self {
+    pub fn with_traffic_counters(mut self, traffic: Arc<BlobTraffic>) -> Self {
         self.traffic = traffic;
         self
     }

@@ -150,7 +150,7 @@ fn resolutions(state: &State, repository: &SimRepository) -> Vec<(TaskKey, Resol
     let mut items = Vec::new();
     for (project, name, stage_name) in state.resolvable_stages.iter() {
         let Some(run) = state.run(project, name) else { continue };
-        if state.hold_on(run).is_some() || run.awaited_approver(stage_name).is_some() {
+        if state.start_hold(run).is_some() || run.awaited_approver(stage_name).is_some() {
             continue;
         }
         let tasks = state.stage_tasks(project, name, stage_name);

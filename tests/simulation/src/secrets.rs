@@ -129,7 +129,7 @@ impl SecretsDelivery {
                 let run = state.run(&key.task.project, run)?;
                 let acts_for_repository = run.policy.trigger.is_some() && run.retried_by.is_none();
                 let may = acts_for_repository
-                    || !state.records_retrying_user()
+                    || !state.version_records_retrying_user()
                     || has_role(state, run.owner(), Role::Submitter);
                 Some(run.pipeline.stage(stage.as_str()).filter(|_| may)?.secrets.iter().collect())
             }

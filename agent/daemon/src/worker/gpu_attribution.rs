@@ -42,14 +42,14 @@ impl ShareState {
         } else {
             self.unknown_samples = self.unknown_samples.saturating_add(1);
         }
-        self.was_unchecked |= self.is_unchecked();
+        self.was_unchecked |= self.is_usage_unknown();
     }
 
     pub(super) fn is_over_limit(&self) -> bool {
         self.over_samples >= OVER_SAMPLES
     }
 
-    pub(super) fn is_unchecked(&self) -> bool {
+    pub(super) fn is_usage_unknown(&self) -> bool {
         self.unknown_samples >= UNCHECKED_SAMPLES
     }
 }

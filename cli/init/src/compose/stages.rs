@@ -197,7 +197,7 @@ impl<'a> PipelineComposer<'a> {
         let mut names = BTreeSet::new();
         for missing in &self.repository.missing_data {
             if written_paths.iter().any(|write| paths_overlap(write, &missing.path)) {
-                let name = yaml::allocate_unique_name(&missing.path, &mut names);
+                let name = yaml::unique_name_from_path(&missing.path, &mut names);
                 self.prepared_outputs.push((name, missing.path.clone()));
             }
         }

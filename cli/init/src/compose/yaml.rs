@@ -1,4 +1,4 @@
-//! Formats fragments of YAML.
+//! Formats fragments of YAML. A serializer cannot write the comments that the generated file has.
 
 use std::collections::BTreeSet;
 
@@ -130,7 +130,7 @@ pub(super) fn claim_unique_name(name: &str, taken_names: &mut BTreeSet<String>) 
 }
 
 /// Derives a name from a path, and makes it unique with [`claim_unique_name`].
-pub(super) fn allocate_unique_name(path: &str, taken_names: &mut BTreeSet<String>) -> String {
+pub(super) fn unique_name_from_path(path: &str, taken_names: &mut BTreeSet<String>) -> String {
     claim_unique_name(&name_from_path(path), taken_names)
 }
 

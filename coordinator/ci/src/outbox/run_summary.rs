@@ -120,7 +120,7 @@ impl RunSummary {
             link,
             state: run.state,
             hold: state
-                .hold_on(run)
+                .start_hold(run)
                 .map(|hold| match hold {
                     RunHold::Approval => HoldReason::Approval,
                     RunHold::Behind { run, .. } => HoldReason::Behind(run.clone()),

@@ -96,7 +96,7 @@ impl Poll<'_> {
         let checks = recorded.checks.values().filter(|check| check.commit == recorded.seen.head);
         for run in checks.filter_map(|check| check.run()) {
             let view = self.ctx.replicated.local_view();
-            let hold = view.state.run(&project, run).and_then(|run| view.state.hold_on(run));
+            let hold = view.state.run(&project, run).and_then(|run| view.state.start_hold(run));
             if hold != Some(RunHold::Approval) {
                 continue;
             }

@@ -35,7 +35,7 @@ impl RaftCore {
             MessageType::MsgAppend if self.is_backlog_full() => {}
             MessageType::MsgTimeoutNow if !self.may_campaign() => {}
             MessageType::MsgSnapshot => self.handle_snapshot_offer(message, out),
-            MessageType::MsgHeartbeat => self.handle_heartbeat_replicated_index(message),
+            MessageType::MsgHeartbeat => self.handle_heartbeat(message),
             _ => self.step_raft(message),
         }
     }
@@ -44,12 +44,12 @@ impl RaftCore {
     /// may keep sending them for days.
     fn reject(&mut self, message: &Message, reason: &'static str, out: &mut RaftOutputs) {
         out.refused_messages += 1;
-        self.rejected_messages += 1;
-        if self.rejected_messages.is_power_of_two() {
+        self.protocol_violations += 1;
+        if self.protocol_violations.is_power_of_two() {
             tracing::error!(
                 peer = %PeerId(message.from),
                 why = reason,
-                refused = self.rejected_messages,
+                refused = self.protocol_violations,
                 "rejected invalid Raft message from a member"
             );
         }

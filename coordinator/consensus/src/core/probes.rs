@@ -27,7 +27,7 @@ struct SentProbe {
 impl ProbeThrottle {
     /// Returns whether `message` duplicates a probe that is still in flight. If not, records a
     /// large message as in flight.
-    pub(super) fn is_in_flight(&mut self, message: &Message, tick: u64) -> bool {
+    pub(super) fn should_skip_probe(&mut self, message: &Message, tick: u64) -> bool {
         let bytes: usize = message.entries.iter().map(|entry| entry.data.len()).sum();
         let position = (message.term, message.index);
         if bytes <= UNTHROTTLED_BYTES_MAX {
@@ -67,13 +67,13 @@ mod tests {
     fn f16_large_entry_is_not_resent_while_in_flight() {
         let mut probes = ProbeThrottle::default();
         let large = probe(7, 320_000);
-        assert!(!probes.is_in_flight(&large, 10));
-        assert!(probes.is_in_flight(&large, 12) && probes.is_in_flight(&large, 109));
-        assert!(!probes.is_in_flight(&large, 110), "it may be lost by now");
-        assert!(!probes.is_in_flight(&probe(6, 320_000), 111), "the peer wants another one");
+        assert!(!probes.should_skip_probe(&large, 10));
+        assert!(probes.should_skip_probe(&large, 12) && probes.should_skip_probe(&large, 109));
+        assert!(!probes.should_skip_probe(&large, 110), "it may be lost by now");
+        assert!(!probes.should_skip_probe(&probe(6, 320_000), 111), "the peer wants another one");
         probes.forget(2);
-        assert!(!probes.is_in_flight(&probe(6, 320_000), 112), "its way broke");
+        assert!(!probes.should_skip_probe(&probe(6, 320_000), 112), "its way broke");
         let small = probe(7, 1_000);
-        assert!(!probes.is_in_flight(&small, 113) && !probes.is_in_flight(&small, 113));
+        assert!(!probes.should_skip_probe(&small, 113) && !probes.should_skip_probe(&small, 113));
     }
 }

@@ -91,7 +91,7 @@ impl RaftCore {
     fn is_duplicate_probe(&mut self, message: &Message) -> bool {
         let progress = self.raw_node.raft.prs().get(message.to);
         let is_probe = progress.is_some_and(|progress| progress.state == ProgressState::Probe);
-        is_probe && self.probes.is_in_flight(message, self.ticks)
+        is_probe && self.probes.should_skip_probe(message, self.ticks)
     }
 
     /// Queues work that must wait for a write. Items for the same write are merged, so that

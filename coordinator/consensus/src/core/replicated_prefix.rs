@@ -25,7 +25,7 @@ impl RaftCore {
         Message { index: self.replicated_index(), ..heartbeat }
     }
 
-    pub(super) fn handle_heartbeat_replicated_index(&mut self, mut heartbeat: Message) {
+    pub(super) fn handle_heartbeat(&mut self, mut heartbeat: Message) {
         let replicated_index = std::mem::take(&mut heartbeat.index);
         // Sanity check: an index that all members have must be in this peer's log too.
         let is_plausible = heartbeat.term >= self.raw_node.raft.term

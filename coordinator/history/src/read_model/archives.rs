@@ -212,7 +212,7 @@ fn add_run(
     tasks: &[Arc<Task>],
 ) -> Result<(), ReadModelError> {
     let key = keys::run(&run.project, run.created_at.0, run.uid);
-    batch.remove_archived_run_events(&run.project, &run.name);
+    batch.remove_run_events(&run.project, &run.name);
     batch.put_run(&run.project, &RunRow::for_archived_run(run, tasks, offset), key)
 }
 

@@ -155,7 +155,7 @@ impl<'a> ReadModelBatch<'a> {
         project: &ProjectName,
         run: &RunName,
     ) -> Result<(), ReadModelError> {
-        self.remove_archived_run_events(project, run);
+        self.remove_run_events(project, run);
         let name_key = keys::run_name(project, &run.to_string());
         if let Some(key) = self.db.get(&name_key)? {
             self.rows.remove(name_key);
@@ -166,7 +166,7 @@ impl<'a> ReadModelBatch<'a> {
     }
 
     /// Removes the events of an archived or deleted run.
-    pub(super) fn remove_archived_run_events(&mut self, project: &ProjectName, run: &RunName) {
+    pub(super) fn remove_run_events(&mut self, project: &ProjectName, run: &RunName) {
         self.removed_runs.entry(project.clone()).or_default().insert(run.clone());
     }
 

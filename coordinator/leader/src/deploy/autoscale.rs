@@ -55,7 +55,7 @@ pub(super) fn scale_command(
 
 /// Returns whether a rollout should wait for the replicas that its next step needs. It has waited
 /// for `waited_ms` so far, and goes on with those that it has after the readiness timeout.
-pub(super) fn is_growing(
+pub(super) fn awaits_more_replicas(
     soft_state: &LeaderSoftState,
     state: &State,
     deployment: &Deployment,

@@ -84,11 +84,11 @@ fn evict_warm_revision(
         let fleet_after = without_attempts(state, fleet.clone(), |task, _| {
             is_replica_of(task, deployment, revision.number)
         });
-        let is_protected = now.0.saturating_sub(revision.state_since.0) < WARM_PROTECTION.0;
+        let was_recently_preempted = now.0.saturating_sub(revision.state_since.0) < WARM_PROTECTION.0;
         let next_revision = deployment.rolling_revision().map(|rolling| rolling.number);
         let task =
             tasks_unblocked_by(fleet, &fleet_after, queue, &options).into_iter().find(|task| {
-                !is_protected
+                !was_recently_preempted
                     || next_revision
                         .is_some_and(|next_revision| is_replica_of(task, deployment, next_revision))
             })?;

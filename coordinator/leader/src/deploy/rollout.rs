@@ -96,8 +96,8 @@ impl ObservedRevision<'_> {
         if revision.progress.paused_by.is_some()
             || has_steps && autoscale::is_serving_unplaced(state, deployment)
             || readiness::awaits_gateway(soft_state, now, state, deployment, revision)
-            || readiness::awaits_check(state, deployment, revision)
-            || autoscale::is_growing(soft_state, state, deployment, revision, elapsed_ms)
+            || readiness::awaits_replica_check(state, deployment, revision)
+            || autoscale::awaits_more_replicas(soft_state, state, deployment, revision, elapsed_ms)
         {
             return None;
         }
@@ -119,7 +119,7 @@ impl ObservedRevision<'_> {
         if is_down
             || progress.paused_by.is_some()
             || progress.awaits_approval
-            || autoscale::is_growing(soft_state, state, deployment, revision, overdue_ms)
+            || autoscale::awaits_more_replicas(soft_state, state, deployment, revision, overdue_ms)
         {
             return None;
         }
@@ -198,7 +198,7 @@ impl ObservedRevision<'_> {
     fn update_alarm(&self) -> Option<Command> {
         let epoch = self.revision.progress.watch_epoch;
         let change = match &self.revision.progress.alarm {
-            _ if !self.state.has_rollout_steps() => return None,
+            _ if !self.state.version_has_rollout_steps() => return None,
             Some(alarm) if self.now < alarm.until => return None,
             Some(_) => RevisionUpdate::ExpireAlarm { epoch },
             None => {

@@ -32,7 +32,7 @@ pub fn gate_sources(
     gate: &Stage,
 ) -> Option<ReleaseSources> {
     let StageKind::Gate(definition) = &gate.kind else { return None };
-    if !state.has_release_policy() {
+    if !state.version_has_release_policy() {
         return None;
     }
 
@@ -51,7 +51,7 @@ pub fn deploy_sources(
     run: &Run,
     (stage, deploy): (&Stage, &Deploy),
 ) -> Option<ReleaseSources> {
-    if !state.has_release_policy() {
+    if !state.version_has_release_policy() {
         return None;
     }
 
@@ -86,7 +86,7 @@ pub fn changed_servers(
     run: &Run,
     root: Digest,
 ) -> Vec<RevisionRef> {
-    if state.has_release_policy() {
+    if state.version_has_release_policy() {
         return Vec::new();
     }
 

@@ -53,7 +53,7 @@ pub fn node_hello(
     source_address: Option<IpAddr>,
 ) -> Result<NodeHello, Status> {
     let inventory = hello.inventory.clone().unwrap_or_default();
-    let reachability = if state.records_node_connectivity() {
+    let reachability = if state.version_records_node_connectivity() {
         reachability(state, &node, &inventory, source_address)
     } else {
         NodeReachability::default()
@@ -77,7 +77,7 @@ pub fn node_hello(
         isolation: inventory.isolation,
         address: inventory.address,
         gateway: inventory.gateway,
-        gateway_url: if state.records_gateway_urls() && is_http_url(&inventory.gateway_url) {
+        gateway_url: if state.version_records_gateway_urls() && is_http_url(&inventory.gateway_url) {
             size_limits::truncate_reason(&inventory.gateway_url)
         } else {
             String::new()
@@ -85,16 +85,16 @@ pub fn node_hello(
         reachability,
         platform: inventory.platform,
         mounts: inventory.mounts,
-        container_runtime: if state.supports_container_stages() {
+        container_runtime: if state.version_supports_container_stages() {
             size_limits::truncate_reason(&inventory.containers)
         } else {
             String::new()
         },
-        ends_at: (inventory.until_ms > 0 && state.supports_node_end_times())
+        ends_at: (inventory.until_ms > 0 && state.version_supports_node_end_times())
             .then_some(TimestampMs(inventory.until_ms)),
         // Drop malformed taints, which no toleration could match. The agent has already validated
         // them.
-        taints: if state.supports_taints() {
+        taints: if state.version_supports_taints() {
             inventory.taints.iter().filter_map(|taint| taint.parse().ok()).collect()
         } else {
             Default::default()

@@ -23,7 +23,7 @@ pub fn node_devices(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
         let mut unhealthy = (!is_healthy).then(|| size_limits::truncate_reason(&device.health));
         let mut busy =
             (!device.busy.is_empty()).then(|| size_limits::truncate_reason(&device.busy));
-        if !state.records_device_updates() {
+        if !state.version_records_device_updates() {
             unhealthy = unhealthy.or(busy.take().map(|user| format!("busy ({user})")));
         }
 
@@ -36,9 +36,9 @@ pub fn node_devices(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
             unhealthy,
             occupied_by: busy,
             warning: Some(&device.sign)
-                .filter(|warning| !warning.is_empty() && state.records_device_updates())
+                .filter(|warning| !warning.is_empty() && state.version_records_device_updates())
                 .map(|warning| size_limits::truncate_reason(warning)),
-            versions: if state.records_device_updates() {
+            versions: if state.version_records_device_updates() {
                 versions(device)
             } else {
                 Default::default()
@@ -65,7 +65,7 @@ fn versions(device: &Device) -> DeviceVersions {
 
 /// Returns the device usage that an attempt's workers sent in their final reports.
 pub(super) fn device_usage(state: &State, reports: &[WorkerReport]) -> Vec<DeviceUse> {
-    if !state.records_device_updates() {
+    if !state.version_records_device_updates() {
         return Vec::new();
     }
 

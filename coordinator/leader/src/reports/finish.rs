@@ -117,11 +117,11 @@ pub(super) fn finish(
     if let (Some(stop), Outcome::Ended { cause, reason }) = (&attempt.stop, &mut outcome)
         && (final_reports.len() == 1
             || *cause == Cause::Cancelled
-            || attempt.stopping_hang().is_some())
+            || attempt.hang_that_caused_stop().is_some())
     {
         *cause = stop.cause;
         reason.clone_from(&stop.reason);
-    } else if state.records_diagnoses() {
+    } else if state.version_records_diagnoses() {
         result.rank_error = rank_error(decisive);
     }
 

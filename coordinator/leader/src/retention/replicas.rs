@@ -60,7 +60,7 @@ pub(super) fn replicas_to_archive(
     state: &State,
     stuck_projects: &BTreeSet<ProjectName>,
 ) -> Vec<ReplicaToArchive> {
-    if !state.supports_replica_archive_and_run_delete() {
+    if !state.version_supports_replica_archive_and_run_delete() {
         return Vec::new();
     }
 

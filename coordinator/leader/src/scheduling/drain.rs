@@ -28,7 +28,7 @@ pub(crate) fn due_evictions(
     state: &State,
     now: DurationMs,
 ) -> Vec<Command> {
-    if !state.supports_eviction() {
+    if !state.version_supports_eviction() {
         return Vec::new();
     }
 
@@ -88,7 +88,7 @@ pub fn shutdown_evictions(state: &State, node: &Node) -> Vec<Command> {
     let cause = node.health_problem.as_deref().unwrap_or("its host is about to shut down");
     let reason = format!("node {}: {cause}", node.name);
     let active_workers =
-        node.workers.iter().filter(|key| state.supports_eviction() && !is_ending(state, key));
+        node.workers.iter().filter(|key| state.version_supports_eviction() && !is_ending(state, key));
     let evict =
         |key: &WorkerKey| EvictAttempt { attempt: key.attempt.clone(), reason: reason.clone() };
     active_workers.map(|key| Command::EvictAttempt(evict(key))).collect()

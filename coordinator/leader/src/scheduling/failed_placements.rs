@@ -19,8 +19,8 @@ pub(super) fn hung_nodes(task: &Task, node_count: usize) -> (BTreeSet<NodeName>,
     let spare_nodes = node_count.saturating_sub(task.nodes as usize);
     let attempts = task.attempts.iter().rev().filter(|attempt| !was_requeued(attempt));
     let mut blamed = BTreeSet::new();
-    // `stopping_hang` is the diagnosis of the hang for which an attempt was stopped.
-    for node in attempts.map_while(Attempt::stopping_hang).flat_map(|hang| &hang.nodes_to_avoid) {
+    // `hang_that_caused_stop` is the diagnosis of the hang for which an attempt was stopped.
+    for node in attempts.map_while(Attempt::hang_that_caused_stop).flat_map(|hang| &hang.nodes_to_avoid) {
         if blamed.len() < spare_nodes {
             blamed.insert(node.clone());
         }
@@ -61,7 +61,7 @@ fn is_error(attempt: &Attempt) -> bool {
 /// not suspect.
 fn culprit(attempt: &Attempt) -> Option<&Worker> {
     match attempt.workers.as_slice() {
-        _ if attempt.stopping_hang().is_some() => None,
+        _ if attempt.hang_that_caused_stop().is_some() => None,
         [worker] => Some(worker),
         gang => gang.get(attempt.decisive_rank? as usize),
     }

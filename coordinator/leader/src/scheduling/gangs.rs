@@ -10,7 +10,7 @@ use runyard_types::{AttemptKey, Cause, DurationMs, WorkerKey};
 
 use super::demands::{demand, owner_may_run_tasks, ready_demands};
 use super::placement::{
-    PER_STAGE_MAX, cluster_snapshot, pass_options, release_devices, release_quota,
+    DEMANDS_PER_STAGE_MAX, cluster_snapshot, pass_options, release_devices, release_quota,
 };
 use super::sharing::add_sharing_snapshot;
 use crate::old_agents::mark_old_agents;
@@ -33,7 +33,7 @@ pub(crate) fn stop_survivors_command(
     let first = lost_gangs.next()?;
 
     let mut fleet = cluster_snapshot(state);
-    let queue = ready_demands(state, now, PER_STAGE_MAX).demands;
+    let queue = ready_demands(state, now, DEMANDS_PER_STAGE_MAX).demands;
     mark_old_agents(soft_state, &mut fleet);
     add_sharing_snapshot(soft_state, state, now, &mut fleet);
     let options = pass_options(state, now);

@@ -22,7 +22,7 @@ use crate::soft_state::LeaderSoftState;
 
 /// Maximum number of tasks per stage considered in one pass. The resulting placements trigger the
 /// next pass.
-pub(super) const PER_STAGE_MAX: usize = 128;
+pub(super) const DEMANDS_PER_STAGE_MAX: usize = 128;
 /// A further limit on tasks per stage, multiplied by the number of nodes plus one. A small cluster
 /// could not fit more, so considering them would be wasted work.
 const PER_STAGE_AND_NODE_MAX: usize = 16;
@@ -46,7 +46,7 @@ pub fn place_queued_tasks(
         return (Vec::new(), Requeue::Idle);
     }
 
-    let per_stage_max = PER_STAGE_MAX.min(PER_STAGE_AND_NODE_MAX * (state.nodes.size() + 1));
+    let per_stage_max = DEMANDS_PER_STAGE_MAX.min(PER_STAGE_AND_NODE_MAX * (state.nodes.size() + 1));
     let fleet = connected_cluster(soft_state, state, now);
     let reserved_tasks: Vec<&TaskKey> = fleet
         .sharing

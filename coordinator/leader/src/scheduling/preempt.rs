@@ -32,7 +32,7 @@ pub(super) fn preemption_commands(
     fleet: &ClusterSnapshot,
     queue: &[Demand],
 ) -> Option<Vec<Command>> {
-    if !state.supports_eviction() {
+    if !state.version_supports_eviction() {
         return None;
     }
 
@@ -71,7 +71,7 @@ pub(super) fn preemption_commands(
             let borrowed_from = lenders.get(&candidate.attempt).map(|&task| task.clone());
             PreemptibleAttempt { borrowed_from, ..candidate }
         })
-        .filter(|candidate| !candidate.is_protected || candidate.borrowed_from.is_some())
+        .filter(|candidate| !candidate.was_recently_preempted || candidate.borrowed_from.is_some())
         .collect();
     if running.is_empty() {
         return Some(Vec::new());
@@ -136,7 +136,7 @@ fn preemptible_attempt(state: &State, now: DurationMs, task: &Task) -> Option<Pr
             None
         },
         borrowed_from: None,
-        is_protected: attempt.allocation_time(state.clock, now) < protection_period(task),
+        was_recently_preempted: attempt.allocation_time(state.clock, now) < protection_period(task),
         workers: attempt.workers.iter().map(|worker| freed_placement(state, worker)).collect(),
         cpu: task.resources.cpu,
         memory: task.resources.memory,

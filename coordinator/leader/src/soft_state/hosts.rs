@@ -60,7 +60,7 @@ impl LeaderSoftState {
     }
 
     /// Returns a device's recent samples under its current worker, oldest first.
-    pub fn device_trend(&self, node: &NodeName, device: &str) -> Vec<DeviceSample> {
+    pub fn recent_device_samples(&self, node: &NodeName, device: &str) -> Vec<DeviceSample> {
         let samples = |connection: &AgentConnection| connection.gpu_trends.device_samples(device);
         self.with_inner(|inner| inner.connections.get(node).map(samples).unwrap_or_default())
     }

@@ -92,7 +92,7 @@ impl Cluster {
     ) -> &mut Self {
         let files = &self.repository.commits[commit];
         let mut git = Repository::git_info(commit);
-        if !self.env.state.has_release_policy() {
+        if !self.env.state.version_has_release_policy() {
             git.ancestry = Default::default();
         }
 

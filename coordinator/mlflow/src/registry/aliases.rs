@@ -55,7 +55,7 @@ async fn move_aliases(
             task: None,
         };
         match caller.as_pipeline_stage() {
-            Some((attempt, _)) if catalog.state.has_release_policy() => {
+            Some((attempt, _)) if catalog.state.version_has_release_policy() => {
                 command.task = Some(attempt.task.clone())
             }
             _ => authorize_if_pipeline_stage(&catalog.state, caller, Role::Operator)?,

@@ -57,7 +57,7 @@ pub(super) async fn create(
         None => {}
     }
 
-    let description = fields.optional_text("description")?.unwrap_or_default().to_owned();
+    let description = fields.non_empty_text("description")?.unwrap_or_default().to_owned();
     let now = wall_ms();
     let new_details =
         ModelDetails { name: name.to_owned(), description, tags, created_ms: now, updated_ms: now };
@@ -125,7 +125,7 @@ pub(super) async fn update(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let text = request.fields().optional_text("description")?.unwrap_or_default().to_owned();
+    let text = request.fields().non_empty_text("description")?.unwrap_or_default().to_owned();
     change(&ctx, &caller, &request, |details| details.description = text).await?;
     get(State(ctx), caller, request).await
 }

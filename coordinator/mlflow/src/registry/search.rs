@@ -68,8 +68,8 @@ async fn run(
 ) -> MlflowResult {
     let fields = request.fields();
     let order: Vec<String> = fields.texts("order_by")?.into_iter().map(str::to_owned).collect();
-    let query = SearchQuery::parse(fields.optional_text("filter")?.unwrap_or(""), &order, schema)?;
-    let token = fields.optional_text("page_token")?.unwrap_or_default().to_owned();
+    let query = SearchQuery::parse(fields.non_empty_text("filter")?.unwrap_or(""), &order, schema)?;
+    let token = fields.non_empty_text("page_token")?.unwrap_or_default().to_owned();
     let page = PageRequest { max_results: fields.integer("max_results")?, token };
 
     let result = blocking(move || search(&catalog, query, &page)).await;

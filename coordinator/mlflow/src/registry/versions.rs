@@ -37,15 +37,15 @@ pub(super) async fn create(
     let new_details = VersionDetails {
         source: uri.to_owned(),
         run_id: fields
-            .optional_text("run_id")?
+            .non_empty_text("run_id")?
             .map(str::to_owned)
             .or(source_run)
             .unwrap_or_default(),
-        run_link: fields.optional_text("run_link")?.unwrap_or_default().to_owned(),
+        run_link: fields.non_empty_text("run_link")?.unwrap_or_default().to_owned(),
         is_archived: false,
     };
     let notes = ModelNotes {
-        description: fields.optional_text("description")?.map(str::to_owned),
+        description: fields.non_empty_text("description")?.map(str::to_owned),
         tags: fields.tags("tags")?.into_iter().map(|(key, value)| (key, Some(value))).collect(),
     };
 

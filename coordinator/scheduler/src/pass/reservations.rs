@@ -29,7 +29,7 @@ use crate::{Demand, QueueMemory, Reservation};
 const SECOND_SEARCHES_MAX: usize = 8;
 
 /// The reservations of one priority class during a pass.
-pub(super) struct ClassReservations {
+pub(super) struct PriorityReservations {
     /// The demands that go before the fair order, by precedence, with their previous nodes.
     lasting: Vec<(usize, BTreeMap<usize, u64>)>,
     /// The demands that reserved their project's quota in the previous pass.
@@ -39,7 +39,7 @@ pub(super) struct ClassReservations {
     second_searches: [usize; 2],
 }
 
-impl ClassReservations {
+impl PriorityReservations {
     pub(super) fn new(pass: &SchedulingPass<'_>, entries: &[QueueEntry]) -> Self {
         let remembered = pass.sharing.queue_memory.reservations.iter().enumerate();
         let remembered: BTreeMap<_, _> = remembered
@@ -101,7 +101,7 @@ impl ClassReservations {
 
 impl SchedulingPass<'_> {
     /// Reserves resources for a demand that does not fit, if it is its turn.
-    pub(super) fn reserve(&mut self, index: usize, reservations: &mut ClassReservations) {
+    pub(super) fn reserve(&mut self, index: usize, reservations: &mut PriorityReservations) {
         let demand = &self.queue[index];
         let charge = self.accounts.charges[index];
         let previous_nodes = reservations.previous_nodes(index).cloned();
@@ -147,7 +147,7 @@ impl SchedulingPass<'_> {
     pub(super) fn reserve_remaining_quota(
         &mut self,
         index: usize,
-        reservations: &ClassReservations,
+        reservations: &PriorityReservations,
     ) {
         let demand = &self.queue[index];
         if self.quotas.should_reserve_remaining_quota(demand) && self.is_reservable(index) {

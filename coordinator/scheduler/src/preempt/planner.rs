@@ -153,7 +153,7 @@ impl<'a> PreemptionPlanner<'a> {
         {
             return Some(VictimReason::Borrower);
         }
-        if attempt.is_protected || attempt.priority_class > preemptor.priority {
+        if attempt.was_recently_preempted || attempt.priority_class > preemptor.priority {
             return None;
         }
         if attempt.priority_class < preemptor.priority {

@@ -115,7 +115,7 @@ pub(crate) async fn run(ctx: ConnectivityContext, stop: CancellationToken) {
 /// Probes one path if any is due. Returns the delay until the next pass.
 async fn probe_next_path(ctx: &ConnectivityContext) -> Duration {
     let view = ctx.replicated.local_view();
-    if !view.state.records_node_connectivity() {
+    if !view.state.version_records_node_connectivity() {
         return POLL_INTERVAL;
     }
 

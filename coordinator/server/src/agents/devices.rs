@@ -18,7 +18,7 @@ pub(super) async fn propose_if_changed(
 ) -> Result<(), Status> {
     let view = ctx.replicated.local_view();
     let state = &view.state;
-    if !state.records_device_updates() {
+    if !state.version_records_device_updates() {
         return Ok(());
     }
     let Some(node) = state.nodes.get(name) else { return Ok(()) };

@@ -64,7 +64,7 @@ fn report(
     items.sort_by_key(|item| Reverse((item.gpu_ms, item.cpu_ms)));
     items.extend(hidden_total.map(|usage| Usage { hidden: true, ..row(usage) }));
 
-    let recorded_since = state.usage.since.or(state.records_usage().then_some(now));
+    let recorded_since = state.usage.since.or(state.version_records_usage().then_some(now));
     Ok(UsageResponse {
         index: 0,
         items,

@@ -330,7 +330,7 @@ impl PeerTransport {
 
     /// Returns why this peer no longer takes part, if another peer has ever reported that its disk
     /// was rolled back.
-    pub(crate) fn rollback_message(&self) -> Option<String> {
+    pub(crate) fn disk_rollback_message(&self) -> Option<String> {
         let reason = self.0.peer_progress.rollback_reason()?;
         Some(format!(
             "this coordinator no longer participates in the cluster: {reason}; keep this directory until the \

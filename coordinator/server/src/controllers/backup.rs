@@ -58,7 +58,7 @@ async fn follow_schedule(ctx: &ControllerContext, stop: &CancellationToken) {
         let state = Arc::clone(&ctx.replicated.local_view().state);
         let schedule = state.settings.backups;
         let last_due = state.backups.last_completed.as_ref().map(|backup| backup.due);
-        let supports_backups = state.makes_scheduled_backups();
+        let supports_backups = state.version_makes_scheduled_backups();
         // Holding this version of the state while sleeping would keep deleted data in memory.
         drop(state);
 

@@ -67,7 +67,7 @@ pub(super) async fn run(ctx: ControllerContext, stop: CancellationToken) {
         tokio::time::sleep(FIRST_DELAY).await;
         loop {
             let started_at = Instant::now();
-            if ctx.replicated.local_view().state.collects_blobs() {
+            if ctx.replicated.local_view().state.version_collects_blobs() {
                 for project in ctx.store.project_names() {
                     // The failure has been logged, and does not concern other projects.
                     let _ = collect(&ctx, &project, CollectionMode::Scheduled, DEFAULT_GRACE).await;
@@ -87,7 +87,7 @@ async fn collect(
     mode: CollectionMode,
     grace: Duration,
 ) -> Result<CollectReport, Status> {
-    if !ctx.replicated.local_view().state.collects_blobs() {
+    if !ctx.replicated.local_view().state.version_collects_blobs() {
         return Err(Status::failed_precondition(
             "collection starts only after the upgrade is finalized; when all coordinators are \
              upgraded, run `runyard cluster finalize`",

@@ -52,7 +52,7 @@ pub(super) fn open(
     let is_new_cluster = state.events.is_empty() && state.tokens.is_empty();
     let is_bucket = location.folder().is_none();
     if is_bucket
-        && !state.supports_buckets_and_blob_moves()
+        && !state.version_supports_buckets_and_blob_moves()
         && !is_new_cluster
         && recorded_location(data_dir)?.as_ref() != Some(&location)
     {

@@ -109,7 +109,7 @@ pub(super) async fn stop_on_disk_rollback(
     stop: CancellationToken,
 ) {
     if stop.run_until_cancelled(transport.wait_for_rollback_report()).await.is_some()
-        && let Some(reason) = transport.rollback_message()
+        && let Some(reason) = transport.disk_rollback_message()
     {
         tracing::error!(why = %reason, "a peer reported a disk rollback; stopping the coordinator");
         let _ = stop_reason.set(reason);

@@ -123,7 +123,7 @@ impl PeerListener {
         // Greet only after serving has begun, so that two peers that start together do not wait for
         // each other.
         transport.greet_peers(&base.replicated.raft_status()).await;
-        if let Some(reason) = transport.rollback_message() {
+        if let Some(reason) = transport.disk_rollback_message() {
             closing.cancel();
             return Err(ServerError::Stopped(reason));
         }

@@ -67,7 +67,7 @@ pub(super) async fn recover(
     };
     let mut settings = raft_config(&config.dir, &identity, counters, stop_reason, stop);
     if let Some(PeerListener { transport, .. }) = &peer_listener {
-        if let Some(reason) = transport.rollback_message() {
+        if let Some(reason) = transport.disk_rollback_message() {
             return Err(ServerError::Stopped(reason));
         }
         let watcher =

@@ -97,7 +97,7 @@ pub(crate) fn blobs(ctx: &ServerContext) -> BlobsServer<BlobService> {
         )
     });
     let service = BlobService::new(Arc::clone(&ctx.store), authorise);
-    BlobsServer::new(service.with_traffic(Arc::clone(&ctx.counters.latency.traffic)))
+    BlobsServer::new(service.with_traffic_counters(Arc::clone(&ctx.counters.latency.traffic)))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 

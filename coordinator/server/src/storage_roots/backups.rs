@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use runyard_state::entity::Archive;
-use runyard_state::{BlobKind, RetentionRules, State};
+use runyard_state::{BlobShape, RetentionRules, State};
 use runyard_types::{Digest, ProjectName, TimestampMs};
 
 /// One project's references from all kept backups.
 #[derive(Debug, Default)]
 pub(super) struct ProjectBackups {
     /// The references of their states, each with the time and name of the newest backup that has it.
-    pub(super) roots: HashMap<(Digest, BlobKind), (TimestampMs, Arc<str>)>,
+    pub(super) roots: HashMap<(Digest, BlobShape), (TimestampMs, Arc<str>)>,
     /// Their archives, newest first.
     pub(super) archives: Vec<BackupArchive>,
 }

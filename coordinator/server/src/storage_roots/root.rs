@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use runyard_state::{BlobKind, BlobLifetime, BlobRef, StorageKind};
+use runyard_state::{BlobShape, BlobLifetime, BlobRef, StorageKind};
 use runyard_types::Digest;
 
 /// An object that must stay in the store, with everything below it.
@@ -10,7 +10,7 @@ use runyard_types::Digest;
 pub(crate) struct StorageRoot<'a> {
     pub(crate) digest: Digest,
     /// How the object is stored: as a tree, a single blob or a manifest.
-    pub(crate) shape: BlobKind,
+    pub(crate) shape: BlobShape,
     /// The category of the data, such as logs or models.
     pub(crate) kind: StorageKind,
     pub(crate) keeper: RootKeeper<'a>,
@@ -26,7 +26,7 @@ impl<'a> From<BlobRef<'a>> for StorageRoot<'a> {
 }
 
 impl<'a> StorageRoot<'a> {
-    pub(super) fn of_backup(digest: Digest, shape: BlobKind, file: &'a str) -> Self {
+    pub(super) fn of_backup(digest: Digest, shape: BlobShape, file: &'a str) -> Self {
         let keeper = RootKeeper::Backup(file);
         Self { digest, shape, kind: StorageKind::Backups, keeper, is_required: false }
     }

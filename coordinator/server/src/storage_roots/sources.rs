@@ -8,7 +8,7 @@ use runyard_history::archive::format::ArchiveError;
 use runyard_history::archive::scan::{ArchiveScanner, ArchivedWork};
 use runyard_proto::PROGRAMS_PROJECT;
 use runyard_state::entity::{Archive, RetainedData};
-use runyard_state::{BlobKind, BlobLifetime, BlobRef, RetentionRules, State, StorageKind};
+use runyard_state::{BlobShape, BlobLifetime, BlobRef, RetentionRules, State, StorageKind};
 use runyard_types::{Digest, ProjectName, RunName, TimestampMs};
 
 use super::backups::{BackupArchive, KeptBackups};
@@ -80,7 +80,7 @@ impl<'a> RootSources<'a> {
         for binary in upgrade.binaries.values() {
             visit(StorageRoot {
                 digest: binary.root,
-                shape: BlobKind::Tree,
+                shape: BlobShape::Tree,
                 kind: StorageKind::Binaries,
                 keeper: RootKeeper::AgentUpgrade(&upgrade.version),
                 is_required: true,
@@ -109,7 +109,7 @@ impl<'a> RootSources<'a> {
             for output in entry.result.outputs.values() {
                 visit(StorageRoot {
                     digest: output.root,
-                    shape: BlobKind::Tree,
+                    shape: BlobShape::Tree,
                     kind: StorageKind::Cache,
                     keeper: RootKeeper::CacheEntry { attempt: &entry.attempt, lifetime },
                     is_required: false,
@@ -159,7 +159,7 @@ impl<'a> RootSources<'a> {
 fn visit_for_backups(
     work: &ArchivedWork,
     backups: &[BackupArchive],
-    mut visited: HashSet<(Digest, BlobKind)>,
+    mut visited: HashSet<(Digest, BlobShape)>,
     visit: &mut dyn FnMut(StorageRoot<'_>),
 ) {
     for backup in backups {

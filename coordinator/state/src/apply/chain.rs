@@ -110,7 +110,7 @@ impl State {
 
         let Some(successor) = successor else { return predecessor.is_some() };
         let wall = self.clock.wall;
-        let elapsed = self.elapsed_if_recorded();
+        let elapsed = self.elapsed_if_version_records_it();
         let inherits_allocation = predecessor.is_none();
         let Ok(task) = self.task_mut(&successor.task) else { return true };
         let Some(attempt) = task.attempt_mut(successor.number) else {
@@ -141,7 +141,7 @@ impl State {
     }
 
     /// Asks all attempts chained behind `first` to stop, so that their tasks are requeued.
-    pub(super) fn requeue_attempts_behind(
+    pub(super) fn requeue_prefetched_successors(
         &mut self,
         ctx: &mut ApplyContext,
         node: &NodeName,

@@ -32,7 +32,7 @@ impl State {
     }
 
     /// Refuses a run with `if-running: skip` whose group has an unfinished run.
-    pub(super) fn check_not_skipped(
+    pub(super) fn check_concurrency_skip(
         &self,
         project: &ProjectName,
         policy: &RunPolicy,

@@ -83,7 +83,7 @@ impl State {
         version: u64,
         causes: Option<Vec<PipelineName>>,
     ) {
-        if !self.has_provenance_and_data_triggers() {
+        if !self.version_has_provenance_and_data_triggers() {
             return;
         }
 

@@ -139,7 +139,7 @@ impl State {
                 self.deployments.values().filter(|deployment| deployment.project == *project);
             // A displaced revision was stopped for a rollout, and serves again if that fails.
             let serving = deployments
-                .filter_map(|deployment| Some((deployment, deployment.serving_or_displaced()?)));
+                .filter_map(|deployment| Some((deployment, deployment.serving_or_stopped_for_capacity()?)));
             let mut serving = serving.filter(|(_, revision)| {
                 is_made_by_run(&revision.spec.model, revision.spec.model_version)
             });

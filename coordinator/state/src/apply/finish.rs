@@ -56,7 +56,7 @@ impl State {
             )));
         }
 
-        let keeps_known_ends = self.keeps_completed_logs();
+        let keeps_known_ends = self.version_keeps_completed_logs();
         for (rank, end) in command.log_ends.iter().enumerate() {
             let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
             self.update_worker(&worker_key, |worker| {

@@ -51,7 +51,7 @@ impl State {
         let is_reopened = command.from == command.to
             && !command.complete
             && may_write
-            && self.supports_log_reopening()
+            && self.version_supports_log_reopening()
             && self.unsettled_attempts.contains(&command.worker.attempt);
 
         self.update_worker(&command.worker, |worker| {

@@ -169,7 +169,7 @@ impl State {
 
     /// Removes `node` from all windows' records, so that a later node with the same name is drained
     /// like any new node.
-    pub(super) fn remove_node_from_windows(&mut self, node: &NodeName) {
+    pub(super) fn remove_node_from_maintenance(&mut self, node: &NodeName) {
         let affected = self.maintenance.iter().filter(|(_, window)| window.has_drained_node(node));
         let affected: Vec<u64> = affected.map(|(number, _)| *number).collect();
         for number in affected {

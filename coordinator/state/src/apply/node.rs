@@ -135,7 +135,7 @@ impl State {
             );
             self.retain_reconnected_attempts(ctx, &command.name);
         }
-        if self.records_device_updates() {
+        if self.version_records_device_updates() {
             self.emit_device_health_events(ctx, &command.name, &previous_devices);
         }
         self.enforce_minimum_agent_version(ctx, &command.name);
@@ -277,7 +277,7 @@ impl State {
         command: SetLiveness,
     ) -> Result<CommandReply, CommandError> {
         let elapsed = self.clock.elapsed;
-        let has_leases = self.supports_exclusive_stages();
+        let has_leases = self.version_supports_exclusive_stages();
         let node = self.node_mut(&command.node)?;
         if node.liveness == command.liveness {
             return Ok(CommandReply::Done);

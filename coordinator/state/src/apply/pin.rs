@@ -168,7 +168,7 @@ impl State {
             .collect();
 
         if !pins.is_empty()
-            && self.hold_on(run).is_none()
+            && self.start_hold(run).is_none()
             && let Ok(run) = self.run_mut(project, name)
         {
             run.pinned.extend(pins);

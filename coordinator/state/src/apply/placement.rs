@@ -40,7 +40,7 @@ impl State {
         self.supersede_lost_attempt(ctx, &placement.task)?;
 
         let wall = self.clock.wall;
-        let elapsed = self.elapsed_if_recorded();
+        let elapsed = self.elapsed_if_version_records_it();
         let index = ctx.index;
         let queued_task = self.tasks.get(&placement.task);
         let queued_task =
@@ -152,7 +152,7 @@ impl State {
         shares: &[Option<u32>],
     ) -> BTreeMap<String, u64> {
         let mut costs = BTreeMap::new();
-        if !self.records_device_costs() {
+        if !self.version_records_device_costs() {
             return costs;
         }
 

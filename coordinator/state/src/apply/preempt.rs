@@ -128,7 +128,7 @@ impl State {
         if victim.priority_class() < preemptor.priority_class() {
             return Some(PreemptionGround::LowerClass);
         }
-        if !self.preempts_within_class()
+        if !self.version_preempts_within_class()
             || victim.priority_class() > preemptor.priority_class()
             || preemptor.key.run().is_none()
         {

@@ -48,7 +48,7 @@ impl State {
             .pipeline
             .stage(stage.as_str())
             .ok_or_else(|| CommandError::not_found("stage", &stage))?;
-        let has_matrix = definition.matrix.is_some() && self.supports_matrix_references();
+        let has_matrix = definition.matrix.is_some() && self.version_supports_matrix_references();
         let points = if has_matrix {
             expand_matrix(definition).map_err(|error| CommandError::Invalid {
                 what: format!("stage {stage}: {error}"),

@@ -122,9 +122,9 @@ impl State {
             return Err(reason.clone());
         }
 
-        let is_protected = matches!(target, RegisterAs::Dataset(name)
+        let was_recently_preempted = matches!(target, RegisterAs::Dataset(name)
             if self.privileged_pipeline_watching(&run.project, name).is_some());
-        let role = if is_protected { Role::Operator } else { Role::Submitter };
+        let role = if was_recently_preempted { Role::Operator } else { Role::Submitter };
         self.check_owner_has_role(run, role)
     }
 
@@ -144,7 +144,7 @@ impl State {
         };
 
         if let Some((run, task)) = run.zip(task)
-            && self.has_provenance_and_data_triggers()
+            && self.version_has_provenance_and_data_triggers()
         {
             version.principal = run.owner().to_owned();
             version.made_from = self.made_from(run, key);

@@ -63,7 +63,7 @@ impl State {
             }
         }
 
-        self.remove_node_from_windows(name);
+        self.remove_node_from_maintenance(name);
         self.nodes.remove_mut(name);
         let abandoned_workers = workers.len() as u32;
         let kind = EventKind::NodeRemoved {

@@ -43,7 +43,7 @@ impl State {
         let may_start = attempt.may_start;
         let was_wedged = worker.wedged.is_some();
         let was_idle = worker.idle.is_some();
-        let records_wedged = self.records_wedged_workers();
+        let records_wedged = self.version_records_wedged_workers();
 
         match step {
             WorkerStep::Prepared { port } => {
@@ -85,7 +85,7 @@ impl State {
                     let now = self.clock.wall;
                     self.node_mut(node)?.wedged.insert(key.clone(), now);
                 }
-                self.requeue_attempts_behind(
+                self.requeue_prefetched_successors(
                     ctx,
                     node,
                     &key.attempt,
@@ -262,7 +262,7 @@ impl State {
 
         if is_settled && self.unsettled_attempts.remove_mut(key) {
             let wall = self.clock.wall;
-            let elapsed = self.elapsed_if_recorded();
+            let elapsed = self.elapsed_if_version_records_it();
             let Ok(task) = self.task_mut(&key.task) else { return };
             if let Some(attempt) = task.attempt_mut(key.number) {
                 attempt.settled_at = Some(wall);

@@ -37,7 +37,7 @@ impl State {
         if let (Some(run), Some(stage)) = (key.run(), task.stage.as_ref()) {
             let run =
                 self.run(&key.project, run).ok_or_else(|| CommandError::not_found("run", run))?;
-            if self.hold_on(run).is_some() {
+            if self.start_hold(run).is_some() {
                 return Err(CommandError::precondition(format!(
                     "run {} may not start yet",
                     run.name

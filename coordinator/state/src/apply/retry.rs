@@ -98,7 +98,7 @@ impl State {
         self.join_concurrency_groups(run);
         let is_opening = true;
         self.update_unfinished_run_count(project, is_opening);
-        let retried_by = self.records_retrying_user().then(|| principal.to_owned());
+        let retried_by = self.version_records_retrying_user().then(|| principal.to_owned());
         let entity = self.run_mut(project, name)?;
         entity.retried_by = retried_by;
         entity.state = RunState::Queued;
@@ -143,7 +143,7 @@ impl State {
         ctx: &mut ApplyContext,
         key: &TaskKey,
     ) -> Result<(), CommandError> {
-        let emits_rerun_events = self.emits_rerun_events();
+        let emits_rerun_events = self.version_emits_rerun_events();
         let is_exclusive = self.exclusive_lease_of(key).is_some();
         self.reset_sweep(key);
         self.forget_approval(key)?;

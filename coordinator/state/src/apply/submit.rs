@@ -32,7 +32,7 @@ impl State {
             }
             return Ok(CommandReply::Run { name: record.run.clone(), uid, existed: true });
         }
-        if let Some(name) = self.already_triggered(&command)? {
+        if let Some(name) = self.earlier_triggered_run(&command)? {
             return Ok(CommandReply::Run { name, uid, existed: true });
         }
 
@@ -41,7 +41,7 @@ impl State {
             Some(archived) => {
                 self.check_may_retry(&command.project, archived, &command.policy)?;
             }
-            None => self.check_not_skipped(&command.project, &command.policy)?,
+            None => self.check_concurrency_skip(&command.project, &command.policy)?,
         }
         self.check_key_age(uid)?;
         let (task_count, points) = expand_pipeline(&command.pipeline, self.limits.open_tasks)?;
@@ -65,7 +65,7 @@ impl State {
             self.create_tasks(&command.project, &name, &pipeline, points, command.priority);
 
         let mut policy = command.policy;
-        if self.has_release_policy() && command.resubmits.is_none() {
+        if self.version_has_release_policy() && command.resubmits.is_none() {
             self.releases.last_submission_number += 1;
             policy.submission_number = self.releases.last_submission_number;
         }

@@ -84,7 +84,7 @@ impl State {
     /// Removes the long-invalid tokens among those that follow `new_id` in ID order. IDs are random,
     /// so this is a random sample: when many tokens are invalid, more are removed than added.
     fn purge_invalid_tokens(&mut self, new_id: &str) {
-        if !self.purges_invalid_tokens() {
+        if !self.version_purges_invalid_tokens() {
             return;
         }
 
@@ -110,7 +110,7 @@ impl State {
 
     /// Invalidates a token by applying `mark_invalid` to it, and records when that happened.
     pub(crate) fn invalidate_token(&mut self, id: &str, mark_invalid: impl FnOnce(&mut Token)) {
-        let now = self.purges_invalid_tokens().then_some(self.clock.unadjusted_wall);
+        let now = self.version_purges_invalid_tokens().then_some(self.clock.unadjusted_wall);
         if let Some(token) = self.tokens.get_mut(id) {
             mark_invalid(token);
             token.invalidated_at = token.invalidated_at.or(now);

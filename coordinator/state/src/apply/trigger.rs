@@ -17,7 +17,7 @@ impl State {
     ///
     /// # Errors
     /// Fails if the repository was removed or paused since the poll began.
-    pub(super) fn already_triggered(
+    pub(super) fn earlier_triggered_run(
         &self,
         command: &SubmitRun,
     ) -> Result<Option<RunName>, CommandError> {

@@ -103,7 +103,7 @@ impl State {
 
     /// Adds an attempt that has just ended to the ledger.
     pub(super) fn record_usage(&mut self, key: &AttemptKey) {
-        if !self.records_usage() {
+        if !self.version_records_usage() {
             return;
         }
         // An attempt that still waited for another's allocation has used nothing.

@@ -164,7 +164,7 @@ impl State {
 
         let token = self.new_token(id, TokenKind::User, user, hash, ttl)?;
         // The flag lets the token be purged once invalid, and older state versions do not store it.
-        let is_issued = self.purges_invalid_tokens();
+        let is_issued = self.version_purges_invalid_tokens();
         self.put_token(
             ctx,
             Token { role, project, is_issued_on_request: is_issued, ..token },

@@ -39,17 +39,17 @@ impl State {
             )));
         }
 
-        let had_rollback_records = self.blocks_rolled_back_models();
-        let had_policy = self.has_release_policy();
+        let had_rollback_records = self.version_blocks_rolled_back_models();
+        let had_policy = self.version_has_release_policy();
         let from = std::mem::replace(&mut self.version, version);
 
-        if !had_rollback_records && self.blocks_rolled_back_models() {
+        if !had_rollback_records && self.version_blocks_rolled_back_models() {
             self.record_earlier_rollbacks();
         }
-        if !had_policy && self.has_release_policy() {
+        if !had_policy && self.version_has_release_policy() {
             self.start_release_policy(ctx);
         }
-        if self.records_usage() {
+        if self.version_records_usage() {
             self.usage.since.get_or_insert(self.clock.wall);
         }
         // Starts the clock by which the data of finished runs expires.

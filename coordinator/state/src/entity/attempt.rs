@@ -77,7 +77,7 @@ impl Attempt {
     }
 
     /// Returns the diagnosis if the attempt was asked to stop because it hung.
-    pub fn stopping_hang(&self) -> Option<&HangDiagnosis> {
+    pub fn hang_that_caused_stop(&self) -> Option<&HangDiagnosis> {
         let hang = self.hang.as_ref()?;
         (hang.status == HangStatus::Stopped).then_some(&hang.diagnosis)
     }

@@ -96,14 +96,14 @@ impl Deployment {
 
     /// Returns the serving revision, or else the one that was stopped to free capacity and will
     /// serve again if the rollout fails.
-    pub(crate) fn serving_or_displaced(&self) -> Option<&Revision> {
+    pub(crate) fn serving_or_stopped_for_capacity(&self) -> Option<&Revision> {
         self.revision(self.serving.or(self.stopped_for_capacity)?)
     }
 
     /// Returns whether the deployment serves the model `root` and is not rolling back from it.
     pub(crate) fn serves(&self, root: Digest) -> bool {
         self.rolling_back_from.is_none()
-            && self.serving_or_displaced().is_some_and(|revision| revision.spec.model_root == root)
+            && self.serving_or_stopped_for_capacity().is_some_and(|revision| revision.spec.model_root == root)
     }
 
     pub(crate) fn revision_mut(&mut self, number: u32) -> Option<&mut Revision> {

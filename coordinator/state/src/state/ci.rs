@@ -17,7 +17,7 @@ impl State {
     }
 
     /// Returns why the run's tasks may not start yet, or `None` if they may.
-    pub fn hold_on<'a>(&'a self, run: &'a Run) -> Option<RunHold<'a>> {
+    pub fn start_hold<'a>(&'a self, run: &'a Run) -> Option<RunHold<'a>> {
         if run.state.is_final() {
             return None;
         }

@@ -2,7 +2,7 @@
 
 use runyard_state::entity::TokenKind;
 use runyard_state::{
-    BlobKind, Command, CreateToken, NodeHello, RemovePeer, RevisionStep, SealChannel, SealSegment,
+    BlobShape, Command, CreateToken, NodeHello, RemovePeer, RevisionStep, SealChannel, SealSegment,
     SetOrphans, SetPeer, check_invariants,
 };
 use runyard_types::{Digest, DurationMs, Outcome};
@@ -161,7 +161,7 @@ fn state_enumerates_all_referenced_blobs() {
         held.push((one.digest, one.shape, one.owner.to_string()));
     });
     let has = |digest, shape, owner: &str| held.contains(&(digest, shape, owner.to_owned()));
-    assert!(has(code, BlobKind::Tree, "run two-1"), "{held:?}");
-    assert!(has(log, BlobKind::Manifest, "task two-1/train"), "{held:?}");
-    assert!(has(model_root("two-1/train"), BlobKind::Tree, "task two-1/train"), "{held:?}");
+    assert!(has(code, BlobShape::Tree, "run two-1"), "{held:?}");
+    assert!(has(log, BlobShape::Manifest, "task two-1/train"), "{held:?}");
+    assert!(has(model_root("two-1/train"), BlobShape::Tree, "task two-1/train"), "{held:?}");
 }

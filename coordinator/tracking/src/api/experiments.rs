@@ -22,7 +22,7 @@ impl ProjectTracking {
         limits::check_optional_length("artifact location", &location, limits::LOCATION_CHARS_MAX)?;
 
         let name = name.to_owned();
-        self.commit_growth(move |draft| {
+        self.commit_within_quota(move |draft| {
             check_name_is_free(&draft.data, &name)?;
             let mut experiment = Experiment::new(draft.data.next_experiment_id(), name, now_ms());
             experiment.artifact_location = location.unwrap_or(experiment.artifact_location);
@@ -57,7 +57,7 @@ impl ProjectTracking {
         limits::check_experiment_tag(key, value)?;
 
         let (id, key, value) = (id.to_owned(), key.to_owned(), value.to_owned());
-        self.commit_growth(move |draft| {
+        self.commit_within_quota(move |draft| {
             let mut experiment = Experiment::clone(draft.data.active_experiment(&id)?);
             experiment.tags.insert(key, value);
             limits::check_experiment(&experiment)?;

@@ -38,7 +38,7 @@ impl ProjectTracking {
         let id = format!("m-{:032x}", rand::random::<u128>());
         // The stage that creates the model, or `None` for a user.
         let origin = self.origin.clone();
-        self.commit_growth(move |draft| {
+        self.commit_within_quota(move |draft| {
             let experiment = draft.data.active_experiment(&experiment_id)?;
             let at_ms = now_ms();
             let model = LoggedModel {
@@ -85,7 +85,7 @@ impl ProjectTracking {
     ) -> Result<(), TrackingError> {
         params.iter().try_for_each(limits::check_model_entry)?;
         let id = id.to_owned();
-        self.commit_growth(move |draft| {
+        self.commit_within_quota(move |draft| {
             let owner = format!("model ID='{id}'");
             extend_model(draft, &id, |model| add_params(&mut model.params, params, &owner))
                 .map(drop)
@@ -100,7 +100,7 @@ impl ProjectTracking {
     ) -> Result<Arc<LoggedModel>, TrackingError> {
         tags.iter().try_for_each(limits::check_model_entry)?;
         let id = id.to_owned();
-        self.commit_growth(move |draft| {
+        self.commit_within_quota(move |draft| {
             extend_model(draft, &id, |model| {
                 model.tags.extend(tags);
                 Ok(())

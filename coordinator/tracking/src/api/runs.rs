@@ -60,7 +60,7 @@ impl ProjectTracking {
         tags.insert(RUN_NAME_TAG.to_owned(), name.clone());
 
         let NewRun { experiment_id, user, start_ms, .. } = new_run;
-        self.commit_growth(move |draft| {
+        self.commit_within_quota(move |draft| {
             let experiment = draft.data.active_experiment(&experiment_id)?;
             let run = TrackedRun {
                 experiment_id: experiment.id.clone(),
@@ -169,7 +169,7 @@ impl ProjectTracking {
         model_ids.iter().try_for_each(|id| limits::check_id("model ID", id))?;
 
         let id = id.to_owned();
-        self.commit_growth(move |draft| {
+        self.commit_within_quota(move |draft| {
             extend_run(draft, &id, |run| {
                 for dataset in datasets {
                     let mut inputs = run.dataset_inputs.iter();
@@ -196,7 +196,7 @@ impl ProjectTracking {
         models.iter().try_for_each(|model| limits::check_id("model ID", &model.model_id))?;
 
         let id = id.to_owned();
-        self.commit_growth(move |draft| {
+        self.commit_within_quota(move |draft| {
             extend_run(draft, &id, |run| {
                 push_missing(&mut run.model_outputs, models);
                 Ok(())
@@ -213,7 +213,7 @@ impl ProjectTracking {
         model: serde_json::Value,
     ) -> Result<(), TrackingError> {
         let id = id.to_owned();
-        self.commit_growth(move |draft| {
+        self.commit_within_quota(move |draft| {
             extend_run(draft, &id, |run| {
                 let history_json = run.tags.get(MODEL_HISTORY_TAG).map_or("[]", String::as_str);
                 let mut history: Vec<serde_json::Value> = serde_json::from_str(history_json)

@@ -105,7 +105,7 @@ impl ProjectTracking {
     }
 
     /// Commits a change that adds data.
-    pub(super) async fn commit_growth<T: Send + 'static>(
+    pub(super) async fn commit_within_quota<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut CommitDraft) -> Result<T, TrackingError> + Send + 'static,
     ) -> Result<T, TrackingError> {

@@ -36,7 +36,7 @@ pub fn unless_unavailable<T>(decide: impl FnOnce() -> T) -> Option<T> {
 }
 
 /// Reports a transient error to the enclosing [`unless_unavailable`], if there is one.
-pub(super) fn record_failure(error: &StoreError) {
+pub(super) fn note_if_transient(error: &StoreError) {
     if error.is_transient() && HAS_FAILED.get().is_some() {
         HAS_FAILED.set(Some(true));
         // A read that is still running in the background is no outage.

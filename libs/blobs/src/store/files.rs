@@ -64,9 +64,9 @@ impl StoreFiles {
 
     /// Counts this thread among the limited number that may wait for a bucket. Call before waiting
     /// for a lock that is held during a request to it.
-    pub(super) fn acquire_wait_permit(&self) -> Result<WaitPermit<'_>, StoreError> {
+    pub(super) fn acquire_bucket_permit(&self) -> Result<WaitPermit<'_>, StoreError> {
         let bucket = self.backend.as_bucket();
-        bucket.map_or_else(|| Ok(WaitPermit::default()), BucketBackend::acquire_wait_permit)
+        bucket.map_or_else(|| Ok(WaitPermit::default()), BucketBackend::acquire_bucket_permit)
     }
 
     /// Checks that a bucket can be written, read in ranges and listed, and that deletion works. Does

@@ -10,7 +10,7 @@ use fs_err as fs;
 use nix::fcntl::Flock;
 use runyard_types::{Digest, ProjectName};
 
-use super::availability::record_failure;
+use super::availability::note_if_transient;
 use super::collect::GuardSet;
 use super::durable::{create_dir_durably, list};
 use super::fence::{self, FenceOwner, WriteClaim, fenced_write_error};
@@ -240,7 +240,7 @@ impl BlobStore {
     /// Another writer may have moved the chunk.
     pub(super) fn refresh_index(&self, project: &ProjectStore) -> Result<(), StoreError> {
         self.check_caught_up()?;
-        let _permit = self.files.acquire_wait_permit()?;
+        let _permit = self.files.acquire_bucket_permit()?;
         let scan_lock = self.write_claim().is_none().then(|| self.scan_lock.lock());
         match (self.write_claim(), scan_lock) {
             (Some(claim), _) => claim.check_not_fenced(),
@@ -284,7 +284,7 @@ impl BlobStore {
         let mut claim_state = self.claim_state.write().unwrap_or_else(PoisonError::into_inner);
         claim_state.catching_up.take_if(|pending_term| *pending_term <= term);
         drop(claim_state);
-        self.notify_pending();
+        self.wake_pending_callers();
     }
 
     pub(super) fn is_catching_up(&self) -> bool {
@@ -294,7 +294,7 @@ impl BlobStore {
     /// Fails while the store is [catching up](Self::begin_catching_up).
     pub fn check_caught_up(&self) -> Result<(), StoreError> {
         let result = if self.is_catching_up() { Err(StoreError::CatchingUp) } else { Ok(()) };
-        result.inspect_err(record_failure)
+        result.inspect_err(note_if_transient)
     }
 
     /// Durably switches to pack names that are never reused, which makes it safe to delete packs.
@@ -469,7 +469,7 @@ impl BlobStore {
             Some(writer) => writer,
             // Everything that earlier writers acknowledged was recovered during the takeover.
             None => {
-                let _permit = self.files.acquire_wait_permit()?;
+                let _permit = self.files.acquire_bucket_permit()?;
                 // If the file system has been unmounted, the project would be created on the
                 // underlying disk.
                 claim.check_not_fenced()?;
@@ -542,7 +542,7 @@ impl BlobStore {
         project: &ProjectName,
         chunks: Vec<Chunk>,
     ) -> Result<(), Arc<StoreError>> {
-        let _permit = self.files.acquire_wait_permit()?;
+        let _permit = self.files.acquire_bucket_permit()?;
         let (project, writer) = self.project_and_writer(project)?;
         project.put(&writer, chunks)
     }

@@ -162,17 +162,17 @@ impl BlobStore {
     }
 
     /// Returns a receiver that is notified when [pending](StoreError::is_pending) calls may succeed.
-    pub fn watch_pending(&self) -> watch::Receiver<()> {
+    pub fn watch_prefetches(&self) -> watch::Receiver<()> {
         self.prefetcher.finished.subscribe()
     }
 
     /// Tells those whose calls failed with [`StoreError::Pending`] to try again.
-    pub(super) fn notify_pending(&self) {
+    pub(super) fn wake_pending_callers(&self) {
         self.prefetcher.finished.send_replace(());
     }
 
     /// Returns this store if the current thread must not wait for it.
-    pub(super) fn handle_if_must_not_wait(&self) -> Option<Arc<Self>> {
+    pub(super) fn non_waiting_handle(&self) -> Option<Arc<Self>> {
         NON_WAITING_STORE
             .with_borrow(|store| store.clone().filter(|current| std::ptr::eq(&**current, self)))
     }
@@ -218,7 +218,7 @@ impl BlobStore {
 
             store.prefetcher.drop_idle();
             drop(running);
-            store.notify_pending();
+            store.wake_pending_callers();
         };
 
         if let Err(error) = std::thread::Builder::new().name("prefetch".into()).spawn(run) {

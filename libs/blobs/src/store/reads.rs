@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use runyard_types::{Digest, ProjectName};
 
-use super::availability::record_failure;
+use super::availability::note_if_transient;
 use super::blocking::run_blocking;
 use super::prefetch::BackgroundJob;
 use super::{BlobStore, StoreError};
@@ -103,8 +103,8 @@ impl BlobStore {
         read: impl Fn(&ProjectReader<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let read_in = |mode| run_blocking(|| read(&ProjectReader { store: self, project, mode }));
-        let Some(store) = self.handle_if_must_not_wait() else {
-            return read_in(ReadMode::Waiting).inspect_err(record_failure);
+        let Some(store) = self.non_waiting_handle() else {
+            return read_in(ReadMode::Waiting).inspect_err(note_if_transient);
         };
 
         let result = if self.prefetcher.is_running(project, job) {
@@ -119,7 +119,7 @@ impl BlobStore {
             }),
             error => error,
         });
-        result.inspect_err(record_failure)
+        result.inspect_err(note_if_transient)
     }
 
     /// Reads and verifies a blob.
@@ -144,12 +144,12 @@ impl BlobStore {
     ) -> Vec<Result<Bytes, StoreError>> {
         let read_one = |id: &Digest| self.read_chunk(project, id);
         let chunks: Vec<_> = match self.existing_project(project) {
-            Some(project) if self.handle_if_must_not_wait().is_none() => {
+            Some(project) if self.non_waiting_handle().is_none() => {
                 run_blocking(|| project.read_adjacent_chunks(ids, read_one))
             }
             _ => ids.first().map(read_one).into_iter().collect(),
         };
-        chunks.iter().filter_map(|result| result.as_ref().err()).for_each(record_failure);
+        chunks.iter().filter_map(|result| result.as_ref().err()).for_each(note_if_transient);
         chunks
     }
 
@@ -197,7 +197,7 @@ impl BlobStore {
             roots.iter().map(|root| self.tree(project, *root)).collect();
         let BuiltTree { root, chunks, .. } = merge(&trees?).map_err(StoreError::from)?;
 
-        let written = match self.handle_if_must_not_wait() {
+        let written = match self.non_waiting_handle() {
             None => run_blocking(|| self.put_chunks(project, chunks)),
             Some(store) => {
                 let ids: Vec<Digest> = chunks.iter().map(|chunk| chunk.id).collect();
@@ -211,6 +211,6 @@ impl BlobStore {
                 })))
             }
         };
-        written.map(|()| root).inspect_err(|error| record_failure(error))
+        written.map(|()| root).inspect_err(|error| note_if_transient(error))
     }
 }

@@ -26,7 +26,7 @@ impl BlobStore {
         key: &Digest,
         value: &[u8],
     ) -> Result<(), StoreError> {
-        if let Some(store) = self.handle_if_must_not_wait()
+        if let Some(store) = self.non_waiting_handle()
             && !self.has_writer(project)
         {
             let (key, value) = (*key, value.to_vec());

@@ -33,7 +33,7 @@ pub(super) fn ece(rows: &Rows<'_>) -> Result<SetScore, SetMetricError> {
     let mut gaps = [WeightedSum::default(); BINS];
     for row in rows.iter() {
         let (bin, residual) = residual(row);
-        gaps[bin].add_times(row, residual);
+        gaps[bin].add_weighted(row, residual);
     }
 
     let total = rows.total_weight();

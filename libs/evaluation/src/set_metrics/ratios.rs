@@ -199,8 +199,8 @@ fn pooled(ratio: Ratio, rows: &Rows<'_>) -> SetScore {
     for row in rows.iter() {
         let (hits, truth, predicted) = counts(row);
         total_hits += row.weight * hits;
-        total_truth.add_times(row, truth);
-        total_predicted.add_times(row, predicted);
+        total_truth.add_weighted(row, truth);
+        total_predicted.add_weighted(row, predicted);
     }
 
     let size = ratio.denominator(total_truth.sum, total_predicted.sum);

@@ -133,11 +133,11 @@ pub(super) struct WeightedSum {
 impl WeightedSum {
     /// Adds the row's weight.
     pub(super) fn add(&mut self, row: Row) {
-        self.add_times(row, 1.0);
+        self.add_weighted(row, 1.0);
     }
 
     /// Adds the row's weight times `factor`.
-    pub(super) fn add_times(&mut self, row: Row, factor: f64) {
+    pub(super) fn add_weighted(&mut self, row: Row, factor: f64) {
         if row.example != self.example {
             self.earlier_squares = self.squares();
             self.example = row.example;

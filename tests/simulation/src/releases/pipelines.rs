@@ -135,7 +135,7 @@ impl SimRepository {
     ) -> SubmitRun {
         let checkout = &self.commits[commit];
         let mut git = GitInfo { commit: checkout.id.clone(), ..GitInfo::default() };
-        if state.has_release_policy() {
+        if state.version_has_release_policy() {
             let log = self.log(commit).map(|at| (self.commits[at].id.as_str(), at as u64 + 1));
             git.ancestry = CommitAncestry::from_log(log, false);
         }

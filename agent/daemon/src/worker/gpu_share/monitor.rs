@@ -79,7 +79,7 @@ impl ShareMonitor {
                 }
                 reading.memory_used.extend(used.map(|used| (worker.key.clone(), ByteSize(used))));
                 reading.is_memory_unattributed |=
-                    worker.with_gpu_share(|share| share.is_unchecked());
+                    worker.with_gpu_share(|share| share.is_usage_unknown());
             }
 
             // One sample may catch a short-lived process.

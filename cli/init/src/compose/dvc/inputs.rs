@@ -69,7 +69,7 @@ impl DvcImporter<'_> {
         for (path, source) in inputs {
             self.check_input(&path, source.is_none(), imported);
             let source = source.unwrap_or_else(|| format!("file:{path}"));
-            let name = yaml::string(&yaml::allocate_unique_name(&path, &mut names));
+            let name = yaml::string(&yaml::unique_name_from_path(&path, &mut names));
             let (source, path) = (yaml::string(&source), yaml::string(&path));
             lines.push(format!("  {name}: {{ from: {source}, at: {path} }}"));
         }

@@ -91,7 +91,7 @@ impl<'a> DvcImporter<'a> {
                 let is_nested =
                     stage.outputs.iter().any(|outer| outer != path && is_within(path, outer));
                 if !is_nested && !stage.outputs[..position].contains(path) {
-                    let name = yaml::allocate_unique_name(path, &mut taken_output_names);
+                    let name = yaml::unique_name_from_path(path, &mut taken_output_names);
                     outputs.push(NamedOutput { stage: index, name, path: path.clone() });
                 }
             }

@@ -261,7 +261,7 @@ impl PipelineComposer<'_> {
         let mut names: BTreeSet<String> =
             prepared.iter().map(|(name, _)| variable_suffix(name)).collect();
         for data in inputs {
-            let name = yaml::allocate_unique_name(&data.path, &mut names);
+            let name = yaml::unique_name_from_path(&data.path, &mut names);
             self.write_data_input(&name, &data);
         }
     }

@@ -423,6 +423,6 @@ fn ensure_succeeded(run: &v1::Run) -> Result<()> {
 fn describe_traffic(stats: &TrafficStats) -> String {
     format!(
         "of {} requests, {} succeeded, {} returned an HTTP error, and {} got no response or a wrong one ({})",
-        stats.sent, stats.succeeded, stats.error_responses, stats.lost_or_wrong, stats.last_loss
+        stats.sent, stats.succeeded, stats.error_responses, stats.lost_or_wrong, stats.last_lost_reason
     )
 }

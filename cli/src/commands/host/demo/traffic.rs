@@ -54,7 +54,7 @@ pub(super) struct TrafficStats {
     pub(super) first_error_at: Option<Instant>,
     pub(super) last_error_at: Option<Instant>,
     /// A description of the most recent lost request.
-    pub(super) last_loss: String,
+    pub(super) last_lost_reason: String,
 }
 
 /// Sends a steady stream of requests until it is finished or dropped.
@@ -196,7 +196,7 @@ impl TrafficStats {
             }
             RequestOutcome::Success(prediction) => {
                 self.lost_or_wrong += 1;
-                self.last_loss =
+                self.last_lost_reason =
                     format!("version {} predicted {:?}", prediction.version, prediction.digits);
             }
             RequestOutcome::ErrorStatus(_) => {
@@ -207,7 +207,7 @@ impl TrafficStats {
             }
             RequestOutcome::Lost(reason) => {
                 self.lost_or_wrong += 1;
-                self.last_loss = reason;
+                self.last_lost_reason = reason;
             }
         }
     }

@@ -32,7 +32,7 @@ pub(super) fn schedule_message(state: &State) -> BackupSchedule {
         every_ms: every.map(DurationMs::get),
         keep,
         saved_ms: last_backup.as_ref().map_or(0, |last_backup| last_backup.saved.0),
-        trouble: if state.makes_scheduled_backups() {
+        trouble: if state.version_makes_scheduled_backups() {
             trouble.clone().unwrap_or_default()
         } else {
             needs_finalize.to_owned()

@@ -29,7 +29,7 @@ pub(super) fn list(
         "deployment" => (None, Some(names::parse_deployment(name)?), "deployment"),
         _ => return Err(Status::invalid_argument("unknown kind; use model or deployment")),
     };
-    if !state.has_release_policy() {
+    if !state.version_has_release_policy() {
         let message = "releases are recorded from state version 5 on; when all coordinators are \
                        upgraded, `runyard cluster finalize` raises it";
         return Err(Status::failed_precondition(message));

@@ -34,7 +34,7 @@ pub(super) async fn approve(
     let approves_start = if is_retry {
         gate_approver(state, run).is_none() && pull_request.fork
     } else {
-        state.hold_on(run) == Some(RunHold::Approval)
+        state.start_hold(run) == Some(RunHold::Approval)
     };
     if !is_retry {
         let name = run.name.clone();

@@ -41,7 +41,7 @@ pub(super) fn hang_warning(task: &Task) -> Option<String> {
 pub(super) fn first_failure(task: &Task) -> Option<v1::FirstFailure> {
     let has_failed = matches!(task.state, TaskState::Failed | TaskState::Error);
     let attempt =
-        task.attempts.last().filter(|attempt| has_failed && attempt.stopping_hang().is_none())?;
+        task.attempts.last().filter(|attempt| has_failed && attempt.hang_that_caused_stop().is_none())?;
     let error = task.result.rank_error.as_deref();
     let is_distributed =
         attempt.workers.len() > 1 || error.is_some_and(|error| error.rank.is_some());

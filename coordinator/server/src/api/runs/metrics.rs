@@ -152,7 +152,7 @@ fn device_series(ctx: &ServerContext, task: &Task) -> Vec<DeviceSeries> {
         let held_devices = node_devices.filter(|device| worker.devices.contains(&device.uuid));
         series.extend(held_devices.filter_map(|device| {
             let last = device.last?;
-            let mut samples = ctx.soft_state.device_trend(&worker.node, &device.uuid);
+            let mut samples = ctx.soft_state.recent_device_samples(&worker.node, &device.uuid);
             samples.retain(|sample| sample.at_ms < last.at_ms);
             samples.push(last);
             Some(DeviceSeries { node: worker.node.to_string(), device: device.uuid, samples })

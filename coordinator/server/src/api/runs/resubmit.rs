@@ -71,7 +71,7 @@ pub(super) async fn resubmit(
         .replicated
         .local_view()
         .state
-        .supports_replica_archive_and_run_delete()
+        .version_supports_replica_archive_and_run_delete()
         .then(|| run.name.clone());
     let command = SubmitRun { git: run.git.clone(), resubmits: retry_of, ..command };
     let command = Command::SubmitRun(Box::new(command));
@@ -135,7 +135,7 @@ fn submission_from_stage(
     let mut submission = full_submission(run);
     (submission.pipeline, submission.cached_upstream) =
         submit::select_stages(submission.pipeline, &selected)?;
-    if ctx.replicated.local_view().state.has_release_policy() {
+    if ctx.replicated.local_view().state.version_has_release_policy() {
         submission.policy.note_omitted_stages(&submission.pipeline, &run.pipeline);
     }
     if let Some(root) = run.code_root {

@@ -285,7 +285,7 @@ pub(crate) fn validate_except_secrets(
     let no_promote = request.no_promote.then(|| "the run has `--no-promote`".to_owned());
     let mut policy = RunPolicy { no_promote, ..RunPolicy::default() };
     let mut ancestry = CommitAncestry::default();
-    if view.state.has_release_policy() {
+    if view.state.version_has_release_policy() {
         policy.note_omitted_stages(&pipeline, &full_pipeline);
         if let Some(log) = &request.commit_log {
             let commits =

@@ -82,7 +82,7 @@ pub(super) fn why(
     let run = task.key.run().and_then(|run| state.run(&project, run));
     if task.state == TaskState::Waiting
         && let Some(run) = run
-        && let Some(hold) = state.hold_on(run)
+        && let Some(hold) = state.start_hold(run)
     {
         response.sentence = format!("its run is waiting for {}", waiting_for(state, run));
         // `next` is the command that is suggested to the user.
@@ -365,7 +365,7 @@ fn describe_waiting(state: &State, task: &Task) -> String {
             "an agent is checking whether {} has changed; if not, the task need not run again",
             mounts.join(", ")
         )
-    } else if git_requirements::are_pinned(run, stage) {
+    } else if git_requirements::needs_pinning(run, stage) {
         format!("{resolving}; a git requirement needs a node that could run the stage")
     } else {
         resolving

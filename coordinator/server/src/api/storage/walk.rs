@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::store::{ChunkWalk, RootShape};
-use runyard_state::BlobKind;
+use runyard_state::BlobShape;
 use runyard_support::error_chain;
 use runyard_types::{Digest, ProjectName};
 use tonic::Status;
@@ -14,7 +14,7 @@ use super::job::StorageJob;
 use crate::storage_roots::RootsError;
 
 /// Identifies a root: a digest may be both a blob and, say, the root of a tree.
-pub(super) type RootKey = (Digest, BlobKind);
+pub(super) type RootKey = (Digest, BlobShape);
 
 pub(super) fn roots_error_to_status(error: &RootsError) -> Status {
     Status::failed_precondition(format!(
@@ -30,9 +30,9 @@ pub(super) fn visit_chunks(
     visit: impl FnMut(Digest, Option<u32>),
 ) -> Result<(), Status> {
     let shape = match shape {
-        BlobKind::Tree => RootShape::Tree,
-        BlobKind::Blob => RootShape::Blob,
-        BlobKind::Manifest => RootShape::Manifest,
+        BlobShape::Tree => RootShape::Tree,
+        BlobShape::Blob => RootShape::Blob,
+        BlobShape::Manifest => RootShape::Manifest,
     };
 
     walk.visit(digest, shape, visit).map_err(|error| {

@@ -56,7 +56,7 @@ pub(super) async fn check_locally(
 
     let needs_finalized_upgrade = ctx.store.is_shared() || target.folder().is_none();
     if needs_finalized_upgrade
-        && !ctx.replicated.local_view().state.supports_buckets_and_blob_moves()
+        && !ctx.replicated.local_view().state.version_supports_buckets_and_blob_moves()
     {
         return Err(Status::failed_precondition(format!(
             "the blobs can be moved from {source} to {target} only after the upgrade is finalized; when all \

@@ -141,7 +141,7 @@ impl MoveAttempt {
         // Use the next term, because resigning ends the catch-up of this one.
         store.begin_catching_up(self.term + 1);
         store.resign(self.term);
-        tokio::time::timeout(BACKUP_WAIT_TIMEOUT, store.wait_for_holds())
+        tokio::time::timeout(BACKUP_WAIT_TIMEOUT, store.wait_for_collection_holds())
             .await
             .map_err(|_| "timed out waiting for a backup that is being stored".to_owned())?;
 

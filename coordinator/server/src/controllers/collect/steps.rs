@@ -13,7 +13,7 @@ use runyard_blobs::store::{
     CollectError, CollectReport, Collection, CollectionMode, RootShape, WalkError,
 };
 use runyard_requests::grpc_status::{self, proposal_status};
-use runyard_state::{BlobKind, RetentionRules, State};
+use runyard_state::{BlobShape, RetentionRules, State};
 use runyard_support::{error_chain, wall_ms};
 use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName, TimestampMs};
@@ -59,7 +59,7 @@ pub(super) async fn run(
     let state = state_to_mark(ctx, project, mode).await?;
     let grace = grace_period(ctx, &state, project, grace);
     // A backup of an earlier state may still be on its way to the store.
-    ctx.store.wait_for_holds().await;
+    ctx.store.wait_for_collection_holds().await;
 
     let (store, name) = (Arc::clone(&ctx.store), project.clone());
     let (mut collection, mut marked_roots) = run_step(collection, move |collection| {
@@ -151,11 +151,11 @@ fn state_roots(state: &State, project: &ProjectName) -> HashSet<(Digest, RootSha
     roots
 }
 
-fn shape_of(kind: BlobKind) -> RootShape {
+fn shape_of(kind: BlobShape) -> RootShape {
     match kind {
-        BlobKind::Tree => RootShape::Tree,
-        BlobKind::Blob => RootShape::Blob,
-        BlobKind::Manifest => RootShape::Manifest,
+        BlobShape::Tree => RootShape::Tree,
+        BlobShape::Blob => RootShape::Blob,
+        BlobShape::Manifest => RootShape::Manifest,
     }
 }
 

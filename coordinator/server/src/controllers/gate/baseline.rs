@@ -78,7 +78,7 @@ impl<'a> Evaluation<'a> {
                 stage.name
             )
         })?;
-        if stage.matrix.is_some() && !state.supports_matrix_references() {
+        if stage.matrix.is_some() && !state.version_supports_matrix_references() {
             return Ok(Baseline::Broken(format!(
                 "stage {} has a matrix, so it needs state version 4 to evaluate the {role}; finish \
                  the cluster's upgrade",
@@ -129,7 +129,7 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Lists the results that `tasks` produced for one model: one side of the gate's comparison.
-    pub(super) fn job_side(
+    pub(super) fn model_results(
         &self,
         label: String,
         model: String,

@@ -89,7 +89,7 @@ pub(super) fn prepare(
             Baseline::Broken(reason) => JobBaseline::Broken(reason),
             Baseline::Stored(side) => JobBaseline::Model(side),
             Baseline::Evaluated { label, root, tasks } => {
-                JobBaseline::Model(evaluation.job_side(label, root.to_string(), &tasks)?)
+                JobBaseline::Model(evaluation.model_results(label, root.to_string(), &tasks)?)
             }
         })
     };
@@ -98,7 +98,7 @@ pub(super) fn prepare(
     Ok(GateStep::Judge(Box::new(GateJob {
         spec,
         options: results_options(stage),
-        candidate: evaluation.job_side(
+        candidate: evaluation.model_results(
             run.name.to_string(),
             model.unwrap_or_default(),
             &candidates,

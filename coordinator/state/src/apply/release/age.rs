@@ -60,7 +60,7 @@ impl State {
         &'a self,
         deployment: &'a Deployment,
     ) -> impl Iterator<Item = &'a RunOrigin> {
-        let serving = deployment.serving_or_displaced().filter(|serving| {
+        let serving = deployment.serving_or_stopped_for_capacity().filter(|serving| {
             let release = self.release_of(&deployment.project, serving);
             let has_stopped = serving.is_staging()
                 && release.is_some_and(|release| {
@@ -86,7 +86,7 @@ impl State {
 
     /// Records that `run` has made or confirmed a version of `target`, unless a newer run has.
     pub(in crate::apply) fn record_registering_run(&mut self, run: &Run, target: &RegisterAs) {
-        if self.has_release_policy() && self.newer_registering_run(run, target).is_none() {
+        if self.version_has_release_policy() && self.newer_registering_run(run, target).is_none() {
             let key = (run.project.clone(), target.clone());
             self.releases.newest_registering_runs.insert_mut(key, Arc::new(run.origin()));
         }

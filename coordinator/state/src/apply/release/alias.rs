@@ -132,7 +132,7 @@ impl State {
         let gate = None;
         let will_deploy =
             run.is_some_and(|run| !run.release_deploy_stages(&change.model_ref(), gate).is_empty());
-        let release = (self.has_release_policy() && !will_deploy).then(|| {
+        let release = (self.version_has_release_policy() && !will_deploy).then(|| {
             let known_sources = self.known_sources(change.project, change.model, version.root);
             let model = known_sources
                 .map_or_else(|| SourceSet::without_run(version), |sources| sources.model.clone());
@@ -163,7 +163,7 @@ impl State {
         let alias = change.model_ref();
         let deployment = self.deployments_in(change.project).find(|deployment| {
             deployment
-                .serving_or_displaced()
+                .serving_or_stopped_for_capacity()
                 .is_some_and(|serving| serving.spec.model_ref() == alias)
                 && run.deploy_stages().all(|(_, deploy)| deploy.name != deployment.name)
         })?;

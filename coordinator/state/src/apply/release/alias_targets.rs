@@ -61,8 +61,8 @@ impl State {
         let is_move = is_explicit || from != to;
 
         let at = self.clock.wall;
-        let keeps_moves = self.keeps_alias_history();
-        let keeps_targets = self.has_release_policy();
+        let keeps_moves = self.version_keeps_alias_history();
+        let keeps_targets = self.version_has_release_policy();
         let Some(entity) = self.models.get_mut(&(project.clone(), model.clone())) else { return };
         let aliases = &mut Arc::make_mut(entity).aliases;
         if let Some(target) = targets.current() {
@@ -104,7 +104,7 @@ impl State {
         (project, model, alias): AliasKey<'_>,
         pipeline: &PipelineName,
     ) {
-        let owner = self.has_release_policy().then(|| pipeline.clone());
+        let owner = self.version_has_release_policy().then(|| pipeline.clone());
         let model = self.models.get_mut(&(project.clone(), model.clone())).map(Arc::make_mut);
         if let Some(alias) = model.and_then(|model| model.aliases.get_mut(alias)) {
             alias.protected = true;
@@ -225,7 +225,7 @@ impl State {
         let key = (&run.project, &deploy.model.name, alias);
         let mut targets = self.alias_targets(key);
         let settled = targets.settled.as_mut()?;
-        let serving = self.deployment(&run.project, &deploy.name)?.serving_or_displaced()?;
+        let serving = self.deployment(&run.project, &deploy.name)?.serving_or_stopped_for_capacity()?;
         if settled.by_hand
             || settled.version != run.moved_alias_to(&deploy.model)?
             || serving.spec.model_ref() != deploy.model
@@ -267,7 +267,7 @@ impl State {
 
         let production = self.production_revision((project, deployment), bad, good);
         let points_to_bad = targets.settled.as_ref().is_some_and(|settled| {
-            if !self.has_release_policy() {
+            if !self.version_has_release_policy() {
                 return settled.version == bad.spec.model_version;
             }
             self.model_root(project, &bad.spec.model, settled.version) == Some(bad.spec.model_root)
@@ -335,7 +335,7 @@ impl State {
                 && sibling.name != *deployment
                 && sibling.rolling_back_from.is_none()
         });
-        (siblings.filter_map(|sibling| sibling.serving_or_displaced()))
+        (siblings.filter_map(|sibling| sibling.serving_or_stopped_for_capacity()))
             .filter(|serving| {
                 !serving.is_staging() && serving.spec.model_ref() == bad.spec.model_ref()
             })

@@ -62,7 +62,7 @@ impl State {
         }
 
         let deployment_key = (&project, &name);
-        if self.has_release_policy() {
+        if self.version_has_release_policy() {
             self.check_routable(deployment_key, &spec).map_err(CommandError::precondition)?;
             return match &task {
                 Some(task) => self.release_by_stage(ctx, task, spec, sources),
@@ -111,7 +111,7 @@ impl State {
         let takes_no_requests = |spec: &RevisionSpec| spec.protocol == Protocol::None;
         // A displaced revision was stopped to make room, and serves again if the rollout fails.
         let serving =
-            self.deployment(project, name).and_then(|deployment| deployment.serving_or_displaced());
+            self.deployment(project, name).and_then(|deployment| deployment.serving_or_stopped_for_capacity());
         if serving
             .is_some_and(|serving| takes_no_requests(&serving.spec) != takes_no_requests(spec))
         {

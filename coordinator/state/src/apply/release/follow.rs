@@ -40,10 +40,10 @@ impl State {
                         && revision.created_at >= target.at)
         });
         let mut current = deployment.rolling_revision().into_iter().chain([serving]);
-        let is_overtaken = self.has_release_policy()
+        let is_overtaken = self.version_has_release_policy()
             && current.any(|revision| revision.task.is_some() && revision.created_at > target.at);
         let is_served = target.version == serving.spec.model_version
-            || self.has_release_policy()
+            || self.version_has_release_policy()
                 && self.model_root(project, model, target.version) == Some(serving.spec.model_root);
 
         (!was_tried && !is_overtaken && !is_served).then_some(target)
@@ -70,7 +70,7 @@ impl State {
             Some(format!(
                 "{}@{version} is waiting for approval by the {} role: `runyard deploy promote {} \
                  --model-version {version} --reason TEXT`",
-                deployment.serving_or_displaced()?.spec.model,
+                deployment.serving_or_stopped_for_capacity()?.spec.model,
                 role.as_str(),
                 deployment.name
             ))
@@ -99,7 +99,7 @@ impl State {
         let no_move_error =
             || CommandError::precondition(format!("{name} has no such move to follow"));
         let deployment = self.deployment(project, name).cloned().ok_or_else(no_move_error)?;
-        let serving = deployment.serving_or_displaced().filter(|serving| {
+        let serving = deployment.serving_or_stopped_for_capacity().filter(|serving| {
             (serving.spec.code_root, &serving.spec.command, &serving.spec.env)
                 == (spec.code_root, &spec.command, &spec.env)
         });
@@ -205,7 +205,7 @@ impl State {
         let release = self.alias_move_to_follow(deployment).and_then(|target| {
             Some((
                 project.clone(),
-                deployment.serving_or_displaced()?.spec.model.clone(),
+                deployment.serving_or_stopped_for_capacity()?.spec.model.clone(),
                 target.release?,
             ))
         });

@@ -44,7 +44,7 @@ impl State {
         let is_rejected = decision == GateDecision::Rejected;
         let objections = self.gate_objections(&key, verdict, is_rejected, sources.as_ref());
         let blocker = match &promote {
-            Some(promotion) if !self.has_release_policy() && !is_rejected => self
+            Some(promotion) if !self.version_has_release_policy() && !is_rejected => self
                 .describe_blocking_rollback(
                     &key.project,
                     promotion.root,
@@ -88,7 +88,7 @@ impl State {
             GateDecision::Rejected => self.transition_task(ctx, &key, TaskState::Failed, &summary),
             GateDecision::Waiting | GateDecision::Approved | GateDecision::Refused => {
                 self.record_run_asking_approval(&key);
-                let advice = if self.has_release_policy() {
+                let advice = if self.version_has_release_policy() {
                     ""
                 } else {
                     "; if the server was at fault, change it and start a new run instead"
@@ -135,7 +135,7 @@ impl State {
         }
 
         if let Some(promotion) = &promote
-            && !self.has_release_policy()
+            && !self.version_has_release_policy()
         {
             self.allow_rolled_back_model(&key.project, promotion.root);
         }
@@ -204,7 +204,7 @@ impl State {
         promotion: &Promotion,
         sources: Option<ReleaseSources>,
     ) -> Option<ReleaseKey> {
-        if !self.has_release_policy() {
+        if !self.version_has_release_policy() {
             return None;
         }
 
@@ -233,7 +233,7 @@ impl State {
             return Vec::new();
         };
         let Some(promote) = &gate.promote else { return Vec::new() };
-        if !self.has_release_policy() {
+        if !self.version_has_release_policy() {
             return Vec::new();
         }
 

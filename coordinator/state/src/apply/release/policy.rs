@@ -87,7 +87,7 @@ impl State {
         let project = change.project;
         let name = change.model_ref();
         let alias = self.alias(project, change.model, change.alias);
-        let is_protected = alias.is_some_and(|alias| alias.protected);
+        let was_recently_preempted = alias.is_some_and(|alias| alias.protected);
         let exempt_revisions = &[];
         let rollback = change
             .root
@@ -100,7 +100,7 @@ impl State {
                     "cannot set {name}: {rollback}; an admin can allow the model again with \
                      `--override-reason TEXT`"
                 )),
-                None if is_protected => Ruling::Refuse(format!(
+                None if was_recently_preempted => Ruling::Refuse(format!(
                     "{name} is protected: only its gate or a rollback can move it; an admin can \
                      override this by giving a reason"
                 )),
@@ -108,7 +108,7 @@ impl State {
             },
             AliasCause::Stage(run) => {
                 let mut gated_aliases = run.pipeline.stages.iter().filter_map(promoted_alias);
-                if is_protected
+                if was_recently_preempted
                     || gated_aliases.any(|gated_alias| gated_alias == name)
                     || run.policy.omitted_promotions.contains(&name)
                 {

@@ -222,7 +222,7 @@ impl State {
         let (project, name) = deployment_key;
         let Some(deployment) = self.deployment(project, name).cloned() else { return Ok(()) };
         let (Some(serving), Some(ended)) =
-            (deployment.serving_or_displaced(), deployment.revision(number))
+            (deployment.serving_or_stopped_for_capacity(), deployment.revision(number))
         else {
             return Ok(());
         };
@@ -340,7 +340,7 @@ impl State {
         state: RevisionState,
         reason: &str,
     ) -> String {
-        if !self.reports_serving_revision() {
+        if !self.version_reports_serving_revision() {
             return reason.to_owned();
         }
         let Some(deployment) = self.deployment(project, name) else { return reason.to_owned() };

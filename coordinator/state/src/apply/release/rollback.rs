@@ -6,7 +6,7 @@
 use runyard_types::DeploymentName;
 
 use super::DeploymentKey;
-use super::rollback_target::is_rollback_target;
+use super::rollback_target::is_recreated_by_rollback;
 use crate::command::Rollback;
 use crate::entity::{Revision, RevisionState, VersionStatus};
 use crate::error::CommandError;
@@ -64,11 +64,11 @@ impl State {
 
         let undoes_rollback = deployment
             .rolling_revision()
-            .is_some_and(|rolling| is_rollback_target(&deployment, rolling));
+            .is_some_and(|rolling| is_recreated_by_rollback(&deployment, rolling));
         if undoes_rollback || deployment.stopped_for_capacity.is_some() {
             // Treat this like a failed start: the revision that was to be replaced keeps serving or
             // is recreated.
-            let serving = deployment.serving_or_displaced().map(|serving| serving.number);
+            let serving = deployment.serving_or_stopped_for_capacity().map(|serving| serving.number);
             if to.is_some() && *to != serving {
                 return Err(no_rollback_target_error(name, serving, *to));
             }
@@ -96,7 +96,7 @@ impl State {
                 self.record_model_rollback(
                     (project, name),
                     bad,
-                    deployment.serving_or_displaced(),
+                    deployment.serving_or_stopped_for_capacity(),
                     principal,
                     reason,
                 );

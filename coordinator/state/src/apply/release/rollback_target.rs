@@ -19,7 +19,7 @@ impl State {
     ) -> Option<&'a Revision> {
         let warm =
             deployment.rollback_successor(bad.number).and_then(|warm| deployment.revision(warm));
-        if warm.is_some() || is_rollback_target(deployment, ended) {
+        if warm.is_some() || is_recreated_by_rollback(deployment, ended) {
             return warm;
         }
 
@@ -47,7 +47,7 @@ impl State {
         self.replacement_rollback_target(deployment, serving, ended)
             .or_else(|| self.rollback_candidates(deployment, serving.number).find(has_other_spec))
             .or_else(|| {
-                Some(serving).filter(|revision| !self.has_rolled_back_model(deployment, revision))
+                Some(serving).filter(|revision| !self.is_unfit_for_rollback(deployment, revision))
             })
     }
 
@@ -76,12 +76,12 @@ impl State {
         let bad = deployment.revision(from).map(|bad| bad.spec.for_restart());
         retired_revisions_before(deployment, from).filter(move |earlier| {
             bad.as_ref() != Some(&earlier.spec.for_restart())
-                && !self.has_rolled_back_model(deployment, earlier)
+                && !self.is_unfit_for_rollback(deployment, earlier)
         })
     }
 
     /// Returns whether a rollback must not choose `revision` unless it is requested.
-    pub(super) fn has_rolled_back_model(
+    pub(super) fn is_unfit_for_rollback(
         &self,
         deployment: &Deployment,
         revision: &Revision,
@@ -125,7 +125,7 @@ fn newest_same_spec_served(deployment: &Deployment, revision: &Revision) -> bool
 
 /// Returns whether `revision` is a rollback target: an earlier revision recreated to replace the
 /// one being rolled back.
-pub(super) fn is_rollback_target(deployment: &Deployment, revision: &Revision) -> bool {
+pub(super) fn is_recreated_by_rollback(deployment: &Deployment, revision: &Revision) -> bool {
     let (Some(leaving), None) = (deployment.rolling_back_from, &revision.task) else {
         return false;
     };

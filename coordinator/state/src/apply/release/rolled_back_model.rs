@@ -136,7 +136,7 @@ impl State {
         by: &str,
         reason: &str,
     ) {
-        if !self.blocks_rolled_back_models() {
+        if !self.version_blocks_rolled_back_models() {
             return;
         }
         let Some(deployment) = self.deployment(project, name).cloned() else { return };
@@ -144,7 +144,7 @@ impl State {
         let cause = rollback_cause(by, reason);
 
         self.record_rolled_back_weights(&deployment, bad, restored, &cause);
-        if self.has_release_policy() {
+        if self.version_has_release_policy() {
             let rollback = ModelRollback::new(name.clone(), bad.number, self.clock.wall, cause);
             if let Some(good) = good {
                 self.hold_skipped_revisions(&deployment, bad, good, &rollback.cause);

@@ -94,7 +94,7 @@ impl State {
 
         let mut next = Revision { state: RevisionState::Canary, ..revision.clone() };
         next.progress.step = index;
-        let reason = if self.has_rollout_steps() {
+        let reason = if self.version_has_rollout_steps() {
             next.describe_step().unwrap_or_default()
         } else {
             String::new()
@@ -178,7 +178,7 @@ impl State {
     /// Makes the deploy task's reason say what its rollout is doing now. `deployment` and `revision`
     /// may be copies from before the current command.
     fn describe_rollout_on_task(&mut self, deployment: &Deployment, revision: &Revision) {
-        if !self.has_rollout_steps() {
+        if !self.version_has_rollout_steps() {
             return;
         }
 

@@ -16,7 +16,7 @@ impl State {
         reason: &str,
     ) {
         let Some(deployment) = self.deployment(project, name).cloned() else { return };
-        let (Some(bad), None) = (deployment.serving_or_displaced(), deployment.rolling_revision())
+        let (Some(bad), None) = (deployment.serving_or_stopped_for_capacity(), deployment.rolling_revision())
         else {
             return;
         };
@@ -26,7 +26,7 @@ impl State {
             .filter(|revision| revision.number < bad.number && revision.state.has_served())
             .collect();
         let differs = |revision: &&Revision| {
-            !self.has_rolled_back_model(&deployment, revision)
+            !self.is_unfit_for_rollback(&deployment, revision)
                 && revision.spec.for_restart() != bad.spec.for_restart()
                 && self.revision_sources(&deployment, revision).is_none_or(|(model, server)| {
                     server != bad_server
@@ -36,7 +36,7 @@ impl State {
         let Some(position) = earlier.iter().position(differs) else { return };
 
         for skipped in earlier.iter().take(position) {
-            if !self.has_rolled_back_model(&deployment, skipped) {
+            if !self.is_unfit_for_rollback(&deployment, skipped) {
                 let cause = rollback_cause(by, reason);
                 self.record_rolled_back_weights(
                     &deployment,
@@ -80,7 +80,7 @@ impl State {
                 revision.release_key(project) != good.release_key(project)
                     && !deployment.is_restart(revision)
             })
-            .filter(|revision| !self.has_rolled_back_model(deployment, revision))
+            .filter(|revision| !self.is_unfit_for_rollback(deployment, revision))
             .collect();
 
         let has_bad_code = |revision: &Revision| {

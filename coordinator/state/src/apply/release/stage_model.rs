@@ -63,7 +63,7 @@ impl State {
         let evaluated =
             succeeded.iter().find_map(|gate| self.model_evaluated_for(run, gate, reference));
         let evaluated = evaluated.and_then(|root| version_with_root(model, root));
-        let mut staged = self.staged_revisions(run, stage).into_iter();
+        let mut staged = self.upstream_revisions(run, stage).into_iter();
         let staged = staged.find(|(_, deploy, _)| deploy.model == *reference);
         let run_version = (evaluated.map(|version| version.number))
             .or(staged.map(|(_, _, revision)| revision.spec.model_version))
@@ -122,13 +122,13 @@ impl State {
     /// Returns the successful deploy stages before `stage`, each with its revision. There are none
     /// before state version 4: a coordinator of release 0.1.0 could then lead, and would pass the
     /// variables that describe these revisions to any agent.
-    pub fn staged_revisions<'a>(
+    pub fn upstream_revisions<'a>(
         &'a self,
         run: &'a Run,
         stage: &Stage,
     ) -> Vec<(&'a Stage, &'a Deploy, &'a Revision)> {
         let is_deploy = |stage: &Stage| matches!(stage.kind, StageKind::Deploy(_));
-        if !self.has_rollout_steps() || !run.pipeline.stages.iter().any(is_deploy) {
+        if !self.version_has_rollout_steps() || !run.pipeline.stages.iter().any(is_deploy) {
             return Vec::new();
         }
 
@@ -155,7 +155,7 @@ impl State {
         self.check_may_release(run)?;
 
         // The smoke tests may have passed against the old revision.
-        for (_, Deploy { name, .. }, revision) in self.staged_revisions(run, stage) {
+        for (_, Deploy { name, .. }, revision) in self.upstream_revisions(run, stage) {
             let rolling_back_from =
                 self.deployment(&run.project, name).and_then(|staging| staging.rolling_back_from);
             if revision.state == RevisionState::RolledBack
@@ -228,7 +228,7 @@ impl State {
             let is_pending =
                 targets.pending.iter().any(|target| target.version == model.version.number);
             // Without the policy, nothing else keeps this run from replacing a newer one.
-            let is_deliberate = settled.by_hand || !self.has_release_policy();
+            let is_deliberate = settled.by_hand || !self.version_has_release_policy();
             return is_other_model && !is_pending && is_deliberate && Some(settled.at) >= passed_at;
         }
 
@@ -236,7 +236,7 @@ impl State {
             return is_other_model && settled.by_hand;
         }
 
-        let mut staged = self.staged_revisions(run, stage).into_iter();
+        let mut staged = self.upstream_revisions(run, stage).into_iter();
         if is_other_model || staged.any(|(_, deploy, _)| deploy.model == *reference) {
             return is_other_model;
         }
@@ -248,7 +248,7 @@ impl State {
 
     /// Describes a staging revision of the run that lost traffic while stages were testing it.
     pub(super) fn describe_replaced_staging(&self, run: &Run, stage: &Stage) -> Option<String> {
-        self.staged_revisions(run, stage).into_iter().find_map(|(staging, deploy, revision)| {
+        self.upstream_revisions(run, stage).into_iter().find_map(|(staging, deploy, revision)| {
             let tests = (run.upstream(stage).into_iter())
                 .filter(|test| test.run.is_some() && run.comes_after(test, staging));
             let tasks =

@@ -57,7 +57,7 @@ impl State {
     ) -> Option<&'a Revision> {
         deployment.rolling_revision().filter(|rolling| {
             let owner = rolling.task.as_ref().and_then(|task| task.run());
-            !self.has_release_policy()
+            !self.version_has_release_policy()
                 || !rolling.waits_for_person()
                 || run.is_some_and(|run| owner == Some(&run.name))
                 || planted(Bug::WaitingReleaseBlocks)
@@ -67,7 +67,7 @@ impl State {
     /// Records that the run of `task` waits for a person, if it may go on to release something.
     pub(in crate::apply) fn record_run_asking_approval(&mut self, task: &TaskKey) {
         let Ok(run) = self.run_of(task).cloned() else { return };
-        if self.has_release_policy()
+        if self.version_has_release_policy()
             && run.policy.no_promote.is_none()
             && !release_targets(&run, every_stage).is_empty()
         {
@@ -264,7 +264,7 @@ impl State {
             self.add_rollback_hold(
                 deployment,
                 rolling,
-                deployment.serving_or_displaced(),
+                deployment.serving_or_stopped_for_capacity(),
                 rollback,
             );
         }
@@ -287,7 +287,7 @@ impl State {
             .alias
             .as_ref()
             .and_then(|alias| self.alias(project, &rolling.spec.model, alias));
-        if let (None, Some(serving)) = (&rolling.task, deployment.serving_or_displaced())
+        if let (None, Some(serving)) = (&rolling.task, deployment.serving_or_stopped_for_capacity())
             && alias.is_some_and(|alias| alias.is_pending())
             && deployment.rolling_back_from.is_none()
         {

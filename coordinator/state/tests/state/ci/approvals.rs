@@ -30,7 +30,7 @@ fn fork_run_starts_only_after_its_own_approval() {
     assert!(env.refused(approve("one-1")).contains("not waiting for approval"));
     work(&mut env, "one-1/a", Outcome::Succeeded);
     submit(&mut env, ONE, fork("c2"));
-    assert_eq!(env.state.hold_on(env.run("one-2")), Some(RunHold::Approval));
+    assert_eq!(env.state.start_hold(env.run("one-2")), Some(RunHold::Approval));
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn cancelling_and_retrying_does_not_approve_a_fork() {
     env.cancel("one-1");
     env.refused(approve("one-1"));
     env.retry("one-1", None);
-    assert_eq!(env.state.hold_on(env.run("one-1")), Some(RunHold::Approval));
+    assert_eq!(env.state.start_hold(env.run("one-1")), Some(RunHold::Approval));
 }
 
 #[test]

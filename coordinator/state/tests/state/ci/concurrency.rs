@@ -13,7 +13,7 @@ fn grouped(branch: &str, commit: &str, if_running: IfRunning) -> RunPolicy {
 }
 
 fn behind(env: &TestEnv, run: &str) -> Option<String> {
-    env.state.hold_on(env.run(run)).map(|hold| match hold {
+    env.state.start_hold(env.run(run)).map(|hold| match hold {
         RunHold::Behind { run, .. } => run.to_string(),
         RunHold::Approval => panic!("{run} is not from a fork"),
     })

@@ -74,7 +74,7 @@ impl BucketBackend {
     }
 
     /// Counts this thread as waiting for the bucket. Fails if too many threads already are.
-    pub(in crate::store) fn acquire_wait_permit(&self) -> Result<WaitPermit<'_>, StoreError> {
+    pub(in crate::store) fn acquire_bucket_permit(&self) -> Result<WaitPermit<'_>, StoreError> {
         self.waiting_threads.admit()
     }
 
@@ -106,7 +106,7 @@ impl BucketBackend {
     where
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
-        let _permit = self.acquire_wait_permit()?;
+        let _permit = self.acquire_bucket_permit()?;
         let path = self.client.path(name);
         let attempt = || run_request(send.clone()(self.server.clone(), path.clone()));
 
@@ -277,7 +277,7 @@ impl StoreBackend for BucketBackend {
 
     fn adopt_upload(&self, name: &str, id: PackId, upload_file: &Path) -> Result<(), StoreError> {
         let size = fs::metadata(upload_file).map_err(StoreError::io("read", upload_file))?.len();
-        let _permit = self.acquire_wait_permit()?;
+        let _permit = self.acquire_bucket_permit()?;
         let _reserved_memory = self.transfer_memory.reserve(size);
 
         let data = fs::read(upload_file).map_err(StoreError::io("read", upload_file))?;

@@ -60,7 +60,7 @@ impl BucketBackend {
         size: u64,
     ) -> Result<Vec<PackEntry>, PackReadError> {
         // Only a limited number of threads may wait for the bucket at once.
-        let _permit = self.acquire_wait_permit()?;
+        let _permit = self.acquire_bucket_permit()?;
         let _reserved_memory = self.transfer_memory.reserve(size);
         let result = self.request("read", name, |server, path| async move {
             let response = server.get(&path).await?;

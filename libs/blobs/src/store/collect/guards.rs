@@ -121,7 +121,7 @@ impl BlobStore {
     }
 
     /// Waits until the [holds](Self::hold_collection) that are open now have been dropped.
-    pub async fn wait_for_holds(&self) {
+    pub async fn wait_for_collection_holds(&self) {
         let now = UseTime::now();
         while self.guards.oldest(GuardKind::Hold).is_some_and(|oldest| oldest <= now) {
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -52,7 +52,7 @@ impl BucketService {
         store.take_over_writing(1).expect("takes over");
         let traffic = Arc::<BlobTraffic>::default();
         let service = BlobService::new(Arc::new(store), Arc::new(|_, _, _, _| Ok(())));
-        let service = service.with_traffic(traffic.clone());
+        let service = service.with_traffic_counters(traffic.clone());
         let (faults, remote) = serve_with_faults(service.clone()).await;
         faults.beside.store(true, Ordering::SeqCst);
         let route = Arc::<DirectRoute>::default();

@@ -140,7 +140,7 @@ fn why_explains_preemption_to_preemptor_and_victim() {
     let waits = ask(&env, "t-1/b").sentence;
     assert!(waits.starts_with("lower-priority work is being preempted for it on n1"), "{waits}");
     let leaves = ask(&env, "t-1/a").sentence;
-    assert!(leaves.contains("gives its place to t-1/b, which goes first"), "{leaves}");
+    assert!(leaves.contains("preempted by t-1/b, which has a higher priority"), "{leaves}");
 }
 
 #[test]

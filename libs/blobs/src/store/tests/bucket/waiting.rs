@@ -35,7 +35,7 @@ fn with_gate(bucket: &TestBucket) -> Arc<RwLock<()>> {
 
 /// Repeats `decide` as a control loop does: whenever background work has ended.
 fn decide_eventually<T>(store: &Arc<BlobStore>, decide: impl Fn() -> T) -> T {
-    let mut pending = store.watch_pending();
+    let mut pending = store.watch_prefetches();
     loop {
         if let Some(decision) = store.without_waiting(|| unless_unavailable(&decide)) {
             return decision;
