@@ -164,6 +164,7 @@ pub(crate) async fn run(app: App) -> ExitOutcome {
         Ok(env) => {
             let outcome = app.command.run(&env).await;
             if outcome.is_ok() {
+                // Waits briefly until the coordinators' discovered endpoints are saved.
                 env.finish_discovery().await;
             }
             outcome

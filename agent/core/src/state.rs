@@ -1,4 +1,6 @@
 //! The state of the agent's state machine.
+//!
+//! A *set* is a desired set: the leader's full list of the workers that this node should run.
 
 use std::collections::BTreeMap;
 

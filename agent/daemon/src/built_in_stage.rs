@@ -2,6 +2,8 @@
 //!
 //! It runs under a shim like any stage, so its requests have a stage's user and environment, and the
 //! project's secrets are its only credentials.
+//!
+//! To *pin* a remote input is to write a manifest that identifies its current content.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,8 @@
 //!
 //! Under version 1 of the pipeline file, a checkpoint is one entry of the checkpoint directory
 //! ([`directory`]). From version 2 on, it is a snapshot of the whole directory ([`folder`]).
+//!
+//! An entry's `step` is its name in the directory.
 
 mod context;
 mod directory;

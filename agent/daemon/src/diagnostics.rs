@@ -133,6 +133,7 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
     }
 
     let now_ms = wall_ms();
+    // The ticket is the ID by which the coordinator matches the report to its request.
     let report = CheckReport { ticket: request.ticket, checks, now_ms, ..CheckReport::default() };
     let mut client = AgentClient::new(ctx.client.channels.unary());
     if let Err(status) = client.checked(report).await {

@@ -53,7 +53,7 @@ pub(crate) struct PendingScan {
     hashes_content: bool,
     /// When the scan was first seen to be running.
     started_at: Option<Instant>,
-    /// The latest progress count, and when it last changed.
+    /// The latest sum of scanned files and bytes, and when it last changed.
     last_progress: (u64, Instant),
 }
 
@@ -183,6 +183,7 @@ pub(crate) async fn handle_scan_request(
             Some(Err(reason)) => (String::new(), reason, false),
         };
 
+        // Unlike a `ScanTicket`, this is the coordinator's ID for its request.
         let ticket = request.ticket.clone();
         let report = SurveyReport {
             ticket,

@@ -1,4 +1,6 @@
 //! The outbox of worker reports: holds each worker's latest report and tracks which are unsent.
+//!
+//! A worker is *released* once it has a result and none of its processes remains.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};

@@ -56,8 +56,8 @@ impl ReadyProbe {
     async fn repeat(mut self, outbox: &ReportOutbox) {
         let key = self.worker.key.clone();
         let check = self.worker.spec().ready_check.clone().and_then(|ready| ready.check);
-        let mut reported = "the readiness check has not finished".to_owned();
-        outbox.update_later(&key, |report| report.not_ready.clone_from(&reported));
+        let mut reported_reason = "the readiness check has not finished".to_owned();
+        outbox.update_later(&key, |report| report.not_ready.clone_from(&reported_reason));
 
         loop {
             let (result, pause) = match check.clone() {
@@ -67,9 +67,9 @@ impl ReadyProbe {
                 None => (Err("unknown readiness check; upgrade the agent".into()), Duration::MAX),
             };
             let Err(reason) = result else { break };
-            if reason != reported {
-                reported = reason;
-                outbox.update_now(&key, |report| report.not_ready.clone_from(&reported));
+            if reason != reported_reason {
+                reported_reason = reason;
+                outbox.update_now(&key, |report| report.not_ready.clone_from(&reported_reason));
             }
             tokio::time::sleep(pause).await;
         }

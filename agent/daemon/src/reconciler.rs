@@ -112,6 +112,7 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
             });
             None
         }),
+        // To publish is to upload a worker's outputs.
         CoreEffect::Publish { key, stopped } => with_worker_handle(&ctx.registry, &key, |handle| {
             worker::try_publish_inline(ctx, handle, stopped).or_else(|| {
                 let (task_ctx, handle) = (ctx.clone(), handle.clone());
@@ -122,6 +123,7 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
             })
         }),
         CoreEffect::ExpeditePublish(key) => with_worker_handle(&ctx.registry, &key, |handle| {
+            // Cancelling this token is the signal to skip.
             handle.skip_optional_steps.cancel();
             None
         }),
@@ -248,14 +250,14 @@ fn report(
     let handle = ctx.registry.get(key);
     match &handle {
         Some(handle) if status.outcome.is_some() => match handle.completion_action(status) {
-            CompletionAction::Report(status) => publish_status(ctx, key, Some(handle), status),
+            CompletionAction::Report(status) => queue_status(ctx, key, Some(handle), status),
             CompletionAction::Sync => {
                 let (task_ctx, sync_batcher, handle) =
                     (ctx.clone(), sync_batcher.clone(), handle.clone());
                 ctx.tasks.spawn("sync", async move {
                     sync_batcher.sync_worker(&task_ctx.paths, &handle).await;
                     if let Some(status) = handle.set_synced() {
-                        publish_status(&task_ctx, &handle.key, Some(&handle), status);
+                        queue_status(&task_ctx, &handle.key, Some(&handle), status);
                     }
                     // The worker was removed during the sync, so this was its final report.
                     if task_ctx.registry.get(&handle.key).is_none() {
@@ -265,11 +267,11 @@ fn report(
             }
             CompletionAction::Wait => {}
         },
-        handle => publish_status(ctx, key, handle.as_ref(), status),
+        handle => queue_status(ctx, key, handle.as_ref(), status),
     }
 }
 
-fn publish_status(
+fn queue_status(
     ctx: &WorkerContext,
     key: &WorkerKey,
     handle: Option<&Arc<WorkerHandle>>,

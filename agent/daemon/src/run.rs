@@ -162,6 +162,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
         workers,
         logs: agent.log_context(),
         exec: agent.exec_context(),
+        // `sync_file` is the function that flushes a file to disk.
         sync_batcher: Arc::new(SyncBatcher::new(config.sync_file, &paths.root)),
         cleanup_tx,
         heartbeat_now: heartbeat_now.clone(),
@@ -226,9 +227,9 @@ fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<RecoveredWorker>, AgentError
     // agent exited. Use a separate thread, because inspecting a process stuck in the kernel can
     // block, and adoption must not wait for that.
     let (done_tx, done_rx) = std::sync::mpsc::channel::<()>();
-    let agent = ctx.registry.agent_id.clone();
+    let agent_id = ctx.registry.agent_id.clone();
     std::thread::spawn(move || {
-        ExecProcesses::for_agent(&agent).signal(Signal::SIGKILL);
+        ExecProcesses::for_agent(&agent_id).signal(Signal::SIGKILL);
         drop(done_tx);
     });
     let _ = done_rx.recv_timeout(EXEC_KILL_TIMEOUT);

@@ -29,6 +29,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn handle_stacks_request(ctx: &Arc<ExecContext>, request: StacksRequest) {
     let project = ProjectName::new(&request.project).ok();
     let key = project.and_then(|project| WorkerKey::parse(&project, &request.worker).ok());
+    // The ticket pairs the report, which the `checked` RPC delivers, with its request.
     let mut report = CheckReport { ticket: request.ticket, ..CheckReport::default() };
     if let Some(worker) = key.and_then(|key| ctx.registry.get(&key)) {
         report.stacks = Some(collect(ctx, &worker).await.unwrap_or_else(|partial| partial));

@@ -233,6 +233,7 @@ fn reject_copied_state_dir(root: &Path) -> Result<(), AgentError> {
         path: root.display().to_string(),
     };
 
+    // This file records where the directory was when an agent last opened it.
     let marker = root.join("place");
     let saved =
         fs::read(&marker).ok().and_then(|text| serde_json::from_slice::<DirIdentity>(&text).ok());

@@ -1,4 +1,7 @@
 //! `DeviceManager`, the agent's interface to the devices that it offers.
+//!
+//! A *self-test* computes and copies on an idle device. A *CUDA probe* is a lighter check that CUDA
+//! can use the device.
 
 mod cuda_probe;
 
@@ -256,11 +259,11 @@ impl DeviceManager {
         drop(self.shared.wait_until(POLL_TIMEOUT, |state| state.polls_done >= awaited_poll));
     }
 
-    /// Blocks until the change counter exceeds `last_version`, for at most two seconds. Returns the
-    /// value to pass to the next call.
-    pub fn wait_for_change(&self, last_version: u64) -> u64 {
+    /// Blocks until the change counter exceeds `last_change_count`, for at most two seconds.
+    /// Returns the value to pass to the next call.
+    pub fn wait_for_change(&self, last_change_count: u64) -> u64 {
         self.shared
-            .wait_until(Duration::from_secs(2), |state| state.change_count > last_version)
+            .wait_until(Duration::from_secs(2), |state| state.change_count > last_change_count)
             .change_count
     }
 

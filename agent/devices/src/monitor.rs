@@ -1,7 +1,8 @@
 //! The monitor thread, which polls the devices every second and on request, and handles errors
 //! reported by the driver.
 //!
-//! Driver calls run in a *helper* process, which is killed if it hangs.
+//! Driver calls run in a *helper* process, which is killed if it hangs. A device's *holders* are
+//! the workers that it is assigned to; its *occupants* are the processes or leftover memory on it.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};

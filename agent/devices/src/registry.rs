@@ -3,6 +3,8 @@
 //!
 //! A *holder* is a worker to which a device is allocated. An *occupant* is whatever the driver
 //! shows to be using it.
+//!
+//! A sample whose time is 0 is a placeholder for a device that this agent has not read yet.
 
 mod cuda_readiness;
 

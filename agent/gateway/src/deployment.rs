@@ -3,6 +3,9 @@
 //!
 //! A *latch* is the stored record of a rollback that this gateway made itself. The *watch* tests a
 //! revision's responses for regressions.
+//!
+//! A revision in rollout is *stalled* if it turns requests away and completes none. *Hidden errors*
+//! are those that no client saw, because a retry succeeded or the request was mirrored.
 
 mod split;
 

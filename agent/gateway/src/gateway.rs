@@ -112,7 +112,7 @@ struct GatewayInner {
     proxy: Arc<Proxy>,
     /// All deployments that are routed or still draining. Modified only by `set_routes`.
     deployments: Mutex<BTreeMap<DeploymentKey, Arc<Deployment>>>,
-    in_use: ReplicasInUse,
+    replicas_in_use: ReplicasInUse,
 }
 
 impl Gateway {
@@ -154,8 +154,8 @@ impl Gateway {
         });
         task::spawn("gateway accept", server.accept(listener, threads));
 
-        let (deployments, in_use) = Default::default();
-        let inner = Arc::new(GatewayInner { shared, proxy, deployments, in_use });
+        let (deployments, replicas_in_use) = Default::default();
+        let inner = Arc::new(GatewayInner { shared, proxy, deployments, replicas_in_use });
         task::spawn("gateway tick", exit.run_until_cancelled_owned(tick(Arc::clone(&inner))));
         let latch_writer_stop = CancellationToken::new();
         let write = write_latches(Arc::clone(&inner.shared), latch_writer_stop.clone());
@@ -202,7 +202,7 @@ impl Gateway {
         for (key, deployment) in deployments.iter() {
             let route = routed.get(key);
             for (revision, replica) in deployment.update(route) {
-                inner.in_use.add(Arc::clone(&replica));
+                inner.replicas_in_use.add(Arc::clone(&replica));
                 has_added = true;
                 let probing = keep_probing(Arc::clone(deployment), revision, replica);
                 task::spawn("gateway prober", probing);
@@ -214,7 +214,7 @@ impl Gateway {
 
         deployments.retain(|key, deployment| routed.contains_key(key) || !deployment.is_empty());
         inner.proxy.routing_table.store(Arc::new(table));
-        if inner.in_use.sweep(Instant::now()) || has_added {
+        if inner.replicas_in_use.sweep(Instant::now()) || has_added {
             inner.shared.notify_changed();
         }
     }
@@ -225,7 +225,7 @@ impl Gateway {
     pub fn replicas_in_use(&self) -> Vec<String> {
         // Wait for `set_routes`, which may be moving an address between revisions.
         let _deployments = self.inner.deployments();
-        self.inner.in_use.addresses(Instant::now()).into_iter().collect()
+        self.inner.replicas_in_use.addresses(Instant::now()).into_iter().collect()
     }
 
     /// Returns a report for every revision that is in a route or still has requests in flight.
@@ -253,7 +253,7 @@ impl Gateway {
             );
         }
 
-        self.inner.in_use.stop_probing();
+        self.inner.replicas_in_use.stop_probing();
         self.latch_writer_stop.cancel();
         self.latch_writer.close();
         self.latch_writer.wait().await;
@@ -271,7 +271,7 @@ async fn tick(inner: Arc<GatewayInner>) {
         tokio::time::sleep(TICK).await;
         let now = Instant::now();
         inner.deployments().values().for_each(|deployment| deployment.tick(now));
-        if inner.in_use.sweep(now) {
+        if inner.replicas_in_use.sweep(now) {
             inner.shared.notify_changed();
         }
     }

@@ -12,6 +12,7 @@ pub(crate) const PROJECT: HeaderName = HeaderName::from_static("x-runyard-projec
 pub(crate) const DEPLOYMENT: HeaderName = HeaderName::from_static("x-runyard-deployment");
 pub(crate) const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
 pub(crate) const KEY_NAME: HeaderName = HeaderName::from_static("x-runyard-key-name");
+/// Marks a mirrored request, whose response does not reach the client.
 pub(crate) const SHADOW: HeaderName = HeaderName::from_static("x-runyard-shadow");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");

@@ -71,21 +71,23 @@ impl Proxy {
         }
 
         let prefix = original_uri.as_ref().map(routing::split_path).map(|(name, _rest)| name);
-        let id = headers::request_id(&parts.headers, || deployment.gateway_context.rng.next());
+        let request_id =
+            headers::request_id(&parts.headers, || deployment.gateway_context.rng.next());
         headers::add_forwarded(&mut parts.headers, origin, prefix, is_https);
-        parts.headers.insert(headers::REQUEST_ID, id.clone());
+        parts.headers.insert(headers::REQUEST_ID, request_id.clone());
         let grpc = is_grpc.then(|| GrpcCall {
             compares_revisions: deployment.traffic_split().compares_revisions(),
         });
         let request = UpstreamRequest { parts, body: ReplayableBody::new(body), is_upgrade, grpc };
 
-        let result = retry::send(&self.upstream, &deployment, &request, selection, &id).await;
+        let result =
+            retry::send(&self.upstream, &deployment, &request, selection, &request_id).await;
         let mut response = match result {
             Ok((response, attempt)) => self.to_client_response(response, attempt, &request),
             Err(refusal) => refusal.into_response(is_grpc),
         };
         redirect::rewrite_location(response.headers_mut(), &request.parts, prefix, is_https);
-        response.headers_mut().insert(headers::REQUEST_ID, id);
+        response.headers_mut().insert(headers::REQUEST_ID, request_id);
         response
     }
 

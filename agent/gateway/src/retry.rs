@@ -1,4 +1,6 @@
 //! Sends a request to replicas until one gives a response for the client.
+//!
+//! An *attempt* here is one try of a request on one replica, not an attempt of a task.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -26,6 +26,7 @@ pub(crate) const STALLED_DETAIL: &str =
 pub(crate) struct Revision {
     pub(crate) number: u32,
     spec: ArcSwap<RouteRevision>,
+    /// The replicas, the requests in flight to each, and the queue of waiting requests.
     /// No other lock is taken while this one is held.
     slots: Mutex<ReplicaSlots>,
     /// Limits the mirrored requests in progress.

@@ -153,6 +153,7 @@ pub struct RevisionReport {
     pub alarm: String,
     /// The epoch that `alarm` belongs to.
     pub watch_epoch: u32,
+    /// The evidence of each watched quantity, such as latency or feedback.
     pub signals: Vec<WatchSignal>,
 }
 

@@ -1,6 +1,8 @@
 //! A revision's replicas, the requests in flight to each, and the queue of requests that wait.
 //!
 //! One lock guards all three. A replica that has been removed therefore never gains a request.
+//!
+//! A *slot* is room for one request in flight. Each replica has `max_concurrency` of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -132,7 +134,8 @@ impl ReplicaSlots {
 
         let start = self.requests as usize % self.replicas.len().max(1);
         let (before, after) = self.replicas.split_at(start);
-        let untried = after.iter().chain(before).filter(|replica| replica.is_untried_and_was_ready(tried));
+        let untried =
+            after.iter().chain(before).filter(|replica| replica.is_untried_and_was_ready(tried));
         if untried.clone().next().is_none() {
             return Err(SlotShortage::Unavailable);
         }

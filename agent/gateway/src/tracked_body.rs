@@ -1,4 +1,6 @@
 //! Response bodies, which are forwarded frame by frame and tracked until they end.
+//!
+//! An *attempt* here is one try of a request on one replica.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

@@ -2,6 +2,9 @@
 //!
 //! The HTTP/1.1 client is the gateway's own. It works in the request's task, where hyper's needs a
 //! second task and channels, and it can tell whether a closed connection had taken the request.
+//!
+//! An *attempt* here is one try of a request. Its *observation* is what it adds to the statistics
+//! that decide a rollback.
 
 mod decode;
 mod encode;

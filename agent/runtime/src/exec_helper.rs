@@ -155,6 +155,7 @@ impl ExecTarget {
             env: merged_variables(&spec, main_pid),
             namespaces: namespaces(main_pid)
                 .map_err(|error| format!("cannot open the worker's namespaces: {error}"))?,
+            // `direct_argv` is the stage's command without its shell, and would be tried first.
             spec: WorkerSpec { argv, direct_argv: Vec::new(), ..spec },
         };
 

@@ -25,6 +25,7 @@ const TRANSIENT_MESSAGES: [&str; 7] = [
     "unable to look up",
     "failed to connect",
     "timed out",
+    // "refused" or "reset".
     "connection re",
     "returned error: 5",
     "returned error: 429",

@@ -1,4 +1,6 @@
 //! Runs a cancellable, possibly long-running host command and streams its output.
+//!
+//! Such a command is called a *step*.
 
 use std::collections::VecDeque;
 use std::fs::File;

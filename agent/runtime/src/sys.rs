@@ -279,6 +279,7 @@ pub(crate) fn ignore_signals() {
                 signal_number,
                 default.as_ptr(),
                 std::ptr::null::<u64>(),
+                // The size of the kernel's signal set, in bytes.
                 8,
             );
         }

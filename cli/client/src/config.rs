@@ -16,8 +16,10 @@ pub struct CliConfig {
     pub context: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    /// The default of `--color`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub color: Option<String>,
+    /// The default of `--progress`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<String>,
     /// A credentials file to use instead of a context, relative to this file. `runyard dev` writes

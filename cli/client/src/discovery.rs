@@ -1,5 +1,7 @@
 //! Endpoint discovery. While a command runs, a background task asks the cluster for its current
 //! coordinator addresses and CAs.
+//!
+//! A *context* is a saved login, given here as its store and its name.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

@@ -123,6 +123,7 @@ impl Cluster {
     /// Starts the processes that are not running: the coordinator, then the agents. Returns the
     /// names of those already running. If the coordinator's port changes, all are restarted.
     pub fn start(&mut self) -> Result<Vec<String>, ClusterError> {
+        // A port of 0 has not been chosen yet.
         let (configured_port, saved_port) = (self.options.listen.port(), self.ports.coordinator);
         if configured_port != 0 && saved_port != 0 && configured_port != saved_port {
             self.ports.has_coordinator_moved = true;

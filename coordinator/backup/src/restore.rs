@@ -1,5 +1,8 @@
 //! Disaster recovery: restores a cluster from a backup, or recovers it from the data of its last
 //! surviving coordinator.
+//!
+//! Both *rebootstrap* the cluster: they drop the other coordinators and start a new *generation*, a
+//! number that tells the cluster apart from its earlier self.
 
 #[cfg(test)]
 mod tests;

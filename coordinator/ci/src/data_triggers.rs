@@ -132,6 +132,7 @@ async fn submit(
     let validated = blocking(check).await;
     let validated = validated.map_err(grpc_status::task_failed("validate the pipeline"))??;
 
+    // Some stages may be submitted only by an operator.
     let role =
         describe_operator_stage(&validated.pipeline).map_or(Role::Submitter, |_| Role::Operator);
     let permission =

@@ -122,8 +122,8 @@ async fn poll_loop(ctx: CiContext, key: RepositoryRef, transfers: Arc<Semaphore>
                 status.problems = problems;
                 status.poll_requests_served = requested;
             });
-            if let Some(firing_ms) = cache.next_firing_ms {
-                wait = wait.min(Duration::from_millis(firing_ms.saturating_sub(wall_ms())));
+            if let Some(next_schedule_ms) = cache.next_firing_ms {
+                wait = wait.min(Duration::from_millis(next_schedule_ms.saturating_sub(wall_ms())));
             }
         }
 

@@ -102,6 +102,7 @@ impl<S: StateMachine> Applier<S> {
                 if let EntryPayload::Command(data) = &body {
                     let cannot_apply =
                         |reason| FatalError::CannotApply { index, dir: dir.to_owned(), reason };
+                    // Fails if this binary does not support the command.
                     self.machine.admit(index, data).map_err(cannot_apply)?;
                 }
 

@@ -100,6 +100,7 @@ impl RaftConfig {
         }
     }
 
+    /// Returns the core's settings. `incarnation` is the number of times the peer has started.
     pub(crate) fn core_config(&self, incarnation: u64) -> CoreConfig {
         let max_uncommitted_bytes = (self.max_proposals_bytes as u64).max(1 << 20);
         let core = CoreConfig::new(self.peer, incarnation);

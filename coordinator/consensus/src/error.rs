@@ -1,4 +1,7 @@
 //! Error types for startup, proposals, reads and fatal failures.
+//!
+//! A cluster's *generation* rises with each restore or recovery. The *reserve* is disk space that
+//! the WAL sets aside for when the disk is full.
 
 use std::{
     io,

@@ -1,4 +1,6 @@
 //! Creates the data directory of a new cluster, or of a coordinator that joins one.
+//!
+//! The *encryption key* of the imported functions is the cluster's sealing key.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;

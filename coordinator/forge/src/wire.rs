@@ -127,6 +127,7 @@ impl ListItem for PullRequestJson {
 /// A merge request on GitLab.
 #[derive(Clone, Deserialize)]
 pub(crate) struct MergeRequestJson {
+    /// The number within its project, as in `!12`.
     iid: u64,
     title: String,
     state: String,

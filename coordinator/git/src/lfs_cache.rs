@@ -13,7 +13,7 @@ use crate::tree::TreeEntry;
 /// The sizes that a pointer file can have.
 pub(crate) const POINTER_BYTES: std::ops::Range<u64> = 100..1024;
 
-const VERSIONS: [&str; 3] = [
+const POINTER_SPEC_URLS: [&str; 3] = [
     "https://git-lfs.github.com/spec/v1",
     "https://hawser.github.com/spec/v1",
     "http://git-media.io/v/2",
@@ -39,7 +39,7 @@ impl LfsPointer {
 
         let oid = oid.strip_prefix("oid sha256:")?.to_owned();
         let bytes = size.strip_prefix("size ")?.parse().ok()?;
-        let is_valid = VERSIONS.contains(&version.strip_prefix("version ")?)
+        let is_valid = POINTER_SPEC_URLS.contains(&version.strip_prefix("version ")?)
             && oid.len() == SHA256_DIGITS
             && is_object_id(&oid);
         is_valid.then_some(Self { entry, oid, bytes, has_extension: !extensions.is_empty() })

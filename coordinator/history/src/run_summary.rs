@@ -140,11 +140,13 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
         again: run.resubmits.as_ref().map(ToString::to_string).unwrap_or_default(),
         trigger: trigger_view(run),
         pinned: run.pinned.iter().map(|(source, pin)| (source.clone(), pin.number)).collect(),
+        // What became of each output that has `register:`.
         registered: run
             .registered
             .iter()
             .map(|(name, version)| (name.clone(), version.to_string()))
             .collect(),
+        // Why the run may not promote or deploy. Empty if it may.
         no_promote: run.policy.no_promote.clone().unwrap_or_default(),
         waiting_for: String::new(),
     }

@@ -78,6 +78,7 @@ pub fn deployment_commands(
 /// Returns the command that creates a revision after a user has moved the deployment's alias: a
 /// copy of the serving revision with the model version that the alias now points to.
 fn follow_alias_command(state: &State, deployment: &Deployment) -> Option<Command> {
+    // A follow request asks a person to approve that the deployment follows the alias.
     let releasing_run = None;
     if state.blocking_rollout(deployment, releasing_run).is_some()
         || state.awaited_follow_request(deployment).is_some()

@@ -24,6 +24,7 @@ const FAILED_GANG_GRACE: DurationMs = DurationMs(3_000);
 const LOG_QUOTA_BYTES: u64 = 1 << 30;
 
 /// Returns the full desired set of node `name` at log index `index`.
+/// `generation` is the cluster's generation, which grows with every restore.
 pub(crate) fn desired_set(
     state: &State,
     index: u64,
@@ -218,6 +219,7 @@ fn stage_spec(
         spec.env.insert(runyard_pipeline::param_variable(&name), value);
     }
     spec.env.extend(stage_spec::trial_variables(run, task));
+    // The steps at which a sweep may stop this trial early.
     spec.rung_rule = stage_spec::rung_rule(stage, task, attempt);
     for (axis, value) in stage_spec::matrix_values(task) {
         spec.env.insert(

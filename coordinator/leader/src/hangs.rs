@@ -21,6 +21,7 @@ use crate::soft_state::LeaderSoftState;
 
 /// Returns the stage's policy for hangs, or `None` if it is not watched.
 pub(crate) fn hang_policy(stage: &Stage) -> Option<Hang> {
+    // `after` is the time without progress that counts as a hang, and `then` the reaction.
     let policy = stage.hang.or_else(|| (stage.nodes > 1).then(Hang::default));
     policy.filter(|policy| policy.then != WhenHung::Allow)
 }

@@ -89,6 +89,7 @@ fn needs_gateway_reports(state: &State, (project, name, number): &RevisionKey) -
 fn stop_timed_out_gangs(state: &State, now: DurationMs) -> impl Iterator<Item = Command> + '_ {
     state.unsettled_attempts.iter().filter_map(move |key| {
         let (_, attempt) = state.attempt(key)?;
+        // An attempt with a `predecessor` is waiting for that attempt's allocation instead.
         let is_preparing = attempt.outcome.is_none()
             && !attempt.may_start
             && attempt.predecessor.is_none()

@@ -86,6 +86,7 @@ pub fn check_seal_request<'a>(
         SealChannel::Metrics => &worker.metrics,
     };
     // Sealing is idempotent: a repeated request returns the current offset.
+    // `to` is the segment's end offset, and `last` marks the stream's final segment.
     let is_repeated = request.to <= progress.sealed_to && (progress.complete || !request.last);
     Ok(if is_repeated {
         ControlFlow::Break(progress.sealed_to)

@@ -1,4 +1,6 @@
 //! Tracks which desired set a node has received, and computes the next update.
+//!
+//! A *desired set* lists the workers that a node should run, and those that it should stop.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

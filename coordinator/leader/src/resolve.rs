@@ -119,6 +119,7 @@ fn skip_reason(
         return Ok(None);
     }
 
+    // A condition with a status function, such as `failure()`, replaces the check of `needs`.
     let need_reason = if expr.asks_status() { None } else { blocking_need() };
     Ok(Some(need_reason.unwrap_or_else(|| format!("condition `{source}` is false"))))
 }

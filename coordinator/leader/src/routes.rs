@@ -95,6 +95,7 @@ fn route_revision(
         ready_path: spec.ready_path.clone(),
         ready_within_ms: spec.ready_within.0,
         warm_up: spec.warm_up.clone().into_bytes().into(),
+        // Unlike `baseline_revision`, these counts are of the last predecessor that had requests.
         baseline_requests: last_with_requests.map_or(0, |predecessor| predecessor.requests),
         baseline_errors: last_with_requests.map_or(0, |predecessor| predecessor.errors),
         mirror_permille: revision.step().map_or(0, |step| step.mirror_permille.into()),

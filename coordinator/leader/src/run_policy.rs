@@ -1,4 +1,6 @@
 //! Derives a new run's concurrency groups, and explains what its policy keeps it from doing.
+//!
+//! A *release line* is a sequence of runs that promote and deploy in commit order.
 
 use std::collections::BTreeMap;
 

@@ -74,6 +74,7 @@ pub(crate) fn trial_variables(run: &Run, task: &Task) -> Vec<(String, String)> {
 }
 
 /// Returns what a worker must report for its trial to be stopped early, or `None` if it never is.
+/// A *rung* is a step at which trials are compared.
 pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option<RungRule> {
     // A trial that reruns the best one to confirm its score always runs to the end.
     if task.trial()?.confirms.is_some() {

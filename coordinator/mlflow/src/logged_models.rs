@@ -2,6 +2,8 @@
 //!
 //! Permissions depend on the kind of change: `Values` for parameters and tags, and `Content` for
 //! what affects a model's files or existence.
+//!
+//! A run's `no_promote` holds the reason if it may neither promote nor deploy.
 
 use axum::extract::State;
 use runyard_tracking::{LoggedModel, LoggedModelStatus, NewLoggedModel};

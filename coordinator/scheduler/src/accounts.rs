@@ -1,4 +1,7 @@
 //! The accounts of a pass: what each project and user is entitled to, holds and has used.
+//!
+//! A *pass* is one round of scheduling, and a *demand* is the request of a queued task. Amounts are
+//! in thousandths of a GPU or CPU.
 
 use std::collections::BTreeMap;
 

@@ -118,6 +118,7 @@ impl NodeHold {
         let free_devices = count_devices_with_capacity(view, node_index, class, nothing_released);
         let lacking_devices = class.device_count.saturating_sub(free_devices);
         let running = workers_on(view, sharing, node_index).iter();
+        // `Never` and `OnDemand` mark workers that do not end by themselves, such as replicas.
         let running = running.filter(|worker| {
             !matches!(worker.release_time, ReleaseTime::Never | ReleaseTime::OnDemand)
         });

@@ -1,5 +1,7 @@
 //! Groups equivalent demands (waiting tasks) into classes, so that the scheduler evaluates each
 //! class only once.
+//!
+//! Devices of one *kind* have the same model and versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

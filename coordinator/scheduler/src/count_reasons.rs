@@ -1,4 +1,6 @@
 //! Aggregates the blockers of an unplaced demand over all nodes into wait reasons.
+//!
+//! A *demand* is a task that waits for placement. A *blocker* is why one node cannot take it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +26,7 @@ struct BlockedNodes {
     /// The holders of that resource; or why devices are withheld; or the existing MIG profiles.
     holders: BTreeSet<String>,
     /// The largest free part of a shared device, if a request for whole devices waits for one.
+    /// In thousandths of the device.
     part: Option<u32>,
     /// The index of the first such node.
     first_node: usize,

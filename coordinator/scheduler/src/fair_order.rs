@@ -27,7 +27,9 @@ struct OrderKey {
     rank: FairRank,
     /// Recent usage, which orders the keys of one rank.
     score: u128,
+    /// Since when the user's next demand has waited.
     since_ms: u64,
+    /// The user's position in the order by name, which breaks ties.
     name_order: usize,
     user: usize,
 }

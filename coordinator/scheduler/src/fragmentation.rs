@@ -109,7 +109,8 @@ impl TypicalWorkload {
 
     /// Returns the capacity that a typical request could not use, in millionths of a device.
     pub(crate) fn fragmented_capacity(&self, free: &FreeCapacity) -> i64 {
-        let total: i64 = free.devices.iter().map(|&(_, part)| i64::from(part)).sum();
+        let total: i64 =
+            free.devices.iter().map(|&(_, free_thousandths)| i64::from(free_thousandths)).sum();
         if total == 0 || self.workers == 0 {
             return 0;
         }
@@ -159,10 +160,12 @@ impl DeviceRequest {
     /// thousandths that one worker takes. Returns `None` if too few devices can.
     fn usable(&self, free: &FreeCapacity) -> Option<(u64, u64)> {
         let (mut count, mut usable, mut largest_share) = (0, 0, 1);
-        for &(kind, part) in &free.devices {
-            if let Some(needed) = self.thousandths[kind].filter(|&needed| needed <= part) {
+        for &(kind, free_thousandths) in &free.devices {
+            if let Some(needed) =
+                self.thousandths[kind].filter(|&needed| needed <= free_thousandths)
+            {
                 count += 1;
-                usable += u64::from(part);
+                usable += u64::from(free_thousandths);
                 largest_share = largest_share.max(needed);
             }
         }

@@ -1,5 +1,7 @@
 //! Names what a demand (a waiting task) lacks on a node: the holders of a busy resource, the
 //! reasons why devices are withheld from scheduling, or the MIG profiles that exist instead.
+//!
+//! A *class* is the per-worker resource request that similar demands share.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -4,6 +4,9 @@
 //! When every task in a long queue has a different shape, this keeps a pass from checking every
 //! node for every task. There are few groups, because a fleet has few machine types and best-fit
 //! placement leaves few nodes partly full.
+//!
+//! A *class* stands for the queued tasks with the same request. A host's or device's *kind* is an
+//! index into the distinct sets of host or device attributes.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};

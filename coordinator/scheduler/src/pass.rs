@@ -29,11 +29,13 @@ use crate::{
 pub(crate) struct SchedulingPass<'a> {
     pub(crate) view: ClusterView<'a>,
     pub(crate) queue: &'a [Demand],
+    /// The inputs for fair share and reservations.
     sharing: &'a SharingSnapshot,
     options: PassOptions,
     classes: Vec<ClassEntry>,
     /// The index in `classes` of each demand, by queue index.
     class_indexes: Vec<usize>,
+    /// The most common requests for devices, by which nodes are scored.
     workload: TypicalWorkload,
     placements: Vec<Placement>,
     /// The demands that were not placed, in the order in which they are expected to start.

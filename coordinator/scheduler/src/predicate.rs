@@ -1,5 +1,7 @@
 //! The single predicate for whether a worker can run on a node. Placement uses it as a yes-or-no
 //! test, and `why` uses it to list every blocker.
+//!
+//! A *demand* is a queued task's request for resources, and equivalent demands share a *class*.
 
 use runyard_types::{ByteSize, GpuShare, WHOLE_GPU};
 
@@ -38,8 +40,10 @@ pub(crate) enum Blocker {
     Fork,
     OldAgent,
     Arch,
+    /// The node lacks a required label.
     Unlabelled,
     Tainted,
+    /// The node's end time may come before the task has finished.
     EndsTooSoon,
     MaintenanceTooSoon,
     NotOpen,
@@ -158,6 +162,7 @@ fn for_each_blocker(
             .network
             .filter(|required| required.is_none_or(|required| !node.networks.contains(&required)))
             .map(|_| Blocker::Network),
+        // The size counts the nodes behind this node's NAT. It is 0 if no NAT limits gangs.
         (node.nat_group_size > 0 && class.gang_size > node.nat_group_size)
             .then_some(Blocker::BehindNat),
         class.unreachable_nodes.contains(&node_index).then_some(Blocker::GangUnreachable),

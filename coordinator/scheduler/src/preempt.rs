@@ -104,6 +104,7 @@ pub fn preempt(
 
     for unplaced in std::mem::take(&mut pass.waiting) {
         let demand = &queue[unplaced.demand];
+        // The user and the kind of resource that the demand counts against for fair share.
         let charge = pass.accounts.charges[unplaced.demand];
         let priority = priority_of(demand);
         let is_below_share = charge.resource == GPU
@@ -122,6 +123,7 @@ pub fn preempt(
         // Each preemption only reduces the capacity that can still be freed, so a search that has
         // failed would fail again. Borrowers and quota make a search apply to its demand alone.
         let only_for_demand = (demand.has_borrowers || is_over_quota).then_some(unplaced.demand);
+        // `class` groups the demands with the same requirements; it is not the priority class.
         let search =
             (unplaced.class, priority, unplaced.holds_ahead, is_below_share, only_for_demand);
         if failed_searches.contains(&search) {

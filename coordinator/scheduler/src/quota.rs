@@ -1,5 +1,7 @@
 //! Enforces per-project GPU quotas. A demand that would exceed its project's quota waits,
 //! regardless of free capacity.
+//!
+//! A *demand* is a task that waits for placement. Amounts are in thousandths of a GPU.
 
 use std::collections::BTreeMap;
 

@@ -114,6 +114,7 @@ pub enum WaitReason {
     },
     Unreachable,
     Lost,
+    /// The nodes have just reconnected.
     Reconciling,
     /// The nodes' free resources are reserved for a demand that is ahead in the queue.
     Reserved {

@@ -98,6 +98,7 @@ impl ReservationSearch<'_, '_> {
             let node_indexes = ranked.iter().map(|&(.., node_index)| node_index);
             first_gang(view, class, node_indexes.filter(|&index| self.fits_beside(index, staying)))
         };
+        // `OnDemand` work is a serving revision that the leader could stop for the task.
         // The leader keeps a serving revision while the task could fit elsewhere, so a reservation
         // counts on its end only as a last resort.
         let gang = gang_beside(&[ReleaseTime::Never, ReleaseTime::OnDemand])

@@ -6,6 +6,8 @@
 //! * **Fragmentation**: how much GPU capacity the placement makes unusable for the typical workload.
 //! * **Best fit**: the capacity left free on the node, in thousandths of the node.
 //! * **Data locality**: how much of the input is already in the node's cache.
+//!
+//! A *class* is the per-worker resource request that similar waiting tasks share.
 
 use runyard_types::WHOLE_GPU;
 

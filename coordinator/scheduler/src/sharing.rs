@@ -91,6 +91,7 @@ pub(crate) struct LastingReservation {
 pub(crate) enum LastServed {
     #[default]
     LongAgo,
+    /// In milliseconds, on the clock of [`crate::PassOptions::now_ms`].
     At(u64),
     /// At the end of the previous pass.
     Ongoing,

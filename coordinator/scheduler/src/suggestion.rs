@@ -1,4 +1,6 @@
 //! Suggests the cheapest change that would let a waiting demand start now.
+//!
+//! A *demand* is a queued task's request for resources, and equivalent demands share a *class*.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -382,7 +384,7 @@ impl SuggestionFinder<'_, '_> {
             // A task that requests devices waits for the device holders. Any other task waits for
             // the holders of CPU and memory.
             if self.class.device_count == 0 {
-                holders.extend(node.allocations.iter().map(|tenant| tenant.name.clone()));
+                holders.extend(node.allocations.iter().map(|allocation| allocation.name.clone()));
             } else {
                 for device_index in 0..node.devices.len() {
                     holders.extend(device_holders(self.pass, node_index, device_index));

@@ -1,5 +1,7 @@
 //! The scheduler's working copy of the cluster: compact, addressed by index and updated by each
 //! placement.
+//!
+//! A *demand* is a task that waits for placement, and a *pass* is one round of scheduling.
 
 use std::collections::BTreeMap;
 
@@ -132,6 +134,7 @@ pub(crate) enum DeviceOccupant<'a> {
     Demand(usize),
     /// Allocated in shares, before or in this pass. Some of the device may be free.
     Shared,
+    /// Unavailable for this reason, such as a fault or a foreign process.
     Withheld(&'a str),
 }
 

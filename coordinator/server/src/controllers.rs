@@ -132,6 +132,7 @@ async fn run(
             }
         };
 
+        // Unlike `OnChange`, `Idle` lets the next change start a pass without a pause.
         if requeue != Requeue::Idle {
             tokio::select! {
                 // Both branches are cancel-safe.

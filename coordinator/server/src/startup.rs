@@ -137,6 +137,7 @@ async fn try_start(
             cluster,
         )),
         node_timeouts: config.node_timeouts,
+        // The git commit that this binary was built from.
         commit: config.commit,
         peer_transport: peer_transport.cloned(),
         peer_address: peer_transport.map(|transport| transport.local_peer().address.clone()),

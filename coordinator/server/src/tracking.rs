@@ -1,4 +1,7 @@
 //! Connects the store of MLflow tracking data to the replicated state and to the leader's life cycle.
+//!
+//! A project's *root* is the digest of the tree that holds its tracking data. A *commit* replaces
+//! it. The store's *host* is its interface to the coordinator.
 
 #[cfg(test)]
 mod tests;

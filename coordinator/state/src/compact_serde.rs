@@ -1,5 +1,7 @@
 //! Compact serialization for tasks and task keys, which make up most of the state and are all read
 //! on every restart.
+//!
+//! A task's *content key* is the key of its result in the stage cache.
 
 use std::fmt;
 use std::sync::Arc;

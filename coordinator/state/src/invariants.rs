@@ -380,6 +380,7 @@ fn check_runs(state: &State, violations: &mut Vec<StateViolation>) {
         violations.push(StateViolation("the count of live runs is wrong".into()));
     }
 
+    // `submissions` holds the idempotency keys, and `until` is when one expires.
     let expiries: BTreeSet<_> = state
         .submissions
         .iter()

@@ -222,6 +222,7 @@ pub struct State {
     /// Attempts that have a worker that is unreleased or whose log is not completely sealed.
     #[serde(rename = "unsettled")]
     pub unsettled_attempts: RedBlackTreeSetSync<AttemptKey>,
+    /// The number of unfinished tasks in all projects.
     pub(crate) open_tasks: u32,
     /// The number of unfinished runs of each project.
     pub(crate) live_runs: RedBlackTreeMapSync<ProjectName, u32>,
@@ -303,7 +304,9 @@ pub enum CommandReply {
     /// The result of each item in a batch.
     Items(Vec<Result<(), CommandError>>),
     Tasks(Vec<TaskKey>),
+    /// A model or dataset version, or 0 for none. After deleting dataset versions, their count.
     Version(u64),
+    /// The number of the deployment revision that the command created or acted on.
     Revision(u32),
     /// The number of the scheduled maintenance window.
     Maintenance(u64),

@@ -70,6 +70,7 @@ messages! {
         legacy: "given back: {reason}",
         current: "requeued: {reason}",
     }
+    // A `ground` is a clause that says why the preemptor goes first.
     preempted(preemptor, ground) {
         legacy: "gives its place to {preemptor}, {ground}",
         current: "preempted by {preemptor}, {ground}",

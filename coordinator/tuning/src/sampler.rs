@@ -1,4 +1,7 @@
 //! Chooses the points of a sweep's trials, by the sweep's method.
+//!
+//! A *point* is one value for each hyperparameter. The strings passed to `TrialRng::new` name
+//! independent random streams, so changing one changes the points.
 
 use std::collections::BTreeSet;
 

@@ -205,6 +205,7 @@ pub(crate) async fn dataset(
 ) -> JsonResult {
     let request = authenticated_request(
         &headers,
+        // A `limit` of 0 asks for as many versions as fit in a response.
         GetDatasetRequest { project, name, selector, before, limit: 0 },
     )?;
     message_response("runyard.v1.Dataset", ctx.host.datasets().get(request).await?.get_ref())

@@ -41,19 +41,19 @@ const BODY_BYTES_MAX: usize = 4 << 10;
 pub struct HttpRoute {
     pub path: &'static str,
     handler: MethodRouter,
-    is_guarded: bool,
+    has_origin_checks: bool,
 }
 
 impl HttpRoute {
     /// Creates a route behind the host and origin checks.
     pub fn guarded(path: &'static str, handler: MethodRouter) -> Self {
-        Self { path, handler, is_guarded: true }
+        Self { path, handler, has_origin_checks: true }
     }
 
     /// Creates a route that is exempt from the host and origin checks, because probes and forges may
     /// use any address. Its handler must ignore the login cookie.
     pub fn unguarded(path: &'static str, handler: MethodRouter) -> Self {
-        Self { path, handler, is_guarded: false }
+        Self { path, handler, has_origin_checks: false }
     }
 }
 
@@ -101,9 +101,9 @@ pub fn routes(ctx: &WebContext, services: Router) -> Vec<HttpRoute> {
 pub fn router(ctx: &WebContext, routes: Vec<HttpRoute>) -> Router {
     let mut unguarded = Router::new();
     let mut guarded = Router::new();
-    for HttpRoute { path, handler, is_guarded } in routes {
+    for HttpRoute { path, handler, has_origin_checks } in routes {
         let handler = guard_route(&ctx.auth, path, handler);
-        if is_guarded {
+        if has_origin_checks {
             guarded = guarded.route(path, handler);
         } else {
             unguarded = unguarded.route(path, handler);

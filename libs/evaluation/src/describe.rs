@@ -2,6 +2,9 @@
 //!
 //! A *set metric*, such as F1 or ROC AUC, is computed from all predictions together. *Discordance*
 //! is the share of examples on which two models' binary scores differ.
+//!
+//! An *error row* records that the evaluation failed on an example. It scores 0 or is *dropped*. A
+//! *cluster* is a group of correlated examples.
 
 use std::collections::BTreeMap;
 

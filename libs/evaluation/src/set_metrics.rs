@@ -1,4 +1,6 @@
 //! Metrics that are computed over a whole set of predictions, such as F1 and ROC AUC.
+//!
+//! An *error row* is one in which the evaluation reported an error instead of an answer.
 
 mod calibration;
 mod classes;

@@ -137,6 +137,7 @@ impl StageExpansion {
         needs: &[StageName],
     ) -> StageName {
         let checks = if step == PreparationStep::Check { input.checks.clone() } else { Vec::new() };
+        // `at` is where the consumer wants the input, which must not keep others from sharing it.
         let input = Input { at: None, checks, ..input.clone() };
         let preparation = Preparation { step, input, reuses_result: false, recorded: None };
         let definition = serde_json::to_string(&preparation).expect("all keys are strings");

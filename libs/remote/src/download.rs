@@ -1,4 +1,6 @@
 //! Streams one pinned file to disk, resuming after failures, and verifies it.
+//!
+//! A file's *pin* is the ETag or hash, and the size if known, that its content must have.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -50,6 +52,7 @@ pub(crate) struct FileDownload<'a> {
 pub(crate) struct FetchContext<'a> {
     pub(crate) root: &'a Path,
     pub(crate) request_permits: Semaphore,
+    /// Called with the number of bytes of each write.
     pub(crate) progress: &'a (dyn Fn(u64) + Send + Sync),
 }
 

@@ -1,4 +1,6 @@
 //! Repositories on the Hugging Face Hub.
+//!
+//! A `source` string is the input's `hf://` address, which manifests and errors show.
 
 use std::collections::BTreeSet;
 

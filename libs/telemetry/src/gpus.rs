@@ -147,6 +147,7 @@ pub fn encode_gpu_metrics(gpus: &[GpuMetrics], encoder: &mut PrometheusEncoder) 
     for gpu in gpus {
         let device = &gpu.device;
         let is_mig_parent = device.divided;
+        // `slice_of` names a MIG instance's parent device.
         let is_mig_instance = !device.slice_of.is_empty();
         let labels: [(&str, &str); 5] = [
             ("model", &device.model),

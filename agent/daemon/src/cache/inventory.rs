@@ -91,10 +91,10 @@ fn prune_files(ctx: &CacheContext, rule: PruneRule) -> CacheItem {
 }
 
 fn prune_environments(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
-    let users = ctx.registry.environment_users();
+    let workers_by_environment = ctx.registry.environment_users();
     let item = |environment: CachedEnvironment| CacheItem {
         kind: "environment".to_owned(),
-        held_by: match users.get(&environment.key) {
+        held_by: match workers_by_environment.get(&environment.key) {
             Some(workers) => workers.join(", "),
             None if environment.in_use => "another agent on this host, or a build".to_owned(),
             None => String::new(),
@@ -116,12 +116,12 @@ fn prune_environments(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
 /// with unrelated images that are left alone.
 fn prune_images(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
     let Ok(engine) = ctx.stores.containers.engine() else { return Vec::new() };
-    let users = ctx.registry.image_users();
+    let workers_by_image = ctx.registry.image_users();
     let (present_images, engine_responds) = ctx.stores.images.list_present(&engine);
 
     let item = |ImageUsage { image, used_ms, bytes }: ImageUsage| {
         let name = image.to_string();
-        let held_by = match users.get(&name) {
+        let held_by = match workers_by_image.get(&name) {
             Some(workers) => workers.join(", "),
             None if engine_responds => String::new(),
             None => format!("{} (not responding)", engine.name_and_version()),

@@ -21,12 +21,12 @@ use crate::worker_blobs::{fetch_failure, parse_root_digest};
 /// Creates the checkpoint directory and downloads the checkpoint to resume from, if any.
 pub(crate) async fn restore(
     ctx: &CheckpointContext,
-    rule: &Checkpoints,
+    checkpoints: &Checkpoints,
 ) -> Result<(), WorkerFailure> {
     let invalid = |error: &dyn std::fmt::Display| {
         WorkerFailure::user_failure(format!("`checkpoint`: {error}"))
     };
-    let path = RelPath::parse(&rule.path).map_err(|error| invalid(&error))?;
+    let path = RelPath::parse(&checkpoints.path).map_err(|error| invalid(&error))?;
     // The error is replaced below, so it needs no input name.
     let input_name = "";
     if reject_symlink_in_path(input_name, &path, &ctx.work_dir).is_err() {
@@ -39,9 +39,9 @@ pub(crate) async fn restore(
     let folder = ctx.work_dir.join(path.as_str());
     let mut restored = RestoredSnapshot::default();
     // `step` names the checkpoint to resume from, and is empty if there is none.
-    if !rule.step.is_empty() {
-        let label = format!("checkpoint {}", rule.step);
-        let downloaded = restore_checkpoint_files(ctx, &label, rule, &folder).await;
+    if !checkpoints.step.is_empty() {
+        let label = format!("checkpoint {}", checkpoints.step);
+        let downloaded = restore_checkpoint_files(ctx, &label, checkpoints, &folder).await;
         if let Err(RestoreFailure { fault, is_lost: true }) = &downloaded {
             let reason = fault.reason.clone();
             ctx.outbox.update_later(&ctx.key, |report| report.lost_checkpoint = reason);
@@ -73,7 +73,7 @@ struct RestoreFailure {
 async fn restore_checkpoint_files(
     ctx: &CheckpointContext,
     label: &str,
-    rule: &Checkpoints,
+    checkpoints: &Checkpoints,
     folder: &Path,
 ) -> Result<RestoredSnapshot, RestoreFailure> {
     let transfer_failure = |error: &TransferError| RestoreFailure {
@@ -84,7 +84,7 @@ async fn restore_checkpoint_files(
 
     let downloader = ctx.blobs.downloader(label);
     let roots: Result<Vec<_>, _> =
-        rule.roots.iter().map(|root| parse_root_digest(label, root)).collect();
+        checkpoints.roots.iter().map(|root| parse_root_digest(label, root)).collect();
     let roots = roots.map_err(local_failure)?;
     if saves_folder(&ctx.spec()) {
         let restored = Box::pin(folder::restore(&downloader, roots, folder, &ctx.worker_dir)).await;
@@ -97,7 +97,7 @@ async fn restore_checkpoint_files(
     }
     let Some(tree) = merge_trees(trees) else { return Ok(RestoredSnapshot::default()) };
 
-    let (destination, step) = (folder.to_owned(), rule.step.clone());
+    let (destination, step) = (folder.to_owned(), checkpoints.step.clone());
     let removed = blocking(move || remove_existing_entry(&destination, &step)).await;
     WorkerFailure::flatten(removed).map_err(local_failure)?;
     let fetched = downloader.fetch_tree(&tree, &RelPath::default(), folder).await;
@@ -132,6 +132,7 @@ fn merge_trees(trees: Vec<Tree>) -> Option<Tree> {
         merged.dirs.extend(tree.dirs);
         merged.dirs.sort();
         merged.dirs.dedup();
+        // The chunks that encode the tree itself.
         merged.nodes.extend(tree.nodes);
     }
     Some(merged)

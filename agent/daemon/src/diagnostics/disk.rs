@@ -38,6 +38,7 @@ pub(crate) fn measure(dir: &Path) -> Result<Option<DiskThroughput>, String> {
 }
 
 fn measure_disk_throughput(path: &Path) -> std::io::Result<DiskThroughput> {
+    // Knuth's multiplicative hash gives each word a different value.
     let words =
         (0..TEST_FILE_BYTES as u32 / 4).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes());
     let written: Vec<u8> = words.collect();

@@ -69,10 +69,10 @@ async fn measure(mut client: AgentClient<Channel>) -> Result<LinkMeasurement, St
 
 async fn time_request(
     client: &mut AgentClient<Channel>,
-    bytes: u32,
+    request_bytes: u32,
     answer_bytes: u32,
 ) -> Result<Duration, Status> {
-    let request = MeasureRequest { payload: vec![0; bytes as usize].into(), answer_bytes };
+    let request = MeasureRequest { payload: vec![0; request_bytes as usize].into(), answer_bytes };
     let started_at = Instant::now();
     client.measure(request).await?;
     Ok(started_at.elapsed())

@@ -44,7 +44,7 @@ pub(super) struct ExecControl {
 pub(super) fn build_command(
     ctx: &ExecContext,
     job: &WorkerHandle,
-    worker: &WorkerDir,
+    shim_dir: &WorkerDir,
     exec: &Exec,
 ) -> Result<(Command, Option<ExecProcesses>), String> {
     if exec.argv.first().is_none_or(String::is_empty) {
@@ -53,7 +53,7 @@ pub(super) fn build_command(
 
     let has_terminal = exec.terminal.is_some();
     if job.spec().image.is_empty() {
-        let command = ctx.host.launcher.exec_command(worker, &exec.argv, &exec.env, has_terminal);
+        let command = ctx.host.launcher.exec_command(shim_dir, &exec.argv, &exec.env, has_terminal);
         return Ok((command.into(), None));
     }
 
@@ -61,7 +61,7 @@ pub(super) fn build_command(
     // through the engine.
     let engine =
         worker_container_engine(&ctx.paths, &ctx.containers, job).map_err(|fault| fault.reason)?;
-    let shim_spec = worker.spec().map_err(|error| error_chain(&error))?;
+    let shim_spec = shim_dir.spec().map_err(|error| error_chain(&error))?;
     let container_exec = ContainerExec {
         worker_uid: &job.unique_name,
         agent: &ctx.registry.agent_id,

@@ -45,8 +45,8 @@ pub(crate) async fn check_idle_devices(devices: Arc<DeviceManager>, interval: Du
                 continue;
             };
             let since_check = checks.get(&info.uuid).map(|last| elapsed_since(last.at.get()));
-            let awaits_replica_check = devices.awaits_self_test(&info.uuid);
-            if state.is_due(&info, awaits_replica_check, since_check, interval) {
+            let awaits_self_test = devices.awaits_self_test(&info.uuid);
+            if state.is_due(&info, awaits_self_test, since_check, interval) {
                 check(&devices, &info.uuid).await;
             }
         }
@@ -59,7 +59,7 @@ impl DeviceCheckState {
     fn is_due(
         &mut self,
         info: &DeviceInfo,
-        awaits_replica_check: bool,
+        awaits_self_test: bool,
         since_check: Option<Duration>,
         interval: Duration,
     ) -> bool {
@@ -70,7 +70,7 @@ impl DeviceCheckState {
         if info.simulated
             || info.is_mig_enabled
             || info.held_by.is_some()
-            || !(is_healthy || awaits_replica_check)
+            || !(is_healthy || awaits_self_test)
         {
             self.free_since.remove(&info.uuid);
             return false;
@@ -78,7 +78,7 @@ impl DeviceCheckState {
 
         let free_for =
             self.free_since.entry(info.uuid.clone()).or_insert_with(Instant::now).elapsed();
-        if awaits_replica_check {
+        if awaits_self_test {
             return since_check.is_none_or(|since_check| since_check >= interval / RECHECK_DIVISOR);
         }
 

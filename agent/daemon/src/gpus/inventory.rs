@@ -1,4 +1,7 @@
 //! Converts devices and their readings to protocol messages.
+//!
+//! In a message, `check` is the last self-test, `last` the latest reading, `busy` a use outside
+//! Runyard's workers, and `sign` a hardware symptom that leaves the device schedulable.
 
 use runyard_devices::{
     DeviceCheck, DeviceInfo, DeviceManager, DeviceSample, DeviceShare, HealthStatus,

@@ -104,6 +104,7 @@ impl LogShipper {
 
     /// Waits until there is something to seal.
     async fn wait(&self) {
+        // Counts the notifications that the spool has grown.
         let mut output = self.job.events.output.subscribe();
         let mut deadline: Option<Instant> = None;
         // A worker started by this agent has been watched from the start, so no event means no

@@ -114,6 +114,7 @@ impl MetricsShipper {
 
         let previous_end = self.read_to;
         while self.read_to < size {
+            // `space` is the workspace's name in the worker's directory.
             let workspace_root = self.job.folder(&self.ctx.paths).join("space");
             let from = self.read_to;
             let bytes = blocking(move || read_metrics_chunk(&workspace_root, from)).await;

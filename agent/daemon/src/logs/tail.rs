@@ -1,4 +1,7 @@
 //! Streams the live tail of a log while a client reads it.
+//!
+//! A *ticket* tells the coordinator which request a stream answers. The *spool* holds a worker's
+//! output on its node. *Sealed* output is in the blob store, and a *cut* marks dropped output.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -72,13 +72,13 @@ pub(super) async fn call(
     Ok(CompletedCall { request, head, response: response.into() })
 }
 
-/// Uploads, downloads or lists artifacts, streaming both bodies. Holds `permits` until the response
-/// has ended.
+/// Uploads, downloads or lists artifacts, streaming both bodies. Holds `request_permits` until the
+/// response has ended.
 pub(super) async fn transfer_artifact(
     ctx: &MlflowContext,
     head: &TrackRequestHead,
     body: &mut RequestBody,
-    permits: [Option<OwnedSemaphorePermit>; 2],
+    request_permits: [Option<OwnedSemaphorePermit>; 2],
 ) -> Result<Response, EndpointError> {
     let prefix = body.read_prefix(CHUNK_BYTES).await?;
     let channel = || ctx.client.channels.mlflow_artifacts();
@@ -101,7 +101,7 @@ pub(super) async fn transfer_artifact(
     let (sender, receiver) = mpsc::channel(2);
     ctx.tasks.spawn_io("mlflow-download", async move {
         relay_response(rest, sender).await;
-        drop(permits);
+        drop(request_permits);
     });
 
     // Without the end marker the connection is aborted, so the client cannot keep half a file.

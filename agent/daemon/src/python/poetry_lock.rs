@@ -13,10 +13,10 @@ use super::requirement_lines::{folder_of, resolve_path};
 use super::requirements::{Requirements, RequirementsReader};
 use super::snapshot_reader::{items, lookup, strings, text_of};
 
-/// Reads the lock file at `path` in the snapshot `work`, with the `pyproject.toml` next to it.
-pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
+/// Reads the lock file at `path` in `snapshot_dir`, with the `pyproject.toml` next to it.
+pub(super) fn read(snapshot_dir: &Path, path: &str) -> Result<Requirements, String> {
     let folder = folder_of(path);
-    let mut reader = RequirementsReader::new(work, folder);
+    let mut reader = RequirementsReader::new(snapshot_dir, folder);
     let lock = reader.files.toml(path)?;
     let project = reader.files.toml(&resolve_path(folder, "pyproject.toml")?)?;
     let packages: Vec<&Table> = items(lock.get("package")).filter_map(Value::as_table).collect();

@@ -35,10 +35,10 @@ pub(crate) struct Requirements {
     pub(crate) problems: Vec<String>,
 }
 
-/// Reads the requirements file or `pyproject.toml` at `path` in the snapshot `work`. An error is a
-/// message that names the file.
-pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
-    let mut reader = RequirementsReader::new(work, ".");
+/// Reads the requirements file or `pyproject.toml` at `path` in the snapshot `code_dir`. An error
+/// is a message that names the file.
+pub(super) fn read(code_dir: &Path, path: &str) -> Result<Requirements, String> {
+    let mut reader = RequirementsReader::new(code_dir, ".");
     match path.rsplit('/').next() {
         Some("pyproject.toml") => {
             reader.main_project = folder_of(path);
@@ -51,8 +51,8 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
 
 /// Parses requirements that were sent inline with the stage. Included files are read from the
 /// snapshot.
-pub(super) fn from_text(work: &Path, text: &str) -> Result<Requirements, String> {
-    let mut reader = RequirementsReader::new(work, ".");
+pub(super) fn from_text(code_dir: &Path, text: &str) -> Result<Requirements, String> {
+    let mut reader = RequirementsReader::new(code_dir, ".");
     reader.add_lines(text, ".")?;
     reader.finish()
 }
@@ -82,9 +82,9 @@ pub(super) struct RequirementsReader<'a> {
 
 impl<'a> RequirementsReader<'a> {
     /// Returns a reader that resolves project paths against the directory `base` of the snapshot.
-    pub(super) fn new(work: &'a Path, base: &'a str) -> Self {
+    pub(super) fn new(code_dir: &'a Path, base: &'a str) -> Self {
         Self {
-            files: SnapshotReader::new(work),
+            files: SnapshotReader::new(code_dir),
             collected: Requirements::default(),
             seen: BTreeSet::new(),
             base,

@@ -18,7 +18,9 @@ pub(super) struct UvSettings {
     sources: BTreeMap<String, (String, Vec<Table>)>,
     /// The directories of the workspace's members.
     members: Vec<String>,
+    /// uv's `index-strategy`.
     strategy: Option<String>,
+    /// The packages that are built without build isolation.
     pub(super) no_build_isolation: Vec<String>,
 }
 

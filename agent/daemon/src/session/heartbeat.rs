@@ -88,7 +88,7 @@ async fn send_periodically(
 ) {
     let node = ctx.node.to_string();
     let mut was_stuck = false;
-    let mut ahead_ms = 0;
+    let mut clock_ahead_ms = 0;
     loop {
         let Some(config) = configs.borrow_and_update().clone() else {
             if configs.changed().await.is_err() {
@@ -111,7 +111,7 @@ async fn send_periodically(
             }
         }
         if !is_stuck {
-            send(ctx, &node, config, &configs, &mut ahead_ms).await;
+            send(ctx, &node, config, &configs, &mut clock_ahead_ms).await;
         }
 
         // Cancel-safe: a timer, a watched value, and a notification that persists until it is
@@ -129,13 +129,13 @@ async fn send(
     node: &str,
     config: HeartbeatConfig,
     configs: &watch::Receiver<Option<HeartbeatConfig>>,
-    ahead_ms: &mut i64,
+    clock_ahead_ms: &mut i64,
 ) {
     let request = HeartbeatRequest {
         node: node.to_owned(),
         session: config.session.clone(),
         sent_boottime_ms: clock::boottime_ms(),
-        clock_ahead_ms: *ahead_ms,
+        clock_ahead_ms: *clock_ahead_ms,
     };
     let mut client = AgentClient::new(config.channel);
     let sent_ms = wall_ms();
@@ -144,7 +144,8 @@ async fn send(
         .await;
 
     if let Ok(response) = &response {
-        *ahead_ms = estimate_skew(*ahead_ms, sent_ms, response.get_ref().now_ms, wall_ms());
+        *clock_ahead_ms =
+            estimate_skew(*clock_ahead_ms, sent_ms, response.get_ref().now_ms, wall_ms());
     }
     match response {
         Ok(response) if !response.get_ref().known => {

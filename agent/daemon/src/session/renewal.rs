@@ -135,11 +135,11 @@ pub(crate) async fn renew_periodically(
 /// Renews the certificate immediately, at the cluster's request. The periodic task picks up the new
 /// one from disk.
 pub(super) fn renew_now(ctx: &Arc<RenewalContext>, tasks: &TaskSpawner, target: &ClusterTarget) {
-    let (agent, target) = (ctx.clone(), target.clone());
+    let (task_ctx, target) = (ctx.clone(), target.clone());
     tasks.spawn("renewal-now", async move {
         for _ in 0..ON_DEMAND_ATTEMPTS {
-            let Some(identity) = load_identity(&agent).await else { return };
-            let Err(error) = renew_once(&agent, &target, &identity).await else { return };
+            let Some(identity) = load_identity(&task_ctx).await else { return };
+            let Err(error) = renew_once(&task_ctx, &target, &identity).await else { return };
             tracing::warn!(failed = ?error, "requested certificate renewal failed");
             // Certificate times are whole seconds, so a second certificate issued in the same
             // second would expire no later.

@@ -1,5 +1,7 @@
 //! Dispatches the coordinator's requests. Each is handled by its own task, so that none delays the
 //! session.
+//!
+//! In the protocol and in task names, a *survey* looks up a digest or commit, and *enter* is exec.
 
 use std::sync::Arc;
 

@@ -113,6 +113,7 @@ pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionR
         // The requests that failed before the rollback.
         affected: report.affected_requests,
         concurrency: report.concurrency,
+        // The requests for which the revision had no capacity.
         rejected: report.rejected,
         alarm: report.alarm,
         watch_epoch: report.watch_epoch,

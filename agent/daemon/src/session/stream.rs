@@ -179,6 +179,7 @@ impl CoordinatorSession {
             authorities: self.target.trusted_pins().iter().map(ToString::to_string).collect(),
             // Supports node-to-node probes.
             meets: true,
+            // Supports separate caches for the runs of forks.
             cache_scopes: true,
             pipeline_version: 2,
         }
@@ -248,8 +249,8 @@ impl CoordinatorSession {
             ctx.registry.upsert_worker(&key, spec);
         }
         for (key, save_ms) in save_timeouts_ms {
-            if let Some(job) = ctx.registry.get(&key) {
-                job.set_checkpoint_grace_ms(save_ms);
+            if let Some(worker) = ctx.registry.get(&key) {
+                worker.set_checkpoint_grace_ms(save_ms);
             }
         }
         if let Some(gateway) = &ctx.gateway {
@@ -265,14 +266,14 @@ impl CoordinatorSession {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut devices = self.devices.clone();
         let (mut pressure, mut upgrade) = (self.pressure.clone(), self.upgrade.clone());
-        let mut revisions = ctx.gateway.as_deref().map(runyard_gateway::Gateway::changes);
+        let mut gateway_changes = ctx.gateway.as_deref().map(runyard_gateway::Gateway::changes);
         let mut reported_revisions = Vec::new();
 
         loop {
             // Cancel-safe: each branch only observes.
             let (is_tick, is_gateway_due) = tokio::select! {
                 () = ctx.outbox.wait_until_due() => (false, false),
-                () = gateway_changed(&mut revisions) => (false, true),
+                () = gateway_changed(&mut gateway_changes) => (false, true),
                 _ = tick.tick() => (true, true),
             };
 

@@ -48,6 +48,7 @@ pub(super) async fn dump(
         return Err("the rank is not a Python process".to_owned());
     }
 
+    // `inner_pid` is the PID in the stage's namespace, and `pid` the one on the host.
     let argv = std::iter::once(PROGRAM.to_owned()).chain(arguments(process.inner_pid));
     let output = exec::capture_in_worker(ctx, job, argv.collect()).await;
     let is_missing = output.as_ref().is_ok_and(|output| output.code == NOT_FOUND);

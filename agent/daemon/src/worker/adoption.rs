@@ -60,23 +60,23 @@ fn remove(folder: &Path) {
 /// after creating one.
 fn remove_stray_shim_dirs(paths: &AgentPaths) -> std::io::Result<()> {
     let Ok(shims) = WorkerDir::scan(&paths.shim_dirs()) else { return Ok(()) };
-    for worker in shims {
+    for shim_dir in shims {
         // If the check fails, assume that the directory exists.
-        if paths.worker_dirs().join(worker.uid()).try_exists().unwrap_or(true) {
+        if paths.worker_dirs().join(shim_dir.uid()).try_exists().unwrap_or(true) {
             continue;
         }
 
-        match worker.state() {
+        match shim_dir.state() {
             Ok(WorkerDirState::Prepared | WorkerDirState::Released) => {
-                if let Err(error) = worker.remove() {
+                if let Err(error) = shim_dir.remove() {
                     tracing::warn!(
-                        uid = worker.uid(),
+                        uid = shim_dir.uid(),
                         error = error_chain(&error),
                         "failed to remove worker directory"
                     );
                 }
             }
-            state => tracing::warn!(uid = worker.uid(), ?state, "found orphaned shim"),
+            state => tracing::warn!(uid = shim_dir.uid(), ?state, "found orphaned shim"),
         }
     }
     Ok(())
@@ -112,20 +112,20 @@ fn adopt(
 ) -> Option<RecoveredStep> {
     let shim =
         open_shim_dir(&ctx.paths.shim_dirs().join(unique_worker_name(&ctx.registry.agent_id, key)));
-    let (worker, state) = match shim
+    let (shim_dir, state) = match shim
         .and_then(|shim| shim.map(|dir| Ok((dir.state()?, dir))).transpose())
     {
         Ok(None) => return None,
-        Ok(Some((WorkerDirState::Prepared, worker))) => match worker.remove() {
+        Ok(Some((WorkerDirState::Prepared, shim_dir))) => match shim_dir.remove() {
             // A launch in progress finds the directory gone and starts nothing.
             Ok(()) => return None,
-            Err(WorkerError::Alive { .. }) => (Some(worker), WorkerDirState::Running),
+            Err(WorkerError::Alive { .. }) => (Some(shim_dir), WorkerDirState::Running),
             Err(error) => {
                 tracing::warn!(%key, error = error_chain(&error), "failed to remove worker directory");
                 return None;
             }
         },
-        Ok(Some((state, worker))) => (Some(worker), state),
+        Ok(Some((state, shim_dir))) => (Some(shim_dir), state),
         // The shim may be alive. The supervising task checks again.
         Err(error) => {
             let error = error_chain(&error);
@@ -135,20 +135,20 @@ fn adopt(
     };
 
     let master_port = desired.master_port;
-    let job = ctx.registry.upsert_worker(key, Arc::new(desired));
+    let handle = ctx.registry.upsert_worker(key, Arc::new(desired));
     let is_running = matches!(state, WorkerDirState::Running);
-    job.set_adopted(AdoptedWorker {
+    handle.set_adopted(AdoptedWorker {
         was_running: is_running,
         device_usage: directory::load_device_usage(path),
     });
-    if let Some(worker) = &worker {
-        ctx.registry.watcher.watch(worker);
+    if let Some(shim_dir) = &shim_dir {
+        ctx.registry.watcher.watch(shim_dir);
     }
 
-    let spec = worker.as_ref().and_then(|worker| worker.spec().ok());
+    let spec = shim_dir.as_ref().and_then(|shim_dir| shim_dir.spec().ok());
     // Pin the environment again: the previous agent's lock ended with its process.
     let mut read_only_mounts = spec.iter().flat_map(|spec| &spec.read_only_mounts);
-    job.set_environment_pin(
+    handle.set_environment_pin(
         read_only_mounts.find_map(|(path, _)| ctx.stores.environments.pin(path)),
     );
 
@@ -156,15 +156,15 @@ fn adopt(
     let saved_report = directory::load_report(path);
     // Use the start time that the shim recorded, since the directory's files may predate the
     // worker.
-    let started_ms = worker.as_ref().and_then(|worker| worker.started_ms().ok().flatten());
+    let started_ms = shim_dir.as_ref().and_then(|shim_dir| shim_dir.started_ms().ok().flatten());
     let started_ms = started_ms.unwrap_or(0);
-    let has_passed_readiness = ready_files::has_passed(&ctx.paths, &job);
+    let has_passed_readiness = ready_files::has_passed(&ctx.paths, &handle);
     ctx.outbox.update_later(key, |report| {
         report.started_ms = started_ms;
         report.ready = has_passed_readiness;
-        if job.spec().serve.is_some() {
+        if handle.spec().serve.is_some() {
             report.port = replica_port.unwrap_or(0);
-        } else if job.spec().nnodes > 1 && job.spec().rank == 0 {
+        } else if handle.spec().nnodes > 1 && handle.spec().rank == 0 {
             report.port = master_port;
         }
         if let Some(saved_report) = &saved_report {
@@ -172,7 +172,7 @@ fn adopt(
         }
     });
     if let Some(saved_report) = &saved_report {
-        publish::mark_unsynced_output(&job, saved_report);
+        publish::mark_unsynced_output(&handle, saved_report);
     }
 
     // A `Released` worker directory has no process left, whereas a `Finished` one still has some.
@@ -184,7 +184,7 @@ fn adopt(
                 ..Default::default()
             }))
         }
-        (WorkerDirState::Released, None) if job.spec().image.is_empty() => RecoveredStep::Ended,
+        (WorkerDirState::Released, None) if handle.spec().image.is_empty() => RecoveredStep::Ended,
         // The container may still exist and hold information about the exit. The supervising task
         // queries it.
         (WorkerDirState::Released, None) => RecoveredStep::Running,

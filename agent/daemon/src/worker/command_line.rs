@@ -1,4 +1,6 @@
 //! Builds a worker's command line: the interpreter of its command, and the launcher around it.
+//!
+//! A *rank* is one process of distributed training. `spec.per_gpu` asks for one rank per GPU.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

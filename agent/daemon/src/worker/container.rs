@@ -58,7 +58,7 @@ pub(super) struct ContainerCommand<'a> {
 /// Builds the shim spec that runs `command` in a container, through the engine's client.
 pub(super) fn shim_spec(
     ctx: &WorkerContext,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     prepared: &PreparedWorker,
     image: &ImageRef,
     command: ContainerCommand<'_>,
@@ -66,9 +66,9 @@ pub(super) fn shim_spec(
 ) -> Result<WorkerSpec, WorkerFailure> {
     let ContainerCommand { argv, mut env, squash_user, caches } = command;
     let engine = ctx.stores.containers.engine()?;
-    let workspace = job.workspace(&ctx.paths);
+    let workspace = worker.workspace(&ctx.paths);
     if let Some(account) = squash_user {
-        tracing::info!(worker = %job.key, user = account.name, "file server denies root access to a mount; running the container as the stage user");
+        tracing::info!(worker = %worker.key, user = account.name, "file server denies root access to a mount; running the container as the stage user");
         workspace
             .set_owner(&account.user)
             .map_err(|error| WorkerFailure::system_error_from(&error))?;
@@ -76,10 +76,10 @@ pub(super) fn shim_spec(
     }
 
     let workspace_mount = BindMount {
-        path: job.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR),
+        path: worker.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR),
         read_only: false,
     };
-    let exec_env_mount = BindMount { path: exec_env_dir(&ctx.paths, job), read_only: true };
+    let exec_env_mount = BindMount { path: exec_env_dir(&ctx.paths, worker), read_only: true };
     fs_err::create_dir_all(&exec_env_mount.path)
         .map_err(|error| WorkerFailure::system_error_from(&error))?;
     let mounts = prepared.mounts.iter();
@@ -94,11 +94,11 @@ pub(super) fn shim_spec(
         }
     }
 
-    let spec = job.spec();
+    let spec = worker.spec();
     let memory_bytes = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
     let is_real = |uuid: &&String| !ctx.devices.is_simulated(uuid);
     let needs_kill_cgroup = true;
-    let cgroups = ctx.host.isolation.cgroups.plan(&job.unique_name, &limits, needs_kill_cgroup);
+    let cgroups = ctx.host.isolation.cgroups.plan(&worker.unique_name, &limits, needs_kill_cgroup);
     let network =
         fixed_container_port(&spec).map_or(NetworkMode::Host, |port| NetworkMode::Private {
             port,
@@ -109,7 +109,7 @@ pub(super) fn shim_spec(
         });
     let work = workspace.work_dir();
     let container = ContainerSpec {
-        worker_uid: &job.unique_name,
+        worker_uid: &worker.unique_name,
         agent: &ctx.registry.agent_id,
         image,
         argv,
@@ -126,7 +126,7 @@ pub(super) fn shim_spec(
         pids_max: limits.pids.unwrap_or(PIDS_MAX),
         // As much shared memory as a stage without a container gets.
         shm_bytes: host_memory_bytes() / 2,
-        cgroups: (&cgroups, &job.folder(&ctx.paths).join("hooks")),
+        cgroups: (&cgroups, &worker.folder(&ctx.paths).join("hooks")),
     };
 
     let argv =
@@ -149,10 +149,10 @@ pub(super) fn shim_spec(
 /// squash).
 pub(super) fn root_squash_user<'a>(
     ctx: &'a WorkerContext,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     prepared: &PreparedWorker,
 ) -> Option<&'a Account> {
-    let user = ctx.stage_user(job)?;
+    let user = ctx.stage_user(worker)?;
     prepared.mounts.iter().any(|(host, _)| has_root_squash(host)).then_some(user)
 }
 
@@ -175,8 +175,8 @@ fn add_user_variables(variables: &mut Vec<(OsString, OsString)>, name: &str) {
 
 /// Returns the directory through which exec sessions in the worker's container receive their
 /// environment variables.
-pub(crate) fn exec_env_dir(paths: &AgentPaths, job: &WorkerHandle) -> PathBuf {
-    job.folder(paths).join(worker_layout::EXEC_ENV_DIR)
+pub(crate) fn exec_env_dir(paths: &AgentPaths, worker: &WorkerHandle) -> PathBuf {
+    worker.folder(paths).join(worker_layout::EXEC_ENV_DIR)
 }
 
 /// Returns the environment for the engine's client. It contains nothing that a stage could set.
@@ -262,10 +262,10 @@ pub(super) fn stage_status(
 pub(crate) fn worker_container_engine(
     paths: &AgentPaths,
     containers: &ContainerManager,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
 ) -> Result<ContainerEngine, WorkerFailure> {
     let shim =
-        job.open_shim_dir(paths).map_err(|error| WorkerFailure::system_error_from(&error))?;
+        worker.open_shim_dir(paths).map_err(|error| WorkerFailure::system_error_from(&error))?;
     let spec = shim
         .map(|shim| shim.spec())
         .transpose()
@@ -281,39 +281,39 @@ pub(crate) fn worker_container_engine(
 pub(super) fn exit_info(
     paths: &AgentPaths,
     containers: &ContainerManager,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
 ) -> Option<ContainerExitInfo> {
     let has_daemon =
-        worker_container_engine(paths, containers, job).is_ok_and(|engine| engine.has_daemon());
-    let ran_out_of_memory = job.folder(paths).join(worker_layout::OOM_MARKER).exists();
+        worker_container_engine(paths, containers, worker).is_ok_and(|engine| engine.has_daemon());
+    let ran_out_of_memory = worker.folder(paths).join(worker_layout::OOM_MARKER).exists();
     has_daemon.then_some(ContainerExitInfo { ran_out_of_memory })
 }
 
 /// Removes a worker's container, first recording whether it ran out of memory.
-fn remove(ctx: &WorkerContext, job: &WorkerHandle) -> Result<(), WorkerFailure> {
-    let engine = worker_container_engine(&ctx.paths, &ctx.stores.containers, job)?;
+fn remove(ctx: &WorkerContext, worker: &WorkerHandle) -> Result<(), WorkerFailure> {
+    let engine = worker_container_engine(&ctx.paths, &ctx.stores.containers, worker)?;
     // If the query fails, either the container is gone or the engine is down, in which case the
     // removal fails too.
-    if engine.has_daemon() && engine.ran_out_of_memory(&job.unique_name).unwrap_or(false) {
-        let recorded = fs_err::write(job.folder(&ctx.paths).join(worker_layout::OOM_MARKER), "");
+    if engine.has_daemon() && engine.ran_out_of_memory(&worker.unique_name).unwrap_or(false) {
+        let recorded = fs_err::write(worker.folder(&ctx.paths).join(worker_layout::OOM_MARKER), "");
         if let Err(error) = recorded {
-            tracing::warn!(worker = %job.key, %error, "failed to record OOM kill");
+            tracing::warn!(worker = %worker.key, %error, "failed to record OOM kill");
         }
     }
     engine
-        .remove_container(&job.unique_name)
+        .remove_container(&worker.unique_name)
         .map_err(|error| WorkerFailure::system_error_from(&error))
 }
 
 /// Removes a worker's container, retrying until it is gone. Not needed if podman exited normally,
 /// since it then removes the container itself.
-pub(super) async fn remove_with_retries(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
-    let status = job.read_exit_status(&ctx.paths).ok().flatten();
+pub(super) async fn remove_with_retries(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHandle>) {
+    let status = worker.read_exit_status(&ctx.paths).ok().flatten();
     let is_clean = |status: &ExitStatus| {
         status.reason == ExitReason::Exit
             && status.code.is_some_and(|code| !CLIENT_EXIT_CODES.contains(&code))
     };
-    let has_daemon = worker_container_engine(&ctx.paths, &ctx.stores.containers, job)
+    let has_daemon = worker_container_engine(&ctx.paths, &ctx.stores.containers, worker)
         .is_ok_and(|engine| engine.has_daemon());
     if !has_daemon && status.as_ref().is_some_and(is_clean) {
         return;
@@ -321,16 +321,16 @@ pub(super) async fn remove_with_retries(ctx: &Arc<WorkerContext>, job: &Arc<Work
 
     let started_at = Instant::now();
     loop {
-        let (agent, handle) = (ctx.clone(), job.clone());
+        let (agent, handle) = (ctx.clone(), worker.clone());
         let removed = blocking(move || remove(&agent, &handle));
         let Err(fault) = WorkerFailure::flatten(removed.await) else { return };
 
-        tracing::warn!(worker = %job.key, reason = fault.reason, "failed to remove container; retrying");
+        tracing::warn!(worker = %worker.key, reason = fault.reason, "failed to remove container; retrying");
         if started_at.elapsed() >= RESULT_DELAY_MAX {
             // `Wedged` lets the result be published while the worker still holds its resources.
             let text = format!("failed to remove the container: {}", fault.reason);
-            ctx.outbox.update_now(&job.key, |report| report.wedged = text);
-            ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
+            ctx.outbox.update_now(&worker.key, |report| report.wedged = text);
+            ctx.inbox.send_input(CoreInput::Wedged { key: worker.key.clone() }).await;
         }
         tokio::time::sleep(REMOVE_RETRY_INTERVAL).await;
     }

@@ -36,7 +36,7 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
         return;
     }
 
-    let is_share = job.spec().gpu_share.is_some();
+    let has_gpu_share = job.spec().gpu_share.is_some();
     let started_at = Instant::now();
     refresh(&ctx.devices).await;
     let status = job.read_exit_status(&ctx.paths).ok().flatten();
@@ -62,7 +62,7 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
     loop {
         let is_wedged = started_at.elapsed() >= WEDGED_AFTER;
         let leftovers = uuids.iter().filter_map(|uuid| {
-            if is_share {
+            if has_gpu_share {
                 gpu_share::describe_own_leftovers(ctx, job, uuid)
             } else {
                 describe_leftovers(&ctx.devices, uuid, is_wedged)
@@ -94,9 +94,9 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
 
     // Run the self-test now, so that its outcome is reported with the result. A job that ran this
     // long can afford the wait.
-    let Some(interval) = ctx.config.gpu_check_interval else { return };
+    let Some(self_test_interval) = ctx.config.gpu_check_interval else { return };
     // A self-test needs an idle device.
-    if is_share && uuids.iter().any(|uuid| ctx.devices.has_other_holder(uuid, &job.key)) {
+    if has_gpu_share && uuids.iter().any(|uuid| ctx.devices.has_other_holder(uuid, &job.key)) {
         return;
     }
 
@@ -106,9 +106,10 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
         &ctx.devices,
         &spec.devices,
         started_ms,
-        interval
+        self_test_interval
     ));
     if tokio::time::timeout(SELF_TEST_TIMEOUT, &mut self_test).await.is_err() {
+        // Nothing is stuck, but this input publishes the result while the self-test goes on.
         ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
         self_test.await;
     }

@@ -38,15 +38,15 @@ impl DeviceUsageRecorder {
     pub(crate) async fn save(&self) {
         let Self { paths, devices, registry } = self.clone();
         let saved = blocking(move || {
-            for job in registry.device_holders().iter().filter_map(|key| registry.get(key)) {
+            for worker in registry.device_holders().iter().filter_map(|key| registry.get(key)) {
                 match directory::save_device_usage(
-                    &job.folder(&paths),
-                    &current_usage(&devices, &job),
+                    &worker.folder(&paths),
+                    &current_usage(&devices, &worker),
                 ) {
                     // The worker is still being prepared.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     Err(error) => {
-                        tracing::warn!(worker = %job.key, %error, "failed to save device usage; it will be lost if the agent restarts");
+                        tracing::warn!(worker = %worker.key, %error, "failed to save device usage; it will be lost if the agent restarts");
                     }
                     Ok(()) => {}
                 }
@@ -59,12 +59,12 @@ impl DeviceUsageRecorder {
     }
 }
 
-fn current_usage(devices: &DeviceManager, job: &WorkerHandle) -> WorkerDeviceUsage {
-    match job.adopted() {
+fn current_usage(devices: &DeviceManager, worker: &WorkerHandle) -> WorkerDeviceUsage {
+    match worker.adopted() {
         // The worker ended while no agent was running, so later activity on its devices is not its
         // own.
         Some(AdoptedWorker { was_running: false, device_usage }) => device_usage,
-        _ => devices.worker_usage(&job.key),
+        _ => devices.worker_usage(&worker.key),
     }
 }
 
@@ -72,24 +72,26 @@ fn current_usage(devices: &DeviceManager, job: &WorkerHandle) -> WorkerDeviceUsa
 pub(super) fn to_wire(
     devices: &DeviceManager,
     node: &NodeName,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
 ) -> Vec<v1::DeviceUse> {
-    let messages = current_usage(devices, job).summaries().into_iter().map(|usage| v1::DeviceUse {
-        worker: job.key.to_string(),
-        node: node.to_string(),
-        device: usage.uuid,
-        time_ms: usage.held_time.0,
-        unread_ms: usage.unsampled_time.0,
-        utilization_ratio: usage.utilization_ratio,
-        utilization_parts: usage
-            .utilization_buckets
-            .into_iter()
-            .map(|part| part.unwrap_or(f64::NAN))
-            .collect(),
-        memory_peak_bytes: usage.memory_peak.map(|bytes| bytes.get()),
-        energy_joules: usage.energy_joules,
-        slowed_ms: usage.throttled_time.map(|throttled| throttled.0),
-        share_thousandths: job.spec().gpu_share.map(|share| share.thousandths),
-    });
+    let messages =
+        current_usage(devices, worker).summaries().into_iter().map(|usage| v1::DeviceUse {
+            worker: worker.key.to_string(),
+            node: node.to_string(),
+            device: usage.uuid,
+            time_ms: usage.held_time.0,
+            unread_ms: usage.unsampled_time.0,
+            utilization_ratio: usage.utilization_ratio,
+            // Consecutive equal intervals of the time held. NaN means unknown.
+            utilization_parts: usage
+                .utilization_buckets
+                .into_iter()
+                .map(|part| part.unwrap_or(f64::NAN))
+                .collect(),
+            memory_peak_bytes: usage.memory_peak.map(|bytes| bytes.get()),
+            energy_joules: usage.energy_joules,
+            slowed_ms: usage.throttled_time.map(|throttled| throttled.0),
+            share_thousandths: worker.spec().gpu_share.map(|share| share.thousandths),
+        });
     messages.collect()
 }

@@ -127,11 +127,11 @@ pub(crate) async fn clean_up_directories(
             jobs.push(next);
         }
 
-        let agent = ctx.clone();
+        let cleanup_ctx = ctx.clone();
         // The token makes the agent's shutdown wait for the removal.
         let token = ctx.tasks.tracker.token();
         let removed = blocking(move || {
-            jobs.iter().for_each(|job| remove(&agent, job));
+            jobs.iter().for_each(|job| remove(&cleanup_ctx, job));
             drop(token);
         });
         if let Err(error) = removed.await {

@@ -71,6 +71,7 @@ pub(super) fn variables(
     // earlier ones of the same name.
     host_env.retain(|(name, _)| name != "HF_HOME");
     host_env.extend(node.library_variables.iter().map(|(name, value)| (name.into(), value.into())));
+    // Code from a repository's fork that runs outside a container gets caches of its own.
     if is_fork_host_process(spec) {
         host_env.extend(private_cache_variables(&workspace.home()));
     }

@@ -110,16 +110,16 @@ pub(crate) enum CompletionAction {
 impl WorkerHandle {
     pub(super) fn new(
         key: WorkerKey,
-        uid: String,
+        unique_name: String,
         desired: Arc<wire::DesiredWorker>,
         events: Arc<WorkerEvents>,
-        cancel: CancellationToken,
+        cancel_prepare: CancellationToken,
     ) -> Self {
         Self {
             key,
             events,
-            unique_name: uid,
-            cancel_prepare: cancel,
+            unique_name,
+            cancel_prepare,
             // Not a child of the agent's stop token: after a stop, the next agent process collects
             // the result again.
             skip_optional_steps: CancellationToken::new(),
@@ -331,7 +331,7 @@ impl WorkerHandle {
     }
 
     pub(crate) fn workspace(&self, paths: &AgentPaths) -> Workspace {
-        Workspace::open(&self.folder(paths).join("space"))
+        Workspace::open(&self.folder(paths).join(crate::worker_layout::WORKSPACE_DIR))
     }
 }
 

@@ -1,4 +1,7 @@
 //! Places a stage's inputs in its working directory: trees from the store, and host directories.
+//!
+//! An input has either a `root`, the digest of its tree, or a `mount`, its host path. `hub` is set
+//! for a Hugging Face repository, and `version` for a dataset version that stays on its mount.
 
 use std::path::{Path, PathBuf};
 

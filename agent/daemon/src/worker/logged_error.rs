@@ -1,5 +1,7 @@
 //! Reports the error at the end of a distributed worker's log, from which the leader tells the rank
 //! that failed first from those that only lost their connection to it.
+//!
+//! Here a *peer* is another rank of the same attempt.
 
 mod parse;
 #[cfg(test)]

@@ -186,6 +186,7 @@ fn classify_failure(
 fn not_started(status: &ExitStatus, spec: &WorkerSpec) -> WorkerFailure {
     let reason = status.error.clone().unwrap_or_else(|| "no reason was given".into());
     let text = format!("failed to start: {reason}");
+    // `per_gpu` means that the command runs once per device.
     let is_shell = spec.per_gpu || spec.argv.first().is_none_or(|program| program == SHELL);
     // An exit code means that a process was created but its exec failed.
     match (spec.image.is_empty(), status.code) {

@@ -32,6 +32,7 @@ pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &WorkerHandle) -> Opt
     let folder = job.folder(&ctx.paths);
     let (_, fingerprint) =
         directory::take_pooled_directory(&ctx.host.workspace_pool, &folder, &job.desired())?;
+    // The fingerprint later shows whether the stage has changed the pooled workspace.
     job.set_workspace_fingerprint(Some(fingerprint));
     Some(mark_worker_prepared(
         job,
@@ -174,6 +175,7 @@ async fn fetch_all(
     prepared.mounts = placed.mounts;
 
     if let Some(serve) = spec.serve.as_ref().filter(|serve| !serve.model_root.is_empty()) {
+        // `space` is the workspace's directory within the worker's.
         let model = job.folder(&ctx.paths).join("space/model");
         let label = format!("model {} version {}", serve.model, serve.model_version);
         fetch(ctx, job, &label, &serve.model_root, &model).await?;

@@ -24,9 +24,10 @@ const CHECKPOINT_ENTRIES_MAX: usize = 10_000;
 
 /// Keeps `progress` in the worker's report up to date until the worker ends.
 pub(crate) async fn watch_progress(ctx: &WorkerContext, worker: &Arc<WorkerHandle>) {
-    let after_ms = worker.spec().hang_after_ms;
-    let poll_ms = (after_ms / 10).clamp(POLL_MS_MIN, POLL_MS_MAX);
-    let mut timer = StallTimer { polls_max: after_ms.div_ceil(poll_ms), ..StallTimer::default() };
+    let hang_after_ms = worker.spec().hang_after_ms;
+    let poll_ms = (hang_after_ms / 10).clamp(POLL_MS_MIN, POLL_MS_MAX);
+    let mut timer =
+        StallTimer { polls_max: hang_after_ms.div_ceil(poll_ms), ..StallTimer::default() };
     let mut connected = ctx.client.connected.subscribe();
     let interval = Duration::from_millis(poll_ms);
     let mut read = Box::pin(fingerprint(&ctx.paths, worker));

@@ -1,4 +1,7 @@
 //! Publishes a finished worker: uploads its outputs to the store and builds its result report.
+//!
+//! The worker's *result* is its final report, whereas *results files* hold an evaluation's rows.
+//! *Rungs* are the steps at which a sweep compares its trials for early stopping.
 
 use std::sync::Arc;
 
@@ -278,7 +281,7 @@ async fn read_stage_files(
     report: &mut WorkerReport,
 ) -> Result<(), WorkerFailure> {
     let workspace = worker.workspace(paths);
-    let root = worker.folder(paths).join("space");
+    let root = worker.folder(paths).join(worker_layout::WORKSPACE_DIR);
     let tracker = MetricsTracker::new(worker.spec().rung_rule.as_ref());
 
     let read_files = blocking(move || {

@@ -29,10 +29,10 @@ pub(super) async fn environment(
     python: &Python,
     workspace: &Workspace,
 ) -> Result<ResolvedPythonEnv, WorkerFailure> {
-    let work = workspace.work_dir();
+    let work_dir = workspace.work_dir();
     let mut environment = match python.venv.clone() {
-        venv if venv.is_empty() => from_cache(ctx, job, python, work).await?,
-        venv => blocking(move || host_environment(&venv, &work)).await??,
+        venv if venv.is_empty() => from_cache(ctx, job, python, work_dir).await?,
+        venv => blocking(move || host_environment(&venv, &work_dir)).await??,
     };
 
     let (ctx, job) = (ctx.clone(), job.clone());
@@ -58,26 +58,27 @@ async fn from_cache(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
     python: &Python,
-    work: PathBuf,
+    work_dir: PathBuf,
 ) -> Result<ResolvedPythonEnv, WorkerFailure> {
-    let (agent, worker, python, code) = (ctx.clone(), job.clone(), python.clone(), work.clone());
-    let (environments, mut required) = blocking(move || -> Result<_, WorkerFailure> {
-        let build_user = agent.stage_user(&worker);
-        let users = &agent.config.stage_users;
-        let build_user = build_user.map(|user| (user.clone(), agent.paths.home(user, users)));
-        let environments = agent.stores.environments.clone().with_build_user(build_user);
+    let (owned_ctx, worker, python, code_dir) =
+        (ctx.clone(), job.clone(), python.clone(), work_dir.clone());
+    let (environments, mut requirements) = blocking(move || -> Result<_, WorkerFailure> {
+        let build_user = owned_ctx.stage_user(&worker);
+        let users = &owned_ctx.config.stage_users;
+        let build_user = build_user.map(|user| (user.clone(), owned_ctx.paths.home(user, users)));
+        let environments = owned_ctx.stores.environments.clone().with_build_user(build_user);
         // A fork's code gets a scope, which keeps its environment apart from those of other runs.
-        let environments = environments.with_scope(cache_scope::open(&agent, &worker)?);
-        let mut required = read_requirements(&environments, &python, &code)?;
-        apply_stage_settings(&mut required.spec, &python, &worker.spec());
-        Ok((environments, required))
+        let environments = environments.with_scope(cache_scope::open(&owned_ctx, &worker)?);
+        let mut requirements = read_requirements(&environments, &python, &code_dir)?;
+        apply_stage_settings(&mut requirements.spec, &python, &worker.spec());
+        Ok((environments, requirements))
     })
     .await??;
-    let problems = std::mem::take(&mut required.problems).into_iter();
+    let problems = std::mem::take(&mut requirements.problems).into_iter();
     let notices =
         problems.map(|problem| refuse_or_warn(job, problem)).collect::<Result<Vec<_>, _>>()?;
 
-    let names = secret_names(&required.spec, &job.spec());
+    let names = secret_names(&requirements.spec, &job.spec());
     let mut build_secrets = None;
     if !names.is_empty() {
         let stage_secrets = secrets::fetch(&ctx.client.channels, job).await?;
@@ -94,13 +95,14 @@ async fn from_cache(
     let (ctx, job) = (ctx.clone(), job.clone());
     blocking(move || {
         let mut built =
-            build(&ctx, &job, &environments.with_secrets(build_secrets), &required.spec)?;
-        for (name, value) in &required.variables {
+            build(&ctx, &job, &environments.with_secrets(build_secrets), &requirements.spec)?;
+        for (name, value) in &requirements.variables {
             built.activation.set(name, value);
         }
         // Do not join `.`, which would appear in the paths that Python prints.
-        let folder = |source: String| if source == "." { work.clone() } else { work.join(source) };
-        let sources = required.source_dirs.into_iter().map(folder).collect();
+        let folder =
+            |source: String| if source == "." { work_dir.clone() } else { work_dir.join(source) };
+        let sources = requirements.source_dirs.into_iter().map(folder).collect();
         Ok(ResolvedPythonEnv {
             path: built.path.clone(),
             built: Some(built),

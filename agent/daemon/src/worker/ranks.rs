@@ -63,6 +63,7 @@ pub(super) fn is_torchrun(spec: &WorkerSpec) -> bool {
 /// Returns whether the worker's ranks must know when they are asked to save a checkpoint.
 pub(super) fn waits_for_saves(spec: &WorkerSpec) -> bool {
     let has_local_peers = (spec.per_gpu || is_torchrun(spec)) && process_count(spec) > 1;
+    // `launcher` is `accelerate`, `deepspeed` or `mpi`, or empty if the stage has none of them.
     (has_local_peers || !spec.launcher.is_empty()) && spec.checkpoints.is_some()
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct WorkerRegistry {
     pub(crate) watcher: WorkerWatcher,
     /// The agent's stop token, and the parent of each worker's `cancel_prepare` token.
     stop: CancellationToken,
-    jobs: Mutex<BTreeMap<WorkerKey, Arc<WorkerHandle>>>,
+    handles: Mutex<BTreeMap<WorkerKey, Arc<WorkerHandle>>>,
     /// The UUIDs of the devices that each worker holds, whole or in part.
     devices_by_worker: Mutex<BTreeMap<WorkerKey, BTreeSet<String>>>,
 }
@@ -42,7 +42,7 @@ impl WorkerRegistry {
             agent_id,
             watcher,
             stop,
-            jobs: Mutex::default(),
+            handles: Mutex::default(),
             devices_by_worker: Mutex::default(),
         })
     }
@@ -58,28 +58,28 @@ impl WorkerRegistry {
         key: &WorkerKey,
         desired: Arc<wire::DesiredWorker>,
     ) -> Arc<WorkerHandle> {
-        let mut jobs = self.lock();
-        if let Some(job) = jobs.get(key) {
-            job.set_desired_spec(desired);
-            return job.clone();
+        let mut handles = self.lock();
+        if let Some(worker) = handles.get(key) {
+            worker.set_desired_spec(desired);
+            return worker.clone();
         }
 
         let unique_name = unique_worker_name(&self.agent_id, key);
         let events = self.watcher.subscribe(&unique_name);
-        let job = Arc::new(WorkerHandle::new(
+        let worker = Arc::new(WorkerHandle::new(
             key.clone(),
             unique_name,
             desired,
             events,
             self.stop.child_token(),
         ));
-        jobs.insert(key.clone(), job.clone());
-        job
+        handles.insert(key.clone(), worker.clone());
+        worker
     }
 
     /// Returns whether a worker with this unique name is registered.
     pub(crate) fn contains_unique_name(&self, unique_name: &str) -> bool {
-        self.lock().values().any(|job| job.unique_name == unique_name)
+        self.lock().values().any(|worker| worker.unique_name == unique_name)
     }
 
     /// Returns the first worker whose unique name satisfies `predicate`.
@@ -87,7 +87,7 @@ impl WorkerRegistry {
         &self,
         predicate: impl Fn(&str) -> bool,
     ) -> Option<Arc<WorkerHandle>> {
-        self.lock().values().find(|job| predicate(&job.unique_name)).cloned()
+        self.lock().values().find(|worker| predicate(&worker.unique_name)).cloned()
     }
 
     /// Returns whether any worker remains that the cluster has not finished with.
@@ -97,16 +97,16 @@ impl WorkerRegistry {
 
     /// Returns each worker's key, with its own directory and its shim's.
     pub(crate) fn directories(&self, paths: &AgentPaths) -> Vec<(String, [PathBuf; 2])> {
-        let jobs = self.lock();
-        let folders = |job: &Arc<WorkerHandle>| [job.folder(paths), job.shim_path(paths)];
-        jobs.iter().map(|(key, job)| (key.to_string(), folders(job))).collect()
+        let handles = self.lock();
+        let folders = |worker: &Arc<WorkerHandle>| [worker.folder(paths), worker.shim_path(paths)];
+        handles.iter().map(|(key, worker)| (key.to_string(), folders(worker))).collect()
     }
 
     /// Maps each Python environment key to the workers that use it.
     pub(crate) fn environment_users(&self) -> BTreeMap<String, Vec<String>> {
         let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (key, job) in self.lock().iter() {
-            if let Some(environment) = job.environment_key() {
+        for (key, worker) in self.lock().iter() {
+            if let Some(environment) = worker.environment_key() {
                 users.entry(environment).or_default().push(key.to_string());
             }
         }
@@ -116,8 +116,8 @@ impl WorkerRegistry {
     /// Maps each container image to the workers that use it.
     pub(crate) fn image_users(&self) -> BTreeMap<String, Vec<String>> {
         let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for (key, job) in self.lock().iter() {
-            let spec = job.spec();
+        for (key, worker) in self.lock().iter() {
+            let spec = worker.spec();
             if !spec.image.is_empty() {
                 users.entry(spec.image.clone()).or_default().push(key.to_string());
             }
@@ -127,22 +127,22 @@ impl WorkerRegistry {
 
     /// Returns the workers that use a project's framework cache.
     pub(crate) fn framework_cache_users(&self, project: &str) -> Vec<String> {
-        let jobs = self.lock();
+        let handles = self.lock();
         let in_project =
-            jobs.values().filter(|job| job.key.attempt.task.project.as_str() == project);
+            handles.values().filter(|worker| worker.key.attempt.task.project.as_str() == project);
         in_project
-            .filter(|job| uses_framework_cache(&job.spec()))
-            .map(|job| job.key.to_string())
+            .filter(|worker| uses_framework_cache(&worker.spec()))
+            .map(|worker| worker.key.to_string())
             .collect()
     }
 
     /// Returns the key and unique name of each released worker.
     pub(crate) fn released(&self, outbox: &ReportOutbox) -> Vec<(WorkerKey, String)> {
         let released = wire::Phase::Released as i32;
-        let jobs = self.lock();
-        let workers = jobs.iter().map(|(key, job)| (key.clone(), job.unique_name.clone()));
+        let handles = self.lock();
+        let workers = handles.iter().map(|(key, worker)| (key.clone(), worker.unique_name.clone()));
         let workers: Vec<_> = workers.collect();
-        drop(jobs);
+        drop(handles);
 
         let is_released =
             |key: &WorkerKey| outbox.get(key).is_some_and(|report| report.phase == released);
@@ -151,13 +151,13 @@ impl WorkerRegistry {
 
     /// Unregisters a worker.
     pub(crate) fn remove(&self, key: &WorkerKey) {
-        if let Some(job) = self.lock().remove(key) {
-            self.watcher.forget(&job.unique_name);
+        if let Some(worker) = self.lock().remove(key) {
+            self.watcher.forget(&worker.unique_name);
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<WorkerKey, Arc<WorkerHandle>>> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.handles.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that a worker holds a device.

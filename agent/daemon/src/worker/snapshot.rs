@@ -70,6 +70,7 @@ fn remove_replaced(
     // In version 1, a directory input is merged with the snapshot's other files there.
     let is_mount = input.tree.is_none();
     if pipeline_version >= 2 || is_mount {
+        // The outputs of a matrix are placed side by side in `shared_folder`.
         replaced.extend([path].into_iter().chain(&input.shared_folder).map(RelPath::to_string));
     }
     let overlaps = folder.is_empty() || snapshot.dirs.contains(&input.folder);

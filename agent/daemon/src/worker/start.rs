@@ -37,9 +37,9 @@ use crate::worker_layout;
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a prepared worker and sends the result to the reconciler.
-pub(crate) async fn start(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
-    let started = fetch_secrets_and_launch(ctx, job).await;
-    let key = job.key.clone();
+pub(crate) async fn start(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHandle>) {
+    let started = fetch_secrets_and_launch(ctx, worker).await;
+    let key = worker.key.clone();
     let input = match started {
         Ok(()) => {
             let now_ms = wall_ms();
@@ -59,22 +59,22 @@ pub(crate) async fn start(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
 
 async fn fetch_secrets_and_launch(
     ctx: &Arc<WorkerContext>,
-    job: &Arc<WorkerHandle>,
+    worker: &Arc<WorkerHandle>,
 ) -> Result<(), WorkerFailure> {
-    let secrets = secrets::fetch(&ctx.client.channels, job).await?;
-    let (handle, context) = (job.clone(), ctx.clone());
+    let secrets = secrets::fetch(&ctx.client.channels, worker).await?;
+    let (handle, context) = (worker.clone(), ctx.clone());
     blocking(move || launch(&context, &handle, &secrets)).await?
 }
 
 fn launch(
     ctx: &WorkerContext,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     secrets: &WorkerSecrets,
 ) -> Result<(), WorkerFailure> {
-    let mut prepared = job.take_prepared().ok_or_else(|| {
+    let mut prepared = worker.take_prepared().ok_or_else(|| {
         WorkerFailure::system_error("the agent lost the worker's prepared state; try again")
     })?;
-    if !job.spec().devices.is_empty() {
+    if !worker.spec().devices.is_empty() {
         // The agent may have only just started. The first device poll establishes which devices
         // belong to others and which are real.
         ctx.devices
@@ -83,10 +83,10 @@ fn launch(
     }
 
     // Creates the throwaway home of a fork's worker.
-    cache_scope::open(ctx, job)?;
-    prepared.snapshot_changes.notices.extend(ready_files::remove_stale(&ctx.paths, job)?);
-    let spec = shim_spec(ctx, job, &prepared)?;
-    restrict_workspace(ctx, job, spec.user.as_ref())?;
+    cache_scope::open(ctx, worker)?;
+    prepared.snapshot_changes.notices.extend(ready_files::remove_stale(&ctx.paths, worker)?);
+    let spec = shim_spec(ctx, worker, &prepared)?;
+    restrict_workspace(ctx, worker, spec.user.as_ref())?;
 
     let shim_dir = ctx
         .host
@@ -94,7 +94,8 @@ fn launch(
         .create(&spec)
         .map_err(|error| WorkerFailure::system_error_from(&error))?;
     ctx.registry.watcher.watch(&shim_dir);
-    job.set_environment_pin(prepared.built_environment.take().map(|built| (built.key, built.pin)));
+    worker
+        .set_environment_pin(prepared.built_environment.take().map(|built| (built.key, built.pin)));
 
     // Release the port so that the stage can bind it.
     drop(prepared);
@@ -110,18 +111,18 @@ fn launch(
 /// cgroups as soon as it runs.
 fn restrict_workspace(
     ctx: &WorkerContext,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     user: Option<&UnixUser>,
 ) -> Result<(), WorkerFailure> {
     match user {
         Some(user) => {
-            let workspace = job.workspace(&ctx.paths);
+            let workspace = worker.workspace(&ctx.paths);
             workspace.set_owner(user).map_err(|error| WorkerFailure::system_error_from(&error))
         }
         // Root can still enter, on the host or for a container, inside which other users may use
         // the workspace too.
         None if ctx.config.stage_users.has_separate_users() => {
-            let folder = job.folder(&ctx.paths);
+            let folder = worker.folder(&ctx.paths);
             fs_err::set_permissions(folder, Permissions::from_mode(0o700))
                 .map_err(|error| WorkerFailure::system_error_from(&error))
         }
@@ -131,22 +132,22 @@ fn restrict_workspace(
 
 fn shim_spec(
     ctx: &WorkerContext,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     prepared: &PreparedWorker,
 ) -> Result<WorkerSpec, WorkerFailure> {
-    let spec = job.spec();
-    let desired = job.desired();
-    let workspace = job.workspace(&ctx.paths);
+    let spec = worker.spec();
+    let desired = worker.desired();
+    let workspace = worker.workspace(&ctx.paths);
     let image = container::image(&spec)?;
     // The engine decides which user a container runs as.
-    let account = if image.is_none() { ctx.stage_user(job) } else { None };
+    let account = if image.is_none() { ctx.stage_user(worker) } else { None };
     let home = account.map(|account| ctx.paths.home(account, &ctx.config.stage_users));
     let user = match image {
-        Some(_) => container::root_squash_user(ctx, job, prepared),
+        Some(_) => container::root_squash_user(ctx, worker, prepared),
         None => account,
     };
 
-    let libraries = set_up_libraries(ctx, job, user)?;
+    let libraries = set_up_libraries(ctx, worker, user)?;
     let gpus = if spec.devices.is_empty() {
         None
     } else {
@@ -165,19 +166,19 @@ fn shim_spec(
         master_port: u16::try_from(desired.master_port).unwrap_or(0),
     };
     let mut env = variables(&spec, &workspace, prepared, &node)?;
-    env.extend(gateway_ca::provide(&ctx.paths, job)?);
-    let mlflow = ctx.mlflow.configure(&job.unique_name, &spec, operator_mlflow_uri(), &mut env);
+    env.extend(gateway_ca::provide(&ctx.paths, worker)?);
+    let mlflow = ctx.mlflow.configure(&worker.unique_name, &spec, operator_mlflow_uri(), &mut env);
     // A secret overrides any variable of the same name from the host or from Runyard.
     env.retain(|(name, _)| !spec.secrets.iter().any(|secret| name == secret.as_str()));
 
     let argv = match &prepared.entrypoint {
         Some(entrypoint) => entrypoint.argv.clone(),
-        None => command(&ctx.paths, job)?,
+        None => command(&ctx.paths, worker)?,
     };
     // Points the command at the worker's Hugging Face cache, if it has one.
     let argv = hub_cache::with_cache(
         argv,
-        &job.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR),
+        &worker.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR),
         &spec.inputs,
     );
     // A built-in stage disables core dumps itself.
@@ -194,7 +195,7 @@ fn shim_spec(
     let limits = cgroup_limits(&ctx.host.isolation, &spec);
     let shim = match &image {
         None => {
-            let mut shim = host_process_spec(ctx, job, prepared, home, &libraries, limits);
+            let mut shim = host_process_spec(ctx, worker, prepared, home, &libraries, limits);
             if let Some(gpus) = gpus {
                 shim.closed_devices = gpus.other_gpu_files;
                 shim.env_if_devices_closed = gpus.variables;
@@ -213,7 +214,7 @@ fn shim_spec(
                 squash_user: user,
                 caches: libraries.mounts,
             };
-            container::shim_spec(ctx, job, prepared, image, command, limits)?
+            container::shim_spec(ctx, worker, prepared, image, command, limits)?
         }
     };
 
@@ -225,7 +226,7 @@ fn shim_spec(
         }
     };
     let shim = WorkerSpec {
-        uid: job.unique_name.clone(),
+        uid: worker.unique_name.clone(),
         log_notices: [prepared.snapshot_changes.notices.clone(), libraries.notices, mlflow.notices]
             .concat(),
         masked_texts: mlflow.masked,
@@ -233,7 +234,7 @@ fn shim_spec(
         limits,
         grace_ms: spec.grace_ms,
         timeout_ms: Some(spec.timeout_ms).filter(|ms| *ms > 0),
-        deadline_ms: (spec.lease_ms > 0).then(|| *job.lease_deadline().borrow()),
+        deadline_ms: (spec.lease_ms > 0).then(|| *worker.lease_deadline().borrow()),
         ..shim
     };
     // A spec that the kernel would reject is a user failure, and the error names the offending
@@ -243,13 +244,13 @@ fn shim_spec(
 }
 
 /// Returns the command line of the worker's own command, and creates the files that it needs.
-fn command(paths: &AgentPaths, job: &WorkerHandle) -> Result<Vec<OsString>, WorkerFailure> {
-    let spec = job.spec();
-    let folder = job.folder(paths);
+fn command(paths: &AgentPaths, worker: &WorkerHandle) -> Result<Vec<OsString>, WorkerFailure> {
+    let spec = worker.spec();
+    let folder = worker.folder(paths);
     let host_error = |error: std::io::Error| WorkerFailure::system_error_from(&error);
     // `preparation` is the definition of a built-in stage.
     if !spec.preparation.is_empty() {
-        let definition = job.workspace(paths).script_file();
+        let definition = worker.workspace(paths).script_file();
         fs_err::write(&definition, &spec.preparation).map_err(host_error)?;
         // The shim is this same binary, whose real path the stage's user may be unable to reach, or
         // an upgrade may have replaced. Inside a wrapper, `/proc/self/exe` would be the wrapper.
@@ -263,25 +264,25 @@ fn command(paths: &AgentPaths, job: &WorkerHandle) -> Result<Vec<OsString>, Work
         fs_err::set_permissions(shared, Permissions::from_mode(0o755)).map_err(host_error)?;
     }
     if !spec.launcher.is_empty() {
-        launcher::install(&job.workspace(paths)).map_err(host_error)?;
+        launcher::install(&worker.workspace(paths)).map_err(host_error)?;
     }
 
-    let CommandLine { argv, script } = command_line(&spec, &job.workspace(paths), &save_marker);
+    let CommandLine { argv, script } = command_line(&spec, &worker.workspace(paths), &save_marker);
     if let Some(script) = script {
         fs_err::write(script, &spec.command).map_err(host_error)?;
     }
     Ok(argv)
 }
 
-/// Sets up the libraries of a worker that runs as `user`.
+/// Chooses the settings and caches of the ML libraries for a worker that runs as `user`.
 fn set_up_libraries(
     ctx: &WorkerContext,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     user: Option<&Account>,
 ) -> Result<LibrarySetup, WorkerFailure> {
-    let spec = job.spec();
-    let stage_user = ctx.stage_user(job);
-    let project = job.key.attempt.task.project.as_str();
+    let spec = worker.spec();
+    let stage_user = ctx.stage_user(worker);
+    let project = worker.key.attempt.task.project.as_str();
     let open = || FrameworkCaches::new(&ctx.paths).open(project, user);
     let project_cache = uses_framework_cache(&spec).then(open).transpose().map_err(|error| {
         WorkerFailure::system_error(format!(
@@ -294,7 +295,7 @@ fn set_up_libraries(
         stage_user,
         is_stage_user: user == stage_user,
         project_cache,
-        tmp: job.workspace(&ctx.paths).tmp(),
+        tmp: worker.workspace(&ctx.paths).tmp(),
     };
     Ok(library_setup(&spec, &host))
 }
@@ -303,13 +304,13 @@ fn set_up_libraries(
 /// that is not the agent's own.
 fn host_process_spec(
     ctx: &WorkerContext,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     prepared: &PreparedWorker,
     home: Option<PathBuf>,
     libraries: &LibrarySetup,
     limits: CgroupLimits,
 ) -> WorkerSpec {
-    let workspace = job.workspace(&ctx.paths);
+    let workspace = worker.workspace(&ctx.paths);
     let needs_cgroup_to_kill = !ctx.host.isolation.pid_namespace;
     // Use a cgroup only for limits that nothing else can enforce, since creating and entering one
     // is the most expensive step.
@@ -319,8 +320,8 @@ fn host_process_spec(
     };
 
     let mut read_only = read_only_paths(prepared);
-    if cache_scope::is_fork_host_process(&job.spec()) {
-        let shared = cache_scope::shared_paths(ctx, job, prepared.venv.as_deref());
+    if cache_scope::is_fork_host_process(&worker.spec()) {
+        let shared = cache_scope::shared_paths(ctx, worker, prepared.venv.as_deref());
         read_only.extend(shared.into_iter().map(|path| (path.clone(), path)));
     }
     let empty = Path::new("/dev/null");
@@ -331,14 +332,19 @@ fn host_process_spec(
     WorkerSpec {
         cwd: workspace.work_dir(),
         isolation: IsolationMode::Auto,
-        user: ctx.stage_user(job).map(|account| account.user.clone()),
+        user: ctx.stage_user(worker).map(|account| account.user.clone()),
         tmp: ctx.host.isolation.private_tmp.then(|| workspace.tmp()),
         private_shm: true,
-        preserved_paths: visible_paths(&ctx.paths, job, prepared, home.into_iter().chain(caches)),
+        preserved_paths: visible_paths(
+            &ctx.paths,
+            worker,
+            prepared,
+            home.into_iter().chain(caches),
+        ),
         read_only_mounts: read_only,
-        closed_devices: ctx.devices.files_of_other_devices(&job.spec().devices),
+        closed_devices: ctx.devices.files_of_other_devices(&worker.spec().devices),
         cgroups: ctx.host.isolation.cgroups.plan(
-            &job.unique_name,
+            &worker.unique_name,
             &enforced_by_cgroup,
             needs_cgroup_to_kill,
         ),
@@ -357,14 +363,14 @@ fn read_only_paths(prepared: &PreparedWorker) -> Vec<(PathBuf, PathBuf)> {
 /// Returns the paths that must stay visible despite the worker's private `/tmp`.
 fn visible_paths(
     paths: &AgentPaths,
-    job: &WorkerHandle,
+    worker: &WorkerHandle,
     prepared: &PreparedWorker,
     extra: impl Iterator<Item = PathBuf>,
 ) -> Vec<PathBuf> {
-    let mut visible = vec![job.folder(paths).join("space")];
+    let mut visible = vec![worker.folder(paths).join(worker_layout::WORKSPACE_DIR)];
     visible.extend(extra);
-    if ranks::waits_for_saves(&job.spec()) {
-        visible.push(job.folder(paths).join(worker_layout::EXEC_ENV_DIR));
+    if ranks::waits_for_saves(&worker.spec()) {
+        visible.push(worker.folder(paths).join(worker_layout::EXEC_ENV_DIR));
     }
     visible.extend(prepared.venv.clone());
     visible.extend(prepared.inputs.iter().filter_map(|(_, path)| path.canonicalize().ok()));

@@ -31,9 +31,9 @@ pub(crate) async fn stop(ctx: &WorkerContext, job: &Arc<WorkerHandle>, grace_ms:
     loop {
         let fault = match job.open_shim_dir(&ctx.paths) {
             Ok(None) => return,
-            Ok(Some(worker)) => {
+            Ok(Some(shim_dir)) => {
                 let request =
-                    blocking(move || (unanswered.request_stop(&worker, grace), unanswered));
+                    blocking(move || (unanswered.request_stop(&shim_dir, grace), unanswered));
                 match request.await {
                     Ok((Ok(()), _)) => return,
                     Ok((Err(error), updated)) => {
@@ -60,14 +60,14 @@ struct UnansweredCalls {
 
 impl UnansweredCalls {
     /// Sends one stop request, and kills the shim if it has been unresponsive for too long.
-    fn request_stop(&mut self, worker: &WorkerDir, grace: Duration) -> Result<(), WorkerError> {
+    fn request_stop(&mut self, shim_dir: &WorkerDir, grace: Duration) -> Result<(), WorkerError> {
         // If the stage has finished, its shim is already cleaning up and needs no request.
-        if worker.state()? != WorkerDirState::Running {
+        if shim_dir.state()? != WorkerDirState::Running {
             return Ok(());
         }
 
         let sent_at = Instant::now();
-        let Err(error) = worker.stop(grace) else { return Ok(()) };
+        let Err(error) = shim_dir.stop(grace) else { return Ok(()) };
         self.record_error(&error, sent_at);
         let Some(unresponsive_for) = self.unresponsive_for(grace, Instant::now()) else {
             return Err(error);
@@ -78,10 +78,10 @@ impl UnansweredCalls {
             "killed after not responding to a stop request for {seconds} s; check whether the file system \
              that holds its executable is hung"
         );
-        if !worker.kill_shim(&reason)? {
+        if !shim_dir.kill_shim(&reason)? {
             return Err(error);
         }
-        tracing::warn!(worker = worker.uid(), seconds, "killed unresponsive shim");
+        tracing::warn!(worker = shim_dir.uid(), seconds, "killed unresponsive shim");
         Ok(())
     }
 

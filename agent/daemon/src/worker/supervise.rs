@@ -1,4 +1,7 @@
 //! Supervises a worker until none of its processes remains.
+//!
+//! An *adopted* worker was started by an earlier agent process. `job.events.state` counts the
+//! notifications that the worker's state may have changed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,9 +42,9 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
         state_changes.mark_unchanged();
         let shim = job.open_shim_dir(&ctx.paths);
         let state = shim.and_then(|shim| shim.map(|dir| Ok((dir.state()?, dir))).transpose());
-        if needs_watch && let Ok(Some((_, worker))) = &state {
+        if needs_watch && let Ok(Some((_, shim_dir))) = &state {
             // An earlier error may have prevented the watch from being added.
-            needs_watch = !ctx.registry.watcher.watch(worker);
+            needs_watch = !ctx.registry.watcher.watch(shim_dir);
         }
 
         match state {
@@ -52,20 +55,20 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
                 break;
             }
             Ok(Some((WorkerDirState::Released, _))) => break,
-            Ok(Some((WorkerDirState::Lost { rebooted }, worker))) => {
-                kill_orphaned_processes(ctx, job, worker, rebooted).await;
+            Ok(Some((WorkerDirState::Lost { rebooted }, shim_dir))) => {
+                kill_orphaned_processes(ctx, job, shim_dir, rebooted).await;
                 break;
             }
-            Ok(Some((WorkerDirState::Finished, worker))) => {
+            Ok(Some((WorkerDirState::Finished, shim_dir))) => {
                 let since = *finished_at.get_or_insert_with(Instant::now);
                 if since.elapsed() >= WEDGED_AFTER {
-                    report_wedged(ctx, job, probe.remaining_processes(&worker).await).await;
+                    report_wedged(ctx, job, probe.remaining_processes(&shim_dir).await).await;
                 }
             }
             // The worker's state was unreadable at adoption, and it turns out never to have
             // started.
-            Ok(Some((WorkerDirState::Prepared, worker))) if job.is_adopted() => {
-                match worker.remove() {
+            Ok(Some((WorkerDirState::Prepared, shim_dir))) if job.is_adopted() => {
+                match shim_dir.remove() {
                     Ok(()) => {
                         job.set_shim_lost("the agent went down before the worker started".into());
                         break;
@@ -75,14 +78,14 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
                     }
                 }
             }
-            Ok(Some((WorkerDirState::Running | WorkerDirState::Prepared, worker))) => {
+            Ok(Some((WorkerDirState::Running | WorkerDirState::Prepared, shim_dir))) => {
                 // The shim was killed but part of it is stuck in the kernel, so no status will be
                 // written.
-                if matches!(worker.is_dying(), Ok(true))
+                if matches!(shim_dir.is_dying(), Ok(true))
                     && finished_at.get_or_insert_with(Instant::now).elapsed() >= WEDGED_AFTER
                 {
-                    job.set_shim_lost(worker_lost_reason(&worker));
-                    report_wedged(ctx, job, probe.remaining_processes(&worker).await).await;
+                    job.set_shim_lost(worker_lost_reason(&shim_dir));
+                    report_wedged(ctx, job, probe.remaining_processes(&shim_dir).await).await;
                 }
             }
             // The worker may still be alive, so do not report its end.
@@ -107,28 +110,28 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
     ctx.inbox.send_input(CoreInput::Ended { key: job.key.clone() }).await;
 }
 
-fn worker_lost_reason(worker: &WorkerDir) -> String {
+fn worker_lost_reason(shim_dir: &WorkerDir) -> String {
     let unknown = || "the shim was killed or crashed while the worker was running".to_owned();
-    worker.kill_reason().unwrap_or_else(unknown)
+    shim_dir.kill_reason().unwrap_or_else(unknown)
 }
 
 /// Kills the processes left by a shim that died without writing a status.
 async fn kill_orphaned_processes(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
-    worker: WorkerDir,
+    shim_dir: WorkerDir,
     rebooted: bool,
 ) {
     job.set_shim_lost(if rebooted {
         "the host went down while the worker was running".to_owned()
     } else {
-        worker_lost_reason(&worker)
+        worker_lost_reason(&shim_dir)
     });
 
     let started_at = Instant::now();
     let mut probe = StuckProcessProbe::default();
     loop {
-        let dir = worker.clone();
+        let dir = shim_dir.clone();
         let work = move || {
             dir.kill_leftovers(CLEANUP_TIMEOUT)
                 .map_err(|error| WorkerFailure::system_error_from(&error))
@@ -137,7 +140,7 @@ async fn kill_orphaned_processes(
         let leftovers = loop {
             match tokio::time::timeout(WEDGED_AFTER, &mut cleanup).await {
                 Ok(joined) => break WorkerFailure::flatten(joined),
-                Err(_) => report_wedged(ctx, job, probe.remaining_processes(&worker).await).await,
+                Err(_) => report_wedged(ctx, job, probe.remaining_processes(&shim_dir).await).await,
             }
         };
 
@@ -162,8 +165,8 @@ struct StuckProcessProbe(Option<BlockingTask<Vec<LeftoverProcess>>>);
 
 impl StuckProcessProbe {
     /// Returns the worker's remaining processes, or an empty list on timeout.
-    async fn remaining_processes(&mut self, worker: &WorkerDir) -> Vec<LeftoverProcess> {
-        let dir = worker.clone();
+    async fn remaining_processes(&mut self, shim_dir: &WorkerDir) -> Vec<LeftoverProcess> {
+        let dir = shim_dir.clone();
         self.run(INSPECT_TIMEOUT, move || dir.live_processes().unwrap_or_default()).await
     }
 

@@ -24,6 +24,7 @@ const BATCH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Batches `syncfs` calls, running one at a time.
 #[derive(Debug)]
 pub(crate) struct SyncBatcher {
+    /// The function that calls `fsync` or `syncfs`.
     sync: SyncFile,
     root: PathBuf,
     /// Number of calls started.
@@ -113,7 +114,8 @@ fn sync_files(sync: SyncFile, shim_dir: &Path, worker_dir: &Path) -> io::Result<
 
     // The stage controls this path. If it is no longer a regular file, there are no metrics to
     // sync.
-    if let Ok(metrics) = open_stage_file(&worker_dir.join("space"), "run/metrics.jsonl") {
+    let workspace_root = worker_dir.join("space");
+    if let Ok(metrics) = open_stage_file(&workspace_root, "run/metrics.jsonl") {
         sync(&metrics, SyncScope::File)?;
     }
     [shim_dir, worker_dir].into_iter().filter_map(Path::parent).try_for_each(sync_path)

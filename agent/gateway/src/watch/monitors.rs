@@ -247,6 +247,7 @@ impl Watch {
     }
 
     pub(crate) fn report(&self, revision: u32) -> WatchReport {
+        // An e-value measures the evidence against the revision; 1 means none.
         let unwatched = WatchReport { e_value: 1.0, ..WatchReport::default() };
         self.lock().find(revision).map_or(unwatched, |watched| watched.report())
     }

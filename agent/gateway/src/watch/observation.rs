@@ -1,6 +1,9 @@
 //! What the watch, which compares a revision with its predecessor, records about one request.
 //!
 //! *Fields* are the watched values in a JSON response. The *sticky header* identifies a user.
+//!
+//! A *baseline* holds the earlier measurements that a revision is compared with once it serves
+//! alone. A *shadow* revision gets copies of requests, whose responses no client sees.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

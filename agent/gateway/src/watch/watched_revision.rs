@@ -1,4 +1,9 @@
 //! One revision's monitor, and how each of the deployment's requests counts for it.
+//!
+//! While the revision shares the traffic with an older one, the two are compared directly. Once it
+//! serves alone, it is compared with the monitor's *baseline*: earlier samples of the older one.
+//! The route's `baseline_*` fields are separate: they give an older revision's number and its
+//! reported counts of requests and errors.
 
 use std::time::Duration;
 
@@ -34,6 +39,7 @@ pub(super) struct WatchedRevision {
     /// The route gives it all traffic. A canary that only stands in for an unreachable revision
     /// must not freeze its baseline, which happens once a revision serves alone.
     is_rolled_out: bool,
+    /// The revision with whose errors this one's are compared, or 0 if there is none.
     predecessor: u32,
     /// The number of responses without readable JSON, and the latest cause.
     unreadable: (u64, &'static str),

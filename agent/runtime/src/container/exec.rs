@@ -74,8 +74,12 @@ impl ContainerEngine {
         exec: &ContainerExec<'_>,
         client_env: Vec<(OsString, OsString)>,
     ) -> io::Result<(Command, ExecProcesses)> {
-        static COUNT: AtomicU64 = AtomicU64::new(0);
-        let name = format!("{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        static NEXT_SESSION_NUMBER: AtomicU64 = AtomicU64::new(0);
+        let name = format!(
+            "{}-{}",
+            std::process::id(),
+            NEXT_SESSION_NUMBER.fetch_add(1, Ordering::Relaxed)
+        );
         let fifo = exec.fifo_dir.join(&name);
         create_env_fifo(&fifo, exec.user, export_script(exec))?;
 

@@ -1,5 +1,8 @@
 //! The shim's event loop: copies output to the spool, and handles control commands, timeouts and
 //! the stage's exit.
+//!
+//! The *spool* is the set of files that keep the stage's output. A worker is *finished* once its
+//! status is written, and *released* once none of its processes remains.
 
 use std::ffi::CString;
 use std::fs::File;

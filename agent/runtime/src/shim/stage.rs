@@ -106,7 +106,8 @@ impl StageCommand<'_> {
         // Otherwise `sudo` could leave a root process that an unprivileged agent cannot kill. An
         // engine's client is exempt because it may need a setuid binary (newuidmap); it sets the
         // same flag on its container.
-        if spec.container_env.is_empty() {
+        let is_host_process = spec.container_env.is_empty();
+        if is_host_process {
             prctl::set_no_new_privs()
                 .map_err(|error| format!("cannot set no_new_privs: {error}"))?;
         }

@@ -20,6 +20,7 @@ impl WorkerSpec {
             out.push(b'\n');
         };
 
+        // The worker's unique ID, not a Unix user ID.
         put("uid", self.uid.as_bytes());
         for argument in &self.argv {
             put("arg", argument.as_bytes());

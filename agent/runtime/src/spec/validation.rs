@@ -138,6 +138,7 @@ fn check_path(field: &str, path: &Path) -> Result<(), SpecError> {
     Ok(())
 }
 
+/// Fails for `field`, which is a key of the spec's file format, such as `inner` or `closed`.
 fn reject(field: &str, reason: String) -> Result<(), SpecError> {
     Err(SpecError::Value { name: field.into(), reason })
 }

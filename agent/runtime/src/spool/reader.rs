@@ -43,6 +43,7 @@ pub struct SpoolReader {
 #[derive(Debug)]
 struct OpenSegment {
     file: File,
+    /// The offset in the worker's output at which the segment starts.
     start: u64,
     /// The file offset at which `buffer` starts.
     file_offset: u64,

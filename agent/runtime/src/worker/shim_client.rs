@@ -77,8 +77,8 @@ impl WorkerDir {
         Ok(PingResponse { pid, log_offset: number(1), ended: words.get(2) == Some(&"ended") })
     }
 
-    /// Blocks until the shim closes its socket, for at most `timeout`. Returns `false` if it does,
-    /// and immediately if the shim is not listening yet or any more.
+    /// Blocks until the shim closes its socket, for at most `timeout`. Returns whether the shim may
+    /// still be listening: `false` after a hangup, and at once if connecting fails.
     pub(super) fn wait_for_shim_hangup(&self, timeout: Duration) -> bool {
         let Ok(mut stream) = self.connect() else { return false };
         let configured = stream.set_read_timeout(Some(timeout.max(Duration::from_millis(1))));

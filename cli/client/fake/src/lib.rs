@@ -164,6 +164,7 @@ impl Runs for FakeService {
         &self,
         request: Request<EventsRequest>,
     ) -> Result<Response<Self::EventsStream>, Status> {
+        // A bookmark is a progress marker that carries only the index reached.
         let bookmark = Event { bookmark: true, ..Default::default() };
         let first = Event { index: request.get_ref().from_index, ..Default::default() };
         let rest = stream::pending();

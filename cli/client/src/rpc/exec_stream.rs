@@ -1,5 +1,7 @@
 //! A bidirectional byte stream into a running worker, with control messages, for exec and port
 //! forwarding.
+//!
+//! In the protocol, an *errand* is the command or port, and `Taken` acknowledges consumed bytes.
 
 use std::future::pending;
 use std::io;

@@ -79,6 +79,7 @@ impl LogStream {
             // `tail_lines` applies only to the first request. After a reconnect, data already
             // returned is skipped by offset.
             request.tail_lines = 0;
+            // `worker` selects one rank, so that a single offset applies.
             if let (Some(_), Some(offset)) = (request.worker, self.end_offsets.values().max()) {
                 request.from_offset = *offset;
             }

@@ -1,4 +1,7 @@
 //! Finds the repository's scripts for data preparation, training, evaluation and serving.
+//!
+//! An *invocation* is a command that the repository documents, such as a make target. A script's
+//! *launch* is the command that starts it, without arguments.
 
 use std::path::Path;
 

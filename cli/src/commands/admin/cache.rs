@@ -93,6 +93,7 @@ fn removal_failures<'a>(
     node: &'a str,
     items: &'a [v1::CacheItem],
 ) -> impl Iterator<Item = String> + 'a {
+    // `trouble` is the error of a removal, and otherwise empty.
     let failed_items = items.iter().filter(|item| !item.trouble.is_empty());
     failed_items.map(move |item| {
         let (kind, name, reason) =

@@ -1,4 +1,6 @@
 //! `runyard cert`: lists certificates with their expiry dates, and rotates them.
+//!
+//! A certificate's `until_ms` is its expiry time, and `authority` the fingerprint of its CA.
 
 mod rotate_ca;
 

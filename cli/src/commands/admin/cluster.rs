@@ -164,6 +164,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 })
                 .await?;
 
+            // `peer` is the host's coordinator ID if it has already joined.
             if !invitation.peer.is_empty() {
                 env.printer.note(&format!(
                     "{} is already in the cluster as {}",

@@ -119,6 +119,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 return Err(CliError::usage(message)
                     .help("upgrade the coordinators and run `runyard cluster finalize`"));
             }
+            // This response carries no log index.
             IndexedList { raft_index: 0, items: vec![quota] }
         }
     };

@@ -123,6 +123,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
             let next_command = format!("runyard token create user {}", user.name);
             let has_access = !user.disabled && !user.grants.is_empty();
+            // The response to a write has no Raft index.
             env.printer.show(&IndexedList { raft_index: 0, items: vec![user] })?;
             if has_access {
                 env.printer.suggest_command(&next_command);

@@ -69,6 +69,7 @@ impl ListItem for v1::DataTrigger {
         let mut table = Table::new(columns, empty_message);
 
         for trigger in items {
+            // Without a repository, the trigger repeats a submitted run with its user's rights.
             let target = match trigger.repository.as_str() {
                 "" => format!("{} again, as {}", trigger.run, trigger.principal),
                 repository => format!("{} of {repository}", trigger.file),

@@ -90,6 +90,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         DatasetsCommand::Pull { name, flags } => {
             let client = env.read_only_client().await?;
+            // `in_place` is the location of data that was not copied to the blob store, or empty.
             let v1::DatasetVersion { version, root, in_place, .. } =
                 &resolve_version(&client, &name).await?;
             let version = PulledVersion {

@@ -170,6 +170,7 @@ async fn describe_cluster(
         .await?;
     // A coordinator that was adopted from an earlier release has no login links.
     let link = LoginLink::create(client, /* route */ None).await.ok();
+    // `page` is the web UI's address.
     let url = link.as_ref().map_or(&status.page, |link| &link.url);
 
     let mut text = format!("coordinator  {address}\nweb UI       {url}\n");

@@ -176,6 +176,7 @@ fn init(dir: &Path, external_ca: Option<&ExternalCa>, env: &CommandContext) -> R
 
 async fn join_cluster(dir: &Path, join: &str, env: &CommandContext) -> Result<ExitOutcome> {
     let (token, addresses) = parse_join_argument(join, "peer")?;
+    // `enter` redeems the token with the cluster and prepares the data directory.
     let joined = runyard_server::enter(dir, &token, &addresses).await.map_err(join_error)?;
     let dir = dir.display();
     let peer = format!("{:016x}", joined.peer);

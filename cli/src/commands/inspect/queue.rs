@@ -166,6 +166,7 @@ impl QueueView {
                 Cell::new(project),
                 Cell::new(user),
                 Cell::new(weight),
+                // The GPUs or CPUs that are due to this project or user now.
                 amount(share.share),
                 amount(share.held),
                 amount(share.waiting),

@@ -200,6 +200,7 @@ impl Printable for ExplanationList {
             }
             items.push(item);
         }
+        // `index` is a list's Raft log index, or 0 if it has none.
         Ok(json!({ "index": 0, "items": items }))
     }
 
@@ -308,6 +309,7 @@ impl TaskExplanation {
 /// Describes what a run holds, such as `held by ada (digits-4 in vision): 2 GPUs`.
 fn describe_holder(holder: &v1::ResourceHolder) -> String {
     let v1::ResourceHolder { project, user, run, gpu_thousandths, cpu_milli, .. } = holder;
+    // A hidden holder stands for the projects that the user may not view.
     let name = if holder.hidden {
         "other projects".to_owned()
     } else {

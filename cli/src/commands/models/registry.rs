@@ -125,9 +125,9 @@ async fn set_alias(client: &Client, request: v1::SetAliasRequest) -> Result<v1::
         let (mut models, request) = (client.models(), request.clone());
         async move { models.set_alias(request).await }
     });
-    let was_recently_preempted = |error: &CliError| error.message().contains("is protected");
+    let is_protected_alias = |error: &CliError| error.message().contains("is protected");
     moved.await.map_err(|error| {
-        if was_recently_preempted(&error) && request.override_reason.is_empty() {
+        if is_protected_alias(&error) && request.override_reason.is_empty() {
             error.help("use --override-reason TEXT to bypass the gate; the reason is recorded")
         } else {
             error

@@ -260,6 +260,7 @@ impl Printable for ResultsCheckView {
             ("slices", slices.join(", ")),
             ("ignored", ignored.join(", ")),
             ("against", pair.unwrap_or_default()),
+            // Identifies the set of examples.
             ("set", description.set_digest.chars().take(12).collect()),
         ]);
         let notes: String =

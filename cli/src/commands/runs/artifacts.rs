@@ -1,4 +1,7 @@
 //! `runyard artifacts`: lists and downloads the outputs of stages.
+//!
+//! An output's `root` is the digest of its files. In the JSON of other lists, `index` is the Raft
+//! index of the read; here it is always 0.
 
 use std::path::{Path, PathBuf};
 

@@ -179,6 +179,7 @@ impl Printable for SettingList {
                 json!({ "name": setting.name, "value": setting.value, "from": setting.source })
             })
             .collect();
+        // Lists carry the Raft index that they were read at. No coordinator was asked here.
         Ok(json!({ "index": 0, "items": items }))
     }
 

@@ -72,6 +72,7 @@ impl Printable for ContextList {
             .iter()
             .map(|row| json!({ "name": row.name, "addresses": row.addresses, "current": row.is_current }))
             .collect();
+        // `index` is a list's Raft log index. This list is local, so it has none.
         Ok(json!({ "api_version": "runyard.v1", "index": 0, "items": items }))
     }
 

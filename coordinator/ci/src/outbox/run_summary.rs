@@ -40,6 +40,7 @@ pub(super) struct RunSummary {
     pub(super) hold: Option<HoldReason>,
     /// Who cancelled the run, and why.
     pub(super) cancel_reason: Option<String>,
+    /// The gates whose definition the pull request changes.
     pub(super) changed_gates: Vec<StageName>,
     pub(super) withheld_secrets: Vec<String>,
     pub(super) warnings: Vec<String>,
@@ -51,6 +52,7 @@ pub(super) struct RunSummary {
     pub(super) gates: Vec<GateSummary>,
     /// Failed tasks, other than gates that have a verdict.
     pub(super) failures: Vec<FailedTask>,
+    /// The run's GPU time.
     pub(super) device_ms: u64,
 }
 
@@ -242,6 +244,7 @@ impl GateSummary {
         }
     }
 
+    /// Returns whether the gate's checks (`Rejected`) or an approver (`Refused`) said no.
     pub(super) fn has_rejected(&self) -> bool {
         matches!(self.outcome.decision, GateDecision::Rejected | GateDecision::Refused)
     }

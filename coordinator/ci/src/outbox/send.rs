@@ -36,6 +36,7 @@ pub(super) async fn deliver(ctx: &CiContext, delivery: &Delivery) -> DeliveryOut
 
 /// Returns `Err` with the outcome of a failure, so that `?` can convert errors.
 async fn send(ctx: &CiContext, delivery: &Delivery) -> Result<DeliveryOutcome, DeliveryOutcome> {
+    // `last_sent` is the digest of what was last delivered under this key.
     let Delivery { key, item, last_sent, waited_ms } = delivery;
     let Some(name) = key.repository() else {
         notification::send(ctx, key, &item.message).await?;

@@ -134,7 +134,7 @@ impl Poll<'_> {
         let trigger = (self.repository.project.clone(), owner);
         let refusal = RefuseFiring { trigger, firing: firing.number, reason, is_temporary: false };
         match self.ctx.replicated.propose(Command::RefuseFiring(refusal)).await {
-            // A refusal means that the firing is no longer pending.
+            // The state rejects this command if the firing is no longer pending.
             Ok(_) | Err(ProposalError::Refused(_)) => Ok(()),
             Err(error) => Err(error.into()),
         }

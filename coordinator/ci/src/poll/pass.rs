@@ -1,4 +1,6 @@
 //! One poll of one repository, and the steps that its parts share.
+//!
+//! A *finding* is a `PollUpdate`: something that the poll records in the replicated state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Handles the pull requests that were opened, changed or closed since the last poll.
+//!
+//! A *check* is the outcome of one pipeline file for a pull request's head, which the forge shows
+//! as a commit status.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

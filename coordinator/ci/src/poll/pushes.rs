@@ -1,4 +1,6 @@
 //! Handles the branches and tags that were created, moved or deleted since the last poll.
+//!
+//! A *file* here is a pipeline file. A *no-run* is the reason why a commit starts no run.
 
 use std::collections::BTreeSet;
 
@@ -185,6 +187,7 @@ impl Poll<'_> {
             };
 
             self.record_no_run(git_ref, commit.into(), &path, reason_of(&no_run)).await?;
+            // A reported reason is also shown on the forge, as a commit status.
             if let NoRun::Reported(outcome) = no_run {
                 let check =
                     CommitCheck { file: path, status_name, commit: commit.id.clone(), outcome };

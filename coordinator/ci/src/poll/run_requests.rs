@@ -12,7 +12,7 @@ use crate::repositories::problem::Problem;
 /// Maximum number of authors whose access is looked up per pull request and poll. Anyone can
 /// comment, and each lookup counts against the forge's rate limit.
 const LOOKUPS_MAX: usize = 10;
-/// Number of refused comments above which the cache is emptied.
+/// Number of cached comments by authors without write access above which the cache is emptied.
 const REFUSED_MAX: usize = 10_000;
 /// The cursor of a pull request that was recorded without reading its comments.
 pub(super) const COMMENTS_UNREAD: u64 = u64::MAX;

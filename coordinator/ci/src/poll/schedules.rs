@@ -1,4 +1,6 @@
 //! Starts the runs of the schedules in the default branch's pipeline files.
+//!
+//! A *firing* is one time at which a schedule is due.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -161,7 +161,7 @@ impl Poll<'_> {
         let path = trigger.file.clone();
         let file = Arc::clone(request.file);
         let params = request.params.clone();
-        let pins = trigger.event.firing().map_or_else(BTreeMap::new, |firing| {
+        let pinned_inputs = trigger.event.firing().map_or_else(BTreeMap::new, |firing| {
             self.ctx.replicated.local_view().state.pins_of_firing(&project, firing)
         });
 
@@ -181,7 +181,7 @@ impl Poll<'_> {
                     .collect(),
                 ..Default::default()
             };
-            match ctx.host.validate_commit_run(&submission, &pins, idempotency, git) {
+            match ctx.host.validate_commit_run(&submission, &pinned_inputs, idempotency, git) {
                 Ok(command) => Ok((command, stored.warnings)),
                 Err(status) if status.code() == Code::InvalidArgument => {
                     Err(Failure::invalid(truncate_with_ellipsis(status.message(), 8 << 10)))

@@ -80,6 +80,7 @@ impl ReadIndexQueue {
             self.waiting.extend(stale_requests.flat_map(|request| request.reads));
         }
 
+        // In raft-rs, a `leader_id` of 0 means that no leader is known.
         let has_ready_leader = has_committed_in_own_term(raw)
             || (raft.state == StateRole::Follower && raft.leader_id != 0);
         if !has_ready_leader || (self.waiting.is_empty() && !self.needs_retry) {

@@ -139,6 +139,7 @@ impl<S: StateMachine> ApplyThread<S> {
         }
 
         let applied = self.applier.applied();
+        // Publishing the state returns the reads that it can now answer.
         for read_id in self.applier.publish() {
             if let Some(pending) = self.reads.remove(&read_id) {
                 pending.complete(Ok(applied));

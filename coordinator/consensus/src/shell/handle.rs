@@ -1,4 +1,7 @@
 //! Starts a peer's threads and provides the public handle to the running peer.
+//!
+//! The *core* is the Raft logic, without I/O. The *driver* steps it with queued messages, one
+//! *round* at a time, on the Raft thread or on a caller's.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,7 @@
 //! Joins the series of a task's attempts and workers into one curve per metric.
+//!
+//! A *stream* is all that one worker logged, and a *series* is one metric in it. A *sample* is a
+//! bounded selection of points. A stream's *summary* has a sample of each series.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -1,4 +1,6 @@
 //! Queries against the read model.
+//!
+//! An event's project is `None` if the event is cluster-wide.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -404,6 +404,7 @@ fn check_rows(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, Re
     let Some((first_key, _)) = db.first()? else { return Ok(empty_meta) };
     let damaged = |message: String| Err(ReadModelError::Damaged(message));
     let Some(_) = db.get(META)? else {
+        // A key starts with the version of the database's layout.
         if first_key.first() == Some(&LAYOUT) {
             return damaged("its metadata is missing".to_owned());
         }
@@ -438,6 +439,7 @@ fn check_rows(db: &sled::Db, source: &(String, u64)) -> Result<ReadModelMeta, Re
 
 /// Returns whether the read model has events that the state has not applied yet.
 fn is_ahead(meta: &ReadModelMeta, state: &State) -> bool {
+    // `events_floor` is the newest event that the state has dropped.
     let (index, position) = state.events.last().map_or(state.events_floor, |(last, _)| *last);
     meta.next_event > (index, position + 1)
 }

@@ -119,6 +119,7 @@ impl RunField {
         };
 
         match self {
+            // An MLflow run's `label` is its name, and its `target` is its ID.
             Self::Name => {
                 text(Some(if mlflow.is_some() { &summary.label } else { &summary.target }))
             }

@@ -1,4 +1,7 @@
 //! Chooses the number of replicas from the concurrency that gateways report.
+//!
+//! *Concurrency* counts unfinished requests. A *rolling* revision is being rolled out; each
+//! step routes a share of the traffic to it (`weight_permille`) or copies one (`mirror_permille`).
 
 use runyard_pipeline::Autoscale;
 use runyard_state::entity::{Deployment, Revision, RevisionState, Task, TaskState};

@@ -84,11 +84,11 @@ fn evict_warm_revision(
         let fleet_after = without_attempts(state, fleet.clone(), |task, _| {
             is_replica_of(task, deployment, revision.number)
         });
-        let was_recently_preempted = now.0.saturating_sub(revision.state_since.0) < WARM_PROTECTION.0;
+        let is_protected = now.0.saturating_sub(revision.state_since.0) < WARM_PROTECTION.0;
         let next_revision = deployment.rolling_revision().map(|rolling| rolling.number);
         let task =
             tasks_unblocked_by(fleet, &fleet_after, queue, &options).into_iter().find(|task| {
-                !was_recently_preempted
+                !is_protected
                     || next_revision
                         .is_some_and(|next_revision| is_replica_of(task, deployment, next_revision))
             })?;
@@ -277,6 +277,7 @@ fn replica_demands(deployment: &Deployment, revision: &Revision) -> Vec<Demand> 
         spec.image.is_some(),
         spec.replicas,
     );
+    // Older agents cannot run the features that state version 4 added.
     let needs_new_agent = spec.uses_v4_features();
     demands.into_iter().map(|demand| Demand { needs_new_agent, ..demand }).collect()
 }

@@ -2,6 +2,8 @@
 //!
 //! A *warm* revision was replaced, but keeps its replicas for a quick rollback. A step's *hold* is
 //! how long it lasts. A new *watch epoch* restarts the gateways' statistical tests of a revision.
+//!
+//! The *affected* requests are those that failed before a rollback or an alarm.
 
 use runyard_proto::agent::RevisionReport;
 use runyard_state::entity::{Deployment, Revision, RevisionState, TaskState};

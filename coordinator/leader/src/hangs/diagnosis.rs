@@ -1,4 +1,6 @@
 //! Finds what is to blame for a hang.
+//!
+//! A *rank* is one training process, and a *group* is the ranks that have the same stack.
 
 use std::collections::BTreeSet;
 

@@ -70,6 +70,7 @@ impl StageOutlooks {
         // A condition that does not parse or evaluate fails its task, which is not a skip.
         let condition = stage.condition.as_deref().and_then(|source| Expr::parse(source).ok());
         let calls_status_function = condition.as_ref().is_some_and(Expr::asks_status);
+        // `no_promote` is the reason why the run may neither promote nor deploy.
         let is_forbidden_deploy =
             matches!(stage.kind, StageKind::Deploy(_)) && run.policy.no_promote.is_some();
         if is_forbidden_deploy || has_unsuccessful_need && !calls_status_function {

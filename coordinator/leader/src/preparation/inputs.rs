@@ -1,4 +1,7 @@
 //! Gives a stage the inputs that built-in stages have prepared for it.
+//!
+//! A *pin* stage finds the current commit or ETag of remote data, a *fetch* stage downloads the
+//! data, and a *verify* stage checks a dataset that is read from a mount.
 
 use runyard_pipeline::{
     HubRepoKind, Input, Preparation, PreparationStep, RemoteSource, Source, Stage, variable_suffix,

@@ -121,6 +121,7 @@ fn resolve_inputs(
     Preparation { step, input, .. }: &Preparation,
 ) -> Result<Vec<ResolvedInput>, (Cause, String)> {
     let pinned = run.pinned.get(&input.source.to_string());
+    // `in_place` is the location of a version that has no copy in the blob store.
     let mount = pinned.and_then(|version| version.in_place.as_deref()?.strip_prefix("mount:"));
     if mount.is_some() && run.policy.is_fork() {
         let reason = format!(

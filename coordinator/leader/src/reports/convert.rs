@@ -77,7 +77,8 @@ pub fn node_hello(
         isolation: inventory.isolation,
         address: inventory.address,
         gateway: inventory.gateway,
-        gateway_url: if state.version_records_gateway_urls() && is_http_url(&inventory.gateway_url) {
+        gateway_url: if state.version_records_gateway_urls() && is_http_url(&inventory.gateway_url)
+        {
             size_limits::truncate_reason(&inventory.gateway_url)
         } else {
             String::new()
@@ -90,6 +91,7 @@ pub fn node_hello(
         } else {
             String::new()
         },
+        // When the node will go away, as a rented host does; 0 if it has no end time.
         ends_at: (inventory.until_ms > 0 && state.version_supports_node_end_times())
             .then_some(TimestampMs(inventory.until_ms)),
         // Drop malformed taints, which no toleration could match. The agent has already validated
@@ -99,6 +101,7 @@ pub fn node_hello(
         } else {
             Default::default()
         },
+        // Whether the agent can queue a task behind a running one, to take over its resources.
         supports_prefetch: hello.chains,
         health_problem: hello.health.as_ref().and_then(unhealthy_reason),
         workers,

@@ -24,7 +24,7 @@ pub fn node_devices(state: &State, devices: &[Device]) -> Vec<NodeDevice> {
         let mut busy =
             (!device.busy.is_empty()).then(|| size_limits::truncate_reason(&device.busy));
         if !state.version_records_device_updates() {
-            unhealthy = unhealthy.or(busy.take().map(|user| format!("busy ({user})")));
+            unhealthy = unhealthy.or(busy.take().map(|occupant| format!("busy ({occupant})")));
         }
 
         NodeDevice {

@@ -91,6 +91,7 @@ pub(super) fn finish(
             {
                 outcome = Outcome::Ended { cause: Cause::Cancelled, reason: String::new() };
             }
+            // The store is still at work in the background, which is no failure.
             Err(CollectOutputsError::Transient(error)) if error.is_pending() => {
                 return Some(FinishAction::RetryLater);
             }

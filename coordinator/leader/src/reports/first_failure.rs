@@ -1,4 +1,6 @@
 //! Finds the worker whose failure ended a gang, among those that failed because of it.
+//!
+//! A *peer* here is another worker of the gang.
 
 use runyard_proto::agent::WorkerReport;
 use runyard_state::entity::RankError;

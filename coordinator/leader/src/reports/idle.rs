@@ -18,6 +18,7 @@ pub(crate) fn idle_status_command(
 ) -> Option<Command> {
     let worker = attempt.workers.get(key.rank as usize)?;
     let is_running = worker.phase == WorkerPhase::Running && report.phase == Phase::Running as i32;
+    // `report.idle` describes the idle GPUs, and is empty if there are none.
     let is_reported_idle = !report.idle.is_empty();
     let has_changed = worker.idle.is_some() != is_reported_idle;
     let is_active = attempt.outcome.is_none() && attempt.stop.is_none();

@@ -82,6 +82,7 @@ pub fn ingest_reports(
 
         // Lets the node access the project's blobs.
         ctx.soft_state().grant_project(node, &key.attempt.task.project);
+        // `large_inputs` are those that the worker has put into its node's cache.
         ctx.soft_state().record_large_inputs(node, &report.large_inputs);
         ctx.soft_state().set_worker_report(key.clone(), report.clone());
 

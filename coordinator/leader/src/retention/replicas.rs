@@ -41,6 +41,7 @@ impl ReplicaToArchive {
             task: self.task.key.clone(),
             last_attempt: self.last_attempt,
             offset,
+            // Lets the state check that the archived copy still matches the attempts.
             copy: self.digest,
         }
     }

@@ -1,4 +1,6 @@
 //! Converts the task queue into scheduler demands: what each task needs in order to be placed.
+//!
+//! A waiting task may *lend* its reserved resources to preemptible attempts, its *borrowers*.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,4 +1,8 @@
 //! Computes placements for queued tasks.
+//!
+//! A *demand* is a queued task as the scheduler sees it. The *queue memory* is what one pass hands
+//! to the next, such as its reservations. *Sharing* is the data for fair share, whereas a device's
+//! *shares* are the fractions of it that workers hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,7 +50,8 @@ pub fn place_queued_tasks(
         return (Vec::new(), Requeue::Idle);
     }
 
-    let per_stage_max = DEMANDS_PER_STAGE_MAX.min(PER_STAGE_AND_NODE_MAX * (state.nodes.size() + 1));
+    let per_stage_max =
+        DEMANDS_PER_STAGE_MAX.min(PER_STAGE_AND_NODE_MAX * (state.nodes.size() + 1));
     let fleet = connected_cluster(soft_state, state, now);
     let reserved_tasks: Vec<&TaskKey> = fleet
         .sharing

@@ -1,4 +1,6 @@
 //! Adds what fair share and reservations need to the scheduler's view of the cluster.
+//!
+//! An *account* is a user within a project. What it *holds* is in thousandths of a GPU or CPU.
 
 use std::collections::BTreeMap;
 

@@ -63,25 +63,26 @@ pub fn secrets_for_git_lookup(
 fn authorized_secret_names(
     state: &State,
     node: &NodeName,
-    key: &WorkerKey,
+    worker_key: &WorkerKey,
 ) -> Result<BTreeSet<SecretName>, Status> {
     // Do not reveal whether the worker exists on another node.
-    let worker_on_node = state.worker(key).filter(|(_, worker)| worker.node == *node);
+    let worker_on_node = state.worker(worker_key).filter(|(_, worker)| worker.node == *node);
     let Some((attempt, worker)) = worker_on_node else {
-        return Err(Status::permission_denied(format!("node {node} has no worker {key}")));
+        return Err(Status::permission_denied(format!("node {node} has no worker {worker_key}")));
     };
 
-    let task = state.tasks.get(&key.attempt.task);
-    let is_latest = task.is_some_and(|task| task.newest_attempt_number() == key.attempt.number);
+    let task = state.tasks.get(&worker_key.attempt.task);
+    let is_latest =
+        task.is_some_and(|task| task.newest_attempt_number() == worker_key.attempt.number);
     let is_active = attempt.outcome.is_none() && attempt.stop.is_none();
     if !is_latest || !is_active || worker.phase >= WorkerPhase::Running {
         return Err(Status::failed_precondition(format!(
-            "cannot deliver secrets to worker {key}: it is not about to start"
+            "cannot deliver secrets to worker {worker_key}: it is not about to start"
         )));
     }
 
-    let project = &key.attempt.task.project;
-    let names = match &key.attempt.task.parent {
+    let project = &worker_key.attempt.task.project;
+    let names = match &worker_key.attempt.task.parent {
         Parent::Stage { run, .. } => {
             let run = state.run(project, run);
             // The owner may have lost the role since the task was placed.
@@ -100,7 +101,7 @@ fn authorized_secret_names(
     };
     let names = names.unwrap_or_default();
 
-    let run = key.attempt.task.run().and_then(|run| state.run(project, run));
+    let run = worker_key.attempt.task.run().and_then(|run| state.run(project, run));
     check_still_allowed(state, project, run.map(|run| &**run), &names)?;
     Ok(names)
 }

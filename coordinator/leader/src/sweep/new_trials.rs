@@ -32,6 +32,7 @@ pub(super) fn search_step(
     if count == 0 || sweep.stop.is_some() {
         return None;
     }
+    // The ended trials that a retry is going to run again come first.
     if !sweep.reruns.is_empty() {
         return Some(SweepStep::Rerun(sweep.reruns.iter().take(count).copied().collect()));
     }

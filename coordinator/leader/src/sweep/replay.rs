@@ -83,6 +83,7 @@ pub fn trials_to_remember(state: &State, task: &Task) -> Option<(Digest, Vec<Rem
             let matches_key = trial_task.cached || trial_task.inputs == task.inputs;
             let step =
                 if trial_task.is_stopped_early() && matches_key { trial.stopped_at } else { None };
+            // Rungs are the training steps at which a sweep compares its trials.
             let values_up_to =
                 |step| trial.rungs.range(..=step).map(|(rung, value)| (*rung, *value)).collect();
             RememberedTrial { point: trial_task.search_point(), stopped: step.map(values_up_to) }

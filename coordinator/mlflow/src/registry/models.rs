@@ -1,4 +1,7 @@
 //! The calls on registered models.
+//!
+//! A model's *details* are its MLflow name, description, tags and times, which the tracking store
+//! keeps as a *document*. A version's *stage* is MLflow's, such as `Production`.
 
 use axum::extract::State;
 use runyard_state::entity::Role;

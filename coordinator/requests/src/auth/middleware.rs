@@ -252,6 +252,7 @@ async fn authorize_rpc_user(
     audit_record.user.clone_from(&principal.name);
 
     let mut scope = AuthzScope::AnyProject;
+    // Protobuf field numbers start at 1, so 0 means none.
     let has_audit_subject = policy.subject_field > 0;
     if policy.conditional_role.is_some()
         || has_audit_subject

@@ -103,6 +103,7 @@ impl SchedulingPass<'_> {
     /// Reserves resources for a demand that does not fit, if it is its turn.
     pub(super) fn reserve(&mut self, index: usize, reservations: &mut PriorityReservations) {
         let demand = &self.queue[index];
+        // Which user and resource (GPUs or CPUs) the demand counts against in fair share.
         let charge = self.accounts.charges[index];
         let previous_nodes = reservations.previous_nodes(index).cloned();
         if previous_nodes.is_some() && demand.is_awaiting_preemption {

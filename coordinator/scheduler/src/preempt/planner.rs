@@ -19,6 +19,7 @@ use crate::{PreemptionBehavior, RunningAllocation};
 /// A demand that looks for attempts to preempt.
 pub(super) struct Preemptor<'p> {
     pub(super) task: &'p TaskKey,
+    /// What the task requires of its nodes. Unrelated to its priority class.
     pub(super) class: &'p DemandClass,
     /// The priority class.
     pub(super) priority: i32,
@@ -58,6 +59,7 @@ enum VictimReason {
 struct VictimCandidate {
     /// What the attempt holds, by node index.
     holds: BTreeMap<usize, RunningAllocation>,
+    /// The owner's index in the pass's fair-share accounts.
     user: Option<usize>,
     gpu_thousandths: u64,
 }
@@ -325,6 +327,7 @@ impl VictimCandidate {
         let mut holds = BTreeMap::new();
         let mut gpu_thousandths = 0;
         for (rank, worker) in attempt.workers.iter().enumerate() {
+            // The thousandths of each device that this worker holds.
             let part = attempt.shares.get(rank).copied().unwrap_or(WHOLE_GPU);
             gpu_thousandths += u64::from(part) * worker.devices.len() as u64;
 

@@ -1,5 +1,7 @@
 //! Matches requests sent to an agent with the responses that it sends outside its session, such as
 //! a live log tail or a host check report. A ticket identifies each request.
+//!
+//! A response arrives as one or more messages, called *parts*.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

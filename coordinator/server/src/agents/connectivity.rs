@@ -158,6 +158,7 @@ pub(super) async fn is_path_blocked(
     for _ in 0..planner::FAILURES_TO_BLOCK {
         let payload_bytes = 0;
         let report = probe_path(ctx, from, to, address, payload_bytes).await;
+        // `failed` is the error message, and empty after a success.
         if report.is_none_or(|report| report.failed.is_empty()) {
             return false;
         }

@@ -1,4 +1,7 @@
 //! The handles that the parts of this module need from the coordinator.
+//!
+//! A *check report* holds an agent's host diagnostics or connectivity probes, and a *cache report*
+//! describes its local caches.
 
 use std::sync::Arc;
 

@@ -100,6 +100,7 @@ async fn request_stacks(
 ) -> Option<(NodeName, WorkerStacks)> {
     let project = worker.attempt.task.project.to_string();
     let worker = worker.to_string();
+    // The ticket pairs the request with the agent's answer, which arrives as a check report.
     let request = |ticket| to_agent::Message::Stacks(StacksRequest { ticket, project, worker });
     let response = async {
         ctx.check_reports

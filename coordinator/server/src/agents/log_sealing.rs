@@ -34,6 +34,7 @@ pub(super) async fn seal(
         ControlFlow::Continue(sealed) => sealed.clone(),
         ControlFlow::Break(sealed_to) => return Ok(SealResponse { sealed_to }),
     };
+    // A chained manifest refers to an earlier one instead of repeating its segments.
     let chains_manifests = view.state.version_supports_manifest_chains();
     // Release the view first: I/O on the blob directory can block indefinitely.
     drop(view);

@@ -3,6 +3,9 @@
 //! `checked`, `cached`, `surveyed` and `enter` bring an agent's answer to a host check, a cache
 //! request, an input lookup and an exec request. A *ticket* names the request that is answered.
 //! `seal` commits an uploaded part of a worker's log, and `track` carries a stage's MLflow calls.
+//!
+//! A *nonce* identifies one agent process, and *clones* are agents that claim the same node. A
+//! *prefetched* task waits on its node to start as soon as another ends.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;

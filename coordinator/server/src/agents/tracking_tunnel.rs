@@ -77,6 +77,7 @@ fn response_messages(response: Response<Body>) -> TrackResponses {
     let head = TrackResponseHead {
         status: parts.status.as_u16().into(),
         content_type: header(CONTENT_TYPE).unwrap_or_default().to_owned(),
+        // Whether the request logged metrics that also belong in the task's own series.
         is_task_metrics: parts.extensions.get::<LoggedTaskMetrics>().is_some(),
         content_length: header(CONTENT_LENGTH).and_then(|length| length.parse().ok()),
     };

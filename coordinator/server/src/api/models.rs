@@ -140,6 +140,7 @@ impl Models for ModelsService {
             principal: principal.name,
             override_reason: (!request.override_reason.is_empty())
                 .then_some(request.override_reason),
+            // The alias's own revision counter, which detects a concurrent move.
             expected_revision: request.expected_revision,
             task: None,
         };

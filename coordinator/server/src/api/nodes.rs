@@ -43,6 +43,7 @@ fn visible_node(ctx: &ServerContext, state: &State, node: &entity::Node, grants:
     message.awaited.retain(|awaited| message.workers.contains(&awaited.key));
     message.wedged.retain(|wedged| message.workers.contains(&wedged.key));
 
+    // `everywhere` is the caller's role in all projects.
     if grants.everywhere.is_none() {
         message.orphans.clear();
         let no_disk_owners = "";

@@ -1,4 +1,6 @@
 //! The `Sweeps` service: reading, extending and stopping hyperparameter sweeps.
+//!
+//! A sweep has a `task` of its own besides its trials, whose key identifies it in commands.
 
 pub(crate) mod view;
 

@@ -210,6 +210,7 @@ pub(crate) fn peer_views(ctx: &ClusterContext) -> Vec<PeerView> {
             successor: replacement.map(|replacement| {
                 replacement.new_peer.map(|by| format!("{by:016x}")).unwrap_or_default()
             }),
+            // What a learner needs to become a voter: a third coordinator.
             waits_for: if waiting_learner == Some(*id) {
                 "a third".to_owned()
             } else {

@@ -202,6 +202,7 @@ async fn start_or_poll(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsRespo
         };
         return Ok(MoveBlobsResponse {
             is_done: true,
+            // The location that the blobs have left.
             left: old_location.unwrap_or_default(),
             ..Default::default()
         });

@@ -3,6 +3,8 @@
 //!
 //! Every message carries its sender's time. Followers hear only the leader, so the leader also
 //! relays the other peers' readings.
+//!
+//! A reading is *direct* if it came from the clock's own peer, and was not relayed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

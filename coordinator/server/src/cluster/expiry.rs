@@ -49,6 +49,7 @@ fn node_expiries(
     let ready_nodes = view.state.nodes.values().filter(|node| node.liveness == Liveness::Ready);
     let expiries: Vec<_> = ready_nodes
         .map(|node| (node.name.to_string(), soft_state.certificate_until_ms(&node.name)))
+        // The time is 0 if the node has no session.
         .filter(|(_, until_ms)| *until_ms > 0)
         .collect();
     expiries.into_iter()

@@ -20,7 +20,8 @@ pub(crate) struct LocalPeer {
 pub(super) struct PeerProgress {
     pub(super) start_count: u64,
     pub(crate) term: u64,
-    /// Highest log index that is both committed and durable on that peer.
+    /// Highest log index that is both committed and durable on that peer. In a hello, it is the
+    /// highest durable index, committed or not.
     #[serde(rename = "kept_index")]
     pub(super) committed_index: u64,
 }

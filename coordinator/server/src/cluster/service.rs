@@ -103,6 +103,7 @@ impl Peer for PeerService {
 
     type HoldCollectionStream = Pin<Box<dyn Stream<Item = Result<CollectionHeld, Status>> + Send>>;
 
+    /// Holds up garbage collection of blobs for the calling peer.
     async fn hold_collection(
         &self,
         request: Request<HoldCollectionRequest>,
@@ -226,8 +227,9 @@ impl Peer for PeerService {
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<Renewed>, Status> {
         self.authenticate_peer(&request)?;
-        let until_ms = self.identity.certificates.renew().await.map_err(Status::unavailable)?;
-        Ok(Response::new(Renewed { until_ms }))
+        let valid_until_ms =
+            self.identity.certificates.renew().await.map_err(Status::unavailable)?;
+        Ok(Response::new(Renewed { until_ms: valid_until_ms }))
     }
 
     async fn certificates(

@@ -74,6 +74,7 @@ async fn transfer(
     mut download: SnapshotDownload,
 ) -> (Option<SnapshotDownload>, Result<(), Status>) {
     let request = SnapshotRequest {
+        // Identifies the snapshot.
         mark: download.meta().to_bytes().into(),
         offset: download.received_bytes(),
     };

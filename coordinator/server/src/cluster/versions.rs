@@ -137,19 +137,10 @@ pub(crate) async fn finalize(
     replicated.propose(Command::SetVersion(command)).await.map_err(proposal_status)?;
 
     if oldest_agent.is_some() {
-        let ClusterSettings {
-            revision: expected_revision,
-            backups,
-            allows_two_voters: allows_two,
-            ..
-        } = replicated.local_view().state.settings;
-        let command = SetSettings {
-            backups,
-            oldest_agent,
-            allows_two_voters: allows_two,
-            expected_revision,
-            principal,
-        };
+        let ClusterSettings { revision: expected_revision, backups, allows_two_voters, .. } =
+            replicated.local_view().state.settings;
+        let command =
+            SetSettings { backups, oldest_agent, allows_two_voters, expected_revision, principal };
         replicated.propose(Command::SetSettings(command)).await.map_err(proposal_status)?;
     }
     Ok(())

@@ -128,6 +128,7 @@ async fn wait_for_schedule_change(ctx: &ControllerContext, current: &BackupSched
 /// Creates a backup and records the outcome in the replicated state. On error, the backup still has
 /// to be created or recorded.
 async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
+    // Keeps garbage collection away from the blobs that the backup refers to.
     let hold = ctx.store.hold_collection().await;
     let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let (store, cluster) = (Arc::clone(&ctx.store), Arc::clone(&ctx.identity));

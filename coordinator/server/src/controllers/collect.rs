@@ -59,6 +59,7 @@ pub(crate) async fn collect_now(
 /// cancelled.
 pub(super) async fn run(ctx: ControllerContext, stop: CancellationToken) {
     let schedule = async {
+        // A new leader may serve before its index of the blob store is complete.
         while ctx.store.check_caught_up().is_err() {
             tokio::time::sleep(super::RETRY_INTERVAL).await;
         }

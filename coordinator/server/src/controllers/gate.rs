@@ -138,6 +138,7 @@ async fn advance(
 
     let command = match prepared {
         Ok(GateStep::Wait) => return Ok(Requeue::OnChange),
+        // A baseline model must be evaluated first.
         Ok(GateStep::Reference(command)) => *command,
         Ok(GateStep::Judge(job)) => {
             let awaits_store = AtomicBool::new(false);

@@ -270,6 +270,7 @@ fn decide(
     let mut fingerprint_status = if stage.cache {
         mounts.fill_fingerprints(ctx, history, state, task, &mut inputs)
     } else {
+        // No reason is needed: `miss_reason` names `cache: false` first.
         FingerprintStatus::Unknown(String::new())
     };
     mounts::check_still_as_verified(&verified_fingerprints, &inputs)?;
@@ -294,6 +295,7 @@ fn decide(
         return Ok(ResolveDecision::Later);
     }
     if stage_spec::runs_on_coordinator(stage) || task.sweep().is_some() {
+        // The leader drives such a task itself, so it begins without being queued.
         return Ok(ResolveDecision::Resolved(Resolution::Begin { inputs }));
     }
 

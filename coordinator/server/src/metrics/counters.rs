@@ -96,8 +96,8 @@ impl EventCounters {
 
     fn count(&self, state: &State) {
         let mut counts = self.counts();
-        let (index, number) = counts.last_counted;
-        for (number, event) in state.events.range((index, number + 1)..) {
+        let (raft_index, position_in_entry) = counts.last_counted;
+        for (number, event) in state.events.range((raft_index, position_in_entry + 1)..) {
             counts.last_counted = *number;
             counts.count_event(&event.kind, event.at, state);
         }

@@ -67,6 +67,7 @@ pub(super) async fn recover(
     };
     let mut settings = raft_config(&config.dir, &identity, counters, stop_reason, stop);
     if let Some(PeerListener { transport, .. }) = &peer_listener {
+        // A disk rollback means that this coordinator's directory was put back to an older copy.
         if let Some(reason) = transport.disk_rollback_message() {
             return Err(ServerError::Stopped(reason));
         }

@@ -112,6 +112,7 @@ impl<'a> RootSources<'a> {
                     shape: BlobShape::Tree,
                     kind: StorageKind::Cache,
                     keeper: RootKeeper::CacheEntry { attempt: &entry.attempt, lifetime },
+                    // A cache entry may name data that is gone.
                     is_required: false,
                 });
             }

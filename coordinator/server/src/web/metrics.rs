@@ -158,6 +158,7 @@ fn encode_clocks(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
 }
 
 fn encode_halted_peers(state: &ClusterState, encoder: &mut PrometheusEncoder) {
+    // `halted_at` is a log index, or 0 if the peer is not halted.
     let halted = state.peers.values().filter(|peer| peer.halted_at > 0).count();
     encoder
         .gauge(
@@ -357,6 +358,7 @@ fn device_state(node: &Node, device: &NodeDevice) -> &'static str {
     } else if node.used.holders(&device.uuid).next().is_some() {
         "allocated"
     } else if device.occupied_by.is_some() {
+        // A process or user outside Runyard occupies the device.
         "busy"
     } else if !node.accepts_new_work() {
         "withheld"

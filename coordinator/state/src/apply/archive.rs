@@ -24,7 +24,7 @@ const REALLOCATED_TASKS_MAX: usize = 5_000;
 
 impl State {
     /// Applies `ArchiveRuns`. The runs share one segment, so either all of them are removed or
-    /// none.
+    /// none. `from..to` is the segment's range in the archive, and `events_to` its last event.
     pub(crate) fn archive_runs(
         &mut self,
         command: ArchiveRuns,

@@ -99,12 +99,12 @@ impl State {
     ) -> bool {
         let predecessor =
             self.attempt(released).and_then(|(_, attempt)| attempt.predecessor.clone());
-        let Ok(entity) = self.node_mut(node) else { return false };
-        let successor = entity.prefetch_successors.remove(released);
+        let Ok(stored_node) = self.node_mut(node) else { return false };
+        let successor = stored_node.prefetch_successors.remove(released);
         if let Some(predecessor) = &predecessor {
-            entity.prefetch_successors.remove(predecessor);
+            stored_node.prefetch_successors.remove(predecessor);
             if let Some(successor) = &successor {
-                entity.prefetch_successors.insert(predecessor.clone(), successor.clone());
+                stored_node.prefetch_successors.insert(predecessor.clone(), successor.clone());
             }
         }
 
@@ -133,8 +133,8 @@ impl State {
         node: &NodeName,
         reason: &str,
     ) {
-        let Some(entity) = self.nodes.get(node) else { return };
-        let waiting: Vec<AttemptKey> = entity.prefetch_successors.values().cloned().collect();
+        let Some(stored_node) = self.nodes.get(node) else { return };
+        let waiting: Vec<AttemptKey> = stored_node.prefetch_successors.values().cloned().collect();
         for key in waiting {
             self.requeue_prefetched_attempt(ctx, &key, reason);
         }

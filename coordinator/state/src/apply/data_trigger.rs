@@ -122,10 +122,10 @@ impl State {
         }
 
         let pipeline = trigger.declaration.pipeline.clone();
-        let cause = firing.to_string();
+        let data_change = firing.to_string();
         let kind = match outcome.clone() {
-            Ok(run) => EventKind::TriggerFired { run, cause },
-            Err(reason) => EventKind::TriggerRefused { pipeline, cause, reason },
+            Ok(run) => EventKind::TriggerFired { run, cause: data_change },
+            Err(reason) => EventKind::TriggerRefused { pipeline, cause: data_change, reason },
         };
 
         trigger.recent.push_back(FiringRecord { firing, at, outcome });

@@ -69,6 +69,7 @@ impl State {
         // and contain this run's events.
         let earlier = archive.deleted;
         archive.deleted = Some(DeletedRuns {
+            // The creation time of the oldest deleted run.
             since: earlier.map_or(created_at, |earlier| earlier.since.min(created_at)),
             at: self.clock.wall,
             runs: earlier.map_or(0, |earlier| earlier.runs).saturating_add(1),
@@ -137,7 +138,7 @@ impl State {
         alias.or_else(|| {
             let deployments =
                 self.deployments.values().filter(|deployment| deployment.project == *project);
-            // A displaced revision was stopped for a rollout, and serves again if that fails.
+            // A revision that was stopped for capacity serves again if the rollout fails.
             let serving = deployments
                 .filter_map(|deployment| Some((deployment, deployment.serving_or_stopped_for_capacity()?)));
             let mut serving = serving.filter(|(_, revision)| {

@@ -1,4 +1,7 @@
 //! Stops and ends attempts, and decides whether and when to retry them.
+//!
+//! A log is *sealed* up to the offset to which it is in the blob store. An attempt is *settled*
+//! once it has ended, its workers are released and their logs are complete.
 
 use std::cmp::Ordering;
 

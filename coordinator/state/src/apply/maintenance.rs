@@ -93,6 +93,7 @@ impl State {
         let event = EventKind::MaintenancePlanned {
             number,
             whom: selector.to_string(),
+            // The time until the window starts.
             ahead: window.from.since(self.clock.wall),
             lasts: duration,
             principal: window.principal.clone(),

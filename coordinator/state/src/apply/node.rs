@@ -1,4 +1,7 @@
 //! Applies node commands: joining, sessions, health, liveness and eligibility.
+//!
+//! A *prefetched* attempt is prepared on a node while it waits for another attempt's resources.
+//! Nodes are *apart* if they cannot reach each other, and so cannot share a gang.
 
 use std::sync::Arc;
 

@@ -43,6 +43,7 @@ impl State {
             let stop = StopOrphan {
                 node: name.clone(),
                 worker,
+                // `wording` gives the texts of the current state version.
                 reason: self.wording().orphan_forgotten(),
                 principal: self.wording().cluster_principal(),
             };

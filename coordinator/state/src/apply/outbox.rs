@@ -1,5 +1,8 @@
 //! Fills the outbox of commit statuses, comments and notifications from the events of each command,
 //! and removes what was delivered.
+//!
+//! A *check* is the outcome of one pipeline file for one commit. An outbox item's *revision* counts
+//! writes to the outbox, and is unrelated to a deployment's revisions.
 
 use std::sync::Arc;
 

@@ -4,6 +4,8 @@
 //! Datasets are pinned at submission, because a version decides which stages prepare it. Models are
 //! pinned once no concurrency group or approval holds the run, because the run ahead of it may move
 //! their aliases.
+//!
+//! A *firing* is a new dataset version, an alias move or an alarm that starts a run.
 
 use std::collections::BTreeMap;
 

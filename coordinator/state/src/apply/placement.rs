@@ -145,7 +145,7 @@ impl State {
     }
 
     /// Returns the hourly cost of the workers' devices, for nodes that have a price. Later price
-    /// changes do not affect the attempt.
+    /// changes do not affect the attempt. The costs are by currency, in millionths.
     fn hour_costs(
         &self,
         workers: &[WorkerPlacement],

@@ -1,4 +1,6 @@
 //! Enforces per-project quotas and tracks usage.
+//!
+//! *Live* runs and *open* tasks are the unfinished ones. `stored` is a size in the blob store.
 
 use std::collections::BTreeMap;
 

@@ -66,6 +66,7 @@ impl State {
                     index: if has_matrix { task.key.index } else { None },
                 },
                 priority: run.priority,
+                // The task reads this model in place of the input's own.
                 variant: Some(Box::new((model_input.clone(), model_root))),
                 ..task
             })

@@ -122,9 +122,9 @@ impl State {
             return Err(reason.clone());
         }
 
-        let was_recently_preempted = matches!(target, RegisterAs::Dataset(name)
+        let triggers_privileged_pipeline = matches!(target, RegisterAs::Dataset(name)
             if self.privileged_pipeline_watching(&run.project, name).is_some());
-        let role = if was_recently_preempted { Role::Operator } else { Role::Submitter };
+        let role = if triggers_privileged_pipeline { Role::Operator } else { Role::Submitter };
         self.check_owner_has_role(run, role)
     }
 

@@ -38,6 +38,7 @@ impl State {
         let archived_count =
             task.attempts.iter().take_while(|attempt| attempt.number <= last_attempt).count();
         let mut bytes = encode(&(&task.key, &task.archived_attempts, last_attempt));
+        // Adds how much of the workers' output is sealed, that is, stored in the blob store.
         append_seal_progress(&mut bytes, &task.attempts[..archived_count]);
         Digest::of(&bytes)
     }

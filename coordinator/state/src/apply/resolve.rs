@@ -1,5 +1,7 @@
 //! Applies resolutions: the leader's decisions on tasks whose dependencies have finished. A task is
 //! queued, restored from the cache, begun on the leader itself, skipped or failed.
+//!
+//! A task's *content key* is the key of its result in the stage cache.
 
 use runyard_pipeline::StageKind;
 use runyard_types::{Cause, TaskKey};
@@ -37,6 +39,7 @@ impl State {
         if let (Some(run), Some(stage)) = (key.run(), task.stage.as_ref()) {
             let run =
                 self.run(&key.project, run).ok_or_else(|| CommandError::not_found("run", run))?;
+            // A hold is a reason why none of the run's tasks may start yet.
             if self.start_hold(run).is_some() {
                 return Err(CommandError::precondition(format!(
                     "run {} may not start yet",

@@ -99,13 +99,13 @@ impl State {
         let is_opening = true;
         self.update_unfinished_run_count(project, is_opening);
         let retried_by = self.version_records_retrying_user().then(|| principal.to_owned());
-        let entity = self.run_mut(project, name)?;
-        entity.retried_by = retried_by;
-        entity.state = RunState::Queued;
-        entity.started_at = None;
-        entity.ended_at = None;
-        entity.cancelled = None;
-        entity.retries = entity.retries.saturating_add(1);
+        let reopened = self.run_mut(project, name)?;
+        reopened.retried_by = retried_by;
+        reopened.state = RunState::Queued;
+        reopened.started_at = None;
+        reopened.ended_at = None;
+        reopened.cancelled = None;
+        reopened.retries = reopened.retries.saturating_add(1);
         // The run may have been cancelled before it could start, and then has no pinned models yet.
         self.pin_models(project, name);
 
@@ -121,15 +121,15 @@ impl State {
             self.reset_task(ctx, key)?;
         }
 
-        let entity =
+        let reopened =
             self.run(project, name).ok_or_else(|| CommandError::not_found("run", name))?.clone();
         // Iterate over the run's stages to include those added by a gate, which are not in the
         // pipeline file.
-        for (stage, progress) in &entity.stages {
+        for (stage, progress) in &reopened.stages {
             let needs = run.pipeline.stage(stage.as_str()).map_or(&[][..], |stage| &stage.needs);
             let is_ready = needs
                 .iter()
-                .all(|need| entity.stages.get(need).is_none_or(|needed| needed.is_final()));
+                .all(|need| reopened.stages.get(need).is_none_or(|needed| needed.is_final()));
             if progress.waiting > 0 && is_ready {
                 self.resolvable_stages.insert_mut((project.clone(), name.clone(), stage.clone()));
             }
@@ -154,6 +154,7 @@ impl State {
         if !is_exclusive {
             task.not_before = DurationMs::ZERO;
         }
+        // A gate task's decision, and the revision that a deploy task created.
         task.gate = None;
         task.revision = None;
         // Clear the previous result so that it is not mistaken for the retry's. The earlier

@@ -123,6 +123,7 @@ impl State {
     /// Takes the pipeline's next run number.
     fn assign_run_name(&mut self, project: &ProjectName, pipeline: &Pipeline) -> RunName {
         let key = (project.clone(), pipeline.name.clone());
+        // The floor is 0 unless the cluster has been re-bootstrapped.
         let number = self.run_numbers.get(&key).copied().unwrap_or(self.run_numbers_floor) + 1;
         self.run_numbers.insert_mut(key, number);
         RunName { pipeline: pipeline.name.clone(), number }

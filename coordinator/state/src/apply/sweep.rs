@@ -3,6 +3,7 @@
 //!
 //! A confirmation run repeats the trial that it `confirms` with another seed. A sweep's `revision`
 //! counts its changes, so that a step decided on an outdated state is refused.
+//! An *open* trial has not finished. A *resolvable* stage is ready to have its inputs resolved.
 
 use std::sync::Arc;
 
@@ -132,7 +133,7 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext,
         sweep_key: &TaskKey,
-        NewTrial { point, seed, confirms, rungs_of_earlier_stop: stopped_before }: NewTrial,
+        NewTrial { point, seed, confirms, rungs_of_earlier_stop: earlier_rungs }: NewTrial,
     ) -> Result<(), CommandError> {
         let sweep = self.sweep_mut(sweep_key)?;
         let (number, label) = if confirms.is_some() {
@@ -153,7 +154,7 @@ impl State {
         let points = vec![Point { index: number, label, values: point }];
         let task = new_tasks(&run.project, &run.name, stage, points, run.priority).next();
 
-        let rungs = stopped_before.unwrap_or_default();
+        let rungs = earlier_rungs.unwrap_or_default();
         let stopped_at = rungs.keys().next_back().copied();
         let key = trial_key(sweep_key, number);
         let task = Task {

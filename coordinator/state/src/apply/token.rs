@@ -179,6 +179,7 @@ impl State {
         let event = EventKind::TokenAlarm {
             id,
             why: reason.to_owned(),
+            // The member that joined with the token, if any.
             first: token.used_by.clone(),
             asked: requested_name,
             address,

@@ -1,4 +1,6 @@
 //! Task state transitions and their effects on the task's stage and run.
+//!
+//! A stage is *resolvable* while it has waiting tasks and all its dependencies have ended.
 
 use std::sync::Arc;
 
@@ -29,6 +31,7 @@ impl State {
         task.ended_at = to.is_final().then_some(wall);
         task.reason = reason.to_owned();
         let is_trial = task.trial().is_some();
+        // `stopped_at` is the step at which early stopping stopped the trial.
         // A trial that finished before the stop reached it is complete.
         if let Some(trial) = task.trial_mut()
             && to == TaskState::Succeeded

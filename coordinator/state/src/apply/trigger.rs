@@ -1,4 +1,6 @@
 //! Runs that repositories trigger: one run per event, releases in commit order, and approvals.
+//!
+//! A *check* is the commit status of one pipeline file.
 
 use runyard_types::RunName;
 

@@ -238,6 +238,7 @@ impl RunningPeriod {
             let Some(busy) = device.busy_permille else { continue };
 
             let sampled = device.time.0.saturating_sub(device.unsampled.0);
+            // The GPU time for which the utilization is known.
             let measured_ms = sampled.min(length).min(gpu_ms - totals.measured_ms);
             totals.measured_ms += measured_ms;
             totals.busy_ms += scale(measured_ms, u64::from(busy.min(1_000)), 1_000);

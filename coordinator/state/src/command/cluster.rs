@@ -23,6 +23,7 @@ pub struct SetPeer {
     pub address: String,
     /// The `host:port` addresses for users and agents.
     pub addresses: Vec<String>,
+    /// The version of the coordinator's binary.
     pub version: String,
     /// The newest state version that the coordinator's binary supports, or 0 if it does not report
     /// one.

@@ -59,6 +59,7 @@ pub enum PollUpdate {
     Status(CommitCheck),
     /// Replaces [`Repository::schedules`](crate::entity::Repository::schedules).
     Schedules(BTreeMap<(String, String), TimestampMs>),
+    /// Why a commit did or did not start a run.
     Decision(TriggerDecision),
     /// The default branch's `notify:` blocks use these secrets, so no stage may get them.
     NotifySecrets(Vec<SecretName>),

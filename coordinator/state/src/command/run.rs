@@ -45,6 +45,7 @@ pub struct SubmitRun {
     /// `apply` checks them and pins the other inputs.
     #[serde(default, skip_serializing_if = "is_default")]
     pub pinned: BTreeMap<String, PinnedVersion>,
+    /// What the submission does to the data triggers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_trigger: Option<DataTriggerChange>,
 }
@@ -90,10 +91,12 @@ pub struct ResolveTasks {
 pub enum Resolution {
     /// Queue the task, because it must run.
     Queue {
+        /// The key of the task's result in the stage cache.
         content_key: Option<Digest>,
         inputs: Vec<ResolvedInput>,
         /// The stage's environment variables, with `${{ }}` expressions expanded.
         env: BTreeMap<String, String>,
+        /// Why the cache has no result to restore.
         reason: String,
     },
     /// Restore the result of an equivalent earlier task from the cache.

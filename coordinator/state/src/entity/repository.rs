@@ -158,6 +158,7 @@ pub struct TriggerDecision {
     pub at: TimestampMs,
     pub git_ref: String,
     pub commit: String,
+    /// The first line of the commit's message.
     pub subject: String,
     /// Empty if the decision applies to all pipeline files.
     pub file: String,

@@ -1,4 +1,6 @@
 //! The progress of a revision: its rollout step, its number of replicas and its alarm.
+//!
+//! The *rolling* revision is the one being rolled out. A step's *hold* is how long it lasts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -158,6 +160,7 @@ impl Deployment {
     pub fn is_restart(&self, revision: &Revision) -> bool {
         let mut earlier =
             self.current_revisions().iter().filter(|candidate| candidate.number < revision.number);
+        // `task` is the deploy task that created the revision. A restart has none.
         revision.task.is_none()
             && earlier.any(|candidate| candidate.spec.for_restart() == revision.spec)
     }

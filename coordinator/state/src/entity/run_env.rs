@@ -57,6 +57,7 @@ impl Env for RunEnv<'_> {
                 Some(Value::String(text.clone()))
             }
             Reference::Trigger(name) => {
+                // A run that reproduces an earlier one sees that run's trigger.
                 let original = self
                     .policy
                     .reproduces

@@ -63,7 +63,7 @@ pub struct Task {
     #[serde(default, skip_serializing_if = "is_default")]
     pub env: BoxedDefault<BTreeMap<String, String>>,
     /// The name of an input and the model to substitute for it, if a gate added this task to
-    /// evaluate the champion or the anchor.
+    /// evaluate the champion or the anchor (a fixed reference model).
     #[serde(default, skip_serializing_if = "is_default")]
     pub variant: Option<Box<(String, Digest)>>,
     /// Whether the result was restored from the cache rather than computed.

@@ -1,5 +1,7 @@
 //! What started a run, and what follows from that: whether it may promote, and which runs it waits
 //! for.
+//!
+//! A *firing* is one occurrence of a trigger: a schedule's due time, or a change of watched data.
 
 use std::collections::BTreeSet;
 

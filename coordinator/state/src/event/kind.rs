@@ -241,6 +241,7 @@ event_kinds! {
         run: task.run(),
         message: "is making progress again".into(),
     }
+    /// `verdict` is the result of the checks, and `decision` what became of the candidate.
     GateDecided { task: TaskKey, verdict: String, decision: String, summary: String } => {
         name: "gate.decided",
         subject: task.to_string(),
@@ -709,6 +710,7 @@ event_kinds! {
             format!("extended to {trials} trials{} by {principal}", budget.unwrap_or_default())
         },
     }
+    /// `now` is whether the running trials were stopped too.
     SweepStopped { task: TaskKey, principal: String, now: bool } => {
         name: "sweep.stopped",
         subject: task.to_string(),

@@ -95,7 +95,7 @@ impl ProjectTracking {
         self.commit_without_quota(move |draft| set_deleted(&mut draft.data, &id, is_deleted)).await
     }
 
-    /// Restores a deleted experiment, with the runs and logged models that were deleted with it.
+    /// Restores a deleted experiment, all its runs, and the logged models deleted with it.
     pub async fn restore_experiment(&self, id: &str) -> Result<(), TrackingError> {
         let id = id.to_owned();
         let is_deleted = false;

@@ -1,4 +1,6 @@
 //! Creates and changes logged models.
+//!
+//! A *logged model* is MLflow's record of a model in an experiment, not a registered version.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! Stores an artifact as it arrives.
+//!
+//! A project's `cell` is the state that its handles share, and a `draft` is its next commit.
 
 use bytes::Bytes;
 use runyard_blobs::chunk::{UNSPLIT_FILE_BYTES_MAX, split_into_chunks};

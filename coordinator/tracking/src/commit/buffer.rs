@@ -104,6 +104,7 @@ impl PointBuffer {
 #[derive(Debug, Default)]
 pub(crate) struct BufferingSwitch {
     suspended_until: Mutex<Option<Instant>>,
+    /// Whether buffering is off for good.
     is_closed: AtomicBool,
 }
 

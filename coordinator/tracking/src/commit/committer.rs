@@ -1,5 +1,9 @@
 //! The tasks that load a project, commit its writes and flush its points. They run only while they
 //! have work.
+//!
+//! A *cell* holds one project's tracking data in memory. The *host* is the coordinator, which
+//! records the root of the project's committed tree. A run is *abandoned* if it is still open after
+//! its attempt has ended.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -58,10 +62,10 @@ impl ProjectCell {
 
             // The client of a cancelled write may have sent newer ones since.
             let writes = writes.into_iter().filter(|write| !write.committed.is_closed());
-            let (changes, writers): (Vec<_>, Vec<_>) =
+            let (changes, result_senders): (Vec<_>, Vec<_>) =
                 writes.map(|write| (write.apply, write.committed)).unzip();
             let result = self.commit(&mut committed, changes).await;
-            writers.into_iter().for_each(|writer| drop(writer.send(result.clone())));
+            result_senders.into_iter().for_each(|sender| drop(sender.send(result.clone())));
         }
     }
 

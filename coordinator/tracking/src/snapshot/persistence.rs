@@ -1,5 +1,7 @@
 //! Loads a snapshot of a project's tracking data from its tree in the blob store, and saves its
 //! changes. A table's records are stored in numbered pages.
+//!
+//! A *document* is a named JSON value, such as a registered model's details.
 
 use std::sync::Arc;
 

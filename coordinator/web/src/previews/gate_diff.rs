@@ -1,4 +1,6 @@
 //! The job that compares the stored results behind a gate's decision, example by example.
+//!
+//! A *side* is one of the two compared models: the candidate, or its baseline.
 
 use runyard_blobs::tree::{ChunkSource, TreeLimits, read_file, read_tree};
 use runyard_evaluation::gate::{

@@ -1,4 +1,6 @@
 //! Handles for reading and writing a single cached object.
+//!
+//! An *object* is a file of concatenated chunks. If it has several, its *list* file names them.
 
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;

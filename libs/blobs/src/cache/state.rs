@@ -1,4 +1,6 @@
 //! The cache's in-memory index: sizes, pins and LRU order.
+//!
+//! An *object* is one cached file: a single chunk, or the concatenation of several.
 
 use std::collections::{BTreeSet, HashMap};
 

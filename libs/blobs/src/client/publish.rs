@@ -179,7 +179,7 @@ impl Uploader {
             self.on_progress.clone(),
         );
         let (unchanged, to_read) = self.split_unchanged(&listing, &meter).await?;
-        let unread_files = unchanged.len() as u64;
+        let unchanged_files = unchanged.len() as u64;
 
         let (chunks_tx, chunks_rx) = mpsc::channel(8);
         let (missing_tx, missing_rx) = mpsc::channel(4);
@@ -203,7 +203,7 @@ impl Uploader {
             files: chunked_files.len() as u64,
             uploaded_bytes: meter.progress().wire_bytes,
             new_bytes,
-            unchanged_files: unread_files,
+            unchanged_files,
             skipped: listing.skipped.clone(),
         })
     }

@@ -35,7 +35,7 @@ pub fn resolve_link(
     let mut hops = 0;
     let mut first_link: Option<(RelPath, PathBuf)> = None;
     let refuse = |first_link: &Option<(RelPath, PathBuf)>, reason| match first_link {
-        Some((link, text)) => bad_link(link, text, reason),
+        Some((link, link_text)) => bad_link(link, link_text, reason),
         None => FileError::Missing(path.to_string(), root.path().to_owned()),
     };
 
@@ -60,14 +60,14 @@ pub fn resolve_link(
             continue;
         }
 
-        let text = root.read_link(&next)?;
-        first_link.get_or_insert_with(|| (next, text.clone()));
+        let link_text = root.read_link(&next)?;
+        first_link.get_or_insert_with(|| (next, link_text.clone()));
         hops += 1;
         if hops > HOPS_MAX {
             return Err(refuse(&first_link, LOOP));
         }
 
-        let mut rest = text.as_path();
+        let mut rest = link_text.as_path();
         if rest.is_absolute() {
             let relative = strip_root(root, root_aliases, rest);
             rest = relative.ok_or_else(|| refuse(&first_link, OUTSIDE))?;
@@ -78,15 +78,15 @@ pub fn resolve_link(
     Ok(resolved)
 }
 
-/// Returns the rest of the absolute path `text` after one of the root's names.
-fn strip_root<'t>(root: &RootDir, aliases: &[PathBuf], text: &'t Path) -> Option<&'t Path> {
+/// Returns the rest of the absolute path `link_text` after one of the root's names.
+fn strip_root<'t>(root: &RootDir, aliases: &[PathBuf], link_text: &'t Path) -> Option<&'t Path> {
     let mut names = aliases.iter().map(PathBuf::as_path).chain([root.path()]);
-    let as_written = names.find_map(|name| text.strip_prefix(name).ok());
+    let as_written = names.find_map(|name| link_text.strip_prefix(name).ok());
     // A program that asks for its working directory gets the canonical path.
-    as_written.or_else(|| text.strip_prefix(root.proc_fd_path().canonicalize().ok()?).ok())
+    as_written.or_else(|| link_text.strip_prefix(root.proc_fd_path().canonicalize().ok()?).ok())
 }
 
-pub(super) fn bad_link(link: &RelPath, text: &Path, reason: &'static str) -> FileError {
-    let target = text.to_string_lossy().chars().take(300).collect();
+pub(super) fn bad_link(link: &RelPath, link_text: &Path, reason: &'static str) -> FileError {
+    let target = link_text.to_string_lossy().chars().take(300).collect();
     FileError::BadLink { path: link.to_string(), target, reason }
 }

@@ -1,4 +1,6 @@
 //! Checks of a listing before and after its upload.
+//!
+//! A listing's `symlink_copies` are the copies that replace symlinks in the stored tree.
 
 use std::collections::HashMap;
 

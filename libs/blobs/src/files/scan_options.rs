@@ -84,12 +84,13 @@ impl ScanOptions {
         for path in links {
             let target = resolve_link(&root, &path, &self.root_aliases)?;
             let is_listed = listed.contains(&target);
-            let is_read = is_listed || scanner.listing.link_targets_outside_tree.contains(&target);
+            let is_target_scanned =
+                is_listed || scanner.listing.link_targets_outside_tree.contains(&target);
             if self.links == LinkPolicy::Keep && is_listed {
                 scanner.listing.links.push(TreeLink { path, target });
                 continue;
             }
-            if self.links == LinkPolicy::Deduplicate && is_read {
+            if self.links == LinkPolicy::Deduplicate && is_target_scanned {
                 continue;
             }
 
@@ -103,7 +104,7 @@ impl ScanOptions {
                 return Err(bad_link(&path, &root.read_link(&path)?, reason));
             }
 
-            if !is_read {
+            if !is_target_scanned {
                 scanner.add_file(target.clone(), &stat)?;
                 scanner.listing.link_targets_outside_tree.insert(target.clone());
             }

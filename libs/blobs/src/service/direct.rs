@@ -1,4 +1,7 @@
 //! The requests that hand out presigned URLs and verify what was uploaded to them.
+//!
+//! A *ticket* identifies an upload from its beginning to its end. An empty response tells the
+//! client to transfer through the coordinator instead.
 
 use std::sync::atomic::Ordering;
 

@@ -4,6 +4,8 @@
 //! the client's URL stops working when it does, so the bytes cannot change after they are verified.
 //! The coordinator reads them back, verifies them, and then writes the marker that makes the pack
 //! part of the store.
+//!
+//! A writer is *fenced* once another coordinator has taken over writing the store.
 
 use std::collections::HashMap;
 use std::sync::{MutexGuard, PoisonError};

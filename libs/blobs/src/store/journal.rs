@@ -41,7 +41,7 @@ struct GroupCommitState {
 type CommitResultSlot = Arc<Mutex<Option<Result<(), Arc<StoreError>>>>>;
 
 /// Approximate maximum size of one batch.
-const GROUP_BYTES: usize = 16 << 20;
+const BATCH_BYTES: usize = 16 << 20;
 
 impl GroupCommit {
     /// Adds `chunks` to the next batch and blocks until `write` has made that batch durable.
@@ -65,9 +65,9 @@ impl GroupCommit {
             }
 
             state.is_writing = true;
-            let (group, slots) = take_commit_group(&mut state.waiting);
+            let (batch, slots) = take_batch(&mut state.waiting);
             drop(state);
-            let result = write(&group).map_err(Arc::new);
+            let result = write(&batch).map_err(Arc::new);
 
             state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
             state.is_writing = false;
@@ -79,25 +79,25 @@ impl GroupCommit {
     }
 }
 
-fn take_commit_group(
+fn take_batch(
     waiting: &mut Vec<(Vec<Chunk>, CommitResultSlot)>,
 ) -> (Vec<Chunk>, Vec<CommitResultSlot>) {
     let mut bytes = 0;
     let count = waiting
         .iter()
         .take_while(|(chunks, _)| {
-            let fits = bytes < GROUP_BYTES;
+            let fits = bytes < BATCH_BYTES;
             bytes += chunks.iter().map(|chunk| chunk.data.len()).sum::<usize>();
             fits
         })
         .count();
 
-    let (mut group, mut slots) = (Vec::new(), Vec::new());
+    let (mut batch, mut slots) = (Vec::new(), Vec::new());
     for (chunks, slot) in waiting.drain(..count) {
-        group.extend(chunks);
+        batch.extend(chunks);
         slots.push(slot);
     }
-    (group, slots)
+    (batch, slots)
 }
 
 /// A journal that is open for appending.

@@ -1,4 +1,4 @@
-//! Copies a store to another location of either kind, even while the store is being written.
+//! Copies a store to another directory or bucket, even while the store is being written.
 //!
 //! Packs and the other files kept with the store are immutable once named, and stage cache files
 //! only grow. Most data can therefore be copied while the store is in use, in any number of

@@ -1,4 +1,6 @@
 //! One project's part of the store: its packs and the writer's work in progress.
+//!
+//! A `PackId` identifies a pack's content, and a `PackName` one stored copy of it.
 
 mod action_mirror;
 mod index_cache;

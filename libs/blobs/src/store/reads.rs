@@ -1,4 +1,7 @@
 //! The store's methods that read chunks and trees.
+//!
+//! Within [`BlobStore::without_waiting`], a thread must not wait for the bucket. It then gets a
+//! *non-waiting handle* to the store, with which it starts background jobs.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! The store's methods for the stage cache, which maps a task's cache key to its result.
+//!
+//! Only the process with the store's *write claim* may write. It has a *writer* for each project.
+//! A new leader is *catching up* while it still indexes the store.
 
 use std::sync::{Arc, PoisonError};
 

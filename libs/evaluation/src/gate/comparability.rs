@@ -1,4 +1,7 @@
 //! Checks that two models' results come from the same evaluation and can be compared.
+//!
+//! A *side* is one model with its results. A *target* is an example's true answer, a *cluster* a
+//! group of correlated examples, and an *error row* one on which the evaluation failed.
 
 use super::input::Side;
 use super::sample::{renumber_clusters, unequal_weights};

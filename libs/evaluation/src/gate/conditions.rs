@@ -1,6 +1,9 @@
 //! Expands a check into conditions (one per bound, baseline model and slice) and evaluates them.
 //!
 //! A baseline is the champion or the *anchor*: a fixed reference model that the gate does not move.
+//!
+//! A *slice* is the examples that have the same value in the check's `by` column. A *side* is one
+//! model with its results.
 
 use std::collections::BTreeMap;
 

@@ -169,6 +169,7 @@ impl<'a> Diff<'a> {
         self.largest_changes(-1.0, limit)
     }
 
+    /// `sign` is 1 for the examples that got worse, and -1 for those that got better.
     fn largest_changes(&self, sign: f64, limit: usize) -> Vec<ExampleChange> {
         let size = |example| Some((sign * self.loss(&self.change(example)?), example));
         let sizes = (0..self.candidate.table.len()).filter_map(size);

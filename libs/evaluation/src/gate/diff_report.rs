@@ -93,6 +93,7 @@ impl DiffReport<'_> {
             "candidate": self.labels[1],
             "check": self.check.name,
             "metric": self.check.metric,
+            // The per-example score's name, its better direction, and whether it is a proportion.
             "score": diff.score(),
             "goal": diff.goal(),
             "is_share": diff.is_share(),

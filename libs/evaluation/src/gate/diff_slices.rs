@@ -1,4 +1,7 @@
 //! Finds the slices in which a candidate lost most against a baseline model.
+//!
+//! A *slice* is the examples that have the same value in one column. Its *loss* is how much worse
+//! its mean score got.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,7 @@
 //! Evaluates one condition: computes its estimate, confidence interval and verdict.
+//!
+//! A *cluster* is a group of examples that are not independent. A *slice* holds the examples with
+//! one value in the check's `by` column. An *anchor* is a fixed older model version.
 
 use super::default_method::default_estimator;
 use super::estimator::Estimator;
@@ -17,7 +20,7 @@ use crate::stats::{Interval, Resamples};
 /// interval is as good and takes a fraction of the time.
 const DRAWS_MAX: u64 = 200_000_000;
 /// The smallest p value that a record holds.
-const LEVEL_MIN: f64 = 1e-9;
+const P_VALUE_MIN: f64 = 1e-9;
 
 /// The results on which a condition is evaluated.
 #[derive(Debug)]
@@ -215,7 +218,7 @@ impl ConditionSpec<'_> {
         };
         let finite = |number: f64| number.is_finite().then_some(number);
         let p_value_of =
-            |target| smallest_level(|tail| self.verdict(estimator.interval(tail)) == target);
+            |target| smallest_alpha(|tail| self.verdict(estimator.interval(tail)) == target);
         let counts =
             if is_share { sample.values().and_then(|values| values.paired_counts()) } else { None };
         let (candidate, champion) = figures::model_values(check.stat, sample);
@@ -315,10 +318,10 @@ impl ConditionSpec<'_> {
     }
 }
 
-/// Finds by bisection the smallest level at which the interval is decisive. Returns 1 if it is not
+/// Finds by bisection the smallest alpha at which the interval is decisive. Returns 1 if it is not
 /// decisive even at 0.5.
-fn smallest_level(is_decisive: impl Fn(f64) -> bool) -> f64 {
-    let (mut low, mut high) = (LEVEL_MIN, 0.5);
+fn smallest_alpha(is_decisive: impl Fn(f64) -> bool) -> f64 {
+    let (mut low, mut high) = (P_VALUE_MIN, 0.5);
     if !is_decisive(high) {
         return 1.0;
     }

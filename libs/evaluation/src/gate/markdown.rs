@@ -1,4 +1,7 @@
 //! Renders a gate decision as Markdown, for a pull request comment.
+//!
+//! A condition's `level` is its confidence level. Its *slack* is how far its estimate lies on the
+//! good side of its bound.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;

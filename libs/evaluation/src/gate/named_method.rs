@@ -1,4 +1,6 @@
 //! Applies the interval method that a check names with `method:`.
+//!
+//! The *tested values* are the candidate's, minus the baseline's if two models are compared.
 
 use super::estimator::Estimator;
 use super::sample::{ConditionSample, Values};
@@ -33,9 +35,11 @@ pub(crate) fn named_estimator(
             None => MeanSummary::of(&values.tested_values())
                 .filter(|summary| summary.sd > 0.0)
                 .map(Estimator::T),
-            Some((groups, count)) => ClusteredMean::of(&values.tested_values(), groups, *count)
-                .filter(|mean| mean.se > 0.0)
-                .map(Estimator::ClusteredT),
+            Some((cluster_of_example, cluster_count)) => {
+                ClusteredMean::of(&values.tested_values(), cluster_of_example, *cluster_count)
+                    .filter(|mean| mean.se > 0.0)
+                    .map(Estimator::ClusteredT)
+            }
         },
         // The default estimator already is this method.
         MethodName::Clustered | MethodName::OrderStatistics => None,
@@ -105,11 +109,12 @@ fn bootstrap(
 
     let n = tested_values.len();
     let weights = sample.weights.clone().unwrap_or_else(|| vec![1.0; n]);
-    let (groups, count) = sample.clusters.clone().unwrap_or_else(|| ((0..n).collect(), n));
-    let (mut numerators, mut denominators) = (vec![0.0; count], vec![0.0; count]);
-    for ((value, weight), group) in tested_values.iter().zip(&weights).zip(&groups) {
-        numerators[*group] += value * weight;
-        denominators[*group] += weight;
+    let (cluster_of_example, cluster_count) =
+        sample.clusters.clone().unwrap_or_else(|| ((0..n).collect(), n));
+    let (mut numerators, mut denominators) = (vec![0.0; cluster_count], vec![0.0; cluster_count]);
+    for ((value, weight), cluster) in tested_values.iter().zip(&weights).zip(&cluster_of_example) {
+        numerators[*cluster] += value * weight;
+        denominators[*cluster] += weight;
     }
     Bootstrap::of(&RatioOfSums::ratio(numerators, denominators), resamples)
 }

@@ -1,4 +1,7 @@
 //! Summarizes a gate decision in one short line per check, for lists, events and commit statuses.
+//!
+//! A check has *conditions*: absolute bounds, or *margins* by which the candidate may be worse than
+//! the champion or the *anchor*, a fixed version. A *slice* is a subset of the examples.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
 //! Renders a gate decision as plain text for a terminal.
+//!
+//! A condition's *baseline* is the champion or the *anchor*, a fixed older model. The condition's
+//! `champion` field holds the value of either.
 
 use std::fmt::Write as _;
 

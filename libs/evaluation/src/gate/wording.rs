@@ -97,6 +97,7 @@ impl ExampleChange {
 
 impl SliceChange {
     /// Formats the baseline model's mean, the candidate's, and their difference.
+    /// `is_share` says that the means are proportions, such as accuracy.
     pub fn figures(&self, is_share: bool) -> [String; 3] {
         [
             format::value(self.baseline, is_share),

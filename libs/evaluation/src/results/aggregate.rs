@@ -50,6 +50,7 @@ pub(crate) fn aggregate(
 
     let mut metrics = BTreeMap::new();
     let mut probabilities = Vec::new();
+    // The columns by whose values a check can group the examples.
     let mut slice_columns = BTreeMap::new();
     for (index, (column, usage)) in rows.columns.iter().zip(usages).enumerate() {
         if let ColumnUsage::Metric { .. } = usage {
@@ -78,11 +79,17 @@ pub(crate) fn aggregate(
     probabilities.sort_by_key(|column| &column.name);
 
     let truth = rows.column_with_role(Role::Truth);
-    let kind = LabelKind::of(rows.sorted.iter().filter_map(|row_ref| truth?.get(*row_ref)));
-    let targets = attributes::targets(&rows, &ids, kind, &mut notes.warnings)?;
+    let label_kind = LabelKind::of(rows.sorted.iter().filter_map(|row_ref| truth?.get(*row_ref)));
+    let targets = attributes::targets(&rows, &ids, label_kind, &mut notes.warnings)?;
     let clusters = attributes::clusters(&rows, &ids, &mut notes.warnings)?;
-    let derived =
-        derive(&rows, kind, &probabilities, options.error_rows, &mut metrics, &mut notes.warnings);
+    let derived = derive(
+        &rows,
+        label_kind,
+        &probabilities,
+        options.error_rows,
+        &mut metrics,
+        &mut notes.warnings,
+    );
 
     notes.warnings.extend(shadowing_warnings(&metrics, &derived));
     notes.warnings.extend(coverage_warnings(&rows, &metrics));

@@ -1,6 +1,8 @@
 //! Reads what belongs to an example whatever the model: its weight, target and cluster.
 //!
 //! A cluster is a group of correlated examples. An error row records that the model gave no answer.
+//!
+//! The *target* is the ground truth, or a hash of it.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

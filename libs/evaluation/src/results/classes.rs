@@ -1,4 +1,7 @@
 //! Compares predicted labels with the ground truth, and notices when they are spelled differently.
+//!
+//! A *label* is one row's true or predicted answer. It names one *class*, or several if it is a
+//! list. An *indicator* list has a 0 or 1 for each class. Messages call the true labels *targets*.
 
 use std::collections::BTreeMap;
 

@@ -47,9 +47,11 @@ impl Table {
 
         feed_numbers(&mut hasher, self.weights.as_deref().unwrap_or_default());
         feed_indices(&mut hasher, self.clusters.as_deref().unwrap_or_default());
+        // The starts group rows into answers, and answers into examples.
         feed_indices(&mut hasher, &self.rows.answer_starts);
         feed_indices(&mut hasher, &self.rows.example_starts);
         feed_flags(&mut hasher, &self.has_error_row);
+        // The examples whose rows were all removed by `error-rows: drop`.
         feed_flags(&mut hasher, &self.dropped);
         if let Ok(predictions) = &self.derived.predictions {
             feed_predictions(&mut hasher, predictions);

@@ -1,4 +1,7 @@
 //! Merges the columns of all files by role or name, and sorts their rows by example.
+//!
+//! A column's *role* is its meaning, such as the ID or the target. A *metadata* column describes
+//! the examples, and is never a metric. The *index* column is the unnamed one of pandas and R.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -216,5 +216,6 @@ fn store_outcomes(derivation: &mut Derivation<'_>, outcome_of: impl Fn(usize) ->
     derivation.metric_values.entry("correct").or_insert(correct);
     derivation.metric_values.extend([("brier", brier), ("log_loss", loss)]);
     derivation.predictions.predicted.get_or_insert(labels);
+    // The metric `correct` now exists, so its absence needs no explanation.
     derivation.no_correct_reason = None;
 }

@@ -1,4 +1,7 @@
 //! The aggregated results table: one row per example, sorted by ID.
+//!
+//! An *error row* is a row of a file that has no answer. A *cluster* is a group of examples that
+//! are not independent, and a *slice* is the examples that share a text column's value.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -30,6 +33,7 @@ pub struct Table {
     pub(crate) error_share_max: f64,
     pub(crate) missing_policy: Missing,
     pub(crate) notes: TableNotes,
+    /// The files' rows before aggregation; an example may have several.
     pub(super) rows: Rows,
     pub(super) derived: DerivedPredictions,
     /// Each text column's index in `rows`, and its number of distinct values.

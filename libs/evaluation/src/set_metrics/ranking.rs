@@ -2,6 +2,9 @@
 //!
 //! Only the positives' scores are sorted, and each negative is located among them. Memory therefore
 //! grows with the number of positives, not with the rows times the classes.
+//!
+//! An *error row* has no prediction, and ranks as badly as possible. A class's *support* is the
+//! total weight of its rows. The *levels* are the distinct scores of the positives.
 
 use runyard_types::Average;
 

@@ -8,6 +8,7 @@ use crate::results::Predictions;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Row {
     index: u32,
+    /// The example's position among the selected examples.
     example: u32,
     pub(super) weight: f64,
 }

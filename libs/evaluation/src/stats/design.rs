@@ -3,6 +3,9 @@
 //! Every estimate is described by its *influences*: one number per example, such that the
 //! estimate's error is approximately their sum. For a mean, an example's influence is its share of
 //! the weight times its distance from the mean.
+//!
+//! A *unit* is a cluster, or a single example if there are no clusters. `tail` is the probability
+//! that an interval leaves out on each side.
 
 use super::dist::{normal_quantile_upper, student_quantile_upper};
 

@@ -5,6 +5,8 @@
 //! uses the variance that the estimate would have if the bound were the truth: moving the truth by
 //! δ takes δ / step more bad values, each of which moves the estimate by `step` (its *influence*).
 //! They add step · δ to the variance.
+//!
+//! *Units* are the independent observations: examples, or clusters of them.
 
 use super::design::{SampleDesign, Spread};
 use super::dist::{normal_quantile_upper, student_quantile_upper};
@@ -19,6 +21,7 @@ pub(crate) const DISCRETE_STEP_FACTOR: f64 = 1.11;
 pub(crate) struct ScoreInterval {
     pub(crate) estimate: f64,
     variance: f64,
+    /// The degrees of freedom.
     df: f64,
     /// The influence of one unseen value that would lower the estimate, and of one that would raise it.
     steps: [f64; 2],

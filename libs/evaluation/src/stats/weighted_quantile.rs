@@ -1,14 +1,15 @@
 //! Intervals for quantiles with weights or clusters, and for the difference of paired quantiles.
 //!
-//! An example's *influence* is how far it moves an estimate.
+//! An example's *influence* is how far it moves an estimate. A *unit* is a cluster, or an example
+//! if there are no clusters. `tail` is the probability that an interval leaves out on each side.
 
 use super::design::{PRIOR_ERRORS, SampleDesign};
 use super::dist::beta_cdf;
 use super::interval::Interval;
 use super::order::quantile;
 
-/// Below this effective size, interpolating between counts passes too often, so they are rounded
-/// outwards.
+/// Below this effective size, fractional counts give intervals that are too narrow, so the counts
+/// are rounded outwards.
 const INTERPOLATED_SIZE_MIN: f64 = 4.5;
 
 /// A quantile and its order-statistic interval at the effective sample size (Woodruff 1952).

@@ -1,4 +1,7 @@
 //! Observed values, and the yes-or-no events on them whose frequencies the tests compare.
+//!
+//! A *label* is a text value, such as a predicted class. The statistical tests compare a
+//! deployment's *new* revision with the *old* one that it replaces.
 
 use std::fmt;
 

@@ -57,6 +57,7 @@ impl RevisionMonitor {
         let counts_more_errors = spec.settings.feedback.is_none()
             && predecessor.is_some_and(|old| old.spec.settings.feedback.is_some());
         if !counts_more_errors && let Some(predecessor) = predecessor {
+            // `new` counts a monitor's own revision, and `old` the one that it is compared with.
             errors.old = predecessor.errors.new;
         }
 

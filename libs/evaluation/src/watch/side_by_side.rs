@@ -1,5 +1,8 @@
 //! Compares two revisions while each observation is assigned to one of them at random. A [`Shift`]
 //! is the claim that an event is more or less frequent for the new revision.
+//!
+//! An *event* is a yes-or-no property of a value, such as being slow. An *e-value* is the wealth
+//! from betting on a shift: it starts at 1, and a large one is evidence for the shift.
 
 use super::bet::BettingTest;
 use super::event::{Event, Shift, WatchValue};

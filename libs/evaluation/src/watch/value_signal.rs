@@ -1,6 +1,9 @@
 //! The tests of one latency, feedback score or response field through a revision's life: side by
 //! side with the old revision while traffic is *split*, and then, serving alone (*solo*), against
 //! frozen samples of the old revision and of its own start.
+//!
+//! Those samples are the *baseline*. An *e-value* measures a test's evidence of a change, and
+//! `alpha` is the signal's false-alarm rate.
 
 use serde::{Deserialize, Serialize};
 

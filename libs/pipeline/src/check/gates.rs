@@ -1,4 +1,7 @@
 //! Checks that each gate refers to an evaluation and promotes only the model that was evaluated.
+//!
+//! `against` names the baseline model. With `IfNone::Absolute`, a gate whose baseline does not
+//! exist yet relies on the checks that need none.
 
 use super::{conditions, metrics};
 use crate::codes::Code;

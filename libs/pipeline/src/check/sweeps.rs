@@ -1,4 +1,6 @@
 //! Resolves and checks references to sweeps, such as `search.best.model` and `search.top(3)`.
+//!
+//! A *link* is one stage's reference to another stage, its *target*.
 
 use std::collections::{BTreeMap, BTreeSet};
 

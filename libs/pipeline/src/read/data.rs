@@ -279,6 +279,7 @@ fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option
     }
 
     let fields = cx.fields(node, &OUTPUT)?;
+    // Which of a gang's workers supply the output.
     let from = fields.get("from").and_then(|node| cx.choice(node, "`from`", COLLECT_CHOICES));
     let exclude = fields.get("exclude").map(|node| read_exclude(cx, node)).unwrap_or_default();
     let kind = match fields.get("type") {

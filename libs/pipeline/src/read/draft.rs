@@ -84,7 +84,9 @@ pub(crate) struct StageLink {
 pub(crate) enum TrialReference {
     BestOutput,
     BestParam(String),
+    /// The best trial's value of the tuned metric.
     BestValue,
+    /// This many of the best trials.
     Top(u32),
 }
 

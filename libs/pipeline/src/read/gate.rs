@@ -149,6 +149,7 @@ fn read_against(
             &[("absolute", IfNone::Absolute), ("block", IfNone::Block)];
         cx.choice(node, "`if-none`", CHOICES)
     });
+    // `stored: allow` accepts the baseline's results from another evaluation.
     let allows_stored =
         fields.get("stored").and_then(|node| cx.choice(node, "`stored`", &[("allow", true)]));
     let model = fields.require(cx, "model").and_then(|node| read_model(cx, node));

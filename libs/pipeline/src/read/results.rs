@@ -1,5 +1,7 @@
 //! Parses `results:`, which says where an evaluation writes its per-example results and how to
 //! interpret them.
+//!
+//! An *error row* is one in which the evaluation reported an error instead of an answer.
 
 use std::collections::BTreeMap;
 

@@ -32,6 +32,7 @@ const DEFAULT_LABEL: &str = "runyard";
 
 const FORKS: &[(&str, Forks)] =
     &[("never", Forks::Never), ("ask", Forks::Ask), ("allow", Forks::Allow)];
+/// What to do about scheduled times that passed without a run.
 const MISSED: &[(&str, Missed)] = &[("once", Missed::Once), ("skip", Missed::Skip)];
 
 /// Parses `triggers:`. The parameters in `draft` must already be read.

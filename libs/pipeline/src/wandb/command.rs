@@ -1,4 +1,6 @@
 //! Converts a W&B sweep's `command` and its macros into a shell command.
+//!
+//! The result is a list of *pieces*: stretches of shell code that are joined to form `run:`.
 
 use runyard_text::shell_quote;
 

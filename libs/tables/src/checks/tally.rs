@@ -1,4 +1,6 @@
 //! Decides one check from the profiles of its files.
+//!
+//! A *profile* summarizes a file's columns. In an *untyped* file, such as CSV, all cells are text.
 
 use std::collections::{BTreeMap, BTreeSet};
 

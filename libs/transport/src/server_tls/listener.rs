@@ -187,7 +187,7 @@ async fn accept_loop(
     ready: mpsc::Sender<TlsConn>,
     limits: ListenerLimits,
 ) {
-    let half_open = HandshakeLimiter::new(limits.half_open_per_ip, limits.half_open);
+    let handshake_limiter = HandshakeLimiter::new(limits.half_open_per_ip, limits.half_open);
     let queue = AcceptQueue {
         anonymous_limiter: FairLimiter::new(limits.anonymous_per_ip, limits.anonymous),
         rejected_count: Arc::default(),
@@ -214,7 +214,7 @@ async fn accept_loop(
             }
         };
 
-        let Some(mut slot) = half_open.admit(peer.ip()) else {
+        let Some(mut slot) = handshake_limiter.admit(peer.ip()) else {
             tracing::debug!(%peer, "rejected connection: too many pending handshakes from this address");
             continue;
         };

@@ -16,7 +16,7 @@ use crate::summary::ReleaseCounts;
 #[derive(Debug, Clone, Default)]
 pub(super) struct PassedCheck {
     /// Whether a gate has promoted to the alias since it was created.
-    was_recently_preempted: bool,
+    is_protected: bool,
     /// The pipeline of the first such gate, unless that was before the upgrade.
     owner: Option<PipelineName>,
     /// The last run whose stage with `approval:` has deployed to production since that was created.
@@ -58,7 +58,7 @@ impl PassedCheck {
 
     fn record(&mut self, seen: &Observation<'_>) {
         if champion_in(seen.after).is_none() {
-            (self.was_recently_preempted, self.owner) = (false, None);
+            (self.is_protected, self.owner) = (false, None);
         }
 
         // The upgrade cannot read an archived run's `approval:`. The next run that asks restores it.
@@ -111,8 +111,8 @@ impl PassedCheck {
             _ => return Err(format!("the gate of {run} succeeded without a pass or an approval")),
         }
 
-        if !self.was_recently_preempted {
-            self.was_recently_preempted = true;
+        if !self.is_protected {
+            self.is_protected = true;
             self.owner = seen.has_rules().then(|| run.pipeline.clone());
         }
         Ok(())
@@ -126,14 +126,14 @@ impl PassedCheck {
     ) -> Result<(), String> {
         let Some(request) = seen.alias_request() else { return Ok(()) };
         let Some(run) = request.run else {
-            if self.was_recently_preempted && !request.is_override {
+            if self.is_protected && !request.is_override {
                 return Err("a person moved the protected alias without a reason".to_owned());
             }
             self.may_follow &= !seen.has_champion_changed();
             return Ok(());
         };
 
-        if self.was_recently_preempted || ledger.runs.get(run).is_some_and(|run| run.has_gate) {
+        if self.is_protected || ledger.runs.get(run).is_some_and(|run| run.has_gate) {
             if seen.has_champion_changed() {
                 return Err(format!("a stage of {run} moved the alias of a gate"));
             }

@@ -65,6 +65,7 @@ impl CapturedSnapshot {
                 }
             }
 
+            // These two roles are the training state, which the stage needs to resume.
             if matches!(role, FileRole::Weights | FileRole::Data) {
                 return Ok(None);
             }

@@ -1,5 +1,6 @@
 //! The manifest of a saved checkpoint directory: what its tree cannot express, and how the parts of
-//! a gang are merged.
+//! a gang are merged. A *part* is what one worker saved. A path's *shape* ignores step numbers, so
+//! the *step directories* `checkpoint-100` and `checkpoint-200` have the same one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;

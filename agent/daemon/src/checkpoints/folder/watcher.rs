@@ -1,5 +1,8 @@
 //! Drives the snapshots of one worker: scans its checkpoint directory, uploads what the tracker
 //! plans, and reports the results.
+//!
+//! A *save* is the set of files that the stage writes at one time. A *snapshot* is the copy of the
+//! directory that is uploaded as a checkpoint, and its `step` is its name.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -99,7 +102,7 @@ impl FolderWatcher {
         let scanner = FolderScanner::new(&ctx.work_dir, path);
         Self {
             scanner: Arc::new(Mutex::new(scanner)),
-            tracker: FolderTracker::new(manifest, position(ctx)),
+            tracker: FolderTracker::new(manifest, gang_position(ctx)),
             index,
             scan_time: Duration::ZERO,
             planned_ms: 0,
@@ -246,7 +249,7 @@ impl FolderWatcher {
         // The clock may step backwards, but later checkpoints must count as newer.
         let saved_ms = saved_ms.max(self.index.saved.last().map_or(0, |(.., last_ms)| last_ms + 1));
         self.index.saved.push((step, tree.root, bytes, saved_ms));
-        let keep = match position(ctx) {
+        let keep = match gang_position(ctx) {
             GangPosition::Alone => {
                 ctx.spec().checkpoints.as_ref().map_or(1, |rule| rule.keep as usize)
             }
@@ -290,7 +293,7 @@ impl FolderWatcher {
         let warning = self.final_warning().or(overdue).or_else(empty).unwrap_or_default();
 
         let mut status = CheckpointStatus { warning, ..CheckpointStatus::default() };
-        if position(ctx) != GangPosition::Alone {
+        if gang_position(ctx) != GangPosition::Alone {
             // Rounded down, so that the report does not change with every scan.
             let rounded = |ms: u64| if ms < 2_000 { ms - ms % 250 } else { ms - ms % 2_000 };
             status.interval_ms = rounded(self.tracker.save_interval_ms(now_ms).min(900_000));
@@ -310,7 +313,7 @@ impl FolderWatcher {
     }
 }
 
-fn position(ctx: &CheckpointContext) -> GangPosition {
+fn gang_position(ctx: &CheckpointContext) -> GangPosition {
     let spec = ctx.spec();
     match (spec.nnodes, spec.rank) {
         (0 | 1, _) => GangPosition::Alone,

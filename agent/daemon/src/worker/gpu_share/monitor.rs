@@ -1,4 +1,7 @@
 //! Checks each new sample of a shared device, and stops the workers that exceed their shares.
+//!
+//! A *share* is the fraction of a device that a worker holds. A *foreign* process belongs to none
+//! of the device's workers. A worker is *crowded* if others leave it less memory than its share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

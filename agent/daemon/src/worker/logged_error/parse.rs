@@ -1,4 +1,6 @@
 //! Finds the error that ended a worker among the last lines of its log.
+//!
+//! A *rank* is one process of a distributed job, and its *peers* are the other ranks.
 
 use runyard_proto::agent::LoggedError;
 use runyard_text::shorten;

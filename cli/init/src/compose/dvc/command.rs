@@ -103,6 +103,7 @@ impl DvcImporter<'_> {
                         .any(|(path, key)| path == file && is_under(&variable.key, key))
                         || stages.iter().any(|stage| stage.dependencies.contains(file))
                         || source.contains(name)
+                        // `dvc.api.params_show()` reads the parameter files without naming them.
                         || source.contains("params_show")
                 });
                 let is_usable = !is_read_from_file

@@ -88,14 +88,14 @@ impl DvcImporter<'_> {
                 })
         };
         let ignored = self.repository.git_ignored.iter().map(|path| path.trim_end_matches('/'));
-        let tracked = self.project.tracked_data.iter().map(String::as_str);
+        let dvc_tracked = self.project.tracked_data.iter().map(String::as_str);
         let overlaps_output = |path: &&str| {
             self.outputs
                 .iter()
                 .any(|output| is_within(path, &output.path) || is_within(&output.path, path))
         };
 
-        tracked
+        dvc_tracked
             .chain(ignored.filter(|path| !is_hidden(path)))
             .filter(|path| is_inside(path, folder) && !overlaps_output(path))
             .map(str::to_owned)

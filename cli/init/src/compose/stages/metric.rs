@@ -1,4 +1,7 @@
 //! Chooses the gate's metric, and finds the result columns that it is computed from.
+//!
+//! A *role* is a column's meaning: the truth, the prediction or a score. `correct` is the metric
+//! that says whether an example's prediction is right.
 
 use runyard_types::{KnownMetric, SetMetric};
 

@@ -50,6 +50,8 @@ impl PipelineComposer<'_> {
         let name = self.name;
         self.current_stage = "serve";
 
+        // What an option means depends on whether its script writes a model. A server only reads
+        // one.
         let has_option = |option_role| {
             script.options.iter().any(|option| role(option, WRITES_NO_MODEL) == option_role)
         };

@@ -16,6 +16,7 @@ impl PipelineComposer<'_> {
         self.notes.extend(sweep.notes.iter().cloned());
 
         self.write_line("  search:");
+        // The gaps are what could not be carried over from W&B or must be checked.
         for message in &sweep.gaps {
             self.add_todo(KEY_INDENT, message);
         }

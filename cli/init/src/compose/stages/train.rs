@@ -79,6 +79,8 @@ impl PipelineComposer<'_> {
     fn is_in_use(&self, script: &Script, folder: &str) -> bool {
         let repository = self.repository;
         let is_needed = |path: &str| {
+            // `indirect_writes` are written by imported modules, or named in the script's
+            // configuration.
             path.ends_with(".py")
                 || script.mentions_path(path)
                     && !script

@@ -137,6 +137,7 @@ impl Printable for BackupList {
 
         let mut table = Table::new(columns, self.empty_message.clone());
         for backup in &self.list.items {
+            // `trouble` says why the file is unusable, and is empty otherwise.
             let saved = match backup.trouble.as_str() {
                 "" => Cell::time(options, backup.saved_ms),
                 _ => Cell::state("damaged"),

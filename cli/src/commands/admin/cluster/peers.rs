@@ -1,5 +1,8 @@
 //! Renders the cluster status: a table of coordinators, with the values they all share summarized
 //! below it.
+//!
+//! In the status, `trouble` describes a problem and is empty without one. A disk that is `away` is
+//! unavailable, and a `log_disk` holds a coordinator's Raft log.
 
 use runyard_client::CommandContext;
 use runyard_errors::Result;

@@ -1,4 +1,7 @@
 //! `runyard storage check`: verifies the blob store, and shows what its damage affects.
+//!
+//! The report's `items` are the problems. The kind `store` concerns the store as a whole, and a
+//! problem's `subject` is the name of its pack, if that is known.
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};

@@ -1,5 +1,7 @@
 //! Prints repositories: their settings, last poll, problems and trigger decisions. A decision records
 //! why a commit did or did not start a run.
+//!
+//! In the settings, `api` is the URL of the forge's API, and `link` that of the web UI.
 
 use runyard_errors::Result;
 use runyard_output::{

@@ -88,6 +88,7 @@ async fn fetch_listing(
     reference: &DatasetRef,
 ) -> Result<(String, VersionListing)> {
     let version = super::resolve_version(client, reference).await?;
+    // `in_place` is the bucket or mount that holds the data, or empty if the blob store does.
     let listing = match version.in_place.as_str() {
         "" => VersionListing::Stored(client.tree_listing(&version.root).await?),
         location => VersionListing::InPlace(read_manifest(client, &version.root, location).await?),

@@ -1,6 +1,9 @@
 //! Views of the list of datasets, of a dataset and of a version.
 //!
 //! A version's `in_place` is where its data stays, and is empty if that was uploaded instead.
+//!
+//! A version is `outdated` if a newer run had already registered one. A dataset's `triggers` are
+//! the pipelines that a new version starts.
 
 use runyard_errors::Result;
 use runyard_output::{

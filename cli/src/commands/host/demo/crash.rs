@@ -57,6 +57,7 @@ pub(super) async fn crash_coordinator(
 pub(super) async fn check_trials(demo: &DemoContext<'_>, follower: &RunFollower) -> Result<u32> {
     let sweep = follower.stage("train").and_then(|stage| stage.sweep.as_ref());
     let sweep = sweep.ok_or_else(|| failed_expectation("the `train` stage is not a sweep"))?;
+    // Unlike `finished`, `complete` leaves out the stopped, failed and abandoned trials.
     let (planned, complete) = (sweep.planned, sweep.complete);
     ensure(complete == planned, || format!("{complete} of {planned} trials completed"))?;
 

@@ -139,6 +139,7 @@ impl RunFollower {
 
     fn report_stages(&mut self) -> Result<()> {
         for stage in &self.run.stages {
+            // A task's `trial` is its status as a sweep's trial.
             for trial in stage.tasks.iter().filter(|task| task.trial == "complete") {
                 let summary = trial_summary(stage, trial);
                 if self.printed_summaries.insert(trial.key.clone(), summary.clone()).is_none() {

@@ -191,6 +191,7 @@ pub(super) async fn reject_worse_model(demo: &DemoContext<'_>) -> Result<StepSum
     )?;
 
     let revisions_before = demo.deployment().await?.revisions.len();
+    // `starved` is the example's model that trains on too little data.
     let change =
         Change { subject: "Train on less data", is_sweep: false, params: &[("model", "starved")] };
     let run = demo.start_run(&change).await?;
@@ -423,6 +424,10 @@ fn ensure_succeeded(run: &v1::Run) -> Result<()> {
 fn describe_traffic(stats: &TrafficStats) -> String {
     format!(
         "of {} requests, {} succeeded, {} returned an HTTP error, and {} got no response or a wrong one ({})",
-        stats.sent, stats.succeeded, stats.error_responses, stats.lost_or_wrong, stats.last_lost_reason
+        stats.sent,
+        stats.succeeded,
+        stats.error_responses,
+        stats.lost_or_wrong,
+        stats.last_lost_reason
     )
 }

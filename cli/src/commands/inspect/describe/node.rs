@@ -20,6 +20,7 @@ pub(crate) struct NodeView(pub(crate) v1::Node);
 fn describe_self_test(check: &v1::DeviceCheck, options: &RenderOptions) -> String {
     let ago = age(options.now_ms, check.at_ms);
     match (check.passed, check.copied_bytes_per_second) {
+        // Any result but a measured pass is shown by its description, `found`.
         (Some(true), Some(copy_rate)) => format!("{ago} ago, copy {}/s", bytes(copy_rate)),
         _ => format!("{ago} ago: {}", check.found),
     }
@@ -60,10 +61,11 @@ fn describe_links(device: &v1::Device, devices: &[v1::Device]) -> String {
 }
 
 /// Summarizes how much of a shared device is allocated. The shares are listed below the table.
-fn summarize_shares(device: &v1::Device, busy: &str) -> String {
+fn summarize_shares(device: &v1::Device, outside_use: &str) -> String {
     let shares = runyard_output::count(device.shares.len() as u64, "share");
-    let busy = if busy.is_empty() { String::new() } else { format!(", busy ({busy})") };
-    format!("{} in {shares}{busy}", gpu_amount(allocated_thousandths(device)))
+    let outside_use =
+        if outside_use.is_empty() { String::new() } else { format!(", busy ({outside_use})") };
+    format!("{} in {shares}{outside_use}", gpu_amount(allocated_thousandths(device)))
 }
 
 /// Describes each share of a device: its worker, its size and its memory use.

@@ -179,6 +179,7 @@ impl RunView {
             pairs.join(" ")
         };
         let metrics = task.metrics.iter().map(|(name, value)| (name, number(*value))).collect();
+        // The `KEY=VALUE` pairs that the task wrote to `$RUNYARD_OUTPUT`.
         let values = task.values.iter().map(|(name, value)| (name, value.clone())).collect();
         let outputs: Vec<String> = task
             .outputs
@@ -204,6 +205,7 @@ impl RunView {
             ("  outputs", outputs.join(", ")),
             ("  cache", task.cache_reason.clone()),
             ("  content key", abbreviate(&task.content_key)),
+            // How far the logs are stored: `none`, `sealing` or `sealed`.
             ("  logs", task.logs.clone()),
         ]);
         let attempts: String = if hides_attempts {

@@ -194,6 +194,7 @@ impl Printable for DeploymentView {
                 Cell::new(&revision.run),
                 Cell::new(&revision.image),
                 Cell::new(commits.join(", ")),
+                // The requests refused because of overload.
                 Cell::new(revision.rejected),
             ]);
         }

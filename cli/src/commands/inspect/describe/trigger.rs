@@ -64,6 +64,7 @@ pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
         };
         facts.push(("reads", run.pinned.iter().map(describe_pin).collect::<Vec<_>>().join(", ")));
     }
+    // `registered` says what became of each output that has `register:`.
     facts.extend(
         run.registered.iter().map(|(output, outcome)| ("output", format!("{output}: {outcome}"))),
     );
@@ -97,6 +98,7 @@ fn describe_event(trigger: &v1::Trigger) -> String {
             };
             format!("version {} of {}{causes}", trigger.data_version, trigger.data)
         }
+        // For an alarm, the data fields name the deployment and its revision.
         "alarm" => format!("{}, revision {}", trigger.data, trigger.data_version),
         kind => format!("{kind} on {}", short_ref(&trigger.r#ref)),
     };

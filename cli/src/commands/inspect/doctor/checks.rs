@@ -155,6 +155,7 @@ fn check_blob_store(store: v1::DiskRoom) -> HostCheck {
             let free = format!("{} free for code and results", bytes(store.free_bytes));
             HostCheck::ok("blobs disk", free)
         }
+        // `away` means unreachable.
         ("", "away") => HostCheck::fail(
             "blobs disk",
             "the coordinator cannot access its blob directory: code, logs and results are blocked",

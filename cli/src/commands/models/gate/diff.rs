@@ -71,6 +71,7 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
     slices.retain(|slice| columns.contains(&slice.column));
 
     // Markdown is often posted publicly, so by default it has only the columns that the gate names.
+    // A slice is the examples that share a column's value. `by` is what the check slices by.
     let slice_columns = record.spec.show.iter().chain(&check.by);
     let slice_columns: Vec<&str> =
         slice_columns.filter_map(|name| find_column(&available, name)).collect();

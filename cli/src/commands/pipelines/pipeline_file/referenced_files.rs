@@ -33,6 +33,7 @@ pub(super) fn missing(
                     "stage `{}` needs `{path}` {purpose}, but it does not exist",
                     stage.name
                 ),
+                // `file.files` has the place in the pipeline file that mentions each path.
                 labels: file.files.get(path).cloned().into_iter().collect(),
                 help: Some(match folder.join(path).symlink_metadata() {
                     Ok(_) => "it is a broken symlink".into(),

@@ -35,6 +35,7 @@ impl RunComparison {
             let Some(run) = summary else { return String::new() };
             let label_uses = summaries().flatten().filter(|other| other.label == run.label).count();
             let has_name = run.mlflow.is_some() && !run.label.is_empty() && label_uses == 1;
+            // `target` is the name by which commands address the run.
             if has_name { run.label.clone() } else { run.target.clone() }
         });
         labels.collect()

@@ -1,5 +1,7 @@
 //! Implements `--tail`. The coordinator sends at least the requested number of lines per worker,
 //! and the client trims the excess. A progress bar counts as one line, in its last state.
+//!
+//! In a record, `cut_bytes` counts output that was dropped, and `end` marks the end of the log.
 
 use std::collections::{BTreeMap, VecDeque};
 

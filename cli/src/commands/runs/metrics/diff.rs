@@ -114,6 +114,7 @@ impl Printable for MetricsDiff {
             json!({ "task": task, "metric": metric, "a": a, "b": b, "change": change })
         });
         let items: Vec<Value> = items.collect();
+        // `index` is a list's Raft log index, or 0 if it has none.
         Ok(
             json!({ "api_version": "runyard.v1", "index": 0, "a": self.a, "b": self.b, "items": items }),
         )

@@ -134,6 +134,7 @@ impl Printable for FoundRuns {
     }
 
     fn names(&self) -> Vec<String> {
+        // `target` is a pipeline run's name or an MLflow run's ID.
         self.response.items.iter().map(|item| item.target.clone()).collect()
     }
 

@@ -60,6 +60,7 @@ pub(super) async fn state(folder: &Path) -> Result<v1::Git, NoGitState> {
 
 /// Returns the checked-out commit and its nearest ancestors, or `None` if git cannot list them.
 pub(super) async fn commit_log(folder: &Path) -> Option<v1::CommitLog> {
+    // The commit and the 256 ancestors that the coordinator records.
     let log =
         git(folder, &["rev-list", "--timestamp", "--max-count=257", "HEAD", "--"]).await.ok()?;
     let shallow = git(folder, &["rev-parse", "--is-shallow-repository"]).await.ok()? == "true";

@@ -180,6 +180,7 @@ impl RunReport {
                 ));
             }
         }
+        // `record` is the digest of the stored decision.
         for gate in self.gates.iter().filter(|gate| !gate.record.is_empty()) {
             facts.push(format!("decision record {}", abbreviate(&gate.record)));
         }

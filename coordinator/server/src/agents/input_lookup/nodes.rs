@@ -177,6 +177,7 @@ async fn verify_digest_on_all_nodes(
             FingerprintSubject::Git(_) => "the commit differs",
         };
         let mut reason = format!("{difference} between node {node} and node {first_node}");
+        // `content` says whether the fingerprint hashes the files' contents or only their metadata.
         if matches!(query.subject, FingerprintSubject::Mount { content: false, .. }) {
             reason.push_str(
                 " (with `digest: true`, copies that differ only in timestamps are equal)",
@@ -277,6 +278,7 @@ async fn look_up_on_node(
         }
     }
 
+    // A ticket matches the agent's reports to this request.
     let request = |ticket| to_agent::Message::Survey(SurveyRequest { ticket, ..lookup_request });
     let mut ticket = ctx
         .fingerprint_lookups

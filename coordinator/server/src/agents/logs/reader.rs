@@ -1,5 +1,8 @@
 //! Reads a worker's log from an offset to its end, from both sealed segments and the agent's live
 //! tail.
+//!
+//! *Sealed* segments are in the blob store. The agent *claims* a tail request by opening a stream
+//! with the request's ticket.
 
 use std::time::Duration;
 

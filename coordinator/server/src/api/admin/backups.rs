@@ -24,8 +24,9 @@ use crate::context::ServerContext;
 
 /// Returns the backup schedule and the outcome of the last scheduled backup.
 pub(super) fn schedule_message(state: &State) -> BackupSchedule {
+    // `every` is the interval, or `None` if backups are off. `keep` is the number to retain.
     let entity::BackupSchedule { every, keep } = state.settings.backups;
-    let entity::BackupStatus { last_completed: last_backup, failure: trouble } = &state.backups;
+    let entity::BackupStatus { last_completed: last_backup, failure } = &state.backups;
     let needs_finalize =
         "scheduled backups start once `runyard cluster finalize` completes the upgrade";
     BackupSchedule {
@@ -33,7 +34,7 @@ pub(super) fn schedule_message(state: &State) -> BackupSchedule {
         keep,
         saved_ms: last_backup.as_ref().map_or(0, |last_backup| last_backup.saved.0),
         trouble: if state.version_makes_scheduled_backups() {
-            trouble.clone().unwrap_or_default()
+            failure.clone().unwrap_or_default()
         } else {
             needs_finalize.to_owned()
         },

@@ -2,6 +2,8 @@
 //!
 //! A coordinator serves clients at its `address` and other coordinators at its `peer_address`. A
 //! CA's *pin* is the fingerprint of its key.
+//!
+//! A certificate's `until_ms` is its expiry, and `trouble` says why it could not be determined.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -26,6 +26,7 @@ pub(crate) async fn cluster_status(
 
     Ok(StatusResponse {
         version: VERSION.to_owned(),
+        // The git commit of this binary.
         commit: ctx.commit.to_owned(),
         group: cluster.cluster_id.clone(),
         generation: cluster.generation,
@@ -47,6 +48,7 @@ pub(crate) async fn cluster_status(
         log_disk: ctx.disks.wal_status(consensus.disk),
         blobs_disk: ctx.disks.blob_status(),
         awaited: invitations::invited_peers(&view.state),
+        // The oldest agent version that gets new work; empty for any.
         oldest_agent: view
             .state
             .settings

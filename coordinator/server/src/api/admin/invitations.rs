@@ -62,6 +62,7 @@ pub(crate) async fn add(
     request: AddPeerRequest,
 ) -> Result<AddPeerResponse, Status> {
     check_uses_shared_blob_dir(ctx)?;
+    // `two` is the `--two` flag, which lets a second coordinator vote without a third.
     set_allow_two_voters(&ctx.cluster_context(), request.two, &principal.name).await?;
 
     let host = request.host.trim().to_owned();

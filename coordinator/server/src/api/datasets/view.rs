@@ -1,4 +1,6 @@
 //! Converts datasets and data triggers to response messages.
+//!
+//! A *firing* is one change of a trigger's watched data, which is to start one run.
 
 use runyard_proto::v1;
 use runyard_state::State;

@@ -124,6 +124,7 @@ impl ProjectRuns<'_> {
         });
 
         read_model.visit_archived_runs(self.project, |row| {
+            // `target` is the run's name.
             // The read model may have runs that were deleted, or archived after this state.
             if row.message.target.parse().is_ok_and(|name| archive.has(&name)) {
                 self.offer(row, search);

@@ -94,6 +94,7 @@ impl EndedTasks {
 
 /// Returns whether more of the last attempt's series is expected. A worker that reported nothing
 /// seals nothing.
+/// A series' `sealed_to` is the number of its bytes that are sealed.
 fn awaits_seal(task: &Task) -> bool {
     let workers = task.attempts.last().map_or(&[][..], |attempt| &attempt.workers);
     let sealed_series = || workers.iter().map(|worker| &worker.metrics);

@@ -1,4 +1,7 @@
 //! Builds the side of a comparison that is a run, stage, task or attempt.
+//!
+//! A curve's *sample* is its downsampled points. A task's *reported values* are the last values of
+//! its metrics that its agent sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -62,6 +62,7 @@ pub(super) fn deployment(
         }
         .to_owned(),
         hosts: deployment.hosts().into_iter().cloned().collect(),
+        // A follow request asks for approval to serve the version that the alias has moved to.
         waiting_release: state.awaited_follow_request(deployment).map(|request| {
             v1::WaitingRelease {
                 model_version: request.version,
@@ -172,6 +173,7 @@ fn revision(
         e_value: reports.iter().map(|report| report.e_value).fold(0.0, f64::max),
         created_ms: revision.created_at.0,
         reason: revision.reason.clone(),
+        // The run of the deploy task that created the revision.
         run: revision
             .task
             .as_ref()

@@ -148,6 +148,7 @@ fn older_events(
     project: &ProjectName,
     subjects: &BTreeSet<String>,
 ) -> BTreeMap<EventNumber, Arc<Event>> {
+    // `events_floor` stays at zero until the state first drops events.
     let state_has_all_events = state.events_floor == (0, 0);
     if state_has_all_events {
         return BTreeMap::new();

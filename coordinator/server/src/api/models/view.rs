@@ -41,6 +41,7 @@ pub(super) fn version(state: &State, model: &Model, version: &ModelVersion) -> v
         principal: version.principal.clone(),
         bytes: version.bytes,
         files: version.files,
+        // Whether a newer run had already registered a version.
         outdated: version.outdated,
         made_from: version.made_from.iter().map(ToString::to_string).collect(),
     }
@@ -95,6 +96,7 @@ pub(super) fn summary(model: &Model) -> v1::Model {
                 moved_ms: alias.moves.last().map_or(0, |moved| moved.at.0),
                 revision: alias.revision,
                 pending: alias.is_pending(),
+                // The pipeline whose gate first promoted to the alias.
                 owner: alias.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
             })
             .collect(),
@@ -126,6 +128,7 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
     }
     .to_owned();
     view.objections = gate.objections.iter().map(|objection| objection.message.clone()).collect();
+    // Why this gate moved no alias. `no_promote` says why the whole run may move none.
     view.not_promoted = gate.not_promoted.clone().unwrap_or_default();
     view.record = gate.record.to_string();
     view.approver = gate.approver.clone().unwrap_or_default();

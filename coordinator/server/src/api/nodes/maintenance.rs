@@ -79,6 +79,7 @@ fn to_message(state: &State, number: u64, window: &Maintenance) -> v1::Maintenan
         NodeSelector::Node(name) => (name.to_string(), String::new()),
         label @ NodeSelector::Label(..) => (String::new(), label.to_string()),
     };
+    // `drained` is unset until draining starts, which is the lead time before the window.
     let state_label = match window.drained {
         None => "planned",
         Some(_) if state.clock.wall < window.from => "draining",

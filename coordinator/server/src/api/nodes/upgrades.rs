@@ -1,4 +1,7 @@
 //! The RPCs that begin, control and inspect a rolling upgrade of the agents.
+//!
+//! The protocol calls an agent binary a *program*. The blob store keeps them under the
+//! project `PROGRAMS_PROJECT`.
 
 use std::collections::BTreeMap;
 

@@ -39,8 +39,8 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
             // Describes a use of the device outside Runyard's workers; empty if there is none.
             busy: match (&device.occupied_by, reported.busy.as_str()) {
                 (None, _) => String::new(),
-                (Some(user), "") => user.clone(),
-                (Some(_), current_user) => current_user.to_owned(),
+                (Some(recorded_use), "") => recorded_use.clone(),
+                (Some(_), current_use) => current_use.to_owned(),
             },
             // A hardware symptom that does not keep the device from being scheduled.
             sign: device.warning.clone().unwrap_or_default(),
@@ -95,11 +95,13 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
         empty_in_ms: node
             .drain_deadline
             .map(|deadline| deadline.0.saturating_sub(ctx.replicated.elapsed(state).0)),
-        until_ms: node.ends_at.map_or(0, |until| until.0),
+        // When the node itself is due to go away; 0 if it has no such limit.
+        until_ms: node.ends_at.map_or(0, |ends_at| ends_at.0),
         taints: node.all_taints().into_iter().map(ToString::to_string).collect(),
-        maintenance_ms: maintenance_window.map_or(0, |(from, _)| from.0),
+        maintenance_ms: maintenance_window.map_or(0, |(starts_at, _)| starts_at.0),
         wedged,
         behind_nat: node.reachability.nat_address.is_some(),
+        // Why the node is kept out of gangs.
         apart: node
             .gang_exclusions
             .iter()

@@ -48,6 +48,7 @@ pub(super) async fn compare(
         original_run,
         ..Default::default()
     };
+    // Skip the built-in stages that prepare inputs.
     for stage in run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none()) {
         let tasks = view.state.stage_tasks(&project, &run.name, &stage.name);
         for task in tasks.filter(|task| task.sweep().is_none()) {
@@ -63,6 +64,7 @@ pub(super) async fn compare(
         }
     }
 
+    // The output that the reproduced version was registered from.
     let version_output = report.outputs.iter().find(|output| output.is_version);
     report.verdict = version_output.map_or("missing", |output| &output.verdict).to_owned();
 

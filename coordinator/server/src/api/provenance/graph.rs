@@ -1,4 +1,6 @@
 //! Follows the `made_from` links of versions and revisions, in both directions.
+//!
+//! A node's `pin` identifies its content: a tree's digest, or what a remote source resolved to.
 
 use std::collections::{BTreeMap, BTreeSet};
 

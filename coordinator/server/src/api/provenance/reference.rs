@@ -107,6 +107,7 @@ pub(super) fn producer_and_root(
         }
         Ancestor::Model { name, version } => {
             let version = state.model(project, name).and_then(|model| model.version(*version));
+            // `source` is the MLflow URI that the version was registered from.
             if version.is_some_and(|version| version.task.is_some() && version.source.is_some()) {
                 return Err(Status::failed_precondition(format!(
                     "{subject} was registered through MLflow, so it is no output that a new run could be \

@@ -54,8 +54,10 @@ pub(super) async fn approve(
         propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await?;
     }
 
-    let approved = if approves_start { "run" } else { "gates" };
-    principal.audit_details.set_text(format!("approved {approved}, commit {}", trigger.commit));
+    let approval_kind = if approves_start { "run" } else { "gates" };
+    principal
+        .audit_details
+        .set_text(format!("approved {approval_kind}, commit {}", trigger.commit));
     let pending_gates = if approves_start && awaits_gate_approval {
         pull_request.changed_gates.iter().map(ToString::to_string).collect()
     } else {
@@ -64,7 +66,7 @@ pub(super) async fn approve(
     Ok(ApproveRunResponse {
         run: run.name.to_string(),
         commit: trigger.commit.clone(),
-        approved: approved.to_owned(),
+        approved: approval_kind.to_owned(),
         pending_gates,
     })
 }

@@ -1,6 +1,9 @@
 //! Validates a repository's settings and fills in their defaults.
 //!
 //! No error quotes a URL or an invalid secret name, because either can hold a mistyped credential.
+//!
+//! *Branch secrets* are those that runs of refs other than release refs may get. A *reserved*
+//! secret, such as a repository's credential, is given to no stage.
 
 use axum::http::Uri;
 use runyard_forge::{default_api_url, guess_forge};

@@ -104,6 +104,7 @@ fn select_points(
     };
     let limit = limit.min(points_max / requested().count().max(1));
 
+    // A curve's `sample` is the subset of its points that its summary keeps.
     let coarse_names =
         requested().filter(|(_, curve)| curve.sample.is_too_coarse(&ALL_STEPS, limit));
     let coarse_names: Vec<&str> = coarse_names.map(|(name, _)| name.as_str()).collect();

@@ -41,6 +41,7 @@ fn build_plan(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanRespon
     // Compute placements on the current nodes as if they were empty.
     let mut nodes = without_allocations(cluster_snapshot(&view.state));
     mark_old_agents(&ctx.soft_state, &mut nodes);
+    // The run has no number yet, so use a placeholder.
     let run_name =
         runyard_types::RunName { pipeline: submission.pipeline.name.clone(), number: u64::MAX };
 
@@ -50,6 +51,7 @@ fn build_plan(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanRespon
         .iter()
         .map(|stage| {
             let tasks = match &stage.tune {
+                // `confirm` counts the reruns of the best trial.
                 Some(tune) => tune.trials + tune.confirm,
                 None => runyard_pipeline::expand_matrix(stage)
                     .map_or(0, |combinations| combinations.len() as u32),

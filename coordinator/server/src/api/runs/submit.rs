@@ -247,6 +247,7 @@ pub(crate) fn validate_except_secrets(
     let pinned = ctx.replicated.local_view().state.resolve_pins(&project, &pipeline, pins);
     let pinned = pinned.map_err(|refusal| refusal_status(&refusal))?;
     // Adds the built-in stages that fetch remote inputs and check data.
+    // `in_place` is the bucket or mount of a dataset that is not in the blob store.
     pipeline.add_preparation_stages(|source| pinned.get(&source.to_string())?.in_place.as_deref());
     pipeline.reuse_preparations_of(&cached_upstream);
 

@@ -1,4 +1,7 @@
 //! Converts runs, stages, tasks and attempts to response messages.
+//!
+//! The *sealed* part of a log is in the blob store. An attempt is *released* once its workers hold
+//! no devices. In the messages, a time of 0 means that the event has not happened.
 
 use runyard_history::run_summary::{
     add_usage_and_cost, describe_idle_devices, run_base, stage_base,
@@ -88,6 +91,7 @@ fn trial(
 ) -> Option<v1::Task> {
     let summary = TrialSummary::from_task(trial_task, tune, state.clock.wall)?;
     let mut view = task(state, soft_state, trial_task);
+    // `view.trial` is the trial's status, and stays empty for other tasks.
     summary.status.as_str().clone_into(&mut view.trial);
     if summary.status == TrialStatus::Failed {
         view.reason = summary.reason(tune);

@@ -250,6 +250,7 @@ pub(super) fn explain(
         ExplainedItems::Digest(digest) => {
             let mut root_keys = BTreeSet::new();
             visit_roots(&mut |root| {
+                // A root's `shape` says how to find the chunks that it reaches.
                 root_keys.insert((root.digest, root.shape));
             })?;
             let containing_roots =

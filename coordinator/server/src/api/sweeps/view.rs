@@ -2,6 +2,8 @@
 //!
 //! A trial's `value` is its last known value of the metric, even if it was stopped early. Only a
 //! complete trial has a `score()`, which is that same value.
+//!
+//! A *confirmation*, or `run`, repeats the best trial with a fresh seed.
 
 use std::collections::BTreeMap;
 

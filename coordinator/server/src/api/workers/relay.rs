@@ -1,4 +1,6 @@
 //! Relays bytes between a user and an agent, and records the session in the audit log.
+//!
+//! The agent protocol calls opening such a session *entering* the worker.
 
 use std::future::pending;
 use std::net::IpAddr;

@@ -1,4 +1,6 @@
 //! Resolves a target to a running worker, and authorizes access to that worker.
+//!
+//! A *target* is what a user names, such as a run, stage, task, attempt or worker.
 
 use runyard_requests::auth::authorization::{self, AuthzContext};
 use runyard_requests::names::{self, ResolvedTarget};

@@ -2,6 +2,9 @@
 //!
 //! Log entries have their own stream. A large entry can take seconds on a slow link, and if it
 //! delayed heartbeats the leader would be presumed dead.
+//!
+//! The transport's `rolled_back` token is cancelled when this coordinator's disk is found to have
+//! reverted to an earlier state. Nothing is sent from then on.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -4,6 +4,8 @@
 //!
 //! A pack is *condemned* once the replicated state records that it is to be deleted. Only tests
 //! stop at a `pause_point`.
+//!
+//! A root's `keeper` is what refers to it. To *evict* a pack is to remove it from the index.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -114,6 +114,7 @@ impl JobSide {
         }
 
         let parts = self.parts.iter().zip(&files);
+        // `axes` are the matrix values of the task that wrote the part.
         let parts: Vec<_> =
             parts.map(|(part, files)| ResultsPart { files, axes: &part.source.axes }).collect();
         Ok(Side {

@@ -87,7 +87,7 @@ pub(super) fn prepare(
         Ok(match baseline {
             Baseline::Nothing | Baseline::Wait | Baseline::Add(_) => JobBaseline::Nothing,
             Baseline::Broken(reason) => JobBaseline::Broken(reason),
-            Baseline::Stored(side) => JobBaseline::Model(side),
+            Baseline::Stored(stored_results) => JobBaseline::Model(stored_results),
             Baseline::Evaluated { label, root, tasks } => {
                 JobBaseline::Model(evaluation.model_results(label, root.to_string(), &tasks)?)
             }
@@ -107,6 +107,7 @@ pub(super) fn prepare(
         anchor: load(anchor)?,
         // Seed from the task key, so that the same gate of the same run draws the same resamples.
         seed: u64::from_le_bytes(digest_prefix_bytes(&Digest::of(task.key.to_string().as_bytes()))),
+        // How often the evaluation set has been used.
         set_uses: earlier_evaluations(state, run, task),
     })))
 }

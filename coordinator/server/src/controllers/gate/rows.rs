@@ -1,5 +1,7 @@
 //! Lists the results files of an evaluation's tasks, and streams their contents from the store.
 //! The coordinator holds one chunk of them at a time.
+//!
+//! A *job* is the work of the gate's child process, and a *part* is one task's results files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

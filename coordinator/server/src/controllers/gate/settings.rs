@@ -16,6 +16,7 @@ pub(super) fn gate_spec(gate: &pipeline::Gate) -> Result<GateSpec, String> {
 
     Ok(GateSpec {
         checks: checks.collect::<Result<_, _>>()?,
+        // The correction for multiple comparisons.
         correct: match gate.correct {
             pipeline::Correction::Holm => Correction::Holm,
             pipeline::Correction::Bh => Correction::Bh,
@@ -49,6 +50,7 @@ fn check_spec(name: &str, check: &pipeline::Check) -> Result<CheckSpec, SpecErro
         min: check.min,
         max: check.max,
         margin: check.margin,
+        // The column whose values split the examples into slices.
         by: check.by.clone(),
         alpha: Some(check.alpha),
         method: check.method.as_deref().map(str::parse).transpose()?,

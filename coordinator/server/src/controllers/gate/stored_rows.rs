@@ -2,6 +2,7 @@
 //! gates with `stored: allow`. The evaluation may have changed since.
 //!
 //! The *anchor* is a fixed older version, which limits the regression over many promotions.
+//! The *evaluation key* is an evaluation's cache key without the model under test.
 
 use std::sync::Arc;
 

@@ -1,5 +1,8 @@
 //! Resolves the tasks of the built-in stages that prepare inputs, so that the same files are fetched
 //! only once in a project.
+//!
+//! To *pin* a source is to record which content it has now. A *plan* is the dry run of `runyard
+//! plan`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,6 +44,7 @@ impl BuiltInResolver {
     ) -> Result<Option<Resolution>, ResolveFailure> {
         let outlooks = self.outlooks.entry((run.project.clone(), run.name.clone()));
         let outlooks = outlooks.or_insert_with(|| StageOutlooks::for_run(state, run));
+        // `key` is the cache key, and `recorded` the result in the run that this one reproduces.
         let PreparationWork { mut inputs, env, key, uses_cache, recorded } =
             match preparation_readiness(state, run, (stage, preparation), outlooks)? {
                 PreparationReadiness::Resolved(resolution) => return Ok(Some(resolution)),

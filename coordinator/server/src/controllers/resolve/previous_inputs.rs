@@ -44,20 +44,15 @@ impl CacheKeyHistory {
     }
 
     /// Records the cache key inputs with which the task is about to run.
-    pub(crate) fn set(
-        &mut self,
-        ctx: &ControllerContext,
-        task: &TaskKey,
-        components: &CacheKeyInputs,
-    ) {
-        let components = &*components.to_stored_form();
+    pub(crate) fn set(&mut self, ctx: &ControllerContext, task: &TaskKey, inputs: &CacheKeyInputs) {
+        let inputs = &*inputs.to_stored_form();
         let (object, is_dirty) = self.load(ctx, task);
         if !*is_dirty {
-            object.rebase(components);
+            object.rebase(inputs);
         }
         *is_dirty = true;
         let (_, index) = store_location(task);
-        object.set(index, components);
+        object.set(index, inputs);
     }
 
     /// Writes the changes to the store. A failure only loses the explanation of a later cache miss.
@@ -86,21 +81,21 @@ impl CacheKeyHistory {
 
 impl StoredKeyInputs {
     fn get(&self, task: u32) -> Option<CacheKeyInputs> {
-        let mut components = self.common.clone();
+        let mut inputs = self.common.clone();
         for (name, value) in self.tasks.get(&task)? {
             match value {
-                Some(value) => drop(components.0.insert(name.clone(), value.clone())),
-                None => drop(components.0.remove(name)),
+                Some(value) => drop(inputs.0.insert(name.clone(), value.clone())),
+                None => drop(inputs.0.remove(name)),
             }
         }
-        Some(components)
+        Some(inputs)
     }
 
-    fn set(&mut self, task: u32, components: &CacheKeyInputs) {
-        let names = self.common.0.keys().chain(components.0.keys());
+    fn set(&mut self, task: u32, inputs: &CacheKeyInputs) {
+        let names = self.common.0.keys().chain(inputs.0.keys());
         let differences = names
-            .filter(|name| self.common.0.get(*name) != components.0.get(*name))
-            .map(|name| (name.clone(), components.0.get(name).cloned()));
+            .filter(|name| self.common.0.get(*name) != inputs.0.get(*name))
+            .map(|name| (name.clone(), inputs.0.get(name).cloned()));
         self.tasks.insert(task, differences.collect());
     }
 
@@ -109,8 +104,8 @@ impl StoredKeyInputs {
         let before = self.clone();
         self.common = common.clone();
         for task in before.tasks.keys() {
-            if let Some(components) = before.get(*task) {
-                self.set(*task, &components);
+            if let Some(inputs) = before.get(*task) {
+                self.set(*task, &inputs);
             }
         }
     }

@@ -1,5 +1,7 @@
 //! Orders runs by commit ancestry, then by dataset versions, then by submission.
 //! A [`RunOrigin`] holds these three for one run.
+//!
+//! A revision is *staging* if its pipeline goes on to deploy the model elsewhere.
 
 use std::cmp::Ordering;
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Applies the alias changes that a person or a stage asks for.
+//!
+//! An alias's *revision* is a number that changes with each move; it is not a deployment's
+//! revision. A target's *origin* describes the run that set it, to tell older runs from newer ones.
 
 use std::sync::Arc;
 

@@ -109,7 +109,7 @@ impl State {
         spec: &RevisionSpec,
     ) -> Result<(), String> {
         let takes_no_requests = |spec: &RevisionSpec| spec.protocol == Protocol::None;
-        // A displaced revision was stopped to make room, and serves again if the rollout fails.
+        // A revision that was stopped for capacity serves again if the rollout fails.
         let serving =
             self.deployment(project, name).and_then(|deployment| deployment.serving_or_stopped_for_capacity());
         if serving

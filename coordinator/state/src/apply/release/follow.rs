@@ -1,7 +1,7 @@
 //! Lets a deployment follow an alias that a person has moved, after the approval that it requires.
 //!
-//! An alias's *settled* target is its last final move. A *displaced* revision was serving until it
-//! was stopped to free capacity for a rollout.
+//! An alias's *settled* target is its last final move. A revision's `task` is the deploy task that
+//! created it, if any. A release's *server* is the part of its sources that serves the model.
 
 use std::sync::Arc;
 

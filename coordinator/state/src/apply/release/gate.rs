@@ -2,7 +2,7 @@
 //!
 //! The *verdict* is the result of a gate's checks, and the *decision* is what follows from it. The
 //! checks *reject* a model, and an approver *refuses* it. An *objection* is a reason why the
-//! release policy asks for an approval.
+//! release policy asks for an approval. A verdict's `record` is the digest of its stored evidence.
 
 use runyard_pipeline::{Inconclusive, ModelAt, StageKind};
 use runyard_types::{Digest, Outcome, TaskKey};

@@ -3,6 +3,9 @@
 //! A rollback leaves a *hold* with its *suspects*: the settings, inputs and files of the model and of
 //! its server in which the rolled-back release differed from the restored one. A later release needs
 //! an approval unless it changes one of them.
+//!
+//! A `root` is the digest of a model's weights. A revision's `task` is the deploy task that created
+//! it; one that a rollback recreated has none.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,6 +1,9 @@
 //! Derives the release policy's records from a state of version 4.
 //!
 //! The steps that return `Option<()>` stop with `None` where there is nothing more to derive.
+//!
+//! A run's *origin* is what orders its release among others, such as its commit and submission.
+//! An alias's *settled* target is its last move that became final.
 
 use std::sync::Arc;
 
@@ -55,6 +58,7 @@ impl State {
     pub(super) fn origin_of_release(&self, release: &Release) -> Option<Arc<RunOrigin>> {
         let archived = |run: &RunName| RunOrigin {
             run: run.clone(),
+            // Submissions were not numbered before state version 5.
             submission_number: 0,
             commit: release.commit.clone(),
             ancestry: Default::default(),
@@ -204,6 +208,7 @@ impl State {
             AliasWrite {
                 targets,
                 moved_by: String::new(),
+                // The write does not count as a move.
                 is_explicit: false,
                 causing_pipelines: None,
             },

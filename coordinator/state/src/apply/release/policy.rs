@@ -3,7 +3,8 @@
 //! These functions only decide. Their callers carry the decision out.
 //!
 //! An alias's *settled* target is that of its last move that became final. The *holder* of an alias
-//! or a deployment is the run whose release it has now.
+//! or a deployment is the run whose release it has now. An *objection* is a reason why a person
+//! must approve a change first.
 
 use runyard_pipeline::{ApproverRole, Deploy, Gate, ModelAt, ModelRef, OnFail, Stage};
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, RunName};
@@ -87,7 +88,7 @@ impl State {
         let project = change.project;
         let name = change.model_ref();
         let alias = self.alias(project, change.model, change.alias);
-        let was_recently_preempted = alias.is_some_and(|alias| alias.protected);
+        let is_protected = alias.is_some_and(|alias| alias.protected);
         let exempt_revisions = &[];
         let rollback = change
             .root
@@ -100,7 +101,7 @@ impl State {
                     "cannot set {name}: {rollback}; an admin can allow the model again with \
                      `--override-reason TEXT`"
                 )),
-                None if was_recently_preempted => Ruling::Refuse(format!(
+                None if is_protected => Ruling::Refuse(format!(
                     "{name} is protected: only its gate or a rollback can move it; an admin can \
                      override this by giving a reason"
                 )),
@@ -108,7 +109,7 @@ impl State {
             },
             AliasCause::Stage(run) => {
                 let mut gated_aliases = run.pipeline.stages.iter().filter_map(promoted_alias);
-                if was_recently_preempted
+                if is_protected
                     || gated_aliases.any(|gated_alias| gated_alias == name)
                     || run.policy.omitted_promotions.contains(&name)
                 {

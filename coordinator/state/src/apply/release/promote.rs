@@ -1,4 +1,7 @@
 //! Registers the model that a gate has passed, and moves the gate's alias to it.
+//!
+//! An alias's target is *pending* while its release may still fail, and *settled* after that. A
+//! target's `origin` tells whether the run that set it is newer than another.
 
 use std::sync::Arc;
 

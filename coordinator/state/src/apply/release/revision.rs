@@ -1,8 +1,8 @@
 //! The lifecycle of a revision. The leader advances a revision; a gateway can only fail it or roll
 //! it back.
 //!
-//! A *warm* revision has been replaced, but keeps its replicas for a rollback. A *displaced* one
-//! was stopped to free capacity for its successor.
+//! A *warm* revision has been replaced, but keeps its replicas for a rollback. A revision's
+//! `task` is the deploy task that created it. `wording()` has the messages of this state version.
 
 use runyard_pipeline::StageKind;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};

@@ -1,7 +1,8 @@
 //! Rolls deployments back, either at a user's request or after a gateway's automatic rollback.
 //!
-//! A *warm* revision is an earlier one whose replicas still run. A *displaced* one was stopped to
-//! free capacity for a rollout. A *hold* keeps out releases with the sources of a rolled-back one.
+//! A *warm* revision is an earlier one whose replicas still run. A *rolling* one is being rolled
+//! out. A revision's *successor* is the running one that takes its traffic in a rollback. A *hold*
+//! keeps out releases with the sources of a rolled-back revision.
 
 use runyard_types::DeploymentName;
 
@@ -68,7 +69,8 @@ impl State {
         if undoes_rollback || deployment.stopped_for_capacity.is_some() {
             // Treat this like a failed start: the revision that was to be replaced keeps serving or
             // is recreated.
-            let serving = deployment.serving_or_stopped_for_capacity().map(|serving| serving.number);
+            let serving =
+                deployment.serving_or_stopped_for_capacity().map(|serving| serving.number);
             if to.is_some() && *to != serving {
                 return Err(no_rollback_target_error(name, serving, *to));
             }

@@ -1,4 +1,7 @@
 //! Chooses the revision that a rollback returns to.
+//!
+//! `bad` is the revision that is being rolled back. A spec's `for_restart()` is the spec with which
+//! a rollback would recreate it. A revision's `task` is the deploy task that created it, if any.
 
 use super::policy::{Ruling, ServeCause};
 use crate::entity::{Deployment, Revision, RevisionState, VersionStatus};

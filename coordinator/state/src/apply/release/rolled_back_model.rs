@@ -3,6 +3,9 @@
 //! Models are identified by digest, because a cached run registers the same bytes as a new version.
 //! From state version 5 on, the module `hold` blocks the release's sources too. Under version 4, a
 //! command's `changed_servers` lists the rolled-back revisions whose server its run changes.
+//!
+//! `root` is that digest, a *server* is the code and settings that serve a model, and a *hold* is
+//! the record that keeps a rolled-back release out.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! Moves a revision through its rollout steps, by time or at a user's request.
+//!
+//! A *follow request* asks for approval to deploy the version that a followed alias has moved to.
+//! An alarm's `epoch` tells it from earlier alarms, and `affected` counts requests.
 
 use crate::command::{ControlRollout, RevisionUpdate, RolloutAction, UpdateRevision};
 use crate::entity::{Deployment, Revision, RevisionProgress, RevisionState, Role};

@@ -58,6 +58,7 @@ impl State {
 
         for deployment in self.deployments.clone().values() {
             if let Some(rolling) = deployment.rolling_revision()
+                // `task` is the deploy task that created the revision.
                 // The revision that a rollback restarts is exempt.
                 && (rolling.task.is_some() || deployment.rolling_back_from.is_none())
                 && let Some(release) = self.release_of(&deployment.project, rolling)

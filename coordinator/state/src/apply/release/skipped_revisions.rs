@@ -1,4 +1,6 @@
 //! Extends a rollback to the revisions between the one that it leaves and the one that it restores.
+//!
+//! `bad` is the revision that it leaves, and `good` the one that it restores.
 
 use super::DeploymentKey;
 use super::hold::rollback_cause;
@@ -38,6 +40,7 @@ impl State {
         for skipped in earlier.iter().take(position) {
             if !self.is_unfit_for_rollback(&deployment, skipped) {
                 let cause = rollback_cause(by, reason);
+                // Keeps the revision's model out, unless it changed only the server.
                 self.record_rolled_back_weights(
                     &deployment,
                     skipped,

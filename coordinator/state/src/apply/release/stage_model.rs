@@ -1,6 +1,8 @@
 //! Binds a deploy stage to the model that its own run put forward, wherever the alias points now.
 //!
-//! An alias's *settled* target is its last final one, as opposed to its pending ones.
+//! An alias's *settled* target is its last final one, as opposed to its pending ones. A *staged* or
+//! *staging* revision is one that an earlier deploy stage of the same run created. A model's *root*
+//! is the digest of its files.
 
 use runyard_pipeline::{Deploy, ModelAt, ModelRef, Source, Stage, StageKind};
 use runyard_planted::{Bug, planted};
@@ -262,6 +264,7 @@ impl State {
                 next.number > revision.number
                     && next.created_at < tested_until
                     && !matches!(next.state, RevisionState::Starting | RevisionState::Failed)
+                    // A revision's `task` is the deploy task that created it.
                     && next.task.as_ref().and_then(|task| task.run()) != Some(&run.name)
                     && next.spec != revision.spec.for_restart()
             })?;

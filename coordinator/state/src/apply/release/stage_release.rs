@@ -1,4 +1,7 @@
 //! Carries out the policy's ruling on a deploy stage.
+//!
+//! A run *confirms* a revision that already serves what it would deploy. It then becomes the
+//! revision's *origin*: the newest run that deployed or confirmed it.
 
 use std::sync::Arc;
 

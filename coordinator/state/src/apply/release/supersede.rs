@@ -1,4 +1,7 @@
 //! Cancels a release that only waits for a person when a newer one wants its place.
+//!
+//! A run's *origin* is what tells whether it is older or newer than another run. Its `no_promote`
+//! holds the reason if it may neither promote nor deploy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -46,7 +46,7 @@ impl DirectoryDifference {
     ) -> Result<Self, FileError> {
         let mut difference = Self { is_dest_empty: true, ..Self::default() };
         let cache = options.stat_cache.as_deref().map(StatCache::load).unwrap_or_default();
-        let mut comparer = FileComparer { dest, cache, has_recorded: false };
+        let mut comparer = FileComparer { dest, cache, is_cache_dirty: false };
         let mut is_equal = vec![false; tree.files.len()];
 
         // Each directory comes with whether the tree has it too.
@@ -117,7 +117,7 @@ impl DirectoryDifference {
             (0..is_equal.len()).filter(|index| !is_equal[*index]).collect();
         difference.extra_files.sort();
 
-        if comparer.has_recorded
+        if comparer.is_cache_dirty
             && let Some(file) = &options.stat_cache
             && let Err(error) = comparer.cache.save(file)
         {
@@ -131,7 +131,7 @@ impl DirectoryDifference {
 struct FileComparer<'d> {
     dest: &'d RootDir,
     cache: StatCache,
-    has_recorded: bool,
+    is_cache_dirty: bool,
 }
 
 impl FileComparer<'_> {
@@ -150,7 +150,7 @@ impl FileComparer<'_> {
         let is_equal = verified_prefix(self.dest, file) == Some((file.chunks.len(), file.size));
         if is_equal && stat.would_show_changes_after(read_at) {
             self.cache.record(&file.path, stat, &file.chunks);
-            self.has_recorded = true;
+            self.is_cache_dirty = true;
         }
         is_equal
     }

@@ -1,4 +1,7 @@
 //! One garbage collection of one project: its beginning, marking and planning.
+//!
+//! To *evict* a pack is to remove it from the index, before its file is deleted. A *takeover* is
+//! this process becoming the store's writer.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;

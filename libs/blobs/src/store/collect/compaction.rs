@@ -1,5 +1,8 @@
 //! Carries out a garbage collection's plan in batches: copies the needed chunks, then evicts the old
 //! packs from the index.
+//!
+//! A chunk is *marked* if a root reaches it, and *needed* if it is marked or was used recently.
+//! `evicted_earlier` holds packs that have already left the index but are not deleted yet.
 
 use std::collections::BTreeSet;
 use std::sync::RwLockWriteGuard;

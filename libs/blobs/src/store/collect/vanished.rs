@@ -68,6 +68,7 @@ impl BlobStore {
                 project.drop_packs(&packs.iter().copied().collect())?;
             }
         }
+        // `guards` tracks what protects data from garbage collection.
         self.guards.record_takeover();
         Ok(())
     }

@@ -123,6 +123,7 @@ impl ChunkIndex {
         }
         if self.chunks.len() < count_before {
             // Another pack may hold a copy of a removed chunk. It must not count as uploaded.
+            // A partial file may hold chunks that the index lacks.
             self.files.iter_mut().for_each(|file| file.is_partial |= file.has_duplicates);
         }
 

@@ -2,6 +2,9 @@
 //!
 //! A [`WriteClaim`] is the right to write to the store. It is *shared* if other coordinators may
 //! use the same store; otherwise the coordinator is *standalone*.
+//!
+//! A *journal* holds chunks that are not yet in a pack. A *term* is the writer's Raft term, or 0 if
+//! it is standalone.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;

@@ -197,32 +197,32 @@ impl ProjectStore {
             return writer.write_claim.check_not_fenced().map_err(Arc::new);
         }
 
-        writer.group_commit.commit(new_chunks, |group| {
+        writer.group_commit.commit(new_chunks, |batch| {
             if self.files.is_bucket() {
-                self.write_group_as_packs(writer, group)
+                self.write_batch_as_packs(writer, batch)
             } else {
-                self.write_group_to_journal(writer, group)
+                self.write_batch_to_journal(writer, batch)
             }
         })
     }
 
     /// Replaces the journal in a bucket, whose objects cannot be appended to. Garbage collection
     /// merges the resulting small packs.
-    fn write_group_as_packs(
+    fn write_batch_as_packs(
         &self,
         writer: &ProjectWriter,
-        group: &[Chunk],
+        batch: &[Chunk],
     ) -> Result<(), StoreError> {
-        build_packs(group, |pack| {
+        build_packs(batch, |pack| {
             self.index_written_pack(self.write_pack(writer, pack)?, &pack.entries);
             Ok(())
         })
     }
 
-    fn write_group_to_journal(
+    fn write_batch_to_journal(
         &self,
         writer: &ProjectWriter,
-        group: &[Chunk],
+        batch: &[Chunk],
     ) -> Result<(), StoreError> {
         let mut slot = writer.journal.lock().unwrap_or_else(PoisonError::into_inner);
         // On error the journal is not put back: its synced part remains readable, but nothing more
@@ -236,7 +236,7 @@ impl ProjectStore {
                 }
             };
             let number = journal.number;
-            let entries = journal.append(group).inspect_err(|_| slot.unconverted.push(number))?;
+            let entries = journal.append(batch).inspect_err(|_| slot.unconverted.push(number))?;
             Ok((journal, entries))
         })())?;
 

@@ -85,6 +85,7 @@ fn read_table(source: &mut Source<'_>, bytes: &Arc<Bytes>) -> Result<RawTable, R
             read_group(source, bytes, &field, chunks, group.num_rows() as usize, &mut column)?;
         }
 
+        // pandas stores an unnamed index under this name.
         let name = if field.name == "__index_level_0__" { INDEX_COLUMN } else { &field.name };
         columns.push((name.to_owned(), column));
     }

@@ -1,4 +1,7 @@
 //! Parses `rollout:`, the steps by which traffic moves to a new revision.
+//!
+//! A step's *weight* is the share of requests that the revision answers, its *mirror* the share
+//! that it gets a copy of, and its *hold* how long it lasts.
 
 use runyard_types::DurationMs;
 

@@ -135,6 +135,7 @@ impl<'n> SpaceReader<'n, '_> {
         let parameter = TuneParameter {
             distribution: read_distribution(cx, &written_name, fields)?,
             is_switch: values::are_booleans(fields),
+            // The name on the command line, if it differs from the normalized one.
             argument: (written_name != name.as_str()).then_some(written_name),
             name,
             when: Default::default(),

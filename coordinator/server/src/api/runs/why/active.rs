@@ -189,6 +189,7 @@ fn describe_progress(attempt: &Attempt) -> String {
     if let Some(stop) = &attempt.stop {
         return format!("it is being stopped on {nodes}: {}", stop.reason);
     }
+    // A prefetched attempt is prepared early, and inherits the allocation of its `predecessor`.
     if attempt.is_prefetched() {
         return format!(
             "it is waiting on {nodes} for the resources of {}",

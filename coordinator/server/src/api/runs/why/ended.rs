@@ -25,6 +25,7 @@ pub(super) fn decisive_task<'a, 'b>(tasks: &'b [&'a Task]) -> Option<&'b &'a Tas
         .or_else(|| first_to_end_in(&[TaskState::Cancelled]))
         .or_else(|| non_trials().rfind(|task| is_overtaken(task)))
         .or_else(|| {
+            // Only a deploy task has a `revision`.
             let last = non_trials().rfind(|task| task.revision.is_some() || task.gate.is_some());
             last.filter(|task| task.gate.is_some() || task.reason.starts_with("no change: "))
         })
@@ -59,6 +60,7 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
         Some(run) => format!("runyard retry {run}"),
         None => format!("runyard logs {}", task.key),
     };
+    // `next` is the command that is suggested to the user.
     response.next = match task.state {
         _ if task.gate.is_some() => format!("runyard gate show {}", task.key),
         TaskState::Failed | TaskState::Error if task.attempts.is_empty() => retry_command(&run),

@@ -37,6 +37,7 @@ impl<'a> HolderTotals<'a> {
         }
 
         for worker in &node.workers {
+            // A prefetched attempt still waits for another one's resources, and holds none.
             let holding_attempt =
                 state.attempt(&worker.attempt).filter(|(_, attempt)| !attempt.is_prefetched());
             let Some((task, _)) = holding_attempt else { continue };

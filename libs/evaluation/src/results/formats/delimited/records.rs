@@ -15,6 +15,7 @@ pub(super) struct Dialect {
 #[derive(Debug, Default)]
 pub(super) struct Record {
     text: String,
+    /// Where each cell ends in `text`, which holds the cells without delimiters.
     ends: Vec<usize>,
     /// The record's position in the file.
     pub(super) span: Range<usize>,

@@ -155,6 +155,7 @@ fn read_objects(
         if name.eq_ignore_ascii_case("correct") {
             matches!(value.text(), "0" | "1" | "0.0" | "1.0" | "true" | "false" | "null")
         } else {
+            // A column has a role if the results options map it to one of these names.
             source.is_id_column(name) || source.has_name_or_role(name, &WELL_KNOWN, &WELL_KNOWN)
         }
     };

@@ -94,6 +94,7 @@ fn check_pages(bytes: &[u8], chunk: &ColumnChunkMetaData, inflate: bool) -> Opti
     while !rest.is_empty() {
         let (mut uncompressed_size, mut compressed_size) = (0, 0);
         let (mut values, mut dictionary_entries) = (0, 0);
+        // The repetition and definition levels, which precede a version 2 page's compressed data.
         let mut level_bytes = 0_i64;
         // The paths are field numbers of Parquet's `PageHeader`.
         let mut header = ThriftCursor::new(rest);
@@ -200,6 +201,7 @@ impl<'a> ThriftCursor<'a> {
                     if header >> 4 == 15 { self.read_varint()? } else { u64::from(header >> 4) };
                 return (0..length).try_for_each(|_| self.read_value(header & 0xf, visit));
             }
+            // A struct.
             12 => return self.read_struct(visit),
             _ => return None,
         };
