@@ -127,6 +127,25 @@ fn dev_adopts_and_restarts_processes_and_cleans_up_on_exit() {
 }
 
 #[test]
+fn dev_hides_its_keys_from_git_even_if_the_first_start_fails() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let folder = dir.path().canonicalize().expect("it exists");
+    let _sweep = ProcessSweeper::of(&folder);
+    let occupied = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let port = occupied.local_addr().expect("an address").port().to_string();
+
+    let start = bare(&folder)
+        .current_dir(&folder)
+        .args(["dev", "--dir", "cluster", "--port", &port, "--gateway-port", "0"])
+        .output()
+        .expect("the binary starts");
+
+    assert!(!start.status.success());
+    let rules = std::fs::read_to_string(folder.join("cluster/.gitignore")).expect("written");
+    assert_eq!(rules, "*\n");
+}
+
+#[test]
 fn dev_moves_an_existing_cluster_to_the_requested_port() {
     let dir = tempfile::tempdir().expect("a folder");
     let folder = dir.path().canonicalize().expect("it exists");

@@ -95,6 +95,7 @@ fn newcomer_passes_a_backlog_and_takes_a_gpu_from_a_sweep() {
     wait_tasks(&cluster, &sweep, 1, |task| task["attempts"][1].is_object());
     let events = cli(&["events", &sweep]).stdout;
     let explained = format!("preempted by {second}/now, whose owner is below their fair share");
-    assert_eq!(events.matches(&explained).count(), 1, "{events}");
+    let preemptions = events.lines().filter(|line| line.contains("attempt.preempted"));
+    assert_eq!(preemptions.filter(|line| line.contains(&explained)).count(), 1, "{events}");
     cli(&["cancel", &sweep]);
 }

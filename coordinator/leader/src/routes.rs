@@ -41,6 +41,7 @@ pub(crate) fn routes(state: &State) -> Vec<wire::Route> {
 }
 
 fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Route {
+    // If none serves, take the revision that was stopped to free its resources for a rollout.
     let serving = deployment
         .serving
         .or(deployment.stopped_for_capacity)
@@ -109,6 +110,7 @@ fn route_revision(
         // A new epoch makes gateways clear the alarm and restart their regression tests.
         watch_epoch: revision.progress.watch_epoch,
         baseline_revision: baseline.map_or(0, |predecessor| predecessor.number),
+        // Whether its rollout is still in progress.
         on_trial: revision.state.is_rolling(),
     }
 }

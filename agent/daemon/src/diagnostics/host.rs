@@ -37,6 +37,8 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn first_output_line(program: &str, arguments: &[&str]) -> Option<String> {
     let child = Command::new(program)
         .args(arguments)
+        // In a project, a pyenv shim would obey its `.python-version`, which builds do not.
+        .current_dir("/")
         .stdin(Stdio::null())
         .stderr(Stdio::null())
         .kill_on_drop(true)
@@ -181,6 +183,7 @@ mod tests {
     async fn first_line_returns_none_for_failed_or_missing_program() {
         assert_eq!(first_output_line("sh", &["-c", "echo a; echo b"]).await.as_deref(), Some("a"));
         assert_eq!(first_output_line("sh", &["-c", "echo a; exit 1"]).await, None);
+        assert_eq!(first_output_line("pwd", &[]).await.as_deref(), Some("/"));
         assert_eq!(first_output_line("no-such-program", &[]).await, None);
     }
 

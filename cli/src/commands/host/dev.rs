@@ -57,7 +57,10 @@ pub(crate) struct Args {
 /// Runs `runyard dev`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let stop = signals::stop_on_signals(/* allows_forced_exit */ false)?;
-    let handle = DevClusterHandle::open(cluster_options(&args, env)?).await?;
+    let options = cluster_options(&args, env)?;
+    create_ignored_dir(&args.dir)?;
+
+    let handle = DevClusterHandle::open(options).await?;
     let outcome = supervise(&handle, &args, env, &stop).await;
     // Stop the processes even after an error.
     let stopped = shut_down(&handle, env).await;
@@ -65,6 +68,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     stopped?;
     env.printer.note("cluster stopped; run `runyard dev` here again to resume from this state");
     Ok(ExitOutcome::OK)
+}
+
+/// Makes git ignore a new cluster directory before any key is written to it.
+fn create_ignored_dir(dir: &std::path::Path) -> Result<()> {
+    // Opening the cluster reports a directory that cannot be created.
+    if dir.exists() || fs_err::create_dir_all(dir).is_err() {
+        return Ok(());
+    }
+    fs_err::write(dir.join(".gitignore"), "*\n")
+        .context(CliErrorKind::Failed, || "failed to hide the cluster's keys from git".to_owned())
 }
 
 /// Starts the cluster, prints its addresses, and restarts crashed processes until `stop` is

@@ -51,6 +51,7 @@ impl BlobStore {
                 batch.push(chunk)?;
             }
 
+            // Such a target is read only for the copies below.
             if !listing.link_targets_outside_tree.contains(&scanned.path) {
                 builder.add_file(
                     &listing.path_in_tree(&scanned.path)?,
@@ -61,6 +62,7 @@ impl BlobStore {
             imported.insert(&scanned.path, (scanned.executable, chunks));
         }
 
+        // A symlink is either replaced by a copy of its target, or kept as a link.
         for copy in &listing.symlink_copies {
             if let Some((executable, chunks)) = imported.get(&copy.target) {
                 builder.add_file(&listing.path_in_tree(&copy.path)?, *executable, chunks)?;

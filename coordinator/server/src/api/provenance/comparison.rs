@@ -51,6 +51,7 @@ pub(super) async fn compare(
     // Skip the built-in stages that prepare inputs.
     for stage in run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none()) {
         let tasks = view.state.stage_tasks(&project, &run.name, &stage.name);
+        // Skip the task that stands for a whole sweep. Its trials are tasks of their own.
         for task in tasks.filter(|task| task.sweep().is_none()) {
             let key = original_key(reproduction, task);
             if let Some(original) = key.and_then(|key| original_view.state.tasks.get(&key)) {

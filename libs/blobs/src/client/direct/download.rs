@@ -1,4 +1,5 @@
-//! Reads chunks from presigned URLs, in parallel ranges.
+//! Reads chunks from presigned URLs, in parallel ranges. After a failure, including `Declined`,
+//! the caller *relays* the remaining chunks: it reads them through the coordinator.
 //!
 //! The coordinator splits the requested chunks into *windows* of consecutive chunks. For each, it
 //! gives the byte ranges of packs to fetch, and in `range_of` the index of each chunk's range.
