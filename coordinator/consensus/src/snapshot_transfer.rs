@@ -385,7 +385,7 @@ mod tests {
             } else {
                 assert!(matches!(incoming.finish(), Err(DownloadError::Damaged { index: 40 })));
             }
-            assert_eq!(*told.lock().expect("no panic"), ["SnapshotLost { index: 40 }"]);
+            assert_eq!(*told.lock().expect("no panic"), ["SnapshotDownloadFailed { index: 40 }"]);
             assert!(disk.files().is_empty(), "{:?}", disk.files());
         }
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use runyard_types::{Digest, ProjectName};
 
 use crate::blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
-use crate::blob_ref::{BlobShape, BlobOwner, BlobPart, BlobRef, StorageKind};
+use crate::blob_ref::{BlobOwner, BlobPart, BlobRef, BlobShape, StorageKind};
 use crate::entity::{Ancestor, ResolvedSource, RetainedData, Run, Task};
 use crate::state::State;
 

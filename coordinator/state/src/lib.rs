@@ -30,7 +30,7 @@ mod wording;
 
 pub use apply::{PREFETCH_CHAIN_MAX, ReleaseStatus, SECRETS_MAX, StageModel};
 pub use blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
-pub use blob_ref::{BlobShape, BlobOwner, BlobPart, BlobRef, StorageKind};
+pub use blob_ref::{BlobOwner, BlobPart, BlobRef, BlobShape, StorageKind};
 pub use clock::{EntryTimestamp, StateClock};
 pub use command::*;
 pub use compact_types::{BoxedDefault, CompactMap, DefaultRef};

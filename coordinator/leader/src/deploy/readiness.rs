@@ -38,7 +38,11 @@ pub(super) fn passed_check_commands(
 }
 
 /// Returns whether a replica runs and has yet to pass its check. Gateways do not know of it.
-pub(super) fn awaits_replica_check(state: &State, deployment: &Deployment, revision: &Revision) -> bool {
+pub(super) fn awaits_replica_check(
+    state: &State,
+    deployment: &Deployment,
+    revision: &Revision,
+) -> bool {
     unchecked_replicas(state, deployment, revision).next().is_some()
 }
 

@@ -20,7 +20,9 @@ pub(super) fn hung_nodes(task: &Task, node_count: usize) -> (BTreeSet<NodeName>,
     let attempts = task.attempts.iter().rev().filter(|attempt| !was_requeued(attempt));
     let mut blamed = BTreeSet::new();
     // `hang_that_caused_stop` is the diagnosis of the hang for which an attempt was stopped.
-    for node in attempts.map_while(Attempt::hang_that_caused_stop).flat_map(|hang| &hang.nodes_to_avoid) {
+    for node in
+        attempts.map_while(Attempt::hang_that_caused_stop).flat_map(|hang| &hang.nodes_to_avoid)
+    {
         if blamed.len() < spare_nodes {
             blamed.insert(node.clone());
         }

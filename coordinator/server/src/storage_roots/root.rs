@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use runyard_state::{BlobShape, BlobLifetime, BlobRef, StorageKind};
+use runyard_state::{BlobLifetime, BlobRef, BlobShape, StorageKind};
 use runyard_types::Digest;
 
 /// An object that must stay in the store, with everything below it.

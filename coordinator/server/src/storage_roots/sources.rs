@@ -8,7 +8,7 @@ use runyard_history::archive::format::ArchiveError;
 use runyard_history::archive::scan::{ArchiveScanner, ArchivedWork};
 use runyard_proto::PROGRAMS_PROJECT;
 use runyard_state::entity::{Archive, RetainedData};
-use runyard_state::{BlobShape, BlobLifetime, BlobRef, RetentionRules, State, StorageKind};
+use runyard_state::{BlobLifetime, BlobRef, BlobShape, RetentionRules, State, StorageKind};
 use runyard_types::{Digest, ProjectName, RunName, TimestampMs};
 
 use super::backups::{BackupArchive, KeptBackups};

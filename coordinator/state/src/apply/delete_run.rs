@@ -139,8 +139,9 @@ impl State {
             let deployments =
                 self.deployments.values().filter(|deployment| deployment.project == *project);
             // A revision that was stopped for capacity serves again if the rollout fails.
-            let serving = deployments
-                .filter_map(|deployment| Some((deployment, deployment.serving_or_stopped_for_capacity()?)));
+            let serving = deployments.filter_map(|deployment| {
+                Some((deployment, deployment.serving_or_stopped_for_capacity()?))
+            });
             let mut serving = serving.filter(|(_, revision)| {
                 is_made_by_run(&revision.spec.model, revision.spec.model_version)
             });

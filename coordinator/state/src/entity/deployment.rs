@@ -103,7 +103,9 @@ impl Deployment {
     /// Returns whether the deployment serves the model `root` and is not rolling back from it.
     pub(crate) fn serves(&self, root: Digest) -> bool {
         self.rolling_back_from.is_none()
-            && self.serving_or_stopped_for_capacity().is_some_and(|revision| revision.spec.model_root == root)
+            && self
+                .serving_or_stopped_for_capacity()
+                .is_some_and(|revision| revision.spec.model_root == root)
     }
 
     pub(crate) fn revision_mut(&mut self, number: u32) -> Option<&mut Revision> {

@@ -386,11 +386,12 @@ pub(crate) fn deployment(env: &TestEnv, kind: u8, a: u16, b: u16) -> Option<Comm
             && env.state.tasks[*key].revision.is_none()
     });
     if kind.is_multiple_of(2) && (waiting.is_some() || b.is_multiple_of(8)) {
-        let own_version = waiting.filter(|_| env.state.version_has_release_policy()).and_then(|key| {
-            let run = env.state.run(&key.project, key.run()?)?;
-            let model = env.state.stage_model(run, run.stage_of(key)?, &spec(1).model_ref());
-            Some(model.ok()?.version.number)
-        });
+        let own_version =
+            waiting.filter(|_| env.state.version_has_release_policy()).and_then(|key| {
+                let run = env.state.run(&key.project, key.run()?)?;
+                let model = env.state.stage_model(run, run.stage_of(key)?, &spec(1).model_ref());
+                Some(model.ok()?.version.number)
+            });
         let version = own_version.unwrap_or(u64::from(a) % model.versions.len() as u64 + 1);
         let mut spec = spec(version);
         spec.model_root = model.version(version)?.root;

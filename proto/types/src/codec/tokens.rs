@@ -103,7 +103,7 @@ impl<'de> Tokens<'de> {
             Marker::F64 => Token::F64(f64::from_bits(operand)),
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
                 let bytes = self.take(length)?;
-                str::from_utf8(bytes).map_or(Token::Binary(bytes), Token::Text)
+                Token::Text(str::from_utf8(bytes).map_err(SyntaxError::custom)?)
             }
             Marker::Bin8 | Marker::Bin16 | Marker::Bin32 => Token::Binary(self.take(length)?),
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => Token::Array(length),

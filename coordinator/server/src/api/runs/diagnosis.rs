@@ -40,8 +40,10 @@ pub(super) fn hang_warning(task: &Task) -> Option<String> {
 /// Returns the rank whose failure ended a distributed task.
 pub(super) fn first_failure(task: &Task) -> Option<v1::FirstFailure> {
     let has_failed = matches!(task.state, TaskState::Failed | TaskState::Error);
-    let attempt =
-        task.attempts.last().filter(|attempt| has_failed && attempt.hang_that_caused_stop().is_none())?;
+    let attempt = task
+        .attempts
+        .last()
+        .filter(|attempt| has_failed && attempt.hang_that_caused_stop().is_none())?;
     let error = task.result.rank_error.as_deref();
     let is_distributed =
         attempt.workers.len() > 1 || error.is_some_and(|error| error.rank.is_some());

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_leader::content_key;
-use runyard_leader::git_requirements::{needs_pinning, commit_in_run, unpinned_in_snapshot};
+use runyard_leader::git_requirements::{commit_in_run, needs_pinning, unpinned_in_snapshot};
 use runyard_leader::resolve::ResolveFailure;
 use runyard_leader::scheduling::demands::demand;
 use runyard_pipeline::git_requirements::{variables, without_credentials};
@@ -54,7 +54,8 @@ impl<'f> GitResolver<'f> {
     ) -> Result<GitInputs, ResolveFailure> {
         // Take the stage name from the task's key: a task that a gate added to evaluate its baseline
         // waits under another name than `stage.name`.
-        let (Parent::Stage { stage: name, .. }, true) = (&task.key.parent, needs_pinning(run, stage))
+        let (Parent::Stage { stage: name, .. }, true) =
+            (&task.key.parent, needs_pinning(run, stage))
         else {
             return Ok((Vec::new(), FingerprintStatus::Known));
         };

@@ -225,7 +225,8 @@ impl State {
         let key = (&run.project, &deploy.model.name, alias);
         let mut targets = self.alias_targets(key);
         let settled = targets.settled.as_mut()?;
-        let serving = self.deployment(&run.project, &deploy.name)?.serving_or_stopped_for_capacity()?;
+        let serving =
+            self.deployment(&run.project, &deploy.name)?.serving_or_stopped_for_capacity()?;
         if settled.by_hand
             || settled.version != run.moved_alias_to(&deploy.model)?
             || serving.spec.model_ref() != deploy.model

@@ -110,8 +110,9 @@ impl State {
     ) -> Result<(), String> {
         let takes_no_requests = |spec: &RevisionSpec| spec.protocol == Protocol::None;
         // A revision that was stopped for capacity serves again if the rollout fails.
-        let serving =
-            self.deployment(project, name).and_then(|deployment| deployment.serving_or_stopped_for_capacity());
+        let serving = self
+            .deployment(project, name)
+            .and_then(|deployment| deployment.serving_or_stopped_for_capacity());
         if serving
             .is_some_and(|serving| takes_no_requests(&serving.spec) != takes_no_requests(spec))
         {

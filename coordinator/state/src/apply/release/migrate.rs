@@ -281,7 +281,8 @@ impl State {
         let (key, _) = release.alias_key().zip(release.gate.as_ref())?;
         let gate = None;
         let (_, production) = run.release_deploy_stages(&release.model, gate).pop()?;
-        let serving = self.deployment(&run.project, &production.name)?.serving_or_stopped_for_capacity()?;
+        let serving =
+            self.deployment(&run.project, &production.name)?.serving_or_stopped_for_capacity()?;
         let mut targets = self.alias_targets(key);
         let release_target = targets
             .settled

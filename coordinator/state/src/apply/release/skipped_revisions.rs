@@ -18,7 +18,8 @@ impl State {
         reason: &str,
     ) {
         let Some(deployment) = self.deployment(project, name).cloned() else { return };
-        let (Some(bad), None) = (deployment.serving_or_stopped_for_capacity(), deployment.rolling_revision())
+        let (Some(bad), None) =
+            (deployment.serving_or_stopped_for_capacity(), deployment.rolling_revision())
         else {
             return;
         };
