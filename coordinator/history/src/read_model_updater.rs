@@ -81,7 +81,7 @@ async fn index_events(
         });
 
         if let Some(pause_max) = pause_max(update.await) {
-            let pause = Backoff::new(RETRY_MIN, pause_max).ceiling(failures);
+            let pause = Backoff::new(RETRY_MIN, pause_max).delay_without_jitter(failures);
             tokio::select! {
                 // Cancel-safe: a timer and a cancellation token.
                 () = tokio::time::sleep(pause) => {}
