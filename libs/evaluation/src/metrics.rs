@@ -200,14 +200,14 @@ mod tests {
         let found = lines(
             "{\"loss\": 2, \"acc\": 0.5, \"step\": 1}\n\n{\"name\": \"loss\", \"value\": 1.5, \"step\": 2}\n{\"ok\": true}",
         );
-        let told = |line: &Line| (line.number, line.step, line.values.clone());
+        let line_fields = |line: &Line| (line.number, line.step, line.values.clone());
         let value = |name: &str, value: f64| (name.to_owned(), value);
         let expected = [
             (1, Some(1), vec![value("acc", 0.5), value("loss", 2.0)]),
             (3, Some(2), vec![value("loss", 1.5)]),
             (4, None, vec![value("ok", 1.0)]),
         ];
-        assert_eq!(found.iter().map(told).collect::<Vec<_>>(), expected);
+        assert_eq!(found.iter().map(line_fields).collect::<Vec<_>>(), expected);
         assert!(found.iter().all(|line| line.refused.is_none()), "{found:?}");
     }
 
@@ -242,7 +242,8 @@ mod tests {
         let line = line(
             "{\"a\": NaN, \"b\": Infinity, \"c\": -inf, \"d\": 1e309, \"e\": -1e309, \"NaN\": 1, \"s\": \"NaN 1e309\", \"t\": nan}\n",
         );
-        let value = |name: &str| line.values.iter().find(|(known, _)| known == name).map(|it| it.1);
+        let value =
+            |name: &str| line.values.iter().find(|(known, _)| known == name).map(|entry| entry.1);
         assert!(value("a").is_some_and(f64::is_nan) && value("t").is_some_and(f64::is_nan));
         assert_eq!((value("b"), value("d")), (Some(f64::INFINITY), Some(f64::INFINITY)));
         assert_eq!((value("c"), value("e")), (Some(f64::NEG_INFINITY), Some(f64::NEG_INFINITY)));
@@ -254,7 +255,7 @@ mod tests {
         let found = lines("{\"a\": 1}\nnot json\n[1]\n{\"b\": \"x\"}\n");
         let refused: Vec<(u64, &str)> =
             found.iter().filter_map(|line| Some((line.number, line.refused.as_deref()?))).collect();
-        assert_eq!(refused.iter().map(|one| one.0).collect::<Vec<_>>(), [2, 3, 4]);
+        assert_eq!(refused.iter().map(|refusal| refusal.0).collect::<Vec<_>>(), [2, 3, 4]);
         assert!(refused[0].1.starts_with("invalid JSON"), "{refused:?}");
         let key = "k".repeat(10 << 20);
         let found = lines(&format!("{{\"{key}\": 1}}\n{{\"a\": 1}}\n"));

@@ -327,9 +327,10 @@ mod tests {
             let source = Source::Remote("s3://bucket/k".parse().expect("a source"));
             stage.inputs.insert("data".parse().expect("a name"), Input::new(source));
             stage.resources.gpu.count = 8;
-            stage.resources.constrain(|own| {
-                own.tolerations.insert(taint.parse().expect("a taint"));
-                own.labels = labels.map(|(key, value)| (key.into(), [value.into()].into())).into();
+            stage.resources.constrain(|constraints| {
+                constraints.tolerations.insert(taint.parse().expect("a taint"));
+                constraints.labels =
+                    labels.map(|(key, value)| (key.into(), [value.into()].into())).into();
             });
         }
         pipeline.add_preparation_stages(|_| None);

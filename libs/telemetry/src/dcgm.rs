@@ -158,7 +158,7 @@ mod tests {
         };
         let slice = Device { slice_of: "GPU-0".into(), ..device.clone() };
         let seen: Vec<GpuMetrics> =
-            [device, slice].into_iter().filter_map(|one| GpuMetrics::new("box", one)).collect();
+            [device, slice].into_iter().filter_map(|gpu| GpuMetrics::new("box", gpu)).collect();
         let mut all = PrometheusEncoder::default();
         encode_dcgm_metrics(&seen, &mut all);
         let text = all.into_text();

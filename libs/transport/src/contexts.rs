@@ -245,10 +245,11 @@ mod tests {
     use crate::ca::Ca;
 
     fn credentials() -> CredentialsFile {
-        let made = || Ca::create("test", SystemTime::now()).expect("a CA").certificate().clone();
+        let new_ca_certificate =
+            || Ca::create("test", SystemTime::now()).expect("a CA").certificate().clone();
         CredentialsFile {
             addresses: vec!["a:7443".into(), "[::1]:7443".into()],
-            ca: vec![made(), made()],
+            ca: vec![new_ca_certificate(), new_ca_certificate()],
             token: Some(UserToken::generate()),
         }
     }

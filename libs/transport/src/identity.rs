@@ -346,9 +346,9 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("identity.pem");
         joined(SystemTime::now()).save(&path).expect("saved");
-        let whole = read_secret(&path).expect("read");
-        for cut in [0, 40, whole.len() / 2, whole.len() - 40] {
-            write_secret(&path, &whole[..cut]).expect("written");
+        let intact_text = read_secret(&path).expect("read");
+        for cut in [0, 40, intact_text.len() / 2, intact_text.len() - 40] {
+            write_secret(&path, &intact_text[..cut]).expect("written");
             let text = AgentIdentity::load(&path).expect_err("torn").to_string();
             assert!(text.contains("identity.pem") && text.contains("join again"), "{text}");
         }
@@ -384,8 +384,10 @@ mod tests {
         let issued = ca.sign_agent(&request, &name(node), later).expect("signed");
         assert_eq!(issued.fingerprint, first.fingerprint, "the group knows the node by its key");
         let new = old.with_certificate(issued.certificate).expect("it fits");
-        let kept = |one: &AgentIdentity| (one.key(), one.pins(), one.node().clone());
-        assert_eq!(kept(&new), kept(&old));
+        let stable_fields = |agent_identity: &AgentIdentity| {
+            (agent_identity.key(), agent_identity.pins(), agent_identity.node().clone())
+        };
+        assert_eq!(stable_fields(&new), stable_fields(&old));
         let (was, is) = (old.validity().expect("dates"), new.validity().expect("dates"));
         assert!(is.not_after_ms > was.not_after_ms, "{was:?} {is:?}");
 

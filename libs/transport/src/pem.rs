@@ -88,8 +88,9 @@ mod tests {
 
     #[test]
     fn pem_bundle_yields_all_cas_except_issuers_of_others() {
-        let made = || Ca::create("test", SystemTime::now()).expect("a CA").certificate().clone();
-        let (one, next) = (made(), made());
+        let new_ca_certificate =
+            || Ca::create("test", SystemTime::now()).expect("a CA").certificate().clone();
+        let (one, next) = (new_ca_certificate(), new_ca_certificate());
         let text = certificate_to_pem(&one) + &certificate_to_pem(&next);
         assert_eq!(trusted_cas_from_pem(&text).expect("read"), [one.clone(), next]);
         // A self-signed certificate counts as the issuer of its own copy.

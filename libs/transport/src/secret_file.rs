@@ -118,11 +118,11 @@ mod tests {
         assert_eq!(mode(&path), 0o600);
         assert_eq!(mode(&folder.path().join("deep")), 0o700);
         assert_eq!(read_secret(&path).expect("read"), "two");
-        let left: Vec<_> = fs_err::read_dir(path.parent().expect("it has one"))
+        let file_names: Vec<_> = fs_err::read_dir(path.parent().expect("it has one"))
             .expect("listed")
             .map(|entry| entry.expect("an entry").file_name())
             .collect();
-        assert_eq!(left, ["secret"], "nothing lies about");
+        assert_eq!(file_names, ["secret"], "nothing lies about");
     }
 
     #[test]

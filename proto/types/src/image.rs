@@ -265,7 +265,7 @@ mod tests {
             let refused = ImageRef::parse(bad);
             assert!(refused.is_err(), "{bad:?} was taken for {refused:?}");
         }
-        let said = ImageRef::parse("\u{1b}[2Jx").expect_err("refused").to_string();
-        assert!(!said.contains('\u{1b}'), "{said:?}");
+        let message = ImageRef::parse("\u{1b}[2Jx").expect_err("refused").to_string();
+        assert!(!message.contains('\u{1b}'), "{message:?}");
     }
 }

@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn only_unambiguous_names_have_a_direction() {
-        let lower = |name| KnownMetric::of(name).map(|known| known.lower_is_better);
+        let lower = |name| KnownMetric::of(name).map(|metric| metric.lower_is_better);
         for name in ["log_loss", "val/loss", "squared_error", "perplexity,none", "ece", "WER"] {
             assert_eq!(lower(name), Some(true), "{name}");
         }

@@ -155,23 +155,23 @@ mod tests {
         let mut builder = PackBuilder::new().expect("zstd has memory");
         assert!(builder.push(&Chunk::new(b"bytes".to_vec().into())));
         let pack = builder.finish();
-        let own = partial_upload_path(dir.path(), pack.id);
+        let part_path = partial_upload_path(dir.path(), pack.id);
         let other = dir.path().join("authorized_keys");
-        assert!(write_pack(&own, &pack).is_err(), "it is not made");
+        assert!(write_pack(&part_path, &pack).is_err(), "it is not made");
         fs_err::write(&other, "").expect("writes");
         assert!(write_pack(&other, &pack).is_err(), "of another name");
-        fs_err::os::unix::fs::symlink(&other, &own).expect("links");
-        assert!(write_pack(&own, &pack).is_err(), "a link");
-        fs_err::remove_file(&own).expect("removes");
-        nix::unistd::mkfifo(&own, nix::sys::stat::Mode::S_IRWXU).expect("makes a pipe");
-        assert!(write_pack(&own, &pack).is_err(), "a pipe");
-        fs_err::remove_file(&own).expect("removes");
-        fs_err::write(&own, "mine").expect("writes");
-        assert!(write_pack(&own, &pack).is_err(), "not empty");
-        assert_eq!(fs_err::read(&own).expect("reads"), b"mine");
+        fs_err::os::unix::fs::symlink(&other, &part_path).expect("links");
+        assert!(write_pack(&part_path, &pack).is_err(), "a link");
+        fs_err::remove_file(&part_path).expect("removes");
+        nix::unistd::mkfifo(&part_path, nix::sys::stat::Mode::S_IRWXU).expect("makes a pipe");
+        assert!(write_pack(&part_path, &pack).is_err(), "a pipe");
+        fs_err::remove_file(&part_path).expect("removes");
+        fs_err::write(&part_path, "mine").expect("writes");
+        assert!(write_pack(&part_path, &pack).is_err(), "not empty");
+        assert_eq!(fs_err::read(&part_path).expect("reads"), b"mine");
         assert_eq!(fs_err::read(&other).expect("reads"), b"");
-        fs_err::write(&own, "").expect("writes");
-        write_pack(&own, &pack).expect("the store's own");
-        assert_eq!(fs_err::read(&own).expect("reads"), pack.buffers.concat());
+        fs_err::write(&part_path, "").expect("writes");
+        write_pack(&part_path, &pack).expect("the store's own");
+        assert_eq!(fs_err::read(&part_path).expect("reads"), pack.buffers.concat());
     }
 }

@@ -131,9 +131,9 @@ mod tests {
     fn pack_slicer_yields_all_bytes_from_any_offset() {
         let sizes = [0, 1, MESSAGE_DATA_BYTES_MAX, 3, MESSAGE_DATA_BYTES_MAX * 2 + 5, 0, 9];
         let parts: Vec<Bytes> = sizes.iter().map(|&n| noise(n as u64, n).into()).collect();
-        let whole = parts.concat();
+        let all_bytes = parts.concat();
         let near = (0..3).chain(MESSAGE_DATA_BYTES_MAX - 2..MESSAGE_DATA_BYTES_MAX + 6);
-        for offset in near.chain([whole.len() - 1, whole.len(), whole.len() + 7]) {
+        for offset in near.chain([all_bytes.len() - 1, all_bytes.len(), all_bytes.len() + 7]) {
             let mut slices = PackSlicer::from_offset(parts.clone(), offset as u64);
             let mut seen = Vec::new();
             loop {
@@ -148,7 +148,7 @@ mod tests {
                 last <= MESSAGE_DATA_BYTES_MAX
                     && full.iter().all(|data| data.len() == MESSAGE_DATA_BYTES_MAX)
             );
-            assert_eq!(seen.concat(), whole[offset.min(whole.len())..], "from {offset}");
+            assert_eq!(seen.concat(), all_bytes[offset.min(all_bytes.len())..], "from {offset}");
         }
     }
 

@@ -518,10 +518,10 @@ mod tests {
         fs_err::write(outside.path().join("f"), "secret").expect("writes");
         symlink(outside.path(), &link).expect("links");
         let (mut read, mut refused) = (0, 0);
-        let over = AtomicBool::new(false);
+        let is_done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                while !over.load(Ordering::Relaxed) {
+                while !is_done.load(Ordering::Relaxed) {
                     let (flag, here) =
                         (nix::fcntl::RenameFlags::RENAME_EXCHANGE, nix::fcntl::AT_FDCWD);
                     nix::fcntl::renameat2(here, &inside, here, &link, flag).expect("exchanges");
@@ -533,7 +533,7 @@ mod tests {
                 match file.map(std::io::read_to_string) {
                     Ok(text) if text.as_ref().is_ok_and(|text| text == "mine") => read += 1,
                     Ok(other) => {
-                        over.store(true, Ordering::Relaxed);
+                        is_done.store(true, Ordering::Relaxed);
                         panic!("read from outside: {other:?}");
                     }
                     Err(_) => refused += 1,
@@ -542,7 +542,7 @@ mod tests {
                     break;
                 }
             }
-            over.store(true, Ordering::Relaxed);
+            is_done.store(true, Ordering::Relaxed);
         });
         assert!(read > 0 && refused > 0, "{read} read, {refused} refused: there was no race");
     }
@@ -559,8 +559,14 @@ mod tests {
         let names: Vec<_> = all.files.iter().map(|f| f.path.as_str()).collect();
         assert_eq!(names, ["a", "b.x", "b/1", "b/2"]);
         assert_eq!(all.dirs, [path("b"), path("empty")]);
-        let one = scan(dir.path(), "b/1").expect("lists");
-        assert_eq!(one.path_in_tree(&one.files[0].path).expect("a name").as_str(), "1");
+        let single_file_scan = scan(dir.path(), "b/1").expect("lists");
+        assert_eq!(
+            single_file_scan
+                .path_in_tree(&single_file_scan.files[0].path)
+                .expect("a name")
+                .as_str(),
+            "1"
+        );
         let root = || RootDir::open(dir.path()).expect("opens");
         let few = ScanLimits { entries: 3, ..ScanLimits::default() };
         assert!(matches!(scan_dir(root(), &path(""), few), Err(FileError::TooLarge { .. })));

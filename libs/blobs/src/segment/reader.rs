@@ -317,9 +317,9 @@ mod tests {
             for record in sealed.records_from(at) {
                 let record = record.expect("reads");
                 prop_assert_eq!(record.offset, next);
-                let whole = all.iter().find(|r| r.offset <= record.offset && record.offset < r.end()).expect("is one of them");
-                prop_assert_eq!(record.end(), whole.end());
-                prop_assert!(whole.data.ends_with(&record.data));
+                let original = all.iter().find(|r| r.offset <= record.offset && record.offset < r.end()).expect("is one of them");
+                prop_assert_eq!(record.end(), original.end());
+                prop_assert!(original.data.ends_with(&record.data));
                 next = record.end();
             }
             prop_assert_eq!(next, sealed.end());

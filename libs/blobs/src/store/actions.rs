@@ -409,9 +409,9 @@ mod tests {
             actions.put(&key(n), &[1; 100]).expect("puts");
         }
         let path = actions.path(0);
-        let whole = fs::read(&path).expect("reads");
-        for cut in [whole.len() - 1, whole.len() - 120, 3, 0] {
-            fs::write(&path, &whole[..cut]).expect("writes");
+        let intact_bytes = fs::read(&path).expect("reads");
+        for cut in [intact_bytes.len() - 1, intact_bytes.len() - 120, 3, 0] {
+            fs::write(&path, &intact_bytes[..cut]).expect("writes");
             actions.unload_index();
             let there = (0..3).filter(|n| actions.get(&key(*n), false).is_some()).count();
             assert_eq!(there, cut.saturating_sub(MAGIC.len()) / (HEADER_BYTES + 100));

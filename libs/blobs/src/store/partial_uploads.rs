@@ -85,7 +85,7 @@ mod tests {
         let ages = [30, 29, 5, 4, 3];
         let parts: Vec<PackId> =
             (0u8..).zip(ages).map(|(n, age)| part(dir.path(), n, 100, hour * age, now)).collect();
-        let left = || {
+        let parts_exist = || {
             parts
                 .iter()
                 .map(|pack| partial_upload_path(dir.path(), *pack).exists())
@@ -93,11 +93,19 @@ mod tests {
         };
         let busy = |pack| pack == parts[1];
         remove_abandoned_uploads(dir.path(), 300, now, busy).expect("sweeps");
-        assert_eq!(left(), [false, true, true, true, true], "older than a day, and not busy");
+        assert_eq!(
+            parts_exist(),
+            [false, true, true, true, true],
+            "older than a day, and not busy"
+        );
         remove_abandoned_uploads(dir.path(), 299, now, busy).expect("sweeps");
-        assert_eq!(left(), [false, true, false, true, true], "the oldest, for the sake of room");
+        assert_eq!(
+            parts_exist(),
+            [false, true, false, true, true],
+            "the oldest, for the sake of room"
+        );
         remove_abandoned_uploads(dir.path(), 299, now + hour * 41 / 2, |_| false).expect("sweeps");
-        assert_eq!(left(), [false, false, false, false, true], "a day later");
+        assert_eq!(parts_exist(), [false, false, false, false, true], "a day later");
     }
 
     #[test]

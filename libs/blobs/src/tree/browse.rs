@@ -230,16 +230,16 @@ mod tests {
     fn file_with_nested_lists_is_read_at_any_offset_without_loading_all_lists() {
         let part = |n: usize| Chunk::new(format!("{n:06}").into());
         let mut chunks: Vec<Chunk> = (0..LIST_ENTRIES_MAX + 9).map(part).collect();
-        let whole: Vec<u8> = chunks.iter().flat_map(|chunk| chunk.data.to_vec()).collect();
+        let all_bytes: Vec<u8> = chunks.iter().flat_map(|chunk| chunk.data.to_vec()).collect();
         let parts: Vec<_> = chunks.iter().map(Chunk::reference).collect();
         let content = ContentRef::from_chunks(&parts, &mut chunks).expect("it fits");
         let source = CountingSource::new(chunks);
         let mut reader = ContentReader::new(content);
-        assert_eq!(reader.read(&source, 1, 4).expect("it reads"), whole[1..5]);
+        assert_eq!(reader.read(&source, 1, 4).expect("it reads"), all_bytes[1..5]);
         assert_eq!(source.1.get(), 3, "two lists and a chunk");
-        for offset in [whole.len() - 3, 0, 6 * LIST_ENTRIES_MAX - 1, 17, whole.len()] {
+        for offset in [all_bytes.len() - 3, 0, 6 * LIST_ENTRIES_MAX - 1, 17, all_bytes.len()] {
             let read = reader.read(&source, offset as u64, 20).expect("it reads");
-            assert_eq!(read, whole[offset..whole.len().min(offset + 20)], "at {offset}");
+            assert_eq!(read, all_bytes[offset..all_bytes.len().min(offset + 20)], "at {offset}");
         }
         let mut overstated = ContentReader::new(ContentRef { size: content.size + 1, ..content });
         assert!(overstated.read(&source, content.size, 1).is_err());

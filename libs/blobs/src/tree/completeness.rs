@@ -433,16 +433,16 @@ mod tests {
         let bytes: u64 = (1..=8u64).map(|n| (1 << n) * (2 * n - 1)).sum();
         for (path_bytes, fits) in [(bytes, true), (bytes - 1, false)] {
             let limits = TreeLimits { path_bytes, ..TreeLimits::default() };
-            let (walked, whole) = (
+            let (walked, completeness) = (
                 Tree::walk(&memory, root, limits),
                 is_tree_complete(&memory, root, limits, |_| true),
             );
             if fits {
                 assert_eq!(walked.expect("it fits").dirs.len(), 510);
-                assert!(whole.expect("it fits"));
+                assert!(completeness.expect("it fits"));
             } else {
                 assert_eq!(
-                    (too_large(walked), too_large(whole)),
+                    (too_large(walked), too_large(completeness)),
                     ("bytes of total path length", "bytes of total path length")
                 );
             }
@@ -455,8 +455,8 @@ mod tests {
             TreeLimits { entries: u64::MAX, path_bytes: 1 << 20, ..BOUNDLESS },
         );
         assert_eq!(too_large(walked), "bytes of total path length");
-        let whole = is_tree_complete(&memory, root, TreeLimits::default(), |_| true);
-        assert_eq!(too_large(whole), "bytes of total path length");
+        let completeness = is_tree_complete(&memory, root, TreeLimits::default(), |_| true);
+        assert_eq!(too_large(completeness), "bytes of total path length");
     }
 
     #[test]
@@ -467,10 +467,10 @@ mod tests {
             low = memory.dir(&[("d", DirEntryKind::Dir(low))]);
             roots.push(low);
         }
-        let whole =
+        let check_complete =
             |memory: &CountingSource, root| is_tree_complete(memory, root, BOUNDLESS, |_| true);
-        assert!(whole(&memory, roots[127]).expect("128 are allowed"));
-        assert_eq!(too_large(whole(&memory, roots[128])), "nested directories");
+        assert!(check_complete(&memory, roots[127]).expect("128 are allowed"));
+        assert_eq!(too_large(check_complete(&memory, roots[128])), "nested directories");
         // The last entry is read first, at a shallow depth. The first entry reaches the same node
         // again, beyond the depth limit.
         let mut long = roots[100];
@@ -479,7 +479,7 @@ mod tests {
         }
         let root =
             memory.dir(&[("a", DirEntryKind::Dir(long)), ("b", DirEntryKind::Dir(roots[100]))]);
-        assert_eq!(too_large(whole(&memory, root)), "nested directories");
+        assert_eq!(too_large(check_complete(&memory, root)), "nested directories");
         assert_eq!(too_large(Tree::walk(&memory, root, BOUNDLESS)), "nested directories");
     }
 
@@ -542,10 +542,10 @@ mod tests {
             entries in 1u64..200, path_bytes in 0u64..2_000, bytes in 0u64..2_000, depth in 0usize..7,
         ) {
             let mut memory = CountingSource::default();
-            let mut made: Vec<Digest> = Vec::new();
+            let mut dir_digests: Vec<Digest> = Vec::new();
             for node in &nodes {
                 let named: Vec<(String, DirEntryKind)> = node.iter().enumerate().map(|(n, (which, len, dir))| {
-                    let kind = match made.get(*which).filter(|_| *dir) {
+                    let kind = match dir_digests.get(*which).filter(|_| *dir) {
                         Some(below) => DirEntryKind::Dir(*below),
                         None => {
                             let chunk = Chunk::new(vec![*which as u8; *len].into());
@@ -555,13 +555,13 @@ mod tests {
                     (format!("{n}{}", "x".repeat(*len)), kind)
                 }).collect();
                 let entries: Vec<(&str, DirEntryKind)> = named.iter().map(|(name, kind)| (name.as_str(), kind.clone())).collect();
-                made.push(memory.dir(&entries));
+                dir_digests.push(memory.dir(&entries));
             }
-            let root = *made.last().expect("there is one");
+            let root = *dir_digests.last().expect("there is one");
             let limits = TreeLimits { entries, bytes, path_bytes, depth };
             let walked = Tree::walk(&memory, root, limits);
-            let whole = is_tree_complete(&memory, root, limits, |_| true);
-            prop_assert_eq!(walked.is_ok(), whole.is_ok(), "{:?} {:?}", walked, whole);
+            let completeness = is_tree_complete(&memory, root, limits, |_| true);
+            prop_assert_eq!(walked.is_ok(), completeness.is_ok(), "{:?} {:?}", walked, completeness);
         }
     }
 }

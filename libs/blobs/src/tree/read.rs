@@ -213,9 +213,9 @@ mod tests {
 
     #[test]
     fn a12_a_sparse_petabyte_is_refused() {
-        let one = ChunkRef { id: Digest::of(b"x"), len: u32::MAX };
+        let huge_chunk = ChunkRef { id: Digest::of(b"x"), len: u32::MAX };
         let mut lists = Vec::new();
-        let content = ContentRef::from_chunks(&vec![one; LIST_ENTRIES_MAX * 64], &mut lists)
+        let content = ContentRef::from_chunks(&vec![huge_chunk; LIST_ENTRIES_MAX * 64], &mut lists)
             .expect("it fits the lists");
         let kind = crate::tree::DirEntryKind::File { executable: false, content };
         let entry = crate::tree::DirEntry { name: "sparse".into(), kind };

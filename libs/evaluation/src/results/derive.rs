@@ -24,18 +24,21 @@ pub(super) struct DerivedPredictions {
     pub(super) no_correct_reason: Option<String>,
 }
 
-/// The derivation in progress. It has one row per answer (an example's sample and seed) that is
-/// judged by its prediction.
+/// The derivation in progress.
+///
+/// An *answer* is the model's output for one example, sample and seed. It comes from one input row,
+/// or from one row in each of several joined files. The vectors below have one
+/// element for each answer that `select_answers` selected.
 pub(super) struct Derivation<'a> {
     pub(super) rows: &'a Rows,
     pub(super) label_kind: LabelKind,
-    /// Each row's index among the answers of `rows`.
-    answers: Vec<u32>,
-    /// Each row's ground truth.
+    /// Each selected answer's index among all answers of `rows`.
+    answer_indices: Vec<u32>,
+    /// Each selected answer's ground truth.
     pub(super) truth: Vec<Cell<'a>>,
     pub(super) class_index: ClassIndex,
     pub(super) predictions: Predictions,
-    /// The value of each derived metric in each row.
+    /// The value of each derived metric for each selected answer.
     pub(super) metric_values: BTreeMap<&'static str, Vec<f64>>,
     pub(super) no_correct_reason: Option<String>,
     pub(super) warnings: &'a mut Vec<String>,
@@ -46,7 +49,7 @@ pub(super) fn derive(
     rows: &Rows,
     kind: LabelKind,
     probabilities: &[&Column],
-    policy: ErrorRows,
+    error_row_policy: ErrorRows,
     metrics: &mut BTreeMap<String, Metric>,
     warnings: &mut Vec<String>,
 ) -> DerivedPredictions {
@@ -67,7 +70,7 @@ pub(super) fn derive(
     let mut derivation = Derivation {
         rows,
         label_kind: kind,
-        answers: Vec::new(),
+        answer_indices: Vec::new(),
         truth: Vec::new(),
         class_index: ClassIndex::default(),
         predictions: Predictions::default(),
@@ -75,7 +78,7 @@ pub(super) fn derive(
         no_correct_reason: None,
         warnings: &mut new_warnings,
     };
-    let uncovered = derivation.select_rows(truth, &outputs, policy);
+    let uncovered = derivation.select_answers(truth, &outputs, error_row_policy);
     let mismatch = derivation.compare(truth, prediction, metrics.contains_key("correct"));
     scores::derive(&mut derivation, score, probabilities);
 
@@ -105,25 +108,26 @@ pub(super) fn derive(
     }
 
     index.sort_into(&mut predictions);
-    let has_other_input = predictions.numeric_columns.is_some() || !predictions.scores.is_empty();
+    let has_numbers_or_scores =
+        predictions.numeric_columns.is_some() || !predictions.scores.is_empty();
     if mismatch.is_some() {
         predictions.predicted = None;
     }
     let predictions = match &mismatch {
-        Some(reason) if !has_other_input => Err(reason.clone()),
+        Some(reason) if !has_numbers_or_scores => Err(reason.clone()),
         _ => Ok(predictions),
     };
     DerivedPredictions { predictions, no_correct_reason: mismatch.or(no_correct_reason) }
 }
 
 impl<'a> Derivation<'a> {
-    /// Selects the rows. Returns, for each example, whether its files have neither a ground truth
-    /// nor a model output.
-    fn select_rows(
+    /// Selects the answers to score. Returns, for each example, whether it is uncovered: the
+    /// results files that list the example have no column for the ground truth or a model output.
+    fn select_answers(
         &mut self,
         truth: &'a Column,
         outputs: &[&Column],
-        policy: ErrorRows,
+        error_row_policy: ErrorRows,
     ) -> Vec<bool> {
         let rows = self.rows;
         let kind = self.label_kind;
@@ -147,31 +151,31 @@ impl<'a> Derivation<'a> {
                     let source = columns.iter().find_map(|column| rows.answer_cell(column, answer));
                     let Some((_, is_error)) = source else { continue };
                     is_covered = true;
-                    if is_error && policy == ErrorRows::Drop {
+                    if is_error && error_row_policy == ErrorRows::Drop {
                         continue;
                     }
 
                     let answer_truth =
                         rows.answer_cell(truth, answer).map(|(cell, _)| cell).filter(has_label);
                     self.truth.push(answer_truth.or(example_truth).unwrap_or(Cell::null()));
-                    self.answers.push(answer as u32);
+                    self.answer_indices.push(answer as u32);
                     self.predictions.is_error_row.push(is_error);
                 }
             }
 
-            self.predictions.example_starts.push(self.answers.len() as u32);
+            self.predictions.example_starts.push(self.answer_indices.len() as u32);
             uncovered.push(!is_covered);
         }
         uncovered
     }
 
-    /// Returns each row's cell in a column of model output; error rows have none.
+    /// Returns each selected answer's cell in a column of model output, or null for an error row.
     pub(super) fn cells(&self, column: &'a Column) -> Vec<Cell<'a>> {
         let cell = |answer: &u32| match self.rows.answer_cell(column, *answer as usize) {
             Some((cell, is_error)) if !is_error => cell,
             _ => Cell::null(),
         };
-        self.answers.iter().map(cell).collect()
+        self.answer_indices.iter().map(cell).collect()
     }
 
     /// Compares the predictions with the ground truth, as labels, as numbers, or both if they are
@@ -278,7 +282,8 @@ fn per_example(
 ) -> Metric {
     // All other derived metrics are losses, in which 0 would reward an error row.
     let error_score = if name == "correct" { 0.0 } else { f64::NAN };
-    let value = |row: usize| if predictions.is_error_row[row] { error_score } else { values[row] };
+    let value =
+        |answer: usize| if predictions.is_error_row[answer] { error_score } else { values[answer] };
     let means = (0..uncovered.len()).map(|example| mean(predictions.rows_of(example).map(value)));
     Metric::new(means.collect(), Origin::Predictions, uncovered.to_vec())
 }

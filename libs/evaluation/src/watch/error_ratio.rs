@@ -119,9 +119,9 @@ mod tests {
     fn error_ratio_e_value_matches_closed_form_integral() {
         // One canary error gives ∫_w¹ p dp/(1−w)/w = (1+w)/(2w); one error of the stable revision
         // gives ½.
-        let mut one = watch(0.2);
-        one.observe(true);
-        assert!((one.e_value() - 3.0).abs() < 1e-12);
+        let mut canary_error_watch = watch(0.2);
+        canary_error_watch.observe(true);
+        assert!((canary_error_watch.e_value() - 3.0).abs() < 1e-12);
         let mut other = watch(0.2);
         other.observe(false);
         assert!((other.e_value() - 0.5).abs() < 1e-12);

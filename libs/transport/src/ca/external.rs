@@ -378,8 +378,8 @@ mod tests {
             let middle = middle(length);
             let middle_pem = middle.signed_by(&middle_key, &top).expect("signed").pem();
             let middle = Issuer::from_params(&middle, &middle_key);
-            let own = params("own", |_| {}).signed_by(&own_key, &middle).expect("signed").pem();
-            let all = [own, middle_pem, top_pem.clone()];
+            let own_pem = params("own", |_| {}).signed_by(&own_key, &middle).expect("signed").pem();
+            let all = [own_pem, middle_pem, top_pem.clone()];
             parts.iter().map(|part| all[*part].as_str()).collect::<String>()
         };
         let key = own_key.serialize_pem();

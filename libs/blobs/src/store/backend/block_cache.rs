@@ -95,8 +95,9 @@ mod tests {
             cache.insert("a", number, vec![0; 100].into());
             assert!(cache.get("a", 0).is_some());
         }
-        let kept: Vec<u32> = (0..5).filter(|number| cache.get("a", *number).is_some()).collect();
-        assert_eq!(kept, [0, 3, 4]);
+        let cached_blocks: Vec<u32> =
+            (0..5).filter(|number| cache.get("a", *number).is_some()).collect();
+        assert_eq!(cached_blocks, [0, 3, 4]);
         cache.remove_file("a");
         assert_eq!((cache.bytes, cache.by_last_use.len()), (0, 0));
     }
