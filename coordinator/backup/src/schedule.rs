@@ -105,14 +105,17 @@ mod tests {
     #[test]
     fn backup_schedule_change_applies_immediately_and_off_disables_backups() {
         let at = |hours| TimestampMs(hours * HOUR);
-        let made = Some(at(24));
+        let last_backup = Some(at(24));
         assert_eq!(
-            next_backup_action(&every(24), made, at(31)),
+            next_backup_action(&every(24), last_backup, at(31)),
             BackupAction::Wait(Duration::from_secs(17 * 3_600))
         );
-        assert_eq!(next_backup_action(&every(1), made, at(31)), BackupAction::Create(at(31)));
         assert_eq!(
-            next_backup_action(&every(48), made, at(31)),
+            next_backup_action(&every(1), last_backup, at(31)),
+            BackupAction::Create(at(31))
+        );
+        assert_eq!(
+            next_backup_action(&every(48), last_backup, at(31)),
             BackupAction::Wait(Duration::from_secs(17 * 3_600))
         );
         let off = BackupSchedule { every: None, ..every(1) };
@@ -124,7 +127,7 @@ mod tests {
         let all = [9, 8, 7, 6, 5];
         assert_eq!(backups_to_prune(&all, 2, |_| true), [7, 6, 5]);
         assert_eq!(
-            backups_to_prune(&all, 2, |one| *one < 8),
+            backups_to_prune(&all, 2, |backup| *backup < 8),
             [5],
             "two are damaged and don't count"
         );

@@ -274,8 +274,8 @@ mod tests {
         let store = BlobStore::open(dir.path()).expect("a store");
         let project = ProjectName::default_project();
         let put = |list: &SegmentList| store.put_blob(&project, encode(list)).expect("written");
-        let kept = store.put_blob(&project, "a segment").expect("written");
-        for (digest, is_whole) in [(kept, true), (Digest::of(b"lost"), false)] {
+        let stored_digest = store.put_blob(&project, "a segment").expect("written");
+        for (digest, is_whole) in [(stored_digest, true), (Digest::of(b"lost"), false)] {
             let segment = SegmentRef { from: 0, to: 9, digest, lines: 0, last_at_ms: 7 };
             let before = Some(put(&SegmentList { segments: vec![segment], before: None }));
             let newest = put(&SegmentList { segments: Vec::new(), before });

@@ -264,16 +264,16 @@ mod tests {
         for meta in &marks {
             save(&disk, dir, meta, b"state").expect("saved");
         }
-        let left = || {
+        let remaining_indices = || {
             let found = files(&disk, dir).expect("listed");
             found.into_iter().map(|(_, _, index)| index).collect::<Vec<_>>()
         };
         // The WAL records the third snapshot. The fourth is saved but not yet recorded.
         prune(&disk, dir, &marks[1..3], PruneMode::UnrecordedAndOlder).expect("pruned");
-        assert_eq!(left(), [20, 30, 40]);
+        assert_eq!(remaining_indices(), [20, 30, 40]);
         assert_eq!(load(&disk, dir, &marks[3]).expect("it is there"), b"state");
         // At startup, no snapshot is about to be recorded.
         prune(&disk, dir, &marks[1..3], PruneMode::Unrecorded).expect("pruned");
-        assert_eq!(left(), [20, 30]);
+        assert_eq!(remaining_indices(), [20, 30]);
     }
 }

@@ -249,13 +249,13 @@ mod tests {
 
     #[test]
     fn a42_each_cluster_gets_unique_keys_and_token() {
-        let made = || {
+        let init_cluster = || {
             let dir = tempfile::tempdir().expect("a folder");
-            let made = init(dir.path()).expect("a group");
-            let sealing = fs_err::read_to_string(made.sealing_key_file).expect("it is there");
-            (made.token, made.ca_pin, sealing)
+            let cluster = init(dir.path()).expect("a group");
+            let sealing = fs_err::read_to_string(cluster.sealing_key_file).expect("it is there");
+            (cluster.token, cluster.ca_pin, sealing)
         };
-        let (one, other) = (made(), made());
+        let (one, other) = (init_cluster(), init_cluster());
         assert!(one.0 != other.0 && one.1 != other.1 && one.2 != other.2);
         assert!(one.0.len() > 40, "nobody guesses it");
     }

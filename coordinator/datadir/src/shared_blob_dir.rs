@@ -381,9 +381,9 @@ mod tests {
     fn local_blobs_migrate_to_shared_directory_and_setting_persists() {
         let hosts = SharedDirFixture::new();
         let (home, project) = (hosts.at("home"), ProjectName::default_project());
-        let own = BlobStore::open(local_blob_dir(&home)).expect("a store");
-        let id = own.put_blob(&project, "from before").expect("written");
-        drop(own);
+        let local_store = BlobStore::open(local_blob_dir(&home)).expect("a store");
+        let id = local_store.put_blob(&project, "from before").expect("written");
+        drop(local_store);
         hosts.write("others", 1);
         let refused = hosts.settle("others", true, true).expect_err("there are blobs");
         assert!(matches!(refused, SharedBlobDirError::BlobsInBoth { .. }), "{refused}");
@@ -437,9 +437,9 @@ mod tests {
     fn failed_blob_migration_can_be_redirected_to_another_directory() {
         let hosts = SharedDirFixture::new();
         let (home, small, large) = (hosts.at("home"), hosts.at("small"), hosts.at("large"));
-        let own = BlobStore::open(local_blob_dir(&home)).expect("a store");
-        own.put_blob(&ProjectName::default_project(), "from before").expect("written");
-        drop(own);
+        let local_store = BlobStore::open(local_blob_dir(&home)).expect("a store");
+        local_store.put_blob(&ProjectName::default_project(), "from before").expect("written");
+        drop(local_store);
         // Simulate a start that failed to copy the blobs.
         let sharer = SharedDirSetup {
             data_dir: &home,

@@ -295,7 +295,7 @@ mod tests {
             stage.spent.cost = [("EUR".to_owned(), micros)].into();
         }
         let shown = run_summary(&env.state, &run);
-        let stages: Vec<u64> = shown.stages.iter().map(|one| one.cost_micros["EUR"]).collect();
+        let stages: Vec<u64> = shown.stages.iter().map(|stage| stage.cost_micros["EUR"]).collect();
         assert_eq!(stages, [2_000_000, 500_000]);
         assert_eq!(shown.cost_micros["EUR"], 2_500_000);
     }

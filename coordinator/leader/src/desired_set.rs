@@ -432,11 +432,11 @@ mod tests {
         env.submit(GANG);
         env.queue("g-1/a", Vec::new());
         let attempt = env.place("g-1/a", &["n1", "n2"]);
-        let told = |env: &StateFixture, node| desired_set(&env.state, 1, 1, node);
+        let desired_for = |env: &StateFixture, node| desired_set(&env.state, 1, 1, node);
         for (node, address, outputs) in
             [(&first, "10.1.0.1", &["model", "shards"][..]), (&second, "10.1.0.2", &["shards"][..])]
         {
-            let worker = told(&env, node).workers.remove(0);
+            let worker = desired_for(&env, node).workers.remove(0);
             assert_eq!(
                 (worker.master_addr.as_str(), worker.own_addr.as_str()),
                 ("10.1.0.1", address)
@@ -452,7 +452,7 @@ mod tests {
         };
         for (cause, grace) in [(Cause::Error, FAILED_GANG_GRACE), (Cause::Cancelled, STAGE_GRACE)] {
             env.ok(stop(cause));
-            assert_eq!(told(&env, &second).tombstones[0].grace_ms, grace.0, "{cause:?}");
+            assert_eq!(desired_for(&env, &second).tombstones[0].grace_ms, grace.0, "{cause:?}");
         }
     }
 
@@ -474,16 +474,16 @@ mod tests {
             workers: numbers.map(|number| worker(number, number < started)).collect(),
             ..Default::default()
         };
-        let mut told = BTreeSet::new();
+        let mut sent_workers = BTreeSet::new();
         let mut first = set(0..50, 0);
-        assert_eq!(limit_to_size(&mut first, &mut told, MAX), 0);
-        assert_eq!((first.workers.len(), told.len()), (50, 50));
+        assert_eq!(limit_to_size(&mut first, &mut sent_workers, MAX), 0);
+        assert_eq!((first.workers.len(), sent_workers.len()), (50, 50));
 
         let mut full = set(0..3_000, 0);
-        let out = limit_to_size(&mut full, &mut told, MAX);
+        let out = limit_to_size(&mut full, &mut sent_workers, MAX);
         assert!(out > 2_800 && full.workers.len() + out == 3_000, "{out}");
         assert!(full.encoded_len() <= MAX, "{}", full.encoded_len());
-        let named = told.clone();
+        let named = sent_workers.clone();
         assert!((0..50).all(|n| named.contains(&("default".into(), worker(n, false).key))));
 
         // Workers that were already sent stay in the set regardless of order, and running workers
@@ -492,13 +492,13 @@ mod tests {
         next.workers.rotate_left(1_000);
         next.workers[2_500].started = true;
         let running = next.workers[2_500].key.clone();
-        limit_to_size(&mut next, &mut told, MAX);
+        limit_to_size(&mut next, &mut sent_workers, MAX);
         let keys: BTreeSet<_> = next.workers.iter().map(|w| w.key.clone()).collect();
         assert!(named.iter().all(|(_, key)| keys.contains(key)), "one was left out");
         assert!(keys.contains(&running));
         // Once those workers are gone, omitted ones are sent.
         let mut later = set(2_000..2_050, 0);
-        assert_eq!(limit_to_size(&mut later, &mut told, MAX), 0);
+        assert_eq!(limit_to_size(&mut later, &mut sent_workers, MAX), 0);
         assert_eq!(later.workers.len(), 50);
     }
 }

@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn gpu_trends_retain_one_minute_of_samples_per_held_device() {
-        let told = |second: u64, worker: &str| Device {
+        let device_at = |second: u64, worker: &str| Device {
             uuid: "GPU-1".into(),
             held_by: worker.into(),
             last: Some(DeviceSample {
@@ -97,22 +97,22 @@ mod tests {
             ..Device::default()
         };
         let mut trends = GpuTrends::default();
-        (1..=600).for_each(|second| trends.record(&[told(second, "d-1/train.1:0")]));
+        (1..=600).for_each(|second| trends.record(&[device_at(second, "d-1/train.1:0")]));
         let minute = trends.device_samples("GPU-1");
         assert_eq!(minute.len(), READINGS_MAX);
         assert_eq!(trends.0["GPU-1"].readings.capacity(), READINGS_MAX);
         assert!(minute.is_sorted_by_key(|sample| sample.at_ms));
         assert!(minute[0].power_watts.is_some_and(|watts| watts > 500.0), "{minute:?}");
-        trends.record(&[told(60, "d-1/train.1:0")]);
+        trends.record(&[device_at(60, "d-1/train.1:0")]);
         let newest = trends.device_samples("GPU-1").pop().expect("a reading");
         assert_eq!(newest.at_ms, 60_000, "its clock was set back, and it is seen all the same");
-        trends.record(&[told(601, "d-2/train.1:0")]);
+        trends.record(&[device_at(601, "d-2/train.1:0")]);
         assert_eq!(
             trends.device_samples("GPU-1").len(),
             1,
             "what it did for others is not its own"
         );
-        trends.record(&[told(602, "")]);
+        trends.record(&[device_at(602, "")]);
         assert!(trends.0.is_empty());
     }
 }

@@ -124,13 +124,13 @@ mod tests {
 
     #[test]
     fn locations_are_bounded() {
-        let mut known = InputLocations::default();
+        let mut locations = InputLocations::default();
         for number in 0..2 * INPUTS_MAX {
             let node = format!("n{number}").parse().expect("a name");
-            known.record(&node, Digest::of(&number.to_le_bytes()), 1);
-            known.record(&node, Digest::of(b"popular"), 1);
+            locations.record(&node, Digest::of(&number.to_le_bytes()), 1);
+            locations.record(&node, Digest::of(b"popular"), 1);
         }
-        assert_eq!((known.inputs.len(), known.order.len()), (INPUTS_MAX, INPUTS_MAX));
-        assert!(known.inputs.values().all(|(_, nodes)| nodes.len() <= NODES_MAX));
+        assert_eq!((locations.inputs.len(), locations.order.len()), (INPUTS_MAX, INPUTS_MAX));
+        assert!(locations.inputs.values().all(|(_, nodes)| nodes.len() <= NODES_MAX));
     }
 }

@@ -400,12 +400,12 @@ mod tests {
         assert_eq!(lost(&env, u64::MAX), [], "two minutes are not the lease");
         env.pass(300_000 - LOST_MS);
         assert_eq!(lost(&env, 299_999), [], "a heartbeat was confirmed since");
-        let over = lost(&env, 300_000);
-        let [Command::LoseAttempt(lose_expired_attempts)] = over.as_slice() else {
-            panic!("{over:?}")
+        let commands = lost(&env, 300_000);
+        let [Command::LoseAttempt(lose_expired_attempts)] = commands.as_slice() else {
+            panic!("{commands:?}")
         };
         assert_eq!(lose_expired_attempts.attempt, attempt);
-        env.ok(over[0].clone());
+        env.ok(commands[0].clone());
         assert_eq!(lost(&env, 300_000), [], "said once");
     }
 
@@ -441,9 +441,9 @@ mod tests {
                 assert_eq!(lost(&env), [], "{old_ms} ms old");
                 env.pass(1);
             }
-            let over = lost(&env);
-            let [Command::LoseAttempt(lose_expired_attempts)] = over.as_slice() else {
-                panic!("{over:?}")
+            let commands = lost(&env);
+            let [Command::LoseAttempt(lose_expired_attempts)] = commands.as_slice() else {
+                panic!("{commands:?}")
             };
             assert_eq!(lose_expired_attempts.attempt, attempt);
         }

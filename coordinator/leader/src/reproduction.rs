@@ -242,8 +242,8 @@ stages:
             Run::clone(env.state.run(&ProjectName::default_project(), &name).expect("a run"));
         run.params = [("rate", "0.1"), ("suite", "all")].map(|(a, b)| (a.into(), b.into())).into();
         let version = Ancestor::Model { name: "digits".parse().expect("a name"), version: 2 };
-        let made = &env.state.tasks[&task("digits-1/train")];
-        let again = reproducing_run(&env.state, &run, made, version).expect("it is recorded");
+        let producer = &env.state.tasks[&task("digits-1/train")];
+        let again = reproducing_run(&env.state, &run, producer, version).expect("it is recorded");
 
         let [prepare, train] = again.pipeline.stages.as_slice() else { panic!("{again:?}") };
         assert_eq!(
@@ -251,7 +251,7 @@ stages:
             (&[prepare.name.clone()][..], &None)
         );
         assert_eq!(train.image, Some(image));
-        let sources: Vec<_> = train.inputs.values().map(|it| it.source.to_string()).collect();
+        let sources: Vec<_> = train.inputs.values().map(|input| input.source.to_string()).collect();
         assert_eq!(sources, ["model://digits@1", "prepare.rows"]);
         assert_eq!(Vec::from_iter(again.params.keys()), ["rate"], "train never got `suite`");
         assert!(again.policy.no_promote.is_some());
@@ -282,8 +282,8 @@ stages:
         let mut run = Run::clone(env.state.runs.values().next().expect("a run"));
         run.params = [("fast", "true"), ("seed", "1")].map(|(a, b)| (a.into(), b.into())).into();
         let version = Ancestor::Model { name: "digits".parse().expect("a name"), version: 1 };
-        let made = &env.state.tasks[&task("digits-1/train")];
-        let again = reproducing_run(&env.state, &run, made, version).expect("it is recorded");
+        let producer = &env.state.tasks[&task("digits-1/train")];
+        let again = reproducing_run(&env.state, &run, producer, version).expect("it is recorded");
 
         let received = ["prepare", "train"].map(|name| {
             let stage = again.pipeline.stage(name).expect("a stage");

@@ -185,8 +185,8 @@ mod tests {
             attempt
         };
         let addresses = |env: &StateFixture| {
-            let told = routes(&env.state).remove(0).revisions.remove(0).replicas;
-            told.into_iter().map(|replica| replica.address).collect::<Vec<_>>()
+            let routed_replicas = routes(&env.state).remove(0).revisions.remove(0).replicas;
+            routed_replicas.into_iter().map(|replica| replica.address).collect::<Vec<_>>()
         };
         let turn = |env: &mut StateFixture, liveness| {
             env.ok(Command::SetLiveness(SetLiveness { node: first.clone(), liveness }));

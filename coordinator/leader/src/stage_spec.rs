@@ -224,10 +224,10 @@ mod tests {
     #[test]
     fn missing_torchrun_logs_a_remedy() {
         let words = torchrun_argv(1, "true");
-        let said = Command::new(&words[0]).args(&words[1..]).env("PATH", "/nowhere").output();
-        let said = said.expect("a shell");
-        let text = String::from_utf8_lossy(&said.stderr);
-        assert_eq!(said.status.code(), Some(127), "{text}");
+        let output = Command::new(&words[0]).args(&words[1..]).env("PATH", "/nowhere").output();
+        let output = output.expect("a shell");
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(127), "{text}");
         assert!(text.contains("add torch to the `python:` dependencies"), "{text}");
     }
 

@@ -66,7 +66,8 @@ mod tests {
         let (second, to_second) = first.rotate("group").expect("made");
         let (third, to_third) = second.rotate("group").expect("made");
         let state = |number, handed_on: &[&Vec<u8>]| {
-            let handed_on = handed_on.iter().map(|one| Ciphertext((*one).clone())).collect();
+            let handed_on =
+                handed_on.iter().map(|wrapped_key| Ciphertext((*wrapped_key).clone())).collect();
             let mut state = State::default();
             state.encryption_keys =
                 Some(EncryptionKeyChain { number, wrapped_keys: handed_on }.into());
@@ -77,8 +78,8 @@ mod tests {
         assert_eq!(*key_of(&State::default()).expect("its own"), first);
         let now = state(2, &[&to_second, &to_third]);
         assert_eq!(*key_of(&now).expect("it is led there"), third);
-        let kept = fs_err::read_to_string(folder.path().join("sealing.key")).expect("kept");
-        assert_eq!(EncryptionKey::parse(&kept).as_ref(), Some(&third));
+        let key_text = fs_err::read_to_string(folder.path().join("sealing.key")).expect("kept");
+        assert_eq!(EncryptionKey::parse(&key_text).as_ref(), Some(&third));
         // A reader of an older view gets the newer key too.
         assert_eq!(*key_of(&state(1, &[&to_second])).expect("it has a newer one"), third);
 

@@ -206,8 +206,9 @@ mod tests {
             events: Vec::new(),
         };
         send_results(next, Ok(vec![applied(1), applied(2), applied(3)]));
-        let mut said = |number: usize| answers[number].try_recv().expect("answered").expect("done");
-        assert_eq!((said(2), said(3)), (vec![applied(1), applied(2)], vec![applied(3)]));
+        let mut answer_of =
+            |number: usize| answers[number].try_recv().expect("answered").expect("done");
+        assert_eq!((answer_of(2), answer_of(3)), (vec![applied(1), applied(2)], vec![applied(3)]));
 
         assert!(gather.next_batch(1_000).is_empty());
         assert!(add(&mut answers, &["f"]), "one is done");

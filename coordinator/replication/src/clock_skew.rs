@@ -222,8 +222,8 @@ mod tests {
             let clocks = ClockSkewDetector::new();
             hear(&clocks, 0, &others);
             let voters: Vec<u64> = (1..=voters).collect();
-            let said = clocks.own_skew_ms(&voters, at(10_000, 0));
-            assert_eq!(said.is_some(), wrong, "{voters:?} {others:?}: {said:?}");
+            let skew_ms = clocks.own_skew_ms(&voters, at(10_000, 0));
+            assert_eq!(skew_ms.is_some(), wrong, "{voters:?} {others:?}: {skew_ms:?}");
         }
     }
 

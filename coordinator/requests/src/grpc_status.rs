@@ -193,20 +193,20 @@ mod tests {
         let handle = handle.expect("started");
         assert!(handle.wait_ready(TIMEOUT));
         let replicated = ReplicatedState::new(handle, published);
-        let made = async {
+        let reserve_exists = async {
             while disk.bytes("/data/raft/reserve.log".as_ref()).is_err() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(TIMEOUT, made).await.expect("the next segment is made");
+        tokio::time::timeout(TIMEOUT, reserve_exists).await.expect("the next segment is made");
 
         // Fill the disk, so that the last segment can be started but the one after it cannot be
         // allocated.
         disk.set_capacity(Some(disk.used_bytes()));
-        let mut made = 0;
+        let mut created_count = 0;
         let denied = loop {
-            match replicated.propose(create(made)).await {
-                Ok(_) => made += 1,
+            match replicated.propose(create(created_count)).await {
+                Ok(_) => created_count += 1,
                 Err(denied) => break denied,
             }
             if disk.bytes("/data/raft/0000000000000002.log".as_ref()).is_ok() {
@@ -238,7 +238,7 @@ mod tests {
         replicated.linearizable_view().await.expect("a read");
         disk.set_capacity(None);
         until(&replicated, DiskState::Ready).await;
-        replicated.propose(create(made)).await.expect("there is room again");
+        replicated.propose(create(created_count)).await.expect("there is room again");
     }
 
     #[tokio::test]

@@ -4,7 +4,8 @@
 //! For one request, a node's free capacity is lost entirely if the request does not fit on the
 //! node. Otherwise the devices that are unsuitable or too full are lost. The paper looks only at
 //! the next worker. Here, capacity that further workers could not reach for lack of CPU or memory
-//! counts half, so a node's CPUs are spared before the last of them are at stake.
+//! counts as half lost. The estimate therefore rises as a node's CPU or memory gets scarce, and
+//! not only once the next worker no longer fits.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -88,10 +89,10 @@ impl TypicalWorkload {
         }
 
         let mut requests: BTreeMap<_, Vec<HostRequest>> = BTreeMap::new();
-        let mut total = 0;
+        let mut total_workers = 0;
         for ((devices, cpu, memory), count) in most_common(counts.into_iter()) {
             let workers = count as i64;
-            total += workers;
+            total_workers += workers;
             requests.entry(devices).or_default().push(HostRequest { cpu, memory, workers });
         }
 
@@ -104,14 +105,14 @@ impl TypicalWorkload {
                 });
             RequestGroup { devices, host_requests, largest }
         };
-        Self { requests: requests.into_iter().map(group).collect(), workers: total }
+        Self { requests: requests.into_iter().map(group).collect(), workers: total_workers }
     }
 
     /// Returns the capacity that a typical request could not use, in millionths of a device.
     pub(crate) fn fragmented_capacity(&self, free: &FreeCapacity) -> i64 {
-        let total: i64 =
+        let total_free_thousandths: i64 =
             free.devices.iter().map(|&(_, free_thousandths)| i64::from(free_thousandths)).sum();
-        if total == 0 || self.workers == 0 {
+        if total_free_thousandths == 0 || self.workers == 0 {
             return 0;
         }
 
@@ -119,22 +120,23 @@ impl TypicalWorkload {
         let mut usable_halves = 0;
         for RequestGroup { devices, host_requests, largest } in &self.requests {
             let Some((usable, per_worker)) = devices.usable(free) else { continue };
-            let slots = usable.div_ceil(per_worker);
+            let max_workers = usable.div_ceil(per_worker);
             // Fast path: CPU and memory limit no request of the group.
-            if largest.workers_that_fit(free, slots) == slots {
+            if largest.workers_that_fit(free, max_workers) == max_workers {
                 usable_halves += largest.workers * 2 * usable as i64;
                 continue;
             }
 
             for host in host_requests {
                 if host.cpu <= free.cpu && host.memory <= free.memory {
-                    let reachable = usable.min(host.workers_that_fit(free, slots) * per_worker);
+                    let reachable =
+                        usable.min(host.workers_that_fit(free, max_workers) * per_worker);
                     usable_halves += host.workers * (usable + reachable) as i64;
                 }
             }
         }
 
-        total * 1_000 - usable_halves * 500 / self.workers
+        total_free_thousandths * 1_000 - usable_halves * 500 / self.workers
     }
 }
 

@@ -194,11 +194,11 @@ async fn coordinator_in(
     let (group, peer) = (ClusterId(7), PeerId(1));
     let founding =
         BootstrapConfig { cluster_id: group, peer, generation: 1, voters, segment_bytes: 1 << 20 };
-    let made = match state.map(encode_state) {
+    let initialized = match state.map(encode_state) {
         None => runyard_consensus::init(&raft, &OsDisk, &founding),
         Some(state) => runyard_consensus::init_from_snapshot(&raft, &OsDisk, &founding, &state),
     };
-    made.expect("a group");
+    initialized.expect("a group");
     let published = PublishedState::new();
     let machine = RaftStateMachine::new(Arc::clone(&published));
     let handle = tokio::task::spawn_blocking(move || {

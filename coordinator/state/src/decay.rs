@@ -61,8 +61,8 @@ mod tests {
         let amount = 1_000_000_000_u64;
         for age in [0, 1, 999, DAY / 3, DAY - 1, DAY, DAY + 1, 7 * DAY + 12_345, 70 * DAY] {
             let fraction = 0.5_f64.powf(age as f64 / DAY as f64);
-            let left = decayed(amount, DurationMs(age)) as f64;
-            assert!((left - amount as f64 * fraction).abs() <= 1.5, "{age}: {left}");
+            let remaining = decayed(amount, DurationMs(age)) as f64;
+            assert!((remaining - amount as f64 * fraction).abs() <= 1.5, "{age}: {remaining}");
             let length = decayed_length_ms(DurationMs(age)) as f64;
             let exact = (1.0 - fraction) * DAY as f64 / std::f64::consts::LN_2;
             assert!((length - exact).abs() <= 1.0, "{age}: {length} against {exact}");

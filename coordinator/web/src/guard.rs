@@ -134,9 +134,9 @@ mod tests {
             let name: HeaderName = name.parse().expect("a name");
             headers.append(name, value.parse().expect("a value"));
         }
-        let own = ["gpu.example:7443".to_owned()];
+        let own_addresses = ["gpu.example:7443".to_owned()];
         check_host_and_origin(
-            &own,
+            &own_addresses,
             &method.parse().expect("a method"),
             &uri.parse().expect("a uri"),
             &headers,

@@ -199,7 +199,7 @@ mod tests {
     const WORKERS: [&str; 3] = ["d-1/a.1:0", "d-1/b.1:0", "d-1/c.1:0"];
 
     fn placed_at(worker: &str) -> Option<u64> {
-        WORKERS.iter().position(|own| *own == worker).map(|at| at as u64)
+        WORKERS.iter().position(|candidate| *candidate == worker).map(|at| at as u64)
     }
 
     fn records() -> Vec<LogRecord> {
@@ -227,9 +227,11 @@ mod tests {
 
     #[test]
     fn log_stream_resumes_without_gaps_or_duplicates() {
-        let mut whole = LogEventEncoder::default();
-        let shown: Vec<_> =
-            records().into_iter().filter_map(|record| whole.json(record, placed_at)).collect();
+        let mut uninterrupted = LogEventEncoder::default();
+        let shown: Vec<_> = records()
+            .into_iter()
+            .filter_map(|record| uninterrupted.json(record, placed_at))
+            .collect();
         let text = |shown: &[(String, serde_json::Value)]| {
             shown
                 .iter()

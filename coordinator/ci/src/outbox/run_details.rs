@@ -87,8 +87,8 @@ mod tests {
     #[test]
     fn log_is_cut_to_its_last_lines_and_bytes() {
         let lines: String = (1..=40).map(|number| format!("line {number}\n")).collect();
-        let kept = last_lines(&lines);
-        assert!(kept.starts_with("line 26\n") && kept.ends_with("\nline 40"), "{kept}");
+        let tail = last_lines(&lines);
+        assert!(tail.starts_with("line 26\n") && tail.ends_with("\nline 40"), "{tail}");
         let long = "ü".repeat(LOG_BYTES_MAX) + "!";
         assert_eq!(last_lines(&long).len(), LOG_BYTES_MAX - 1);
         assert_eq!(last_lines(""), "");

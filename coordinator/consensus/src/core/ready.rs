@@ -472,11 +472,11 @@ mod tests {
             inputs.push(RaftInput::Tick);
             let arrived = (under_way.len() > TICKS).then(|| under_way.pop_front()).flatten();
             for envelope in arrived.into_iter().flatten() {
-                let mut heard = Message::default();
-                heard.merge_from_bytes(&envelope.bytes).expect("a message");
+                let mut request = Message::default();
+                request.merge_from_bytes(&envelope.bytes).expect("a message");
                 let mut answer = Message { from: 2, to: 1, term: 2, ..Message::default() };
                 answer.set_msg_type(MessageType::MsgHeartbeatResponse);
-                answer.context = heard.context;
+                answer.context = request.context;
                 inputs.push(said(&answer));
             }
             out.responses.contains(&RaftResponse::ReadAt { id: 7, index: 2 })

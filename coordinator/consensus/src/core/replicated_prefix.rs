@@ -84,7 +84,7 @@ mod tests {
                 assert!(out.fetch_snapshot.is_none(), "entries are enough");
                 let written = out.writes.last().map(|write| write.number);
                 inputs.extend(written.map(|write| (at, RaftInput::Synced { write })));
-                let applied = out.apply.last().map(|what| match what {
+                let applied = out.apply.last().map(|item| match item {
                     ApplyItem::Entry { index, .. } => *index,
                     ApplyItem::Restore(_) => panic!("there is no snapshot"),
                 });
@@ -139,9 +139,9 @@ mod tests {
         let silent = (group.leader() + 1) % 3;
         group.propose(100, Some(silent));
         group.tick(Some(silent));
-        let mut kept = vec![100; 3];
-        kept[silent] = 0;
-        assert_eq!(group.kept(), kept, "one of them lacks these");
+        let mut expected_counts = vec![100; 3];
+        expected_counts[silent] = 0;
+        assert_eq!(group.kept(), expected_counts, "one of them lacks these");
 
         group.tick(None);
         assert_eq!(group.kept(), [0, 0, 0], "it has got them");

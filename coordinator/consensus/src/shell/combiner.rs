@@ -319,8 +319,8 @@ mod tests {
         served.combiner.enqueue_and_run([again(served.combiner.clone(), tell, 10)]);
         assert!(!served.combiner.is_current_thread_in_round());
         let by = || told.recv_timeout(PATIENCE).expect("it goes on");
-        let own = (0..10).filter(|_| by() == thread::current().id()).count();
-        assert_eq!(own, ROUNDS_MAX);
+        let rounds_on_this_thread = (0..10).filter(|_| by() == thread::current().id()).count();
+        assert_eq!(rounds_on_this_thread, ROUNDS_MAX);
         assert_eq!(served.end(), Ok(()));
     }
 

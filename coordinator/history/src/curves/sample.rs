@@ -198,7 +198,8 @@ mod tests {
         assert_eq!(sample.lowest().map(|point| point.step), Some(54_321));
         assert_eq!(sample.highest().map(|point| point.step), Some(12_345));
         for limit in 0..5 {
-            let steps: Vec<i64> = sample.select(&ALL, limit).iter().map(|it| it.step).collect();
+            let steps: Vec<i64> =
+                sample.select(&ALL, limit).iter().map(|point| point.step).collect();
             assert_eq!(steps, [0, 99_999]);
         }
     }

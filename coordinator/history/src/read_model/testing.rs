@@ -116,9 +116,10 @@ impl ReadModelFixture {
     /// Archives all finished runs and all events so far.
     pub(super) fn archive(&mut self) -> Vec<RunName> {
         let (project, state) = (self.project.clone(), self.state.clone());
-        let over: Vec<_> = state.runs.values().filter(|run| state.is_run_archivable(run)).collect();
+        let archivable: Vec<_> =
+            state.runs.values().filter(|run| state.is_run_archivable(run)).collect();
         let events = state.events.values().filter(|event| !state.is_event_archived(event));
-        let parts = over.iter().flat_map(|run| {
+        let parts = archivable.iter().flat_map(|run| {
             let tasks = state.tasks_of(run).map(|task| ArchiveRecord::Task(task.clone()));
             std::iter::once(ArchiveRecord::Run((*run).clone())).chain(tasks)
         });
@@ -126,7 +127,7 @@ impl ReadModelFixture {
         let archive = state.archives.get(&project).cloned().unwrap_or_default();
         let at_ms = state.clock.wall.0;
         let written = append(&self.store, &project, &archive, parts, at_ms).expect("it is written");
-        let runs: Vec<RunName> = over.iter().map(|run| run.name.clone()).collect();
+        let runs: Vec<RunName> = archivable.iter().map(|run| run.name.clone()).collect();
         let events_to = state.events.last().map_or((0, 0), |(number, _)| *number);
         let (from, copies) = (archive.end, state.archived_runs_digest(&project, &runs));
         let command = ArchiveRuns {

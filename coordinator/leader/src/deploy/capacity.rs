@@ -518,10 +518,10 @@ mod tests {
         let pipeline = runyard_pipeline::parse("runyard.yaml", text).expect("it is right").pipeline;
         let stage = &pipeline.stages[0];
         let runyard_pipeline::StageKind::Deploy(deploy) = &stage.kind else { panic!("{stage:?}") };
-        let told = |env: &StateFixture| {
+        let warning_for = |env: &StateFixture| {
             rollout_capacity_warning(&env.state, &ProjectName::default_project(), stage, deploy)
         };
-        let warning = told(&serving(1)).expect("a warning");
+        let warning = warning_for(&serving(1)).expect("a warning");
         assert!(
             warning.contains(
                 "not enough capacity for two revisions of digits: revision 1 will be stopped"
@@ -529,11 +529,11 @@ mod tests {
             "{warning}"
         );
         assert!(warning.contains("the last start took "), "{warning}");
-        assert_eq!(told(&serving(2)), None);
-        assert_eq!(told(&spare()), None);
+        assert_eq!(warning_for(&serving(2)), None);
+        assert_eq!(warning_for(&spare()), None);
         let mut env = spare();
         lose(&mut env);
-        assert!(told(&env).is_some(), "nobody waits for a node that may never come back");
-        assert_eq!(told(&StateFixture::new()), None, "nothing serves yet");
+        assert!(warning_for(&env).is_some(), "nobody waits for a node that may never come back");
+        assert_eq!(warning_for(&StateFixture::new()), None, "nothing serves yet");
     }
 }

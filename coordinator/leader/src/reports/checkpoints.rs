@@ -373,9 +373,9 @@ mod tests {
         let (mut env, attempt) = gang();
         let mut reports = [WorkerReport::default(), WorkerReport::default()];
         for (report, rank) in reports.iter_mut().zip(0..) {
-            let one = saved(rank, "last.pt", 100);
-            save(&mut env, WorkerKey { attempt: attempt.clone(), rank }, &one);
-            report.checkpoints.push(one);
+            let checkpoint = saved(rank, "last.pt", 100);
+            save(&mut env, WorkerKey { attempt: attempt.clone(), rank }, &checkpoint);
+            report.checkpoints.push(checkpoint);
         }
         let (_, known) = env.state.attempt(&attempt).expect("it was placed");
         assert_eq!(checkpoint_warning(&env.state, &attempt, known, &reports), None);
@@ -384,28 +384,28 @@ mod tests {
         let worker = WorkerKey { attempt: attempt.clone(), rank: 1 };
         assert!(!is_unrecorded(&env.state, &worker, known, &again), "it would be refused for ever");
         reports[1].checkpoints.push(again);
-        let said =
+        let warning =
             checkpoint_warning(&env.state, &attempt, known, &reports).expect("a word to its user");
-        assert!(said.contains("`last.pt`") && said.contains("from: first"), "{said}");
+        assert!(warning.contains("`last.pt`") && warning.contains("from: first"), "{warning}");
     }
 
     #[test]
     fn gang_with_only_one_saving_worker_is_warned_it_cannot_resume() {
         let (mut env, attempt) = gang();
         let mut reports = [WorkerReport::default(), WorkerReport::default()];
-        let said = |env: &StateFixture, reports: &[WorkerReport]| {
+        let warning_for = |env: &StateFixture, reports: &[WorkerReport]| {
             let (_, known) = env.state.attempt(&attempt).expect("it was placed");
             checkpoint_warning(&env.state, &attempt, known, reports)
         };
         for (step, saved_ms) in [("a", 100), ("b", 200)] {
-            assert_eq!(said(&env, &reports), None, "the other one may be slower");
-            let one = saved(0, step, saved_ms);
-            save(&mut env, WorkerKey { attempt: attempt.clone(), rank: 0 }, &one);
-            reports[0].checkpoints.push(one);
+            assert_eq!(warning_for(&env, &reports), None, "the other one may be slower");
+            let checkpoint = saved(0, step, saved_ms);
+            save(&mut env, WorkerKey { attempt: attempt.clone(), rank: 0 }, &checkpoint);
+            reports[0].checkpoints.push(checkpoint);
         }
-        let why = said(&env, &reports).expect("a word to its user");
+        let why = warning_for(&env, &reports).expect("a word to its user");
         assert!(why.contains("1 of 2 workers") && why.contains("from: first"), "{why}");
         reports[1].checkpoints.push(saved(1, "a", 300));
-        assert_eq!(said(&env, &reports), None);
+        assert_eq!(warning_for(&env, &reports), None);
     }
 }

@@ -94,7 +94,10 @@ mod tests {
             let (ctx, node) = (FakeLeader(LeaderSoftState::new(), answer), NodeName::new("n1"));
             let ingested =
                 ingest_reports(&ctx, &view, &node.expect("a name"), vec![report.clone()]);
-            let saves = ingested.commands.iter().any(|it| matches!(it, Command::SaveCheckpoint(_)));
+            let saves = ingested
+                .commands
+                .iter()
+                .any(|command| matches!(command, Command::SaveCheckpoint(_)));
             (saves, !ingested.finished.is_empty())
         };
         assert_eq!(saves_and_finishes(|| Err(StoreError::Pending)), (false, false));

@@ -275,8 +275,11 @@ mod tests {
     /// Deploys a second revision with one replica on each of `nodes`.
     fn deploy_two(env: &mut StateFixture, nodes: [&str; 2]) {
         let deployment = env.state.deployments.values().next().expect("there is one").clone();
-        let known = deployment.revisions[0].spec.clone();
-        env.deploy_spec(RevisionSpec { replicas: 2, command: "serve two".into(), ..known }, None);
+        let first_spec = deployment.revisions[0].spec.clone();
+        env.deploy_spec(
+            RevisionSpec { replicas: 2, command: "serve two".into(), ..first_spec },
+            None,
+        );
         for (replica, node) in ["digits@2/replica[0]", "digits@2/replica[1]"].iter().zip(nodes) {
             let attempt = env.place(replica, &[node]);
             runs(env, &attempt);

@@ -235,8 +235,8 @@ mod tests {
         assert_eq!(asked(&env, WAIT_BEFORE_PREEMPTION_MS), [wanted(&first)]);
         env.ok(wanted(&first));
         assert_eq!(asked(&env, WAIT_BEFORE_PREEMPTION_MS), [], "it leaves already");
-        let left = Outcome::Ended { cause: Cause::Error, reason: "left".into() };
-        env.finish(first, left, 0, Default::default());
+        let error_outcome = Outcome::Ended { cause: Cause::Error, reason: "left".into() };
+        env.finish(first, error_outcome, 0, Default::default());
         let second = env.place("w-1/plain", &["n1"]);
         assert_eq!(asked(&env, PROTECTION_MS - 1), []);
         assert_eq!(asked(&env, PROTECTION_MS), [wanted(&second)]);

@@ -51,7 +51,7 @@ mod tests {
         env.place_on("t-1/b", "n1:1");
         let running = running_workers(&env.state);
         let found: Vec<_> =
-            running.iter().map(|one| (one.resources.gpu.count, one.count)).collect();
+            running.iter().map(|workers| (workers.resources.gpu.count, workers.count)).collect();
         assert_eq!(found, [(1, 2)]);
     }
 }

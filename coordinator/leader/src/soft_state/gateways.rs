@@ -76,7 +76,7 @@ mod tests {
             live.set_revision_report(&node, key(number), RevisionReport::default());
         }
         live.retain_revision_reports(|(_, _, number)| *number == 3);
-        let left = |number| live.revision_reports(&key(number)).len();
-        assert_eq!((left(1), left(2), left(3)), (0, 0, 1));
+        let report_count = |number| live.revision_reports(&key(number)).len();
+        assert_eq!((report_count(1), report_count(2), report_count(3)), (0, 0, 1));
     }
 }

@@ -194,8 +194,8 @@ mod tests {
             let (mut repeats, begun) = (AuditDeduplicator::default(), Instant::now());
             let mut lines = Vec::new();
             for n in 0..100_000_u32 {
-                let one = record("", &format!("10.0.{}.1", n % 1_000), result);
-                lines.extend(repeats.filter_duplicate(one, begun));
+                let flood_record = record("", &format!("10.0.{}.1", n % 1_000), result);
+                lines.extend(repeats.filter_duplicate(flood_record, begun));
             }
             assert!(lines.len() <= UNAUTHENTICATED_MAX + 1, "{}", lines.len());
             assert_eq!(repeats.drain_expired(begun), []);
@@ -262,8 +262,9 @@ mod tests {
         // Requests that may have been executed are distinguished by subject.
         let mut repeats = AuditDeduplicator::default();
         for subject in ["ada", "eve"] {
-            let left = AuditRecord { subject: subject.into(), ..record("bob", "10.1.0.1", "left") };
-            assert_eq!(repeats.filter_duplicate(left.clone(), now), Some(left));
+            let maybe_executed =
+                AuditRecord { subject: subject.into(), ..record("bob", "10.1.0.1", "left") };
+            assert_eq!(repeats.filter_duplicate(maybe_executed.clone(), now), Some(maybe_executed));
         }
     }
 }

@@ -342,11 +342,12 @@ mod tests {
             fs_err::write(dir.join(format!("{day}{EXTENSION}")), "{}\n").expect("written");
         }
         AuditFileWriter::new(dir.clone()).write(&[record(now, "one more")]);
-        let left = list_files(&dir).expect("a list");
-        assert_eq!((left.len(), left[0].0.as_str()), (6, "2020-01-03"));
+        let remaining = list_files(&dir).expect("a list");
+        assert_eq!((remaining.len(), remaining[0].0.as_str()), (6, "2020-01-03"));
         assert!(dir.join("notes.jsonl").exists(), "not ours");
         use std::os::unix::fs::PermissionsExt as _;
-        let mode = fs_err::metadata(file_path(&dir, &left[5])).expect("there").permissions().mode();
+        let mode =
+            fs_err::metadata(file_path(&dir, &remaining[5])).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
@@ -358,11 +359,11 @@ mod tests {
         for ago in (0..30).rev() {
             files.write(&[record(now - ago * DAY_MS, &"x".repeat(300))]);
         }
-        let left = list_files(&dir).expect("a list");
+        let remaining = list_files(&dir).expect("a list");
         let bytes = |name| fs_err::metadata(file_path(&dir, name)).expect("there").len();
-        let total: u64 = left.iter().map(bytes).sum();
-        assert!(total < 3_000 && left.len() > 2, "{total} bytes in {left:?}");
-        assert_eq!(left.last().expect("a file").0, day(now), "the newest stays");
+        let total: u64 = remaining.iter().map(bytes).sum();
+        assert!(total < 3_000 && remaining.len() > 2, "{total} bytes in {remaining:?}");
+        assert_eq!(remaining.last().expect("a file").0, day(now), "the newest stays");
         assert!(files.is_full);
     }
 

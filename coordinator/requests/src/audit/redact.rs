@@ -44,12 +44,12 @@ mod tests {
         let pin = Ca::create("test", std::time::SystemTime::now()).expect("a CA").pin();
         let join = JoinToken::generate(pin);
         let text = format!("no `{}`, é {}x {}", user.expose(), user.expose(), join.expose());
-        let told = redact(&text);
+        let redacted = redact(&text);
         for secret in [user.secret.expose(), join.secret.expose()] {
-            assert!(!told.contains(&secret[..ID_CHARS_MAX + 1]), "{told}");
+            assert!(!redacted.contains(&secret[..ID_CHARS_MAX + 1]), "{redacted}");
         }
-        assert!(told.contains(&format!("`runyard_{}_…`, é", user.id)), "{told}");
-        assert!(told.contains(join.id.as_str()), "{told}");
+        assert!(redacted.contains(&format!("`runyard_{}_…`, é", user.id)), "{redacted}");
+        assert!(redacted.contains(join.id.as_str()), "{redacted}");
         for plain in ["", "digits-1", "runyard_", "ry1.", "https://x/runyard_a_b?c=d e"] {
             assert_eq!(redact(plain), plain);
         }

@@ -235,9 +235,9 @@ mod tests {
     fn a18_repeated_join_token_alarms_back_off_and_carry_a_count() {
         let (alarms, begun) = (TokenAlarmLimiter::default(), Instant::now());
         let at = |ms: u64| begun + Duration::from_millis(ms);
-        let told: Vec<u32> =
+        let alarm_counts: Vec<u32> =
             (0..6_500).filter_map(|n| alarms.record_use("one", at(60 * n))).collect();
-        assert_eq!(told, [1, 1_000, 2_000]);
+        assert_eq!(alarm_counts, [1, 1_000, 2_000]);
         assert_eq!(alarms.record_use("other", at(1)), Some(1), "each has its own pause");
     }
 
@@ -245,10 +245,10 @@ mod tests {
     fn a18_join_token_alarm_backoff_is_capped_at_one_day() {
         let (alarms, begun) = (TokenAlarmLimiter::default(), Instant::now());
         let at = |minute: u32| begun + ALARM_BACKOFF.base * minute;
-        let told: Vec<u32> =
+        let alarm_counts: Vec<u32> =
             (0..30 * 1_440).filter_map(|minute| alarms.record_use("one", at(minute))).collect();
-        assert_eq!(told[..5], [1, 1, 2, 4, 8]);
-        assert_eq!(told[told.len() - 20..], [1_440; 20]);
-        assert!(told.len() < 45, "{told:?}");
+        assert_eq!(alarm_counts[..5], [1, 1, 2, 4, 8]);
+        assert_eq!(alarm_counts[alarm_counts.len() - 20..], [1_440; 20]);
+        assert!(alarm_counts.len() < 45, "{alarm_counts:?}");
     }
 }

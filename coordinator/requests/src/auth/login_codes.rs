@@ -78,8 +78,8 @@ mod tests {
     fn many_codes_replace_only_those_of_the_same_token() {
         let (codes, now) = (LoginCodes::default(), Instant::now());
         let (other, token) = (codes.create(UserToken::generate(), now), UserToken::generate());
-        let own: Vec<_> = (0..100).map(|_| codes.create(token.clone(), now)).collect();
-        let valid = own.iter().skip_while(|code| codes.redeem(code, now).is_none());
+        let created_codes: Vec<_> = (0..100).map(|_| codes.create(token.clone(), now)).collect();
+        let valid = created_codes.iter().skip_while(|code| codes.redeem(code, now).is_none());
         assert_eq!(valid.count(), CODES_PER_TOKEN_MAX);
         assert!(codes.redeem(&other, now).is_some());
     }

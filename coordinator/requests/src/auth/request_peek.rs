@@ -234,11 +234,15 @@ mod tests {
 
     #[test]
     fn peeking_rejects_malformed_protobuf() {
-        let whole = SubmitRequest { project: "vision".into(), ..SubmitRequest::default() };
-        let whole = whole.encode_to_vec();
-        for bytes in
-            [&whole[..whole.len() - 1], &[0x0b], &[0xff; 11], &[0x0a, 2, 0xff, 0xfe], &[8, 1]]
-        {
+        let valid_request = SubmitRequest { project: "vision".into(), ..SubmitRequest::default() };
+        let valid_request = valid_request.encode_to_vec();
+        for bytes in [
+            &valid_request[..valid_request.len() - 1],
+            &[0x0b],
+            &[0xff; 11],
+            &[0x0a, 2, 0xff, 0xfe],
+            &[8, 1],
+        ] {
             let status = string_field(bytes, 1).expect_err("garbled");
             assert_eq!(status.code(), tonic::Code::InvalidArgument);
         }

@@ -93,19 +93,20 @@ mod tests {
 
     #[tokio::test]
     async fn address_behind_a_coordinators_name_is_recognized() {
-        let known = ["localhost:7443".to_owned()];
-        assert!(is_address_of("127.0.0.1", &known).await);
-        assert!(!is_address_of("127.0.0.2", &known).await);
+        let coordinator_addresses = ["localhost:7443".to_owned()];
+        assert!(is_address_of("127.0.0.1", &coordinator_addresses).await);
+        assert!(!is_address_of("127.0.0.2", &coordinator_addresses).await);
     }
 
     #[test]
     fn coordinator_hosts_are_recognized_in_every_spelling() {
-        let known = ["Head.example:7443", "10.0.0.1:7443", "[fd00::1]:7443"].map(String::from);
+        let coordinator_addresses =
+            ["Head.example:7443", "10.0.0.1:7443", "[fd00::1]:7443"].map(String::from);
         for host in ["head.EXAMPLE", "10.0.0.1", "::ffff:10.0.0.1", "fd00:0::1", "LocalHost"] {
-            assert!(names_coordinator(host, &known), "{host}");
+            assert!(names_coordinator(host, &coordinator_addresses), "{host}");
         }
         for host in ["models.example", "10.0.0.10", "fd00::2"] {
-            assert!(!names_coordinator(host, &known), "{host}");
+            assert!(!names_coordinator(host, &coordinator_addresses), "{host}");
         }
     }
 }

@@ -356,14 +356,14 @@ mod tests {
         let stage =
             TestServer::start_with_state(env.state, tempfile::tempdir().expect("a folder")).await;
         let root = store_tree(&stage.ctx).to_string();
-        let said =
+        let checkpoint_at =
             |(step, saved_ms)| SavedCheckpoint { root: root.clone(), ..saved(0, step, saved_ms) };
         let steps = [("../../victim", 100), ("/var/lib", 200), ("step-1", 300), ("a/b", 400)];
         let report = WorkerReport {
             project: worker.attempt.task.project.to_string(),
             key: worker.to_string(),
             phase: Phase::Preparing as i32,
-            checkpoints: steps.map(said).to_vec(),
+            checkpoints: steps.map(checkpoint_at).to_vec(),
             ..Default::default()
         };
         ingest_workers(&stage.ctx.report_context(), &n1(), vec![report])
@@ -372,7 +372,10 @@ mod tests {
         let view = stage.ctx.replicated.local_view();
         let (_, attempt) = view.state.attempt(&worker.attempt).expect("it was placed");
         let saved = attempt.checkpoints.iter().flat_map(|progress| &progress.saved);
-        assert_eq!(saved.map(|one| one.step.as_str()).collect::<Vec<_>>(), ["step-1"]);
+        assert_eq!(
+            saved.map(|checkpoint| checkpoint.step.as_str()).collect::<Vec<_>>(),
+            ["step-1"]
+        );
     }
 
     #[tokio::test]
@@ -429,8 +432,11 @@ mod tests {
                 .expect("it is heard");
             let view = stage.ctx.replicated.local_view();
             let attempt = |key| view.state.attempt(key).expect("it was placed").1;
-            let kept = attempt(&first.attempt).checkpoints.as_ref().map(|one| one.saved.len());
-            assert_eq!(kept, Some(usize::from(is_stored)));
+            let saved_count = attempt(&first.attempt)
+                .checkpoints
+                .as_ref()
+                .map(|checkpoints| checkpoints.saved.len());
+            assert_eq!(saved_count, Some(usize::from(is_stored)));
             let stop = attempt(&second.attempt).stop.as_ref().expect("it can't begin");
             assert_eq!(stop.is_requeued, !is_stored, "{}", stop.reason);
         }

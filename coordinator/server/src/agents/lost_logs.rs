@@ -194,9 +194,12 @@ mod tests {
     #[test]
     fn lost_log_range_yields_gap_record_or_notice_if_length_is_unknown() {
         let why = "node gpu-7 no longer has it";
-        let known = gap_record(why, 100, Some(350), 9).expect("a cut");
-        assert_eq!((known.offset, known.dropped_bytes, known.end()), (100, 250, 350));
-        assert!(known.data.is_empty());
+        let known_length_gap = gap_record(why, 100, Some(350), 9).expect("a cut");
+        assert_eq!(
+            (known_length_gap.offset, known_length_gap.dropped_bytes, known_length_gap.end()),
+            (100, 250, 350)
+        );
+        assert!(known_length_gap.data.is_empty());
         assert_eq!(gap_record(why, 100, Some(100), 9), None, "all of it is there");
         let unknown = gap_record(why, 100, None, 9).expect("a line");
         assert_eq!((unknown.offset, unknown.dropped_bytes), (100, 0));

@@ -477,8 +477,8 @@ mod tests {
     #[tokio::test]
     async fn f21_peer_unreachable_due_to_clock_skew_is_not_reported_as_lost() {
         let mut state = State::default();
-        let known = Peer { addresses: vec!["b:7443".to_owned()], ..Peer::default() };
-        state.peers.insert_mut(2, known);
+        let skewed_peer = Peer { addresses: vec!["b:7443".to_owned()], ..Peer::default() };
+        state.peers.insert_mut(2, skewed_peer);
         let stage =
             TestServer::start_with_state(state, tempfile::tempdir().expect("a folder")).await;
         let (mut ctx, home) = (stage.ctx, tempfile::tempdir().expect("a folder"));
@@ -487,8 +487,10 @@ mod tests {
         let ahead = ca.issue_peer(2, now + Duration::from_secs(3 * 86_400)).expect("issued");
         let any = "127.0.0.1:0".parse().expect("an address");
         let other = listen(any, Audience::Peers, &ahead).await.expect("a port");
-        let own = LocalPeer { cluster_id: 7, generation: 1, peer: 1, address: String::new() };
-        let links = PeerTransport::new(own, ca.issue_peer(1, now).expect("issued"), home.path());
+        let local_peer =
+            LocalPeer { cluster_id: 7, generation: 1, peer: 1, address: String::new() };
+        let links =
+            PeerTransport::new(local_peer, ca.issue_peer(1, now).expect("issued"), home.path());
         links.attach(&ctx.replicated, &ctx.disks);
         links.address_book().record_address(2, &other.local_addr().to_string());
         ctx.peer_transport = Some(links.clone());

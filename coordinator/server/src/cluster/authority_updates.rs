@@ -128,12 +128,13 @@ mod tests {
         let rotation = CaRotationFixture::new();
         let (old, new) = (rotation.old.pin(), rotation.new.pin());
         let (folder, key) = (tempfile::tempdir().expect("a folder"), &rotation.key);
-        let kept = || CaSet::load(folder.path(), made(), "group", key).expect("read");
+        let load_ca_set = || CaSet::load(folder.path(), made(), "group", key).expect("read");
         let steps: [(CaPin, CaPin, usize); 3] = [(old, new, 2), (new, new, 2), (new, new, 1)];
         for (revision, (shown, signs, trusted)) in (1..).zip(steps) {
             let state = rotation.state(revision);
-            let newer = kept().adopt_newer(&state, folder.path(), "group", key).expect("it opens");
-            for held in [newer.expect("it is newer"), kept()] {
+            let newer =
+                load_ca_set().adopt_newer(&state, folder.path(), "group", key).expect("it opens");
+            for held in [newer.expect("it is newer"), load_ca_set()] {
                 let pins = (held.current.pin(), held.newest().pin(), held.trusted().count());
                 assert_eq!(pins, (shown, signs, trusted));
             }
@@ -142,7 +143,8 @@ mod tests {
         // already adopted.
         for revision in 1..=3 {
             let state = rotation.state(revision);
-            let older = kept().adopt_newer(&state, folder.path(), "group", key).expect("it opens");
+            let older =
+                load_ca_set().adopt_newer(&state, folder.path(), "group", key).expect("it opens");
             assert!(older.is_none(), "{revision}");
         }
         let other = EncryptionKey::generate().expect("random bytes");

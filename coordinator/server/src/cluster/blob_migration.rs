@@ -289,9 +289,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let (home, shared) = (dir.path().join("home"), dir.path().join("shared"));
         init(&home).expect("a group");
-        let own = BlobStore::open(local_blob_dir(&home)).expect("a store");
-        own.put_blob(&ProjectName::default_project(), "from before").expect("written");
-        drop(own);
+        let local_store = BlobStore::open(local_blob_dir(&home)).expect("a store");
+        local_store.put_blob(&ProjectName::default_project(), "from before").expect("written");
+        drop(local_store);
         // Recreate the state just before the restart. The obstructing file simulates a full disk.
         let (identity, _) = load_identity_and_ca(&home).expect("it is there");
         let (group, target) = (&identity.cluster_id, StoreFiles::folder(&shared));
@@ -327,18 +327,18 @@ mod tests {
         assert_eq!(recorded_location(&home).expect("read"), None, "nor does the next start try it");
 
         let to = shared.display().to_string();
-        let told =
+        let error =
             start_or_poll(&ctx.cluster_context(), &to).await.expect_err("they are not there");
         let parts = ["failed to move the blobs", "they remain in place", &to];
-        assert!(parts.iter().all(|part| told.message().contains(part)), "{told}");
+        assert!(parts.iter().all(|part| error.message().contains(part)), "{error}");
         // Nothing is copied either if the local disk has no space to record the new directory.
-        let own = home.join("blobs.tmp");
-        fs_err::create_dir(&own).expect("made");
-        let told =
+        let temp_blob_dir = home.join("blobs.tmp");
+        fs_err::create_dir(&temp_blob_dir).expect("made");
+        let error =
             start_or_poll(&ctx.cluster_context(), &to).await.expect_err("nothing can be written");
-        assert!(told.message().contains("blobs.new"), "{told}");
+        assert!(error.message().contains("blobs.new"), "{error}");
         // Once there is space, the migration resumes.
-        fs_err::remove_dir(own).expect("removed");
+        fs_err::remove_dir(temp_blob_dir).expect("removed");
         fs_err::remove_file(in_the_way).expect("removed");
         start_or_poll(&ctx.cluster_context(), &to).await.expect("it begins");
         drop(ctx);

@@ -299,8 +299,9 @@ mod tests {
             }
         }));
         let dir = tempfile::tempdir().expect("a folder");
-        let own = LocalPeer { cluster_id: 7, generation: 1, peer: 3, address: address[0].clone() };
-        let links = PeerTransport::new(own, old.clone(), dir.path());
+        let local_peer =
+            LocalPeer { cluster_id: 7, generation: 1, peer: 3, address: address[0].clone() };
+        let links = PeerTransport::new(local_peer, old.clone(), dir.path());
         let subject = CertificateSubject::Peer(links.clone());
         let mut certificate = ListenerCertificate::new(subject, reloader, &old).expect("readable");
         let ca = CaSet::single(ca);
@@ -318,16 +319,17 @@ mod tests {
     #[tokio::test]
     async fn f42_removing_a_ca_closes_peer_connections_that_used_it() {
         let now = SystemTime::now();
-        let made = || Ca::create("test", now).expect("a CA");
-        let (ca, next) = (made(), made());
+        let new_ca = || Ca::create("test", now).expect("a CA");
+        let (ca, next) = (new_ca(), new_ca());
         let old = ca.issue_peer(3, now).expect("issued");
         let stolen = ca.issue_peer(4, now).expect("issued");
         let any = "127.0.0.1:0".parse().expect("an address");
         let mut listener = listen(any, Audience::Peers, &old).await.expect("a port");
         let address = listener.local_addr().to_string();
         let (reloader, dir) = (listener.control(), tempfile::tempdir().expect("a folder"));
-        let own = LocalPeer { cluster_id: 7, generation: 1, peer: 3, address: address.clone() };
-        let links = PeerTransport::new(own, old.clone(), dir.path());
+        let local_peer =
+            LocalPeer { cluster_id: 7, generation: 1, peer: 3, address: address.clone() };
+        let links = PeerTransport::new(local_peer, old.clone(), dir.path());
         let mut certificate =
             ListenerCertificate::new(CertificateSubject::Peer(links), reloader, &old)
                 .expect("readable");

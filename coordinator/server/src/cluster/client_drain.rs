@@ -149,13 +149,13 @@ mod tests {
         let (_leaders, led) =
             watch::channel(LeaderInfo { term: 1, peer: Some(1), is_local: false });
         let (silent, (served, mut admitted)) = (watch::Sender::new(Some(1)), watch::channel(true));
-        let mut heard = silent.subscribe();
+        let mut silent_rx = silent.subscribe();
         let admit = |are_served| {
             served.send_replace(are_served);
         };
         tokio::select! {
             () = follow_reachability(admit, led, &silent, |_| ready(does_answer)) => panic!("consensus lives"),
-            _ = heard.wait_for(Option::is_none) => {}
+            _ = silent_rx.wait_for(Option::is_none) => {}
             _ = admitted.changed() => {}
         }
         *served.borrow()

@@ -155,9 +155,9 @@ mod tests {
             [],
             "it is renewed"
         );
-        let known = certificate_expiries(&ctx.replicated, &ctx.soft_state, &ctx.identity);
+        let expiries = certificate_expiries(&ctx.replicated, &ctx.soft_state, &ctx.identity);
         assert!(
-            known.iter().any(|(kind, _, at)| *kind == "authority" && at.abs_diff(end) < DAY_MS)
+            expiries.iter().any(|(kind, _, at)| *kind == "authority" && at.abs_diff(end) < DAY_MS)
         );
     }
 }

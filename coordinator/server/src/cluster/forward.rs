@@ -265,9 +265,10 @@ mod tests {
             let dir = tempfile::tempdir().expect("a folder");
             let ca = Ca::create("test", SystemTime::now()).expect("a CA");
             let (address, seen) = leader(&ca).await;
-            let own = LocalPeer { cluster_id: 7, generation: 1, peer: 2, address: String::new() };
-            let identity = ca.issue_peer(own.peer, SystemTime::now()).expect("issued");
-            let links = PeerTransport::new(own, identity, dir.path());
+            let local_peer =
+                LocalPeer { cluster_id: 7, generation: 1, peer: 2, address: String::new() };
+            let identity = ca.issue_peer(local_peer.peer, SystemTime::now()).expect("issued");
+            let links = PeerTransport::new(local_peer, identity, dir.path());
             links.address_book().record_address(LEADER, &address);
             let forwarder = LeaderForwarder::new(links);
             Self { _dir: dir, forwarder, seen, over: CancellationToken::new() }
@@ -289,11 +290,11 @@ mod tests {
     /// Reads more than one stream window from the response, which shows that it is not blocked.
     async fn goes_on(unread: Response<Body>) {
         let mut pieces = unread.into_body().into_data_stream();
-        let mut left = 2 * STREAM_WINDOW_BYTES as usize;
+        let mut remaining_bytes = 2 * STREAM_WINDOW_BYTES as usize;
         let read = async {
-            while left > 0 {
+            while remaining_bytes > 0 {
                 let piece = pieces.next().await.expect("there is more").expect("a piece");
-                left = left.saturating_sub(piece.len());
+                remaining_bytes = remaining_bytes.saturating_sub(piece.len());
             }
         };
         tokio::time::timeout(DEADLINE, read).await.expect("it goes on");
@@ -301,26 +302,27 @@ mod tests {
 
     #[tokio::test]
     async fn stalled_forwarded_downloads_do_not_block_other_requests() {
-        let way = ForwarderFixture::open().await;
+        let fixture = ForwarderFixture::open().await;
         // Enough streams to fill each connection's window if it had the default size.
         let mut unread = Vec::new();
         for _ in 0..2 * STREAM_POOL_SIZE {
-            unread.push(way.call("/runyard.v1.Blobs/ReadChunks").await);
+            unread.push(fixture.call("/runyard.v1.Blobs/ReadChunks").await);
         }
         let full = async {
             let windows = unread.len() * STREAM_WINDOW_BYTES as usize;
-            while way.seen.given.load(Ordering::Relaxed) * PIECE < windows {
+            while fixture.seen.given.load(Ordering::Relaxed) * PIECE < windows {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         tokio::time::timeout(DEADLINE, full).await.expect("all that may be under way");
         for other in ["/runyard.v1.Blobs/FindMissing", "/runyard.agent.v1.Agent/Heartbeat"] {
-            let heard = way.call(other).await.into_body().collect();
-            let heard = tokio::time::timeout(DEADLINE, heard).await.expect("it waits for nobody");
-            assert_eq!(heard.expect("an answer").to_bytes(), "heard");
+            let response_body = fixture.call(other).await.into_body().collect();
+            let response_body =
+                tokio::time::timeout(DEADLINE, response_body).await.expect("it waits for nobody");
+            assert_eq!(response_body.expect("an answer").to_bytes(), "heard");
         }
         for _ in 0..STREAM_POOL_SIZE {
-            goes_on(way.call("/runyard.v1.Blobs/ReadChunks").await).await;
+            goes_on(fixture.call("/runyard.v1.Blobs/ReadChunks").await).await;
         }
         // Stalled streams resume too, once they are read.
         goes_on(unread.swap_remove(0)).await;
@@ -330,20 +332,20 @@ mod tests {
     /// the client.
     #[tokio::test]
     async fn concurrent_forwarded_streams_share_few_connections() {
-        let way = ForwarderFixture::open().await;
-        let asked = join_all((0..200).map(|_| way.call("/runyard.v1.Runs/Logs")));
+        let fixture = ForwarderFixture::open().await;
+        let asked = join_all((0..200).map(|_| fixture.call("/runyard.v1.Runs/Logs")));
         let open = tokio::time::timeout(DEADLINE, asked).await.expect("all are answered");
         assert!(open.iter().all(|response| response.status().is_success()));
-        let of_users = way.seen.connections.lock().expect("nobody panics").clone();
+        let of_users = fixture.seen.connections.lock().expect("nobody panics").clone();
         assert!((1..=STREAM_POOL_SIZE).contains(&of_users.len()), "{} connections", of_users.len());
         // Agents use other connections, so users' unread streams cannot block them.
         let agent = ClientIdentity::Agent {
             node: "gpu-7".parse().expect("a name"),
             fingerprint: Digest::of(b"a key"),
         };
-        way.seen.connections.lock().expect("nobody panics").clear();
-        let _open = way.call_as(agent, "/runyard.v1.Runs/Logs").await;
-        let of_agents = way.seen.connections.lock().expect("nobody panics").clone();
+        fixture.seen.connections.lock().expect("nobody panics").clear();
+        let _open = fixture.call_as(agent, "/runyard.v1.Runs/Logs").await;
+        let of_agents = fixture.seen.connections.lock().expect("nobody panics").clone();
         assert!(of_agents.len() == 1 && of_agents.is_disjoint(&of_users), "{of_agents:?}");
     }
 }

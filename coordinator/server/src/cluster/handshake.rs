@@ -208,15 +208,18 @@ mod tests {
     #[tokio::test]
     async fn f1_power_loss_is_not_mistaken_for_disk_rollback() {
         let (ctx, _dir) = coordinator(vec![PeerId(1), PeerId(2)]).await;
-        let kept = ctx.replicated.raft_status();
+        let durable_status = ctx.replicated.raft_status();
         // The peer learns of a new term, sends a hello, and loses power before the term is on disk.
-        let status = RaftStatus { term: kept.term + 1, ..kept.clone() };
+        let status = RaftStatus { term: durable_status.term + 1, ..durable_status.clone() };
         let (one, two) = (own(1), own(2));
         let claimed = two.hello_message(1, PeerProgress::from(&status));
         let before = one.validate_hello(&claimed, 2, None, false).expect("a peer");
-        let identity = PeerIdentity { incarnation: kept.identity.incarnation + 1, ..kept.identity };
+        let identity = PeerIdentity {
+            incarnation: durable_status.identity.incarnation + 1,
+            ..durable_status.identity
+        };
         let back = RaftStatus { identity, ..status };
-        let back = RaftStatus { term: kept.term, ..back };
+        let back = RaftStatus { term: durable_status.term, ..back };
         one.validate_hello(
             &two.hello_message(1, PeerProgress::from(&back)),
             2,

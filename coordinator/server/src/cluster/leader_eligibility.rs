@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn leadership_transfer_candidates_rotate_through_other_voters() {
         let voters = [3, 1, 2];
-        assert_eq!([1, 2, 3].map(|own| ring_order(own, &voters)[0]), [2, 3, 1]);
+        assert_eq!([1, 2, 3].map(|local_id| ring_order(local_id, &voters)[0]), [2, 3, 1]);
         assert_eq!(ring_order(2, &voters), [3, 1]);
     }
 
@@ -223,10 +223,11 @@ mod tests {
     async fn f21_peer_with_skewed_clock_is_ineligible_to_lead() {
         let voters = [1, 2, 3];
         let (ctx, dir) = coordinator(voters.map(PeerId).to_vec()).await;
-        let own = LocalPeer { cluster_id: 7, generation: 1, peer: 1, address: String::new() };
+        let local_peer =
+            LocalPeer { cluster_id: 7, generation: 1, peer: 1, address: String::new() };
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
-        let identity = ca.issue_peer(own.peer, SystemTime::now()).expect("issued");
-        let links = PeerTransport::new(own, identity, dir.path());
+        let identity = ca.issue_peer(local_peer.peer, SystemTime::now()).expect("issued");
+        let links = PeerTransport::new(local_peer, identity, dir.path());
         links.attach(&ctx.replicated, &ctx.disks);
         assert!(links.can_lead(&voters), "it has just started");
 

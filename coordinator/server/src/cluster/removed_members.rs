@@ -121,7 +121,7 @@ mod tests {
         {
             state.peers.insert_mut(id, known);
         }
-        let told = use_another_coordinator_error(&state, 1);
-        assert!(told.message().ends_with("(c:1)"), "{told}");
+        let error = use_another_coordinator_error(&state, 1);
+        assert!(error.message().ends_with("(c:1)"), "{error}");
     }
 }

@@ -217,8 +217,9 @@ mod tests {
         assert!(refused.is_err() && again.is_disk_rolled_back(2));
         assert!(PeerProgressStore::open(dir.path(), 1).is_disk_rolled_back(2));
         // A new generation has different logs.
-        let anew = PeerProgressStore::open(dir.path(), 2);
-        anew.record_hello(2, |before| before.map_or(Ok(BEFORE), |state| panic!("{state:?}")))
+        let new_store = PeerProgressStore::open(dir.path(), 2);
+        new_store
+            .record_hello(2, |before| before.map_or(Ok(BEFORE), |state| panic!("{state:?}")))
             .expect("heard");
     }
 

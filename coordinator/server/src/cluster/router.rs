@@ -390,10 +390,11 @@ mod tests {
     }
 
     fn build_leader_router(ctx: &ServerContext, dir: &Path) -> LeaderRouter {
-        let own = LocalPeer { cluster_id: 7, generation: 1, peer: 1, address: String::new() };
+        let local_peer =
+            LocalPeer { cluster_id: 7, generation: 1, peer: 1, address: String::new() };
         let ca = Ca::create("test", SystemTime::now()).expect("a CA");
-        let identity = ca.issue_peer(own.peer, SystemTime::now()).expect("issued");
-        let links = PeerTransport::new(own, identity, dir);
+        let identity = ca.issue_peer(local_peer.peer, SystemTime::now()).expect("issued");
+        let links = PeerTransport::new(local_peer, identity, dir);
         LeaderRouter::new(links, routes::follower_reads(ctx), &ctx.cluster_context())
     }
 
@@ -432,10 +433,10 @@ mod tests {
         // The leader does not respond.
         for seat in [RequestRoute::Forward(2), RequestRoute::Unavailable("nobody leads")] {
             switch.set_route(seat);
-            let told = ask(&stage.token).await;
-            assert_eq!(told.status(), 200);
-            let told = told.into_body().collect().await.expect("an answer").to_bytes();
-            assert!(String::from_utf8_lossy(&told).contains("runyard_raft_applied_index"));
+            let response = ask(&stage.token).await;
+            assert_eq!(response.status(), 200);
+            let response = response.into_body().collect().await.expect("an answer").to_bytes();
+            assert!(String::from_utf8_lossy(&response).contains("runyard_raft_applied_index"));
             assert_eq!(ask("runyard_0_0").await.status(), 401);
         }
     }

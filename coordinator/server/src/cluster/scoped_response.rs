@@ -142,13 +142,13 @@ mod tests {
     #[tokio::test]
     async fn f17_grpc_stream_ends_with_retryable_status_on_leader_loss() {
         for by_leader in [true, false] {
-            let over = CancellationToken::new();
-            let (send, mut response) = answer("application/grpc", &over);
+            let leader_lost = CancellationToken::new();
+            let (send, mut response) = answer("application/grpc", &leader_lost);
             send.send(Ok(Bytes::from_static(b"one"))).await.expect("taken");
             let first = response.body_mut().frame().await.expect("a frame").expect("good");
             assert_eq!(first.into_data().expect("data"), "one");
             if by_leader {
-                over.cancel();
+                leader_lost.cancel();
             } else {
                 send.send(Err(std::io::Error::other("reset"))).await.expect("taken");
             }
@@ -161,9 +161,9 @@ mod tests {
 
     #[tokio::test]
     async fn non_grpc_stream_aborts_on_leader_loss() {
-        let over = CancellationToken::new();
-        let (_send, mut response) = answer("text/event-stream", &over);
-        over.cancel();
+        let leader_lost = CancellationToken::new();
+        let (_send, mut response) = answer("text/event-stream", &leader_lost);
+        leader_lost.cancel();
         assert!(response.body_mut().frame().await.expect("a frame").is_err());
         assert_eq!(unavailable(false, "no leader").status(), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(unavailable(true, "no leader").headers()["grpc-status"], "14");

@@ -129,11 +129,12 @@ mod tests {
             }
         }
         assert!(most <= 1_001 && parts == 2, "{most} attempts at once, {parts} parts");
-        let left = env.state.tasks[&key].archived_attempts.clone().expect("some left");
+        let archived = env.state.tasks[&key].archived_attempts.clone().expect("some left");
         let archive = env.state.archives.first().expect("an archive").1;
-        let found = replica_at(&store, &key.project, archive, left.offset).expect("it is whole");
+        let found =
+            replica_at(&store, &key.project, archive, archived.offset).expect("it is whole");
         let numbers: Vec<u32> = found.attempts.iter().map(|attempt| attempt.number).collect();
-        assert_eq!(numbers, (1..=left.last_attempt).collect::<Vec<_>>());
+        assert_eq!(numbers, (1..=archived.last_attempt).collect::<Vec<_>>());
     }
 
     /// Seals `text` as a worker's complete log.

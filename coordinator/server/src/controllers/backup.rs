@@ -190,21 +190,27 @@ mod tests {
 
         save(&ctx.controller_context(), due).await.expect("saved");
         let backups = ctx.replicated.local_view().state.backups.clone();
-        let made = backups.last_completed.expect("it is told");
-        assert_eq!((made.file.as_str(), backups.failure), ("20270115T080000Z-1.backup", None));
+        let completed = backups.last_completed.expect("it is told");
+        assert_eq!((completed.file.as_str(), backups.failure), ("20270115T080000Z-1.backup", None));
         // The previous leader wrote the backup but could not record it.
         let view = ctx.replicated.linearizable_view().await.expect("a view");
         assert!(
             view.index
-                > runyard_backup::inspect(&folder.join(&made.file)).expect("whole").log_index
+                > runyard_backup::inspect(&folder.join(&completed.file)).expect("whole").log_index
         );
-        assert_eq!(create_scheduled(&ctx.store, &ctx.identity, &view, due).expect("found"), made);
+        assert_eq!(
+            create_scheduled(&ctx.store, &ctx.identity, &view, due).expect("found"),
+            completed
+        );
         // The previous leader was killed while writing, and left a truncated file.
-        let bytes = fs_err::read(folder.join(&made.file)).expect("read");
-        fs_err::write(folder.join(&made.file), &bytes[..bytes.len() / 2]).expect("written");
+        let bytes = fs_err::read(folder.join(&completed.file)).expect("read");
+        fs_err::write(folder.join(&completed.file), &bytes[..bytes.len() / 2]).expect("written");
         fs_err::write(folder.join(".tmp-1"), "begun").expect("written");
-        let anew = create_scheduled(&ctx.store, &ctx.identity, &view, due).expect("made anew");
-        assert!(anew.file == made.file && anew.saved > made.saved, "{anew:?}");
+        let recreated = create_scheduled(&ctx.store, &ctx.identity, &view, due).expect("made anew");
+        assert!(
+            recreated.file == completed.file && recreated.saved > completed.saved,
+            "{recreated:?}"
+        );
         assert_eq!(fs_err::read_dir(&folder).expect("a folder").count(), 1);
     }
 
@@ -227,11 +233,11 @@ mod tests {
         fs_err::rename(dir, &aside).expect("renamed");
         fs_err::create_dir(dir).expect("made");
         save(&ctx.controller_context(), hour(1)).await.expect_err("nobody would find it there");
-        let told = ctx.replicated.local_view().state.backups.clone();
-        let trouble = told.failure.expect("it is told");
+        let backup_status = ctx.replicated.local_view().state.backups.clone();
+        let trouble = backup_status.failure.expect("it is told");
         assert!(trouble.contains("check that its directory is mounted"), "{trouble}");
         assert_eq!(
-            told.last_completed.map(|made| made.due),
+            backup_status.last_completed.map(|completed| completed.due),
             Some(hour(0)),
             "it is still to be made"
         );
@@ -246,7 +252,7 @@ mod tests {
     async fn kept_states_are_complete_or_an_error_and_saved_copies_expire_after_a_week() {
         let stage = stage().await;
         let ctx = &stage.ctx;
-        let kept = || {
+        let count_retained_states = || {
             let mut count = 0;
             runyard_backup::for_each_retained_state(&ctx.store, |_, _| count += 1)
                 .ok()
@@ -265,10 +271,10 @@ mod tests {
         ctx.store.raw_files().put("backups/rotten.backup", "rotten").expect("written");
         for (now, left) in [(until.0, 2), (until.0 + 1_000, 1)] {
             prune_saved_backup_copies(&ctx.store, TimestampMs(now)).expect("pruned");
-            assert_eq!(kept().expect("read"), left);
+            assert_eq!(count_retained_states().expect("read"), left);
         }
         ctx.store.raw_files().put("backups/next.backup", "RUNYBACK\x02\0\0\0").expect("written");
-        assert_eq!(kept(), None, "a newer version could restore it");
+        assert_eq!(count_retained_states(), None, "a newer version could restore it");
     }
 
     #[tokio::test]
@@ -284,11 +290,12 @@ mod tests {
         // The newest backup is corrupt, so it does not count towards the retention limit.
         fs_err::write(folder.join("19700101T030000Z-1.backup"), "rotten").expect("written");
         prune(&ctx.store, &ctx.identity, 2).expect("tidied");
-        let left = fs_err::read_dir(&folder).expect("a folder").map(|entry| entry.expect("a name"));
-        let left: BTreeSet<_> =
-            left.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+        let remaining =
+            fs_err::read_dir(&folder).expect("a folder").map(|entry| entry.expect("a name"));
+        let remaining: BTreeSet<_> =
+            remaining.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
         let wanted = ["010000Z-1", "020000Z-1", "030000Z-1"];
         let wanted = wanted.map(|time| format!("19700101T{time}.backup"));
-        assert_eq!(left, wanted.into_iter().chain(["mine.backup".to_owned()]).collect());
+        assert_eq!(remaining, wanted.into_iter().chain(["mine.backup".to_owned()]).collect());
     }
 }

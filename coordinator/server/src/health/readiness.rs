@@ -73,11 +73,11 @@ mod tests {
         let ready =
             |disks: &DiskMonitor| readiness(&ctx.replicated.raft_status(), disks, &ctx.identity);
         assert_eq!(ready(&DiskMonitor::default()).as_deref(), Ok("ok\n"));
-        let told = ready(&DiskMonitor::with_full_blob_disk()).expect("it is ready");
-        assert!(told.starts_with("ok\n") && told.contains("blob disk is full"), "{told}");
-        let told = ready(&DiskMonitor::with_blob_dir_unresponsive_for(Duration::from_secs(60)));
-        let told = told.expect("it is ready");
-        assert!(told.contains("blob directory is unreachable"), "{told}");
+        let body = ready(&DiskMonitor::with_full_blob_disk()).expect("it is ready");
+        assert!(body.starts_with("ok\n") && body.contains("blob disk is full"), "{body}");
+        let body = ready(&DiskMonitor::with_blob_dir_unresponsive_for(Duration::from_secs(60)));
+        let body = body.expect("it is ready");
+        assert!(body.contains("blob directory is unreachable"), "{body}");
     }
 
     #[tokio::test]
@@ -86,8 +86,8 @@ mod tests {
         let group = &ctx.identity;
         let (_, end) = group.authorities().current.earliest_chain_expiry().expect("it has one");
         assert_eq!(expiry_warnings(group, wall_ms()), "");
-        let told = expiry_warnings(group, end - 86_400_000);
-        assert_eq!(told, "the cluster's CA certificate expires in 24 hours\n");
+        let text = expiry_warnings(group, end - 86_400_000);
+        assert_eq!(text, "the cluster's CA certificate expires in 24 hours\n");
         let trouble = Some("no random bytes".to_owned());
         ctx.identity.certificates.record_status(
             "users",
@@ -97,8 +97,8 @@ mod tests {
                 ..CertificateStatus::default()
             },
         );
-        let told =
+        let text =
             readiness(&ctx.replicated.raft_status(), &ctx.disks, group).expect("it is ready");
-        assert!(told.contains("this coordinator's certificate for users"), "{told}");
+        assert!(text.contains("this coordinator's certificate for users"), "{text}");
     }
 }

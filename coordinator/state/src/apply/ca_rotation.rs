@@ -58,20 +58,20 @@ mod tests {
                 SetCaBundle { authorities, encryption_key_number: 0, principal: "ada".into() };
             let command = Command::SetAuthorities(Box::new(command));
             let applied = state.apply(index, EntryTimestamp::default(), command);
-            let said = applied.events.first().map(|event| event.kind.message());
-            applied.outcome.map(|_| said).map_err(|refusal| refusal.to_string())
+            let message = applied.events.first().map(|event| event.kind.message());
+            applied.outcome.map(|_| message).map_err(|refusal| refusal.to_string())
         };
         let old = encode(&state);
         assert!(!old.windows(11).any(|part| part == b"authorities"), "an older program reads it");
         let early = set(&mut state, 1, None).expect_err("too early");
         assert!(early.contains("cluster finalize"), "{early}");
         state.version = STATE_VERSION;
-        let said = set(&mut state, 1, Some("new")).expect("set").expect("an event");
-        assert!(said.contains("both are trusted, by ada"), "{said}");
+        let message = set(&mut state, 1, Some("new")).expect("set").expect("an event");
+        assert!(message.contains("both are trusted, by ada"), "{message}");
         let late = set(&mut state, 1, Some("other")).expect_err("another was first");
         assert!(late.contains("changed concurrently"), "{late}");
         assert_eq!(decode::<State>("a state", &encode(&state)).expect("it can be read"), state);
-        let said = set(&mut state, 2, None).expect("set").expect("an event");
-        assert!(said.contains("only the new CA"), "{said}");
+        let message = set(&mut state, 2, None).expect("set").expect("an event");
+        assert!(message.contains("only the new CA"), "{message}");
     }
 }

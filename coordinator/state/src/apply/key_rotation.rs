@@ -235,9 +235,9 @@ mod tests {
         let keys = world.state.encryption_keys.clone().expect("it has one");
         assert_eq!((keys.number, keys.wrapped_keys.len()), (many, WRAPPED_KEYS_MAX));
         assert_eq!(keys.wrapped_keys.last(), Some(&Ciphertext(many.to_be_bytes().to_vec())));
-        let kept = world.state.without_wrapped_keys();
-        assert_eq!(kept.encryption_key_number(), many);
-        assert!(kept.encryption_keys.expect("its number").wrapped_keys.is_empty());
+        let backup_state = world.state.without_wrapped_keys();
+        assert_eq!(backup_state.encryption_key_number(), many);
+        assert!(backup_state.encryption_keys.expect("its number").wrapped_keys.is_empty());
         assert_eq!(world.state.encryption_keys, Some(keys), "the group's own has them");
     }
 }

@@ -380,23 +380,28 @@ mod tests {
         env.state.version = 3;
         let old = encode(&env.state);
         assert!(!old.windows(4).any(|part| part == b"full"), "an older program reads it");
-        let own = project("vision");
-        let set = |most| {
-            let quota = Quota { stored: Some(ByteSize(most)), ..Quota::default() };
-            Command::SetQuota(SetQuota { project: own.clone(), quota, principal: "ada".into() })
+        let project_name = project("vision");
+        let set = |limit_bytes| {
+            let quota = Quota { stored: Some(ByteSize(limit_bytes)), ..Quota::default() };
+            Command::SetQuota(SetQuota {
+                project: project_name.clone(),
+                quota,
+                principal: "ada".into(),
+            })
         };
-        let told = |env: &mut QuotaFixture, stored| {
-            let note = RecordStorageUsage { project: own.clone(), stored: ByteSize(stored) };
+        let count_events = |env: &mut QuotaFixture, stored| {
+            let note =
+                RecordStorageUsage { project: project_name.clone(), stored: ByteSize(stored) };
             let before = env.state.events.size();
             env.apply(Command::NoteStored(note)).expect("it always passes");
             env.state.events.size() - before
         };
-        assert_eq!(told(&mut env, 10), 0, "it has no quota");
+        assert_eq!(count_events(&mut env, 10), 0, "it has no quota");
         env.apply(set(10)).expect("set");
-        let events = [9, 10, 12, 9, 11].map(|stored| told(&mut env, stored));
+        let events = [9, 10, 12, 9, 11].map(|stored| count_events(&mut env, stored));
         assert_eq!(events, [0, 1, 0, 0, 1]);
         env.apply(set(11)).expect("set");
-        assert_eq!([11, 11].map(|stored| told(&mut env, stored)), [1, 0]);
+        assert_eq!([11, 11].map(|stored| count_events(&mut env, stored)), [1, 0]);
     }
 
     #[test]

@@ -184,12 +184,12 @@ mod tests {
             matrix_dir: None,
             arch: None,
         };
-        let known = [mount("/data", Some("a"))];
-        assert!(are_inputs_unchanged(&known, &[mount("/data", None)]));
-        assert!(are_inputs_unchanged(&[mount("/data", None)], &known));
-        assert!(are_inputs_unchanged(&known, &known));
-        assert!(!are_inputs_unchanged(&known, &[mount("/data", Some("b"))]));
-        assert!(!are_inputs_unchanged(&known, &[mount("/other", None)]));
-        assert!(!are_inputs_unchanged(&known, &[]));
+        let fingerprinted = [mount("/data", Some("a"))];
+        assert!(are_inputs_unchanged(&fingerprinted, &[mount("/data", None)]));
+        assert!(are_inputs_unchanged(&[mount("/data", None)], &fingerprinted));
+        assert!(are_inputs_unchanged(&fingerprinted, &fingerprinted));
+        assert!(!are_inputs_unchanged(&fingerprinted, &[mount("/data", Some("b"))]));
+        assert!(!are_inputs_unchanged(&fingerprinted, &[mount("/other", None)]));
+        assert!(!are_inputs_unchanged(&fingerprinted, &[]));
     }
 }

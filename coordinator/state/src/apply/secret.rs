@@ -105,9 +105,9 @@ mod tests {
             index += 1;
             let at = EntryTimestamp { wall: TimestampMs(index), ..EntryTimestamp::default() };
             let applied = state.apply(index, at, command);
-            let said = applied.events.iter().map(|event| event.kind.message());
-            let said = said.collect::<Vec<_>>().join("; ");
-            applied.outcome.map(|_| said).map_err(|refusal| refusal.to_string())
+            let messages = applied.events.iter().map(|event| event.kind.message());
+            let messages = messages.collect::<Vec<_>>().join("; ");
+            applied.outcome.map(|_| messages).map_err(|refusal| refusal.to_string())
         };
         let early = apply(&mut state, set("vision", "KEY", b"x")).expect_err("too early");
         assert!(early.contains("cluster finalize"), "{early}");
@@ -118,9 +118,12 @@ mod tests {
         let again = apply(&mut state, set("vision", "KEY", &[0xff; 9])).expect("set");
         assert!(again.contains("revision 2"), "{again}");
         let key = (project("vision"), SecretName::new("KEY").expect("a name"));
-        let kept = state.secrets.get(&key).expect("it is there");
-        assert_eq!((kept.ciphertext.0.as_slice(), kept.revision), ([0xff; 9].as_slice(), 2));
-        assert_eq!((kept.set_by.as_str(), kept.set_at), ("ada", TimestampMs(4)));
+        let stored_secret = state.secrets.get(&key).expect("it is there");
+        assert_eq!(
+            (stored_secret.ciphertext.0.as_slice(), stored_secret.revision),
+            ([0xff; 9].as_slice(), 2)
+        );
+        assert_eq!((stored_secret.set_by.as_str(), stored_secret.set_at), ("ada", TimestampMs(4)));
         assert_eq!(decode::<State>("a state", &encode(&state)).expect("it can be read"), state);
 
         assert!(apply(&mut state, remove("speech", "KEY")).expect_err("none").contains("`KEY`"));

@@ -181,18 +181,18 @@ mod tests {
         };
         let failed = |reason: &str| RecordBackup::Failed { reason: reason.to_owned() };
         let at = TimestampMs(7);
-        let made = CompletedBackup { due: at, saved: at, file: "one".into(), bytes: 9 };
-        assert_eq!(note(RecordBackup::Made(made.clone())).0, 1);
-        assert_eq!(note(RecordBackup::Made(made.clone())).0, 0, "by the next leader");
+        let completed = CompletedBackup { due: at, saved: at, file: "one".into(), bytes: 9 };
+        assert_eq!(note(RecordBackup::Made(completed.clone())).0, 1);
+        assert_eq!(note(RecordBackup::Made(completed.clone())).0, 0, "by the next leader");
         assert_eq!(note(failed("full")).0, 1);
         assert_eq!(note(failed("full")).0, 0);
         let (events, known) = note(failed("read-only"));
         assert_eq!(
             (events, known.last_completed.as_ref()),
-            (1, Some(&made)),
+            (1, Some(&completed)),
             "the newest is known still"
         );
-        let next = CompletedBackup { due: TimestampMs(8), ..made };
+        let next = CompletedBackup { due: TimestampMs(8), ..completed };
         assert_eq!(note(RecordBackup::Made(next)).1.failure, None);
     }
 }

@@ -21,7 +21,8 @@ pub struct DecideGate {
     /// champion has changed by the time it is applied.
     #[serde(default)]
     pub champion: Option<Digest>,
-    /// The sources of the release. Not given before state version 5.
+    /// Fingerprints of what the model and its servers were made from: files, settings, parameters,
+    /// inputs and images. A rollback blocks later releases by these. `None` before state version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sources: Option<ReleaseSources>,
 }
@@ -35,8 +36,11 @@ pub struct Promotion {
     pub from: TaskKey,
     /// The digest of that output's tree.
     pub root: Digest,
-    /// The rolled-back revisions of this model whose server code or settings the run changes. Their
-    /// rollbacks do not block the model. Only state version 4 reads this.
+    /// The rolled-back revisions of this model whose server code or settings the run changes.
+    ///
+    /// A rollback normally blocks the same weights from being promoted or deployed again. The
+    /// rollbacks of these revisions do not, because the old server may have been at fault. Only
+    /// state version 4 reads this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed_servers: Vec<RevisionRef>,
 }
@@ -64,7 +68,7 @@ pub struct SetAlias {
     /// An admin's reason for moving a protected alias, or for using a model that was rolled back.
     pub override_reason: Option<String>,
     /// If set, the command is rejected unless the alias's change counter has this value. 0 means
-    /// that the alias must not exist.
+    /// that the alias must not exist. The counter is unrelated to a deployment's revisions.
     #[serde(default)]
     pub expected_revision: Option<u64>,
     /// The running task that asks for the change through MLflow. `None` for a person.
@@ -80,11 +84,15 @@ pub struct Deploy {
     pub spec: RevisionSpec,
     /// The deploy task that requested the revision, if any.
     pub task: Option<TaskKey>,
-    /// The sources of the release. Not given before state version 5.
+    /// Fingerprints of what the model and its servers were made from: files, settings, parameters,
+    /// inputs and images. A rollback blocks later releases by these. `None` before state version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sources: Option<ReleaseSources>,
-    /// The rolled-back revisions of this model whose server code or settings the run changes. Their
-    /// rollbacks do not block the model. Only state version 4 reads this.
+    /// The rolled-back revisions of this model whose server code or settings the run changes.
+    ///
+    /// A rollback normally blocks the same weights from being promoted or deployed again. The
+    /// rollbacks of these revisions do not, because the old server may have been at fault. Only
+    /// state version 4 reads this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed_servers: Vec<RevisionRef>,
 }

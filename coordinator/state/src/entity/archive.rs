@@ -104,20 +104,30 @@ mod tests {
     #[test]
     fn archived_run_numbers_merge_into_ranges_in_any_order() {
         let mut past = PipelineArchive::default();
-        let mut known = std::collections::BTreeSet::new();
+        let mut expected_numbers = std::collections::BTreeSet::new();
         for number in [5, 1, 3, 9, 2, 4, 8, 7, 20] {
             assert!(!past.has(number));
             past.add(number);
-            known.insert(number);
+            expected_numbers.insert(number);
             for other in 0..30 {
-                assert_eq!(past.has(other), known.contains(&other), "{other} of {:?}", past.runs);
+                assert_eq!(
+                    past.has(other),
+                    expected_numbers.contains(&other),
+                    "{other} of {:?}",
+                    past.runs
+                );
             }
         }
         assert_eq!(past.runs, [(1, 5), (7, 9), (20, 20)]);
         for number in [3, 1, 20, 9, 3, 6, 8, 2] {
-            assert_eq!(past.remove(number), known.remove(&number), "{number}");
+            assert_eq!(past.remove(number), expected_numbers.remove(&number), "{number}");
             for other in 0..30 {
-                assert_eq!(past.has(other), known.contains(&other), "{other} of {:?}", past.runs);
+                assert_eq!(
+                    past.has(other),
+                    expected_numbers.contains(&other),
+                    "{other} of {:?}",
+                    past.runs
+                );
             }
         }
         assert_eq!(past.runs, [(4, 5), (7, 7)]);

@@ -133,9 +133,12 @@ mod tests {
         let low = grants.restricted_to(Some(Role::Submitter), None);
         assert_eq!(low.role_in(Some(&project("a"))), Some(Role::Submitter));
         assert_eq!(low.role_in(Some(&project("b"))), Some(Role::Viewer), "nothing is gained");
-        let one = grants.restricted_to(None, Some(&project("b")));
-        assert_eq!(one.role_in(Some(&project("b"))), Some(Role::Viewer));
-        assert_eq!((one.role_in(Some(&project("a"))), one.role_in(None)), (None, None));
+        let project_scoped = grants.restricted_to(None, Some(&project("b")));
+        assert_eq!(project_scoped.role_in(Some(&project("b"))), Some(Role::Viewer));
+        assert_eq!(
+            (project_scoped.role_in(Some(&project("a"))), project_scoped.role_in(None)),
+            (None, None)
+        );
         assert_eq!(Grants::default().restricted_to(Some(Role::Admin), None).highest(), None);
     }
 

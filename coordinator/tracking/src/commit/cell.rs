@@ -16,7 +16,7 @@ use crate::limits;
 use crate::snapshot::TrackingSnapshot;
 use crate::storage::ProjectBlobs;
 
-/// How often a read starts over because the root has changed under it.
+/// How many times a read is tried if the root keeps changing under it.
 const READ_TRIES: usize = 3;
 
 /// A project's snapshots, buffered points and waiting writes.
@@ -175,7 +175,8 @@ impl ProjectCell {
 
         let stopping_error =
             |_| TrackingError::Unavailable("the coordinator is stopping".to_owned());
-        // Even an error waits for the commit, because another write of the group may have caused it.
+        // Even an error waits for the commit, because another write in the same batch may have
+        // caused it.
         commit_rx.await.map_err(stopping_error)??;
         result_rx.await.map_err(stopping_error)?
     }

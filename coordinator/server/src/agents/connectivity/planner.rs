@@ -343,13 +343,13 @@ mod tests {
         ways: &BTreeSet<NetworkPath>,
         is_blocked: impl Fn(&str, &str) -> bool,
     ) -> BTreeMap<NetworkPath, PathProbeResult> {
-        let found = |way: &NetworkPath| {
-            let report = match is_blocked(way.from.as_str(), way.to.as_str()) {
+        let found = |path: &NetworkPath| {
+            let report = match is_blocked(path.from.as_str(), path.to.as_str()) {
                 true => failed("no answer within 3 s"),
                 false => Some(WayReport { bytes_per_second: 100, ..WayReport::default() }),
             };
             let first = PathProbeResult::updated(None, report.clone(), Instant::now());
-            (way.clone(), PathProbeResult::updated(Some(first), report, Instant::now()))
+            (path.clone(), PathProbeResult::updated(Some(first), report, Instant::now()))
         };
         ways.iter().map(found).collect()
     }
@@ -359,26 +359,28 @@ mod tests {
         let mut env = three();
         let (all, now) = (paths_to_probe(&env.state), Instant::now());
         assert_eq!(all.len(), 6, "each of three with each, both ways: {all:?}");
-        let mut known = BTreeMap::new();
-        let (first, _) = next_due_probe(&env.state, &all, &known, can, now).expect("all are");
-        known.insert(first.clone(), PathProbeResult::updated(None, failed("refused"), now));
-        let next = next_due_probe(&env.state, &all, &known, can, now).expect("the others are");
+        let mut probe_results = BTreeMap::new();
+        let (first, _) =
+            next_due_probe(&env.state, &all, &probe_results, can, now).expect("all are");
+        probe_results.insert(first.clone(), PathProbeResult::updated(None, failed("refused"), now));
+        let next =
+            next_due_probe(&env.state, &all, &probe_results, can, now).expect("the others are");
         assert_ne!(next.0, first, "it may be better in a moment");
-        let next = next_due_probe(&env.state, &all, &known, can, now + CONFIRMATION_DELAY)
+        let next = next_due_probe(&env.state, &all, &probe_results, can, now + CONFIRMATION_DELAY)
             .expect("it is, too");
         assert_eq!(next.0, first, "a gang may be on its way there");
-        known.clear();
-        while let Some((way, bytes)) = next_due_probe(&env.state, &all, &known, can, now) {
+        probe_results.clear();
+        while let Some((path, bytes)) = next_due_probe(&env.state, &all, &probe_results, can, now) {
             assert_eq!(bytes, PROBE_BYTES);
             let report = Some(WayReport::default());
             assert!(
-                known.insert(way, PathProbeResult::updated(None, report, now)).is_none(),
+                probe_results.insert(path, PathProbeResult::updated(None, report, now)).is_none(),
                 "it was tried"
             );
         }
-        assert_eq!(known.len(), 6);
+        assert_eq!(probe_results.len(), 6);
         assert!(
-            next_due_probe(&env.state, &all, &known, can, now + INTERVAL).is_some(),
+            next_due_probe(&env.state, &all, &probe_results, can, now + INTERVAL).is_some(),
             "and again later"
         );
         assert!(next_due_probe(&env.state, &all, &BTreeMap::new(), |_| Some(false), now).is_none());
@@ -387,18 +389,25 @@ mod tests {
         env.queue("t-1/alone", Vec::new());
         env.place("t-1/alone", &["n1"]);
         let of = |env: &StateFixture,
-                  known: &BTreeMap<NetworkPath, PathProbeResult>,
+                  probe_results: &BTreeMap<NetworkPath, PathProbeResult>,
                   from: &str,
                   to: &str| {
-            let own = |way: &&NetworkPath| (way.from.as_str(), way.to.as_str()) == (from, to);
-            let way: BTreeSet<NetworkPath> = all.iter().filter(own).cloned().collect();
-            next_due_probe(&env.state, &way, known, can, now + INTERVAL).map(|(_, bytes)| bytes)
+            let is_requested_path =
+                |path: &&NetworkPath| (path.from.as_str(), path.to.as_str()) == (from, to);
+            let requested_paths: BTreeSet<NetworkPath> =
+                all.iter().filter(is_requested_path).cloned().collect();
+            next_due_probe(&env.state, &requested_paths, probe_results, can, now + INTERVAL)
+                .map(|(_, bytes)| bytes)
         };
-        assert_eq!(of(&env, &known, "n1", "n2"), Some(0), "somebody else needs the network");
-        assert_eq!(of(&env, &known, "n2", "n3"), Some(PROBE_BYTES));
+        assert_eq!(
+            of(&env, &probe_results, "n1", "n2"),
+            Some(0),
+            "somebody else needs the network"
+        );
+        assert_eq!(of(&env, &probe_results, "n2", "n3"), Some(PROBE_BYTES));
         env.queue("t-1/gang", Vec::new());
         env.place("t-1/gang", &["n2", "n3"]);
-        assert_eq!(of(&env, &known, "n2", "n3"), None);
+        assert_eq!(of(&env, &probe_results, "n2", "n3"), None);
         let closed = tried(&all, |_, _| true);
         assert_eq!(of(&env, &closed, "n2", "n3"), Some(0), "the gang may hang by it");
     }
@@ -413,16 +422,19 @@ mod tests {
             "it may be chance"
         );
 
-        let known = tried(&all, |_, to| to == "n2");
-        let told = reachability_updates(&env.state, &all, &known, can);
+        let probe_results = tried(&all, |_, to| to == "n2");
+        let updates = reachability_updates(&env.state, &all, &probe_results, can);
         let why = "n1 cannot reach it at 127.0.0.1: no answer within 3 s".to_owned();
         let apart = BTreeMap::from([(String::new(), why)]);
         assert_eq!(
-            told,
+            updates,
             [SetUnreachableNodes { node: "n2".parse().expect("a name"), gang_exclusions: apart }]
         );
-        told.into_iter().for_each(|set| drop(env.ok(Command::SetApart(set))));
-        assert!(reachability_updates(&env.state, &all, &known, can).is_empty(), "said once");
+        updates.into_iter().for_each(|set| drop(env.ok(Command::SetApart(set))));
+        assert!(
+            reachability_updates(&env.state, &all, &probe_results, can).is_empty(),
+            "said once"
+        );
 
         let half = reachability_updates(
             &env.state,
@@ -438,11 +450,12 @@ mod tests {
         assert!(reachability_updates(&env.state, &all, &BTreeMap::new(), can).is_empty());
         assert!(reachability_updates(&env.state, &all, &BTreeMap::new(), |_| None).is_empty());
         let open = tried(&all, |_, _| false);
-        let over =
-            |told: Vec<SetUnreachableNodes>| told.len() == 1 && told[0].gang_exclusions.is_empty();
-        assert!(over(reachability_updates(&env.state, &all, &open, can)));
+        let clears_exclusions = |updates: Vec<SetUnreachableNodes>| {
+            updates.len() == 1 && updates[0].gang_exclusions.is_empty()
+        };
+        assert!(clears_exclusions(reachability_updates(&env.state, &all, &open, can)));
         let too_old = reachability_updates(&env.state, &all, &BTreeMap::new(), |_| Some(false));
-        assert!(over(too_old), "nobody would ever look again");
+        assert!(clears_exclusions(too_old), "nobody would ever look again");
 
         // The other hosts reboot, and will come back to the same firewall.
         for node in ["n1", "n3"].map(|name| name.parse::<NodeName>().expect("a name")) {
@@ -456,7 +469,12 @@ mod tests {
             env.ok(Command::RemoveNode(remove));
         }
         assert!(
-            over(reachability_updates(&env.state, &nobody_else, &BTreeMap::new(), can)),
+            clears_exclusions(reachability_updates(
+                &env.state,
+                &nobody_else,
+                &BTreeMap::new(),
+                can
+            )),
             "they are no more"
         );
     }

@@ -291,8 +291,8 @@ mod tests {
     fn a_long_chain_is_complete_up_to_the_limit_and_marked_beyond_it() {
         let length = NODES_MAX as u64 + 1;
         let env = chain(length);
-        let whole = traced(&env, "tuned@1");
-        assert_eq!((whole.downstream.len(), whole.truncated), (NODES_MAX, false));
+        let complete_graph = traced(&env, "tuned@1");
+        assert_eq!((complete_graph.downstream.len(), complete_graph.truncated), (NODES_MAX, false));
         let cut = traced(&env, &format!("tuned@{length}"));
         assert_eq!((cut.upstream.len(), cut.truncated), (NODES_MAX, true));
     }

@@ -374,12 +374,12 @@ mod tests {
         env.queue("t-1/a", Vec::new());
         let key = env.place("t-1/a", &["n1"]);
         let mut attempt = env.state.attempt(&key).expect("it was placed").1.clone();
-        let heard = TimestampMs(10_000);
-        attempt.started_at = Some(heard);
+        let reported_at = TimestampMs(10_000);
+        attempt.started_at = Some(reported_at);
         let (started_at, ended_at) = (TimestampMs(500), TimestampMs(550));
         attempt.exit = Some(ExitReport { started_at, ended_at, ..ExitReport::default() });
         assert_eq!(
-            started_at_ms(&attempt, Some(heard)),
+            started_at_ms(&attempt, Some(reported_at)),
             9_950,
             "start and end were heard together"
         );

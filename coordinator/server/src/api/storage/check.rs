@@ -20,6 +20,12 @@ use crate::storage_roots::{self, RootKeeper, RootsError, StorageRoot};
 const PROBLEMS_MAX: usize = 200;
 const AFFECTED_MAX: usize = 100;
 
+// The order in which a problem lists what it affects, lowest first.
+const RANK_VERSION_OR_DEPLOYMENT: u8 = 0;
+const RANK_REPRODUCTION: u8 = 1;
+const RANK_RUN_OR_LOGS: u8 = 2;
+const RANK_BACKUP_OR_UPGRADE: u8 = 3;
+
 pub(super) fn check(
     job: &StorageJob,
     ctx: &ServerContext,
@@ -143,25 +149,30 @@ fn current_roots(
 }
 
 /// Names what the loss of a root affects, each with a rank that puts versions and deployments first.
+///
+/// A root's `keeper` is the reason why it is stored: a backup, an agent upgrade, or a reference from
+/// the state or the archive. Only a reference has an `owner`, the entity that the data belongs to.
 fn affected_names(root: &StorageRoot<'_>) -> Vec<(u8, String)> {
     let RootKeeper::Reference(reference) = root.keeper else {
-        return vec![(3, root.keeper.to_string())];
+        return vec![(RANK_BACKUP_OR_UPGRADE, root.keeper.to_string())];
     };
 
-    let owner = match reference.owner {
+    let ranked_owner = match reference.owner {
         BlobOwner::Task(task) => match task.run() {
-            Some(run) => (2, BlobOwner::Run(run).to_string()),
-            None => (2, format!("the logs of {task}")),
+            Some(run) => (RANK_RUN_OR_LOGS, BlobOwner::Run(run).to_string()),
+            None => (RANK_RUN_OR_LOGS, format!("the logs of {task}")),
         },
-        BlobOwner::Run(_) => (2, reference.owner.to_string()),
+        BlobOwner::Run(_) => (RANK_RUN_OR_LOGS, reference.owner.to_string()),
         _ if reference.kind == StorageKind::Provenance => {
-            (1, format!("reproducing {}", reference.owner))
+            (RANK_REPRODUCTION, format!("reproducing {}", reference.owner))
         }
-        _ => (0, reference.owner.to_string()),
+        _ => (RANK_VERSION_OR_DEPLOYMENT, reference.owner.to_string()),
     };
     match reference.lifetime {
-        BlobLifetime::WithVersion(version) => vec![owner, (1, format!("reproducing {version}"))],
-        _ => vec![owner],
+        BlobLifetime::WithVersion(version) => {
+            vec![ranked_owner, (RANK_REPRODUCTION, format!("reproducing {version}"))]
+        }
+        _ => vec![ranked_owner],
     }
 }
 

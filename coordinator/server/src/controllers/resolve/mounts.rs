@@ -66,6 +66,8 @@ impl MountPolicy {
         let paths: Vec<String> = inputs.iter().filter_map(path).collect();
 
         for input in inputs {
+            // `digest` here and `content` below are the same flag: whether the fingerprint covers
+            // file contents rather than only a directory listing.
             let ResolvedSource::Mount { path, digest: hashes_contents, .. } = &input.source else {
                 continue;
             };

@@ -164,11 +164,11 @@ mod tests {
             [(15_000, "file src/package7/module700.py"), (60_000, "files in src/package7")]
         {
             let before = repository(files);
-            let mut kept = StoredKeyInputs::default();
-            kept.rebase(&before.to_stored_form());
-            kept.set(0, &before.to_stored_form());
+            let mut stored_inputs = StoredKeyInputs::default();
+            stored_inputs.rebase(&before.to_stored_form());
+            stored_inputs.set(0, &before.to_stored_form());
             store
-                .put_stage_cache_entry(&project, &key, &encode_compressed(&kept))
+                .put_stage_cache_entry(&project, &key, &encode_compressed(&stored_inputs))
                 .expect("it is not too large");
             let read = decode_compressed(
                 &store.get_stage_cache_entry(&project, &key).expect("it is there"),
@@ -183,9 +183,9 @@ mod tests {
 
     #[test]
     fn legacy_uncompressed_key_inputs_are_readable() {
-        let mut kept = StoredKeyInputs::default();
-        kept.rebase(&repository(3));
-        assert_eq!(decode_compressed(&encode(&kept)), Some(kept));
+        let mut stored_inputs = StoredKeyInputs::default();
+        stored_inputs.rebase(&repository(3));
+        assert_eq!(decode_compressed(&encode(&stored_inputs)), Some(stored_inputs));
     }
 
     fn components(pairs: &[(&str, &str)]) -> CacheKeyInputs {
@@ -196,14 +196,14 @@ mod tests {
     fn key_inputs_shared_by_tasks_are_stored_once_and_round_trip() {
         let code = "x".repeat(10_000);
         let of = |seed: &str| components(&[("code", &code), ("seed", seed)]);
-        let mut kept = StoredKeyInputs::default();
-        kept.rebase(&of("0"));
+        let mut stored_inputs = StoredKeyInputs::default();
+        stored_inputs.rebase(&of("0"));
         for seed in 0..TASKS_PER_OBJECT {
-            kept.set(seed, &of(&seed.to_string()));
+            stored_inputs.set(seed, &of(&seed.to_string()));
         }
-        kept.set(7, &components(&[("seed", "7"), ("file", "new")]));
-        assert!(encode(&kept).len() < 20_000, "{}", encode(&kept).len());
-        let read: StoredKeyInputs = decode("it", &encode(&kept)).expect("readable");
+        stored_inputs.set(7, &components(&[("seed", "7"), ("file", "new")]));
+        assert!(encode(&stored_inputs).len() < 20_000, "{}", encode(&stored_inputs).len());
+        let read: StoredKeyInputs = decode("it", &encode(&stored_inputs)).expect("readable");
         assert_eq!(read.get(3), Some(of("3")));
         assert_eq!(read.get(7), Some(components(&[("seed", "7"), ("file", "new")])));
         assert_eq!(read.get(TASKS_PER_OBJECT), None);
