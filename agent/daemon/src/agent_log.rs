@@ -131,9 +131,9 @@ mod tests {
         for n in 0..20_000 {
             writer.write_all(format!("{n:0100}\n").as_bytes()).expect("kept");
         }
-        let kept = log.events_from(0);
-        let bytes: usize = kept.iter().map(|part| part.data.len()).sum();
+        let retained = log.events_from(0);
+        let bytes: usize = retained.iter().map(|part| part.data.len()).sum();
         assert!(bytes <= CAPACITY_BYTES && bytes > CAPACITY_BYTES / 2, "{bytes}");
-        assert!(text(&kept).ends_with("19999\n"));
+        assert!(text(&retained).ends_with("19999\n"));
     }
 }

@@ -239,10 +239,10 @@ mod tests {
         let engine =
             ContainerEngine::from_command(&["/usr/bin/podman".into()]).expect("it is named so");
         containers.engine().expect_err("nobody has looked");
-        let one = engine.clone();
+        let probed_engine = engine.clone();
         let slow = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(50));
-            tell.send(Ok(one)).is_ok()
+            tell.send(Ok(probed_engine)).is_ok()
         });
         assert_eq!(containers.wait_for_engine(), Ok(engine));
         assert!(slow.join().expect("no panic"), "it was waited for");

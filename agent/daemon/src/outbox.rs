@@ -265,8 +265,8 @@ mod tests {
             board.update_now(&key(number), |report| report.phase = Phase::Released as i32);
             board.remove(&key(number));
             board.set_orphans(Vec::new());
-            let told = board.take(false).expect("its last word").workers;
-            assert_eq!((told.len(), told[0].key.clone()), (1, key(number).to_string()));
+            let reports = board.take(false).expect("its last word").workers;
+            assert_eq!((reports.len(), reports[0].key.clone()), (1, key(number).to_string()));
             assert_eq!(board.take(true), None, "it is told once");
         }
         board.update_now(&key(3), |report| report.phase = Phase::Released as i32);
@@ -299,9 +299,9 @@ mod tests {
         // Ready immediately, without yielding to a timer.
         let first = std::pin::pin!(board.wait_until_due());
         assert!(is_ready_on_first_poll(first), "it waits");
-        let told = board.take(false).expect("both");
-        assert_eq!(told.workers.len(), 2);
-        assert_eq!(told.workers[0].phase, Phase::Released as i32);
+        let batch = board.take(false).expect("both");
+        assert_eq!(batch.workers.len(), 2);
+        assert_eq!(batch.workers[0].phase, Phase::Released as i32);
         // No stale wakeup remains.
         let idle = tokio::time::timeout(COALESCE_DELAY * 5, board.wait_until_due()).await;
         assert!(idle.is_err(), "it was told already");

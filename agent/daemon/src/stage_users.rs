@@ -80,8 +80,8 @@ mod tests {
         let (stage, alice) = (account("runyard-stage", 996), account("alice", 1_000));
         let mut users = StageUsers { default_user: Some(stage.clone()), ..StageUsers::default() };
         assert_eq!(users.to_string(), "stages run as runyard-stage in all projects");
-        let own = [("audio", Some(&alice)), ("ops", None), ("vision", Some(&alice))];
-        users.projects = own
+        let project_users = [("audio", Some(&alice)), ("ops", None), ("vision", Some(&alice))];
+        users.projects = project_users
             .map(|(project, user)| (ProjectName::new(project).expect("a name"), user.cloned()))
             .into();
         let of = |project| users.for_project(project);

@@ -184,9 +184,9 @@ mod tests {
             SharedDeviceReading { memory_used, ..Default::default() },
         );
         let usage = |at: usize| {
-            let own =
+            let holder_usage =
                 BTreeMap::from([("GPU-1".into(), holders.on_device("GPU-1")[at].usage.clone())]);
-            let sum = WorkerDeviceUsage(own).summaries().remove(0);
+            let sum = WorkerDeviceUsage(holder_usage).summaries().remove(0);
             (sum.energy_joules, sum.memory_peak)
         };
         assert_eq!([usage(0), usage(1)], [(Some(400.0), None), (Some(200.0), Some(ByteSize(20)))]);

@@ -205,7 +205,9 @@ mod tests {
         let mut read_new_errors = || -> Vec<(u64, String, Symptom)> {
             log.read_new_errors()
                 .iter()
-                .map(|one| (one.line_number, one.address.to_string(), one.symptom))
+                .map(|xid_error| {
+                    (xid_error.line_number, xid_error.address.to_string(), xid_error.symptom)
+                })
                 .collect()
         };
         let error = |line, address: &str, xid| (line, address.to_owned(), Symptom::Xid(xid));
@@ -219,11 +221,11 @@ mod tests {
         write("d (PCI:0000:3b:00): 48, pid=7, An uncorrectable double bit error\n");
         assert_eq!(read_new_errors(), [error(1_238, "0000:3b:00", 48)]);
 
-        let known =
+        let device_info =
             DeviceInfo { index: 3, pci: Some("00000000:3B:00.0".into()), ..DeviceInfo::default() };
         let mut log = KernelLog::open(&path).expect("opened");
-        let past = count_errors(&mut log, &[known]);
-        let told = past.iter().map(|past| (past.device.as_str(), past.symptom, past.count));
+        let past = count_errors(&mut log, &[device_info]);
+        let error_counts = past.iter().map(|past| (past.device.as_str(), past.symptom, past.count));
         let xid = Symptom::Xid;
         let all = [
             ("GPU 3", xid(79), 1),
@@ -231,7 +233,7 @@ mod tests {
             ("GPU 3", xid(31), 1),
             ("GPU 3", xid(48), 1),
         ];
-        assert_eq!(told.collect::<Vec<_>>(), all);
+        assert_eq!(error_counts.collect::<Vec<_>>(), all);
         assert!(KernelLog::open(&dir.path().join("none")).is_none());
     }
 }

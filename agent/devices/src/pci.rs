@@ -56,10 +56,10 @@ mod tests {
     #[test]
     fn numa_node_is_read_from_sysfs_and_minus_one_is_none() {
         let devices = tempfile::tempdir().expect("a folder");
-        let node = |address: &str, told: &str| {
-            let own = devices.path().join(address);
-            std::fs::create_dir(&own).expect("a device");
-            std::fs::write(own.join("numa_node"), told).expect("written");
+        let node = |address: &str, contents: &str| {
+            let device_dir = devices.path().join(address);
+            std::fs::create_dir(&device_dir).expect("a device");
+            std::fs::write(device_dir.join("numa_node"), contents).expect("written");
             PciAddress::parse(address).expect("an address").numa_node(devices.path())
         };
         assert_eq!(node("0000:3b:00.0", "1\n"), Some(1));

@@ -526,10 +526,10 @@ mod tests {
     fn a_device_is_busy_when_two_readings_in_a_row_say_so() {
         let used = || DeviceOccupants::from([("a".to_owned(), "pid 7, anna".to_owned())]);
         let busy = HealthStatus::Busy("pid 7, anna".into());
-        let mut known = DeviceRegistry::default();
+        let mut registry = DeviceRegistry::default();
         let mut health = |in_use: DeviceOccupants, ms: u64| {
-            known.apply_poll(vec![read_at(ms)], in_use, TimestampMs(ms));
-            known.inventory()[0].health.clone()
+            registry.apply_poll(vec![read_at(ms)], in_use, TimestampMs(ms));
+            registry.inventory()[0].health.clone()
         };
         assert_eq!(health(used(), 1_000), busy, "the first has none before it");
         assert_eq!(health(DeviceOccupants::new(), 2_000), HealthStatus::Ok);
@@ -553,23 +553,24 @@ mod tests {
             device("one", &["gpu1", "memory", "half"]),
             device("other", &["gpu1", "memory", "other half"]),
         ];
-        let known = DeviceRegistry { devices, ..DeviceRegistry::default() };
-        let others = |own: &str| known.files_of_other_devices(&[own.to_owned()]);
+        let registry = DeviceRegistry { devices, ..DeviceRegistry::default() };
+        let others = |held_uuid: &str| registry.files_of_other_devices(&[held_uuid.to_owned()]);
         let paths = |files: &[&str]| files.iter().map(PathBuf::from).collect::<Vec<_>>();
         assert_eq!(others("one"), paths(&["gpu0", "other half"]));
         assert_eq!(others("whole"), paths(&["gpu1", "half", "memory", "other half"]));
-        assert_eq!(known.files_of_other_devices(&[]).len(), 5);
+        assert_eq!(registry.files_of_other_devices(&[]).len(), 5);
     }
 
     #[test]
     fn restored_device_that_is_never_seen_again_is_forgotten() {
-        let mut known = DeviceRegistry { devices: vec![read_at(0)], ..DeviceRegistry::default() };
+        let mut registry =
+            DeviceRegistry { devices: vec![read_at(0)], ..DeviceRegistry::default() };
         for _ in 1..RESTORED_POLLS {
-            known.apply_poll(Vec::new(), DeviceOccupants::new(), TimestampMs(1_000));
+            registry.apply_poll(Vec::new(), DeviceOccupants::new(), TimestampMs(1_000));
         }
-        assert!(matches!(known.inventory()[0].health, HealthStatus::Faulty(_)), "it is missed");
-        known.apply_poll(Vec::new(), DeviceOccupants::new(), TimestampMs(1_000));
-        assert_eq!(known.inventory(), []);
+        assert!(matches!(registry.inventory()[0].health, HealthStatus::Faulty(_)), "it is missed");
+        registry.apply_poll(Vec::new(), DeviceOccupants::new(), TimestampMs(1_000));
+        assert_eq!(registry.inventory(), []);
     }
 
     #[test]

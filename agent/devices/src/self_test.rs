@@ -33,10 +33,12 @@ const TIMED_COPIES: u32 = 16;
 /// The result that the self-test process reports.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum SelfTestResult {
-    /// The device computes and copies correctly. Includes the host-to-device bandwidth in bytes per
-    /// second.
+    /// The device computes and copies correctly.
     #[serde(rename = "Right")]
-    Passed { copied_per_second: u64 },
+    Passed {
+        /// The host-to-device bandwidth, in bytes per second.
+        copied_per_second: u64,
+    },
     /// The device produced incorrect results.
     Wrong {
         #[serde(rename = "what")]
@@ -150,8 +152,8 @@ fn run_device_self_test(cuda: &Cuda) -> Result<SelfTestResult, CudaError> {
         });
     }
 
-    let per_second = BUFFER_BYTES as f64 / fastest.as_secs_f64().max(1e-9);
-    Ok(SelfTestResult::Passed { copied_per_second: per_second as u64 })
+    let bytes_per_second = BUFFER_BYTES as f64 / fastest.as_secs_f64().max(1e-9);
+    Ok(SelfTestResult::Passed { copied_per_second: bytes_per_second as u64 })
 }
 
 /// Computes the expected result of one kernel thread. It uses integer and floating-point operations

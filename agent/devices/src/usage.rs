@@ -225,10 +225,10 @@ mod tests {
         };
         let mut usage = UsageAccumulator::starting_at(TimestampMs(0));
         (0..=HOUR).step_by(1_000).for_each(|ms| usage.add(&at(ms)));
-        let kept =
+        let saved_json =
             serde_json::to_vec(&WorkerDeviceUsage(BTreeMap::from([("GPU-1".into(), usage)])));
         let WorkerDeviceUsage(mut next) =
-            serde_json::from_slice(&kept.expect("JSON")).expect("the same");
+            serde_json::from_slice(&saved_json.expect("JSON")).expect("the same");
         let usage = next.get_mut("GPU-1").expect("it is there");
         (2 * HOUR..=3 * HOUR).step_by(1_000).for_each(|ms| usage.add(&at(ms)));
         let sum = WorkerDeviceUsage(next).summaries().remove(0);
@@ -239,9 +239,9 @@ mod tests {
         assert!(buckets.contains(&None) && buckets.iter().flatten().all(|part| *part > 0.99));
 
         // An accumulator without earlier state reports that time as unobserved.
-        let mut anew = UsageAccumulator::starting_at(TimestampMs(0));
-        (2 * HOUR..=3 * HOUR).step_by(1_000).for_each(|ms| anew.add(&at(ms)));
-        let sum = anew.summary("GPU-1");
+        let mut fresh_usage = UsageAccumulator::starting_at(TimestampMs(0));
+        (2 * HOUR..=3 * HOUR).step_by(1_000).for_each(|ms| fresh_usage.add(&at(ms)));
+        let sum = fresh_usage.summary("GPU-1");
         assert_eq!(
             (sum.held_time, sum.unsampled_time),
             (DurationMs(3 * HOUR), DurationMs(2 * HOUR))

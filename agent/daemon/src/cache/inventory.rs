@@ -182,14 +182,15 @@ mod tests {
         };
         let all = vec![item("bad", ""), item("held", "a-1/b.1:0"), item("c", ""), item("d", "")];
         let rule = PruneRule { cutoff: SystemTime::now(), keep_bytes: 30, dry_run: false };
-        let told = prune_items(all, rule, |name| match name {
+        let pruned = prune_items(all, rule, |name| match name {
             "bad" => Err("the disk can only be read".into()),
             _ => Ok(true),
         });
-        let told = told.iter().map(|item| (item.name.as_str(), item.pruned_bytes, &*item.trouble));
+        let pruned =
+            pruned.iter().map(|item| (item.name.as_str(), item.pruned_bytes, &*item.trouble));
         let troubled = ("bad", 0, "the disk can only be read");
         assert_eq!(
-            told.collect::<Vec<_>>(),
+            pruned.collect::<Vec<_>>(),
             [troubled, ("held", 0, ""), ("c", 10, ""), ("d", 0, "")]
         );
     }

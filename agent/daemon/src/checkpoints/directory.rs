@@ -462,11 +462,11 @@ mod tests {
     /// Returns the names of the complete checkpoints and marks them as saved.
     fn take(checkpoints: &mut CheckpointDir) -> Vec<String> {
         let ripe = checkpoints.scan_completed().expect("a look");
-        for one in &ripe {
-            let saved = SavedCheckpoint { step: one.step.clone(), ..Default::default() };
-            checkpoints.record_saved_checkpoint(one, saved, 2);
+        for checkpoint in &ripe {
+            let saved = SavedCheckpoint { step: checkpoint.step.clone(), ..Default::default() };
+            checkpoints.record_saved_checkpoint(checkpoint, saved, 2);
         }
-        ripe.into_iter().map(|one| one.step).collect()
+        ripe.into_iter().map(|checkpoint| checkpoint.step).collect()
     }
 
     #[test]
@@ -479,8 +479,8 @@ mod tests {
         place.write(".tmp/state", "1");
         place.write("step-1/state", "1");
         assert_eq!(take(&mut checkpoints), [""; 0]);
-        let said = checkpoints.final_warning().expect("nothing was saved");
-        assert!(said.contains("`step-1` was not renamed"), "{said}");
+        let warning = checkpoints.final_warning().expect("nothing was saved");
+        assert!(warning.contains("`step-1` was not renamed"), "{warning}");
         place.rename(".tmp", "step-2");
         assert_eq!(take(&mut checkpoints), ["step-2"]);
         assert_eq!(take(&mut checkpoints), [""; 0], "once");
@@ -556,14 +556,14 @@ mod tests {
         fs::create_dir(place.own.join("ckpt")).expect("made");
         fs::write(place.own.join("ckpt/.key"), "secret").expect("written");
         fs::rename(place.own.join("ckpt/.key"), place.own.join("ckpt/key")).expect("renamed");
-        let way = place.dir.path().join("work");
-        fs::rename(&way, place.dir.path().join("moved")).expect("renamed");
-        std::os::unix::fs::symlink(&place.own, &way).expect("linked");
+        let work_dir = place.dir.path().join("work");
+        fs::rename(&work_dir, place.dir.path().join("moved")).expect("renamed");
+        std::os::unix::fs::symlink(&place.own, &work_dir).expect("linked");
         let error = checkpoints.scan_completed().expect_err("it leads through a link");
         assert!(checkpoints.open().is_err());
         assert!(checkpoints.record_scan_error(&error));
         assert!(!checkpoints.record_scan_error(&error), "once is enough");
-        let said = checkpoints.final_warning().expect("its author should know");
-        assert!(said.contains("`work/ckpt`") && said.contains("link"), "{said}");
+        let warning = checkpoints.final_warning().expect("its author should know");
+        assert!(warning.contains("`work/ckpt`") && warning.contains("link"), "{warning}");
     }
 }

@@ -167,7 +167,7 @@ mod tests {
         // Deadlocked transfers would block a normal shutdown.
         runtime.shutdown_background();
         let done = done.expect("they all wait for a thread");
-        assert!(done.iter().all(|said| *said == Ok("read")));
+        assert!(done.iter().all(|result| *result == Ok("read")));
     }
 
     #[test]

@@ -172,7 +172,7 @@ esac
                 let name = image.to_string();
                 name.rsplit('/').next().map(str::to_owned).expect("a name")
             };
-            let all = all.iter().map(|one| (name(&one.image), one.bytes));
+            let all = all.iter().map(|usage| (name(&usage.image), usage.bytes));
             (all.collect::<BTreeMap<_, _>>(), answers)
         };
         images.record_use(&ImageRef::parse("python:3").expect("an image"));
@@ -181,7 +181,7 @@ esac
         says("python:3", "900");
         says("debian:12", "100");
         let both = BTreeMap::from([("python:3".to_owned(), 900), ("debian:12".to_owned(), 100)]);
-        let one = BTreeMap::from([("debian:12".to_owned(), 100)]);
+        let expected_sizes = BTreeMap::from([("debian:12".to_owned(), 100)]);
         assert_eq!(all(&ImageTracker::open(file.clone())), (both.clone(), true));
         assert_eq!(all(&images), (both.clone(), true));
         says("python:3", "trouble");
@@ -190,8 +190,8 @@ esac
         assert_eq!(all(&images), (both, false));
         says("python:3", "gone");
         says("debian:12", "100");
-        assert_eq!(all(&images), (one.clone(), true));
+        assert_eq!(all(&images), (expected_sizes.clone(), true));
         says("python:3", "900");
-        assert_eq!(all(&ImageTracker::open(file)), (one, true), "others are not ours");
+        assert_eq!(all(&ImageTracker::open(file)), (expected_sizes, true), "others are not ours");
     }
 }

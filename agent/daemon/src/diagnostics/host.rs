@@ -208,9 +208,9 @@ mod tests {
             };
             Some(value.to_owned())
         };
-        let said = isolation_advice(&found(false, false, ""), ubuntu);
+        let advice = isolation_advice(&found(false, false, ""), ubuntu);
         let command = "`sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0 user.max_user_namespaces=15000`";
-        assert!(said.contains(command), "{said}");
+        assert!(advice.contains(command), "{advice}");
         for (root, pid_namespace, missing, words) in [
             (true, false, "", "--privileged"),
             (true, true, "cgroup memory: EACCES", "delegate a cgroup"),
@@ -218,9 +218,13 @@ mod tests {
             (true, true, "device limits: EPERM", "--privileged"),
             (false, true, "device limits: EPERM", "as root"),
         ] {
-            let said = isolation_advice(&found(root, pid_namespace, missing), ubuntu);
-            assert!(said.contains(words) && !said.contains("sysctl"), "{said}");
-            assert_eq!(said.contains("delegate a cgroup"), missing.starts_with("cgroup"), "{said}");
+            let advice = isolation_advice(&found(root, pid_namespace, missing), ubuntu);
+            assert!(advice.contains(words) && !advice.contains("sysctl"), "{advice}");
+            assert_eq!(
+                advice.contains("delegate a cgroup"),
+                missing.starts_with("cgroup"),
+                "{advice}"
+            );
         }
         assert!(read_sysctl("kernel.pid_max").is_some_and(|value| value.parse::<u32>().is_ok()));
     }

@@ -103,11 +103,11 @@ mod tests {
             Some(1),
             "any file is an inode"
         );
-        let told =
+        let message =
             disk(FREE_BYTES_MIN - 1, FREE_INODES_MIN).shortage_message(false).expect("short");
-        assert!(told.contains("needed") && !told.contains("inodes"), "{told}");
-        let told = disk(FREE_BYTES_MIN, 7).shortage_message(false).expect("short");
-        assert_eq!(told, "7 inodes free, 10000 needed");
+        assert!(message.contains("needed") && !message.contains("inodes"), "{message}");
+        let message = disk(FREE_BYTES_MIN, 7).shortage_message(false).expect("short");
+        assert_eq!(message, "7 inodes free, 10000 needed");
         let small = DiskUsage { bytes: (64 << 20, 60 << 20), inodes: (0, 0) };
         assert_eq!(small.shortage_message(true), None, "a part of a small disk will do");
         assert!(DiskUsage { bytes: (64 << 20, 0), ..small }.shortage_message(false).is_some());

@@ -319,7 +319,8 @@ mod tests {
             dropped_bytes: 0,
         };
         let merge_adjacent = merge_adjacent((0..5).map(piece));
-        let sizes: Vec<usize> = merge_adjacent.iter().map(|one| one.data.len()).collect();
+        let sizes: Vec<usize> =
+            merge_adjacent.iter().map(|merged_record| merged_record.data.len()).collect();
         assert_eq!(sizes, [READ_BYTES, READ_BYTES, READ_BYTES / 2]);
         assert_eq!(merge_adjacent[1].offset, READ_BYTES as u64);
     }

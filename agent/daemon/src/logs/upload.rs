@@ -226,10 +226,10 @@ mod tests {
             let data = Bytes::from_static(b"line\n");
             SegmentRecord { offset, at_ms: 1, stderr: false, data, dropped_bytes: cut_bytes }
         };
-        let mut draft = SegmentBuilder::new(0);
-        draft.push(&record(0, 7)).expect("a record");
-        draft.push(&record(12, 0)).expect("the next");
-        let part = draft.finish().expect("a segment").expect("there is something in it");
-        assert_eq!((part.to, part.cut_bytes), (17, 7));
+        let mut builder = SegmentBuilder::new(0);
+        builder.push(&record(0, 7)).expect("a record");
+        builder.push(&record(12, 0)).expect("the next");
+        let segment = builder.finish().expect("a segment").expect("there is something in it");
+        assert_eq!((segment.to, segment.cut_bytes), (17, 7));
     }
 }

@@ -130,7 +130,7 @@ mod tests {
                 prop_assert_ne!(end, BatchEnd::Corrupt);
             }
             prop_assert_eq!(read(&file, &mut offset, &mut found), BatchEnd::End);
-            let expected: Vec<_> = payloads.into_iter().map(|it| Some(Bytes::from(it))).collect();
+            let expected: Vec<_> = payloads.into_iter().map(|payload| Some(Bytes::from(payload))).collect();
             prop_assert_eq!(found, expected);
         }
 

@@ -58,7 +58,10 @@ mod tests {
             let values = vec![((*name).to_owned(), *value)];
             rungs.add_line(&Line { step: *step, values, ..Line::default() });
         }
-        rungs.reached_values().map(|it| it.values.clone().into_iter().collect()).unwrap_or_default()
+        rungs
+            .reached_values()
+            .map(|reached| reached.values.clone().into_iter().collect())
+            .unwrap_or_default()
     }
 
     #[test]

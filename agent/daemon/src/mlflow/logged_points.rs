@@ -52,8 +52,8 @@ mod tests {
     use super::*;
 
     fn points(body: &str) -> Option<Vec<String>> {
-        let shown = |it: &MlflowPoint| {
-            format!("{} {} {} {}", it.name, it.step, it.at_ms, f64::from_bits(it.bits))
+        let shown = |point: &MlflowPoint| {
+            format!("{} {} {} {}", point.name, point.step, point.at_ms, f64::from_bits(point.bits))
         };
         Some(from_request(body.as_bytes(), 9)?.points.iter().map(shown).collect())
     }

@@ -219,7 +219,7 @@ mod tests {
             ("*", Some("")),
             ("newest", None),
         ] {
-            let marker = marker.map(|it| it.replace('V', "python_full_version"));
+            let marker = marker.map(|template| template.replace('V', "python_full_version"));
             assert_eq!(python_marker(range), marker, "{range}");
         }
     }

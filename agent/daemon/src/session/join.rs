@@ -165,14 +165,14 @@ mod tests {
     fn join_distinguishes_taken_name_from_used_token() {
         let taken = join_error(&Status::already_exists("there is a node `gpu-7` already"));
         assert!(matches!(taken, AgentError::NameTaken(_)), "{taken:?}");
-        let over = join_error(&Status::permission_denied("the join token was used"));
-        assert!(matches!(over, AgentError::JoinRefused(_)), "{over:?}");
+        let used_token_error = join_error(&Status::permission_denied("the join token was used"));
+        assert!(matches!(used_token_error, AgentError::JoinRefused(_)), "{used_token_error:?}");
     }
 
     #[test]
     fn f42_original_join_token_still_identifies_cluster_after_ca_rotation() {
-        let made = || Ca::create("test", SystemTime::now()).expect("a CA");
-        let (old, new, other) = (made(), made(), made());
+        let new_ca = || Ca::create("test", SystemTime::now()).expect("a CA");
+        let (old, new, other) = (new_ca(), new_ca(), new_ca());
         let folder = tempfile::tempdir().expect("a folder");
         let dir = StateDir::open(folder.path()).expect("free");
         let node: NodeName = "gpu-7".parse().expect("a name");

@@ -270,8 +270,8 @@ mod tests {
     #[test]
     fn repeated_renewal_error_is_logged_once() {
         let mut last_error = LastRenewalError::default();
-        let news =
-            ["removed", "removed", "other key", "removed"].map(|one| last_error.record_if_new(one));
+        let news = ["removed", "removed", "other key", "removed"]
+            .map(|message| last_error.record_if_new(message));
         assert_eq!(news, [true, false, true, true]);
     }
 

@@ -145,7 +145,7 @@ mod tests {
             ..StageProcess::default()
         });
         let all: Vec<_> = all.collect();
-        ProcessTree::new(&all).ranks(1).iter().map(|it| (it.number, it.process.pid)).collect()
+        ProcessTree::new(&all).ranks(1).iter().map(|rank| (rank.number, rank.process.pid)).collect()
     }
 
     #[test]

@@ -146,10 +146,10 @@ mod tests {
         for index in 1..=4 {
             file.set(at(7, index)).expect("written");
         }
-        let whole = std::fs::read(&path).expect("read");
+        let intact_bytes = std::fs::read(&path).expect("read");
         for from in RECORD_OFFSETS {
             for byte in from as usize..from as usize + RECORD_BYTES - 1 {
-                let mut torn = whole.clone();
+                let mut torn = intact_bytes.clone();
                 torn[byte] ^= 0x15;
                 std::fs::write(&path, &torn).expect("written");
                 let again = PositionFile::open(&path).expect("opened");
@@ -160,7 +160,7 @@ mod tests {
             }
         }
         for cut in [0, 10, RECORD_BYTES, 300, 520] {
-            std::fs::write(&path, &whole[..cut]).expect("written");
+            std::fs::write(&path, &intact_bytes[..cut]).expect("written");
             let got = PositionFile::open(&path).expect("opened").get();
             assert!(got == DesiredSetVersion::default() || got.generation == 7, "{got:?}");
         }

@@ -366,10 +366,10 @@ mod tests {
         assert_eq!(ended(125, false), (Some(125), None, ExitReason::NotStarted));
         assert_eq!(ended(127, false), (Some(127), None, ExitReason::NotStarted));
         let stopped = ExitStatus { reason: ExitReason::Stopped, ..exit(143) };
-        let told = Some(ContainerExitInfo::default());
-        assert_eq!(stage_status(stopped, true, told).signal, Some(15));
-        assert_eq!(stage_status(exit(1), true, told), exit(1));
-        let lost = stage_status(exit(125), true, told);
+        let exit_info = Some(ContainerExitInfo::default());
+        assert_eq!(stage_status(stopped, true, exit_info).signal, Some(15));
+        assert_eq!(stage_status(exit(1), true, exit_info), exit(1));
+        let lost = stage_status(exit(125), true, exit_info);
         assert!(
             lost.error.is_some_and(|error| error.contains("daemon")),
             "no failure of the stage"

@@ -239,11 +239,11 @@ mod tests {
         assert!(spares.take_back(&one, marks.clone()));
         assert_eq!(names(dir.path()).len(), SPARES_MIN);
         for spare in names(dir.path()) {
-            let told = fs::read(dir.path().join(spare).join(SPEC_FILE)).expect("read");
-            assert_eq!(told, b"", "what was wanted of a worker stays on the disk");
+            let spec_bytes = fs::read(dir.path().join(spare).join(SPEC_FILE)).expect("read");
+            assert_eq!(spec_bytes, b"", "what was wanted of a worker stays on the disk");
         }
         let two = dir.path().join("two");
-        let kept = (0..SPARES_MIN).find_map(|number| {
+        let reused = (0..SPARES_MIN).find_map(|number| {
             let (space, found) = spares.take(&two, b"second").expect("a spare");
             assert_eq!(fs::read(two.join(SPEC_FILE)).expect("read"), b"second");
             assert_eq!(names(&space.work_dir()), [""; 0]);
@@ -251,7 +251,7 @@ mod tests {
             fs::rename(&two, dir.path().join(format!("used-{number}"))).expect("renamed");
             same.then_some(())
         });
-        kept.expect("the folder of the first is among the spares");
+        reused.expect("the folder of the first is among the spares");
     }
 
     #[test]

@@ -371,8 +371,12 @@ mod tests {
             ..NodeEnvContext::default()
         };
         let env = variables(&served, &space, &prepared, &here).expect("fine");
-        let told = ["HOST", "PORT"].map(|name| text(&env, name));
-        assert_eq!(told, [Some("0.0.0.0".into()), Some("8000".into())], "a network of its own");
+        let listen_vars = ["HOST", "PORT"].map(|name| text(&env, name));
+        assert_eq!(
+            listen_vars,
+            [Some("0.0.0.0".into()), Some("8000".into())],
+            "a network of its own"
+        );
     }
 
     #[test]

@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn main_leads_to_the_only_commit_and_never_to_one_of_several() {
         let main = |inputs: &[Input]| {
-            refs(inputs).get("models--org--name/refs/main").map(|it| it.to_string())
+            refs(inputs).get("models--org--name/refs/main").map(|commit_id| commit_id.to_string())
         };
         assert_eq!(main(&[input("v1", "aa")]).as_deref(), Some("aa"));
         assert_eq!(main(&[input("main", "bb"), input("v1", "aa")]).as_deref(), Some("bb"));

@@ -313,24 +313,27 @@ mod tests {
     #[test]
     fn f37_gpu_fault_makes_failure_an_infra_error_and_application_xid_is_reported() {
         let failed = || Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
-        let said = |outcome, work| match adjust_for_device_errors(
+        let adjusted = |outcome, work| match adjust_for_device_errors(
             outcome,
             Some((work, "GPU 0: XID".into())),
         ) {
             Outcome::Ended { cause, reason } => (cause, reason),
             Outcome::Succeeded => panic!("it ended otherwise"),
         };
-        let (cause, reason) = said(failed(), WorkloadImpact::FailureExcused);
+        let (cause, reason) = adjusted(failed(), WorkloadImpact::FailureExcused);
         assert_eq!(
             (cause, reason.as_str()),
             (Cause::Error, "GPU 0: XID (the stage ended with: exit status 1)")
         );
-        assert_eq!(said(failed(), WorkloadImpact::Stopped).0, Cause::Error);
-        let (cause, reason) = said(failed(), WorkloadImpact::CausedByWorkload);
+        assert_eq!(adjusted(failed(), WorkloadImpact::Stopped).0, Cause::Error);
+        let (cause, reason) = adjusted(failed(), WorkloadImpact::CausedByWorkload);
         assert_eq!(cause, Cause::Failure);
         assert!(reason.starts_with("exit status 1; GPU 0: XID"), "{reason}");
         let stopped = Outcome::Ended { cause: Cause::Cancelled, reason: "asked to".into() };
-        assert_eq!(said(stopped, WorkloadImpact::Stopped), (Cause::Cancelled, "asked to".into()));
+        assert_eq!(
+            adjusted(stopped, WorkloadImpact::Stopped),
+            (Cause::Cancelled, "asked to".into())
+        );
         assert_eq!(
             adjust_for_device_errors(
                 Outcome::Succeeded,
@@ -357,24 +360,24 @@ mod tests {
             ..Default::default()
         };
         let spec = WorkerSpec { inputs: vec![mount("rows")], ..WorkerSpec::default() };
-        let said = |words: &str, spec: &WorkerSpec| {
+        let warning_for = |words: &str, spec: &WorkerSpec| {
             writable_mounts_warning(
                 &ExitStatus { isolation_report: words.into(), ..ExitStatus::default() },
                 spec,
             )
         };
-        assert_eq!(said("mount-namespace read-only-mounts", &spec), "");
-        assert_eq!(said("no-read-only-mounts:EPERM", &WorkerSpec::default()), "");
-        let text = said("mount-namespace no-read-only-mounts:EPERM", &spec);
+        assert_eq!(warning_for("mount-namespace read-only-mounts", &spec), "");
+        assert_eq!(warning_for("no-read-only-mounts:EPERM", &WorkerSpec::default()), "");
+        let text = warning_for("mount-namespace no-read-only-mounts:EPERM", &spec);
         assert!(text.contains("(EPERM)") && text.ends_with("in input `rows`"), "{text}");
         let both = WorkerSpec { inputs: vec![mount("rows"), mount("raw")], ..spec };
-        let text = said("no-pid-namespace:EPERM", &both);
+        let text = warning_for("no-pid-namespace:EPERM", &both);
         assert!(text.ends_with("in inputs `rows`, `raw`"), "{text}");
     }
 
     #[test]
     fn start_failure_is_attributed_to_stage_or_infrastructure() {
-        let said = |argv: &[&str], code| {
+        let start_failure = |argv: &[&str], code| {
             let status = ExitStatus {
                 reason: ExitReason::NotStarted,
                 error: Some("cannot execute it".into()),
@@ -387,15 +390,15 @@ mod tests {
                 Outcome::Succeeded => panic!("it did not begin"),
             }
         };
-        let (cause, reason) = said(&["trian"], Some(127));
+        let (cause, reason) = start_failure(&["trian"], Some(127));
         assert_eq!(cause, Cause::Failure);
         assert!(reason.contains("cannot execute it"), "{reason}");
         // The argv of a torchrun stage, and that of a plain command.
         for argv in [&["/bin/sh", "-c", "exec torchrun", "torchrun", "x"][..], &[]] {
-            let (cause, reason) = said(argv, Some(127));
+            let (cause, reason) = start_failure(argv, Some(127));
             assert_eq!(cause, Cause::Error, "{reason}");
             assert!(reason.contains("`sudo runyard doctor`"), "{reason}");
         }
-        assert_eq!(said(&["trian"], None).0, Cause::Error, "there was not even a process");
+        assert_eq!(start_failure(&["trian"], None).0, Cause::Error, "there was not even a process");
     }
 }

@@ -108,8 +108,8 @@ mod tests {
             (b"x<<\n", "missing delimiter after `<<`"),
             (b"ok=1\n\xff=2\n", "line 2 of $RUNYARD_OUTPUT is not UTF-8"),
         ] {
-            let said = read(text).expect_err(words);
-            assert!(said.contains(words), "{said}");
+            let message = read(text).expect_err(words);
+            assert!(message.contains(words), "{message}");
         }
         let many: String = (0..300).map(|n| format!("k{n}=1\n")).collect();
         assert!(read(many.as_bytes()).expect_err("too many").contains("more than 200"));

@@ -110,8 +110,8 @@ mod tests {
     fn a27_stage_with_secrets_has_core_dumps_disabled_and_argv_preserved() {
         let words = ["/bin/sh", "-c", "ulimit -c; ulimit -Hc; echo \"$1\"", "x", "a 'b' $HOME"];
         let argv = disable_core_dumps(words.map(OsString::from).to_vec());
-        let said = std::process::Command::new(&argv[0]).args(&argv[1..]).output().expect("runs");
-        assert_eq!(String::from_utf8_lossy(&said.stdout), "0\n0\na 'b' $HOME\n");
+        let output = std::process::Command::new(&argv[0]).args(&argv[1..]).output().expect("runs");
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "0\n0\na 'b' $HOME\n");
     }
 
     #[test]

@@ -18,9 +18,9 @@ const UNANSWERED_STOPS_MAX: u32 = 5;
 
 /// Asks a worker's shim to stop it, retrying until the shim acknowledges. An unresponsive shim, for
 /// example one whose binary is on a dead file server, is eventually killed.
-pub(crate) async fn stop(ctx: &WorkerContext, job: &Arc<WorkerHandle>, grace_ms: u64) {
-    let checkpoint_ctx = ctx.checkpoint_context(job);
-    let save_ms = job.checkpoint_grace_ms().min(grace_ms);
+pub(crate) async fn stop(ctx: &WorkerContext, handle: &Arc<WorkerHandle>, grace_ms: u64) {
+    let checkpoint_ctx = ctx.checkpoint_context(handle);
+    let save_ms = handle.checkpoint_grace_ms().min(grace_ms);
     if save_ms > 0 {
         checkpoints::request_save_and_exit(&checkpoint_ctx, Duration::from_millis(save_ms)).await;
     }
@@ -29,7 +29,7 @@ pub(crate) async fn stop(ctx: &WorkerContext, job: &Arc<WorkerHandle>, grace_ms:
     let grace = Duration::from_millis(grace_ms - save_ms);
     let mut unanswered = UnansweredCalls::default();
     loop {
-        let fault = match job.open_shim_dir(&ctx.paths) {
+        let fault = match handle.open_shim_dir(&ctx.paths) {
             Ok(None) => return,
             Ok(Some(shim_dir)) => {
                 let request =
@@ -45,7 +45,7 @@ pub(crate) async fn stop(ctx: &WorkerContext, job: &Arc<WorkerHandle>, grace_ms:
             }
             Err(error) => WorkerFailure::system_error_from(&error),
         };
-        tracing::warn!(worker = %job.key, reason = fault.reason, "failed to stop worker; retrying");
+        tracing::warn!(worker = %handle.key, reason = fault.reason, "failed to stop worker; retrying");
         tokio::time::sleep(STOP_RETRY_INTERVAL).await;
     }
 }
@@ -118,12 +118,15 @@ mod tests {
 
     const GRACE: Duration = Duration::from_secs(30);
 
-    fn silent() -> WorkerError {
+    fn timeout_error() -> WorkerError {
         let source = io::ErrorKind::WouldBlock.into();
         WorkerError::Unresponsive { uid: "w".into(), command: "stop 0".into(), source }
     }
 
-    fn after(errors: impl IntoIterator<Item = WorkerError>, sent_at: Instant) -> UnansweredCalls {
+    fn calls_after_errors(
+        errors: impl IntoIterator<Item = WorkerError>,
+        sent_at: Instant,
+    ) -> UnansweredCalls {
         let mut unanswered = UnansweredCalls::default();
         errors.into_iter().for_each(|error| unanswered.record_error(&error, sent_at));
         unanswered
@@ -132,7 +135,8 @@ mod tests {
     #[test]
     fn f33_shim_is_unresponsive_after_unanswered_stops_and_grace_period() {
         let sent_at = Instant::now();
-        let unanswered = after((0..UNANSWERED_STOPS_MAX).map(|_| silent()), sent_at);
+        let unanswered =
+            calls_after_errors((0..UNANSWERED_STOPS_MAX).map(|_| timeout_error()), sent_at);
         assert_eq!(
             unanswered.unresponsive_for(GRACE, sent_at + GRACE / 2),
             None,
@@ -144,13 +148,24 @@ mod tests {
     #[test]
     fn f33_host_pause_or_agent_errors_do_not_mark_shim_unresponsive() {
         let (sent_at, day) = (Instant::now(), Duration::from_secs(86_400));
-        assert_eq!(after([silent()], sent_at).unresponsive_for(GRACE, sent_at + day), None);
-        let own = || WorkerError::Io(io::Error::from_raw_os_error(nix::libc::EMFILE));
-        let errors = (0..100).map(|_| own()).chain([silent()]);
-        assert_eq!(after(errors, sent_at).unresponsive_for(GRACE, sent_at + day), None);
+        assert_eq!(
+            calls_after_errors([timeout_error()], sent_at).unresponsive_for(GRACE, sent_at + day),
+            None
+        );
+        let local_error = || WorkerError::Io(io::Error::from_raw_os_error(nix::libc::EMFILE));
+        let errors = (0..100).map(|_| local_error()).chain([timeout_error()]);
+        assert_eq!(
+            calls_after_errors(errors, sent_at).unresponsive_for(GRACE, sent_at + day),
+            None
+        );
         let refused =
             WorkerError::Refused { uid: "w".into(), command: "stop 0".into(), reason: "no".into() };
-        let errors = (1..UNANSWERED_STOPS_MAX).map(|_| silent()).chain([refused, silent()]);
-        assert_eq!(after(errors, sent_at).unresponsive_for(GRACE, sent_at + day), None, "it spoke");
+        let errors =
+            (1..UNANSWERED_STOPS_MAX).map(|_| timeout_error()).chain([refused, timeout_error()]);
+        assert_eq!(
+            calls_after_errors(errors, sent_at).unresponsive_for(GRACE, sent_at + day),
+            None,
+            "it spoke"
+        );
     }
 }
