@@ -168,13 +168,14 @@ mod tests {
 
     #[test]
     fn client_learns_new_cluster_cas_and_drops_retired_ones() {
-        let made = |name| {
+        let new_ca_certificate = |name| {
             let ca = Ca::create(name, std::time::SystemTime::now()).expect("a CA");
             ca.certificate().clone()
         };
-        let (old, new, above) = (made("old"), made("new"), made("above"));
+        let (old, new, above) =
+            (new_ca_certificate("old"), new_ca_certificate("new"), new_ca_certificate("above"));
         let reported = |all: &[&CertificateDer<'static>]| -> Vec<Bytes> {
-            all.iter().map(|one| one.to_vec().into()).collect()
+            all.iter().map(|certificate| certificate.to_vec().into()).collect()
         };
         let both = updated_authorities(from_ref(&old), &reported(&[&old, &new]));
         assert_eq!(both, [old, new.clone()]);
@@ -197,9 +198,10 @@ mod tests {
             peer("halted", &["d:7443"]),
             peer("removed", &[]),
         ];
-        let from = |known: &[&str]| {
-            let known: Vec<String> = known.iter().map(ToString::to_string).collect();
-            updated_addresses(&known, &peers)
+        let from = |known_addresses: &[&str]| {
+            let known_addresses: Vec<String> =
+                known_addresses.iter().map(ToString::to_string).collect();
+            updated_addresses(&known_addresses, &peers)
         };
         assert_eq!(from(&["b:7443"]), ["b:7443", "a:7443"]);
         let here = from(&["127.0.0.1:7443"]);

@@ -71,8 +71,11 @@ mod tests {
     #[test]
     fn f13_unavailable_response_is_distinguished_from_connection_failure() {
         use tonic::Status;
-        let said = CliError::from(Status::unavailable("no majority: 1 of 3"));
-        assert_eq!((said.kind, said.message()), (CliErrorKind::Unreachable, "no majority: 1 of 3"));
+        let unavailable = CliError::from(Status::unavailable("no majority: 1 of 3"));
+        assert_eq!(
+            (unavailable.kind, unavailable.message()),
+            (CliErrorKind::Unreachable, "no majority: 1 of 3")
+        );
         let broken = std::io::Error::other("refused");
         let broken = Status::from_error(Box::new(tonic::ConnectError(Box::new(broken))));
         assert_eq!(broken.code(), tonic::Code::Unavailable);

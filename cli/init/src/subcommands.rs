@@ -264,7 +264,14 @@ mod tests {
         };
         found
             .iter()
-            .map(|one| format!("{}={}: {}", one.name, one.function, options(&one.options)))
+            .map(|subcommand| {
+                format!(
+                    "{}={}: {}",
+                    subcommand.name,
+                    subcommand.function,
+                    options(&subcommand.options)
+                )
+            })
             .collect()
     }
 

@@ -221,24 +221,24 @@ mod tests {
             ],
             ..Default::default()
         };
-        let (stage, words) = describe_wait(&why);
+        let (stage, wait_line) = describe_wait(&why);
         assert_eq!(stage, "train");
         assert_eq!(
-            words,
+            wait_line,
             "queued: GPUs busy on 2 nodes, draining on 1, tainted a=b on 1, … → runyard why churn-3"
         );
         // The space left in 80 columns after the stage's name, and then a width shorter than the
         // reasons alone.
-        let narrow = truncate_wait_line(&words, 71);
+        let narrow = truncate_wait_line(&wait_line, 71);
         assert_eq!(
             narrow,
             "queued: GPUs busy on 2 nodes, draining on 1, tai… → runyard why churn-3"
         );
         assert_eq!(
-            truncate_wait_line(&words, 47),
+            truncate_wait_line(&wait_line, 47),
             "queued: GPUs busy on 2 n… → runyard why churn-3"
         );
-        assert_eq!(truncate_wait_line(&words, words.chars().count()), words);
+        assert_eq!(truncate_wait_line(&wait_line, wait_line.chars().count()), wait_line);
         why.reasons.clear();
         why.sentence = "it is about to be placed".into();
         assert_eq!(describe_wait(&why).1, "queued: it is about to be placed → runyard why churn-3");

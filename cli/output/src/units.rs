@@ -149,15 +149,15 @@ mod tests {
 
     #[test]
     fn money_is_rounded_to_cents() {
-        let told = |all: &[(&str, u64)]| {
+        let format_amounts = |all: &[(&str, u64)]| {
             format_money(
                 &all.iter().map(|(currency, micros)| ((*currency).to_owned(), *micros)).collect(),
             )
         };
-        assert_eq!(told(&[]), None);
-        assert_eq!(told(&[("EUR", 8_064_999)]).as_deref(), Some("8.06 EUR"));
-        assert_eq!(told(&[("EUR", 4_999)]).as_deref(), Some("<0.01 EUR"));
-        let both = told(&[("EUR", 1_995_000), ("USD", 12_000_000)]);
+        assert_eq!(format_amounts(&[]), None);
+        assert_eq!(format_amounts(&[("EUR", 8_064_999)]).as_deref(), Some("8.06 EUR"));
+        assert_eq!(format_amounts(&[("EUR", 4_999)]).as_deref(), Some("<0.01 EUR"));
+        let both = format_amounts(&[("EUR", 1_995_000), ("USD", 12_000_000)]);
         assert_eq!(both.as_deref(), Some("2.00 EUR + 12.00 USD"));
     }
 

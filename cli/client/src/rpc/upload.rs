@@ -341,7 +341,7 @@ mod tests {
         fs_err::create_dir_all(elsewhere.path().join("sub")).expect("made");
         let git = |at: &Path, args: &[&str]| {
             let mut git = std::process::Command::new("git");
-            git.arg("-C").arg(at).args(args).output().is_ok_and(|said| said.status.success())
+            git.arg("-C").arg(at).args(args).output().is_ok_and(|output| output.status.success())
         };
         // Without `--literal-pathspecs`, git would read `:x` as a pattern.
         for link in ["data", ":x", "vendor/lib/data"] {

@@ -152,7 +152,14 @@ mod tests {
     fn shown(invocations: &[DocumentedCommand]) -> Vec<String> {
         invocations
             .iter()
-            .map(|one| format!("{}:{} {}", one.name, one.script, one.arguments.join(",")))
+            .map(|invocation| {
+                format!(
+                    "{}:{} {}",
+                    invocation.name,
+                    invocation.script,
+                    invocation.arguments.join(",")
+                )
+            })
             .collect()
     }
 

@@ -355,9 +355,9 @@ model.save_pretrained(f"{args.out}/x")
 Path("log.txt").open("w")
 pd.read_csv(Path("data") / "x.csv")
 "#;
-        let known = constants(text);
+        let script_constants = constants(text);
         assert_eq!(
-            paths_written(text, &known),
+            paths_written(text, &script_constants),
             [
                 "models/m.joblib",
                 "net.pt",
@@ -368,7 +368,7 @@ pd.read_csv(Path("data") / "x.csv")
                 "log.txt"
             ]
         );
-        assert_eq!(paths_read(text, &known), ["data/train.csv", "data/x.csv"]);
+        assert_eq!(paths_read(text, &script_constants), ["data/train.csv", "data/x.csv"]);
     }
 
     #[test]
@@ -390,12 +390,12 @@ pd.read_csv(Path("data") / "x.csv")
         let mut options = top_level_options(text);
         let given = ["--fast", "in.csv", "--config=c.yaml", "--n", "$(N)"].map(str::to_owned);
         assert!(apply_arguments(&mut options, &given).is_empty());
-        let told: Vec<_> = options
+        let option_summaries: Vec<_> = options
             .iter()
             .filter(|o| o.is_default_from_invocation)
             .map(|o| (o.name.as_str(), o.required))
             .collect();
-        assert_eq!(told, [("data", false), ("config", false)]);
+        assert_eq!(option_summaries, [("data", false), ("config", false)]);
         assert_eq!(apply_arguments(&mut [], &["model=resnet".to_owned()]), ["model=resnet"]);
     }
 }

@@ -212,8 +212,8 @@ mod tests {
                 ..Default::default()
             })
         };
-        let told = quota(Some(3), true).expect("it may be a slip");
-        assert!(told.contains("project visoin has never had any runs"), "{told}");
+        let warning = quota(Some(3), true).expect("it may be a slip");
+        assert!(warning.contains("project visoin has never had any runs"), "{warning}");
         assert_eq!((quota(Some(3), false), quota(None, true)), (None, None), "it was taken back");
     }
 

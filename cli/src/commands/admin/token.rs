@@ -392,7 +392,7 @@ mod tests {
             project: "vision".into(),
             ..v1::CreateTokenRequest::default()
         };
-        let made = |role: &str, project: &str| v1::TokenInfo {
+        let token_info = |role: &str, project: &str| v1::TokenInfo {
             role: role.into(),
             project: project.into(),
             ..v1::TokenInfo::default()
@@ -401,9 +401,9 @@ mod tests {
             has_token_restrictions(&request)
                 && !has_token_restrictions(&v1::CreateTokenRequest::default())
         );
-        assert!(has_requested_restrictions(&request, &made("viewer", "vision")));
+        assert!(has_requested_restrictions(&request, &token_info("viewer", "vision")));
         // An older coordinator lists the token without its restrictions.
-        assert!(!has_requested_restrictions(&request, &made("", "")));
-        assert!(!has_requested_restrictions(&request, &made("viewer", "")));
+        assert!(!has_requested_restrictions(&request, &token_info("", "")));
+        assert!(!has_requested_restrictions(&request, &token_info("viewer", "")));
     }
 }

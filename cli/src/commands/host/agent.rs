@@ -480,16 +480,19 @@ mod tests {
 
     #[test]
     fn name_taken_error_suggests_nodes_rm_not_new_token() {
-        let said =
+        let rendered =
             agent_error(AgentError::NameTaken("there is a node `gpu-7` already".into())).render();
-        assert!(said.contains("runyard nodes rm") && !said.contains("token create"), "{said}");
+        assert!(
+            rendered.contains("runyard nodes rm") && !rendered.contains("token create"),
+            "{rendered}"
+        );
     }
 
     #[test]
     fn stage_user_flags_need_one_user_per_project_and_a_default() {
-        let own = nix::unistd::Uid::effective().to_string();
+        let current_uid = nix::unistd::Uid::effective().to_string();
         let read = |values: &str| {
-            let values = values.replace("OWN", &own);
+            let values = values.replace("OWN", &current_uid);
             let values: Vec<String> = values.split(' ').map(str::to_owned).collect();
             parse_stage_users(&values).map_err(|error| error.render())
         };

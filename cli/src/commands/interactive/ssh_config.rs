@@ -222,8 +222,8 @@ mod tests {
     fn ssh_user_probe_rejects_nameless_uid_and_accepts_unlisted_name() {
         let is_told = |id: &str| {
             let script = format!("id() {{ {id}; }}\n{USER_SCRIPT}");
-            let said = std::process::Command::new("/bin/sh").args(["-c", &script]).output();
-            said.expect("a shell").status.success()
+            let output = std::process::Command::new("/bin/sh").args(["-c", &script]).output();
+            output.expect("a shell").status.success()
         };
         assert!(!is_told("echo 1234; return 1"));
         assert!(is_told("echo of-no-list"));
@@ -231,19 +231,19 @@ mod tests {
 
     #[test]
     fn ssh_into_root_only_user_namespace_suggests_subuid() {
-        let told = |users: &str| {
+        let stderr_for = |users: &str| {
             // Stub `command` so that no sshd is found either.
             let script = format!(
                 "id() {{ echo 0; }}\ngrep() {{ printf '{users}' | env grep \"$1\" \"$2\"; }}\n\
                  command() {{ return 1; }}\n{SSHD_SCRIPT}"
             );
-            let said = std::process::Command::new("/bin/sh").args(["-c", &script]).output();
-            String::from_utf8(said.expect("a shell").stderr).expect("text")
+            let output = std::process::Command::new("/bin/sh").args(["-c", &script]).output();
+            String::from_utf8(output.expect("a shell").stderr).expect("text")
         };
         let root = "         0       1000          1\\n";
-        assert!(told(root).contains("/etc/subuid"), "{}", told(root));
+        assert!(stderr_for(root).contains("/etc/subuid"), "{}", stderr_for(root));
         let more = format!("{root}         1     100000      65536\\n");
-        assert!(told(&more).contains("sshd not found"), "{}", told(&more));
+        assert!(stderr_for(&more).contains("sshd not found"), "{}", stderr_for(&more));
     }
 
     #[test]

@@ -245,8 +245,8 @@ mod tests {
                 ..Default::default()
             });
 
-            for output in
-                [gate.text(&options), gate.markdown(&options)].map(|it| it.expect("output"))
+            for output in [gate.text(&options), gate.markdown(&options)]
+                .map(|rendered| rendered.expect("output"))
             {
                 assert_eq!(output.matches("it was rolled back").count(), 1, "{output}");
                 assert_eq!(output.matches("the alias stays").count(), 1, "{output}");

@@ -241,7 +241,8 @@ mod tests {
         fs_err::create_dir(dir.path().join("repo/.git")).expect("mkdir");
         assert_eq!(find_in_ancestors(&deep), None, "the repository has none");
         fs_err::write(dir.path().join("repo/runyard.yaml"), "").expect("write");
-        let own = AncestorPipelineFile { path: "../../runyard.yaml".into(), in_repository: true };
-        assert_eq!(find_in_ancestors(&deep), Some(own));
+        let expected =
+            AncestorPipelineFile { path: "../../runyard.yaml".into(), in_repository: true };
+        assert_eq!(find_in_ancestors(&deep), Some(expected));
     }
 }

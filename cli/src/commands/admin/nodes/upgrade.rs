@@ -392,8 +392,8 @@ mod tests {
         assert_eq!(of(&elf(183)).as_deref(), Some("linux-aarch64"));
         assert_eq!(of(b"#!/bin/sh\n").as_deref(), Some("linux"));
         assert_eq!(of(b"\x1f\x8b an archive"), None);
-        let own = std::env::current_exe().expect("a program");
+        let test_binary = std::env::current_exe().expect("a program");
         let wanted = format!("{}-{}", std::env::consts::OS, std::env::consts::ARCH);
-        assert_eq!(binary_platform(&own).expect("a program"), wanted);
+        assert_eq!(binary_platform(&test_binary).expect("a program"), wanted);
     }
 }

@@ -164,8 +164,8 @@ mod tests {
         let file = |path: &str, size, etag: &str, sha256: &str| RemoteFile {
             path: path.into(),
             size,
-            etag: Some(etag.to_owned()).filter(|it| !it.is_empty()),
-            sha256: Some(sha256.to_owned()).filter(|it| !it.is_empty()),
+            etag: Some(etag.to_owned()).filter(|value| !value.is_empty()),
+            sha256: Some(sha256.to_owned()).filter(|value| !value.is_empty()),
             version_id: None,
         };
         let listing =
@@ -186,7 +186,7 @@ mod tests {
         ]);
         let found: Vec<_> = changes(&old, &new)
             .iter()
-            .map(|it| format!("{} {}", it.path, it.kind.name()))
+            .map(|change| format!("{} {}", change.path, change.kind.name()))
             .collect();
         assert_eq!(found, ["a removed", "c modified", "d unknown", "e modified", "f added"]);
     }

@@ -212,7 +212,8 @@ mod tests {
         node.link_bytes_per_second = 118_000_000;
         assert_eq!(found(&node).expect("tried").0, "ok");
         node.apart = vec!["gpu-02 cannot reach it".into()];
-        let told = ("warn".into(), "excluded from multi-node gangs: gpu-02 cannot reach it".into());
-        assert_eq!(found(&node), Some(told));
+        let expected =
+            ("warn".into(), "excluded from multi-node gangs: gpu-02 cannot reach it".into());
+        assert_eq!(found(&node), Some(expected));
     }
 }

@@ -152,8 +152,8 @@ mod tests {
             .expect("placed");
         assert_eq!(fs_err::read_to_string(to.join("link")).expect("there"), "text");
         assert!(to.join("link").is_symlink());
-        let left = fs_err::read_dir(here.path()).expect("listed").count();
-        assert_eq!(left, 2, "only the two");
+        let entry_count = fs_err::read_dir(here.path()).expect("listed").count();
+        assert_eq!(entry_count, 2, "only the two");
     }
 
     #[test]

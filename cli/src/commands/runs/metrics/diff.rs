@@ -172,8 +172,9 @@ mod tests {
         let target = |run: &str, rest: &str| RunTarget { run: run.into(), subpath: rest.into() };
         let a = [series("d-1/train", "loss", &[2.0, 0.5]), series("d-1/train", "old", &[1.0])];
         let b = [series("d-2/train", "loss", &[0.25]), series("d-2/eval", "acc", &[0.9])];
-        let whole = rows(last_values(&a, &target("d-1", "")), last_values(&b, &target("d-2", "")));
-        let found: Vec<_> = whole
+        let run_rows =
+            rows(last_values(&a, &target("d-1", "")), last_values(&b, &target("d-2", "")));
+        let found: Vec<_> = run_rows
             .iter()
             .map(|row| (row.key.0.as_str(), row.key.1.as_str(), row.change()))
             .collect();
@@ -191,7 +192,7 @@ mod tests {
             Some(0.5),
             "two stages are compared whatever they are called"
         );
-        let diff = MetricsDiff { a: "d-1".into(), b: "d-2".into(), rows: whole };
+        let diff = MetricsDiff { a: "d-1".into(), b: "d-2".into(), rows: run_rows };
         let options = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
         assert_eq!(
             diff.table(&options).csv(),

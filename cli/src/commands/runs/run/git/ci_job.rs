@@ -69,7 +69,12 @@ mod tests {
     use super::*;
 
     fn job(variables: &[(&str, &str)]) -> CiJob {
-        CiJob::read(|name| variables.iter().find(|one| one.0 == name).map(|one| one.1.to_owned()))
+        CiJob::read(|name| {
+            variables
+                .iter()
+                .find(|variable| variable.0 == name)
+                .map(|variable| variable.1.to_owned())
+        })
     }
 
     #[test]
