@@ -8,29 +8,41 @@ use std::path::{Path, PathBuf};
 
 use super::files::names_in;
 
-/// Returns the paths that `program` stands for, best first. They may not exist.
+/// Returns the paths that `programs`, the candidates on `PATH`, stand for, best first. They may not
+/// exist.
 ///
-/// For a pyenv shim, these are the program's copies in all Python versions, because an installer
-/// does not depend on the version that it came with. The versions in `selection` (`PYENV_VERSION`),
-/// or else the global ones, come first. Any other program stands for itself.
-pub(super) fn resolve_shim(program: PathBuf, selection: Option<&str>) -> Vec<PathBuf> {
-    let (Some(root), Some(name)) = (pyenv_root(&program), program.file_name()) else {
-        return vec![program];
-    };
+/// A pyenv shim stands for the program's copies in the versions of `selection` (`PYENV_VERSION`), or
+/// else in the global ones. Its copies in the other versions come after the rest of `PATH`: a shell
+/// would not run them, but an installer does not depend on the version that it came with.
+pub(super) fn resolve_shims(
+    programs: impl IntoIterator<Item = PathBuf>,
+    selection: Option<&str>,
+) -> Vec<PathBuf> {
+    let (mut preferred, mut unselected) = (Vec::new(), Vec::new());
+    for program in programs {
+        let (Some(root), Some(name)) = (pyenv_root(&program), program.file_name()) else {
+            preferred.push(program);
+            continue;
+        };
 
-    let global = std::fs::read_to_string(root.join("version")).unwrap_or_default();
-    let selected = selection.unwrap_or(&global).split(|c: char| c == ':' || c.is_whitespace());
-    let mut versions = names_in(&root.join("versions"));
-    versions.sort_by_key(|version| {
-        // pyenv accepts `3.11` for `3.11.7`.
-        let selects = |prefix: &str| format!("{version}.").starts_with(&format!("{prefix}."));
-        selected.clone().position(selects).unwrap_or(usize::MAX)
-    });
+        let global = std::fs::read_to_string(root.join("version")).unwrap_or_default();
+        let selected = selection.unwrap_or(&global).split(|c: char| c == ':' || c.is_whitespace());
+        let rank = |version: &String| {
+            // pyenv accepts `3.11` for `3.11.7`.
+            let selects = |prefix: &str| format!("{version}.").starts_with(&format!("{prefix}."));
+            selected.clone().position(selects)
+        };
+        let mut versions = names_in(&root.join("versions"));
+        versions.sort_by_key(rank);
 
-    versions
-        .iter()
-        .map(|version| root.join("versions").join(version).join("bin").join(name))
-        .collect()
+        for version in &versions {
+            let list = if rank(version).is_some() { &mut preferred } else { &mut unselected };
+            list.push(root.join("versions").join(version).join("bin").join(name));
+        }
+    }
+
+    preferred.extend(unselected);
+    preferred
 }
 
 /// Returns pyenv's directory if `program` is one of its shims, or a link to one.
@@ -45,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selected_versions_come_before_the_others() {
+    fn unselected_versions_come_after_the_rest_of_the_path() {
         let folder = tempfile::tempdir().expect("a folder");
         let root = folder.path().canonicalize().expect("resolved");
         for name in ["shims", "versions/3.1.5", "versions/3.11.7", "versions/tools"] {
@@ -54,14 +66,16 @@ mod tests {
         std::fs::write(root.join("shims/uv"), "").expect("written");
         std::fs::write(root.join("version"), "3.11\n").expect("written");
 
+        let in_version = |version: &str| root.join(format!("versions/{version}/bin/uv"));
+        let (old, new, tools) = (in_version("3.1.5"), in_version("3.11.7"), in_version("tools"));
+        let system = root.join("local/uv");
         for (selection, order) in [
-            (None, ["3.11.7", "3.1.5", "tools"]),
-            (Some("3.1:tools"), ["3.1.5", "tools", "3.11.7"]),
-            (Some("system"), ["3.1.5", "3.11.7", "tools"]),
+            (None, [&new, &system, &old, &tools]),
+            (Some("3.1:tools"), [&old, &tools, &system, &new]),
+            (Some("system"), [&system, &old, &new, &tools]),
         ] {
-            let expected = order.map(|version| root.join(format!("versions/{version}/bin/uv")));
-            assert_eq!(resolve_shim(root.join("shims/uv"), selection), expected);
+            let resolved = resolve_shims([root.join("shims/uv"), system.clone()], selection);
+            assert_eq!(resolved, order.map(PathBuf::clone));
         }
-        assert_eq!(resolve_shim("/bin/sh".into(), None), [Path::new("/bin/sh")]);
     }
 }

@@ -95,9 +95,9 @@ pub(super) fn find_program(
         user.is_none_or(|user| user.with_fs_identity(|| File::open(path).is_ok()).unwrap_or(false))
     };
 
-    let mut candidates = std::env::split_paths(variables.get("PATH")?)
-        .flat_map(|dir| pyenv::resolve_shim(dir.join(name), variables.get("PYENV_VERSION")));
-    let program = candidates.find(|path| is_executable(path) && is_readable(path))?;
+    let on_path = std::env::split_paths(variables.get("PATH")?).map(|dir| dir.join(name));
+    let candidates = pyenv::resolve_shims(on_path, variables.get("PYENV_VERSION"));
+    let program = candidates.into_iter().find(|path| is_executable(path) && is_readable(path))?;
     // Builds have another working directory.
     std::path::absolute(program).ok()
 }

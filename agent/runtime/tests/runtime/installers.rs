@@ -254,16 +254,17 @@ fn pyenv_shim_of_uv_works_in_a_project_whose_python_version_is_missing() {
     let cwd = std::env::current_dir().expect("a working directory");
     let version = std::env::var("PYENV_VERSION").unwrap_or_default();
     host.install_pyenv_uv(&format!(
-r#"cd {cwd:?} && PATH={path:?} PYENV_VERSION={version:?} exec uv --directory "$OLDPWD" "$@""#
-));
+        r#"cd {cwd:?} && PATH={path:?} PYENV_VERSION={version:?} exec uv --directory "$OLDPWD" "$@""#
+    ));
 
     // As with `runyard dev`, the cache is below the project's directory.
     let project = "[project]\nname = 'app'\nversion = '1'\ndependencies = ['einops']\n";
     let lock = "version = 1\nrequires-python = '>=3.9'\n\
         [[package]]\nname = 'app'\nversion = '1'\nsource = { virtual = '.' }\ndependencies = [{ name = 'einops' }]\n\
-        [[package]]\nname = 'einops'\nversion = '1.0'\nsource = { registry = 'https://pypi.org/simple' }\n";
+        [[package]]\nname = 'einops'\nversion = '1.0'\nsource = { registry = 'INDEX' }\n";
+    let lock = lock.replace("INDEX", &host.index("main"));
     for (name, text) in
-        [("pyproject.toml", project), ("uv.lock", lock), (".python-version", "3.11.99\n")]
+        [("pyproject.toml", project), ("uv.lock", &lock), (".python-version", "3.11.99\n")]
     {
         std::fs::write(host.path(name), text).expect("written");
     }
