@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fs_err as fs;
-use fs_err::os::unix::fs::OpenOptionsExt as _;
 use nix::fcntl::{Flock, FlockArg};
 use runyard_agent_core::DesiredSetVersion;
 use runyard_runtime::Account;
@@ -318,16 +317,7 @@ fn replace_durably(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 /// Replaces a file atomically, without fsync. Stages cannot read it, since it may describe other
 /// workers.
 pub(crate) fn replace_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let temporary = path.with_extension("new");
-    let mut options = fs::OpenOptions::new();
-    options
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)?
-        .write_all(bytes)?;
-    fs::rename(&temporary, path)
+    runyard_support::replace_file(path, 0o600, bytes)
 }
 
 #[cfg(test)]

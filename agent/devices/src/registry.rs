@@ -495,9 +495,7 @@ fn symptoms(records: &BTreeMap<String, HealthRecord>) -> Vec<(String, Vec<Sympto
 }
 
 fn write_records(file: &Path, persisted: &PersistedRecords) -> std::io::Result<()> {
-    let temporary = file.with_extension("new");
-    fs_err::write(&temporary, serde_json::to_vec(persisted)?)?;
-    fs_err::rename(&temporary, file)
+    runyard_support::replace_file(file, 0o666, &serde_json::to_vec(persisted)?)
 }
 
 /// Returns an empty sample for a device that could not be read.

@@ -1,6 +1,6 @@
 //! Atomic file replacement.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::path::Path;
 
 use fs_err::os::unix::fs::OpenOptionsExt as _;
@@ -31,9 +31,22 @@ pub fn write_atomically(
     fs_err::File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
+/// Atomically replaces a small file without fsync, so a power failure may lose or empty it.
+pub fn replace_file(path: &Path, mode: u32, bytes: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    let mut options = fs_err::OpenOptions::new();
+    options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(mode)
+        .open(&temporary)?
+        .write_all(bytes)?;
+    fs_err::rename(&temporary, path)
+}
+
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
     use std::os::unix::fs::{PermissionsExt as _, symlink};
 
     use super::*;

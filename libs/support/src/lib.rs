@@ -7,7 +7,7 @@ mod text;
 mod time_format;
 mod version;
 
-pub use atomic_file::write_atomically;
+pub use atomic_file::{replace_file, write_atomically};
 pub use clock::wall_ms;
 pub use error_chain::error_chain;
 pub use text::truncate_with_ellipsis;

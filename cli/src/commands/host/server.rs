@@ -249,7 +249,6 @@ pub(super) fn address_file(dir: &Path) -> PathBuf {
 
 fn write_address_file(dir: &Path, server: &RunningServer) -> Result<()> {
     let path = address_file(dir);
-    let temporary = path.with_extension("new");
     let text = serde_json::json!({
         "pid": std::process::id(),
         "address": server.address.to_string(),
@@ -257,9 +256,7 @@ fn write_address_file(dir: &Path, server: &RunningServer) -> Result<()> {
         "peer_address": server.peer_address.map(|address| address.to_string()),
     });
 
-    let written = fs_err::write(&temporary, format!("{text}\n"))
-        .and_then(|()| fs_err::rename(&temporary, &path));
-    match written {
+    match runyard_support::replace_file(&path, 0o666, format!("{text}\n").as_bytes()) {
         // Keep serving: requests that end work and free disk space must still reach the
         // coordinator.
         Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {

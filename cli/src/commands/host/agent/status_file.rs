@@ -59,10 +59,7 @@ impl AgentProcessInfo {
         let path = Self::path(dir);
         let text = serde_json::to_vec(self).expect("plain data serializes to JSON");
 
-        let temporary = path.with_extension("new");
-        let written =
-            fs_err::write(&temporary, text).and_then(|()| fs_err::rename(&temporary, &path));
-        if let Err(error) = written {
+        if let Err(error) = runyard_support::replace_file(&path, 0o666, &text) {
             // The agent still works; only an upgrade would fail to find it.
             tracing::warn!(%error, "failed to write agent status file");
         }
