@@ -17,7 +17,8 @@ pub(super) const LAYOUT: u8 = 8;
 pub(super) const META: [u8; 2] = [LAYOUT, b'm'];
 /// Prefix of event pages, keyed by project and first event number.
 pub(super) const EVENTS: [u8; 2] = [LAYOUT, b'e'];
-/// Prefix of each page's subject hashes, keyed by the page's project and first event number.
+/// Prefix of each page's subject hashes, keyed by the page's project and first event number. A
+/// subject names what an event is about, such as a run. A search skips the pages that lack its hash.
 pub(super) const SUBJECTS: [u8; 2] = [LAYOUT, b's'];
 /// Prefix of runs, keyed by project and creation time.
 pub(super) const RUNS: [u8; 2] = [LAYOUT, b'r'];

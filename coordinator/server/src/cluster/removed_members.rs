@@ -87,6 +87,7 @@ mod tests {
 
     #[tokio::test]
     async fn peeking_peer_removal_request_preserves_its_body() {
+        // `two` would allow a cluster of only two voting coordinators.
         let message = RemovePeerRequest { id: "00000000000000ff".into(), two: false };
         let message = message.encode_to_vec();
         let mut framed = vec![0, 0, 0, 0, message.len() as u8];
