@@ -362,7 +362,8 @@ schema_maps! {
         /// `bash` alone means `bash -eo pipefail`, and `sh` alone means `sh -e`. Requires version
         /// 2, and cannot be combined with a `#!` line. Default: `bash`.
         shell: Option<String>,
-        /// The stage's inputs. Each input's path is passed in `$RUNYARD_INPUT_NAME`.
+        /// The stage's inputs. Each input's path is passed in `$RUNYARD_INPUT_NAME`. A deploy
+        /// stage pins them in its revision, and so cannot use `mount:`.
         inputs: Option<BTreeMap<String, InputOr>>,
         /// The model inputs under evaluation, for which a gate may substitute another model.
         evaluates: Option<BTreeMap<String, InputOr>>,
@@ -537,7 +538,8 @@ schema_maps! {
     }
     struct Python {
         /// The path of a requirements file. Set exactly one of `requirements`, `project`, `lock`,
-        /// `conda` and `venv`.
+        /// `conda` and `venv`. In a deploy stage, `$RUNYARD_MODEL/requirements.txt` is the served
+        /// model's own file.
         requirements: Option<String>,
         /// The path of a `pyproject.toml`, or of the directory that contains it.
         project: Option<String>,

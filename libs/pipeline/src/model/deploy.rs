@@ -71,6 +71,9 @@ pub struct ServingOptions {
     pub traffic: TrafficSettings,
     /// What gateways compare with the previous revision, to detect a regression.
     pub watch: WatchSettings,
+    /// The requests that the new revision must answer well in each step that gives it traffic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub min_requests: Option<u32>,
 }
 
 impl ServingOptions {
@@ -91,6 +94,13 @@ pub struct RolloutStep {
     pub hold: DurationMs,
     /// The role that must promote the revision to the next step.
     pub approval: Option<ApproverRole>,
+}
+
+impl RolloutStep {
+    /// Returns whether the new revision gets requests, or copies of them, in this step.
+    pub fn has_traffic(&self) -> bool {
+        self.weight_permille > 0 || self.mirror_permille > 0
+    }
 }
 
 /// Scales the number of replicas with the load.

@@ -211,6 +211,30 @@ pub struct Python {
     pub no_build_isolation: Vec<String>,
 }
 
+impl Python {
+    /// Returns the rest of a path that starts with `$RUNYARD_MODEL/`, and so names a file of the
+    /// served model instead of the code snapshot.
+    pub fn path_in_model(path: &str) -> Option<&str> {
+        path.strip_prefix("$RUNYARD_MODEL/")
+    }
+
+    /// Returns the path in the code snapshot that the environment is built from, if there is one.
+    pub fn snapshot_file(&self) -> Option<&str> {
+        self.file().filter(|path| Self::path_in_model(path).is_none())
+    }
+
+    /// Returns the path that the environment is built from, as written.
+    pub(crate) fn file(&self) -> Option<&str> {
+        match &self.source {
+            PythonSource::Requirements(path)
+            | PythonSource::Project(path)
+            | PythonSource::Lock(path)
+            | PythonSource::Conda(path) => Some(path),
+            PythonSource::Venv(_) => None,
+        }
+    }
+}
+
 /// How parameters are appended to a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -1,5 +1,6 @@
 //! Parses a stage's `deploy:` block.
 
+mod extra_args;
 mod gateway;
 mod preset;
 mod ready;
@@ -9,10 +10,12 @@ mod watch;
 
 use runyard_types::{DeploymentName, DurationMs, TrafficSettings};
 
+use self::extra_args::{ExtraArgs, read_extra_args};
+use self::preset::PresetSettings;
 use crate::codes::Code;
-use crate::model::{Deploy, Protocol, ServingOptions};
+use crate::model::{Deploy, Protocol, ServingOptions, Source};
 use crate::read::context::{MapFields, MapShape, ReadContext};
-use crate::read::data::read_model_ref;
+use crate::read::data::{read_inputs, read_model_ref};
 use crate::read::draft::{StageDraft, StagePart};
 use crate::read::stage::read_command_text;
 use crate::schema;
@@ -40,8 +43,21 @@ pub(crate) fn read_deploy(
     });
     let protocol =
         fields.get("protocol").map_or(Some(Protocol::Http), |node| read_protocol(cx, node))?;
+    let traffic =
+        fields.get("gateway").and_then(|node| gateway::read_gateway(cx, node)).unwrap_or_default();
+
+    let extra_args = read_preset_args(cx, fields);
     let preset = match fields.get("preset") {
-        Some(node) => Some(preset::read_preset(cx, node, protocol, name.as_ref()?, &draft.stage)?),
+        Some(node) => {
+            let settings = PresetSettings {
+                name: name.as_ref()?,
+                stage: &draft.stage,
+                protocol,
+                request_timeout: traffic.timeout,
+                extra_args: &extra_args,
+            };
+            Some(preset::read_preset(cx, node, &settings)?)
+        }
         None => None,
     };
 
@@ -64,11 +80,9 @@ pub(crate) fn read_deploy(
     let readiness = ready::read_ready(cx, fields.get("ready"), protocol, preset.as_ref());
     let rollout =
         fields.get("rollout").and_then(|node| rollout::read_rollout(cx, node)).unwrap_or_default();
-    let traffic =
-        fields.get("gateway").and_then(|node| gateway::read_gateway(cx, node)).unwrap_or_default();
     let watch = fields
         .get("watch")
-        .and_then(|node| watch::read_watch(cx, node, protocol))
+        .and_then(|node| watch::read_watch(cx, node, protocol, &rollout.steps))
         .unwrap_or_default();
     let replicas = fields
         .get("replicas")
@@ -97,6 +111,7 @@ pub(crate) fn read_deploy(
         health_service: readiness.health_service,
         traffic: TrafficSettings { sticky_header: rollout.sticky_header, ..traffic },
         watch,
+        min_requests: rollout.min_requests,
     };
     Some(Deploy {
         name: name?,
@@ -111,6 +126,40 @@ pub(crate) fn read_deploy(
         keep_warm,
         options: Box::new(options),
     })
+}
+
+/// Parses the `inputs:` of a deploy stage, whose keys are `fields`.
+pub(crate) fn read_deploy_inputs(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    draft: &mut StageDraft,
+) {
+    read_inputs(cx, fields, draft);
+
+    for (name, input) in &draft.stage.inputs {
+        if matches!(input.source, Source::Mount { .. }) {
+            let message = format!(
+                "a deploy stage cannot pin the `mount:` input `{name}`, so a restart or rollback \
+                 could serve other files"
+            );
+            cx.error(Code::KeyOutOfPlace, &draft.span_of(&StagePart::Input(name.clone())), message);
+            cx.help("register the files with `runyard datasets add`, and use `dataset://NAME@1`");
+        }
+    }
+}
+
+/// Parses `extra-args`, which applies only to a preset's command.
+fn read_preset_args(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> ExtraArgs {
+    let Some(node) = fields.get("extra-args") else { return ExtraArgs::default() };
+
+    if fields.get("run").is_some() {
+        reject_keys(cx, fields, &["extra-args"], "with `run`");
+        cx.help("add the arguments to `run`, or replace `run` with a `preset`");
+    } else if fields.get("preset").is_none() {
+        reject_keys(cx, fields, &["extra-args"], "without `preset`");
+        cx.help("add a `preset`, or write the whole command in `run`");
+    }
+    read_extra_args(cx, node)
 }
 
 /// Parses `port`, which requires an image. Two revisions run side by side during a rollout, so with

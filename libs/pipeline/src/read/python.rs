@@ -3,7 +3,8 @@
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::model::{Python, PythonSource};
-use crate::read::context::{MapShape, ReadContext};
+use crate::read::context::{MapFields, MapShape, ReadContext};
+use crate::read::draft::StageDraft;
 use crate::read::scalar::{host_path, relative_path};
 use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
@@ -17,21 +18,38 @@ const PACKAGES_MAX: usize = 100;
 /// Parses `python:`, which is a file name or a map.
 pub(crate) fn read_python(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
     let python = read_environment(cx, node)?;
-    match &python.source {
-        PythonSource::Requirements(path)
-        | PythonSource::Project(path)
-        | PythonSource::Lock(path)
-        | PythonSource::Conda(path) => cx.require_file(path, &node.span),
-        PythonSource::Venv(_) => {}
-    }
+    require_snapshot_file(cx, node, &python);
     Some(python)
 }
 
 /// Parses `conda:`, which is short for `python: { conda: … }`.
 pub(crate) fn read_conda(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
-    let path = read_conda_file(cx, node)?;
-    cx.require_file(&path, &node.span);
-    Some(without_options(PythonSource::Conda(path)))
+    let python = without_options(PythonSource::Conda(read_conda_file(cx, node)?));
+    require_snapshot_file(cx, node, &python);
+    Some(python)
+}
+
+/// Rejects an environment from the served model in a stage that serves none.
+pub(super) fn reject_model_file(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    draft: &StageDraft,
+) {
+    let path = draft.stage.python.as_ref().and_then(Python::file);
+    if path.and_then(Python::path_in_model).is_none() {
+        return;
+    }
+
+    let node = fields.get("python").or_else(|| fields.get("conda"));
+    let message = "only a deploy stage can take its environment from `$RUNYARD_MODEL`";
+    cx.error(Code::KeyOutOfPlace, node.map_or(&draft.span, |node| &node.span), message);
+    cx.help("give this stage a `python:` file from the code snapshot");
+}
+
+fn require_snapshot_file(cx: &mut ReadContext<'_>, node: &YamlNode, python: &Python) {
+    if let Some(path) = python.snapshot_file() {
+        cx.require_file(path, &node.span);
+    }
 }
 
 fn without_options(source: PythonSource) -> Python {

@@ -38,6 +38,7 @@ const DEPLOY_KEYS: &[&str] = &[
     "if",
     "approval",
     "deploy",
+    "inputs",
     "shell",
     "resources",
     "code",
@@ -194,6 +195,7 @@ pub(crate) fn read_stage(
     } else if let Some(node) = fields.get("deploy") {
         reject_disallowed_keys(cx, fields, "deploy", DEPLOY_KEYS);
         read_stage_secrets(cx, fields, &mut draft);
+        deploy::read_deploy_inputs(cx, fields, &mut draft);
         if let Some(deploy) = deploy::read_deploy(cx, node, &mut draft) {
             draft.stage.kind = StageKind::Deploy(deploy);
         }
@@ -210,6 +212,7 @@ pub(crate) fn read_stage(
         idle::reject_idle_without_devices(cx, fields, stage);
         stage.hang = fields.get("hang-after").and_then(|node| hang::read_hang(cx, node));
 
+        python::reject_model_file(cx, fields, &draft);
         read_task_settings(cx, fields, &mut draft);
         exclusive::read_exclusive(cx, fields, &mut draft.stage);
         tune::read_sweep(cx, fields, &mut draft);
@@ -354,14 +357,6 @@ fn read_task_settings(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &m
     if let Some(node) = fields.get("launch") {
         draft.spans.insert(StagePart::Launch, node.span.clone());
         stage.launch = read_launch(cx, node);
-        if stage.launch == Launch::PerGpu && stage.resources.gpu.count == 0 {
-            cx.error(
-                Code::OutOfRange,
-                &node.span,
-                "`launch: per-gpu` requires at least one device",
-            );
-            cx.help("request devices, such as `resources: { gpu: 2 }`");
-        }
     }
     if let Some(node) = fields.get("network") {
         stage.network = cx.name(node, "`network`", Name::new).map(|name| name.as_str().to_owned());

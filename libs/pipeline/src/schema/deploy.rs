@@ -2,12 +2,13 @@
 
 use schemars::JsonSchema;
 
-use super::{Duration, NameText, OneOrMany, Role};
+use super::{Duration, NameText, OneOrMany, Role, Scalar};
 
 schema_alternatives! {
     /// The HTTP path of the readiness probe, or a map.
     enum ReadyOr { Path(String), Ready(Ready), }
     enum ReplicasOr { Count(u32), Range(Replicas), }
+    enum Arguments { One(String), Many(Vec<Scalar>), }
     enum StepOr { Weight(String), Step(RolloutStep), }
     enum Steps { One(StepOr), Many(Vec<StepOr>), }
     enum LatencyOr { Enabled(bool), Watch(LatencyWatch), }
@@ -32,6 +33,9 @@ schema_maps! {
         /// Fills in `run`, `ready` and, with an `image`, `port` for a well-known server. Explicit
         /// keys take precedence. Default: none.
         preset: Option<Preset>,
+        /// Arguments to append to the preset's command, one per item, such as `[--max-model-len,
+        /// 4096]`. No shell expands them. Requires `preset`, and is not allowed with `run`.
+        extra_args: Option<Arguments>,
         /// The server command, which must listen on `$HOST:$PORT`. Required unless there is a
         /// `preset`, or an `image`, whose command is then the default.
         run: Option<String>,
@@ -100,6 +104,9 @@ schema_maps! {
         mirror: Option<String>,
         /// How long each step lasts. Default: 10m, or 0s for `blue-green`.
         hold: Option<Duration>,
+        /// The number of requests, from 1, that the new revision must answer well in each step that
+        /// has traffic. A step lasts beyond its `hold` until then. Default: none.
+        min_requests: Option<u32>,
         /// The role that must run `runyard deploy promote` before the revision gets all traffic.
         /// Default: no approval.
         approval: Option<Role>,
@@ -135,6 +142,10 @@ schema_maps! {
         on_alarm: Option<OnAlarm>,
         /// The least time between two alarms, and between two runs that they start. Default: 24h.
         cool_down: Option<Duration>,
+        /// For how long after its first request a replica's times are not compared. May be zero.
+        /// Must be shorter than the holds of the steps with traffic together. Default: a quarter of
+        /// the first step's `hold`, or of `keep-warm` without steps, and at most 1m.
+        warm_up: Option<Duration>,
     }
     struct LatencyWatch {
         /// The quantile to compare, from 50% to 99%. Default: 95%.
@@ -166,5 +177,8 @@ schema_maps! {
         max_queue: Option<u32>,
         /// How long a request may wait for a busy replica.
         queue_timeout: Option<Duration>,
+        /// Whether a POST or PATCH may be sent again although a replica may have read it. Default:
+        /// false.
+        retry_post: Option<bool>,
     }
 }

@@ -36,3 +36,9 @@ fn hang_after_is_a_duration_or_a_map_on_a_task() {
     }
     assert_eq!(codes(&deploy("").replace("s: {", "s: { hang-after: 1m,")), ["RY0112"]);
 }
+
+#[test]
+fn per_gpu_is_accepted_without_gpus_like_the_other_launchers() {
+    let stage = task("nodes: 2\nlaunch: per-gpu");
+    assert_eq!(stage.launch, Launch::PerGpu);
+}

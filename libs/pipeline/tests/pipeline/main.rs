@@ -14,6 +14,7 @@ mod gates_and_deployments;
 mod gpu_shares;
 mod malicious_files;
 mod patterns;
+mod presets;
 mod reference_page;
 mod results;
 mod rules;

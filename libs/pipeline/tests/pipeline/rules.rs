@@ -233,7 +233,6 @@ fn retry_timeout_and_other_task_options_are_parsed() {
     assert_eq!(stage.env["DEBUG"], "true");
     for (lines, code) in [
         ("retry: { on: never }", "RY0113"),
-        ("launch: per-gpu", "RY0113"),
         ("launch: per_gpu", "RY0113"),
         ("image: x@sha256:1", "RY0117"),
         ("image: --privileged", "RY0117"),

@@ -1,4 +1,4 @@
-//! Tests rollouts, watches, autoscaling, gateway settings, readiness checks and presets.
+//! Tests rollouts, watches, autoscaling, gateway settings, readiness checks and inputs.
 
 use runyard_pipeline::ApproverRole::{Admin, Operator};
 use runyard_pipeline::{Autoscale, ReadyCheck, ServingOptions};
@@ -6,7 +6,7 @@ use runyard_types::{
     DurationMs, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, TrafficSettings, WatchSettings,
 };
 
-use crate::common::{accepted, clean, codes, deploy, only, parsed_deploy, version_2, with_stages};
+use crate::common::{accepted, clean, deploy, only, parsed_deploy, version_2, with_stages};
 
 fn options(keys: &str) -> ServingOptions {
     *parsed_deploy(&deploy(keys)).options
@@ -44,7 +44,7 @@ fn watch_takes_switches_and_maps() {
     let parsed = options(
         "watch: { latency: { quantile: 50%, tolerance: 150% }, first-byte: true, \
          feedback: { tolerance: 0% }, fields: [label, { path: scores.0, tolerance: 10% }], \
-         false-alarm-rate: 0.1%, on-alarm: run, cool-down: 1s }",
+         false-alarm-rate: 0.1%, on-alarm: run, cool-down: 1s, warm-up: 2s }",
     );
     let field =
         |path: &str, tolerance_permille| FieldWatch { path: path.into(), tolerance_permille };
@@ -56,6 +56,7 @@ fn watch_takes_switches_and_maps() {
         false_alarm_permille: 1,
         on_alarm: OnAlarm::Run,
         cool_down: DurationMs(1_000),
+        warm_up: Some(DurationMs(2_000)),
     };
     assert_eq!(parsed.watch, expected);
 }
@@ -64,7 +65,8 @@ fn watch_takes_switches_and_maps() {
 fn traffic_settings_have_lower_case_names() {
     let parsed = options(
         "rollout: { steps: 5%, sticky: X-User }, gateway: { hosts: [A.Example., a.example], \
-         timeout: 1s, stream-timeout: 2s, queue-timeout: 3s, max-concurrency: 4, max-queue: 5 }",
+         timeout: 1s, stream-timeout: 2s, queue-timeout: 3s, max-concurrency: 4, max-queue: 5, \
+         retry-post: true }",
     );
     let expected = TrafficSettings {
         hosts: vec!["a.example".into()],
@@ -74,6 +76,7 @@ fn traffic_settings_have_lower_case_names() {
         queue_timeout: Some(DurationMs(3_000)),
         max_concurrency: Some(4),
         max_queue: Some(5),
+        retry_post: true,
     };
     assert_eq!(parsed.traffic, expected);
 }
@@ -104,33 +107,51 @@ fn ready_selects_one_check() {
 }
 
 #[test]
-fn preset_fills_in_the_missing_keys() {
-    let file = |stage: &str, keys| {
-        version_2(&deploy(keys))
-            .replace("run: serve,", "")
-            .replace("s: {", &format!("s: {{ {stage}"))
-    };
-    for (stage, keys, run, port, path) in [
-        ("", "preset: vllm, ready: { within: 1h }", "--served-model-name d", None, "/health"),
-        ("resources: { gpu: 2 },", "preset: vllm", "--tensor-parallel-size 2", None, "/health"),
-        ("image: a,", "preset: mlflow", "--env-manager local", Some(5_000), "/ping"),
-        (
-            "",
-            "preset: triton",
-            "--allow-grpc=false --allow-metrics=false",
-            None,
-            "/v2/health/ready",
-        ),
-        ("", "preset: triton, protocol: grpc", "--grpc-port=\"$PORT\"", None, "/v2/health/ready"),
-        ("image: a,", "preset: vllm, run: own, port: 80, ready: /up", "own", Some(80), "/up"),
-    ] {
-        let parsed = parsed_deploy(&file(stage, keys));
-        assert!(parsed.run.contains(run), "{}", parsed.run);
-        assert_eq!((parsed.port, parsed.ready.path.as_str()), (port, path), "{keys}");
+fn min_requests_and_warm_up_apply_to_steps_with_traffic() {
+    for steps in ["steps: 5%", "strategy: shadow"] {
+        let parsed = options(&format!("rollout: {{ {steps}, min-requests: 1 }}"));
+        assert_eq!(parsed.min_requests, Some(1));
     }
-    assert_eq!(codes(&file("shell: python,", "preset: vllm")), ["RY0112"]);
-    let with_default = file("", "preset: vllm") + "defaults: { shell: python }";
-    assert_eq!(clean(&with_default).stages[0].shell, None);
+    for (rollout, warm_up, ms) in [
+        ("steps: [5%, 50%], hold: 1m", "119s", 119_000),
+        ("steps: 5%, hold: 0s, approval: admin", "0s", 0),
+        ("strategy: blue-green", "1h", 3_600_000),
+    ] {
+        let parsed = options(&format!("rollout: {{ {rollout} }}, watch: {{ warm-up: {warm_up} }}"));
+        assert_eq!(parsed.watch.warm_up, Some(DurationMs(ms)));
+    }
+}
+
+#[test]
+fn deploy_stage_takes_every_input_that_can_be_pinned() {
+    let file = with_stages(
+        "  train: { run: x, outputs: { adapter: out } }
+  serve:
+    inputs:
+      adapter: train.adapter
+      base: { from: 'hf://org/base', at: base, include: '*.safetensors' }
+      index: 'dataset://index@1'
+      prompt: 'file:prompt.txt'
+    deploy: { name: d, model: m@1, run: serve $RUNYARD_INPUT_ADAPTER }",
+    );
+    let mut pipeline = clean(&version_2(&file));
+    pipeline.add_preparation_stages(|_| None);
+    let serve = pipeline.stage("serve").expect("the stage");
+    let needs: Vec<_> = serve.needs.iter().map(|need| need.as_str()).collect();
+    assert_eq!((serve.inputs.len(), needs), (4, vec!["base.fetch", "base.pin", "train"]));
+
+    let refusal = only(&file.replace("file:prompt.txt", "mount:/prompts"));
+    assert!(refusal.contains("cannot pin the `mount:` input `prompt`"), "{refusal}");
+}
+
+#[test]
+fn only_a_deploy_stage_takes_its_environment_from_the_model() {
+    let python = "python: $RUNYARD_MODEL/requirements.txt";
+    let parsed = accepted(&deploy("").replace("{ deploy", &format!("{{ {python}, deploy")));
+    assert!(parsed.files.is_empty(), "the snapshot need not have the file");
+
+    let refusal = only(&with_stages(&format!("  a: {{ run: x, {python} }}")));
+    assert!(refusal.contains("only a deploy stage"), "{refusal}");
 }
 
 #[test]
@@ -157,6 +178,10 @@ fn setting_that_would_be_ignored_or_misread_is_refused() {
         ("rollout: { steps: 5%, sticky: true }", "header name"),
         ("rollout: { strategy: shadow, sticky: id }", "splits the traffic"),
         ("rollout: { strategy: blue-green, steps: 5% }", "at once"),
+        ("rollout: { steps: 5%, min-requests: 0 }", "between 1"),
+        ("rollout: { steps: 100%, min-requests: 9 }", "a step that has traffic"),
+        ("rollout: { strategy: blue-green, min-requests: 9 }", "a step that has traffic"),
+        ("rollout: { steps: [5%, 50%], hold: 1m }, watch: { warm-up: 2m }", "must be shorter"),
         ("replicas: { min: 3, max: 2, target-concurrency: 1 }", "between 3"),
         ("replicas: { max: 2, target-concurrency: 9 }, gateway: { max-concurrency: 8 }", "only 8"),
         ("replicas: { min: 0, max: 1, target-concurrency: 1 }, gateway: { max-queue: 0 }", "is 0"),

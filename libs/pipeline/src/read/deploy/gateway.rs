@@ -26,6 +26,7 @@ pub(super) fn read_gateway(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<
         reject_keys(cx, fields, &["queue-timeout"], "with `max-queue: 0`");
     }
 
+    let retry_post = fields.get("retry-post").and_then(|node| cx.boolean(node, "`retry-post`"));
     Some(TrafficSettings {
         hosts: fields.get("hosts").map(|node| read_hosts(cx, node)).unwrap_or_default(),
         sticky_header: None,
@@ -34,6 +35,7 @@ pub(super) fn read_gateway(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<
         max_concurrency,
         max_queue,
         queue_timeout: read_duration(cx, fields, "queue-timeout"),
+        retry_post: retry_post.unwrap_or(false),
     })
 }
 

@@ -2,6 +2,7 @@
 
 use runyard_types::{DeploymentName, DurationMs};
 
+use super::extra_args::ExtraArgs;
 use crate::codes::Code;
 use crate::model::{Protocol, Stage};
 use crate::read::context::ReadContext;
@@ -9,6 +10,11 @@ use crate::yaml::YamlNode;
 
 /// vLLM loads and compiles a large model for longer than the default timeout.
 const VLLM_READY_TIMEOUT: DurationMs = DurationMs(20 * 60_000);
+/// A shell word for the fraction of the whole GPU that vLLM reserves. The rest of the share is for
+/// the CUDA context and graphs, which vLLM may not count. The replica computes it, because the
+/// fraction of a share such as `10GB` depends on the device.
+const VLLM_MEMORY_FRACTION: &str =
+    r#""$(LC_ALL=C awk "BEGIN { print 0.85 * ${RUNYARD_GPU_SHARE:-1} }")""#;
 
 #[derive(Debug, Clone, Copy)]
 enum ModelServer {
@@ -27,13 +33,22 @@ pub(super) struct PresetDefaults {
     pub(super) ready_timeout: Option<DurationMs>,
 }
 
+/// The settings that a preset's command depends on.
+#[derive(Debug)]
+pub(super) struct PresetSettings<'a> {
+    pub(super) name: &'a DeploymentName,
+    pub(super) stage: &'a Stage,
+    pub(super) protocol: Protocol,
+    /// The deployment's `gateway.timeout`.
+    pub(super) request_timeout: Option<DurationMs>,
+    pub(super) extra_args: &'a ExtraArgs,
+}
+
 /// Parses `preset:`.
 pub(super) fn read_preset(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
-    protocol: Protocol,
-    name: &DeploymentName,
-    stage: &Stage,
+    settings: &PresetSettings<'_>,
 ) -> Option<PresetDefaults> {
     const SERVERS: &[(&str, ModelServer)] = &[
         ("vllm", ModelServer::Vllm),
@@ -41,11 +56,12 @@ pub(super) fn read_preset(
         ("triton", ModelServer::Triton),
     ];
 
-    match (cx.choice(node, "`preset`", SERVERS)?, protocol) {
-        (ModelServer::Vllm, Protocol::Http) => Some(vllm(name, stage)),
-        (ModelServer::Mlflow, Protocol::Http) => Some(mlflow()),
-        (ModelServer::Triton, Protocol::Http) => Some(triton("http", "grpc", 8_000)),
-        (ModelServer::Triton, Protocol::Grpc) => Some(triton("grpc", "http", 8_001)),
+    let extra_args = settings.extra_args;
+    let mut defaults = match (cx.choice(node, "`preset`", SERVERS)?, settings.protocol) {
+        (ModelServer::Vllm, Protocol::Http) => vllm(settings),
+        (ModelServer::Mlflow, Protocol::Http) => mlflow(settings),
+        (ModelServer::Triton, Protocol::Http) => triton(extra_args, "http", "grpc", 8_000),
+        (ModelServer::Triton, Protocol::Grpc) => triton(extra_args, "grpc", "http", 8_001),
         (_, Protocol::Grpc | Protocol::None) => {
             cx.error(
                 Code::KeyOutOfPlace,
@@ -54,19 +70,28 @@ pub(super) fn read_preset(
             );
             cx.help("every preset serves `http`, and `triton` also `grpc`; remove `protocol`, or replace `preset` \
                  with `run`");
-            None
+            return None;
         }
-    }
+    };
+
+    extra_args.append_to(&mut defaults.command);
+    Some(defaults)
 }
 
-fn vllm(name: &DeploymentName, stage: &Stage) -> PresetDefaults {
-    // A deployment's name has no character that is special to a shell.
-    let mut command = format!(
-        r#"vllm serve "$RUNYARD_MODEL" --host "$HOST" --port "$PORT" --served-model-name {name}"#
-    );
-    let gpus = stage.resources.gpu.count;
-    if gpus > 1 {
-        command += &format!(" --tensor-parallel-size {gpus}");
+fn vllm(settings: &PresetSettings<'_>) -> PresetDefaults {
+    let PresetSettings { name, stage, extra_args, .. } = settings;
+    let gpu = &stage.resources.gpu;
+
+    let mut command = r#"vllm serve "$RUNYARD_MODEL" --host "$HOST" --port "$PORT""#.to_owned();
+    if !extra_args.has("--served-model-name") {
+        // A deployment's name has no character that is special to a shell.
+        command += &format!(" --served-model-name {name}");
+    }
+    if gpu.count > 1 && !extra_args.has("--tensor-parallel-size") && !extra_args.has("-tp") {
+        command += &format!(" --tensor-parallel-size {}", gpu.count);
+    }
+    if gpu.share.is_some() && !extra_args.has("--gpu-memory-utilization") {
+        command += &format!(" --gpu-memory-utilization {VLLM_MEMORY_FRACTION}");
     }
 
     PresetDefaults {
@@ -77,23 +102,36 @@ fn vllm(name: &DeploymentName, stage: &Stage) -> PresetDefaults {
     }
 }
 
-fn mlflow() -> PresetDefaults {
-    let command = "mlflow models serve --model-uri \"$RUNYARD_MODEL\" --env-manager local \
-               --host \"$HOST\" --port \"$PORT\"";
-    PresetDefaults {
-        command: command.into(),
-        port: 5_000,
-        ready_path: "/ping",
-        ready_timeout: None,
+fn mlflow(settings: &PresetSettings<'_>) -> PresetDefaults {
+    let mut command = "mlflow models serve --model-uri \"$RUNYARD_MODEL\" --env-manager local \
+                       --host \"$HOST\" --port \"$PORT\""
+        .to_owned();
+
+    let has_own_timeout = settings.extra_args.has("--timeout")
+        || settings.stage.env.contains_key("MLFLOW_SCORING_SERVER_REQUEST_TIMEOUT");
+    // Without `gateway.timeout`, the agent passes the gateway's default in that variable.
+    if let Some(timeout) = settings.request_timeout.filter(|_| !has_own_timeout) {
+        command += &format!(" --timeout {}", timeout.get().div_ceil(1_000));
     }
+
+    PresetDefaults { command, port: 5_000, ready_path: "/ping", ready_timeout: None }
 }
 
 /// Enables only one protocol's endpoint. The others have fixed ports, which would collide when two
 /// replicas share a host's network.
-fn triton(enabled_protocol: &str, disabled_protocol: &str, port: u16) -> PresetDefaults {
-    let command = format!(
+fn triton(
+    extra_args: &ExtraArgs,
+    enabled_protocol: &str,
+    disabled_protocol: &str,
+    port: u16,
+) -> PresetDefaults {
+    let mut command = format!(
         "tritonserver --model-repository=\"$RUNYARD_MODEL\" --{enabled_protocol}-address=\"$HOST\" \
-         --{enabled_protocol}-port=\"$PORT\" --allow-{disabled_protocol}=false --allow-metrics=false"
+         --{enabled_protocol}-port=\"$PORT\" --allow-{disabled_protocol}=false"
     );
+    if !extra_args.has("--allow-metrics") && !extra_args.has("--metrics-port") {
+        command += " --allow-metrics=false";
+    }
+
     PresetDefaults { command, port, ready_path: "/v2/health/ready", ready_timeout: None }
 }

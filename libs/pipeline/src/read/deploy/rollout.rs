@@ -16,6 +16,7 @@ use crate::yaml::{YamlNode, YamlValue};
 
 const HOLD_DEFAULT: DurationMs = DurationMs(10 * 60_000);
 const STEPS_MAX: usize = 100;
+const MIN_REQUESTS_MAX: u32 = 1_000_000_000;
 const HEADER_BYTES_MAX: usize = 128;
 /// All of the traffic, in thousandths.
 const FULL_TRAFFIC: u16 = 1_000;
@@ -37,6 +38,7 @@ pub(super) struct RolloutSettings {
     /// The steps before the revision gets all traffic.
     pub(super) steps: Vec<RolloutStep>,
     pub(super) sticky_header: Option<String>,
+    pub(super) min_requests: Option<u32>,
 }
 
 impl RolloutSettings {
@@ -81,7 +83,15 @@ pub(super) fn read_rollout(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<
         reject_keys(cx, fields, &["sticky"], "without a step that splits the traffic");
     }
     let sticky_header = fields.get("sticky").and_then(|node| read_header_name(cx, node));
-    Some(RolloutSettings { steps, sticky_header })
+
+    if !steps.iter().any(RolloutStep::has_traffic) && fields.get("min-requests").is_some() {
+        reject_keys(cx, fields, &["min-requests"], "without a step that has traffic");
+        cx.help("add a step below 100%, such as `steps: [10%]`, or use `strategy: shadow`");
+    }
+    let min_requests = fields
+        .get("min-requests")
+        .and_then(|node| cx.integer_between(node, "`min-requests`", 1, MIN_REQUESTS_MAX));
+    Some(RolloutSettings { steps, sticky_header, min_requests })
 }
 
 fn read_strategy(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<RolloutStrategy> {

@@ -2,11 +2,14 @@
 
 use std::ops::RangeInclusive;
 
-use runyard_types::{FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, Protocol, WatchSettings};
+use runyard_types::{
+    DurationMs, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, Protocol, WatchSettings,
+};
 
-use super::{read_duration, reject_keys};
+use super::{read_duration, read_duration_or_zero, reject_keys};
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
+use crate::model::RolloutStep;
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
@@ -29,6 +32,7 @@ pub(super) fn read_watch(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     protocol: Protocol,
+    steps: &[RolloutStep],
 ) -> Option<WatchSettings> {
     const ACTIONS: &[(&str, OnAlarm)] =
         &[("notify", OnAlarm::Notify), ("rollback", OnAlarm::Rollback), ("run", OnAlarm::Run)];
@@ -49,7 +53,30 @@ pub(super) fn read_watch(
             .unwrap_or(default.false_alarm_permille),
         on_alarm: on_alarm.unwrap_or(default.on_alarm),
         cool_down: read_duration(cx, fields, "cool-down").unwrap_or(default.cool_down),
+        warm_up: read_warm_up(cx, fields, steps),
     })
+}
+
+/// Parses `warm-up`, which must leave part of the rollout's steps for the comparison.
+fn read_warm_up(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    steps: &[RolloutStep],
+) -> Option<DurationMs> {
+    let warm_up = read_duration_or_zero(cx, fields, "warm-up")?;
+    let holds = steps.iter().filter(|step| step.has_traffic()).map(|step| step.hold.get());
+
+    if let Some(total) = holds.reduce(u64::saturating_add)
+        && warm_up.get() >= total.max(1)
+    {
+        let message = format!(
+            "`warm-up` must be shorter than the {} for which the rollout's steps have traffic",
+            DurationMs(total)
+        );
+        cx.error(Code::OutOfRange, &fields.get("warm-up")?.span, message);
+        cx.help("no time would be compared during the rollout; shorten `warm-up`, or raise `hold`");
+    }
+    Some(warm_up)
 }
 
 /// Parses an optional key that is `true` for the defaults, `false`, or a map.

@@ -1,0 +1,119 @@
+//! Tests the commands that presets expand to.
+
+use std::process::Command;
+
+use crate::common::{clean, codes, deploy, only, parsed_deploy, version_2};
+
+/// Returns a file whose deploy stage has the keys `stage`, and `keys` inside `deploy:`.
+fn file(stage: &str, keys: &str) -> String {
+    version_2(&deploy(keys)).replace("run: serve,", "").replacen(
+        "s: {",
+        &format!("s: {{ {stage}"),
+        1,
+    )
+}
+
+/// Returns the arguments after the port that a replica on 0.2 of a GPU passes to its server.
+fn arguments(stage: &str, keys: &str) -> Vec<String> {
+    let command = parsed_deploy(&file(stage, keys)).run;
+    let output = Command::new("sh")
+        .args(["-c", &format!(r"printf '%s\n' {command}")])
+        .envs([("PORT", "4711"), ("RUNYARD_GPU_SHARE", "0.2")])
+        .output()
+        .expect("a shell");
+
+    let printed = String::from_utf8_lossy(&output.stdout);
+    printed.lines().skip_while(|word| !word.ends_with("4711")).skip(1).map(str::to_owned).collect()
+}
+
+#[test]
+fn preset_fills_in_the_missing_keys() {
+    for (stage, keys, run, port, path) in [
+        ("", "preset: vllm, ready: { within: 1h }", "--served-model-name d", None, "/health"),
+        ("resources: { gpu: 2 },", "preset: vllm", "--tensor-parallel-size 2", None, "/health"),
+        ("image: a,", "preset: mlflow", "--env-manager local", Some(5_000), "/ping"),
+        (
+            "",
+            "preset: triton",
+            "--allow-grpc=false --allow-metrics=false",
+            None,
+            "/v2/health/ready",
+        ),
+        ("", "preset: triton, protocol: grpc", "--grpc-port=\"$PORT\"", None, "/v2/health/ready"),
+        ("image: a,", "preset: vllm, run: own, port: 80, ready: /up", "own", Some(80), "/up"),
+    ] {
+        let parsed = parsed_deploy(&file(stage, keys));
+        assert!(parsed.run.contains(run), "{}", parsed.run);
+        assert_eq!((parsed.port, parsed.ready.path.as_str()), (port, path), "{keys}");
+    }
+    assert_eq!(codes(&file("shell: python,", "preset: vllm")), ["RY0112"]);
+    let with_default = file("", "preset: vllm") + "defaults: { shell: python }";
+    assert_eq!(clean(&with_default).stages[0].shell, None);
+}
+
+#[test]
+fn commands_of_release_0_2_0_are_kept_so_that_no_revision_is_replaced() {
+    for (preset, command) in [
+        (
+            "vllm",
+            "vllm serve \"$RUNYARD_MODEL\" --host \"$HOST\" --port \"$PORT\" \
+             --served-model-name d --tensor-parallel-size 2",
+        ),
+        (
+            "mlflow",
+            "mlflow models serve --model-uri \"$RUNYARD_MODEL\" --env-manager local \
+             --host \"$HOST\" --port \"$PORT\"",
+        ),
+        (
+            "triton",
+            "tritonserver --model-repository=\"$RUNYARD_MODEL\" --http-address=\"$HOST\" \
+             --http-port=\"$PORT\" --allow-grpc=false --allow-metrics=false",
+        ),
+    ] {
+        let parsed = parsed_deploy(&file("resources: { gpu: 2 },", &format!("preset: {preset}")));
+        assert_eq!(parsed.run, command);
+    }
+}
+
+#[test]
+fn extra_arguments_reach_the_server_as_written() {
+    let keys = r#"preset: mlflow, extra-args: [--a, 0.10, "it's $(id) *", "", '--b={"c": 1}']"#;
+    assert_eq!(arguments("", keys), ["--a", "0.10", "it's $(id) *", "", r#"--b={"c": 1}"#]);
+}
+
+#[test]
+fn preset_follows_the_stage_unless_extra_arguments_override_it() {
+    let (fraction, sized) = ("resources: { gpu: 0.2 },", "resources: { gpu: { share: 16GB } },");
+    let own_timeout = "env: { MLFLOW_SCORING_SERVER_REQUEST_TIMEOUT: 5 },";
+    for (stage, keys, expected) in [
+        (fraction, "vllm", "--served-model-name d --gpu-memory-utilization 0.17"),
+        (sized, "vllm", "--served-model-name d --gpu-memory-utilization 0.17"),
+        (
+            fraction,
+            "vllm, extra-args: [--gpu_memory_utilization=0.1, --served-model-name, e]",
+            "--gpu_memory_utilization=0.1 --served-model-name e",
+        ),
+        ("resources: { gpu: 4 },", "vllm, extra-args: [-tp, 2]", "--served-model-name d -tp 2"),
+        ("", "mlflow, gateway: { timeout: 1500ms }", "--timeout 2"),
+        ("", "mlflow, gateway: { timeout: 10m }, extra-args: --timeout=5", "--timeout=5"),
+        (own_timeout, "mlflow, gateway: { timeout: 10m }", ""),
+        ("", "triton, extra-args: --metrics-port=9", "--allow-grpc=false --metrics-port=9"),
+    ] {
+        assert_eq!(arguments(stage, &format!("preset: {keys}")).join(" "), expected, "{keys}");
+    }
+}
+
+#[test]
+fn extra_arguments_that_would_be_ignored_or_misread_are_refused() {
+    for (keys, message) in [
+        ("extra-args: --a", "without `preset`"),
+        ("preset: vllm, run: own, extra-args: --a", "with `run`"),
+        ("preset: vllm, extra-args: --max-model-len 4096", "as one argument"),
+        ("preset: vllm, extra-args: [--port, 80]", "away from the address"),
+        ("preset: vllm, extra-args: a=$RUNYARD_INPUT_A", "unexpanded"),
+        ("preset: vllm, extra-args: '${{ params.a }}'", "unexpanded"),
+    ] {
+        let found = only(&file("image: a,", keys));
+        assert!(found.contains(message), "{keys}: {found}");
+    }
+}
