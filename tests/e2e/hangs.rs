@@ -115,8 +115,10 @@ fn any_progress_of_one_worker_keeps_a_gang_alive_across_restarts() {
         wait_output(cluster, &["events", &run], "started");
         run
     };
-    let signs = ["output", "metrics", "tensorboard", "mlflow", "checkpoint", "heartbeat"];
-    let busy = signs.map(|sign| gang(&cluster, sign, "hang-after: 8s, resources: { cpu: 0.1 }"));
+    let signs =
+        ["output", "metrics", "tensorboard", "mlflow", "checkpoint", "artifact", "heartbeat"];
+    let keys = "hang-after: 8s, resources: { cpu: 0.1 }, outputs: { model: model.bin }";
+    let busy = signs.map(|sign| gang(&cluster, sign, keys));
     for process in ["c1", "node-2"] {
         cluster.kill(process);
     }

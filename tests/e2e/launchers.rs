@@ -199,6 +199,29 @@ fn accelerate_runs_each_rank_in_its_own_worker() {
 }
 
 #[test]
+#[ignore = "long: needs Accelerate"]
+fn accelerate_ranks_that_would_each_train_alone_fail_the_stage() {
+    let _host = exclusive_host();
+    let Some(project) = Project::with_real_launchers() else { return };
+    let stage = json!({ "launch": "accelerate" });
+    let finish = |arguments: &str, state| {
+        let script = format!("import accelerate; accelerate.PartialState({arguments})");
+        let command = format!("python -c '{script}.destroy_process_group()'");
+        project.finish(&project.submit(&stage, (2, 0), &command), state)
+    };
+
+    assert_contains(&finish("", "failed"), &["2 ranks would train alone", "pass `cpu=True`"]);
+    finish("cpu=True", "succeeded");
+}
+
+#[test]
+fn per_gpu_runs_one_rank_on_each_node_without_gpus() {
+    let project = Project::new("/usr/bin:/bin".into());
+    let run = project.submit(&json!({ "launch": "per-gpu" }), (2, 0), REPORT);
+    assert_contains(&project.finish(&run, "succeeded"), &["0/2 is 0/1 on 0", "1/2 is 0/1 on 1"]);
+}
+
+#[test]
 #[ignore = "long: needs Accelerate and DeepSpeed"]
 fn accelerate_takes_everything_but_the_topology_from_the_config_file() {
     let _host = exclusive_host();

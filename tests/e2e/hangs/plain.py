@@ -70,6 +70,7 @@ SIGNS = {
     "tensorboard": log_event,
     "mlflow": lambda: log_to_mlflow("loss"),
     "checkpoint": lambda: append(os.environ["RUNYARD_CHECKPOINT_DIR"] + "/part", b"x"),
+    "artifact": lambda: append("model.bin", b"x"),
     "heartbeat": Path(os.environ["RUNYARD_HEARTBEAT"]).touch,
 }
 

@@ -14,8 +14,9 @@ use runyard_runtime::workspace::Workspace;
 use super::ranks::{default_threads_statement, process_count};
 use super::shell_words::shell_script;
 
-const MODULES: [(&str, &str); 6] = [
+const MODULES: [(&str, &str); 7] = [
     ("__main__.py", include_str!("launcher/__main__.py")),
+    ("accelerate_guard.py", include_str!("launcher/accelerate_guard.py")),
     ("launch_accelerate.py", include_str!("launcher/launch_accelerate.py")),
     ("launch_deepspeed.py", include_str!("launcher/launch_deepspeed.py")),
     ("launch_mpi.py", include_str!("launcher/launch_mpi.py")),

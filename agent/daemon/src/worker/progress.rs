@@ -2,15 +2,15 @@
 //!
 //! Every sign of progress is read on the node, so a slow store or coordinator cannot hide it.
 
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 use std::fs::Metadata;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use runyard_proto::agent::Progress;
+use runyard_proto::agent::{Progress, WorkerSpec};
 use runyard_transport::task::blocking;
 
 use super::{WorkerContext, WorkerHandle, metric_merge};
@@ -19,8 +19,8 @@ use crate::state_dir::AgentPaths;
 /// A worker is polled ten times per `hang-after`, within these bounds.
 const POLL_MS_MIN: u64 = 500;
 const POLL_MS_MAX: u64 = 10_000;
-/// Maximum number of entries of the checkpoint directory that one poll examines.
-const CHECKPOINT_ENTRIES_MAX: usize = 10_000;
+/// Maximum number of entries that one poll examines in the checkpoint directory, and in all outputs.
+const ENTRIES_MAX: usize = 10_000;
 
 /// Keeps `progress` in the worker's report up to date until the worker ends.
 pub(crate) async fn watch_progress(ctx: &WorkerContext, worker: &Arc<WorkerHandle>) {
@@ -96,9 +96,10 @@ async fn fingerprint(paths: &AgentPaths, worker: &Arc<WorkerHandle>) -> Option<u
         for file in [workspace.metrics_file(), workspace.heartbeat_file()] {
             file.symlink_metadata().iter().for_each(|meta| hash_file(meta, &mut hasher));
         }
-        let declared =
-            worker.spec().checkpoints.as_ref().map(|rule| workspace.work_dir().join(&rule.path));
-        hash_directory(declared.unwrap_or_else(|| workspace.checkpoint_dir()), &mut hasher);
+        let (spec, work_dir) = (worker.spec(), workspace.work_dir());
+        let declared = spec.checkpoints.as_ref().map(|rule| work_dir.join(&rule.path));
+        hash_tree(declared.unwrap_or_else(|| workspace.checkpoint_dir()), ENTRIES_MAX, &mut hasher);
+        hash_outputs(&spec, &work_dir, &mut hasher);
         hasher.finish()
     });
     read.await.ok()
@@ -108,13 +109,31 @@ fn hash_file(meta: &Metadata, hasher: &mut DefaultHasher) {
     (meta.len(), meta.modified().ok()).hash(hasher);
 }
 
-/// Visits the newest directories first, because the limit may leave out the others.
-fn hash_directory(root: PathBuf, hasher: &mut DefaultHasher) {
-    let Some(meta) = root.symlink_metadata().ok().filter(Metadata::is_dir) else { return };
+/// Gives each output an equal part of the limit, so that a large one cannot hide the others.
+fn hash_outputs(spec: &WorkerSpec, work_dir: &Path, hasher: &mut DefaultHasher) {
+    // `outputs` lacks those that this worker writes but does not upload. `fresh_paths` has them,
+    // from version 2 of the pipeline file on, together with the checkpoint directory.
+    let uploaded = spec.outputs.iter().map(|output| &output.path);
+    let mut paths: BTreeSet<_> = uploaded.chain(&spec.fresh_paths).collect();
+    if let Some(rule) = &spec.checkpoints {
+        paths.remove(&rule.path);
+    }
+
+    for path in &paths {
+        hash_tree(work_dir.join(path), ENTRIES_MAX / paths.len(), hasher);
+    }
+}
+
+/// Hashes a file, or up to `budget` entries below a directory. Visits the newest directories first,
+/// because the limit may leave out the others.
+fn hash_tree(root: PathBuf, mut budget: usize, hasher: &mut DefaultHasher) {
+    let Ok(meta) = root.symlink_metadata() else { return };
     hash_file(&meta, hasher);
+    if !meta.is_dir() {
+        return;
+    }
 
     let mut pending = BinaryHeap::from([(None, root)]);
-    let mut budget = CHECKPOINT_ENTRIES_MAX;
     while budget > 0
         && let Some((_, directory)) = pending.pop()
     {
@@ -133,7 +152,33 @@ fn hash_directory(root: PathBuf, hasher: &mut DefaultHasher) {
 mod tests {
     use Progress::{Advancing, Stalled, Unspecified};
 
+    use runyard_proto::agent::OutputSpec;
+
     use super::*;
+
+    #[test]
+    fn only_writes_to_declared_outputs_change_their_hash() {
+        let work = tempfile::tempdir().expect("a directory");
+        fs_err::create_dir_all(work.path().join("shards/deep")).expect("created");
+        let spec = WorkerSpec {
+            outputs: vec![OutputSpec { path: "model.pt".into(), ..OutputSpec::default() }],
+            fresh_paths: vec!["shards".into()],
+            ..WorkerSpec::default()
+        };
+        let hash = || {
+            let mut hasher = DefaultHasher::new();
+            hash_outputs(&spec, work.path(), &mut hasher);
+            hasher.finish()
+        };
+
+        for (path, counts) in [("model.pt", true), ("shards/deep/1", true), ("scratch", false)] {
+            for content in ["new", "longer"] {
+                let before = hash();
+                fs_err::write(work.path().join(path), content).expect("written");
+                assert_eq!(hash() != before, counts, "{path}");
+            }
+        }
+    }
 
     #[test]
     fn stall_needs_a_full_quiet_period_with_a_reachable_cluster() {

@@ -5,12 +5,13 @@ from __future__ import annotations
 import importlib
 import json
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 from typing import Any
 
-from local_ranks import LaunchError, LocalRanks, export, note, require_package
+from local_ranks import LaunchError, LocalRanks, export, require_package
 
 CONFIG_VARIABLE = "ACCELERATE_CONFIG_FILE"
 DATA_PARALLEL = ("NO", "MULTI_CPU", "MULTI_GPU")
@@ -37,7 +38,11 @@ def run(ranks: LocalRanks) -> int:
         config["deepspeed_config"] = {**own, "deepspeed_multinode_launcher": "standard"}
     path = ranks.directory / "accelerate.json"
     path.write_text(json.dumps(config, default=str))
-    script = ranks.write_script(export("ACCELERATE_USE_CPU", str(on_cpu)))
+
+    setup = [export("ACCELERATE_USE_CPU", str(on_cpu))]
+    if on_cpu and ranks.world_size > 1:
+        setup.append(install_guard(ranks.directory))
+    script = ranks.write_script(*setup)
     launcher = [sys.executable, "-m", "accelerate.commands.launch"]
     return subprocess.call([*launcher, f"--config_file={path}", "--no_python", "/bin/sh", script])
 
@@ -75,15 +80,21 @@ def check_devices(kind: str, on_cpu: bool, world_size: int) -> None:
             f"Accelerate ignores `distributed_type: {kind}` on CPUs; request GPUs under "
             "`resources:`, or use `distributed_type: MULTI_CPU`"
         )
-    if world_size == 1:
-        return
-    if on_cpu:
-        note("the ranks use CPUs, so a script that creates a `PartialState` must pass `cpu=True`")
-    elif subprocess.call([sys.executable, "-c", GPU_PROBE]) != 0:
+    if world_size > 1 and not on_cpu and subprocess.call([sys.executable, "-c", GPU_PROBE]) != 0:
         raise LaunchError(
             "PyTorch cannot use this worker's GPUs, so each rank would train alone; install a "
             "build of torch that fits the node's driver, or set ACCELERATE_USE_CPU=true"
         )
+
+
+def install_guard(directory: Path) -> str:
+    """Returns the shell statement that makes a rank's Python load `accelerate_guard.py`."""
+    guard = directory / "guard"
+    guard.mkdir()
+    shutil.copyfile(Path(__file__).with_name("accelerate_guard.py"), guard / "sitecustomize.py")
+
+    paths = filter(None, [str(guard), os.environ.get("PYTHONPATH")])
+    return export("PYTHONPATH", os.pathsep.join(paths))
 
 
 def topology(ranks: LocalRanks) -> dict[str, Any]:
