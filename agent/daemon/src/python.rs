@@ -97,6 +97,27 @@ pub(crate) fn host_environment(
     )))
 }
 
+/// Returns the directory that has the stage's requirements, which is `work` or the served `model`,
+/// and the settings with a path that is relative to it.
+pub(crate) fn locate_requirements(
+    python: &Python,
+    work: PathBuf,
+    model: Option<&Path>,
+) -> Result<(Python, PathBuf), WorkerFailure> {
+    let written = &python.requirements_path;
+    let Some(path) = runyard_pipeline::Python::path_in_model(written) else {
+        return Ok((python.clone(), work));
+    };
+
+    let Some(model) = model.filter(|model| model.join(path).exists()) else {
+        return Err(WorkerFailure::user_failure(format!(
+            "`python: {written}`: the model has no `{path}`; register a directory that has this \
+             file, or name a file of the code snapshot"
+        )));
+    };
+    Ok((Python { requirements_path: path.to_owned(), ..python.clone() }, model.to_owned()))
+}
+
 /// Reads the stage's requirements in the format that the file's name selects.
 pub(crate) fn read_requirements(
     environments: &EnvironmentCache,

@@ -184,6 +184,13 @@ fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, handle: &Arc<Work
         });
     }
 
+    if handle.spec().serve.is_some() {
+        let (task_ctx, task_handle) = (ctx.clone(), handle.clone());
+        ctx.tasks.spawn("model-mismatch", async move {
+            worker::watch_model_mismatch(&task_ctx, &task_handle).await
+        });
+    }
+
     if handle.spec().checkpoints.is_some() {
         let task_ctx = ctx.checkpoint_context(handle);
         ctx.tasks

@@ -21,3 +21,5 @@ pub(crate) const EXEC_ENV_DIR: &str = "doors";
 pub(crate) const SAVE_REQUESTED_MARKER: &str = "doors/save-requested";
 /// A marker file: the container engine reported an OOM kill.
 pub(crate) const OOM_MARKER: &str = "oom";
+/// The model that a replica serves, inside [`WORKSPACE_DIR`].
+pub(crate) const MODEL_DIR: &str = "space/model";

@@ -1,4 +1,4 @@
-//! Lists and evicts the projects' Hugging Face, PyTorch and Triton caches.
+//! Lists and evicts the projects' Hugging Face, PyTorch, Triton and vLLM caches.
 
 use runyard_proto::v1::CacheItem;
 use runyard_support::error_chain;

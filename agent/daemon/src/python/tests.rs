@@ -361,3 +361,21 @@ fn build_gets_only_the_secrets_and_variables_that_it_uses() {
     let names: Vec<_> = build_variables::plain_variables(&spec, &stage).into_keys().collect();
     assert_eq!(names, ["UV_INDEX_A_USERNAME", "WHO"]);
 }
+
+#[test]
+fn requirements_come_from_the_model_only_on_request() {
+    let model = tempfile::tempdir().expect("a directory");
+    fs_err::write(model.path().join("requirements.txt"), "mlflow").expect("written");
+    let locate = |path: &str| {
+        let python =
+            runyard_proto::agent::Python { requirements_path: path.into(), ..Default::default() };
+        super::locate_requirements(&python, "/work".into(), Some(model.path()))
+            .map(|(python, root)| root.join(python.requirements_path))
+    };
+
+    assert_eq!(locate("requirements.txt").ok(), Some("/work/requirements.txt".into()));
+    let own = locate("$RUNYARD_MODEL/requirements.txt");
+    assert_eq!(own.ok(), Some(model.path().join("requirements.txt")));
+    let missing = locate("$RUNYARD_MODEL/conda.yaml").expect_err("no such file");
+    assert!(missing.reason.contains("the model has no `conda.yaml`"), "{}", missing.reason);
+}

@@ -5,10 +5,11 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use runyard_proto::agent::{Serve, WorkerSpec};
-use runyard_runtime::environment::private_cache_variables;
+use runyard_runtime::environment::{Activation, private_cache_variables};
 use runyard_runtime::workspace::{GangEnv, StageEnv, Workspace, host_environment};
 
 use super::cache_scope::is_fork_host_process;
+use super::mlflow_server;
 use super::prepared::PreparedWorker;
 use super::ranks::process_count;
 use crate::fault::WorkerFailure;
@@ -123,7 +124,12 @@ pub(super) fn variables(
         env.retain(|(name, _)| name != "PATH");
     }
     if let Some(built) = &prepared.built_environment {
-        built.activation.apply(&mut env, |name| spec.env.contains_key(name));
+        activate(&built.activation, &mut env, spec, &host_env);
+    }
+    if let Some((name, value)) = mlflow_server::default_timeout(spec)
+        && !is_set(&env, name)
+    {
+        env.push((name.into(), value.into()));
     }
     if let Some(share) = &spec.gpu_share {
         let limits = super::gpu_share::variables(share, |name| is_set(&env, name));
@@ -135,6 +141,18 @@ pub(super) fn variables(
 
     env.sort();
     Ok(env)
+}
+
+/// Activates a conda environment, which may replace only the values that come from the host. A
+/// compiler's activation script, for one, sets `HOST` to its target.
+fn activate(
+    activation: &Activation,
+    env: &mut Vec<(OsString, OsString)>,
+    spec: &WorkerSpec,
+    host_env: &[(OsString, OsString)],
+) {
+    let is_inherited = |name: &str| host_env.iter().any(|(inherited, _)| inherited == name);
+    activation.apply(env, |name| spec.env.contains_key(name) || !is_inherited(name));
 }
 
 /// Returns the host's environment with the user-specific variables replaced or removed.
@@ -377,6 +395,46 @@ mod tests {
             [Some("0.0.0.0".into()), Some("8000".into())],
             "a network of its own"
         );
+    }
+
+    #[test]
+    fn activation_replaces_only_the_variables_of_the_host() {
+        let names = ["HOST", "PORT", "CUDA_VISIBLE_DEVICES", "MASTER_ADDR", "RUNYARD_RUN", "MODE"];
+        let served = WorkerSpec { serve: Some(Serve::default()), ..spec() };
+        let libraries = [("TORCH_HOME".to_owned(), "/cache".to_owned())];
+        let node = NodeEnvContext { library_variables: &libraries, ..NodeEnvContext::default() };
+        let space = Workspace::open(Path::new("/s"));
+        let before = variables(&served, &space, &PreparedWorker::default(), &node).expect("fine");
+
+        let mut activation = Activation::default();
+        for name in names.into_iter().chain(["TORCH_HOME", "CC"]) {
+            activation.set(name, "conda");
+        }
+        let mut env = before.clone();
+        activate(&activation, &mut env, &served, &[("TORCH_HOME".into(), "/cache".into())]);
+
+        for name in names {
+            assert_eq!(text(&env, name), text(&before, name), "{name}");
+        }
+        for name in ["TORCH_HOME", "CC"] {
+            assert_eq!(text(&env, name).as_deref(), Some("conda"), "{name}");
+        }
+    }
+
+    #[test]
+    fn mlflow_server_waits_as_long_as_the_gateway_unless_the_stage_says_otherwise() {
+        const NAME: &str = "MLFLOW_SCORING_SERVER_REQUEST_TIMEOUT";
+        let timeout = |spec: &WorkerSpec| {
+            let (space, node) = (Workspace::open(Path::new("/s")), NodeEnvContext::default());
+            text(&variables(spec, &space, &PreparedWorker::default(), &node).expect("fine"), NAME)
+        };
+
+        let mut served = WorkerSpec { serve: Some(Serve::default()), ..spec() };
+        assert_eq!(timeout(&served), None);
+        served.command = "mlflow models serve --model-uri m".into();
+        assert_eq!(timeout(&served).as_deref(), Some("300"));
+        served.env.insert(NAME.into(), "7".into());
+        assert_eq!(timeout(&served).as_deref(), Some("7"));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The node's store of Hugging Face, PyTorch and Triton caches.
+//! The node's store of Hugging Face, PyTorch, Triton and vLLM caches.
 //!
 //! There is one entry per project and Unix user, so that files written by a root container never
 //! block a stage user. An entry's directory belongs to the agent, and its modification time is the

@@ -1,5 +1,5 @@
 //! Configures a worker's ML libraries: passes on the operator's settings, and chooses where Hugging
-//! Face, PyTorch and Triton keep their caches.
+//! Face, PyTorch, Triton and vLLM keep their caches.
 
 use std::path::{Path, PathBuf};
 
@@ -13,11 +13,12 @@ use super::operator_settings::is_cache_directory;
 
 /// Each library's cache variable, its directory in the project's cache, and shell patterns that
 /// match if an image ships files in the library's default location.
-const CACHES: [(&str, &str, &str); 4] = [
+const CACHES: [(&str, &str, &str); 5] = [
     (HF_HOME, "huggingface", r#""$cache"/huggingface/hub/*--* "$cache"/huggingface/datasets/*"#),
     ("TORCH_HOME", "torch", r#""$cache"/torch/hub/*"#),
     ("TRITON_CACHE_DIR", "triton", r#""$HOME"/.triton/cache/*"#),
     ("TORCHINDUCTOR_CACHE_DIR", "inductor", ""),
+    ("VLLM_CACHE_ROOT", "vllm", r#""$cache"/vllm/torch_compile_cache/*"#),
 ];
 const HF_HOME: &str = "HF_HOME";
 const HF_TOKEN_PATH: &str = "HF_TOKEN_PATH";

@@ -16,6 +16,7 @@ use crate::checkpoints;
 use crate::containers::PullRequester;
 use crate::fault::WorkerFailure;
 use crate::worker_blobs::{fetch_failure, parse_root_digest};
+use crate::worker_layout;
 
 /// Fast path: prepares a worker that needs only a directory, using a pooled one at the cost of one
 /// write and one rename. Returns `None`, having done nothing, if the worker needs more or the pool
@@ -116,7 +117,8 @@ async fn materialise_workspace(
     };
 
     if let Some(python) = &spec.python {
-        let environment = python_env::environment(ctx, job, python, &workspace).await?;
+        let model = prepared.model.as_deref();
+        let environment = python_env::environment(ctx, job, python, &workspace, model).await?;
         prepared.venv = Some(environment.path);
         prepared.built_environment = environment.built;
         prepared.source_dirs = environment.source_dirs;
@@ -175,8 +177,7 @@ async fn fetch_all(
     prepared.mounts = placed.mounts;
 
     if let Some(serve) = spec.serve.as_ref().filter(|serve| !serve.model_root.is_empty()) {
-        // `space` is the workspace's directory within the worker's.
-        let model = job.folder(&ctx.paths).join("space/model");
+        let model = job.folder(&ctx.paths).join(worker_layout::MODEL_DIR);
         let label = format!("model {} version {}", serve.model, serve.model_version);
         fetch(ctx, job, &label, &serve.model_root, &model).await?;
         prepared.model = Some(model);

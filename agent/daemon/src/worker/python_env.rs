@@ -1,7 +1,7 @@
 //! The step of a worker's preparation that provides its [Python environment](crate::python).
 
 use std::ops::ControlFlow;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,22 +16,27 @@ use super::{WorkerContext, WorkerHandle, cache_scope, secrets};
 use crate::fault::WorkerFailure;
 use crate::python::{
     ResolvedPythonEnv, apply_stage_settings, build_failure, cuda_mismatch, host_environment,
-    read_requirements, secret_names,
+    locate_requirements, read_requirements, secret_names,
 };
 
 /// Minimum interval between progress reports of a build.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Returns the environment that a stage requests, building it if necessary.
+/// Returns the environment that a stage requests, building it if necessary. `model` is the
+/// directory of the model that a replica serves.
 pub(super) async fn environment(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
     python: &Python,
     workspace: &Workspace,
+    model: Option<&Path>,
 ) -> Result<ResolvedPythonEnv, WorkerFailure> {
     let work_dir = workspace.work_dir();
     let mut environment = match python.venv.clone() {
-        venv if venv.is_empty() => from_cache(ctx, job, python, work_dir).await?,
+        venv if venv.is_empty() => {
+            let (python, root) = locate_requirements(python, work_dir, model)?;
+            from_cache(ctx, job, &python, root).await?
+        }
         venv => blocking(move || host_environment(&venv, &work_dir)).await??,
     };
 
@@ -54,14 +59,15 @@ fn refuse_or_warn(job: &WorkerHandle, problem: String) -> Result<String, WorkerF
     }
 }
 
+/// Provides the environment that the files in `root` describe.
 async fn from_cache(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
     python: &Python,
-    work_dir: PathBuf,
+    root: PathBuf,
 ) -> Result<ResolvedPythonEnv, WorkerFailure> {
-    let (owned_ctx, worker, python, code_dir) =
-        (ctx.clone(), job.clone(), python.clone(), work_dir.clone());
+    let (owned_ctx, worker, python, owned_root) =
+        (ctx.clone(), job.clone(), python.clone(), root.clone());
     let (environments, mut requirements) = blocking(move || -> Result<_, WorkerFailure> {
         let build_user = owned_ctx.stage_user(&worker);
         let users = &owned_ctx.config.stage_users;
@@ -69,7 +75,7 @@ async fn from_cache(
         let environments = owned_ctx.stores.environments.clone().with_build_user(build_user);
         // A fork's code gets a scope, which keeps its environment apart from those of other runs.
         let environments = environments.with_scope(cache_scope::open(&owned_ctx, &worker)?);
-        let mut requirements = read_requirements(&environments, &python, &code_dir)?;
+        let mut requirements = read_requirements(&environments, &python, &owned_root)?;
         apply_stage_settings(&mut requirements.spec, &python, &worker.spec());
         Ok((environments, requirements))
     })
@@ -100,8 +106,7 @@ async fn from_cache(
             built.activation.set(name, value);
         }
         // Do not join `.`, which would appear in the paths that Python prints.
-        let folder =
-            |source: String| if source == "." { work_dir.clone() } else { work_dir.join(source) };
+        let folder = |source: String| if source == "." { root.clone() } else { root.join(source) };
         let sources = requirements.source_dirs.into_iter().map(folder).collect();
         Ok(ResolvedPythonEnv {
             path: built.path.clone(),

@@ -57,6 +57,7 @@ fn process_keeps_the_operators_directories_without_their_token() {
         "TORCHINDUCTOR_CACHE_DIR=/project/inductor",
         "TORCH_HOME=/project/torch",
         "TRITON_CACHE_DIR=/project/triton",
+        "VLLM_CACHE_ROOT=/project/vllm",
     ];
     assert_eq!(operator.lines(&setup.variables), expected);
     assert!(
