@@ -24,6 +24,8 @@ const DIRECTORY_PREFIX: &str = "files in ";
 /// Maximum number of files listed individually to explain a cache miss. Even compressed, this many
 /// take up most of the size limit of a cache entry in the blob store.
 const FILES_MAX: usize = 15_000;
+/// Name of the component that holds `nodes` and `launch`, separated by a space.
+const NODES_COMPONENT: &str = "the number of nodes";
 
 /// All components of a cache key, by human-readable name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +99,9 @@ impl CacheKeyInputs {
                 (Some(old), Some(new)) if name.starts_with("parameter ") => {
                     format!("{name} ({old} → {new})")
                 }
+                (Some(old), Some(new)) if name == NODES_COMPONENT => {
+                    describe_gang_change(old, new).to_owned()
+                }
                 (Some(old), Some(_)) if old.ends_with(UNKNOWN_FINGERPRINT) => {
                     format!("{name} (previous contents unknown)")
                 }
@@ -105,6 +110,17 @@ impl CacheKeyInputs {
                 (_, None) => format!("{name} (gone)"),
             })
             .collect()
+    }
+}
+
+/// Names the part that differs between two values of [`NODES_COMPONENT`].
+fn describe_gang_change(old: &str, new: &str) -> &'static str {
+    let (old_nodes, old_launch) = old.split_once(' ').unwrap_or_default();
+    let (new_nodes, new_launch) = new.split_once(' ').unwrap_or_default();
+    match (old_nodes == new_nodes, old_launch == new_launch) {
+        (_, true) => NODES_COMPONENT,
+        (true, false) => "`launch`",
+        (false, false) => "the number of nodes and `launch`",
     }
 }
 
@@ -329,8 +345,7 @@ pub fn components(
         components.insert("the checkpoint path".to_owned(), checkpoint.path.clone());
     }
 
-    components
-        .insert("the number of nodes".to_owned(), format!("{} {:?}", stage.nodes, stage.launch));
+    components.insert(NODES_COMPONENT.to_owned(), format!("{} {:?}", stage.nodes, stage.launch));
     // Only the count matters: results are assumed to be the same on any kind of device.
     let devices = stage.resources.gpu.count;
     components.insert("the number of devices".to_owned(), devices.to_string());
@@ -415,6 +430,18 @@ mod tests {
         assert_eq!(before.mount_fingerprint(&input(false)), Some(Digest::of(b"x")));
         assert_eq!(before.mount_fingerprint(&input(true)), None, "it counts by something else now");
         assert_eq!(mount(false, None).mount_fingerprint(&input(false)), None);
+    }
+
+    #[test]
+    fn cache_miss_tells_a_new_launcher_from_a_new_number_of_nodes() {
+        let gang = |value: &str| CacheKeyInputs([(NODES_COMPONENT.into(), value.into())].into());
+        for (value, change) in [
+            ("2 Torchrun", "`launch`"),
+            ("3 PerGpu", "the number of nodes"),
+            ("3 Mpi", "the number of nodes and `launch`"),
+        ] {
+            assert_eq!(gang(value).describe_changes_since(&gang("2 PerGpu")), [change]);
+        }
     }
 
     #[test]
