@@ -78,12 +78,16 @@ fn describe_waiting_gate(state: &State, run: &Run, stage: &Stage) -> Option<Stri
     })
 }
 
-/// Describes the wait if `stage` has a rollout that goes on only when a user says so.
+/// Describes the wait if `stage` has a rollout that waits for a user or for evidence.
 fn describe_held_rollout(state: &State, run: &Run, stage: &Stage) -> Option<String> {
     let StageKind::Deploy(deploy) = &stage.kind else { return None };
     let task = state.stage_tasks(&run.project, &run.name, &stage.name).next()?;
     let revision = state.deployment(&run.project, &deploy.name)?.rolling_revision()?;
-    let is_held = revision.progress.paused_by.is_some() || revision.progress.awaits_approval;
+
+    let progress = &revision.progress;
+    let is_held = progress.paused_by.is_some()
+        || progress.awaits_approval
+        || progress.missing_evidence.is_some();
     (is_held && task.revision == Some(revision.number)).then(|| task.reason.clone())
 }
 

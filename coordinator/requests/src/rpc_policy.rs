@@ -338,6 +338,7 @@ pub static RPCS: &[RpcPolicy] = &[
     users("/runyard.v1.Models/ListDeployments", Viewer, RoleScope::Project).browser().stale_read(),
     users("/runyard.v1.Models/ListReleases", Viewer, RoleScope::Project).browser().stale_read(),
     users("/runyard.v1.Models/GetDeployment", Viewer, RoleScope::Project).browser().stale_read(),
+    users("/runyard.v1.Models/GetDeploymentTraffic", Viewer, RoleScope::Project).browser(),
     users("/runyard.v1.Models/Rollback", Operator, RoleScope::Project)
         .browser()
         .exempt_from_memory_limit()
@@ -350,6 +351,15 @@ pub static RPCS: &[RpcPolicy] = &[
         .subject_field(2)
         .audited()
         .audit_fields(&[AuditField::Text(3, "action"), AuditField::Text(4, "reason")]),
+    users("/runyard.v1.Models/ScaleDeployment", Operator, RoleScope::Project)
+        .browser()
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[AuditField::Number(3, "replicas")]),
+    users("/runyard.v1.Models/RestartDeployment", Operator, RoleScope::Project)
+        .browser()
+        .subject_field(2)
+        .audited(),
     users("/runyard.v1.Models/ListApiKeys", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/AddApiKey", Operator, RoleScope::Project)
         .subject_field(2)

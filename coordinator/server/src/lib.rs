@@ -26,6 +26,7 @@ mod controllers;
 mod health;
 mod metrics;
 mod mlflow;
+mod replica_readiness;
 mod stage_cache;
 mod startup;
 mod storage_roots;

@@ -1,5 +1,7 @@
 //! A test coordinator with real consensus, a real store and the routes, but no listener.
 
+mod deployments;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -35,6 +37,7 @@ use runyard_types::{ProjectName, RunName};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
+pub(crate) use self::deployments::{change_deployment, gateway_report, serving_fixture};
 use crate::api::runs::RunsService;
 use crate::cluster::blob_migration::BlobMigration;
 use crate::context::ServerContext;

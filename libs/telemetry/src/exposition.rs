@@ -62,17 +62,32 @@ impl MetricFamily<'_> {
         labels: &[(&str, &str)],
         histogram: &Histogram,
     ) -> &mut Self {
-        for (bound, count) in histogram.buckets() {
-            let bound = if bound.is_finite() { bound.to_string() } else { "+Inf".to_owned() };
-            let mut labels = labels.to_vec();
-            labels.push(("le", &bound));
-            self.write_line("_bucket", &labels, count as f64);
-        }
+        self.add_bucket_samples(labels, histogram.buckets());
         self.write_line("_sum", labels, histogram.sum_seconds()).write_line(
             "_count",
             labels,
             histogram.count() as f64,
         )
+    }
+
+    /// Adds the buckets and count of a histogram whose sum is unknown. `buckets` has each upper
+    /// bound in seconds with its cumulative count, and ends with an infinite bound.
+    pub fn add_histogram_without_sum(&mut self, labels: &[(&str, &str)], buckets: &[(f64, u64)]) {
+        self.add_bucket_samples(labels, buckets.iter().copied());
+        self.write_line("_count", labels, buckets.last().map_or(0, |(_, count)| *count) as f64);
+    }
+
+    fn add_bucket_samples(
+        &mut self,
+        labels: &[(&str, &str)],
+        buckets: impl Iterator<Item = (f64, u64)>,
+    ) {
+        for (bound, count) in buckets {
+            let bound = if bound.is_finite() { bound.to_string() } else { "+Inf".to_owned() };
+            let mut labels = labels.to_vec();
+            labels.push(("le", &bound));
+            self.write_line("_bucket", &labels, count as f64);
+        }
     }
 
     fn write_line(&mut self, suffix: &str, labels: &[(&str, &str)], value: f64) -> &mut Self {

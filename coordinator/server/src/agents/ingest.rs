@@ -14,6 +14,7 @@ use runyard_proto::agent::{NodeHealth, Phase, Report, WorkerReport};
 use runyard_proto::v1::Device;
 use runyard_requests::grpc_status;
 use runyard_state::{Command, SetHealth};
+use runyard_support::wall_ms;
 use runyard_types::NodeName;
 use tonic::Status;
 
@@ -80,6 +81,12 @@ pub(crate) async fn ingest(
     let devices = std::mem::take(&mut report.devices);
     if let Some(gateway) = report.gateway.take() {
         ctx.soft_state.set_replicas_in_use(node, gateway.replicas_in_use);
+    }
+    // Count before any wait. Overtaken by a newer session's report, this one would look like a
+    // restart of the gateway.
+    if !report.revisions.is_empty() {
+        let view = ctx.replicated.local_view();
+        ctx.counters.traffic.record(&view.state, node, &report.revisions, wall_ms());
     }
 
     // Device readings arrive from every node each second and need not wake the reconcilers, which

@@ -4,29 +4,37 @@ mod api_keys;
 mod deployment_view;
 pub(super) mod lineage;
 mod releases;
+mod replicas;
 mod rollout;
+#[cfg(test)]
+mod tests;
 mod versions;
 pub(crate) mod view;
+
+use std::sync::Arc;
 
 use runyard_leader::gate_promotion;
 use runyard_pipeline::StageKind;
 use runyard_proto::v1::models_server::Models;
 use runyard_proto::v1::{
     AddApiKeyRequest, AddModelRequest, AddModelResponse, ApiKeys, ApiKeysRequest,
-    ControlRolloutRequest, DecideGateRequest, Deployment, GateView, GetDeploymentRequest,
-    GetGateRequest, GetModelRequest, ListDeploymentsRequest, ListDeploymentsResponse,
-    ListModelsRequest, ListModelsResponse, ListReleasesRequest, ListReleasesResponse, Model,
-    ModelVersion, RemoveApiKeyRequest, RemoveDeploymentRequest, RemoveDeploymentResponse,
-    RollbackRequest, SetAliasRequest, UpdateModelRequest,
+    ControlRolloutRequest, DecideGateRequest, Deployment, DeploymentTraffic, GateView,
+    GetDeploymentRequest, GetGateRequest, GetModelRequest, ListDeploymentsRequest,
+    ListDeploymentsResponse, ListModelsRequest, ListModelsResponse, ListReleasesRequest,
+    ListReleasesResponse, Model, ModelVersion, RemoveApiKeyRequest, RemoveDeploymentRequest,
+    RemoveDeploymentResponse, RestartDeploymentRequest, RollbackRequest, ScaleDeploymentRequest,
+    SetAliasRequest, UpdateModelRequest,
 };
 use runyard_requests::auth::authentication;
 use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names::{self, ResolvedTarget};
 use runyard_requests::proposals::propose_idempotent;
-use runyard_state::entity::Task;
+use runyard_state::entity::{self, Task};
 use runyard_state::{
-    ApiKeyChange, ApproveGate, Command, RemoveDeployment, Rollback, SetAlias, State,
+    ApiKeyChange, ApproveGate, Command, DeploymentAction, RemoveDeployment, Rollback, SetAlias,
+    State,
 };
+use runyard_support::wall_ms;
 use runyard_types::AliasName;
 use tonic::{Request, Response, Status};
 
@@ -243,6 +251,17 @@ impl Models for ModelsService {
         self.deployment_response(&view.state, &request.project, &request.name)
     }
 
+    async fn get_deployment_traffic(
+        &self,
+        request: Request<GetDeploymentRequest>,
+    ) -> Result<Response<DeploymentTraffic>, Status> {
+        authentication::request_principal(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+        let deployment = find_deployment(&view.state, &request.project, &request.name)?;
+        Ok(Response::new(self.ctx.counters.traffic.last_day(deployment, wall_ms())))
+    }
+
     async fn list_releases(
         &self,
         request: Request<ListReleasesRequest>,
@@ -313,6 +332,25 @@ impl Models for ModelsService {
         )
     }
 
+    async fn scale_deployment(
+        &self,
+        request: Request<ScaleDeploymentRequest>,
+    ) -> Result<Response<Deployment>, Status> {
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+        let ScaleDeploymentRequest { project, deployment, replicas } = request.into_inner();
+        let action = DeploymentAction::Scale(replicas);
+        self.control_replicas(principal, &project, &deployment, action).await
+    }
+
+    async fn restart_deployment(
+        &self,
+        request: Request<RestartDeploymentRequest>,
+    ) -> Result<Response<Deployment>, Status> {
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+        let RestartDeploymentRequest { project, deployment } = request.into_inner();
+        self.control_replicas(principal, &project, &deployment, DeploymentAction::Restart).await
+    }
+
     async fn list_api_keys(
         &self,
         request: Request<ApiKeysRequest>,
@@ -359,16 +397,39 @@ impl ModelsService {
         project: &str,
         name: &str,
     ) -> Result<Response<Deployment>, Status> {
-        let project = names::parse_project(project)?;
-        let name = names::parse_deployment(name)?;
-
-        let deployment =
-            state.deployment(&project, &name).filter(|deployment| !deployment.is_removed());
-        let deployment = deployment.ok_or_else(|| {
-            Status::not_found(format!(
-                "deployment `{name}` not found; list deployments with `runyard deploy ls`"
-            ))
-        })?;
+        let deployment = find_deployment(state, project, name)?;
         Ok(Response::new(deployment_view::deployment(&self.ctx, state, deployment)))
     }
+
+    async fn control_replicas(
+        &self,
+        principal: authentication::Principal,
+        project: &str,
+        name: &str,
+        action: DeploymentAction,
+    ) -> Result<Response<Deployment>, Status> {
+        let warning = replicas::control(&self.ctx, principal, project, name, action).await?;
+
+        let view = self.ctx.replicated.local_view();
+        let mut response = self.deployment_response(&view.state, project, name)?;
+        response.get_mut().warnings.extend(warning);
+        Ok(response)
+    }
+}
+
+fn find_deployment<'a>(
+    state: &'a State,
+    project: &str,
+    name: &str,
+) -> Result<&'a Arc<entity::Deployment>, Status> {
+    let project = names::parse_project(project)?;
+    let name = names::parse_deployment(name)?;
+
+    let deployment =
+        state.deployment(&project, &name).filter(|deployment| !deployment.is_removed());
+    deployment.ok_or_else(|| {
+        Status::not_found(format!(
+            "deployment `{name}` not found; list deployments with `runyard deploy ls`"
+        ))
+    })
 }

@@ -3,6 +3,7 @@
 
 mod data_trigger;
 mod decide_stage;
+mod deploy_notes;
 mod diagnosis;
 mod events;
 mod exclusive;

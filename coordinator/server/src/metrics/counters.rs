@@ -13,6 +13,7 @@ use runyard_types::{AttemptKey, Cause, Outcome, Parent, TaskKey, TimestampMs};
 use tokio_util::sync::CancellationToken;
 
 use super::collection::CollectionMetrics;
+use super::traffic::TrafficMeter;
 use crate::stage_cache;
 
 /// Minimum interval between counts. Events stay in the state for much longer than this.
@@ -33,6 +34,8 @@ pub(crate) struct EventCounters {
     pub(crate) latency: Arc<LatencyMetrics>,
     /// The garbage collections of the blob store.
     pub(crate) collections: CollectionMetrics,
+    /// The requests to deployments.
+    pub(crate) traffic: Arc<TrafficMeter>,
 }
 
 #[derive(Debug, Default)]

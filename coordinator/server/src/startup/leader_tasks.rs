@@ -5,6 +5,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use runyard_state::entity::TokenKind;
 use runyard_state::{Command, CreateToken};
+use runyard_support::wall_ms;
 use runyard_tracking::TrackingStore;
 use runyard_transport::task;
 use runyard_types::Digest;
@@ -15,6 +16,7 @@ use super::base_context::BaseContext;
 use super::routes::routes;
 use crate::cluster::versions;
 use crate::context::ServerContext;
+use crate::metrics::traffic;
 use crate::{ci, controllers};
 
 /// Starts the leader's work, which runs until `term_stop` is cancelled. Returns the router for users and
@@ -40,6 +42,15 @@ pub(super) async fn start_leader_tasks(
         term_stop.clone(),
     );
     drop(task::spawn("tracking", tracker.track_future(hold_tracking)));
+
+    ctx.counters.traffic.begin_term(wall_ms());
+    let store_traffic = traffic::history_file::run(
+        Arc::clone(&ctx.counters.traffic),
+        ctx.replicated.clone(),
+        Arc::clone(&ctx.store),
+        term_stop.clone(),
+    );
+    drop(task::spawn("traffic history", tracker.track_future(store_traffic)));
 
     routes(ctx, base)
 }

@@ -4,6 +4,8 @@
 //! are thus never counted twice, or reported by a coordinator that has long been partitioned from
 //! the others.
 
+mod deployments;
+
 use std::collections::BTreeMap;
 
 use axum::extract::{Query, State};
@@ -76,6 +78,8 @@ fn encode_cluster(
     encode_queue(ctx, state, encoder);
     encode_fleet(state, encoder);
     encode_connectivity(ctx, state, encoder);
+    deployments::encode_traffic(ctx, encoder);
+    deployments::encode_replicas(ctx, state, encoder);
 
     let gpu_metrics = gpus(ctx, state);
     runyard_telemetry::encode_gpu_metrics(&gpu_metrics, encoder);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_leader::routes::{replica_address, running_attempt};
+use runyard_leader::routes::replica_address;
 use runyard_pipeline::git_requirements::without_credentials;
 use runyard_proto::agent::RevisionReport;
 use runyard_proto::v1;
@@ -11,6 +11,7 @@ use runyard_state::entity::{Deployment, Revision, RevisionState, Task};
 use runyard_types::{DurationMs, Protocol};
 
 use crate::context::ServerContext;
+use crate::replica_readiness;
 
 pub(super) fn deployment(
     ctx: &ServerContext,
@@ -35,7 +36,8 @@ pub(super) fn deployment(
         Vec::new()
     } else {
         let gateway_urls = state.nodes.values().filter_map(|node| node.gateway_url());
-        gateway_urls.map(|url| format!("{url}/{}/", deployment.name)).collect()
+        let path = state.deployment_path(&deployment.project, &deployment.name);
+        gateway_urls.map(|url| format!("{url}/{path}/")).collect()
     };
 
     v1::Deployment {
@@ -71,6 +73,7 @@ pub(super) fn deployment(
             }
         }),
         requires_key: deployment.api_keys.is_some(),
+        warnings: Vec::new(),
     }
 }
 
@@ -84,29 +87,40 @@ fn rollout(deployment: &Deployment, revision: &Revision, now: DurationMs) -> v1:
         approval: step.approval.map(|role| role.as_str().to_owned()).unwrap_or_default(),
     });
 
-    let current_step = revision.step();
-    let held_ms = now.0.saturating_sub(revision.state_since.0);
+    // A step's hold starts once the revision has the replicas for its weight.
+    let held_ms = if revision.is_below_target_weight() {
+        0
+    } else {
+        now.0.saturating_sub(revision.state_since.0)
+    };
+    let missing_evidence = revision.progress.missing_evidence.as_ref();
+
     v1::Rollout {
         revision: revision.number,
         steps: steps.collect(),
-        // Counted from 1, with 0 outside of a step.
-        step: current_step.map_or(0, |_| revision.progress.step + 1),
-        hold_left_ms: current_step.map_or(0, |step| step.hold.0.saturating_sub(held_ms)),
+        // Counted from 1. It is 0 while the revision starts, and one more than the number of steps
+        // while the remaining replicas are replaced.
+        step: if revision.state == RevisionState::Canary { revision.progress.step + 1 } else { 0 },
+        hold_left_ms: revision.step().map_or(0, |step| step.hold.0.saturating_sub(held_ms)),
         paused_by: revision.progress.paused_by.clone().unwrap_or_default(),
         awaits_approval: revision.progress.awaits_approval,
         status: deployment.describe_rollout().unwrap_or_default(),
+        held_reason: missing_evidence.map(|missing| missing.reason.clone()).unwrap_or_default(),
     }
 }
 
 /// Returns each signal that gateways watch for a regression, as reported by the gateway with the
-/// most evidence of one.
+/// most evidence of one. A signal is blind only if no gateway has a usable sample.
 fn signals(reports: &[RevisionReport]) -> Vec<v1::WatchSignal> {
+    let rank = |signal: &v1::WatchSignal| {
+        let is_blind = !signal.blind_reason.is_empty();
+        (signal.evidence, if is_blind { 0 } else { signal.samples }, is_blind)
+    };
+
     let mut strongest: Vec<v1::WatchSignal> = Vec::new();
     for signal in reports.iter().flat_map(|report| &report.signals) {
         match strongest.iter_mut().find(|best| best.name == signal.name) {
-            Some(best) if (signal.evidence, signal.samples) > (best.evidence, best.samples) => {
-                best.clone_from(signal);
-            }
+            Some(best) if rank(signal) > rank(best) => best.clone_from(signal),
             Some(_) => {}
             None => strongest.push(signal.clone()),
         }
@@ -122,20 +136,19 @@ fn revision(
 ) -> v1::Revision {
     let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
     let reports = ctx.soft_state.revision_reports(&key);
-    let is_ready =
-        revision.spec.protocol == Protocol::None || reports.iter().any(|report| report.ready);
-    let current_reports = if revision.state.wants_replicas() { reports.as_slice() } else { &[] };
-
-    let mut latency_histogram = BTreeMap::<u32, u64>::new();
-    for (bound, count) in reports.iter().flat_map(|report| &report.latency_ms) {
-        let sum = latency_histogram.entry(*bound).or_default();
-        *sum = sum.saturating_add(*count);
-    }
+    let connected_reports = ctx.counters.traffic.current_reports(&ctx.soft_state, &key);
+    let is_live = revision.state.wants_replicas();
+    let live_reports = if is_live { reports.as_slice() } else { &[] };
+    let replicas = || state.replicas(&deployment.project, &deployment.name, revision.number);
 
     v1::Revision {
         number: revision.number,
         model: revision.spec.model.to_string(),
-        latency_ms: latency_histogram,
+        latency_ms: sum_by_key(reports.iter().flat_map(|report| &report.latency_ms)),
+        outcomes: sum_by_key(reports.iter().flat_map(|report| &report.outcomes)),
+        unproven: is_live && revision.progress.is_unproven,
+        wanted_replicas: if is_live { revision.wanted_replicas() } else { 0 },
+        replicas_to_restart: replicas().filter(|task| revision.must_restart(task)).count() as u32,
         model_version: revision.spec.model_version,
         commit: state
             .release_of(&deployment.project, revision)
@@ -145,8 +158,8 @@ fn revision(
         code_root: revision.spec.code_root.map(|root| root.to_string()).unwrap_or_default(),
         state: revision.state.as_str().to_owned(),
         weight_permille: deployment.weight_of(revision),
-        signals: signals(current_reports),
-        concurrency: current_reports
+        signals: signals(live_reports),
+        concurrency: live_reports
             .iter()
             .map(|report| report.concurrency)
             .fold(0, u32::saturating_add),
@@ -156,16 +169,18 @@ fn revision(
             action: alarm.action.clone(),
             at_ms: alarm.at.0,
         }),
-        autoscaling: revision.spec.options.autoscale.map(|rule| v1::Autoscaling {
+        autoscaling: revision.autoscale().map(|rule| v1::Autoscaling {
             min: rule.min,
             max: rule.max,
             target_concurrency: rule.target_concurrency,
             replicas: revision.wanted_replicas(),
         }),
-        replicas: state
-            .replicas(&deployment.project, &deployment.name, revision.number)
+        replicas: replicas()
             .filter(|task| revision.wants_replica(task) || !task.state.is_final())
-            .map(|task| replica(state, task, is_ready && revision.has_passed_ready_check(task)))
+            .map(|task| {
+                let is_ready = replica_readiness::is_ready(revision, task, &connected_reports);
+                replica(state, task, is_ready)
+            })
             .collect(),
         requests: reports.iter().map(|report| report.requests).sum::<u64>().max(revision.requests),
         errors: reports.iter().map(|report| report.errors).sum::<u64>().max(revision.errors),
@@ -187,6 +202,17 @@ fn revision(
     }
 }
 
+fn sum_by_key<'a, K: Ord + Clone + 'a>(
+    counts: impl Iterator<Item = (&'a K, &'a u64)>,
+) -> BTreeMap<K, u64> {
+    let mut sums = BTreeMap::<K, u64>::new();
+    for (key, count) in counts {
+        let sum = sums.entry(key.clone()).or_default();
+        *sum = sum.saturating_add(*count);
+    }
+    sums
+}
+
 fn replica(state: &State, task: &Task, is_ready: bool) -> v1::Replica {
     let worker = task.attempts.last().and_then(|attempt| attempt.workers.first());
     let address = task.attempts.last().and_then(|attempt| replica_address(state, attempt));
@@ -194,7 +220,7 @@ fn replica(state: &State, task: &Task, is_ready: bool) -> v1::Replica {
         task: task.key.to_string(),
         node: worker.map(|worker| worker.node.to_string()).unwrap_or_default(),
         address: address.unwrap_or_default(),
-        ready: is_ready && running_attempt(task).is_some(),
+        ready: is_ready,
         state: task.state.as_str().to_owned(),
     }
 }

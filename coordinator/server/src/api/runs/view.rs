@@ -20,7 +20,7 @@ use runyard_state::entity::{
 };
 use runyard_types::{AttemptKey, Cause, Outcome, TimestampMs, WorkerKey};
 
-use super::{diagnosis, exclusive, expiry};
+use super::{deploy_notes, diagnosis, exclusive, expiry};
 use crate::api::sweeps;
 
 /// Returns a run with all of its details.
@@ -137,6 +137,10 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
             (None, Some(attempt)) if attempt.is_prefetched() => describe_prefetch_wait(attempt),
             (None, _) => {
                 exclusive::describe_unreachable_attempt(state, soft_state.timeouts(), task)
+                    .or_else(|| {
+                        let note = deploy_notes::unproven_note(state, task)?;
+                        Some(format!("{}, {note}", task.reason))
+                    })
                     .unwrap_or_else(|| task.reason.clone())
             }
         },
@@ -144,6 +148,7 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
         ended_ms: task.ended_at.map_or(0, |at| at.0),
         summary: task.result.summary.clone(),
         warning: diagnosis::hang_warning(task)
+            .or_else(|| deploy_notes::rollout_warning(state, task))
             .or_else(|| {
                 checkpoint_warning(state, soft_state, task, last_attempt?)
                     .or_else(|| describe_idle_devices(last_attempt?))

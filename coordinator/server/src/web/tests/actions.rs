@@ -12,13 +12,15 @@ use super::*;
 use crate::api::fleet::FleetService;
 
 /// The methods that change something, with a role that is too low and the lowest that is enough.
-const ACTIONS: [(&str, Role, Role); 7] = [
+const ACTIONS: [(&str, Role, Role); 9] = [
     ("Runs/Cancel", Role::Viewer, Role::Submitter),
     ("Runs/Retry", Role::Viewer, Role::Submitter),
     ("Runs/DecideStage", Role::Viewer, Role::Submitter),
     ("Models/ControlRollout", Role::Viewer, Role::Submitter),
     ("Models/DecideGate", Role::Submitter, Role::Operator),
     ("Models/Rollback", Role::Submitter, Role::Operator),
+    ("Models/ScaleDeployment", Role::Submitter, Role::Operator),
+    ("Models/RestartDeployment", Role::Submitter, Role::Operator),
     ("Repositories/ApproveRun", Role::Submitter, Role::Operator),
 ];
 

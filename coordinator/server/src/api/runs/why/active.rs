@@ -4,7 +4,7 @@ use runyard_leader::liveness::replaceable_at;
 use runyard_leader::node_timeouts::NodeTimeouts;
 use runyard_proto::v1::WhyResponse;
 use runyard_state::State;
-use runyard_state::entity::{Attempt, Liveness, Node, Task, TaskState, WorkerPhase};
+use runyard_state::entity::{Attempt, Liveness, Node, RevisionState, Task, TaskState, WorkerPhase};
 use runyard_support::format_rfc3339;
 use runyard_types::{AttemptKey, DeploymentName, Parent, TimestampMs, WorkerKey};
 
@@ -92,11 +92,12 @@ fn explain_rollout(
     let revision = deployment.and_then(|deployment| deployment.revision(number));
     let revision_state = revision.map_or("gone", |revision| revision.state.as_str());
 
-    if revision
-        .is_some_and(|revision| revision.step().is_some() || revision.progress.paused_by.is_some())
-        && let Some(status) = deployment.and_then(|deployment| deployment.describe_rollout())
+    if revision.is_some_and(|revision| {
+        revision.state == RevisionState::Canary || revision.progress.paused_by.is_some()
+    }) && let Some(status) = deployment.and_then(|deployment| deployment.describe_rollout())
     {
         response.sentence = format!("{name} {status}");
+        response.next = format!("runyard deploy get {name}");
         return;
     }
 

@@ -9,6 +9,7 @@ use runyard_state::entity::{Attempt, GateDecision, Task, TaskState};
 use runyard_types::{AttemptKey, ExitReport, Parent, WorkerKey};
 
 use super::describe_wedged_worker;
+use crate::api::runs::deploy_notes;
 
 /// Returns the task that determined the outcome of these finished tasks: the first to fail, else
 /// the first to be cancelled, else the one that tells why nothing was deployed, else the
@@ -42,6 +43,9 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
     response.sentence = describe_outcome(state, task);
     if let Some(reason) = not_promoted_reason(state, task) {
         response.sentence.push_str(&format!("\nnot promoted: {reason}"));
+    }
+    if let Some(note) = deploy_notes::unproven_note(state, task) {
+        response.sentence.push_str(&format!("\nits revision is {note}"));
     }
     if is_overtaken(task) {
         response.sentence.push_str(

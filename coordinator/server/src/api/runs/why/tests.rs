@@ -4,11 +4,13 @@ mod sharing;
 
 use runyard_state::entity::{Quota, Role};
 use runyard_state::{
-    Command, Preempt, ReportWorkers, Resolution, ResolveTasks, STATE_VERSION, SetQuota, WorkerStep,
+    Command, Preempt, ReportWorkers, Resolution, ResolveTasks, RevisionStep, STATE_VERSION,
+    SetQuota, WorkerStep,
 };
 use runyard_test_state::{StateFixture, task};
 
 use super::*;
+use crate::testing::change_deployment;
 
 fn ask(env: &StateFixture, target: &str) -> WhyResponse {
     let request = WhyRequest { project: String::new(), target: target.into() };
@@ -42,6 +44,33 @@ fn why_explains_unschedulable_deploy_stage_by_its_replica() {
     }
     let sentence = ask(&env, "big-1").sentence;
     assert!(sentence.starts_with("digits revision 1 is starting; replica"), "{sentence}");
+}
+
+#[test]
+fn deploy_task_shows_its_deployments_warning_and_that_its_revision_is_unproven() {
+    let mut env = StateFixture::new();
+    env.model();
+    env.deploy(0, None);
+    env.advance(1, RevisionStep::Serving);
+    env.submit(
+        "version: 1\nname: big\nstages: { serve: { deploy: { name: digits, model: digits@1, run: x } } }\n",
+    );
+    let items = vec![(task("big-1/serve"), Resolution::Begin { inputs: Vec::new() })];
+    env.ok(Command::ResolveTasks(ResolveTasks { items }));
+    env.deploy(0, Some("big-1/serve"));
+    change_deployment(&mut env, |deployment| deployment.revisions[1].progress.is_unproven = true);
+
+    env.state.version = STATE_VERSION;
+    env.advance(2, RevisionStep::MakeRoom);
+    env.advance(2, RevisionStep::Serving);
+
+    let run = env.state.runs.values().next().expect("a run");
+    let view = crate::api::runs::view::run(&env.state, &LeaderSoftState::new(), run);
+    let shown = &view.stages[0].tasks[0];
+    assert!(shown.warning.starts_with("digits revision 2: there is no room beside"), "{shown:?}");
+    assert!(shown.reason.contains(", unproven until"), "{shown:?}");
+    let sentence = ask(&env, "big-1").sentence;
+    assert!(sentence.contains("its revision is unproven until"), "{sentence}");
 }
 
 #[test]

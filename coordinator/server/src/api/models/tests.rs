@@ -1,0 +1,181 @@
+//! Tests scaling and restarting, and what users see of a deployment.
+
+use runyard_proto::agent::{ReplicaHealth, Report, RevisionReport};
+use runyard_proto::v1::WatchSignal;
+use runyard_state::entity::{MissingEvidence, RevisionState};
+use runyard_test_state::StateFixture;
+use runyard_types::NodeName;
+use tonic::Code;
+
+use super::*;
+use crate::agents::ingest::ingest;
+use crate::testing::{TestServer, change_deployment, gateway_report, serving_fixture};
+
+async fn start(env: StateFixture) -> (TestServer, ModelsService) {
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = TestServer::start_with_state(env.state, dir).await;
+    let models = ModelsService::new(server.ctx.clone());
+    (server, models)
+}
+
+fn digits() -> GetDeploymentRequest {
+    GetDeploymentRequest { project: String::new(), name: "digits".into() }
+}
+
+async fn get(server: &TestServer, models: &ModelsService) -> Deployment {
+    models.get_deployment(server.request(digits())).await.expect("it exists").into_inner()
+}
+
+/// Opens a session of `node` and sends a report in it. Returns the session's ID.
+async fn report(server: &TestServer, node: &str, report: RevisionReport) -> u64 {
+    let node: NodeName = node.parse().expect("a name");
+    let (sender, _) = tokio::sync::mpsc::channel(1);
+    let session = server.ctx.soft_state.open_session(&node, sender, Default::default());
+
+    let report = Report { revisions: vec![report], ..Default::default() };
+    ingest(&server.ctx.report_context(), &node, report).await;
+    session
+}
+
+#[tokio::test]
+async fn scale_and_restart_warn_when_there_is_no_room() {
+    let (server, models) = start(serving_fixture()).await;
+    let scale = async |name: &str, replicas| {
+        let request =
+            ScaleDeploymentRequest { project: String::new(), deployment: name.into(), replicas };
+        models.scale_deployment(server.request(request)).await.map(Response::into_inner)
+    };
+
+    let restart = RestartDeploymentRequest { project: String::new(), deployment: "digits".into() };
+    let restarted = models.restart_deployment(server.request(restart)).await.expect("accepted");
+    let restarted = restarted.into_inner();
+    assert_eq!(restarted.revisions[0].replicas_to_restart, 1);
+    assert!(restarted.warnings[0].contains("is down until its only replica"), "{restarted:?}");
+
+    assert_eq!(scale("digits", 1).await.expect("accepted").warnings, [""; 0]);
+    let scaled = scale("digits", 3).await.expect("accepted");
+    assert_eq!((scaled.revisions[0].wanted_replicas, scaled.revisions[0].replicas.len()), (3, 3));
+    assert!(scaled.warnings[0].contains("no room for all 3 replicas"), "{scaled:?}");
+    assert_eq!(get(&server, &models).await.warnings, [""; 0]);
+
+    for (name, replicas, code) in [
+        ("digits", 0, Code::InvalidArgument),
+        ("digits", u32::MAX, Code::InvalidArgument),
+        ("other", 1, Code::NotFound),
+    ] {
+        assert_eq!(scale(name, replicas).await.expect_err("refused").code(), code, "{replicas}");
+    }
+}
+
+#[tokio::test]
+async fn replica_is_ready_only_in_the_rotation_of_a_connected_gateway() {
+    let (server, models) = start(serving_fixture()).await;
+    let assert_ready = async |expected: bool| {
+        assert_eq!(get(&server, &models).await.revisions[0].replicas[0].ready, expected);
+        let labels = r#"{project="default",deployment="digits",revision="1"}"#;
+        let sample = format!("runyard_deployment_ready_replicas{labels} {}\n", u8::from(expected));
+        let metrics = server.get("/metrics").await.text;
+        assert!(metrics.contains(&sample), "{metrics}");
+    };
+
+    for (attempt, ready, expected) in [(1, true, true), (1, false, false), (2, true, false)] {
+        let task = "digits@1/replica[0]".into();
+        let replicas = vec![ReplicaHealth { task, attempt, ready, ..Default::default() }];
+        report(&server, "n1", RevisionReport { replicas, ..gateway_report(0, 0) }).await;
+        assert_ready(expected).await;
+    }
+
+    // A gateway of release 0.2.0 lists no replicas.
+    let session = report(&server, "n1", gateway_report(0, 0)).await;
+    assert_ready(true).await;
+    server.ctx.soft_state.close_session(&"n1".parse().expect("a name"), session);
+    assert_ready(false).await;
+}
+
+#[tokio::test]
+async fn outcomes_of_all_gateways_reach_the_view_the_history_and_the_metrics() {
+    let (server, models) = start(serving_fixture()).await;
+    report(&server, "n1", gateway_report(3, 1)).await;
+    report(&server, "n2", gateway_report(4, 84)).await;
+
+    let outcomes = get(&server, &models).await.revisions.remove(0).outcomes;
+    assert_eq!((outcomes["success"], outcomes["client_error"]), (7, 85));
+    let traffic = models.get_deployment_traffic(server.request(digits())).await.expect("found");
+    let samples = traffic.into_inner().samples;
+    assert_eq!(samples.iter().map(|sample| sample.outcomes["client_error"]).sum::<u64>(), 85);
+
+    let metrics = server.get("/metrics").await.text;
+    for (name, more_labels, value) in [
+        ("requests_total", "", 92),
+        ("outcomes_total", r#",outcome="client_error""#, 85),
+        ("outcomes_total", r#",outcome="server_error""#, 0),
+        ("first_byte_seconds_bucket", r#",le="0.002""#, 0),
+        ("first_byte_seconds_bucket", r#",le="0.005""#, 7),
+        ("first_byte_seconds_bucket", r#",le="+Inf""#, 7),
+        ("first_byte_seconds_count", "", 7),
+        ("wanted_replicas", "", 1),
+    ] {
+        let labels = format!(r#"project="default",deployment="digits",revision="1"{more_labels}"#);
+        let sample = format!("runyard_deployment_{name}{{{labels}}} {value}\n");
+        assert!(metrics.contains(&sample), "{sample} is missing in {metrics}");
+    }
+}
+
+#[tokio::test]
+async fn signal_is_blind_only_while_no_gateway_has_a_sample() {
+    let (server, models) = start(serving_fixture()).await;
+    for (node, samples, reason, shown) in
+        [("a", 0, "", ""), ("b", 0, "no JSON", "no JSON"), ("c", 1, "", "")]
+    {
+        let signal = WatchSignal { samples, blind_reason: reason.into(), ..Default::default() };
+        report(&server, node, RevisionReport { signals: vec![signal], ..gateway_report(1, 0) })
+            .await;
+        assert_eq!(get(&server, &models).await.revisions[0].signals[0].blind_reason, shown);
+    }
+}
+
+#[tokio::test]
+async fn rollout_shows_its_hold_and_can_be_promoted_past_its_last_step() {
+    for (step, held_reason) in [(0, "too few requests"), (1, "")] {
+        let mut env = serving_fixture();
+        env.deploy(1, None);
+        change_deployment(&mut env, |deployment| {
+            let canary = &mut deployment.revisions[1];
+            canary.state = RevisionState::Canary;
+            canary.spec.canary_permille = 50;
+            canary.progress.step = step;
+            canary.progress.is_unproven = true;
+            canary.progress.missing_evidence = (step == 0)
+                .then(|| MissingEvidence { reason: held_reason.into(), is_blind: false });
+        });
+        let (server, models) = start(env).await;
+
+        let shown = get(&server, &models).await;
+        let rollout = shown.rollout.expect("a rollout");
+        assert_eq!((rollout.step, rollout.steps.len()), (step + 1, 1));
+        assert_eq!(rollout.held_reason, held_reason);
+        assert_eq!((shown.revisions[0].unproven, shown.revisions[1].unproven), (false, true));
+
+        let promote = ControlRolloutRequest {
+            deployment: "digits".into(),
+            action: "promote".into(),
+            revision: 2,
+            step: rollout.step,
+            ..Default::default()
+        };
+        let promoted = models.control_rollout(server.request(promote)).await.expect("accepted");
+        assert_eq!(promoted.into_inner().serving_revision, 2);
+    }
+}
+
+#[tokio::test]
+async fn address_names_the_project_if_another_had_the_name_first() {
+    let mut env = serving_fixture();
+    let mut node = entity::Node::clone(env.state.nodes.values().next().expect("a node"));
+    node.gateway = "10.0.0.1:8080".into();
+    env.state.nodes.insert_mut(node.name.clone(), node.into());
+    change_deployment(&mut env, |deployment| deployment.needs_project_in_url = true);
+
+    let (server, models) = start(env).await;
+    assert_eq!(get(&server, &models).await.addresses, ["http://10.0.0.1:8080/digits@default/"]);
+}
