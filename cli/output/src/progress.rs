@@ -219,7 +219,9 @@ impl StageProgressBars {
     /// user can still act on it, for example before work without checkpoints is lost.
     fn warn_of_running_tasks(&mut self, run: &v1::Run) {
         for stage in &run.stages {
-            for task in stage.tasks.iter().filter(|task| task.state == "running") {
+            // A short rollout can warn and end between two updates.
+            let is_deploy = stage.kind == "deploy";
+            for task in stage.tasks.iter().filter(|task| is_deploy || task.state == "running") {
                 if !task.warning.is_empty()
                     && self.shown_warnings.insert((stage.name.clone(), task.warning.clone()))
                 {

@@ -2,6 +2,7 @@
 
 mod model_version;
 mod node;
+mod outcomes;
 mod rollout;
 mod run_view;
 mod serving;
@@ -12,6 +13,7 @@ pub(crate) use model_version::{
     ModelVersionView, outdated_field, pending_alias_suffix, version_cell,
 };
 pub(crate) use node::NodeView;
+pub(crate) use outcomes::success_cell;
 pub(crate) use run_view::{RunView, short_commit};
 pub(crate) use serving::{DeploymentView, ModelView, describe_failed_rollout};
 pub(crate) use sweep::task_rows;

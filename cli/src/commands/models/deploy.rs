@@ -1,6 +1,7 @@
-//! `runyard deploy`: shows and removes deployments, and controls their rollouts and keys.
+//! `runyard deploy`: shows and removes deployments, and controls their rollouts, replicas and keys.
 
 mod keys;
+mod replicas;
 mod rollout;
 mod unserved_alias;
 
@@ -10,7 +11,7 @@ use runyard_output::{Cell, Column, RenderOptions, Table, escape_controls};
 use runyard_proto::v1;
 use serde_json::json;
 
-use crate::commands::inspect::describe::{DeploymentView, describe_failed_rollout};
+use crate::commands::inspect::describe::{DeploymentView, describe_failed_rollout, success_cell};
 use crate::commands::list::{IndexedList, ListItem};
 
 /// Arguments of `runyard deploy`.
@@ -41,6 +42,19 @@ enum DeployCommand {
     Pause(rollout::Target),
     /// Let a paused rollout continue
     Resume(rollout::Target),
+    /// Change the number of replicas, until `replicas` changes in the pipeline file
+    Scale {
+        /// Deployment name
+        name: String,
+        /// Number of replicas
+        #[arg(value_name = "N")]
+        replicas: u32,
+    },
+    /// Replace the replicas one at a time; where there is room, the new one is ready first
+    Restart {
+        /// Deployment name
+        name: String,
+    },
     /// Manage the API keys with which clients call a deployment
     #[command(subcommand)]
     Keys(keys::KeysCommand),
@@ -77,6 +91,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         DeployCommand::Pause(target) => rollout::control(env, &client, target, "pause").await?,
         DeployCommand::Resume(target) => rollout::control(env, &client, target, "resume").await?,
+        DeployCommand::Scale { name, replicas } => {
+            replicas::scale(env, &client, &name, replicas).await?;
+        }
+        DeployCommand::Restart { name } => replicas::restart(env, &client, &name).await?,
         DeployCommand::Keys(command) => Box::pin(keys::run(env, &client, command)).await?,
         DeployCommand::Rm { name } => {
             env.confirm(&format!("stop serving {name} and delete its revisions?"))?;
@@ -138,6 +156,7 @@ impl ListItem for v1::Deployment {
             Column::new("ERRORS"),
             Column::new("LAST ROLLOUT"),
             Column::new("ADDRESS"),
+            Column::new("SUCCESS"),
         ];
 
         let mut table =
@@ -149,11 +168,9 @@ impl ListItem for v1::Deployment {
                 .find(|revision| revision.number == deployment.serving_revision);
             let model =
                 serving.map(|revision| format!("{}@{}", deployment.model, revision.model_version));
-            let wait_note =
-                if deployment.waiting_release.is_some() { "a release waits" } else { "" };
             table.row([
                 Cell::new(&deployment.name),
-                Cell::state_with_details(&deployment.state, wait_note),
+                Cell::state_with_details(&deployment.state, &state_details(deployment, serving)),
                 Cell::new(match deployment.serving_revision {
                     // No revision is serving.
                     0 => String::new(),
@@ -166,8 +183,39 @@ impl ListItem for v1::Deployment {
                 Cell::new(deployment.revisions.iter().map(|revision| revision.errors).sum::<u64>()),
                 Cell::new(describe_failed_rollout(deployment).unwrap_or_default()),
                 Cell::new(deployment.addresses.join(",")),
+                serving.map(success_cell).unwrap_or_default(),
             ]);
         }
         table
+    }
+}
+
+/// Returns what qualifies a deployment's state in a list.
+fn state_details(deployment: &v1::Deployment, serving: Option<&v1::Revision>) -> String {
+    let rollout = deployment.rollout.as_ref();
+    let details = [
+        (deployment.waiting_release.is_some(), "a release waits"),
+        (rollout.is_some_and(|rollout| !rollout.held_reason.is_empty()), "waits for evidence"),
+        (rollout.is_none() && serving.is_some_and(|serving| serving.unproven), "unproven"),
+        (serving.is_some_and(|serving| serving.replicas_to_restart > 0), "restarting"),
+    ];
+
+    let details = details.into_iter().filter_map(|(applies, text)| applies.then_some(text));
+    details.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_marks_unproven_and_held_deployments() {
+        let serving = v1::Revision { unproven: true, replicas_to_restart: 1, ..Default::default() };
+        let mut deployment = v1::Deployment::default();
+        assert_eq!(state_details(&deployment, None), "");
+        assert_eq!(state_details(&deployment, Some(&serving)), "unproven, restarting");
+
+        deployment.rollout = Some(v1::Rollout { held_reason: "few".into(), ..Default::default() });
+        assert_eq!(state_details(&deployment, None), "waits for evidence");
     }
 }

@@ -1,4 +1,4 @@
-//! The parts of a deployment's view that describe its rollout, watch and autoscaling.
+//! The parts of a deployment's view that describe its rollout, watch and scaling.
 //!
 //! The watch runs statistical tests on a revision's live traffic, one per signal, such as the error
 //! rate. A step's hold is the minimum time that the rollout stays at that step.
@@ -54,6 +54,22 @@ pub(super) fn describe_autoscaling(deployment: &v1::Deployment) -> Option<String
     ))
 }
 
+pub(super) fn describe_unproven(deployment: &v1::Deployment) -> Option<String> {
+    let serving = revision(deployment, deployment.serving_revision).filter(|it| it.unproven)?;
+    let has_predecessor = (deployment.revisions.iter())
+        .any(|other| other.number < serving.number && matches!(&*other.state, "warm" | "retired"));
+
+    let consequence = if has_predecessor { ", so any alarm rolls it back" } else { "" };
+    Some(format!("revision {} has yet to answer enough requests well{consequence}", serving.number))
+}
+
+pub(super) fn describe_restart(deployment: &v1::Deployment) -> Option<String> {
+    let serving = revision(deployment, deployment.serving_revision)?;
+    let v1::Revision { replicas_to_restart, wanted_replicas, .. } = serving;
+    (*replicas_to_restart > 0)
+        .then(|| format!("{replicas_to_restart} of {wanted_replicas} replicas still to replace"))
+}
+
 /// Renders the tests of the revision that is rolling out, or else of the serving one.
 pub(super) fn render_signals(
     deployment: &v1::Deployment,
@@ -70,7 +86,10 @@ pub(super) fn render_signals(
             Cell::new(signal.samples),
             // At 100%, the test has enough evidence to act.
             Cell::new(format!("{:.0}%", (signal.evidence * 100.0).floor())),
-            Cell::new(&signal.detail),
+            match signal.blind_reason.as_str() {
+                "" => Cell::new(&signal.detail),
+                reason => Cell::new(format!("blind: {reason}")),
+            },
         ]);
     }
     Some(format!("\nwatch of revision {}\n{}", watched.number, table.render(options)))

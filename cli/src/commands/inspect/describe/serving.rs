@@ -9,7 +9,7 @@ use runyard_proto::v1;
 use serde_json::Value;
 
 use super::model_version::{format_key_values, version_cell};
-use super::{format_fields, rollout};
+use super::{format_fields, outcomes, rollout};
 
 /// Printable details of a model and its versions, given its releases, newest first.
 #[derive(Debug)]
@@ -169,6 +169,7 @@ impl Printable for DeploymentView {
                 "REJECTED",
                 self.0.revisions.iter().all(|revision| revision.rejected == 0),
             ),
+            Column::new("SUCCESS"),
         ];
 
         let mut table = Table::new(columns, format!("`{}` has no revisions.", self.0.name));
@@ -178,7 +179,10 @@ impl Printable for DeploymentView {
             let commits: Vec<_> = commits.map(|(key, commit)| format!("{key}={commit}")).collect();
             table.row([
                 Cell::new(revision.number),
-                Cell::state(&revision.state),
+                Cell::state_with_details(
+                    &revision.state,
+                    if revision.unproven { "unproven" } else { "" },
+                ),
                 Cell::new(format!("{}@{}", self.0.model, revision.model_version)),
                 Cell::with_csv(
                     format!("{}%", f64::from(revision.weight_permille) / 10.0),
@@ -196,6 +200,7 @@ impl Printable for DeploymentView {
                 Cell::new(commits.join(", ")),
                 // The requests refused because of overload.
                 Cell::new(revision.rejected),
+                outcomes::success_cell(revision),
             ]);
         }
         table
@@ -221,6 +226,9 @@ impl Printable for DeploymentView {
                     number => format!("revision {number}"),
                 },
             ),
+            ("unproven", rollout::describe_unproven(deployment).unwrap_or_default()),
+            ("requests", outcomes::describe_failures(deployment)),
+            ("restart", rollout::describe_restart(deployment).unwrap_or_default()),
             ("waiting", waiting.unwrap_or_default()),
             ("last rollout", describe_failed_rollout(deployment).unwrap_or_default()),
             (
@@ -263,6 +271,41 @@ impl Printable for DeploymentView {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deployment_view_explains_an_unproven_revision_and_its_blind_signal() {
+        let blind = v1::WatchSignal {
+            name: "field label".into(),
+            blind_reason: "no answer has that field\u{1b}[2J".into(),
+            ..Default::default()
+        };
+        let serving = v1::Revision {
+            number: 2,
+            state: "serving".into(),
+            unproven: true,
+            wanted_replicas: 3,
+            replicas_to_restart: 2,
+            outcomes: [("success".into(), 3), ("client_error".into(), 1)].into(),
+            signals: vec![blind],
+            ..Default::default()
+        };
+        let retired = v1::Revision { number: 1, state: "retired".into(), ..Default::default() };
+        let revisions = vec![retired, serving];
+        let shown = v1::Deployment { serving_revision: 2, revisions, ..Default::default() };
+
+        let options = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
+        let text = DeploymentView(shown).text(&options).expect("text");
+        for part in [
+            "revision 2 has yet to answer enough requests well, so any alarm rolls it back",
+            "75% of 4 requests to revision 2 ended well (1 client error)",
+            "2 of 3 replicas still to replace",
+            "serving (unproven)",
+            "blind: no answer has that field",
+        ] {
+            assert!(text.contains(part), "`{part}` is missing in {text}");
+        }
+        assert!(!text.contains('\u{1b}'), "{text}");
+    }
 
     #[test]
     fn deployment_view_separates_serving_revision_from_last_rollout() {
