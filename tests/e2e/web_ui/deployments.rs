@@ -84,15 +84,17 @@ fn deployment_shows_each_revisions_traffic_and_only_an_operator_rolls_it_back() 
     ui.click("tbody a");
     // Without requests, the error rate and the latency are unknown, not zero.
     ui.wait_for_texts(&column(6), &["–"]);
-    ui.wait_for_texts(&column(8), &["–"]);
-    wait_for("the live charts", RUN_TIMEOUT, || {
+    ui.wait_for_texts(&column(7), &["–"]);
+    ui.wait_for_texts(&column(9), &["–"]);
+    wait_for("the last day's charts", RUN_TIMEOUT, || {
         wait_for_answer("one");
         if ui.count(".live-traffic canvas") == 3 { Ok(()) } else { Err(ui.text()) }
     });
     ui.wait_for_texts(&column(6), &["0%"]);
+    ui.wait_for_texts(&column(7), &["100%"]);
     ui.wait_until(&format!(
         "/\\d m?s$/.test(document.querySelector({}).innerText)",
-        json!(column(8))
+        json!(column(9))
     ));
 
     cluster.cli(&folder, &["run", "--wait", "-p", "kind=two"]).exits(0);

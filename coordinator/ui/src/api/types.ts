@@ -67,6 +67,9 @@ export interface RpcMethods {
   "Models/Rollback": { request: RollbackRequest; response: Deployment };
   "Models/RemoveDeployment": { request: RemoveDeploymentRequest; response: RemoveDeploymentResponse };
   "Models/ControlRollout": { request: ControlRolloutRequest; response: Deployment };
+  "Models/ScaleDeployment": { request: ScaleDeploymentRequest; response: Deployment };
+  "Models/RestartDeployment": { request: RestartDeploymentRequest; response: Deployment };
+  "Models/GetDeploymentTraffic": { request: GetDeploymentRequest; response: DeploymentTraffic };
   "Models/ListApiKeys": { request: ApiKeysRequest; response: ApiKeys };
   "Models/AddApiKey": { request: AddApiKeyRequest; response: ApiKeys };
   "Models/RemoveApiKey": { request: RemoveApiKeyRequest; response: ApiKeys };
@@ -553,6 +556,12 @@ export interface Deployment {
   hosts: string[];
   requires_key: boolean;
   waiting_release?: WaitingRelease;
+  warnings: string[];
+}
+
+export interface DeploymentTraffic {
+  period_ms: number;
+  samples: TrafficSample[];
 }
 
 export interface Device {
@@ -1536,6 +1545,11 @@ export interface Resources {
   gpu_mig?: string;
 }
 
+export interface RestartDeploymentRequest {
+  project: string;
+  deployment: string;
+}
+
 export interface RetryRequest {
   project: string;
   run: string;
@@ -1572,6 +1586,10 @@ export interface Revision {
   concurrency: number;
   rejected: number;
   commit: string;
+  unproven: boolean;
+  wanted_replicas: number;
+  replicas_to_restart: number;
+  outcomes: Record<string, number>;
 }
 
 export interface RevisionAlarm {
@@ -1603,6 +1621,7 @@ export interface Rollout {
   paused_by: string;
   awaits_approval: boolean;
   status: string;
+  held_reason: string;
 }
 
 export interface RolloutStep {
@@ -1667,6 +1686,12 @@ export interface Run {
   registered: Record<string, string>;
   alias_warnings: string[];
   outcome: string;
+}
+
+export interface ScaleDeploymentRequest {
+  project: string;
+  deployment: string;
+  replicas: number;
 }
 
 export interface ScheduleBackupsRequest {
@@ -1962,6 +1987,13 @@ export interface TraceRequest {
   skip_downstream: boolean;
 }
 
+export interface TrafficSample {
+  start_ms: number;
+  revision: number;
+  outcomes: Record<string, number>;
+  latency_ms: Record<string, number>;
+}
+
 export interface TransferLeaderRequest {
   from: string;
   to: string;
@@ -2073,6 +2105,7 @@ export interface WatchSignal {
   samples: number;
   evidence: number;
   detail: string;
+  blind_reason: string;
 }
 
 export interface WedgedWorker {

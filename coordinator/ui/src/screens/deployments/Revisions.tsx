@@ -1,11 +1,11 @@
 // A deployment's revisions, and the replicas of one of them.
 
 import type { Deployment, Replica, Revision } from "../../api";
-import { Age, Card, CliCommand, DataTable, Facts, StateBadge, type Column } from "../../components";
+import { Age, Card, Chip, CliCommand, DataTable, Facts, StateBadge, type Column } from "../../components";
 import { formatCount, formatNumber } from "../../format";
 import { hrefWith, links, useParam } from "../../router";
 import { pairChips, RunLink, ShortHash } from "../models/shared";
-import { ErrorRate, LatencyBars, ModelLink, Percentile, readyReplicas, RequestCount, revisionColor } from "./parts";
+import { ErrorRate, LatencyBars, ModelLink, Percentile, readyReplicas, RequestCount, revisionColor, SuccessRate } from "./parts";
 import { RollbackButton } from "./Rollback";
 import { revisionToUndo, rollbackTargets } from "./rollout";
 
@@ -30,9 +30,10 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
     { key: "traffic", title: "Traffic", numeric: true, render: (it) => `${it.weight_permille / 10}%` },
     { key: "requests", title: "Requests", numeric: true, render: (it) => <RequestCount revision={it} /> },
     { key: "errors", title: "Errors", numeric: true, render: (it) => <>{it.errors > 0 && <span class="muted">{formatCount(it.errors)} · </span>}<ErrorRate revision={it} /></> },
+    { key: "success", title: "Ended well", numeric: true, render: (it) => <SuccessRate revision={it} /> },
     ...[50, 95, 99].map((percent) => ({ key: `p${percent}`, title: `p${percent}`, numeric: true, render: (it: Revision) => <Percentile revision={it} percent={percent} /> })),
     { key: "latency", title: "", render: (it) => <LatencyBars revision={it} /> },
-    { key: "reason", title: "Reason", wide: true, class: "muted", render: (it) => <span class="clamped">{it.reason}</span> },
+    { key: "reason", title: "Reason", wide: true, class: "muted", render: (it) => <span class="clamped">{it.unproven && <><Chip title="It has yet to answer enough requests well">unproven</Chip> </>}{it.reason}</span> },
     { key: "age", title: "Created", class: "muted", render: (it) => <Age ms={it.created_ms} /> },
     { key: "action", title: "", class: "row-action", render: (it) => targets.includes(it) && <RollbackButton deployment={deployment} to={it} /> },
   ];

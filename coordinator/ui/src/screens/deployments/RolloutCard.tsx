@@ -10,19 +10,20 @@ import { describeStep, promoterRole } from "./rolloutSteps";
 export function RolloutCard({ deployment }: { deployment: Deployment }) {
   const { rollout, name } = deployment;
   if (!rollout) return null;
-  const { revision, steps, step, paused_by, awaits_approval, hold_left_ms } = rollout;
+  const { revision, steps, step, paused_by, awaits_approval, held_reason, hold_left_ms } = rollout;
+  const wait = paused_by ? "paused" : awaits_approval ? "waiting_approval" : held_reason && "waiting_for_evidence";
   // The key closes an open dialog when the rollout moves on, so that it cannot act on another step.
   const actions = <RolloutActions key={`${revision} ${step} ${paused_by}`} name={name} rollout={rollout} />;
   return (
     <Card title={`Rollout of revision ${revision}`} actions={actions} class="rollout">
       <div class="stack">
         <div class="row">
-          {(paused_by || awaits_approval) && <StateBadge state={paused_by ? "paused" : "waiting_approval"} tone="warn" />}
+          {wait && <StateBadge state={wait} tone="warn" />}
           <span><Message text={rollout.status} />{hold_left_ms > 0 && `; ${formatDuration(hold_left_ms)} of its hold left`}</span>
         </div>
         <div class="row">
           {steps.map((it, at) => <span key={at}><Chip tone={at + 1 < step ? "good" : at + 1 === step ? "busy" : "idle"}>{describeStep(it)}</Chip> →</span>)}
-          {steps.length > 0 && <Chip>100%</Chip>}
+          {steps.length > 0 && <Chip tone={step > steps.length ? "busy" : "idle"}>100%</Chip>}
         </div>
         {deployment.protocol !== "none" && <TrafficSplit deployment={deployment} />}
       </div>
@@ -50,6 +51,7 @@ function RolloutActions({ name, rollout }: { name: string; rollout: Rollout }) {
       {current && (
         <ActionButton {...control("Promote")} role={promoterRole(rollout)} kind="primary" reason={current.approval ? "required" : "optional"}>
           {next ? `The rollout moves to its next step: ${describeStep(next)}.` : "The revision gets all traffic."}
+          {rollout.held_reason && ` The step ends although ${rollout.held_reason}.`}
         </ActionButton>
       )}
     </>

@@ -7,14 +7,14 @@ import { plural } from "../../format";
 import { links } from "../../router";
 import { Releases } from "../models/Releases";
 import { SubjectHistory } from "../models/shared";
-import { LiveTraffic } from "./LiveTraffic";
-import { ErrorRate, ModelLink, Percentile, readyReplicas, RequestCount, TrafficSplit } from "./parts";
+import { ErrorRate, ModelLink, Percentile, readyReplicas, RequestCount, SuccessRate, TrafficSplit } from "./parts";
 import { failedRollout, revisionToUndo, servingRevision } from "./rollout";
 import { Revisions } from "./Revisions";
 import { RollbackButton } from "./Rollback";
 import { RolloutCard } from "./RolloutCard";
+import { TrafficCharts } from "./TrafficCharts";
 import { WaitingRelease } from "./WaitingRelease";
-import { AlarmNotice, WatchSignals } from "./Watch";
+import { AlarmNotice, UnprovenNotice, WatchSignals } from "./Watch";
 import "./deployments.css";
 
 export function DeploymentsScreen({ name }: { name: string }) {
@@ -33,6 +33,15 @@ function rolloutProblem(deployment: Deployment): string {
   return failed ? `Revision ${failed.number} ${failed.state === "failed" ? "failed" : "was rolled back"}` : "";
 }
 
+function mainConcern(deployment: Deployment): string {
+  const { rollout, waiting_release } = deployment;
+  const serving = servingRevision(deployment);
+  if (serving?.alarm) return "Alarm";
+  if (rollout?.awaits_approval || waiting_release) return "Waiting for approval";
+  if (rollout?.held_reason) return "Waiting for evidence";
+  return rolloutProblem(deployment) || (serving?.unproven ? "Unproven" : "");
+}
+
 const COLUMNS: Column<Deployment>[] = [
   { key: "name", title: "Deployment", render: (it) => <a href={links.deployment(it.name)}><b>{it.name}</b></a> },
   { key: "state", title: "State", render: (it) => <StateBadge state={it.state} /> },
@@ -41,8 +50,9 @@ const COLUMNS: Column<Deployment>[] = [
   { key: "replicas", title: "Ready", numeric: true, render: ofServing(readyReplicas) },
   { key: "requests", title: "Requests", numeric: true, render: ofServing((it) => <RequestCount revision={it} />) },
   { key: "errors", title: "Errors", numeric: true, render: ofServing((it) => <ErrorRate revision={it} />) },
+  { key: "success", title: "Ended well", numeric: true, render: ofServing((it) => <SuccessRate revision={it} />) },
   { key: "p95", title: "p95", numeric: true, render: ofServing((it) => <Percentile revision={it} percent={95} />) },
-  { key: "problem", title: "", class: "warn", render: (it) => (servingRevision(it)?.alarm ? "Alarm" : it.rollout?.awaits_approval || it.waiting_release ? "Waiting for approval" : rolloutProblem(it)) },
+  { key: "problem", title: "", class: "warn", render: mainConcern },
 ];
 
 function DeploymentList() {
@@ -76,11 +86,12 @@ function DeploymentPage({ name }: { name: string }) {
           <>
             {failedRollout(shown) && <Notice>{[rolloutProblem(shown), failedRollout(shown)?.reason].filter(Boolean).join(": ")}</Notice>}
             <AlarmNotice deployment={shown} />
+            <UnprovenNotice deployment={shown} />
             <WaitingRelease deployment={shown} />
             <ServingStats deployment={shown} />
             <RolloutCard deployment={shown} />
             <WatchSignals deployment={shown} />
-            <LiveTraffic deployment={shown} updatedMs={query.updatedMs} />
+            <TrafficCharts deployment={shown} updatedMs={query.updatedMs} />
             <Revisions deployment={shown} />
             <Releases kind="deployment" name={name} />
             <SubjectHistory subject={name} kinds={/^(release|revision|rollout|deployment)\./} />
@@ -101,13 +112,15 @@ function ServingStats({ deployment }: { deployment: Deployment }) {
   const follows = deployment.alias && `follows ${deployment.model}@${deployment.alias}`;
   if (!serving) return <Notice>No revision is serving{follows && `; the deployment ${follows}`}.</Notice>;
   const scaling = serving.autoscaling;
+  const restart = serving.replicas_to_restart > 0 && `${serving.replicas_to_restart} still to restart`;
   const isDown = scaling?.replicas !== 0 && !serving.replicas.some((it) => it.ready);
   return (
     <Stats
       items={[
         ["Serving", <ModelLink revision={serving} />, follows],
-        ["Replicas ready", <span class={isDown ? "bad" : undefined}>{readyReplicas(serving)}</span>, scaling && `scales from ${scaling.min} to ${scaling.max}`],
+        ["Replicas ready", <span class={isDown ? "bad" : undefined}>{readyReplicas(serving)}</span>, restart || (scaling && `scales from ${scaling.min} to ${scaling.max}`)],
         ["Requests", <RequestCount revision={serving} />, `to revision ${serving.number}`],
+        ["Ended well", <SuccessRate revision={serving} />, "4xx and abandoned requests do not"],
         ["Errors", <ErrorRate revision={serving} />, serving.requests > 0 && plural(serving.errors, "failed request")],
         ["p95 latency", <Percentile revision={serving} percent={95} />, "to the first byte"],
       ]}

@@ -5,6 +5,7 @@ import { formatCount, formatPercent, plural } from "../../format";
 import { links } from "../../router";
 import { seriesColor } from "../../theme";
 import { bucketLabel, latencyBuckets, percentileBucket } from "./latency";
+import { failedRatio, successLabel, total } from "./outcomes";
 import { isReported } from "./traffic";
 
 /** The palette's colours that suggest no verdict, as red and green do, in an order in which neighbours contrast. */
@@ -33,6 +34,13 @@ export function ErrorRate({ revision: { requests, errors } }: { revision: Revisi
   if (requests === 0) return <Unknown why="No requests were counted" />;
   const ratio = errors / requests;
   return <span class={ratio >= 0.01 ? "bad" : undefined}>{errors > 0 && ratio < 0.0001 ? "< 0.01%" : formatPercent(ratio, 2)}</span>;
+}
+
+export function SuccessRate({ revision: { outcomes } }: { revision: Revision }) {
+  if (total(outcomes) === 0) return <Unknown why="No gateway has reported how a request ended" />;
+
+  const counts = Object.entries(outcomes).map(([outcome, count]) => `${outcome.replaceAll("_", " ")}: ${formatCount(count)}`);
+  return <span class={failedRatio(outcomes) >= 0.05 ? "bad" : undefined} title={counts.join(", ")}>{successLabel(outcomes)}</span>;
 }
 
 export function Percentile({ revision, percent }: { revision: Revision; percent: number }) {
