@@ -134,3 +134,38 @@ groups:
         annotations:
           summary: "A deployed model was rolled back."
           remedy: "Run `runyard deploy ls` and `runyard events` to see which model, and why."
+
+  # A coordinator counts a deployment's requests only while it leads, so these rules add up the coordinators' rates.
+  - name: runyard-deployments
+    rules:
+      - alert: RunyardDeploymentDown
+        expr: >-
+          max by (project, deployment) (runyard_deployment_ready_replicas) == 0
+          and max by (project, deployment) (runyard_deployment_wanted_replicas) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Deployment {{ $labels.deployment }} of project {{ $labels.project }} has no ready replica."
+          remedy: "Run `runyard deploy get {{ $labels.deployment }}` to see its replicas, and `runyard nodes ls` to check the gateways."
+      # Both rules below ignore up to five failures in five minutes.
+      - alert: RunyardDeploymentServerErrors
+        expr: >-
+          sum by (project, deployment) (rate(runyard_deployment_outcomes_total{outcome="server_error"}[5m]))
+          / sum by (project, deployment) (rate(runyard_deployment_outcomes_total[5m])) > 0.05
+          and sum by (project, deployment) (increase(runyard_deployment_outcomes_total{outcome="server_error"}[5m])) > 5
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.deployment }} of project {{ $labels.project }} end in server errors."
+          remedy: "Run `runyard deploy get {{ $labels.deployment }}` and read its replicas' logs. `runyard rollback` returns to the previous revision."
+      # Some servers, such as MLflow's, answer 400 when the model fails.
+      - alert: RunyardDeploymentMostRequestsFail
+        expr: >-
+          sum by (project, deployment) (rate(runyard_deployment_outcomes_total{outcome!="success"}[5m]))
+          / sum by (project, deployment) (rate(runyard_deployment_outcomes_total[5m])) > 0.5
+          and sum by (project, deployment) (increase(runyard_deployment_outcomes_total{outcome!="success"}[5m])) > 5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.deployment }} of project {{ $labels.project }} do not end well."
+          remedy: "Run `runyard deploy get {{ $labels.deployment }}` to see how they end. A failing model can also cause 4xx answers."

@@ -29,9 +29,13 @@ stages:
 /// Series by name, with their labels.
 type Series = BTreeMap<String, BTreeSet<String>>;
 
-/// Series that a coordinator lacks, at least initially, while it is alone, nothing is queued and
-/// nothing has failed.
-const RARE: [(&str, &[&str]); 4] = [
+/// Series that a coordinator lacks, at least initially, while it is alone, nothing is queued or
+/// deployed, and nothing has failed.
+const RARE: [(&str, &[&str]); 8] = [
+    ("runyard_deployment_ready_replicas", &["project", "deployment", "revision"]),
+    ("runyard_deployment_wanted_replicas", &["project", "deployment", "revision"]),
+    ("runyard_deployment_outcomes_total", &["project", "deployment", "revision", "outcome"]),
+    ("runyard_deployment_first_byte_seconds_bucket", &["project", "deployment", "revision", "le"]),
     ("runyard_clock_offset_seconds", &["peer"]),
     ("runyard_backup_age_seconds", &[]),
     ("runyard_queue_oldest_timestamp_seconds", &["queue"]),
@@ -233,6 +237,15 @@ fn is_dcgms_own(lint: &str) -> bool {
 }
 
 #[test]
+fn deployment_alerts_fire_only_for_lasting_outages_and_failures() {
+    let cases = format!("{DEPLOY}/../tests/e2e/monitoring/deployment_alerts.yml");
+    let Some(tested) = promtool(&["test", "rules", &cases], None) else {
+        return skip("no promtool (Debian's `prometheus`)");
+    };
+    assert!(tested.status.success(), "{}", String::from_utf8_lossy(&tested.stderr));
+}
+
+#[test]
 fn dashboard_and_alerts_match_series_scraped_by_real_prometheus() {
     let agent = free_address();
     let cluster = Cluster::builder(BINARY).agents(1).agent_flags(&["--metrics", &agent]).start();
@@ -277,7 +290,8 @@ fn dashboard_and_alerts_match_series_scraped_by_real_prometheus() {
         let told = scrape(&format!("https://{}/metrics", cluster.address()));
         let mut seen = told_of(&told);
         for (name, labels) in RARE {
-            assert!(told.contains(&format!("# TYPE {name} ")), "{name}");
+            let family = name.trim_end_matches("_bucket");
+            assert!(told.contains(&format!("# TYPE {family} ")), "{name}");
             let labels = labels.iter().map(ToString::to_string);
             seen.entry(name.to_owned()).or_default().extend(labels);
         }
