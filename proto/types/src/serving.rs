@@ -33,6 +33,9 @@ pub struct TrafficSettings {
     pub max_queue: Option<u32>,
     /// How long a request may wait for a busy replica.
     pub queue_timeout: Option<DurationMs>,
+    /// A POST or PATCH may be sent again although a replica may have read it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub retry_post: bool,
 }
 
 /// What gateways compare between a revision and its predecessor, in addition to errors.
@@ -51,6 +54,10 @@ pub struct WatchSettings {
     pub on_alarm: OnAlarm,
     /// The least time between two alarms of a revision, and between two runs that alarms start.
     pub cool_down: DurationMs,
+    /// For how long after its first request a replica's times are not compared. `None` selects a
+    /// default that depends on the rollout.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warm_up: Option<DurationMs>,
 }
 
 impl Default for WatchSettings {
@@ -63,6 +70,7 @@ impl Default for WatchSettings {
             false_alarm_permille: 10,
             on_alarm: OnAlarm::Notify,
             cool_down: DurationMs(24 * 3_600_000),
+            warm_up: None,
         }
     }
 }
