@@ -3,7 +3,9 @@
 //! A *demand class* stands for the queued tasks with the same request. A node's *cost* is its
 //! placement score for that class; lower is better.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_types::NodeName;
 
 use crate::class::DemandClass;
 use crate::predicate::fits;
@@ -87,6 +89,21 @@ pub(crate) fn pick_once(
 
     ranked.sort_unstable();
     first_gang(view, class, ranked.into_iter().map(|(_, node_index)| node_index))
+}
+
+/// Returns the cheapest of the fitting nodes that have the fewest of a revision's replicas, so that
+/// the loss of one node takes as few of them as possible.
+pub(crate) fn pick_spread(
+    view: &ClusterView<'_>,
+    class: &DemandClass,
+    workload: &TypicalWorkload,
+    replicas_by_node: &BTreeMap<NodeName, u32>,
+) -> Option<usize> {
+    let fitting = (0..view.nodes.len()).filter(|&node_index| fits(view, node_index, class));
+    fitting.min_by_key(|&node_index| {
+        let replicas = replicas_by_node.get(view.nodes[node_index].name).copied().unwrap_or(0);
+        (replicas, cost(view, node_index, class, workload))
+    })
 }
 
 /// Walks `ranked` in order of preference and returns the first complete gang whose nodes share a

@@ -36,6 +36,9 @@ pub struct Demand {
     pub avoid: BTreeSet<(NodeName, Option<String>)>,
     /// Bytes of the task's inputs that are already in each node's cache.
     pub cached_inputs: BTreeMap<NodeName, ByteSize>,
+    /// For a replica, the number of its revision's other replicas on each node. It goes to a node
+    /// with the fewest.
+    pub sibling_replicas: BTreeMap<NodeName, u32>,
     /// The task's maximum duration, or `None` if unknown. The task is not placed on a node whose
     /// end time comes sooner.
     pub max_duration_ms: Option<u64>,
@@ -90,6 +93,7 @@ impl Demand {
             needs_new_agent: false,
             avoid: BTreeSet::new(),
             cached_inputs: BTreeMap::new(),
+            sibling_replicas: BTreeMap::new(),
             max_duration_ms: None,
             expected_duration_ms: 0,
             time_limit_ms: None,

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use self::reservations::PriorityReservations;
 use crate::accounts::FairAccounts;
 use crate::backfill::ResourceHold;
-use crate::candidates::{CandidateNodes, pick_once};
+use crate::candidates::{CandidateNodes, pick_once, pick_spread};
 use crate::class::{DemandClass, DemandShape};
 use crate::fair_order::{FairOrder, QueueEntry, by_priority_and_age};
 use crate::node_groups::NodeGroups;
@@ -176,7 +176,7 @@ impl<'a> SchedulingPass<'a> {
         if is_over_quota {
             // The demand gets no nodes, because it could not use them.
             self.reserve_remaining_quota(demand, reservations);
-        } else if let Some(nodes) = self.nodes_for(class) {
+        } else if let Some(nodes) = self.nodes_for_demand(demand) {
             self.place(demand, &nodes);
             return true;
         } else if self.backfill(demand) {
@@ -187,6 +187,25 @@ impl<'a> SchedulingPass<'a> {
 
         self.waiting.push(UnplacedDemand { demand, class, holds_ahead, is_over_quota });
         false
+    }
+
+    fn nodes_for_demand(&mut self, demand: usize) -> Option<Vec<usize>> {
+        let class = self.class_indexes[demand];
+        let cheapest = self.nodes_for(class)?;
+        let Demand { key, sibling_replicas, .. } = &self.queue[demand];
+        if key.run().is_some() {
+            return Some(cheapest);
+        }
+
+        let mut replicas_by_node = sibling_replicas.clone();
+        let siblings = self.placements.iter().filter(|placement| {
+            placement.task.parent == key.parent && placement.task.project == key.project
+        });
+        for worker in siblings.flat_map(|placement| &placement.workers) {
+            *replicas_by_node.entry(worker.node.clone()).or_default() += 1;
+        }
+        pick_spread(&self.view, &self.classes[class].class, &self.workload, &replicas_by_node)
+            .map(|node_index| vec![node_index])
     }
 
     fn nodes_for(&mut self, class: usize) -> Option<Vec<usize>> {
