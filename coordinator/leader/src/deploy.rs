@@ -1,27 +1,34 @@
 //! Decides the next steps of deployments: creating revisions, shifting traffic, and retiring replaced revisions.
 
 mod autoscale;
-pub mod capacity;
+mod capacity;
 mod commands;
+mod evidence;
+mod fit;
 mod readiness;
+mod restart;
+mod rolling;
 mod rollout;
 #[cfg(test)]
 mod tests;
+pub mod warnings;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use runyard_blobs::store::unless_unavailable;
 use runyard_pipeline::{ModelAt, SecretName, StageKind};
-use runyard_state::entity::{Deployment, RevisionSpec, Run, Task, TaskState};
+use runyard_state::entity::{Deployment, ResolvedSource, RevisionSpec, Run, Task, TaskState};
 use runyard_state::{Command, Deploy, FailTask, State};
 use runyard_types::{Cause, Digest, DurationMs, ProjectName, TaskKey};
 
+use self::restart::RunningReplicas;
+pub(crate) use self::restart::has_room_for_replacement;
 use self::rollout::next_command;
 use crate::expressions::TaskEnv;
 use crate::release::{CodeSnapshots, changed_servers, deploy_sources};
 use crate::soft_state::LeaderSoftState;
-use crate::{routes, stage_spec};
+use crate::{preparation, routes, stage_spec};
 
 /// How often to try to free capacity while tasks are queued.
 const CAPACITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -59,6 +66,13 @@ pub fn deployment_commands(
             commands
                 .extend(readiness::passed_check_commands(soft_state, state, deployment, revision));
             commands.extend(autoscale::scale_command(soft_state, now, state, deployment, revision));
+            if let Some(replicas) =
+                RunningReplicas::of(soft_state, state, now, deployment, revision)
+            {
+                commands.extend(replicas.stop_unhealthy());
+                commands.extend(replicas.replace_next());
+            }
+
             next_check_ms = match (next_check_ms, wait_ms) {
                 (Some(a), Some(b)) => Some(std::cmp::min::<u64>(a, b)),
                 (a, b) => a.or(b),
@@ -222,6 +236,13 @@ fn revision_spec(
         variables.insert(runyard_pipeline::param_variable(&name), value);
     }
 
+    variables.extend(preparation::commit_variables(state, run, stage));
+    let inputs = task.inputs.iter().filter(|input| {
+        matches!(input.source, ResolvedSource::Tree(_) | ResolvedSource::Mount { .. })
+    });
+    let inputs =
+        inputs.map(|input| preparation::describe_input(stage, &variables, input)).collect();
+
     let warm_up = match (&deploy.ready.warm_up, run.code_root) {
         (Some(path), Some(root)) => read_text(run, root, path)?,
         (Some(path), None) => {
@@ -255,5 +276,6 @@ fn revision_spec(
         keep_warm: deploy.keep_warm,
         protocol: deploy.protocol,
         options: deploy.options.clone(),
+        inputs,
     })
 }

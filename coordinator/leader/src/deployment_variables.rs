@@ -24,17 +24,8 @@ pub(crate) fn address_variables(state: &State, run: &Run, task: &Task) -> Vec<(S
         let url = gateway.gateway_url()?;
 
         let name = &deploy.name;
-        let is_ambiguous = state.deployments.values().any(|deployment| {
-            deployment.name == *name
-                && !deployment.is_removed()
-                && deployment.project != run.project
-        });
-        let url = if is_ambiguous {
-            format!("{url}/{name}@{}", run.project)
-        } else {
-            format!("{url}/{name}")
-        };
-        Some((deployment_variable(name), url))
+        let path = state.deployment_path(&run.project, name);
+        Some((deployment_variable(name), format!("{url}/{path}")))
     };
     state.upstream_revisions(run, stage).into_iter().filter_map(variable).collect()
 }

@@ -7,7 +7,8 @@ use runyard_pipeline::{Checkpoint, Collect, Stage, StageKind, WhenIdle};
 use runyard_proto::agent as wire;
 use runyard_state::State;
 use runyard_state::entity::{
-    Attempt, PythonEnvironment, ResolvedSource, RevisionSpec, Run, Task, Worker, WorkerPhase,
+    Attempt, HubSnapshot, PythonEnvironment, ResolvedSource, RevisionSpec, Run, Task, Worker,
+    WorkerInput, WorkerPhase,
 };
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, DurationMs, NodeName, Parent, STAGE_GRACE, WorkerKey};
@@ -241,38 +242,10 @@ fn stage_spec(
     spec.code_root = run.code_root.map(|root| root.to_string()).unwrap_or_default();
     spec.python = stage_spec::pinned_python_environment(stage, task).as_ref().map(wire_python);
 
-    spec.inputs = task
-        .inputs
-        .iter()
-        .filter_map(|input| {
-            let mut message = wire::Input {
-                name: input.name.clone(),
-                at: input.workspace_path.clone().unwrap_or_default(),
-                folder: input.matrix_dir.clone().unwrap_or_default(),
-                include: stage_spec::include_patterns(stage, &input.name).to_vec(),
-                hub: preparation::hub_snapshot(stage, task, &input.name),
-                ..Default::default()
-            };
-            match &input.source {
-                ResolvedSource::Tree(root) => message.root = root.to_string(),
-                ResolvedSource::Mount { path, digest: by_content, fingerprint } => {
-                    message.mount.clone_from(path);
-                    message.mount_content = *by_content;
-                    if input.declared_source.starts_with("dataset://") {
-                        message.version.clone_from(&input.declared_source);
-                    }
-                    message.mount_digest =
-                        fingerprint.map_or_else(String::new, |fingerprint| fingerprint.to_string());
-                }
-                ResolvedSource::Image(image) => {
-                    spec.image = image.to_string();
-                    return None;
-                }
-                ResolvedSource::Git { .. } => return None,
-            }
-            Some(message)
-        })
-        .collect();
+    spec.image = task.image().map(ToString::to_string).unwrap_or_default();
+    let inputs =
+        task.inputs.iter().map(|input| preparation::describe_input(stage, &task.env, input));
+    spec.inputs = inputs.filter_map(wire_input).collect();
 
     let is_rank_zero = key.rank == 0;
     spec.outputs = stage
@@ -380,6 +353,7 @@ fn replica_spec(
     spec.image = image.as_ref().map(ToString::to_string).unwrap_or_default();
     spec.secrets = secrets.keys().map(ToString::to_string).collect();
     spec.grace_ms = drain.0.max(1_000);
+    spec.inputs = revision.spec.inputs.iter().cloned().filter_map(wire_input).collect();
     spec.ready_check = revision.spec.options.ready_check.as_ref().map(routes::ready_check);
 
     spec.serve = Some(wire::Serve {
@@ -392,6 +366,36 @@ fn replica_spec(
         port: port.map_or(0, u32::from),
     });
     spec
+}
+
+/// Converts an input that consists of files. Returns `None` for an image or a git requirement.
+fn wire_input(WorkerInput { resolved, include, hub }: WorkerInput) -> Option<wire::Input> {
+    let mut message = wire::Input {
+        name: resolved.name,
+        at: resolved.workspace_path.unwrap_or_default(),
+        folder: resolved.matrix_dir.unwrap_or_default(),
+        include,
+        hub: hub.map(|HubSnapshot { folder, revision, commit }| wire::HubSnapshot {
+            folder,
+            revision,
+            commit,
+        }),
+        ..Default::default()
+    };
+
+    match resolved.source {
+        ResolvedSource::Tree(root) => message.root = root.to_string(),
+        ResolvedSource::Mount { path, digest: by_content, fingerprint } => {
+            message.mount = path;
+            message.mount_content = by_content;
+            message.mount_digest = fingerprint.map(|digest| digest.to_string()).unwrap_or_default();
+            if resolved.declared_source.starts_with("dataset://") {
+                message.version = resolved.declared_source;
+            }
+        }
+        ResolvedSource::Image(_) | ResolvedSource::Git { .. } => return None,
+    }
+    Some(message)
 }
 
 pub(crate) fn wire_python(python: &PythonEnvironment) -> wire::Python {

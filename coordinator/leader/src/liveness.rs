@@ -280,7 +280,8 @@ fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<
             .run(&key.attempt.task.project, run)
             .and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()))
             .and_then(|stage| stage.lease.or(stage.lost_after)),
-        Parent::Revision { .. } => None,
+        // A replica loses no work when it is replaced, however long it has run.
+        Parent::Revision { .. } => Some(DurationMs(timeouts.lost_ms())),
     };
 
     let age = attempt.allocation_time(state.clock, state.clock.elapsed).0;

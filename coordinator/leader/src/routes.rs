@@ -1,13 +1,16 @@
 //! Builds the routes that gateways receive.
 
-use runyard_pipeline::ReadyCheck;
+use runyard_pipeline::{ReadyCheck, RolloutStep};
 use runyard_proto::agent as wire;
 use runyard_state::State;
 use runyard_state::entity::{
-    Attempt, Deployment, Liveness, Node, Revision, RevisionState, Task, WorkerPhase,
+    Attempt, Deployment, Liveness, Node, Revision, RevisionSpec, RevisionState, TaskState,
 };
-use runyard_types::Protocol;
+use runyard_types::{DurationMs, Protocol};
 use serde::Serialize;
+
+/// The longest default for `watch.warm-up`.
+const WATCH_WARM_UP_MAX: DurationMs = DurationMs(60_000);
 
 /// Returns the nodes that run a gateway and are not lost.
 pub fn gateways(state: &State) -> impl Iterator<Item = &Node> {
@@ -31,13 +34,7 @@ pub fn check_gateways_support(state: &State, feature: &str) -> Result<(), String
 /// Returns the routes of all deployments that take requests.
 pub(crate) fn routes(state: &State) -> Vec<wire::Route> {
     let gateway_count = gateways(state).count() as u32;
-    let routed = state.deployments.values().filter(|deployment| {
-        deployment
-            .current_revisions()
-            .last()
-            .is_some_and(|newest| newest.spec.protocol != Protocol::None)
-    });
-    routed.map(|deployment| route(state, deployment, gateway_count)).collect()
+    state.routed_deployments().map(|deployment| route(state, deployment, gateway_count)).collect()
 }
 
 fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Route {
@@ -69,6 +66,13 @@ fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Ro
         keys: keys.collect(),
         hosts: deployment.hosts().into_iter().cloned().collect(),
         gateways: gateway_count,
+        needs_project: state.needs_project_in_url(&deployment.project, &deployment.name),
+        grpc_default: state
+            .default_grpc_deployment()
+            .is_some_and(|default| std::ptr::eq(default, deployment)),
+        reserved_names: Vec::from_iter(
+            state.names_older_than_hosts(deployment).into_iter().map(ToString::to_string),
+        ),
     }
 }
 
@@ -103,7 +107,7 @@ fn route_revision(
         grpc: spec.protocol == Protocol::Grpc,
         health_service: options.health_service.clone(),
         checked_by_agent: options.ready_check.is_some(),
-        autoscaled: options.autoscale.is_some(),
+        autoscaled: revision.autoscale().is_some(),
         started: revision.state != RevisionState::Starting,
         traffic_json: json_unless_default(&options.traffic),
         watch_json: json_unless_default(&options.watch),
@@ -112,7 +116,25 @@ fn route_revision(
         baseline_revision: baseline.map_or(0, |predecessor| predecessor.number),
         // Whether its rollout is still in progress.
         on_trial: revision.state.is_rolling(),
+        target_concurrency: revision.autoscale().map_or(0, |rule| rule.target_concurrency),
+        replicas_max: revision.autoscale().map_or(0, |rule| rule.max),
+        lacks_capacity: revision.progress.yielded_replicas > 0
+            || state
+                .replicas(&deployment.project, &deployment.name, revision.number)
+                .any(|task| task.state == TaskState::Queued),
+        watch_warm_up_ms: watch_warm_up(spec).0,
+        step: revision.step().map_or(0, |_| revision.progress.step + 1),
     }
+}
+
+/// Returns for how long a new replica's times are not compared. The default leaves three quarters of
+/// the first step, or without steps of `keep-warm`, for the comparison.
+fn watch_warm_up(spec: &RevisionSpec) -> DurationMs {
+    spec.options.watch.warm_up.unwrap_or_else(|| {
+        let first_step = spec.steps().into_iter().find(RolloutStep::has_traffic);
+        let available = first_step.map_or(spec.keep_warm, |step| step.hold);
+        DurationMs(available.0 / 4).min(WATCH_WARM_UP_MAX)
+    })
 }
 
 fn json_unless_default<T: Serialize + Default + PartialEq>(settings: &T) -> String {
@@ -131,19 +153,15 @@ fn replicas(
         .replicas(&deployment.project, &deployment.name, revision.number)
         .filter(|task| revision.has_passed_ready_check(task))
         .filter_map(|task| {
-            let address = replica_address(state, running_attempt(task)?)?;
-            Some(wire::RouteReplica { task: task.key.to_string(), address })
+            let attempt = task.running_attempt()?;
+            let address = replica_address(state, attempt)?;
+            Some(wire::RouteReplica {
+                task: task.key.to_string(),
+                address,
+                attempt: attempt.number,
+            })
         })
         .collect()
-}
-
-/// Returns a replica's attempt if it runs and has not been asked to stop.
-pub fn running_attempt(replica: &Task) -> Option<&Attempt> {
-    replica.attempts.last().filter(|attempt| {
-        attempt.outcome.is_none()
-            && attempt.stop.is_none()
-            && attempt.workers.iter().all(|worker| worker.phase == WorkerPhase::Running)
-    })
 }
 
 /// Returns the `host:port` of a replica's attempt, once it has a port.

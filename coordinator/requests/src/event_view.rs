@@ -64,6 +64,10 @@ fn attributes(kind: &EventKind) -> BTreeMap<String, String> {
         EventKind::RolloutWaiting { deployment, revision, .. }
         | EventKind::RolloutControlled { deployment, revision, .. }
         | EventKind::RevisionScaled { deployment, revision, .. }
+        | EventKind::RolloutHeld { deployment, revision, .. }
+        | EventKind::RevisionProven { deployment, revision, .. }
+        | EventKind::RevisionWarning { deployment, revision, .. }
+        | EventKind::RevisionControlled { deployment, revision, .. }
         | EventKind::RevisionAlarm { deployment, revision, .. } => {
             put("deployment", deployment.to_string());
             put("revision", revision.to_string());

@@ -36,6 +36,7 @@ mod register;
 mod release;
 mod remove_node;
 mod replica;
+mod replica_restart;
 mod report;
 mod repository;
 mod resolve;

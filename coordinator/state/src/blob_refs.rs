@@ -120,6 +120,11 @@ impl State {
                 if let Some(digest) = revision.spec.code_root {
                     visit(BlobRef { digest, part: BlobPart::Code, ..blob });
                 }
+                for input in revision.spec.inputs.iter().map(|input| &input.resolved) {
+                    if let ResolvedSource::Tree(digest) = input.source {
+                        visit(BlobRef { digest, part: BlobPart::Input(&input.name), ..blob });
+                    }
+                }
             }
         }
 

@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock::EntryTimestamp;
 use crate::error::CommandError;
 use crate::state::{ApplyContext, CommandReply, State};
-use crate::version::{V1, V2, V3, V4};
+use crate::version::{V1, V2, V3, V4, V5};
 
 pub use access::*;
 pub use archive::*;
@@ -207,4 +207,5 @@ commands! {
         => state.change_api_keys(ctx, command);
     RecordHang(Box<RecordHang>) since V4, reserve(true) => state.record_hang(ctx, *command);
     ClearHang(AttemptKey) since V4, reserve(true) => state.clear_hang(ctx, &command);
+    ControlDeployment(ControlDeployment) since V5, reserve(false) => state.control_deployment(ctx, &command);
 }

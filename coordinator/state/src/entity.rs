@@ -24,6 +24,7 @@ mod quota;
 mod release;
 mod release_plan;
 mod release_sources;
+mod replica_set;
 mod repository;
 mod reproduction;
 mod reservation;
@@ -57,7 +58,9 @@ pub use data_trigger::{
     SubmittedFile, TriggerDeclaration, TriggerOwner, WatchedData,
 };
 pub use dataset::{Dataset, DatasetAlias, DatasetVersion, VersionRemoval};
-pub use deployment::{Deployment, PythonEnvironment, Revision, RevisionSpec, RevisionState};
+pub use deployment::{
+    Deployment, HubSnapshot, PythonEnvironment, Revision, RevisionSpec, RevisionState, WorkerInput,
+};
 pub use diagnosis::{HangDiagnosis, HangRecord, HangStatus, RankError, StackGroup};
 pub use gate::{GateDecision, GateOutcome, GateVerdict};
 pub use maintenance::{Maintenance, NodeSelector};
@@ -78,6 +81,7 @@ pub use release_sources::{
     Fingerprint, ReleaseSource, ReleaseSources, ServerSources, SourceKind, SourceSet,
     SuspectSources,
 };
+pub use replica_set::{REPLICAS_MAX, RevisionSize};
 pub use repository::{
     CheckOutcome, CommitCheck, ForgeKind, PullRequest, PullRequestSeen, Repository, RepositoryRef,
     RepositorySettings, TriggerDecision,
@@ -86,7 +90,7 @@ pub use reproduction::{OriginalTrial, Reproduction};
 pub use reservation::PreemptionReservation;
 pub(crate) use retention::ExpiryClock;
 pub use retention::{ClusterRetention, ExpiryMark, RetainedData, RetentionPeriod};
-pub use rollout::{Alarm, RevisionProgress};
+pub use rollout::{Alarm, FULL_WEIGHT, MissingEvidence, RevisionProgress};
 pub use run::{GitInfo, ResourceUsage, Run, RunState, StageProgress};
 pub use run_env::RunEnv;
 pub use run_origin::{CommitAncestry, RunOrigin};

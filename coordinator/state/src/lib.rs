@@ -12,6 +12,7 @@ mod command;
 mod compact_serde;
 mod compact_types;
 mod decay;
+mod deployment_urls;
 pub mod entity;
 mod error;
 mod event;

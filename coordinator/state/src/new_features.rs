@@ -1,5 +1,5 @@
 //! Detects the pipeline features that release 0.1.0 would ignore or misread. Work that uses them
-//! needs state version 4 and a newer agent.
+//! needs state version 4 and a newer agent. Those that 0.2.0 lacks need state version 5.
 
 use runyard_pipeline::{Input, Pipeline, PythonSource, Source, Stage, StageKind};
 use runyard_types::{Launch, Parent, Protocol};
@@ -37,6 +37,16 @@ pub fn stage_uses_v4_features(pipeline: &Pipeline, stage: &Stage) -> bool {
         || stage.outputs.values().any(|output| !output.exclude.is_empty())
 }
 
+/// Returns whether a stage has a key that a coordinator of release 0.2.0 would drop.
+pub(crate) fn stage_uses_v5_features(stage: &Stage) -> bool {
+    let StageKind::Deploy(deploy) = &stage.kind else { return false };
+    let options = &deploy.options;
+    !stage.inputs.is_empty()
+        || options.min_requests.is_some()
+        || options.traffic.retry_post
+        || options.watch.warm_up.is_some()
+}
+
 /// Returns whether a task, of a stage or of a revision, uses features that release 0.1.0 lacks.
 pub fn needs_new_agent(state: &State, task: &Task) -> bool {
     let project = &task.key.project;
@@ -59,7 +69,10 @@ impl RevisionSpec {
     /// Returns whether the revision comes from a stage for which [`stage_uses_v4_features`] holds.
     pub fn uses_v4_features(&self) -> bool {
         // `pipeline_version` is left at 0 if release 0.1.0 can run the revision.
-        self.pipeline_version != 0 || self.resources.gpu.is_partial() || self.has_serving_options()
+        self.pipeline_version != 0
+            || self.resources.gpu.is_partial()
+            || self.has_serving_options()
+            || !self.inputs.is_empty()
     }
 
     /// Returns whether the revision has settings that a gateway of release 0.1.0 would ignore.

@@ -88,6 +88,13 @@ pub(crate) const V4: u32 = 4;
 ///   the sources of rolled-back releases, and the approvals that deployments require.
 /// * Runs record their order of submission, their commit's ancestry and their stages' alias moves.
 /// * A version that an older run registers does not become the latest.
+/// * A rollout step can wait for evidence. A new revision is unproven, and any alarm rolls it back.
+///   So does the alarm that a revision fails nearly all requests.
+/// * A rollout replaces replicas one at a time. A change of `replicas` scales the serving revision,
+///   users scale and restart it, and a replica can be replaced while it serves.
+/// * A replica's restart delay resets after a healthy period. A canary survives one crash, and fails
+///   without a rollback when its nodes are lost.
+/// * Revisions have inputs, and a deployment whose name another project has needs its project in URLs.
 /// * Plain wording of the reasons, events and errors that `wording.rs` lists. Texts that are already
 ///   stored stay as they are.
 pub(crate) const V5: u32 = 5;

@@ -3,10 +3,10 @@
 use runyard_pipeline::{Pipeline, StageKind};
 use runyard_types::{DurationMs, Launch};
 
-use crate::command::{Command, SubmitRun, WorkerStep};
+use crate::command::{Command, RevisionUpdate, SubmitRun, WorkerStep};
 use crate::entity::RunPolicy;
 use crate::error::CommandError;
-use crate::new_features::stage_uses_v4_features;
+use crate::new_features::{stage_uses_v4_features, stage_uses_v5_features};
 use crate::state::State;
 use crate::version::{NEWEST, V1, V2, V3, V4, V5};
 use crate::wording::Wording;
@@ -25,6 +25,15 @@ impl Command {
             Self::Deploy(deploy) if deploy.sources.is_some() => V5,
             Self::ControlRollout(control) if control.expected_version.is_some() => V5,
             Self::SetAlias(set) if set.task.is_some() => V5,
+            Self::UpdateRevision(command) => match command.update {
+                RevisionUpdate::FinishStep { .. }
+                | RevisionUpdate::Scale { .. }
+                | RevisionUpdate::ReplicaReady { .. }
+                | RevisionUpdate::RaiseAlarm { fails_nearly_all: false, .. }
+                | RevisionUpdate::ExpireAlarm { .. } => V4,
+                _ => V5,
+            },
+            Self::SubmitRun(run) if run.pipeline.stages.iter().any(stage_uses_v5_features) => V5,
             Self::SubmitRun(run)
                 if run.policy.is_partial || run.git.ancestry != Default::default() =>
             {
@@ -352,6 +361,16 @@ impl State {
 
     /// Returns whether `apply` records releases and enforces the release policy.
     pub fn version_has_release_policy(&self) -> bool {
+        self.version >= V5
+    }
+
+    /// Returns whether rollouts wait for evidence, and revisions start as unproven.
+    pub fn version_requires_evidence(&self) -> bool {
+        self.version >= V5
+    }
+
+    /// Returns whether replicas are scaled, restarted and replaced one at a time while they serve.
+    pub fn version_keeps_deployments_up(&self) -> bool {
         self.version >= V5
     }
 

@@ -363,6 +363,7 @@ impl StateFixture {
             canary_permille: 1_000,
             protocol: Default::default(),
             options: Default::default(),
+            inputs: Vec::new(),
             canary_hold: DurationMs::ZERO,
             drain_timeout: DurationMs::ZERO,
             keep_warm: DurationMs(600_000),

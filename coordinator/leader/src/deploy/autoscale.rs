@@ -21,7 +21,12 @@ pub(super) fn scale_command(
     deployment: &Deployment,
     revision: &Revision,
 ) -> Option<Command> {
-    let rule = revision.spec.options.autoscale?;
+    let rule = revision.autoscale()?;
+    // A revision that has given replicas to its successor must not take them back.
+    if revision.progress.yielded_replicas > 0 {
+        return None;
+    }
+
     let current = revision.wanted_replicas();
     let concurrency = expected_concurrency(soft_state, state, deployment, revision);
 
@@ -65,13 +70,15 @@ pub(super) fn awaits_more_replicas(
     revision: &Revision,
     waited_ms: u64,
 ) -> bool {
-    let Some(rule) = revision.spec.options.autoscale else { return false };
+    let Some(rule) = revision.autoscale() else { return false };
     let needed = replicas_for(rule, expected_concurrency(soft_state, state, deployment, revision));
     let ready_replicas = gateway_reports(soft_state, state, deployment, revision)
         .iter()
         .map(|report| report.ready_replicas)
         .max();
+    // With a limited weight, the revision gets no more traffic than its replicas can take.
     deployment.serving.is_some()
+        && revision.progress.weight_limit.is_none()
         && ready_replicas.unwrap_or(0) < needed
         && waited_ms < revision.spec.ready_within.0
 }
@@ -80,7 +87,7 @@ pub(super) fn awaits_more_replicas(
 /// could not take its share of a rollout step.
 pub(super) fn is_serving_unplaced(state: &State, deployment: &Deployment) -> bool {
     let serving = deployment.serving.and_then(|number| deployment.revision(number));
-    serving.filter(|serving| serving.spec.options.autoscale.is_some()).is_some_and(|serving| {
+    serving.filter(|serving| serving.autoscale().is_some()).is_some_and(|serving| {
         let mut replicas = state.replicas(&deployment.project, &deployment.name, serving.number);
         !replicas.any(|task| serving.wants_replica(task) && task.state == TaskState::Active)
     })
@@ -90,11 +97,13 @@ pub(super) fn is_serving_unplaced(state: &State, deployment: &Deployment) -> boo
 pub(super) fn unplaced_replicas<'a>(
     state: &'a State,
     deployment: &Deployment,
-    revision: &Revision,
+    revision: &'a Revision,
 ) -> impl Iterator<Item = &'a Task> + use<'a> {
     let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
-    let initial = replicas.take(revision.spec.replicas as usize).map(|task| &**task);
-    initial.filter(|task| task.state == TaskState::Queued)
+    replicas.map(|task| &**task).filter(move |task| {
+        task.state == TaskState::Queued
+            && revision.position_of(task.replica_index()) < revision.initial_replicas()
+    })
 }
 
 fn replicas_for(rule: Autoscale, concurrency: u32) -> u32 {

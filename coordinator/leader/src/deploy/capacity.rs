@@ -1,26 +1,25 @@
 //! Frees capacity for deployments and queued work.
 //!
-//! Warm revisions (replaced, but kept running for a rollback) are evicted for queued work. Where
-//! only one revision fits, the old one is stopped for the new one. Both decisions come from
-//! simulating a scheduler pass over the fleet without the revision.
+//! Warm revisions (replaced, but kept running for a rollback) are evicted for queued work. Where not
+//! even one new replica fits beside one old one, the old revision is stopped for the new one. Both
+//! decisions come from simulating a scheduler pass over the fleet without the revision.
 
-use std::sync::Arc;
-
-use runyard_pipeline::{Deploy, RolloutStep, Stage};
-use runyard_scheduler::{
-    Availability, ClusterSnapshot, Demand, PassOptions, schedule, tasks_unblocked_by,
-};
+use runyard_pipeline::RolloutStep;
+use runyard_scheduler::{Availability, ClusterSnapshot, Demand, PassOptions, tasks_unblocked_by};
 use runyard_state::entity::{Deployment, Eligibility, Liveness, Revision, RevisionState};
-use runyard_state::{Command, EventKind, RevisionOutcome, RevisionStep, RevisionUpdate, State};
-use runyard_types::{DeploymentName, DurationMs, Parent, ProjectName, Resources, TaskKey};
+use runyard_state::{Command, RevisionOutcome, RevisionStep, RevisionUpdate, State};
+use runyard_types::DurationMs;
 
 use super::autoscale::{expected_concurrency, is_serving_unplaced, unplaced_replicas};
 use super::commands::{advance_command, report_command, update_command};
-use super::rollout::can_retire_warm_revision;
+use super::fit::{
+    all_fit, evictable_warm_revisions, is_replica_of, replica_demands, replicas_that_can_stay,
+    settled_fleet,
+};
+use super::rolling::{RollingReplacement, Room};
 use crate::old_agents::mark_old_agents;
 use crate::scheduling::demands::{demand, ready_demands};
 use crate::scheduling::placement::{cluster_snapshot, without_allocations, without_attempts};
-use crate::scheduling::sharing::add_sharing_snapshot;
 use crate::soft_state::LeaderSoftState;
 
 /// How long a warm revision is protected from eviction after it was replaced. Most bad models show
@@ -33,7 +32,7 @@ const WARM_PROTECTION: DurationMs = DurationMs(60_000);
 /// in vain and fail.
 const OUTAGE_GRACE: DurationMs = DurationMs(5 * 60_000);
 
-const NEEDS_BOTH_REVISIONS: &str = "not enough capacity for two revisions, which a blue-green or shadow rollout \
+pub(super) const NEEDS_BOTH_REVISIONS: &str = "not enough capacity for two revisions, which a blue-green or shadow rollout \
     and an approval need; add capacity, or remove `rollout` to replace the old revision with downtime";
 
 /// Returns a command that frees capacity for queued work, if there is one. `now` is on the elapsed
@@ -49,13 +48,7 @@ pub(super) fn free_capacity_command(
         return None;
     }
 
-    // Count stopping attempts as already freed, so that nothing else is evicted for the same
-    // demand.
-    let mut fleet =
-        without_attempts(state, cluster_snapshot(state), |_, attempt| attempt.stop.is_some());
-    mark_old_agents(soft_state, &mut fleet);
-    // Adds what the scheduler needs for fair share.
-    add_sharing_snapshot(soft_state, state, now, &mut fleet);
+    let fleet = settled_fleet(soft_state, state, now);
     evict_warm_revision(soft_state, state, now, &fleet, &queue)
         .or_else(|| make_capacity_for_rollout(soft_state, state, now, &fleet, &queue))
 }
@@ -68,16 +61,8 @@ fn evict_warm_revision(
     fleet: &ClusterSnapshot,
     queue: &[Demand],
 ) -> Option<Command> {
-    let warm = state.deployments.values().flat_map(|deployment| {
-        let warm =
-            deployment.revisions.iter().filter(|revision| revision.state == RevisionState::Warm);
-        warm.map(move |revision| (deployment, revision))
-    });
-    let mut warm: Vec<(&Arc<Deployment>, &Revision)> = warm.collect();
+    let mut warm: Vec<_> = evictable_warm_revisions(soft_state, state).collect();
     warm.sort_by_key(|(_, revision)| revision.state_since);
-    warm.retain(|(deployment, revision)| {
-        can_retire_warm_revision(soft_state, state, deployment, revision)
-    });
 
     let options = PassOptions { now_ms: state.clock.wall.0, ..PassOptions::default() };
     warm.into_iter().find_map(|(deployment, revision)| {
@@ -127,6 +112,14 @@ fn make_capacity_for_rollout(
             return None;
         }
 
+        let replacement = RollingReplacement::of(soft_state, state, now, deployment, rolling);
+        if replacement.is_some_and(|replacement| {
+            !is_serving_unplaced(state, deployment)
+                && (replacement.has_placed_replica() || replacement.room() != Room::None)
+        }) {
+            return None;
+        }
+
         let demands_of = |revision: &Revision| replica_demands(deployment, revision);
         let is_within_grace = now.0.saturating_sub(rolling.state_since.0) < OUTAGE_GRACE.0;
         let mut empty_fleet = if is_within_grace {
@@ -167,143 +160,14 @@ fn scale_down_serving(
     serving: &Revision,
     waiting: &[Demand],
 ) -> Option<Command> {
-    let fits_beside = |remaining_replicas: &u32| {
-        let is_removed = |task: &TaskKey| {
-            is_replica_of(task, deployment, serving.number)
-                && task.index >= Some(*remaining_replicas)
-        };
-        all_fit(&without_attempts(state, fleet.clone(), |task, _| is_removed(task)), waiting)
-    };
-    // From the revision's initial number of replicas up to its current one.
-    let counts: Vec<u32> = (serving.spec.replicas..serving.wanted_replicas()).collect();
-    let replicas = *counts.get(counts.partition_point(fits_beside).checked_sub(1)?)?;
+    let replicas_min = serving.initial_replicas();
+    let replicas =
+        replicas_that_can_stay(state, fleet, (deployment, serving), replicas_min, waiting)?;
 
     let concurrency = expected_concurrency(soft_state, state, deployment, serving);
     (!all_fit(fleet, waiting)).then(|| {
         update_command(deployment, serving, RevisionUpdate::Scale { replicas, concurrency })
     })
-}
-
-/// Returns a warning for the submitter if the fleet cannot fit two revisions of the deployment.
-pub fn rollout_capacity_warning(
-    state: &State,
-    project: &ProjectName,
-    stage: &Stage,
-    deploy: &Deploy,
-) -> Option<String> {
-    let deployment = state.deployment(project, &deploy.name)?;
-    let serving = deployment.revision(deployment.serving?)?;
-    let next_revision = deployment.newest_revision_number() + 1;
-    let in_container = stage.image.is_some();
-    let new_demands = identical_demands(
-        deployment,
-        next_revision,
-        &stage.resources,
-        in_container,
-        deploy.replicas,
-    );
-    let old_demands = replica_demands(deployment, serving);
-
-    // Use only the current capacity, because unavailable nodes may never return.
-    let fleet = without_allocations(cluster_snapshot(state));
-    // A revision that does not fit even alone is reported like any other stage that does not fit.
-    if !all_fit(&fleet, &new_demands) || all_fit(&fleet, &[old_demands, new_demands].concat()) {
-        return None;
-    }
-    if needs_both_revisions(&deploy.options.steps) {
-        return Some(format!("stage {} will fail: {NEEDS_BOTH_REVISIONS}", stage.name));
-    }
-
-    let downtime_note = match last_startup_duration(state, project, &deploy.name) {
-        Some(duration) => {
-            format!(
-                ": the last start took {duration}, and a rollback is a cold start that would take as long"
-            )
-        }
-        None => ", or during a rollback, which is a cold start".to_owned(),
-    };
-    Some(format!(
-        "stage {}: not enough capacity for two revisions of {}: revision {} will be stopped before the new \
-         one starts (recreate), and restarted if the new one fails. No requests are served in the \
-         meantime{downtime_note}. Once the new revision is serving, gateways cannot roll back automatically: if \
-         it turns out to be bad, use `runyard rollback {}`",
-        stage.name, deploy.name, serving.number, deploy.name
-    ))
-}
-
-/// Returns how long the most recent revision to become ready took to start, if the state still has
-/// its events.
-fn last_startup_duration(
-    state: &State,
-    project: &ProjectName,
-    name: &DeploymentName,
-) -> Option<DurationMs> {
-    let mut ready = None;
-    for event in state.events.values().rev().filter(|event| event.project.as_ref() == Some(project))
-    {
-        match &event.kind {
-            EventKind::RevisionMoved { deployment, revision, state, .. }
-                if deployment == name
-                    && matches!(state.as_str(), "canary" | "serving")
-                    // Use the revision's earliest such event: a serving revision may have been a
-                    // canary first.
-                    && ready.is_none_or(|(ready_revision, _)| ready_revision == *revision) =>
-            {
-                ready = Some((*revision, event));
-            }
-            EventKind::RevisionCreated { deployment, revision, .. } if deployment == name => {
-                // Skip a rollback that started serving in the same log entry that created it, which
-                // says nothing about startup time.
-                if let Some((ready_revision, ready_event)) = ready.take()
-                    && ready_revision == *revision
-                    && ready_event.number.0 > event.number.0
-                {
-                    return Some(ready_event.at.since(event.at));
-                }
-            }
-            _ => {}
-        }
-    }
-    None
-}
-
-/// Returns a scheduler demand for each of a revision's replicas, whether or not they exist.
-fn replica_demands(deployment: &Deployment, revision: &Revision) -> Vec<Demand> {
-    let spec = &revision.spec;
-    let demands = identical_demands(
-        deployment,
-        revision.number,
-        &spec.resources,
-        spec.image.is_some(),
-        spec.replicas,
-    );
-    // Older agents cannot run the features that state version 4 added.
-    let needs_new_agent = spec.uses_v4_features();
-    demands.into_iter().map(|demand| Demand { needs_new_agent, ..demand }).collect()
-}
-
-fn identical_demands(
-    deployment: &Deployment,
-    number: u32,
-    resources: &Resources,
-    container: bool,
-    replicas: u32,
-) -> Vec<Demand> {
-    let parent = Parent::Revision { deployment: deployment.name.clone(), revision: number };
-    let replica_demand = |index| {
-        let key = TaskKey {
-            project: deployment.project.clone(),
-            parent: parent.clone(),
-            index: Some(index),
-        };
-        Demand { needs_container: container, ..Demand::new(key, resources.clone()) }
-    };
-    (0..replicas).map(replica_demand).collect()
-}
-
-fn all_fit(fleet: &ClusterSnapshot, demands: &[Demand]) -> bool {
-    let options = PassOptions { computes_wait_reasons: false, ..PassOptions::default() };
-    schedule(fleet, demands, &options).waiting.is_empty()
 }
 
 /// Returns the empty fleet, including capacity that is likely to return soon. That excludes
@@ -324,25 +188,22 @@ fn expected_empty_fleet(state: &State, now: DurationMs) -> ClusterSnapshot {
     fleet
 }
 
-/// Returns whether `task` is a replica of revision `number` of `deployment`.
-fn is_replica_of(task: &TaskKey, deployment: &Deployment, number: u32) -> bool {
-    task.project == deployment.project
-        && matches!(&task.parent, Parent::Revision { deployment: name, revision }
-            if *name == deployment.name && *revision == number)
-}
-
 /// Returns whether a rollout promises that the new revision gets no traffic, or not all of it,
 /// before it has been tried or approved. Stopping the old revision first would break that promise.
-fn needs_both_revisions(steps: &[RolloutStep]) -> bool {
+pub(super) fn needs_both_revisions(steps: &[RolloutStep]) -> bool {
     steps.iter().any(|step| step.weight_permille == 0 || step.approval.is_some())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use runyard_state::{SetEligibility, SetLiveness};
     use runyard_test_state::StateFixture;
+    use runyard_types::{ProjectName, TaskKey};
 
     use super::*;
+    use crate::deploy::warnings::rollout_capacity_warning;
 
     /// Creates a node with `devices` devices, and a first revision that serves on the first device.
     fn serving(devices: u32) -> StateFixture {

@@ -1,13 +1,13 @@
 //! The readiness of a revision, from its gateways' probes and its agents' checks.
 
-use runyard_proto::agent::{RevisionReport, WorkerReport};
-use runyard_state::entity::{Attempt, Deployment, Revision, Task};
+use runyard_proto::agent::{ReplicaHealth, RevisionReport, WorkerReport};
+use runyard_state::entity::{Attempt, Deployment, Liveness, Revision, Task};
 use runyard_state::{Command, RevisionUpdate, State};
 use runyard_support::truncate_with_ellipsis;
-use runyard_types::{AttemptKey, DurationMs, WorkerKey};
+use runyard_types::{AttemptKey, DurationMs, Protocol, WorkerKey};
 
 use super::commands::update_command;
-use crate::routes::{self, running_attempt};
+use crate::routes;
 use crate::soft_state::LeaderSoftState;
 
 /// How long a worker without a readiness check must run, so that one that exits at its start does
@@ -27,7 +27,7 @@ pub(super) fn passed_check_commands(
             worker_report(soft_state, task, attempt).is_some_and(|report| report.ready)
         })
         .map(|(task, attempt)| {
-            let replica = task.key.index.unwrap_or(0);
+            let replica = task.replica_index();
             update_command(
                 deployment,
                 revision,
@@ -58,7 +58,7 @@ pub(super) fn awaits_gateway(
 ) -> bool {
     let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
     let longest_uptime =
-        replicas.filter_map(|task| Some(uptime(now, state, running_attempt(task)?))).max();
+        replicas.filter_map(|task| Some(uptime(now, state, task.running_attempt()?))).max();
     longest_uptime.is_some_and(|uptime| uptime.0 < revision.spec.ready_within.0 / 2)
         && gateway_reports(soft_state, state, deployment, revision)
             .iter()
@@ -99,18 +99,81 @@ pub(super) fn timed_out_attempt(
     })
 }
 
-/// Returns whether all replicas of a revision with `protocol: none` are ready.
-pub(super) fn workers_are_ready(
+/// Returns whether a replica takes requests, or work if it is a worker.
+///
+/// It must be in the rotation of every gateway. After half the readiness timeout one is enough, so
+/// that a gateway that cannot reach it holds nothing up.
+pub(super) fn is_replica_ready(
+    soft_state: &LeaderSoftState,
     now: DurationMs,
+    state: &State,
+    (deployment, revision): (&Deployment, &Revision),
+    replica: &Task,
+) -> bool {
+    let Some(attempt) = replica.running_attempt() else { return false };
+    let uptime = uptime(now, state, attempt);
+    if !revision.has_passed_ready_check(replica) {
+        return false;
+    }
+    if revision.spec.protocol == Protocol::None {
+        return revision.spec.options.ready_check.is_some() || uptime >= UNCHECKED_UPTIME;
+    }
+
+    let is_in_rotation = |report: &RevisionReport| {
+        // A gateway of release 0.2.0 only counts the replicas that are ready.
+        if report.replicas.is_empty() {
+            let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
+            let running = replicas.filter(|task| task.running_attempt().is_some()).count();
+            return report.ready_replicas as usize >= running;
+        }
+        replica_health(report, replica).is_some_and(|health| health.ready)
+    };
+    let reports = gateway_reports(soft_state, state, deployment, revision);
+    let ready_gateways = reports.iter().filter(|report| is_in_rotation(report)).count();
+    ready_gateways > 0
+        && (ready_gateways == reports.len() || uptime.0 >= revision.spec.ready_within.0 / 2)
+}
+
+/// Returns a gateway's view of the replica's newest attempt.
+pub(super) fn replica_health<'a>(
+    report: &'a RevisionReport,
+    replica: &Task,
+) -> Option<&'a ReplicaHealth> {
+    let (task, attempt) = (replica.key.to_string(), replica.newest_attempt_number());
+    report.replicas.iter().find(|health| health.attempt == attempt && health.task == task)
+}
+
+/// Returns whether every gateway whose node is in contact has reported on the revision. After a
+/// failover, none has at first.
+pub(super) fn have_gateways_reported(
+    soft_state: &LeaderSoftState,
     state: &State,
     deployment: &Deployment,
     revision: &Revision,
 ) -> bool {
-    state.replicas(&deployment.project, &deployment.name, revision.number).all(|task| {
-        running_attempt(task).is_some_and(|attempt| match revision.spec.options.ready_check {
-            Some(_) => revision.has_passed_ready_check(task),
-            None => uptime(now, state, attempt) >= UNCHECKED_UPTIME,
-        })
+    let in_contact = routes::gateways(state).filter(|node| node.liveness == Liveness::Ready);
+    gateway_reports(soft_state, state, deployment, revision).len() >= in_contact.count().max(1)
+}
+
+/// Returns whether a warm revision can be retired because every gateway reports its successor as
+/// healthy. A gateway that has rolled back on its own, and not reported that yet, sends all its
+/// traffic to the warm revision.
+pub(super) fn can_retire_warm_revision(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    deployment: &Deployment,
+    revision: &Revision,
+) -> bool {
+    let Some(serving) = deployment.serving else { return true };
+    if deployment.fallback() != Some(revision.number) {
+        return true;
+    }
+
+    let key = (deployment.project.clone(), deployment.name.clone(), serving);
+    routes::gateways(state).all(|node| {
+        soft_state
+            .node_revision_report(&node.name, &key)
+            .is_some_and(|report| report.ready && !report.rolled_back)
     })
 }
 
@@ -122,10 +185,10 @@ fn unchecked_replicas<'a>(
     state
         .replicas(&deployment.project, &deployment.name, revision.number)
         .filter(|task| !revision.has_passed_ready_check(task))
-        .filter_map(|task| Some((&**task, running_attempt(task)?)))
+        .filter_map(|task| Some((&**task, task.running_attempt()?)))
 }
 
-fn worker_report(
+pub(super) fn worker_report(
     soft_state: &LeaderSoftState,
     task: &Task,
     attempt: &Attempt,

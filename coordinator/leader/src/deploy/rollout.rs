@@ -6,14 +6,17 @@
 //! The *affected* requests are those that failed before a rollback or an alarm.
 
 use runyard_proto::agent::RevisionReport;
-use runyard_state::entity::{Deployment, Revision, RevisionState, TaskState};
+use runyard_state::entity::{
+    Deployment, Liveness, MissingEvidence, Revision, RevisionState, TaskState,
+};
 use runyard_state::{Command, RevisionOutcome, RevisionStep, RevisionUpdate, State, StopAttempt};
 use runyard_support::truncate_with_ellipsis;
-use runyard_types::{Cause, DurationMs, Protocol};
+use runyard_types::{Cause, DurationMs, NodeName, Protocol};
 
 use super::commands::{advance_command, report_command, update_command};
-use super::{autoscale, readiness};
-use crate::routes;
+use super::readiness::can_retire_warm_revision;
+use super::rolling::RollingReplacement;
+use super::{autoscale, evidence, readiness};
 use crate::soft_state::LeaderSoftState;
 
 /// Time allowed for a revision to be placed and prepared, in addition to `ready: within`.
@@ -45,8 +48,9 @@ pub(super) fn next_command(
         RevisionState::Canary => observed.gateway_rollback().or_else(|| observed.advance_canary()),
         RevisionState::Serving => observed
             .gateway_rollback()
-            .or_else(|| observed.record_request_counts())
             .or_else(|| observed.update_alarm())
+            .or_else(|| observed.record_request_counts())
+            .or_else(|| observed.update_proof())
             .or_else(|| observed.restart_unready()),
         RevisionState::Warm => observed.retire_warm(),
         RevisionState::Retired | RevisionState::RolledBack | RevisionState::Failed => {
@@ -55,7 +59,9 @@ pub(super) fn next_command(
     };
 
     let remaining_hold_ms = revision.step().map(|step| step.hold.0.saturating_sub(elapsed_ms));
-    (command, Some(remaining_hold_ms.filter(|ms| *ms > 0).unwrap_or(POLL_MS)))
+    // A revision that still gains replicas has more to do before its hold is over.
+    let is_holding = |ms: &u64| *ms > 0 && revision.progress.weight_limit.is_none();
+    (command, Some(remaining_hold_ms.filter(is_holding).unwrap_or(POLL_MS)))
 }
 
 /// A revision with the gateways' reports on it.
@@ -78,12 +84,29 @@ impl ObservedRevision<'_> {
             return Some(self.report(RevisionOutcome::Failed { reason }));
         }
 
+        let replacement = self.replacement();
+        if let Some(command) = replacement.as_ref().and_then(RollingReplacement::room_for_start) {
+            return Some(command);
+        }
+
         let is_ready = match revision.spec.protocol {
-            Protocol::None => readiness::workers_are_ready(now, state, deployment, revision),
+            Protocol::None => state
+                .replicas(&deployment.project, &deployment.name, revision.number)
+                .filter(|task| revision.wants_replica(task))
+                .filter(|task| replacement.is_none() || task.state != TaskState::Queued)
+                .all(|task| {
+                    readiness::is_replica_ready(
+                        soft_state,
+                        now,
+                        state,
+                        (deployment, revision),
+                        task,
+                    )
+                }),
             Protocol::Http | Protocol::Grpc => self.reports.iter().any(|report| report.ready),
         };
-        if !is_ready {
-            let is_late = elapsed_ms > revision.spec.ready_within.0.saturating_add(PREPARE_MS_MAX);
+        if !is_ready || replacement.as_ref().is_some_and(|started| !started.runs_all_that_fit()) {
+            let is_late = self.is_late();
             // A paused revision may have been ready long ago, and a new leader has no reports yet.
             let reason = (is_late && revision.progress.paused_by.is_none()).then(|| {
                 let seconds = elapsed_ms / 1_000;
@@ -99,35 +122,59 @@ impl ObservedRevision<'_> {
             || has_steps && autoscale::is_serving_unplaced(state, deployment)
             || readiness::awaits_gateway(soft_state, now, state, deployment, revision)
             || readiness::awaits_replica_check(state, deployment, revision)
-            || autoscale::awaits_more_replicas(soft_state, state, deployment, revision, elapsed_ms)
         {
             return None;
         }
+        if let Some(command) = replacement.and_then(|replacement| replacement.first_limit()) {
+            return Some(command);
+        }
+        if autoscale::awaits_more_replicas(soft_state, state, deployment, revision, elapsed_ms) {
+            return None;
+        }
 
-        Some(self.advance(if has_steps { RevisionStep::Canary } else { RevisionStep::Serving }))
+        let is_gradual = has_steps || revision.progress.weight_limit.is_some();
+        Some(self.advance(if is_gradual { RevisionStep::Canary } else { RevisionStep::Serving }))
     }
 
     fn advance_canary(&self) -> Option<Command> {
         let Self { soft_state, state, deployment, revision, .. } = *self;
-        if let Some(reason) = self.failure_reason().or_else(|| self.reported_alarm()) {
-            let affected = self.sum(|report| report.errors);
-            return Some(self.report(RevisionOutcome::RolledBack { reason, affected }));
+        if let Some(command) = self.end_failed_canary() {
+            return Some(command);
         }
 
-        let step = revision.step()?;
         let progress = &revision.progress;
-        let overdue_ms = self.elapsed_ms.checked_sub(step.hold.0)?;
+        if progress.paused_by.is_some() {
+            return None;
+        }
+        if let Some(command) = self.replacement().and_then(|rest| rest.grow(self.is_late())) {
+            return Some(command);
+        }
+
         let is_down = !self.reports.is_empty() && self.reports.iter().all(|report| !report.ready);
-        if is_down
-            || progress.paused_by.is_some()
-            || progress.awaits_approval
+        if is_down || revision.is_below_target_weight() {
+            return None;
+        }
+        if revision.is_past_last_step() {
+            return Some(self.advance(RevisionStep::Serving));
+        }
+
+        let overdue_ms = self.elapsed_ms.checked_sub(revision.step()?.hold.0)?;
+        if progress.awaits_approval
             || autoscale::awaits_more_replicas(soft_state, state, deployment, revision, overdue_ms)
         {
             return None;
         }
+        if state.version_requires_evidence() {
+            if !readiness::have_gateways_reported(soft_state, state, deployment, revision) {
+                return None;
+            }
+            if let Some(missing) = evidence::missing_for_step(revision, &self.reports) {
+                return self.await_evidence(missing);
+            }
+        }
 
         // A single canary step must also work before state version 4.
-        if revision.spec.options.steps.is_empty() {
+        if revision.spec.options.steps.is_empty() && progress.weight_limit.is_none() {
             return Some(self.advance(RevisionStep::Serving));
         }
         Some(update_command(
@@ -137,10 +184,74 @@ impl ObservedRevision<'_> {
         ))
     }
 
+    /// Returns the command that ends a canary that cannot go on. Only a fault of its own counts as a
+    /// rollback, which keeps its release out.
+    fn end_failed_canary(&self) -> Option<Command> {
+        let alarm = self.reported_alarm().map(alarm_reason);
+        let failure = self.failure_reason();
+        if let (None, Some(reason), Some(node)) = (&alarm, &failure, self.lost_node()) {
+            let reason = format!("its node {node} is out of contact: {reason}");
+            return Some(self.report(RevisionOutcome::Failed { reason }));
+        }
+
+        let reason = failure.or(alarm)?;
+        let affected = self.sum(|report| report.errors);
+        Some(self.report(RevisionOutcome::RolledBack { reason, affected }))
+    }
+
+    /// Returns a node of the revision if all nodes on which it has a replica are out of contact.
+    fn lost_node(&self) -> Option<&NodeName> {
+        let Self { state, deployment, revision, .. } = *self;
+        let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
+        let nodes: Vec<&NodeName> = replicas
+            .filter(|task| revision.wants_replica(task))
+            .filter_map(|task| Some(&task.attempts.last()?.workers.first()?.node))
+            .collect();
+
+        let is_in_contact =
+            |name| state.nodes.get(name).is_some_and(|node| node.liveness == Liveness::Ready);
+        if !state.version_keeps_deployments_up() || nodes.iter().copied().any(is_in_contact) {
+            return None;
+        }
+        nodes.first().copied()
+    }
+
+    /// Returns the command that proves a serving revision, or says why it cannot be proven.
+    fn update_proof(&self) -> Option<Command> {
+        let Self { deployment, revision, .. } = *self;
+        if !revision.progress.is_unproven || self.reported_alarm().is_some() {
+            return None;
+        }
+
+        if let Some(missing) = evidence::blind_signal(revision, &self.reports) {
+            return self.await_evidence(missing);
+        }
+        evidence::has_enough_successes(revision, &self.reports)
+            .then(|| update_command(deployment, revision, RevisionUpdate::Prove))
+    }
+
+    fn await_evidence(&self, missing: MissingEvidence) -> Option<Command> {
+        let Self { deployment, revision, .. } = *self;
+        revision.should_record(&missing).then(|| {
+            let step = revision.progress.step;
+            update_command(deployment, revision, RevisionUpdate::AwaitEvidence { step, missing })
+        })
+    }
+
+    fn replacement(&self) -> Option<RollingReplacement<'_>> {
+        let Self { soft_state, state, deployment, revision, now, .. } = *self;
+        RollingReplacement::of(soft_state, state, now, deployment, revision)
+    }
+
+    /// Returns whether the revision has waited too long for a replica to become ready.
+    fn is_late(&self) -> bool {
+        self.elapsed_ms > self.revision.spec.ready_within.0.saturating_add(PREPARE_MS_MAX)
+    }
+
     /// Returns why a revision that is rolling out cannot go on.
     fn failure_reason(&self) -> Option<String> {
         let Self { soft_state, state, deployment, revision, now, .. } = *self;
-        let has_autoscale = revision.spec.options.autoscale.is_some();
+        let has_autoscale = revision.autoscale().is_some();
         let ended_reason = state
             .replicas(&deployment.project, &deployment.name, revision.number)
             .filter(|task| {
@@ -198,26 +309,36 @@ impl ObservedRevision<'_> {
     }
 
     fn update_alarm(&self) -> Option<Command> {
-        let epoch = self.revision.progress.watch_epoch;
-        let change = match &self.revision.progress.alarm {
-            _ if !self.state.version_has_rollout_steps() => return None,
-            Some(alarm) if self.now < alarm.until => return None,
-            Some(_) => RevisionUpdate::ExpireAlarm { epoch },
-            None => {
-                let affected = self.sum(|report| report.errors);
-                RevisionUpdate::RaiseAlarm { epoch, reason: self.reported_alarm()?, affected }
-            }
-        };
-        Some(update_command(self.deployment, self.revision, change))
+        let Self { state, deployment, revision, now, .. } = *self;
+        if !state.version_has_rollout_steps() {
+            return None;
+        }
+
+        let epoch = revision.progress.watch_epoch;
+        if revision.progress.alarm.as_ref().is_some_and(|alarm| now >= alarm.until) {
+            return Some(update_command(
+                deployment,
+                revision,
+                RevisionUpdate::ExpireAlarm { epoch },
+            ));
+        }
+
+        let report = self.reported_alarm()?;
+        let fails_nearly_all = report.fails_nearly_all && state.version_requires_evidence();
+        revision.takes_alarm(fails_nearly_all).then(|| {
+            let (reason, affected) = (alarm_reason(report), self.sum(|report| report.errors));
+            let alarm = RevisionUpdate::RaiseAlarm { epoch, reason, affected, fails_nearly_all };
+            update_command(deployment, revision, alarm)
+        })
     }
 
-    fn reported_alarm(&self) -> Option<String> {
+    /// Returns the report with the gravest current alarm.
+    fn reported_alarm(&self) -> Option<&RevisionReport> {
         let epoch = self.revision.progress.watch_epoch;
-        let report = self
-            .reports
+        self.reports
             .iter()
-            .find(|report| !report.alarm.is_empty() && report.watch_epoch == epoch)?;
-        Some(truncate_with_ellipsis(&report.alarm, REASON_BYTES_MAX))
+            .filter(|report| !report.alarm.is_empty() && report.watch_epoch == epoch)
+            .min_by_key(|report| !report.fails_nearly_all)
     }
 
     fn retire_warm(&self) -> Option<Command> {
@@ -235,7 +356,7 @@ impl ObservedRevision<'_> {
     }
 
     fn sum(&self, count: fn(&RevisionReport) -> u64) -> u64 {
-        self.reports.iter().map(count).fold(0, u64::saturating_add)
+        evidence::sum(&self.reports, count)
     }
 
     fn advance(&self, to: RevisionStep) -> Command {
@@ -249,24 +370,6 @@ impl ObservedRevision<'_> {
     }
 }
 
-/// Returns whether a warm revision can be retired because every gateway reports its successor as
-/// healthy. A gateway that has rolled back on its own, and not reported that yet, sends all its
-/// traffic to the warm revision.
-pub(super) fn can_retire_warm_revision(
-    soft_state: &LeaderSoftState,
-    state: &State,
-    deployment: &Deployment,
-    revision: &Revision,
-) -> bool {
-    let Some(serving) = deployment.serving else { return true };
-    if deployment.fallback() != Some(revision.number) {
-        return true;
-    }
-
-    let key = (deployment.project.clone(), deployment.name.clone(), serving);
-    routes::gateways(state).all(|node| {
-        soft_state
-            .node_revision_report(&node.name, &key)
-            .is_some_and(|report| report.ready && !report.rolled_back)
-    })
+fn alarm_reason(report: &RevisionReport) -> String {
+    truncate_with_ellipsis(&report.alarm, REASON_BYTES_MAX)
 }

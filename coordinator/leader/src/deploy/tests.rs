@@ -1,7 +1,13 @@
 //! Tests the fallback revision in gateway routes, and how the leader handles gateway reports.
 
 mod alias_following;
+mod evidence;
+mod fleet;
+mod restarts;
+mod rolling;
+mod scaling;
 mod serving;
+mod urls;
 
 use std::collections::BTreeMap;
 
@@ -42,6 +48,7 @@ fn revision(number: u32, state: RevisionState, requests: u64, errors: u64) -> Re
         canary_permille: 200,
         protocol: Default::default(),
         options: Default::default(),
+        inputs: Vec::new(),
         canary_hold: DurationMs(5_000),
         drain_timeout: DurationMs(10_000),
         keep_warm: DurationMs(KEEP_WARM_MS),
@@ -77,6 +84,7 @@ fn deployment(latch: u32, revisions: Vec<Revision>) -> Deployment {
         last_alarm_run: None,
         approval: None,
         follow_request: None,
+        needs_project_in_url: false,
     }
 }
 

@@ -3,12 +3,15 @@
 //! A *pin* stage finds the current commit or ETag of remote data, a *fetch* stage downloads the
 //! data, and a *verify* stage checks a dataset that is read from a mount.
 
+use std::collections::BTreeMap;
+
 use runyard_pipeline::{
     HubRepoKind, Input, Preparation, PreparationStep, RemoteSource, Source, Stage, variable_suffix,
 };
-use runyard_proto::agent::HubSnapshot;
 use runyard_state::State;
-use runyard_state::entity::{ResolvedSource, Run, Task, TaskState};
+use runyard_state::entity::{
+    HubSnapshot, ResolvedInput, ResolvedSource, Run, Task, TaskState, WorkerInput,
+};
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, Digest, StageName};
 
@@ -93,7 +96,11 @@ pub(crate) fn commit_variables(state: &State, run: &Run, stage: &Stage) -> Vec<(
 }
 
 /// Returns the place of a task's input in the Hugging Face cache layout, if it has one.
-pub(crate) fn hub_snapshot(stage: &Stage, task: &Task, name: &str) -> Option<HubSnapshot> {
+fn hub_snapshot(
+    stage: &Stage,
+    variables: &BTreeMap<String, String>,
+    name: &str,
+) -> Option<HubSnapshot> {
     let Source::Remote(RemoteSource::HuggingFace { kind, repo, revision }) =
         &stage.inputs.get(name)?.source
     else {
@@ -104,8 +111,21 @@ pub(crate) fn hub_snapshot(stage: &Stage, task: &Task, name: &str) -> Option<Hub
     Some(HubSnapshot {
         folder: format!("{kind}--{}", repo.replace('/', "--")),
         revision: revision.clone(),
-        commit: task.env.get(&commit_variable(name))?.clone(),
+        commit: variables.get(&commit_variable(name))?.clone(),
     })
+}
+
+/// Returns a resolved input with the stage's settings for it. `variables` are the task's.
+pub(crate) fn describe_input(
+    stage: &Stage,
+    variables: &BTreeMap<String, String>,
+    input: &ResolvedInput,
+) -> WorkerInput {
+    WorkerInput {
+        resolved: input.clone(),
+        include: crate::stage_spec::include_patterns(stage, &input.name).to_vec(),
+        hub: hub_snapshot(stage, variables, &input.name),
+    }
 }
 
 fn commit_variable(input: &str) -> String {

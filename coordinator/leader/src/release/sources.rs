@@ -195,6 +195,13 @@ impl SourceReader<'_> {
         self.add_common(&mut sources, stage);
         files.add_to(&mut sources);
 
+        // An input that the run makes, such as an index, stands for what it is made from.
+        for input in stage.inputs.values() {
+            if let Some(producer) = input.source.stage() {
+                sources.add(Declared, format!("input {}", input.source), &self.model(producer)?);
+            }
+        }
+
         let options = &deploy.options;
         let limits = TrafficSettings { hosts: Vec::new(), sticky_header: None, ..options.traffic };
         sources.add(Declared, "`gateway`", &limits);
@@ -250,8 +257,12 @@ fn add_inputs(sources: &mut SourceSet, run: &Run, stage: &Stage, task: &Task) {
 
         let resolved =
             task.inputs.iter().find(|input| input.name == name.as_str()).map(|input| &input.source);
-        let pinned =
-            run.pin_for(&stage.name, &input.source).map(|pin| ResolvedSource::Tree(pin.root));
+        // A deploy stage has resolved nothing yet when its gate is decided.
+        let pinned = match &input.source {
+            Source::File(path) => run.files.get(path).copied(),
+            source => run.pin_for(&stage.name, source).map(|pin| pin.root),
+        };
+        let pinned = pinned.map(ResolvedSource::Tree);
         let content = match pinned.as_ref().or(resolved) {
             Some(ResolvedSource::Tree(root)) => Some(root),
             Some(ResolvedSource::Mount { fingerprint: Some(fingerprint), .. }) => {

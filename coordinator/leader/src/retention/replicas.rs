@@ -70,12 +70,8 @@ pub(super) fn replicas_to_archive(
         if stuck_projects.contains(project) {
             continue;
         }
-        let tasks = deployment.revisions.iter().flat_map(|revision| {
-            let is_archived =
-                revision.archived_replicas.len() >= revision.spec.replicas_max() as usize;
-            let replicas = (!is_archived).then(|| state.replicas(project, name, revision.number));
-            replicas.into_iter().flatten()
-        });
+        let revisions = deployment.revisions.iter();
+        let tasks = revisions.flat_map(|revision| state.replicas(project, name, revision.number));
         for task in tasks {
             if let Some(last_attempt) = state.last_archivable_attempt(task) {
                 let archivable = by_project.entry(project).or_default();

@@ -11,7 +11,7 @@ use runyard_pipeline::Stage;
 use runyard_scheduler::{Demand, PreemptionBehavior, time_limit_ms};
 use runyard_state::entity::{ResolvedSource, Task, TaskState};
 use runyard_state::{State, is_trial, needs_new_agent};
-use runyard_types::{DurationMs, Parent, TaskKey};
+use runyard_types::{DurationMs, NodeName, Parent, TaskKey};
 
 use super::failed_placements::{failed_placements, hung_nodes};
 use crate::forks::is_fork_task;
@@ -283,8 +283,28 @@ pub fn demand(state: &State, task: &Task) -> Demand {
         is_fork: is_fork_task(state, &task.key),
         needs_new_agent: needs_new_agent(state, task),
         avoid: failed_placements(task),
+        sibling_replicas: sibling_replicas(state, &task.key),
         ..Demand::new(task.key.clone(), resources)
     }
+}
+
+/// Counts by node the replicas of the task's revision that are placed and will stay.
+fn sibling_replicas(state: &State, key: &TaskKey) -> BTreeMap<NodeName, u32> {
+    let mut counts = BTreeMap::new();
+    let Parent::Revision { deployment, revision: number } = &key.parent else { return counts };
+    let revision =
+        state.deployment(&key.project, deployment).and_then(|found| found.revision(*number));
+    let replaced = revision.and_then(|revision| revision.progress.replacing);
+
+    let attempts = state
+        .replicas(&key.project, deployment, *number)
+        .filter(|replica| replica.key != *key && replica.key.index != replaced)
+        .filter_map(|replica| replica.attempts.last())
+        .filter(|attempt| attempt.outcome.is_none() && attempt.stop.is_none());
+    for worker in attempts.flat_map(|attempt| &attempt.workers) {
+        *counts.entry(worker.node.clone()).or_default() += 1;
+    }
+    counts
 }
 
 pub(super) fn preemption_behavior(stage: &Stage) -> PreemptionBehavior {

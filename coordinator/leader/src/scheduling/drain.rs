@@ -1,13 +1,15 @@
 //! Decides when each worker is evicted from a draining node.
 //!
-//! Workers that save checkpoints are evicted at once and lose no work. Replicas are evicted one at
-//! a time, each only while all replicas are ready. Everything else may run to completion until the
+//! Workers that save checkpoints are evicted at once and lose no work. A replica waits for its
+//! replacement. Without room for one, replicas are evicted one at a time, each only while all are
+//! ready. Everything else may run to completion until the
 //! drain deadline.
 
 use runyard_state::entity::{Eligibility, Node, Task};
 use runyard_state::{Command, EvictAttempt, State};
 use runyard_types::{DurationMs, Parent, ProjectName, Protocol, WorkerKey};
 
+use crate::deploy::has_room_for_replacement;
 use crate::soft_state::LeaderSoftState;
 
 /// What happens to a worker on a draining node.
@@ -127,8 +129,21 @@ fn drain_action(soft_state: &LeaderSoftState, state: &State, key: &WorkerKey) ->
     };
 
     let project = &task.key.project;
-    let revision =
-        state.deployment(project, name).and_then(|deployment| deployment.revision(*number));
+    let deployment = state.deployment(project, name);
+    let revision = deployment.and_then(|deployment| deployment.revision(*number));
+    if let Some((deployment, revision)) = deployment.zip(revision)
+        && (revision.progress.replacing.is_some()
+            || has_room_for_replacement(
+                soft_state,
+                state,
+                state.clock.elapsed,
+                deployment,
+                revision,
+            ))
+    {
+        return DrainAction::Keep("it keeps serving until its replacement is ready");
+    }
+
     let replicas = || {
         state
             .replicas(project, name, *number)

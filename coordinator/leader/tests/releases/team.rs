@@ -227,7 +227,12 @@ impl Cluster {
             project: project(),
             deployment: name("m"),
             revision: serving.number,
-            update: RevisionUpdate::RaiseAlarm { epoch, reason: "errors".into(), affected: 1 },
+            update: RevisionUpdate::RaiseAlarm {
+                epoch,
+                reason: "errors".into(),
+                affected: 1,
+                fails_nearly_all: false,
+            },
         }))
     }
 }

@@ -10,16 +10,13 @@ use runyard_planted::{Bug, planted};
 use runyard_types::{AttemptKey, Cause, DurationMs, ExitReport, Outcome, Parent, WorkerKey};
 
 use crate::command::{EvictAttempt, FinishAttempt, StopAttempt};
-use crate::entity::{RevisionState, StopRequest, TaskState, WorkerPhase};
+use crate::entity::{StopRequest, TaskState, WorkerPhase};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
 /// Maximum backoff before a retry.
 const BACKOFF_MS_MAX: u64 = 5 * 60_000;
-/// Maximum number of times a replica is retried after infrastructure errors before its revision has
-/// served.
-const ROLLOUT_ERRORS_MAX: u32 = 3;
 
 /// The recorded end of an attempt.
 pub(super) struct AttemptEnd {
@@ -128,6 +125,8 @@ impl State {
         command: &EvictAttempt,
     ) -> Result<CommandReply, CommandError> {
         self.check_current_attempt(&command.attempt)?;
+        self.warn_if_replica_is_unreplaced(ctx, &command.attempt, &command.reason);
+
         let is_requeued = true;
         self.record_stop_request(ctx, &command.attempt, Cause::Error, &command.reason, is_requeued);
         Ok(CommandReply::Done)
@@ -327,9 +326,15 @@ impl State {
             }
         }
 
+        let counts_crashes = self.version_keeps_deployments_up() && key.task.run().is_none();
+        if counts_crashes {
+            self.forget_crashes_after_healthy_period(key);
+        }
         if !is_requeued {
             let task = self.task_mut(&key.task)?;
             match &outcome {
+                // A replica must serve until it is stopped.
+                Outcome::Succeeded if counts_crashes => task.failures += 1,
                 Outcome::Ended { cause: Cause::Failure, .. } => task.failures += 1,
                 Outcome::Ended { cause: Cause::Error, .. } => task.errors += 1,
                 Outcome::Succeeded | Outcome::Ended { cause: Cause::Cancelled, .. } => {}
@@ -352,10 +357,7 @@ impl State {
     ) -> Option<DurationMs> {
         if let Parent::Revision { deployment, revision } = &key.task.parent {
             let revision = self.deployment(&key.task.project, deployment)?.revision(*revision)?;
-            if !revision.wants_replica(self.tasks.get(&key.task)?) {
-                return None;
-            }
-            return replica_restart_backoff(revision.state, key.number, outcome);
+            return self.replica_restart_backoff(revision, key, outcome, uncounted);
         }
 
         let run = self.run(&key.task.project, key.task.run()?)?;
@@ -398,25 +400,4 @@ impl State {
             );
         }
     }
-}
-
-/// Returns the backoff before a replica is restarted, or `None` if it should not be restarted.
-fn replica_restart_backoff(
-    state: RevisionState,
-    attempts: u32,
-    outcome: &Outcome,
-) -> Option<DurationMs> {
-    let should_restart = match (state, outcome) {
-        (_, Outcome::Ended { cause: Cause::Cancelled, .. }) => false,
-        // A replica must serve until it is stopped, so restart it even after a successful exit.
-        (RevisionState::Serving | RevisionState::Warm, _) => true,
-        // An infrastructure error says nothing about the model being rolled out.
-        (RevisionState::Starting | RevisionState::Canary, Outcome::Ended { cause, .. }) => {
-            *cause == Cause::Error && attempts <= ROLLOUT_ERRORS_MAX
-        }
-        (RevisionState::Starting | RevisionState::Canary, Outcome::Succeeded)
-        | (RevisionState::Retired | RevisionState::RolledBack | RevisionState::Failed, _) => false,
-    };
-
-    should_restart.then_some(DurationMs(1_000 << attempts.min(6)))
 }

@@ -57,7 +57,9 @@ impl State {
             EventKind::RolledBack { deployment, .. } => {
                 return self.notify_deployment(project, deployment, NotifyOn::RolledBack, event);
             }
-            EventKind::RevisionAlarm { deployment, .. } => {
+            EventKind::RevisionAlarm { deployment, .. }
+            | EventKind::RolloutHeld { deployment, notifies: true, .. }
+            | EventKind::RevisionWarning { deployment, notifies: true, .. } => {
                 return self.notify_deployment(project, deployment, NotifyOn::Alarm, event);
             }
             EventKind::RolloutWaiting { deployment, .. }

@@ -1,9 +1,10 @@
-//! Commands for rollouts in progress, autoscaling, alarms and API keys.
+//! Commands for rollouts in progress, scaling, restarts, alarms and API keys.
 
 use runyard_types::{DeploymentName, Digest, Name, ProjectName};
 use serde::{Deserialize, Serialize};
 
-use crate::entity::{RateLimit, Role};
+use crate::compact_types::is_default;
+use crate::entity::{MissingEvidence, RateLimit, Role};
 
 /// Changes a revision's progress. Proposed by the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,9 +28,57 @@ pub enum RevisionUpdate {
     ReplicaReady { replica: u32, attempt: u32 },
     /// A gateway's test crossed its threshold, and the gateway could not roll back.
     /// `affected` counts requests.
-    RaiseAlarm { epoch: u32, reason: String, affected: u64 },
+    RaiseAlarm {
+        epoch: u32,
+        reason: String,
+        affected: u64,
+        /// The revision fails nearly all requests, so it is rolled back whatever `on-alarm` says.
+        #[serde(default, skip_serializing_if = "is_default")]
+        fails_nearly_all: bool,
+    },
     /// The alarm's cool-down is over.
     ExpireAlarm { epoch: u32 },
+    /// The step cannot end, or the serving revision cannot be proven, for lack of evidence.
+    AwaitEvidence { step: u32, missing: MissingEvidence },
+    /// The serving revision has answered enough requests.
+    Prove,
+    /// Stop replicas of the serving revision, `yielded` in all, to make room for this one.
+    TakeCapacity { yielded: u32 },
+    /// Give the rolling revision at most this share of the traffic, or lift the limit.
+    LimitWeight { permille: Option<u16> },
+    /// Change the replacement of one replica.
+    Replace { replica: u32, change: ReplacementChange },
+}
+
+/// A step in replacing one replica by another of the same revision.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplacementChange {
+    /// Start an additional replica.
+    Start,
+    /// The additional replica is ready: stop the old one.
+    Finish { reason: String },
+    /// Stop the additional replica, which is not needed or has no room.
+    Cancel,
+    /// The additional replica has failed: stop it, and give up the restart that a user asked for.
+    Fail { reason: String },
+}
+
+/// Scales or restarts a deployment at a user's request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ControlDeployment {
+    pub project: ProjectName,
+    pub deployment: DeploymentName,
+    pub action: DeploymentAction,
+    pub principal: String,
+}
+
+/// What a user does to a deployment's replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeploymentAction {
+    /// Run this many replicas, until a pipeline changes `replicas`.
+    Scale(u32),
+    /// Replace the serving revision's replicas, one at a time.
+    Restart,
 }
 
 /// Promotes, pauses or resumes a rollout at a user's request.

@@ -9,7 +9,9 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ApiKey, FollowRequest, RequiredApproval, RevisionProgress, RevisionRelease};
+use super::{
+    ApiKey, FollowRequest, RequiredApproval, ResolvedInput, RevisionProgress, RevisionRelease,
+};
 use crate::compact_types::is_default;
 
 /// A service that serves a model, with the history of its revisions.
@@ -50,6 +52,10 @@ pub struct Deployment {
     /// The request for approval to follow an alias that a person moved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follow_request: Option<FollowRequest>,
+    /// Another project's deployment had the name first, so requests must write `NAME@PROJECT`. This
+    /// lasts beyond that deployment's removal, or its clients would reach another project's model.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub needs_project_in_url: bool,
 }
 
 impl Deployment {
@@ -68,12 +74,18 @@ impl Deployment {
             last_alarm_run: None,
             approval: None,
             follow_request: None,
+            needs_project_in_url: false,
         }
     }
 
     /// Returns the revision with this number.
     pub fn revision(&self, number: u32) -> Option<&Revision> {
         self.revisions.get(self.index_of(number)?)
+    }
+
+    /// Returns the revision that receives all traffic not sent to a canary.
+    pub fn serving_revision(&self) -> Option<&Revision> {
+        self.revision(self.serving?)
     }
 
     /// Returns the number of the newest revision, or 0 if there is none.
@@ -212,6 +224,9 @@ pub struct RevisionSpec {
     pub protocol: Protocol,
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: Box<ServingOptions>,
+    /// The stage's `inputs:`, pinned to their content.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inputs: Vec<WorkerInput>,
 }
 
 impl RevisionSpec {
@@ -229,6 +244,26 @@ impl RevisionSpec {
         spec.options.steps.clear();
         spec
     }
+}
+
+/// An input as a worker gets it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerInput {
+    pub resolved: ResolvedInput,
+    /// Patterns for the files to take. Empty for all.
+    pub include: Vec<String>,
+    /// Set if the files also appear in the Hugging Face cache.
+    pub hub: Option<HubSnapshot>,
+}
+
+/// A commit of a Hugging Face repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HubSnapshot {
+    /// The repository's directory in the cache, such as `models--org--name`.
+    pub folder: String,
+    /// The branch, tag or commit that the pipeline file names.
+    pub revision: String,
+    pub commit: String,
 }
 
 /// What an agent needs to build a Python environment.
@@ -288,7 +323,8 @@ impl Revision {
 pub enum RevisionState {
     /// The replicas are being placed, prepared and started.
     Starting,
-    /// In a rollout step: evaluated on a share of the traffic, on copies of it, or by previews.
+    /// In a rollout step: evaluated on a share of the traffic, on copies of it, or by previews. Also
+    /// after the last step, while the old revision's replicas are replaced one at a time.
     Canary,
     /// Receives all traffic.
     Serving,

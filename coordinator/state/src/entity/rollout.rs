@@ -1,4 +1,4 @@
-//! The progress of a revision: its rollout step, its number of replicas and its alarm.
+//! The progress of a revision: its rollout step, its share of the traffic and its alarm.
 //!
 //! The *rolling* revision is the one being rolled out. A step's *hold* is how long it lasts.
 
@@ -8,7 +8,11 @@ use runyard_pipeline::{ApproverRole, RolloutStep};
 use runyard_types::{DurationMs, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use super::{Deployment, Revision, RevisionSpec, RevisionState, Role, Task};
+use super::{Deployment, Revision, RevisionSize, RevisionSpec, RevisionState, Role};
+use crate::compact_types::is_default;
+
+/// The weight of a revision that gets every request.
+pub const FULL_WEIGHT: u16 = 1_000;
 
 /// What changes about a revision within one [`RevisionState`]. Empty before state version 4.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,13 +24,45 @@ pub struct RevisionProgress {
     pub paused_by: Option<String>,
     /// The step has lasted for its hold time, and its approvers have been notified.
     pub awaits_approval: bool,
-    /// The number of replicas that the autoscaler has chosen.
+    /// The number of replicas that the autoscaler, or a user with `deploy scale`, has chosen.
     pub replicas: Option<u32>,
     /// The attempt that passed its agent's readiness check, by replica index.
     pub ready_attempts: BTreeMap<u32, u32>,
     pub alarm: Option<Alarm>,
     /// Increases when an alarm expires, which makes gateways start their tests again.
     pub watch_epoch: u32,
+    /// Replaces the spec's size after a pipeline has changed only `replicas`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub size: Option<RevisionSize>,
+    /// A permutation of the first replica indexes. The wanted replicas are the first in this order.
+    #[serde(skip_serializing_if = "is_default")]
+    pub replica_order: Vec<u32>,
+    /// The index of the replica for which one additional replica starts as a replacement.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replacing: Option<u32>,
+    /// The attempt that a user has asked to restart, by replica index.
+    #[serde(skip_serializing_if = "is_default")]
+    pub attempts_to_restart: BTreeMap<u32, u32>,
+    /// How many replicas were stopped to make room for the next revision. A rollback restarts them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub yielded_replicas: u32,
+    /// The most traffic, in thousandths, that a rolling revision gets while it lacks replicas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub weight_limit: Option<u16>,
+    /// What keeps the current step from ending, or a serving revision from being proven.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing_evidence: Option<MissingEvidence>,
+    /// The revision has yet to answer enough requests, so any alarm rolls it back.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_unproven: bool,
+}
+
+/// What the gateways have yet to see of a revision.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissingEvidence {
+    pub reason: String,
+    /// A watched signal gets no samples from the traffic, so more requests would not help.
+    pub is_blind: bool,
 }
 
 /// A threshold that was crossed when gateways had no earlier revision still running to roll back
@@ -39,6 +75,8 @@ pub struct Alarm {
     pub at: TimestampMs,
     /// When the cool-down ends, on the elapsed clock.
     pub until: DurationMs,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub fails_nearly_all: bool,
 }
 
 impl From<ApproverRole> for Role {
@@ -63,11 +101,6 @@ impl RevisionSpec {
             _ => self.options.steps.clone(),
         }
     }
-
-    /// Returns the most replicas that the revision can have.
-    pub fn replicas_max(&self) -> u32 {
-        self.options.autoscale.map_or(self.replicas, |rule| rule.max)
-    }
 }
 
 impl Revision {
@@ -85,10 +118,37 @@ impl Revision {
         self.spec.steps().get(next).copied()
     }
 
+    /// Returns whether the rollout is past its steps, and only waits for the rest of its replicas.
+    pub fn is_past_last_step(&self) -> bool {
+        self.state == RevisionState::Canary && self.step().is_none()
+    }
+
+    /// Returns the share of the traffic, in thousandths, that the rollout asks for now.
+    pub fn target_weight(&self) -> u16 {
+        match self.state {
+            RevisionState::Canary => self.step().map_or(FULL_WEIGHT, |step| step.weight_permille),
+            _ => 0,
+        }
+    }
+
+    /// Returns whether the revision has too few replicas for its target weight. A step's hold starts
+    /// only afterwards.
+    pub fn is_below_target_weight(&self) -> bool {
+        self.rollout_weight() < self.target_weight()
+    }
+
+    fn rollout_weight(&self) -> u16 {
+        self.target_weight().min(self.progress.weight_limit.unwrap_or(FULL_WEIGHT))
+    }
+
     /// Describes the current step, such as `step 1 of 2, 5% of the traffic`.
     pub fn describe_step(&self) -> Option<String> {
-        let step = self.step()?;
         let percent = |permille: u16| f64::from(permille) / 10.0;
+        if self.is_past_last_step() {
+            return Some("the replacement of the remaining replicas".to_owned());
+        }
+
+        let step = self.step()?;
         let traffic = match (step.weight_permille, step.mirror_permille) {
             (0, 0) => "no traffic yet".to_owned(),
             (0, mirror) => format!("a copy of {}% of the traffic", percent(mirror)),
@@ -96,31 +156,12 @@ impl Revision {
         };
         Some(format!("step {} of {}, {traffic}", self.progress.step + 1, self.spec.steps().len()))
     }
-
-    /// Returns how many replicas should run while the revision has any.
-    pub fn wanted_replicas(&self) -> u32 {
-        self.progress.replicas.unwrap_or(self.spec.replicas)
-    }
-
-    /// Returns `false` for a replica that the autoscaler has removed.
-    pub fn wants_replica(&self, replica: &Task) -> bool {
-        replica.key.index.unwrap_or(0) < self.wanted_replicas()
-    }
-
-    /// Returns whether the replica's newest attempt has passed its agent's readiness check, or
-    /// needs none.
-    pub fn has_passed_ready_check(&self, replica: &Task) -> bool {
-        let ready_attempt = self.progress.ready_attempts.get(&replica.key.index.unwrap_or(0));
-        self.spec.options.ready_check.is_none()
-            || ready_attempt == Some(&replica.newest_attempt_number())
-    }
 }
 
 impl Deployment {
     /// Returns a revision's share of the traffic, in thousandths.
     pub fn weight_of(&self, revision: &Revision) -> u32 {
-        let weight =
-            |canary: &Revision| canary.step().map_or(0, |step| u32::from(step.weight_permille));
+        let weight = |rolling: &Revision| u32::from(rolling.rollout_weight());
         if revision.state == RevisionState::Serving {
             1000_u32.saturating_sub(self.rolling_revision().map_or(0, weight))
         } else {
@@ -138,10 +179,25 @@ impl Deployment {
         let wait = match (&revision.progress.paused_by, self.approval_request(revision)) {
             (Some(user), _) => format!("; paused by {user} until `runyard deploy resume {name}`"),
             (None, Some(request)) if revision.progress.awaits_approval => format!("; {request}"),
-            (None, _) => String::new(),
+            (None, _) => match &revision.progress.missing_evidence {
+                Some(missing) => format!("; {}", self.describe_hold(missing)),
+                None if revision.is_below_target_weight() => format!(
+                    "; it gets {}% of the traffic until more replicas are ready",
+                    f64::from(revision.rollout_weight()) / 10.0
+                ),
+                None => String::new(),
+            },
         };
 
         Some(format!("revision {} is {position}{wait}", revision.number))
+    }
+
+    /// Says why a step is held, and how to go on regardless.
+    pub(crate) fn describe_hold(&self, missing: &MissingEvidence) -> String {
+        format!(
+            "held because {}; `runyard deploy promote {}` goes on without that evidence",
+            missing.reason, self.name
+        )
     }
 
     /// Says who must approve the revision's current step, and how. The command names the step, so

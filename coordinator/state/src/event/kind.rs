@@ -828,6 +828,29 @@ event_kinds! {
         subject: format!("{deployment} revision {revision}"),
         message: format!("alarm: {reason}; {action}"),
     }
+    /// A step lasts longer than its hold, for lack of evidence.
+    RolloutHeld { deployment: DeploymentName, revision: u32, step: String, reason: String, notifies: bool } => {
+        name: "rollout.held",
+        subject: format!("{deployment} revision {revision}"),
+        message: format!("at {step}; {reason}"),
+    }
+    RevisionProven { deployment: DeploymentName, revision: u32 } => {
+        name: "revision.proven",
+        subject: format!("{deployment} revision {revision}"),
+        message: "proven by its traffic".to_owned(),
+    }
+    /// Something reduces a revision's capacity or protection.
+    RevisionWarning { deployment: DeploymentName, revision: u32, message: String, notifies: bool } => {
+        name: "revision.warning",
+        subject: format!("{deployment} revision {revision}"),
+        message: message.clone(),
+    }
+    /// A user or a run scaled or restarted a revision.
+    RevisionControlled { deployment: DeploymentName, revision: u32, action: String, by: String } => {
+        name: "revision.controlled",
+        subject: format!("{deployment} revision {revision}"),
+        message: format!("{action} by {by}"),
+    }
     ApiKeysChanged { deployment: DeploymentName, change: String, principal: String } => {
         name: "deployment.keys_changed",
         subject: deployment.to_string(),

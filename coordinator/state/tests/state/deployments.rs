@@ -44,6 +44,7 @@ pub(crate) fn spec(version: u64) -> RevisionSpec {
         canary_permille: 200,
         protocol: Default::default(),
         options: Default::default(),
+        inputs: Vec::new(),
         canary_hold: DurationMs(5_000),
         drain_timeout: DurationMs(10_000),
         keep_warm: DurationMs(60_000),

@@ -53,7 +53,15 @@ fn finish_step(step: u32) -> Command {
 }
 
 fn alarm(revision: u32, epoch: u32) -> Command {
-    update(revision, RevisionUpdate::RaiseAlarm { epoch, reason: "drift".into(), affected: 0 })
+    update(
+        revision,
+        RevisionUpdate::RaiseAlarm {
+            epoch,
+            reason: "drift".into(),
+            affected: 0,
+            fails_nearly_all: false,
+        },
+    )
 }
 
 fn control(action: RolloutAction, role: Role, reason: &str) -> Command {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use runyard_pipeline::{Code, Diagnostic, PythonSource, Severity, Source, Stage, StageKind};
+use runyard_pipeline::{Code, Diagnostic, Python, Severity, Source, Stage, StageKind};
 
 use super::PipelineFile;
 
@@ -55,12 +55,7 @@ fn referenced_files(stage: &Stage, input_severity: Severity) -> Vec<(&str, Strin
         }
     }
 
-    if let Some(python) = &stage.python
-        && let PythonSource::Requirements(path)
-        | PythonSource::Project(path)
-        | PythonSource::Lock(path)
-        | PythonSource::Conda(path) = &python.source
-    {
+    if let Some(path) = stage.python.as_ref().and_then(Python::snapshot_file) {
         references.push((path, "for its Python environment".into(), Severity::Error));
     }
 

@@ -1,8 +1,9 @@
 //! What a deploy task's views say about its deployment, beyond the task's own reason.
 
+use runyard_leader::soft_state::LeaderSoftState;
 use runyard_state::entity::{Revision, RevisionState, Task, TaskState};
 use runyard_state::{EventKind, State};
-use runyard_types::DeploymentName;
+use runyard_types::{AttemptKey, DeploymentName, WorkerKey};
 
 /// The number of warnings shown. `runyard events` has all of them.
 const WARNINGS_MAX: usize = 3;
@@ -34,6 +35,22 @@ pub(super) fn rollout_warning(state: &State, task: &Task) -> Option<String> {
         warnings.push(task.reason.clone());
     }
     (!warnings.is_empty()).then(|| warnings.join("; "))
+}
+
+/// Returns an agent's warning about a replica of the task's revision, such as that the model was
+/// saved with other packages than those that serve it.
+pub(super) fn replica_warning(
+    state: &State,
+    soft_state: &LeaderSoftState,
+    task: &Task,
+) -> Option<String> {
+    let (name, revision) = created_revision(state, task)?;
+    state.replicas(&task.key.project, name, revision.number).find_map(|replica| {
+        let attempt =
+            AttemptKey { task: replica.key.clone(), number: replica.newest_attempt_number() };
+        let report = soft_state.worker_report(&WorkerKey { attempt, rank: 0 })?;
+        (!report.warning.is_empty()).then_some(report.warning)
+    })
 }
 
 /// Says that the revision which the task has rolled out is still unproven, if it is.

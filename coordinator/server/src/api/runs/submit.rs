@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_leader::deploy::capacity::rollout_capacity_warning;
+use runyard_leader::deploy::warnings::deploy_stage_warnings;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster_snapshot;
 use runyard_leader::{content_key, git_requirements, stage_spec};
@@ -383,7 +383,7 @@ fn check_placement(
         }
 
         if let StageKind::Deploy(deploy) = &stage.kind {
-            warnings.extend(rollout_capacity_warning(state, project, stage, deploy));
+            warnings.extend(deploy_stage_warnings(state, project, stage, deploy));
         }
     }
     Ok(warnings)

@@ -1,5 +1,8 @@
 //! Acts on an alarm that a gateway raises when it has no warm revision to roll back to.
 //!
+//! An unproven revision, and one that fails nearly all requests, is rolled back whatever `on-alarm`
+//! says.
+//!
 //! A *warm* revision is an earlier one whose replicas still run. A revision's *epoch* increases
 //! when its alarm expires, which makes gateways start their tests again.
 
@@ -10,26 +13,40 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, State};
 
+/// What a gateway reports with an alarm.
+pub(super) struct AlarmReport {
+    pub(super) epoch: u32,
+    pub(super) reason: String,
+    pub(super) affected_requests: u64,
+    pub(super) fails_nearly_all: bool,
+}
+
 impl State {
     pub(super) fn raise_alarm(
         &mut self,
         ctx: &mut ApplyContext,
         deployment: &Deployment,
         revision: &Revision,
-        epoch: u32,
-        reason: String,
-        affected_requests: u64,
+        report: AlarmReport,
     ) -> Result<(), CommandError> {
+        let AlarmReport { epoch, reason, affected_requests, fails_nearly_all } = report;
         let Deployment { project, name, .. } = deployment;
         let number = revision.number;
         let progress = &revision.progress;
-        let is_new = progress.alarm.is_none() && progress.watch_epoch == epoch;
+        let is_new = revision.takes_alarm(fails_nearly_all) && progress.watch_epoch == epoch;
         if !is_new || revision.state != RevisionState::Serving {
             return Err(CommandError::precondition("the alarm is already recorded, or outdated"));
         }
 
         let now = self.clock.elapsed;
-        let (response, action_text) = self.alarm_response(deployment, revision);
+        let respond = |on_alarm| self.alarm_response(deployment, revision, on_alarm);
+        let (response, action_text) = match respond(OnAlarm::Rollback) {
+            rollback @ (OnAlarm::Rollback, _) if fails_nearly_all || progress.is_unproven => {
+                rollback
+            }
+            _ => respond(revision.spec.options.watch.on_alarm),
+        };
+
         // An alarm that could not start a run gets another chance as soon as it can.
         let until = self
             .alarm_run_blocked_until(deployment, revision)
@@ -39,6 +56,7 @@ impl State {
             action: action_text.clone(),
             at: self.clock.wall,
             until,
+            fails_nearly_all,
         });
 
         let kind = EventKind::RevisionAlarm {
@@ -86,16 +104,20 @@ impl State {
         Ok(())
     }
 
-    /// Returns the action to take and its description. It is `Notify` if the configured `on-alarm`
-    /// action is not possible.
-    fn alarm_response(&self, deployment: &Deployment, revision: &Revision) -> (OnAlarm, String) {
+    /// Returns the action to take and its description. It is `Notify` if `on_alarm` is not possible.
+    fn alarm_response(
+        &self,
+        deployment: &Deployment,
+        revision: &Revision,
+        on_alarm: OnAlarm,
+    ) -> (OnAlarm, String) {
         let keeps_serving = |suffix: &str| (OnAlarm::Notify, format!("it keeps serving{suffix}"));
         let number = revision.number;
         if deployment.rolling_back_from == Some(number) {
             return keeps_serving(" until its rollback is complete");
         }
 
-        match revision.spec.options.watch.on_alarm {
+        match on_alarm {
             OnAlarm::Notify => keeps_serving(""),
             // Drift in the requests affects every revision, and would unwind the whole history.
             OnAlarm::Rollback if deployment.is_restart(revision) => {
@@ -148,6 +170,15 @@ impl State {
         let end = cool_down_end(revision, deployment.last_alarm_run?);
         let starts_run = revision.spec.options.watch.on_alarm == OnAlarm::Run;
         (starts_run && end > self.clock.elapsed).then_some(end)
+    }
+}
+
+impl Revision {
+    /// Returns whether an alarm would be recorded. The cool-down of a lesser one does not hide that
+    /// the revision fails nearly all requests.
+    pub fn takes_alarm(&self, fails_nearly_all: bool) -> bool {
+        let recorded = self.progress.alarm.as_ref();
+        recorded.is_none_or(|recorded| fails_nearly_all && !recorded.fails_nearly_all)
     }
 }
 

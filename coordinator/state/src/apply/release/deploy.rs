@@ -9,8 +9,8 @@ use runyard_types::{DeploymentName, Protocol, TaskKey};
 use super::DeploymentKey;
 use crate::command::{Deploy, RemoveDeployment};
 use crate::entity::{
-    Deployment, Fingerprint, Revision, RevisionRelease, RevisionSpec, RevisionState, Task,
-    TaskState, WorkerPhase,
+    Deployment, Fingerprint, Revision, RevisionRelease, RevisionSize, RevisionSpec, RevisionState,
+    Task, TaskState, WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -94,8 +94,37 @@ impl State {
         number: u32,
     ) -> Result<CommandReply, CommandError> {
         let reason = self.wording().deploy_unchanged(name, number);
+        self.finish_deploy_without_rollout(ctx, task, number, &reason)
+    }
+
+    /// Ends a deploy stage that asks for the serving revision `number`, and gives that its `size`.
+    pub(super) fn finish_deploy_by_scaling(
+        &mut self,
+        ctx: &mut ApplyContext,
+        task: &TaskKey,
+        name: &DeploymentName,
+        number: u32,
+        size: RevisionSize,
+    ) -> Result<CommandReply, CommandError> {
+        let run = task.run().map(ToString::to_string).unwrap_or_default();
+        match self.resize_serving_revision(ctx, (&task.project, name), size, &run) {
+            Some(action) => {
+                let reason = format!("{name} revision {number} keeps serving, {action}");
+                self.finish_deploy_without_rollout(ctx, task, number, &reason)
+            }
+            None => self.finish_unchanged_deploy(ctx, task, name, number),
+        }
+    }
+
+    fn finish_deploy_without_rollout(
+        &mut self,
+        ctx: &mut ApplyContext,
+        task: &TaskKey,
+        number: u32,
+        reason: &str,
+    ) -> Result<CommandReply, CommandError> {
         self.task_mut(task)?.revision = Some(number);
-        self.transition_task(ctx, task, TaskState::Succeeded, &reason);
+        self.transition_task(ctx, task, TaskState::Succeeded, reason);
         Ok(CommandReply::Revision(number))
     }
 
@@ -126,7 +155,17 @@ impl State {
             .deployments
             .values()
             .filter(|deployment| (&deployment.project, &deployment.name) != (project, name));
-        let mut taken_hosts = other_deployments.flat_map(|deployment| deployment.hosts());
+        let mut taken_hosts = other_deployments.flat_map(|deployment| {
+            // A revision that was stopped for capacity may need its host names again.
+            let stopped = if self.version_keeps_deployments_up() {
+                deployment.serving_or_stopped_for_capacity()
+            } else {
+                None
+            };
+            let stopped_hosts =
+                stopped.into_iter().flat_map(|stopped| &stopped.spec.options.traffic.hosts);
+            deployment.hosts().into_iter().chain(stopped_hosts)
+        });
         taken_hosts.find(|host| spec.options.traffic.hosts.contains(host)).map_or(Ok(()), |host| {
             Err(format!("another deployment has the host name {host}; remove it there, or change `gateway.hosts`"))
         })
@@ -148,8 +187,12 @@ impl State {
             |deployment| Deployment::clone(deployment),
         );
 
+        if deployment.is_removed() && self.version_keeps_deployments_up() {
+            deployment.needs_project_in_url = self.needs_project_in_url(project, name);
+        }
+
         let number = self.next_revision_number(&deployment);
-        deployment.revisions.push(Revision {
+        let mut revision = Revision {
             number,
             spec: spec.clone(),
             state: RevisionState::Starting,
@@ -160,9 +203,14 @@ impl State {
             errors: 0,
             reason: String::new(),
             archived_replicas: Vec::new(),
-            progress: Default::default(),
+            progress: deployment.inherited_size(&spec, task.is_some()),
             release,
-        });
+        };
+        // A worker has no requests to be judged by, and a restarted revision has served before.
+        revision.progress.is_unproven = self.version_requires_evidence()
+            && spec.protocol != Protocol::None
+            && !deployment.is_restart(&revision);
+        deployment.revisions.push(revision);
         self.deployments.insert_mut(key, Arc::new(deployment));
 
         self.emit(
@@ -179,12 +227,14 @@ impl State {
         if let Some(task) = &task {
             self.task_mut(task)?.revision = Some(number);
         }
-        self.start_replicas(ctx, (project, name, number), &spec, spec.replicas);
+        let no_stop_reason = "";
+        self.sync_replicas(ctx, (project, name, number), no_stop_reason);
         Ok(number)
     }
 
     /// Returns the serving revision if its spec (model, code, environment, command, variables and
-    /// so on) equals `spec`. With the same server `code`, the rest of the snapshot may differ.
+    /// so on) equals `spec`. With the same server `code`, the rest of the snapshot may differ. So may
+    /// the size, from state version 5 on.
     ///
     /// The revision must have a running replica or be scaled to zero, because a recreated revision
     /// is marked as serving before anything runs. It must also not be being rolled back, because it
@@ -199,6 +249,10 @@ impl State {
         let serving = deployment.revision(deployment.serving?)?;
 
         let mut requested = spec.clone();
+        if self.version_keeps_deployments_up() {
+            requested.replicas = serving.spec.replicas;
+            requested.options.autoscale = serving.spec.options.autoscale;
+        }
         if let Some(release) = &serving.release {
             // A cached run may register the same files as another version.
             requested.model_version = serving.spec.model_version;

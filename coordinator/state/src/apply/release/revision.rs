@@ -75,6 +75,20 @@ impl State {
                 let stored_deployment = self.deployment_mut(project, name)?;
                 stored_deployment.set_serving(None);
                 stored_deployment.stopped_for_capacity = Some(previous);
+
+                if self.version_keeps_deployments_up() {
+                    let skipped_steps = if revision.spec.steps().is_empty() {
+                        ""
+                    } else {
+                        ", and its steps are skipped"
+                    };
+                    let message = format!(
+                        "there is no room beside revision {previous}, so no request is served until \
+                         it is ready{skipped_steps}"
+                    );
+                    let notifies = !skipped_steps.is_empty();
+                    self.warn_about_revision(ctx, &deployment, revision, message, notifies);
+                }
             }
             (_, state) => {
                 return Err(CommandError::precondition(format!(
@@ -101,6 +115,9 @@ impl State {
         let progress = self.revision_progress_mut(deployment, revision)?;
         progress.paused_by = None;
         progress.awaits_approval = false;
+        progress.weight_limit = None;
+        progress.missing_evidence = None;
+
         let no_reason = "";
         self.set_revision_state(ctx, project, name, number, RevisionState::Serving, no_reason);
         let stored_deployment = self.deployment_mut(project, name)?;
@@ -156,7 +173,11 @@ impl State {
         let is_allowed = match &outcome {
             // Only updates the request and error counts.
             RevisionOutcome::Counted => true,
-            RevisionOutcome::Failed { .. } => state == RevisionState::Starting,
+            // A canary fails, without blame for its model, if its nodes are lost.
+            RevisionOutcome::Failed { .. } => {
+                state == RevisionState::Starting
+                    || state == RevisionState::Canary && self.version_keeps_deployments_up()
+            }
             RevisionOutcome::RolledBack { .. } => {
                 matches!(state, RevisionState::Canary | RevisionState::Serving)
             }
@@ -305,7 +326,7 @@ impl State {
     }
 
     /// Ends a revision: sets its `state`, stops its replicas, and fails the deploy task that is
-    /// waiting for it. Other revisions are unaffected.
+    /// waiting for it. The serving revision gets back the replicas that it had yielded.
     pub(super) fn abort_revision(
         &mut self,
         ctx: &mut ApplyContext,
@@ -317,6 +338,9 @@ impl State {
     ) -> Result<(), CommandError> {
         self.set_revision_state(ctx, project, name, number, state, reason);
         self.stop_replicas(ctx, project, name, number, reason);
+        if state != RevisionState::Retired {
+            self.restore_serving_replicas(ctx, (project, name), number);
+        }
 
         let task = self
             .deployment(project, name)
@@ -387,6 +411,7 @@ impl State {
         let to = RevisionState::Failed;
         self.set_revision_state(ctx, &task.project, &name, number, to, reason);
         self.stop_replicas(ctx, &task.project, &name, number, reason);
+        self.restore_serving_replicas(ctx, (&task.project, &name), number);
 
         // Cannot fail: the deployment was looked up above.
         let _ = self.recover_from_failed_revision(

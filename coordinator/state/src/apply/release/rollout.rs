@@ -3,6 +3,7 @@
 //! A *follow request* asks for approval to deploy the version that a followed alias has moved to.
 //! An alarm's `epoch` tells it from earlier alarms, and `affected` counts requests.
 
+use super::alarm::AlarmReport;
 use crate::command::{ControlRollout, RevisionUpdate, RolloutAction, UpdateRevision};
 use crate::entity::{Deployment, Revision, RevisionProgress, RevisionState, Role};
 use crate::error::CommandError;
@@ -36,11 +37,26 @@ impl State {
                     .ready_attempts
                     .insert(replica, attempt);
             }
-            RevisionUpdate::RaiseAlarm { epoch, reason, affected } => {
-                self.raise_alarm(ctx, deployment, revision, epoch, reason, affected)?;
+            RevisionUpdate::RaiseAlarm { epoch, reason, affected, fails_nearly_all } => {
+                let report =
+                    AlarmReport { epoch, reason, affected_requests: affected, fails_nearly_all };
+                self.raise_alarm(ctx, deployment, revision, report)?;
             }
             RevisionUpdate::ExpireAlarm { epoch } => {
                 self.expire_alarm(deployment, revision, epoch)?
+            }
+            RevisionUpdate::AwaitEvidence { step, missing } => {
+                self.await_evidence(ctx, deployment, revision, step, missing)?;
+            }
+            RevisionUpdate::Prove => self.prove(ctx, deployment, revision)?,
+            RevisionUpdate::TakeCapacity { yielded } => {
+                self.take_capacity(ctx, deployment, revision, yielded)?;
+            }
+            RevisionUpdate::LimitWeight { permille } => {
+                self.limit_weight(deployment, revision, permille)?;
+            }
+            RevisionUpdate::Replace { replica, change } => {
+                self.change_replacement(ctx, deployment, revision, replica, change)?;
             }
         }
         Ok(CommandReply::Done)
@@ -62,7 +78,10 @@ impl State {
             return self.take_next_step(ctx, deployment, revision);
         };
 
-        self.revision_progress_mut(deployment, revision)?.awaits_approval = true;
+        let progress = self.revision_progress_mut(deployment, revision)?;
+        progress.awaits_approval = true;
+        progress.missing_evidence = None;
+
         let kind = EventKind::RolloutWaiting {
             deployment: deployment.name.clone(),
             revision: revision.number,
@@ -82,8 +101,25 @@ impl State {
     ) -> Result<(), CommandError> {
         match revision.next_step() {
             Some(_) => self.enter_step(ctx, deployment, revision, revision.progress.step + 1),
-            None => self.give_all_traffic(ctx, deployment, revision),
+            None => self.leave_steps(ctx, deployment, revision),
         }
+    }
+
+    /// Gives the revision all traffic, unless it first has to replace the old revision's replicas.
+    fn leave_steps(
+        &mut self,
+        ctx: &mut ApplyContext,
+        deployment: &Deployment,
+        revision: &Revision,
+    ) -> Result<(), CommandError> {
+        if revision.progress.weight_limit.is_none() || revision.is_past_last_step() {
+            return self.give_all_traffic(ctx, deployment, revision);
+        }
+
+        let progress = self.revision_progress_mut(deployment, revision)?;
+        progress.paused_by = None;
+        progress.awaits_approval = false;
+        self.enter_step(ctx, deployment, revision, revision.spec.steps().len() as u32)
     }
 
     pub(super) fn enter_step(
@@ -93,7 +129,9 @@ impl State {
         revision: &Revision,
         index: u32,
     ) -> Result<(), CommandError> {
-        self.revision_progress_mut(deployment, revision)?.step = index;
+        let progress = self.revision_progress_mut(deployment, revision)?;
+        progress.step = index;
+        progress.missing_evidence = None;
 
         let mut next = Revision { state: RevisionState::Canary, ..revision.clone() };
         next.progress.step = index;
@@ -160,18 +198,20 @@ impl State {
             RolloutAction::Pause => progress.paused_by = Some(principal.clone()),
             RolloutAction::Resume => {
                 progress.paused_by = None;
-                // The pause must not count against the timeout for the start. Entering the state
-                // again restarts that timeout.
+                // The pause must not count against the timeout for starting replicas. Entering the
+                // state again restarts that timeout.
                 if let state @ RevisionState::Starting = revision.state {
                     let no_reason = "";
                     self.set_revision_state(ctx, project, name, revision.number, state, no_reason);
+                } else if revision.is_below_target_weight() {
+                    self.enter_step(ctx, deployment, revision, revision.progress.step)?;
                 }
             }
             RolloutAction::Promote => {
                 progress.awaits_approval = false;
                 self.take_next_step(ctx, deployment, revision)?;
             }
-            RolloutAction::PromoteFully => self.give_all_traffic(ctx, deployment, revision)?,
+            RolloutAction::PromoteFully => self.leave_steps(ctx, deployment, revision)?,
         }
 
         self.describe_rollout_on_task(deployment, revision);
@@ -180,7 +220,11 @@ impl State {
 
     /// Makes the deploy task's reason say what its rollout is doing now. `deployment` and `revision`
     /// may be copies from before the current command.
-    fn describe_rollout_on_task(&mut self, deployment: &Deployment, revision: &Revision) {
+    pub(super) fn describe_rollout_on_task(
+        &mut self,
+        deployment: &Deployment,
+        revision: &Revision,
+    ) {
         if !self.version_has_rollout_steps() {
             return;
         }

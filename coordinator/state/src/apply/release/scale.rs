@@ -1,21 +1,19 @@
-//! Starts and stops the replicas of a revision.
+//! Changes the number of a revision's replicas: for the autoscaler, a pipeline or a user.
 
-use std::sync::Arc;
-
-use runyard_types::{AttemptKey, Cause, DeploymentName, DurationMs, Parent, ProjectName, TaskKey};
-
-use crate::entity::{Deployment, ResolvedInput, Revision, RevisionSpec, Task, TaskState};
+use super::DeploymentKey;
+use crate::command::{ControlDeployment, DeploymentAction};
+use crate::entity::{
+    Deployment, REPLICAS_MAX, Revision, RevisionProgress, RevisionSize, RevisionSpec,
+};
 use crate::error::CommandError;
 use crate::event::EventKind;
-use crate::state::{ApplyContext, State};
+use crate::state::{ApplyContext, CommandReply, State};
 
-/// Identifies a revision by project, deployment and number.
-type RevisionKey<'a> = (&'a ProjectName, &'a DeploymentName, u32);
+const SCALED_DOWN: &str = "scaled down";
 
 impl State {
-    /// Runs the first `replicas` replicas and stops the others. A replica that is still stopping
-    /// cannot start yet, so the leader repeats the command once it has stopped.
-    /// `concurrency`, the number of requests in flight, is only reported in the event.
+    /// Applies the autoscaler's choice. `concurrency`, the number of requests in flight, is only
+    /// reported in the event.
     pub(super) fn scale(
         &mut self,
         ctx: &mut ApplyContext,
@@ -24,8 +22,7 @@ impl State {
         replicas: u32,
         concurrency: u32,
     ) -> Result<(), CommandError> {
-        let rule = revision.spec.options.autoscale;
-        if !rule.is_some_and(|rule| (rule.min..=rule.max).contains(&replicas)) {
+        if !revision.autoscale().is_some_and(|rule| (rule.min..=rule.max).contains(&replicas)) {
             return Err(CommandError::precondition(format!("cannot scale to {replicas} replicas")));
         }
 
@@ -41,107 +38,169 @@ impl State {
             self.emit(ctx, Some(&deployment.project), kind);
         }
 
-        let key = (&deployment.project, &deployment.name, revision.number);
-        self.start_replicas(ctx, key, &revision.spec, replicas);
-        self.stop_replicas_from(ctx, key, replicas, "scaled down");
+        self.sync_replicas(ctx, deployment.key_of(revision), SCALED_DOWN);
         Ok(())
     }
 
-    /// Queues those of the first `count` replicas that do not exist or were stopped.
-    pub(super) fn start_replicas(
+    /// Gives the serving revision the size that a run asks for. Returns what was done, or `None` if
+    /// the pipeline's `replicas` has not changed, so that such a run does not undo `deploy scale`.
+    pub(super) fn resize_serving_revision(
         &mut self,
         ctx: &mut ApplyContext,
-        (project, name, number): RevisionKey<'_>,
-        spec: &RevisionSpec,
-        count: u32,
-    ) {
-        let parent = Parent::Revision { deployment: name.clone(), revision: number };
-        for index in (0..count).map(Some) {
-            let key = TaskKey { project: project.clone(), parent: parent.clone(), index };
-            match self.tasks.get(&key).map(|task| task.state) {
-                None => {
-                    self.tasks.insert_mut(key.clone(), Arc::new(new_replica(key.clone(), spec)));
-                    let (opened, finished) = (1, 0);
-                    self.update_unfinished_task_counts(project, opened, finished);
-                }
-                Some(state) if state.is_final() => {}
-                Some(_) => continue,
-            }
-            let no_reason = "";
-            self.transition_task(ctx, &key, TaskState::Queued, no_reason);
-        }
+        (project, name): DeploymentKey<'_>,
+        size: RevisionSize,
+        run: &str,
+    ) -> Option<String> {
+        let deployment = self.deployment(project, name)?.clone();
+        let revision = deployment.serving_revision().filter(|serving| serving.size() != size)?;
+
+        let progress = self.revision_progress_mut(&deployment, revision).ok()?;
+        progress.size = Some(size);
+        progress.replicas =
+            size.autoscale.map(|rule| revision.wanted_replicas().min(rule.max).max(rule.min));
+
+        let action = match size.autoscale {
+            Some(rule) => format!("scaled to between {} and {} replicas", rule.min, rule.max),
+            None => describe_scaling(size.replicas),
+        };
+        self.emit_revision_controlled(ctx, &deployment, revision, &action, run);
+        self.sync_replicas(ctx, deployment.key_of(revision), SCALED_DOWN);
+        Some(action)
     }
 
-    pub(super) fn stop_replicas(
+    pub(crate) fn control_deployment(
         &mut self,
         ctx: &mut ApplyContext,
-        project: &ProjectName,
-        name: &DeploymentName,
-        number: u32,
-        reason: &str,
-    ) {
-        self.stop_replicas_from(ctx, (project, name, number), 0, reason);
-    }
+        command: &ControlDeployment,
+    ) -> Result<CommandReply, CommandError> {
+        let ControlDeployment { project, deployment: name, action, principal } = command;
+        let deployment = self.deployment(project, name).filter(|found| !found.is_removed());
+        let deployment =
+            deployment.ok_or_else(|| CommandError::not_found("deployment", name))?.clone();
+        let serving = deployment.serving_revision().ok_or_else(|| {
+            CommandError::precondition(format!(
+                "no revision of {name} is serving; see `runyard deploy get {name}`"
+            ))
+        })?;
 
-    fn stop_replicas_from(
-        &mut self,
-        ctx: &mut ApplyContext,
-        (project, name, number): RevisionKey<'_>,
-        first: u32,
-        reason: &str,
-    ) {
-        let replicas: Vec<_> = self
-            .replicas(project, name, number)
-            .filter(|task| !task.state.is_final() && task.key.index.unwrap_or(0) >= first)
-            .map(|task| {
-                let live = task.attempts.last().filter(|attempt| attempt.outcome.is_none());
-                (task.key.clone(), live.map(|attempt| attempt.number))
-            })
-            .collect();
-
-        for (key, attempt) in replicas {
-            match attempt {
-                Some(number) => {
-                    let attempt = AttemptKey { task: key, number };
-                    self.request_stop(ctx, &attempt, Cause::Cancelled, reason);
-                }
-                None => self.transition_task(ctx, &key, TaskState::Cancelled, reason),
+        match *action {
+            DeploymentAction::Scale(replicas) => {
+                self.scale_by_hand(ctx, &deployment, serving, replicas, principal)?;
+            }
+            DeploymentAction::Restart => {
+                self.request_restart(ctx, &deployment, serving, principal)?;
             }
         }
+        Ok(CommandReply::Revision(serving.number))
+    }
+
+    fn scale_by_hand(
+        &mut self,
+        ctx: &mut ApplyContext,
+        deployment: &Deployment,
+        serving: &Revision,
+        replicas: u32,
+        principal: &str,
+    ) -> Result<(), CommandError> {
+        let name = &deployment.name;
+        if !(1..=REPLICAS_MAX).contains(&replicas) {
+            return Err(CommandError::Invalid {
+                what: format!(
+                    "cannot scale to {replicas} replicas: the number must be from 1 to \
+                     {REPLICAS_MAX}. To stop the deployment, use `runyard deploy rm {name}`"
+                ),
+            });
+        }
+        if let Some(rule) = serving.autoscale() {
+            return Err(CommandError::precondition(format!(
+                "{name} scales by itself between {} and {} replicas; change `replicas` in its \
+                 pipeline file and run that",
+                rule.min, rule.max
+            )));
+        }
+
+        // A rollout that changes `replicas` keeps its own number.
+        let rolling = deployment.rolling_revision().filter(|next| next.size() == serving.size());
+        for revision in std::iter::once(serving).chain(rolling) {
+            self.revision_progress_mut(deployment, revision)?.replicas = Some(replicas);
+            let action = describe_scaling(replicas);
+            self.emit_revision_controlled(ctx, deployment, revision, &action, principal);
+            self.sync_replicas(ctx, deployment.key_of(revision), SCALED_DOWN);
+        }
+        Ok(())
+    }
+
+    /// Gives the serving revision its full size again after the revision `ended` has failed or was
+    /// rolled back.
+    pub(super) fn restore_serving_replicas(
+        &mut self,
+        ctx: &mut ApplyContext,
+        (project, name): DeploymentKey<'_>,
+        ended: u32,
+    ) {
+        let Some(deployment) = self.deployment(project, name).cloned() else { return };
+        let (Some(serving), Some(ended)) =
+            (deployment.serving_revision(), deployment.revision(ended))
+        else {
+            return;
+        };
+        if !self.version_keeps_deployments_up()
+            || !serving.state.wants_replicas()
+            || serving.number > ended.number
+        {
+            return;
+        }
+
+        let Ok(progress) = self.revision_progress_mut(&deployment, serving) else { return };
+        progress.yielded_replicas = 0;
+        if ended.size() == serving.size() {
+            progress.replicas = ended.manual_replicas().or(progress.replicas);
+        }
+        self.sync_replicas(ctx, deployment.key_of(serving), SCALED_DOWN);
+    }
+
+    pub(super) fn emit_revision_controlled(
+        &mut self,
+        ctx: &mut ApplyContext,
+        deployment: &Deployment,
+        revision: &Revision,
+        action: &str,
+        by: &str,
+    ) {
+        let kind = EventKind::RevisionControlled {
+            deployment: deployment.name.clone(),
+            revision: revision.number,
+            action: action.to_owned(),
+            by: by.to_owned(),
+        };
+        self.emit(ctx, Some(&deployment.project), kind);
     }
 }
 
-fn new_replica(key: TaskKey, spec: &RevisionSpec) -> Task {
-    Task {
-        key,
-        stage: None,
-        label: String::new(),
-        param_values: Default::default(),
-        state: TaskState::Waiting,
-        resources: spec.resources.clone(),
-        nodes: 1,
-        network: None,
-        // Serving replicas are scheduled ahead of training.
-        priority: 2_000_000,
-        attempts: Vec::new(),
-        failures: 0,
-        errors: 0,
-        not_before: DurationMs::ZERO,
-        queued_at: None,
-        ended_at: None,
-        content_key: None,
-        // The scheduler infers from the image input that the replica needs a node with Podman or
-        // Docker.
-        inputs: spec.image.iter().map(|image| ResolvedInput::image(image.clone(), image)).collect(),
-        env: spec.env.clone().into(),
-        variant: None,
-        cached: false,
-        cache_reason: Default::default(),
-        result: Default::default(),
-        reason: String::new(),
-        gate: None,
-        revision: None,
-        archived_attempts: None,
-        sweep_role: None,
+impl Deployment {
+    /// Returns the progress with which a new revision starts, so that it undoes no scaling.
+    /// `is_from_pipeline` is false if its spec is copied from an earlier revision.
+    pub(super) fn inherited_size(
+        &self,
+        spec: &RevisionSpec,
+        is_from_pipeline: bool,
+    ) -> RevisionProgress {
+        let serving = self.serving_or_stopped_for_capacity();
+        let mut newest_first = self.current_revisions().iter().rev();
+        let original = newest_first.find(|earlier| earlier.spec.for_restart() == *spec).or(serving);
+        let size = if is_from_pipeline {
+            None
+        } else {
+            original.and_then(|original| original.progress.size)
+        };
+
+        let replicas = serving
+            .filter(|serving| serving.size() == size.unwrap_or_else(|| spec.size()))
+            .and_then(Revision::manual_replicas);
+        RevisionProgress { size, replicas, ..RevisionProgress::default() }
     }
+}
+
+fn describe_scaling(replicas: u32) -> String {
+    format!("scaled to {replicas} replica{}", if replicas == 1 { "" } else { "s" })
 }

@@ -82,9 +82,12 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let StageRelease { run, stage, deploy, task, ref spec, .. } = release;
         let deployment_key @ (project, name) = (&run.project, &deploy.name);
-        let is_rolling = self
-            .deployment(project, name)
-            .is_some_and(|deployment| deployment.rolling_revision().is_some());
+        let deployment = self.deployment(project, name);
+        let is_rolling =
+            deployment.is_some_and(|deployment| deployment.rolling_revision().is_some());
+        let size = spec.size();
+        let serving = deployment.and_then(|deployment| deployment.serving_revision());
+        let keeps_size = serving.is_some_and(|serving| serving.size() == size);
         let identical_revision = self.identical_serving_revision(
             deployment_key,
             spec,
@@ -94,12 +97,14 @@ impl State {
             ServeCause::DeployStage { run, stage, deploy, sources: release.sources.as_ref() };
 
         match (self.may_serve(deployment_key, spec, cause), identical_revision) {
-            (Ruling::Allow, Some(number)) if !self.may_confirm(&release, number) => {
+            (Ruling::Allow, Some(number))
+                if !self.may_confirm(&release, number) && (keeps_size || !is_rolling) =>
+            {
                 self.record_required_approval(run, stage, name)?;
-                self.finish_unchanged_deploy(ctx, task, name, number)
+                self.finish_deploy_by_scaling(ctx, task, name, number, size)
             }
             (Ruling::Allow, _) => self.serve_release(ctx, release, identical_revision),
-            (Ruling::Ask(objections), Some(number)) if !is_rolling => {
+            (Ruling::Ask(objections), Some(number)) if !is_rolling && keeps_size => {
                 let mut kinds = objections.iter().map(|objection| &objection.kind);
                 let is_older = kinds.any(|kind| matches!(kind, ObjectionKind::Older(_)));
                 if !is_older && self.may_confirm(&release, number) {
@@ -108,7 +113,7 @@ impl State {
                 self.finish_unchanged_deploy(ctx, task, name, number)
             }
             (Ruling::Ask(objections), _) => self.hold_stage(ctx, &release, objections),
-            (Ruling::Skip(_), Some(number)) if !is_rolling => {
+            (Ruling::Skip(_), Some(number)) if !is_rolling && keeps_size => {
                 self.finish_unchanged_deploy(ctx, task, name, number)
             }
             (Ruling::Skip(reason), _) => {
@@ -145,8 +150,9 @@ impl State {
         }
 
         let reply = if let Some(number) = identical_revision {
+            let size = release.spec.size();
             self.confirm_revision(release, number)?;
-            self.finish_unchanged_deploy(ctx, task, &deploy.name, number)?
+            self.finish_deploy_by_scaling(ctx, task, &deploy.name, number, size)?
         } else {
             let task = Some(task.clone());
             let record = Some(release.revision_record());

@@ -46,7 +46,9 @@ fn release_targets(run: &Run, is_counted: impl Fn(&Stage) -> bool) -> BTreeSet<R
 impl Revision {
     pub(super) fn waits_for_person(&self) -> bool {
         self.state.is_rolling()
-            && (self.progress.awaits_approval || self.progress.paused_by.is_some())
+            && (self.progress.awaits_approval
+                || self.progress.paused_by.is_some()
+                || self.progress.missing_evidence.is_some())
     }
 }
 

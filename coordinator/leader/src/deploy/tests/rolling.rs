@@ -1,0 +1,119 @@
+//! Rollouts on a fleet that cannot hold both revisions.
+
+use runyard_state::RolloutAction;
+use runyard_state::entity::RevisionState::{Canary, Retired, RolledBack, Serving, Warm};
+use runyard_state::entity::TaskState;
+
+use super::fleet::Fleet;
+
+const THREE_WITH_STEP: &str = "replicas: 3, rollout: { steps: [25%], hold: 20s }";
+
+#[test]
+fn one_spare_gpu_is_enough_for_a_canary_and_the_whole_rollout() {
+    let mut fleet = Fleet::with_gpus(&[4]);
+    fleet.deploy("old", THREE_WITH_STEP);
+
+    let task = fleet.submit("new", THREE_WITH_STEP);
+    fleet.run_until(|fleet| fleet.has_state(2, Canary));
+    fleet.run_for(15);
+    assert_eq!((fleet.running(1).len(), fleet.running(2).len()), (3, 1));
+    fleet.finish(&task);
+
+    assert_eq!(fleet.weights, [(250, 1), (333, 1), (666, 2), (1_000, 3)]);
+    assert_eq!(fleet.fewest_ready, 3);
+    assert!(fleet.has_state(1, Warm));
+    assert_eq!(fleet.running(1).len(), 1, "the spare GPU keeps a replica for a rollback");
+}
+
+#[test]
+fn without_a_spare_gpu_replicas_are_replaced_one_at_a_time() {
+    let mut fleet = Fleet::with_gpus(&[2, 1]);
+    fleet.deploy("old", "replicas: 3");
+
+    let task = fleet.submit("new", "replicas: 3");
+    fleet.finish(&task);
+    fleet.run_until(|fleet| fleet.running(2).len() == 3);
+
+    assert_eq!(fleet.fewest_ready, 2);
+    assert!(fleet.has_state(1, Retired));
+}
+
+#[test]
+fn step_starts_its_hold_once_it_has_the_replicas_for_its_weight() {
+    let keys = "replicas: 4, rollout: { steps: [75%], hold: 30s }";
+    let mut fleet = Fleet::with_gpus(&[5]);
+    fleet.deploy("old", keys);
+
+    fleet.submit("new", keys);
+    fleet.run_until(|fleet| fleet.weights.last().is_some_and(|(weight, _)| *weight == 750));
+    fleet.run_for(25);
+
+    assert_eq!(fleet.weights, [(250, 1), (500, 2), (750, 3)]);
+    assert!(fleet.revision(2).step().is_some());
+}
+
+#[test]
+fn rollback_during_the_replacement_restores_the_old_replicas() {
+    let mut fleet = Fleet::with_gpus(&[4]);
+    fleet.deploy("old", "replicas: 3");
+
+    let task = fleet.submit("new", "replicas: 3");
+    fleet.run_until(|fleet| fleet.running(1).len() == 1);
+    fleet.tamper = Box::new(|report| report.rolled_back = report.revision == 2);
+    fleet.run_until(|fleet| fleet.running(1).len() == 3);
+
+    assert!(fleet.has_state(2, RolledBack) && fleet.has_state(1, Serving));
+    assert_eq!(fleet.env.state.tasks[&task].state, TaskState::Failed);
+}
+
+#[test]
+fn rollback_to_a_warm_revision_gives_it_all_its_replicas() {
+    let mut fleet = Fleet::with_gpus(&[4]);
+    fleet.deploy("old", "replicas: 3");
+    fleet.deploy("new", "replicas: 3");
+
+    fleet.tamper = Box::new(|report| report.rolled_back = report.revision == 2);
+    fleet.run_until(|fleet| fleet.running(1).len() == 3);
+    assert!(fleet.fewest_ready >= 1);
+}
+
+#[test]
+fn no_further_old_replica_stops_before_the_approval() {
+    let keys = "replicas: 3, rollout: { steps: [{ weight: 10%, approval: operator }], hold: 1s }";
+    let mut fleet = Fleet::with_gpus(&[4]);
+    fleet.deploy("old", keys);
+
+    let task = fleet.submit("new", keys);
+    fleet.run_for(60);
+    assert!(fleet.revision(2).progress.awaits_approval);
+    assert_eq!((fleet.running(1).len(), fleet.weights.as_slice()), (3, &[(100, 1)][..]));
+
+    fleet.promote(RolloutAction::PromoteFully);
+    fleet.finish(&task);
+    assert_eq!(fleet.fewest_ready, 3);
+}
+
+#[test]
+fn workers_are_replaced_one_at_a_time() {
+    let keys = "replicas: 3, protocol: none";
+    let mut fleet = Fleet::with_gpus(&[3]);
+    fleet.env.wall_step_ms = 1_000;
+    fleet.deploy("old", keys);
+
+    fleet.submit("new", keys);
+    fleet.run_until(|fleet| {
+        assert!(fleet.running(1).len() + fleet.running(2).len() >= 2);
+        fleet.running(2).len() == 3
+    });
+}
+
+#[test]
+fn skipped_steps_are_announced_when_only_one_replica_fits() {
+    let keys = "rollout: { steps: [25%], hold: 20s }";
+    let mut fleet = Fleet::with_gpus(&[1]);
+    fleet.deploy("old", keys);
+    fleet.deploy("new", keys);
+
+    assert_eq!(fleet.count_events("and its steps are skipped"), 1);
+    assert!(fleet.revision(2).progress.is_unproven);
+}

@@ -1,0 +1,80 @@
+//! Which deployment a URL belongs to when several projects could claim it. The older claim wins, so
+//! that no project can take or break another's URL.
+
+use runyard_types::{DeploymentName, ProjectName, Protocol, TimestampMs};
+
+use crate::entity::{Deployment, Revision};
+use crate::state::State;
+
+impl State {
+    /// Returns the deployment that gets the requests for `/NAME/`.
+    pub fn plain_name_owner(&self, name: &DeploymentName) -> Option<&Deployment> {
+        // Before state version 5, several deployments could claim a name.
+        let claimants = self
+            .routed_deployments()
+            .filter(|deployment| deployment.name == *name && !deployment.needs_project_in_url);
+        claimants.min_by_key(|deployment| deployment.claimed_since(|_| true))
+    }
+
+    /// Returns whether requests must name the project to reach this deployment, existing or not.
+    pub fn needs_project_in_url(&self, project: &ProjectName, name: &DeploymentName) -> bool {
+        let existing = self.deployment(project, name).filter(|existing| !existing.is_removed());
+        existing.is_some_and(|existing| existing.needs_project_in_url)
+            || self.plain_name_owner(name).is_some_and(|owner| owner.project != *project)
+    }
+
+    /// Returns the first segment of a deployment's path at a gateway: `NAME` or `NAME@PROJECT`.
+    pub fn deployment_path(&self, project: &ProjectName, name: &DeploymentName) -> String {
+        if self.needs_project_in_url(project, name) {
+            format!("{name}@{project}")
+        } else {
+            name.to_string()
+        }
+    }
+
+    /// Returns the deployment that gets the gRPC calls that name none.
+    pub fn default_grpc_deployment(&self) -> Option<&Deployment> {
+        let is_grpc = |revision: &Revision| revision.spec.protocol == Protocol::Grpc;
+        self.routed_deployments()
+            .filter(|deployment| deployment.live_revisions().any(is_grpc))
+            .min_by_key(|deployment| deployment.claimed_since(is_grpc))
+    }
+
+    /// Returns the names of other projects' deployments that are older than a host name of
+    /// `deployment`. That name may be an alias of the gateway, under which their clients call them.
+    pub fn names_older_than_hosts(&self, deployment: &Deployment) -> Vec<&DeploymentName> {
+        let claimed_since = |host: &String| {
+            let mut revisions = deployment.current_revisions().iter();
+            let first = revisions.find(|first| first.spec.options.traffic.hosts.contains(host))?;
+            // A host name from before state version 5 has always taken all its requests.
+            first.release.is_some().then_some(first.created_at)
+        };
+        let Some(newest_claim) = deployment.hosts().into_iter().filter_map(claimed_since).max()
+        else {
+            return Vec::new();
+        };
+
+        let older = self.routed_deployments().filter(|other| {
+            other.project != deployment.project
+                && other.name != deployment.name
+                && other.claimed_since(|_| true) < Some(newest_claim)
+        });
+        older.map(|other| &other.name).collect()
+    }
+
+    /// Returns the deployments that take requests.
+    pub fn routed_deployments(&self) -> impl Iterator<Item = &Deployment> {
+        self.deployments.values().map(|deployment| &**deployment).filter(|deployment| {
+            let newest = deployment.current_revisions().last();
+            newest.is_some_and(|newest| newest.spec.protocol != Protocol::None)
+        })
+    }
+}
+
+impl Deployment {
+    /// Returns when the first revision that makes a claim was created.
+    fn claimed_since(&self, makes_claim: impl Fn(&Revision) -> bool) -> Option<TimestampMs> {
+        let first = self.current_revisions().iter().find(|revision| makes_claim(revision));
+        first.map(|first| first.created_at)
+    }
+}
