@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use runyard_proto::agent::{RevisionReport, Route};
+use runyard_proto::agent::{ReplicaHealth, RevisionReport, Route, RouteReplica};
+use runyard_proto::v1::WatchSignal;
 
 use crate::random::SimRng;
 
@@ -15,7 +16,7 @@ pub(crate) struct SimGateway {
     findings: BTreeMap<String, WatchFindings>,
 }
 
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 struct WatchFindings {
     /// The last revision rolled back from.
     latch: u32,
@@ -23,6 +24,14 @@ struct WatchFindings {
     failed: u32,
     /// The revision and the watch epoch of the last alarm.
     alarm: (u32, u32),
+    /// Whether that alarm says that the revision fails nearly all requests.
+    fails_nearly_all: bool,
+    /// The last revision that has answered many requests.
+    proven: u32,
+    /// The revision of which a signal has no samples at the moment.
+    blind: u32,
+    /// The last replica that failed its checks.
+    unhealthy: Option<RouteReplica>,
 }
 
 impl SimGateway {
@@ -37,6 +46,13 @@ impl SimGateway {
                     (true, 1..) if route.serving > 0 && random.chance(5) => findings.latch = number,
                     (false, 1..) if random.chance(3) => {
                         findings.alarm = (number, revision.watch_epoch);
+                        findings.fails_nearly_all = random.chance(300);
+                    }
+                    (_, 1..) if random.chance(50) => findings.proven = number,
+                    (true, 1..) if random.chance(100) => findings.blind = number,
+                    _ if random.chance(200) => findings.blind = 0,
+                    _ if random.chance(3) => {
+                        findings.unhealthy = random.pick(&revision.replicas).cloned();
                     }
                     _ => {}
                 }
@@ -46,10 +62,32 @@ impl SimGateway {
 
     pub(crate) fn reports(&self) -> Vec<RevisionReport> {
         let all = self.routes.iter().flat_map(|route| {
-            let findings = self.findings.get(&route.deployment).copied().unwrap_or_default();
+            let findings = self.findings.get(&route.deployment).cloned().unwrap_or_default();
             route.revisions.iter().map(move |revision| {
                 let has_alarm = findings.alarm == (revision.number, revision.watch_epoch);
+                let health = |replica: &RouteReplica| {
+                    let ready = findings.unhealthy.as_ref() != Some(replica);
+                    ReplicaHealth {
+                        task: replica.task.clone(),
+                        attempt: replica.attempt,
+                        ready,
+                        unhealthy: if ready { "" } else { "its health path answers 500" }
+                            .to_owned(),
+                        busy: false,
+                    }
+                };
+                let blind_signal = (revision.number == findings.blind).then(|| WatchSignal {
+                    name: "latency".to_owned(),
+                    blind_reason: "no request has succeeded".to_owned(),
+                    ..WatchSignal::default()
+                });
+
                 RevisionReport {
+                    ready_replicas: revision.replicas.len() as u32,
+                    replicas: revision.replicas.iter().map(health).collect(),
+                    signals: blind_signal.into_iter().collect(),
+                    watched_successes: if revision.number == findings.proven { 1_000 } else { 0 },
+                    fails_nearly_all: has_alarm && findings.fails_nearly_all,
                     project: route.project.clone(),
                     deployment: route.deployment.clone(),
                     revision: revision.number,

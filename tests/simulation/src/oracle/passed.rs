@@ -242,8 +242,8 @@ fn check_rollout_approvals(
     counts: &mut ReleaseCounts,
 ) -> Result<(), String> {
     for change in &seen.revisions {
-        if change.old.is_some_and(|old| old.state == RevisionState::Canary)
-            && change.new.state == RevisionState::Serving
+        if change.old.is_some_and(|old| old.step().is_some())
+            && (change.new.state == RevisionState::Serving || change.new.is_past_last_step())
             && change.new.spec.options.steps.last().is_some_and(|step| step.approval.is_some())
         {
             if !matches!(seen.command, Command::ControlRollout(_)) {

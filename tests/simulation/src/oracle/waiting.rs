@@ -72,8 +72,12 @@ fn waits_for_person(state: &State, run: &RunName) -> bool {
 
         request.is_some_and(|request| request.decision.is_none())
             || task.gate.as_ref().is_some_and(|gate| gate.decision == GateDecision::Waiting)
-            || rollout
-                .is_some_and(|it| it.progress.awaits_approval || it.progress.paused_by.is_some())
+            || rollout.is_some_and(|revision| {
+                let progress = &revision.progress;
+                progress.awaits_approval
+                    || progress.paused_by.is_some()
+                    || progress.missing_evidence.is_some()
+            })
     })
 }
 

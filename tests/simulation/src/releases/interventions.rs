@@ -1,8 +1,10 @@
-//! Interferes with releases: rollbacks, alias moves, rollout control, cancellation and removal.
+//! Interferes with releases: rollbacks, alias moves, rollout control, scaling, restarts,
+//! cancellation and removal.
 
 use runyard_state::entity::Deployment;
 use runyard_state::{
-    AddModelVersion, CancelRun, Command, RemoveDeployment, Rollback, RolloutAction, SetAlias, State,
+    AddModelVersion, CancelRun, Command, ControlDeployment, DeploymentAction, RemoveDeployment,
+    Rollback, RolloutAction, SetAlias, State,
 };
 use runyard_types::{AliasName, ProjectName};
 
@@ -14,7 +16,7 @@ use crate::random::SimRng;
 /// Builds a random intervention, which the state may well refuse.
 pub(crate) fn intervene(state: &State, now: u64, random: &mut SimRng) -> Option<Command> {
     let deployment = random.pick(&Vec::from_iter(state.deployments.values())).copied();
-    match random.below(100) {
+    match random.below(115) {
         0..30 => Some(roll_back(deployment?, random)),
         30..42 => move_alias(state, random).map(Command::SetAlias),
         42..62 => move_alias_from_stage(state, random),
@@ -35,8 +37,23 @@ pub(crate) fn intervene(state: &State, now: u64, random: &mut SimRng) -> Option<
                 principal: ADMIN.to_owned(),
             }))
         }
+        99..114 => Some(scale_or_restart(deployment?, random)),
         _ => Some(remove(deployment?)),
     }
+}
+
+fn scale_or_restart(deployment: &Deployment, random: &mut SimRng) -> Command {
+    let action = if random.chance(500) {
+        DeploymentAction::Scale(random.below(4) as u32)
+    } else {
+        DeploymentAction::Restart
+    };
+    Command::ControlDeployment(ControlDeployment {
+        project: deployment.project.clone(),
+        deployment: deployment.name.clone(),
+        action,
+        principal: ADMIN.to_owned(),
+    })
 }
 
 /// Builds a rollback to the last release or to any recent revision, regardless of its state.
