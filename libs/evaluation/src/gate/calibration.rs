@@ -132,10 +132,13 @@ fn named_method_cases(cases: &[(MethodName, Population)]) -> Vec<Case> {
 fn measure(cases: &[Case], sizes: &[usize], runs: u32) -> (String, Vec<String>) {
     let limit = ALPHA + EXCESS_MAX + 3.0 * (ALPHA * (1.0 - ALPHA) / f64::from(runs)).sqrt();
 
+    // The true value is itself estimated. Its error must be small beside that of the largest sample.
+    let reference_size = 800 * sizes.iter().copied().fold(50, usize::max);
+
     let mut table = String::new();
     let mut excessive = Vec::new();
     for case in cases {
-        let true_value = case.population.true_value(case.stat, 100 * runs as usize);
+        let true_value = case.population.true_value(case.stat, reference_size);
         let _ = write!(table, "| {} |", case.name());
         for units in sizes {
             let rate = case.wrong_pass_rate(true_value, *units, runs);
