@@ -3,6 +3,9 @@
 //!
 //! Each phase has a test that is fast when errors are there from the start, and a [`BettingTest`]
 //! for errors that begin *late*, after a long healthy period.
+//!
+//! While traffic is split, a second pair of tests compares *failures*: all requests that do not end
+//! well. The mistakes of clients reach both revisions alike there.
 
 use super::bet::{BettingTest, EventCount, capped_payoff, scaled_evidence};
 use super::error_rate::ErrorRate;
@@ -11,10 +14,11 @@ use super::report::{SignalContext, WatchSignal};
 use super::sampler::SampleRole;
 
 // How the signal's false-alarm rate (alpha) is divided among its tests and the baseline's sampling
-// error. The late share is spent once per phase; then the shares sum to 1.
+// error. The late share is spent three times, once per pair of tests; then the shares sum to 1.
 const RATIO_ALPHA_SHARE: f64 = 0.65;
-const RATE_ALPHA_SHARE: f64 = 0.2;
-const BASELINE_ALPHA_SHARE: f64 = 0.1;
+const FAILURE_ALPHA_SHARE: f64 = 0.075;
+const RATE_ALPHA_SHARE: f64 = 0.15;
+const BASELINE_ALPHA_SHARE: f64 = 0.05;
 const LATE_ALPHA_SHARE: f64 = 0.025;
 /// An error rate that is always accepted of a revision that serves alone.
 const RATE_FLOOR: f64 = 0.01;
@@ -32,6 +36,7 @@ pub(super) struct ErrorSignal {
     /// The old revision's errors as known at the first request that the revision served alone.
     pub(super) baseline: Option<EventCount>,
     split_tests: Option<(ErrorRatio, BettingTest)>,
+    failure_tests: Option<(ErrorRatio, BettingTest)>,
     solo_tests: Option<(ErrorRate, BettingTest)>,
     pub(super) alarm_reason: Option<String>,
 }
@@ -56,7 +61,9 @@ impl ErrorSignal {
 
         if self.alarm_reason.is_none() {
             self.alarm_reason = match role.weight {
-                Some(weight) if is_error => self.observe_split(context, role.is_new, weight),
+                Some(_) if is_error => {
+                    observe_split(&mut self.split_tests, context, role, RATIO_ALPHA_SHARE, "errors")
+                }
                 _ if role.is_new && role.for_baseline => self.observe_alone(context, is_error),
                 _ => None,
             };
@@ -65,10 +72,19 @@ impl ErrorSignal {
         self.baseline.is_some() != had_baseline
     }
 
+    pub(super) fn observe_failure(&mut self, context: SignalContext, role: SampleRole) {
+        if self.alarm_reason.is_none() {
+            let subject = "requests that did not end well";
+            self.alarm_reason =
+                observe_split(&mut self.failure_tests, context, role, FAILURE_ALPHA_SHARE, subject);
+        }
+    }
+
     /// Discards all evidence, and starts the tests again with `baseline`.
     pub(super) fn restart(&mut self, baseline: Option<EventCount>) {
         self.baseline = baseline;
         self.split_tests = None;
+        self.failure_tests = None;
         self.solo_tests = None;
         self.alarm_reason = None;
     }
@@ -80,9 +96,15 @@ impl ErrorSignal {
     }
 
     pub(super) fn report(&self, context: SignalContext) -> WatchSignal {
-        let [fast, late] = self
-            .e_values()
-            .map(|(e_value, alpha_share)| scaled_evidence(e_value, context.alpha * alpha_share));
+        let failure_tests = self.failure_tests.iter().filter(|_| self.solo_tests.is_none());
+        let failure_e_values = failure_tests.flat_map(|(ratio, late_bet)| {
+            [(ratio.e_value(), FAILURE_ALPHA_SHARE), (late_bet.e_value(), LATE_ALPHA_SHARE)]
+        });
+        let evidence = failure_e_values
+            .chain(self.e_values())
+            .map(|(e_value, alpha_share)| scaled_evidence(e_value, context.alpha * alpha_share))
+            .fold(0.0, f64::max);
+
         let percent = self.new.share() * 100.0;
         let detail = match &self.solo_tests {
             _ if self.new.total == 0 => "no samples yet".into(),
@@ -92,12 +114,7 @@ impl ErrorSignal {
             None => format!("{percent:.1} % against {:.1} %", self.old.share() * 100.0),
         };
 
-        WatchSignal {
-            name: "errors".into(),
-            samples: self.new.total,
-            evidence: fast.max(late),
-            detail,
-        }
+        WatchSignal { name: "errors".into(), samples: self.new.total, evidence, detail }
     }
 
     /// Returns the e-values of the latest phase, each with its part of the false-alarm rate.
@@ -111,30 +128,6 @@ impl ErrorSignal {
             }
             (None, None) => [(1.0, LATE_ALPHA_SHARE); 2],
         }
-    }
-
-    /// Records an error. With equal revisions, it is the new one's with probability `weight`.
-    fn observe_split(
-        &mut self,
-        context: SignalContext,
-        is_new: bool,
-        weight: f64,
-    ) -> Option<String> {
-        let initial_test = ErrorRatio::new(weight, context.alpha * RATIO_ALPHA_SHARE).ok()?;
-        let (ratio, late_bet) =
-            self.split_tests.get_or_insert((initial_test, BettingTest::default()));
-        ratio.set_weight(weight).ok()?;
-
-        // The bet sees one stream of errors, and its event is that the new revision caused one.
-        let (counts_as_new, is_event) = (true, is_new);
-        late_bet.observe(capped_payoff(is_event, weight), counts_as_new, is_event);
-        let has_crossed = ratio.observe(is_new);
-        let counts = counts_if_crossed(context, has_crossed.then(|| ratio.counts()), late_bet)?;
-        Some(format!(
-            "{counts} errors came from revision {} at {:.1} % of the traffic, too many to be chance",
-            context.revision,
-            weight * 100.0
-        ))
     }
 
     fn observe_alone(&mut self, context: SignalContext, is_error: bool) -> Option<String> {
@@ -164,6 +157,32 @@ impl ErrorSignal {
             rate.limit() * 100.0
         ))
     }
+}
+
+/// Records an error or a failure. With equal revisions, it is the new one's with probability
+/// `role.weight`. Returns an alarm's reason, in which `subject` names what is counted.
+fn observe_split(
+    tests: &mut Option<(ErrorRatio, BettingTest)>,
+    context: SignalContext,
+    role: SampleRole,
+    alpha_share: f64,
+    subject: &str,
+) -> Option<String> {
+    let weight = role.weight?;
+    let initial_test = ErrorRatio::new(weight, context.alpha * alpha_share).ok()?;
+    let (ratio, late_bet) = tests.get_or_insert((initial_test, BettingTest::default()));
+    ratio.set_weight(weight).ok()?;
+
+    // The bet sees one stream of errors, and its event is that the new revision caused one.
+    let (counts_as_new, is_event) = (true, role.is_new);
+    late_bet.observe(capped_payoff(is_event, weight), counts_as_new, is_event);
+    let has_crossed = ratio.observe(role.is_new);
+    let counts = counts_if_crossed(context, has_crossed.then(|| ratio.counts()), late_bet)?;
+    Some(format!(
+        "{counts} {subject} came from revision {} at {:.1} % of the traffic, too many to be chance",
+        context.revision,
+        weight * 100.0
+    ))
 }
 
 /// If a test has crossed its threshold, returns the counts that show why, such as `4 of 4`.

@@ -87,6 +87,12 @@ impl RevisionMonitor {
         self.baseline_changed |= self.errors.observe(self.context, role, is_error);
     }
 
+    /// Records a request that did not end well while traffic is split, whichever side was at fault.
+    /// An error is recorded with [`Self::observe_outcome`] as well.
+    pub fn observe_failure(&mut self, role: SampleRole) {
+        self.errors.observe_failure(self.context, role);
+    }
+
     /// Records a value. Signals that are not watched and numbers that are not finite are ignored.
     pub fn observe(&mut self, role: SampleRole, key: SignalKey<'_>, value: &WatchValue) {
         if value.number().is_none_or(f64::is_finite) {

@@ -23,6 +23,8 @@ pub enum SampleKind {
     Fields,
     /// A client's feedback on a response.
     Score,
+    /// A request that did not end well, whichever side was at fault.
+    Failure,
 }
 
 /// How an observation counts for the revision under test.
