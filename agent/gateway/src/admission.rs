@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use http::request::Parts;
 use http::{HeaderMap, StatusCode};
 
 use crate::deployment::Deployment;
@@ -18,6 +19,7 @@ use crate::revision::Revision;
 use crate::route::to_duration;
 use crate::slots::{QueueTicket, SlotShortage};
 use crate::traffic_split::TrafficSplit;
+use crate::watch::{RequestProfile, RoutingTicket};
 
 const QUEUE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The longest wait for a busy canary, after which the stable revision gets the request.
@@ -52,6 +54,7 @@ impl RevisionSelection {
 /// `preferred`.
 pub(crate) async fn admit(
     deployment: &Arc<Deployment>,
+    request: &Parts,
     selection: RevisionSelection,
     mut preferred: Option<Arc<Revision>>,
     tried: &[Arc<ReplicaState>],
@@ -78,9 +81,12 @@ pub(crate) async fn admit(
             Ok(replica) => {
                 let mut attempt = RequestAttempt::begin(deployment, revision, replica, now);
                 if is_random && let RevisionSelection::Weighted { user } = selection {
-                    let number = attempt.revision.number;
+                    let spec = attempt.revision.spec();
+                    let profile = RequestProfile::new(request, user, &spec.readiness_probe.path);
+                    let ticket = RoutingTicket::new(spec.number, &split.shares, user);
+                    let replica = &attempt.replica.spec;
                     attempt.observation =
-                        Some(deployment.watch.begin_observation(number, &split.shares, user));
+                        Some(deployment.watch.begin_observation(ticket, profile, replica, now));
                 }
                 return Ok(attempt);
             }
@@ -89,7 +95,8 @@ pub(crate) async fn admit(
             Err(shortage) => {
                 revision.slots().count_rejection(now);
                 if is_random && let RevisionSelection::Weighted { user } = selection {
-                    deployment.watch.record_refusal(revision.number, &split.shares, user);
+                    let ticket = RoutingTicket::new(revision.number, &split.shares, user);
+                    deployment.watch.record_refusal(&ticket, now);
                 }
                 let stable = overflow_target(&deployment.traffic_split(), &revision, selection);
                 preferred = Some(stable.ok_or_else(|| refusal(deployment, shortage))?);

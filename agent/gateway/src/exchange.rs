@@ -1,5 +1,5 @@
 //! One attempt at serving a request. It holds one of a replica's concurrency slots while it exists,
-//! and its outcome is recorded at most once.
+//! and gets exactly one outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,12 +8,13 @@ use std::time::Instant;
 use http::{HeaderMap, HeaderValue, StatusCode};
 
 use crate::deployment::Deployment;
+use crate::outcome::RequestEnding;
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
-use crate::watch::{Observation, RequestEnding};
+use crate::watch::{BodyReader, Observation, RequestEnd};
 
-/// An attempt to serve a request on one replica. If it is dropped without an outcome, the client
-/// has disconnected and it counts as neither success nor failure.
+/// An attempt to serve a request on one replica. If it is dropped without an ending, the client has
+/// abandoned it.
 #[derive(Debug)]
 pub(crate) struct RequestAttempt {
     pub(crate) deployment: Arc<Deployment>,
@@ -24,9 +25,14 @@ pub(crate) struct RequestAttempt {
     pub(crate) observation: Option<Observation>,
     /// No client sees an error of this attempt, because it is mirrored or will be retried.
     pub(crate) is_hidden_from_client: bool,
+    /// The replica has yet to accept the connection.
+    pub(crate) is_connecting: bool,
+    /// `None` unless the response is a stream of events, or its fields are sampled.
+    body_reader: Option<Box<BodyReader>>,
     started: Instant,
-    /// Set once the outcome has been recorded.
-    is_error: Option<bool>,
+    ending: RequestEnding,
+    /// `ending` has been recorded, and is final.
+    is_recorded: bool,
 }
 
 impl RequestAttempt {
@@ -43,8 +49,11 @@ impl RequestAttempt {
             replica,
             observation: None,
             is_hidden_from_client: false,
+            is_connecting: false,
+            body_reader: None,
             started,
-            is_error: None,
+            ending: RequestEnding::Abandoned,
+            is_recorded: false,
         }
     }
 
@@ -52,8 +61,29 @@ impl RequestAttempt {
     pub(crate) fn record_response_head(&mut self, status: StatusCode, headers: &HeaderMap) {
         self.revision.counters.count_latency(self.started.elapsed());
         if let Some(observation) = &mut self.observation {
-            observation.record_head(status, headers);
+            observation.record_head(status);
         }
+        if status.is_success() {
+            self.body_reader = BodyReader::if_needed(headers, self.observation.as_mut());
+        }
+    }
+
+    /// Records a part of the response's body.
+    pub(crate) fn record_data(&mut self, data: &[u8]) {
+        if let Some(observation) = &mut self.observation {
+            observation.record_data();
+        }
+
+        let Some(reader) = &mut self.body_reader else { return };
+        reader.read(data);
+        if reader.has_error_event() {
+            self.record_failure(RequestEnding::ServerError);
+        }
+    }
+
+    /// Returns whether the response is a stream that has announced its end.
+    pub(crate) fn has_final_event(&self) -> bool {
+        self.body_reader.as_ref().is_some_and(|reader| reader.has_final_event())
     }
 
     /// Lets the response with this request ID receive feedback.
@@ -70,46 +100,64 @@ impl RequestAttempt {
         }
     }
 
-    /// Records an error. The attempt remains in flight.
-    pub(crate) fn record_error(&mut self) {
-        self.record_outcome(/* is_error */ true);
-    }
-
-    /// Records the outcome and ends the attempt.
-    pub(crate) fn finish(mut self, is_error: bool) {
-        self.record_outcome(is_error);
-    }
-
-    fn record_outcome(&mut self, is_error: bool) {
-        if self.is_error.is_some() {
-            return;
+    /// Records that the attempt has failed, whatever follows. It remains in flight.
+    pub(crate) fn record_failure(&mut self, ending: RequestEnding) {
+        if !self.is_recorded {
+            self.ending = ending;
+            self.body_reader = None;
+            self.record_ending(Instant::now());
         }
+    }
 
-        self.is_error = Some(is_error);
+    /// Ends the attempt after the whole response has passed.
+    pub(crate) fn finish_response(mut self) {
+        let has_error_event = self.body_reader.as_mut().is_some_and(|reader| {
+            reader.finish(self.observation.as_mut());
+            reader.has_error_event()
+        });
+        let ending =
+            if has_error_event { RequestEnding::ServerError } else { RequestEnding::Success };
+        self.finish(ending);
+    }
+
+    /// Ends the attempt. A failure that was recorded earlier takes precedence over `ending`.
+    pub(crate) fn finish(mut self, ending: RequestEnding) {
+        if !self.is_recorded {
+            self.ending = ending;
+        }
+    }
+
+    fn record_ending(&mut self, now: Instant) {
+        self.is_recorded = true;
         // Count first, because the watch may roll back and report the affected requests.
-        if is_error {
+        if self.ending.is_error() {
             let counters = &self.revision.counters;
             counters
                 .hidden_errors
                 .fetch_add(u64::from(self.is_hidden_from_client), Ordering::Relaxed);
             counters.errors.fetch_add(1, Ordering::Relaxed);
         }
-        self.observe(if is_error { RequestEnding::Failed } else { RequestEnding::Complete });
-    }
 
-    fn observe(&mut self, ending: RequestEnding) {
         if let Some(observation) = self.observation.take() {
-            self.deployment.observe(observation, ending);
+            let end = RequestEnd {
+                ending: self.ending,
+                replica: &self.replica.spec,
+                is_replica_reachable: !self.is_connecting && self.replica.is_ready(),
+                at: now,
+            };
+            self.deployment.observe(observation, end);
         }
     }
 }
 
 impl Drop for RequestAttempt {
     fn drop(&mut self) {
-        self.observe(RequestEnding::Abandoned);
-        let is_complete = self.is_error == Some(false);
         let now = Instant::now();
-        let is_drained = self.revision.slots().release(&self.replica, is_complete, now);
+        if !self.is_recorded {
+            self.record_ending(now);
+        }
+
+        let is_drained = self.revision.slots().release(&self.replica, self.ending, now);
         if is_drained {
             self.deployment.notify_changed();
         }

@@ -6,6 +6,7 @@
 //! response accepts one score, as long as it is among the recent responses of its deployment.
 
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited};
@@ -39,8 +40,9 @@ impl Deployment {
                 revision.counters.errors.fetch_add(1, Ordering::Relaxed);
             }
             // Only a request that was routed at random has a ticket, and counts in the comparison.
-            for regressed_revision in
-                ticket.iter().flat_map(|ticket| self.watch.record_score(ticket, score))
+            for regressed_revision in ticket
+                .iter()
+                .flat_map(|ticket| self.watch.record_score(ticket, score, Instant::now()))
             {
                 self.roll_back_or_alarm(regressed_revision);
             }

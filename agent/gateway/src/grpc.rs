@@ -7,6 +7,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use prost::Message as _;
 
 use crate::headers;
+use crate::outcome::RequestEnding;
 
 pub(crate) const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 pub(crate) const HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
@@ -49,12 +50,15 @@ pub(crate) fn is_call(request: &Parts) -> bool {
 }
 
 impl GrpcCall {
-    /// Returns whether headers or trailers have a status for which the server is to blame.
-    pub(crate) fn is_server_fault(self, metadata: &HeaderMap) -> bool {
-        match status(metadata) {
-            Some(UNKNOWN | DEADLINE_EXCEEDED | INTERNAL | UNAVAILABLE | DATA_LOSS) => true,
-            Some(UNIMPLEMENTED) => self.compares_revisions,
-            _ => false,
+    /// Returns the failure that the status in headers or trailers reports, if any.
+    pub(crate) fn failure(self, metadata: &HeaderMap) -> Option<RequestEnding> {
+        match status(metadata)? {
+            OK => None,
+            UNKNOWN | DEADLINE_EXCEEDED | INTERNAL | UNAVAILABLE | DATA_LOSS => {
+                Some(RequestEnding::ServerError)
+            }
+            UNIMPLEMENTED if self.compares_revisions => Some(RequestEnding::ServerError),
+            _ => Some(RequestEnding::ClientError),
         }
     }
 }

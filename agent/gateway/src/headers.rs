@@ -14,7 +14,7 @@ pub(crate) const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
 pub(crate) const KEY_NAME: HeaderName = HeaderName::from_static("x-runyard-key-name");
 /// Marks a mirrored request, whose response does not reach the client.
 pub(crate) const SHADOW: HeaderName = HeaderName::from_static("x-runyard-shadow");
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
@@ -68,6 +68,11 @@ pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
         && has_connection_option(headers, "upgrade")
         && !list_items(headers, header::UPGRADE)
             .any(|protocol| protocol.eq_ignore_ascii_case(b"h2c"))
+}
+
+/// Returns whether an upgrade is to the WebSocket protocol.
+pub(crate) fn is_websocket(headers: &HeaderMap) -> bool {
+    list_items(headers, header::UPGRADE).any(|protocol| protocol.eq_ignore_ascii_case(b"websocket"))
 }
 
 /// Removes what a replica must not get from a client, and gives HTTP/2 requests the `Host` and the

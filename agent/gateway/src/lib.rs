@@ -27,6 +27,7 @@ mod headers;
 mod keys;
 mod latch;
 mod mirror;
+mod outcome;
 mod proxy;
 mod readiness;
 mod recent_responses;
@@ -48,11 +49,12 @@ mod upgrade;
 mod upstream;
 mod warm_up;
 mod watch;
+mod websocket;
 
 pub use gateway::{Gateway, GatewayError, GatewayOptions};
 pub use latch::LatchError;
+pub use outcome::Outcomes;
 pub use revision::LATENCY_BUCKETS_MS;
 pub use route::{
-    RateLimit, ReadinessProbe, Replica, RevisionReport, Route, RouteKey, RouteRevision,
+    RateLimit, ReadinessProbe, Replica, RevisionReport, Route, RouteKey, RouteRevision, WatchSignal,
 };
-pub use runyard_evaluation::watch::WatchSignal;

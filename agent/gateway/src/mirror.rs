@@ -57,7 +57,7 @@ pub(crate) fn copy(
         let Ok(replica) = slot else { return shadow.slots().count_rejection(now) };
 
         let mut attempt = RequestAttempt::begin(&deployment, shadow, replica, now);
-        observation.restart_clock();
+        deployment.watch.start_copy(&mut observation, &attempt.replica.spec, now);
         attempt.observation = Some(observation);
         attempt.is_hidden_from_client = true;
         let body = ReplayableBody::from_chunks(chunks);
@@ -66,11 +66,12 @@ pub(crate) fn copy(
 }
 
 async fn send(upstream: &Upstream, request: UpstreamRequest, mut attempt: RequestAttempt) {
-    let Ok(response) = upstream.send(&request, &mut attempt).await else {
-        return attempt.finish(/* is_error */ true);
+    let response = match upstream.send(&request, &mut attempt).await {
+        Ok(response) => response,
+        Err(error) => return attempt.finish(error.ending()),
     };
-    if request.is_error_response(&response) {
-        attempt.record_error();
+    if let Some(failure) = request.failure(&response) {
+        attempt.record_failure(failure);
     }
 
     // No client hangs up on an endless stream, so the gateway does.

@@ -98,6 +98,7 @@ impl Proxy {
         request: &UpstreamRequest,
     ) -> Response<ResponseBody> {
         let is_upgraded = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        let is_websocket = is_upgraded && headers::is_websocket(response.headers());
         headers::strip_hop_by_hop(response.headers_mut(), is_upgraded);
         response
             .headers_mut()
@@ -106,7 +107,8 @@ impl Proxy {
 
         response.map(|body| match (body, request.parts.extensions.get::<OnUpgrade>()) {
             (Either::Left(http1_exchange), Some(client)) if is_upgraded => {
-                upgrade::spawn_tunnel(&self.tunnel_tasks, client.clone(), http1_exchange, attempt);
+                let (tasks, client) = (&self.tunnel_tasks, client.clone());
+                upgrade::spawn_tunnel(tasks, client, http1_exchange, is_websocket, attempt);
                 full_body("")
             }
             (body, _) => TrackedBody::new(body, attempt, request).boxed_unsync(),

@@ -10,6 +10,7 @@ use http::{HeaderValue, Response, StatusCode};
 use crate::admission::{RevisionSelection, admit};
 use crate::deployment::Deployment;
 use crate::exchange::RequestAttempt;
+use crate::outcome::RequestEnding;
 use crate::replica::ReplicaState;
 use crate::response::Refusal;
 use crate::revision::Revision;
@@ -32,9 +33,10 @@ pub(crate) async fn send(
     let mut failures = FailedAttempts::default();
     let mut retry_revision = None;
     loop {
-        let mut attempt = admit(deployment, selection, retry_revision, &failures.replicas)
-            .await
-            .inspect_err(|_| failures.unhide_errors())?;
+        let mut attempt =
+            admit(deployment, &request.parts, selection, retry_revision, &failures.replicas)
+                .await
+                .inspect_err(|_| failures.unhide_errors())?;
         // A shadow revision may get a copy of the request.
         mirror::copy(upstream, request, &mut attempt);
         let result = upstream.send(request, &mut attempt).await;
@@ -42,6 +44,7 @@ pub(crate) async fn send(
             if error.status().is_client_error() {
                 // The client is at fault, so the request must not count against the revision.
                 attempt.observation = None;
+                attempt.finish(error.ending());
                 return Err(Refusal::new(error.status(), error.to_string()));
             }
             tracing::debug!(
@@ -50,21 +53,27 @@ pub(crate) async fn send(
             );
         }
 
+        let failure = match &result {
+            Ok(response) => request.failure(response),
+            Err(error) => Some(error.ending()),
+        };
         retry_revision = may_retry(request, &result)
             .then(|| failures.next_revision(&attempt, selection))
             .flatten();
         if retry_revision.is_some() {
             attempt.is_hidden_from_client = true;
-            attempt.finish(/* is_error */ true);
+            attempt.finish(failure.unwrap_or(RequestEnding::ServerError));
             continue;
         }
 
-        let is_error = result.as_ref().map_or(true, |response| request.is_error_response(response));
+        let is_error = failure.is_some_and(RequestEnding::is_error);
         // Lets the client send feedback on this response later.
         attempt.accept_feedback(request_id, is_error);
         if is_error {
             failures.unhide_errors();
-            attempt.record_error();
+        }
+        if let Some(failure) = failure {
+            attempt.record_failure(failure);
         }
 
         let number = attempt.revision.number;

@@ -5,12 +5,12 @@
 
 use crate::deployment::{Deployment, client_visible_errors};
 use crate::latch::RollbackLatch;
-use crate::watch::{Observation, RequestEnding};
+use crate::watch::{Observation, RequestEnd};
 
 impl Deployment {
     /// Records the end of a request, which may cause a rollback. The state must not be locked.
-    pub(crate) fn observe(&self, observation: Observation, ending: RequestEnding) {
-        for regressed_revision in self.watch.finish_observation(observation, ending) {
+    pub(crate) fn observe(&self, observation: Observation, end: RequestEnd<'_>) {
+        for regressed_revision in self.watch.finish_observation(observation, end) {
             self.roll_back_or_alarm(regressed_revision);
         }
     }

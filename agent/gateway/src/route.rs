@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use runyard_evaluation::watch::WatchSignal;
 use runyard_types::{
     DeploymentName, Digest, DurationMs, ProjectName, TaskKey, TrafficSettings, WatchSettings,
 };
+
+use crate::outcome::Outcomes;
 
 /// The routing configuration of one deployment: all revisions that have or may get traffic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,6 +76,10 @@ pub struct RouteRevision {
     pub watch: WatchSettings,
     /// When it changes, the alarm is cleared and those tests start again.
     pub watch_epoch: u32,
+    /// For how long after its first request a replica's times are not compared.
+    pub watch_warm_up_ms: u64,
+    /// The rollout's step. When it changes, [`RevisionReport::step_successes`] starts again.
+    pub step: u32,
 }
 
 /// A serving process of a revision.
@@ -83,6 +88,8 @@ pub struct Replica {
     pub task: TaskKey,
     /// `host:port`.
     pub address: String,
+    /// The task's attempt, which changes when the replica is restarted.
+    pub attempt: u32,
 }
 
 /// The checks that a revision must pass before it gets traffic.
@@ -123,8 +130,16 @@ pub struct RevisionReport {
     /// for that long.
     pub failed: bool,
     pub requests: u64,
-    /// Counts 5xx responses, connection resets, timeouts, responses with `x-runyard-error: 1` and
-    /// negative feedback, and gRPC statuses that blame the server. 429 is not an error.
+    /// The requests that have ended.
+    pub outcomes: Outcomes,
+    /// The successes that the watch saw, including mirrored copies. Previews, retries and health
+    /// checks are left out.
+    pub watched_successes: u64,
+    /// Those of `watched_successes` since the rollout's step changed.
+    pub step_successes: u64,
+    /// Counts 5xx responses, connection resets, timeouts, responses with `x-runyard-error: 1`, error
+    /// events, negative feedback, and gRPC statuses and WebSocket closes that blame the server. 429
+    /// is not an error.
     pub errors: u64,
     /// The errors that no client saw, because a retry succeeded or the request was mirrored.
     pub hidden_errors: u64,
@@ -151,10 +166,26 @@ pub struct RevisionReport {
     pub rejected: u64,
     /// Why a test crossed its threshold when there was no revision to roll back to.
     pub alarm: String,
+    /// `alarm` says that the revision fails nearly all requests, where its predecessor did not.
+    pub fails_nearly_all: bool,
     /// The epoch that `alarm` belongs to.
     pub watch_epoch: u32,
     /// The evidence of each watched quantity, such as latency or feedback.
     pub signals: Vec<WatchSignal>,
+}
+
+/// The state of one watched quantity.
+#[derive(Debug, Clone, PartialEq)]
+pub struct WatchSignal {
+    /// `errors`, `latency`, `first-byte`, `feedback` or `field PATH`.
+    pub name: String,
+    /// The revision's observations that were counted.
+    pub samples: u64,
+    /// From 0 (none) to 1 (the alarm threshold).
+    pub evidence: f64,
+    pub detail: String,
+    /// Why there is no usable sample although the revision has had traffic. Normally empty.
+    pub blind_reason: String,
 }
 
 pub(crate) fn to_duration(duration: DurationMs) -> Duration {

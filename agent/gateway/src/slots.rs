@@ -11,6 +11,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use crate::concurrency::ConcurrencyMeter;
+use crate::outcome::{Outcomes, RequestEnding};
 use crate::replica::ReplicaState;
 use crate::route::RouteRevision;
 
@@ -45,6 +46,7 @@ pub(crate) struct ReplicaSlots {
     pub(crate) concurrency_meter: ConcurrencyMeter,
     pub(crate) in_flight: u64,
     pub(crate) requests: u64,
+    pub(crate) outcomes: Outcomes,
     pub(crate) rejected: u64,
 }
 
@@ -61,6 +63,7 @@ impl ReplicaSlots {
             concurrency_meter: ConcurrencyMeter::new(now),
             in_flight: 0,
             requests: 0,
+            outcomes: Outcomes::default(),
             rejected: 0,
         }
     }
@@ -153,12 +156,13 @@ impl ReplicaSlots {
     pub(crate) fn release(
         &mut self,
         replica: &ReplicaState,
-        is_response_complete: bool,
+        ending: RequestEnding,
         now: Instant,
     ) -> bool {
         let was_last = replica.in_flight.fetch_sub(1, Ordering::Relaxed) == 1;
         self.in_flight -= 1;
-        if is_response_complete {
+        self.outcomes.add(ending);
+        if matches!(ending, RequestEnding::Success | RequestEnding::ClientError) {
             self.stalled_since = None;
         }
         self.on_load_changed(now);

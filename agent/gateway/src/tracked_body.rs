@@ -4,7 +4,7 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::StatusCode;
@@ -16,9 +16,13 @@ use tokio::time::Sleep;
 use crate::body::BoxError;
 use crate::exchange::RequestAttempt;
 use crate::grpc::{self, GrpcCall};
+use crate::outcome::RequestEnding;
 use crate::request_body::ReplayableBody;
 use crate::route::to_duration;
 use crate::upstream::{UpstreamBody, UpstreamRequest};
+
+/// A client that leaves after a pause of this length has given up. Otherwise it has read enough.
+const STALL_MIN: Duration = Duration::from_secs(1);
 
 /// A response body that records the attempt's outcome when it ends.
 #[derive(Debug)]
@@ -30,6 +34,9 @@ pub(crate) struct TrackedBody {
     stream_timeout: Option<Duration>,
     /// Runs only while the replica is awaited, so a slow client does not trigger it.
     idle_timer: Option<Pin<Box<Sleep>>>,
+    has_data: bool,
+    /// Since when the replica is awaited, after the first data.
+    paused_since: Option<Instant>,
 }
 
 impl TrackedBody {
@@ -46,6 +53,8 @@ impl TrackedBody {
             grpc: request.grpc,
             stream_timeout,
             idle_timer: None,
+            has_data: false,
+            paused_since: None,
         };
 
         if is_empty {
@@ -61,15 +70,17 @@ impl TrackedBody {
         if let Either::Left(http1_exchange) = body {
             http1_exchange.recycle(&attempt.replica.connection_pool);
         }
-        attempt.finish(/* is_error */ false);
+        attempt.finish_response();
     }
 
     /// Ends the body early. A gRPC client gets a status, and any other a broken stream.
     fn abort(&mut self, status: StatusCode, problem: &str) -> Result<Frame<Bytes>, BoxError> {
-        if let Some((_, attempt)) = self.source.take()
-            && !self.request.has_client_failed()
-        {
-            attempt.finish(/* is_error */ true);
+        if let Some((_, attempt)) = self.source.take() {
+            attempt.finish(match status {
+                _ if self.request.has_client_failed() => RequestEnding::Cancelled,
+                StatusCode::GATEWAY_TIMEOUT => RequestEnding::TimedOut,
+                _ => RequestEnding::Disconnected,
+            });
         }
 
         let message = format!("the replica's response broke off: {problem}");
@@ -85,6 +96,23 @@ impl TrackedBody {
             .get_or_insert_with(|| Box::pin(tokio::time::sleep(limit)))
             .as_mut()
             .poll(context)
+    }
+}
+
+impl Drop for TrackedBody {
+    fn drop(&mut self) {
+        let Some((_, attempt)) = self.source.take() else { return };
+        if attempt.has_final_event() {
+            return attempt.finish_response();
+        }
+
+        let is_flowing =
+            self.has_data && self.paused_since.is_none_or(|since| since.elapsed() < STALL_MIN);
+        attempt.finish(if is_flowing {
+            RequestEnding::Cancelled
+        } else {
+            RequestEnding::Abandoned
+        });
     }
 }
 
@@ -106,22 +134,25 @@ impl Body for TrackedBody {
                 ));
             }
             Poll::Pending => {
+                if this.has_data {
+                    this.paused_since.get_or_insert_with(Instant::now);
+                }
                 ready!(this.poll_idle_timeout(context));
                 let problem = "no data within `stream-timeout`";
                 return Poll::Ready(Some(this.abort(StatusCode::GATEWAY_TIMEOUT, problem)));
             }
         };
 
-        this.idle_timer = None;
+        (this.idle_timer, this.paused_since) = (None, None);
         let data = frame.as_ref().and_then(Frame::data_ref);
-        // The observation feeds the statistical comparison of revisions.
-        if let (Some(data), Some(observation)) = (data, &mut attempt.observation) {
-            observation.record_data(data);
+        if let Some(data) = data.filter(|data| !data.is_empty()) {
+            this.has_data = true;
+            attempt.record_data(data);
         }
 
         let trailers = frame.as_ref().and_then(Frame::trailers_ref);
-        if this.grpc.zip(trailers).is_some_and(|(call, trailers)| call.is_server_fault(trailers)) {
-            attempt.record_error();
+        if let Some(failure) = this.grpc.zip(trailers).and_then(|(call, it)| call.failure(it)) {
+            attempt.record_failure(failure);
         }
 
         // The server does not poll again after trailers, or after a known length.

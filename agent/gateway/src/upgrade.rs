@@ -2,12 +2,14 @@
 
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio_util::task::TaskTracker;
 
 use crate::body::BoxError;
 use crate::exchange::RequestAttempt;
+use crate::outcome::RequestEnding;
 use crate::upstream::Http1Exchange;
+use crate::websocket::ReplicaSocket;
 
 /// Spawns a task that waits for the client to upgrade, and then copies bytes until the connection
 /// ends.
@@ -15,23 +17,35 @@ pub(crate) fn spawn_tunnel(
     tasks: &TaskTracker,
     client: OnUpgrade,
     replica: Http1Exchange,
+    is_websocket: bool,
     attempt: RequestAttempt,
 ) {
     let tunnelling = async move {
-        if let Err(error) = tunnel(client, replica).await {
-            // Usually one side disconnected abruptly. Which side is at fault cannot be determined.
+        let (mut stream, received) = replica.into_tunnel();
+        let (result, ending) = if is_websocket {
+            let mut socket = ReplicaSocket::new(stream, &received);
+            (tunnel(client, &mut socket, &received).await, socket.ending())
+        } else {
+            // In an unknown protocol, a fault cannot be told from an ordinary end.
+            (tunnel(client, &mut stream, &received).await, RequestEnding::Success)
+        };
+
+        if let Err(error) = result {
             tracing::debug!(%error, "upgraded connection closed with an error");
         }
-        attempt.finish(/* is_error */ false);
+        attempt.finish(ending);
     };
     runyard_transport::task::spawn("gateway upgrade", tasks.track_future(tunnelling));
 }
 
-async fn tunnel(client: OnUpgrade, replica: Http1Exchange) -> Result<(), BoxError> {
+async fn tunnel(
+    client: OnUpgrade,
+    replica: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    received: &[u8],
+) -> Result<(), BoxError> {
     let mut client = TokioIo::new(client.await?);
-    let (mut replica, received) = replica.into_tunnel();
-    client.write_all(&received).await?;
+    client.write_all(received).await?;
     client.flush().await?;
-    tokio::io::copy_bidirectional(&mut client, &mut replica).await?;
+    tokio::io::copy_bidirectional(&mut client, replica).await?;
     Ok(())
 }

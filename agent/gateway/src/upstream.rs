@@ -24,6 +24,7 @@ pub(crate) use self::http2::hyper_client;
 use crate::exchange::RequestAttempt;
 use crate::grpc::GrpcCall;
 use crate::headers;
+use crate::outcome::RequestEnding;
 use crate::replica::ReplicaState;
 use crate::request_body::{AwaitedParty, ReplayableBody};
 use crate::revision::Revision;
@@ -50,11 +51,16 @@ impl UpstreamRequest {
                 || method == Method::POST && self.parts.headers.contains_key("idempotency-key"))
     }
 
-    /// Returns whether the head of `response` shows an error of the revision.
-    pub(crate) fn is_error_response(&self, response: &Response<UpstreamBody>) -> bool {
-        response.status().is_server_error()
-            || response.headers().get(headers::ERROR).is_some_and(|value| value == "1")
-            || self.grpc.is_some_and(|call| call.is_server_fault(response.headers()))
+    /// Returns the failure that the head of `response` shows, if any.
+    pub(crate) fn failure(&self, response: &Response<UpstreamBody>) -> Option<RequestEnding> {
+        let (status, headers) = (response.status(), response.headers());
+        if status.is_server_error() || headers.get(headers::ERROR).is_some_and(|value| value == "1")
+        {
+            return Some(RequestEnding::ServerError);
+        }
+
+        let refusal = (status.as_u16() >= 400).then_some(RequestEnding::ClientError);
+        self.grpc.and_then(|call| call.failure(headers)).or(refusal)
     }
 }
 
@@ -83,6 +89,14 @@ impl SendError {
             Self::Timeout(_) => StatusCode::GATEWAY_TIMEOUT,
             Self::ClientBroken(_) => StatusCode::BAD_REQUEST,
             Self::ClientTimeout(_) => StatusCode::REQUEST_TIMEOUT,
+        }
+    }
+
+    pub(crate) fn ending(&self) -> RequestEnding {
+        match self {
+            Self::Unreachable(_) | Self::Broken(_) => RequestEnding::Disconnected,
+            Self::Timeout(_) => RequestEnding::TimedOut,
+            Self::ClientBroken(_) | Self::ClientTimeout(_) => RequestEnding::ClientError,
         }
     }
 }
@@ -115,7 +129,7 @@ impl Upstream {
         // holds no state. Biased, so that a response that has arrived wins.
         let result = tokio::select! {
             biased;
-            result = self.exchange(request, &attempt.replica) => result,
+            result = self.exchange(request, &attempt.replica, &mut attempt.is_connecting) => result,
             awaited = request.body.idle_timeout(timeout) => Err(match awaited {
                 AwaitedParty::Client => SendError::ClientTimeout(to_ms(timeout)),
                 AwaitedParty::Replica => SendError::Timeout(to_ms(timeout)),
@@ -141,12 +155,14 @@ impl Upstream {
         &self,
         request: &UpstreamRequest,
         replica: &ReplicaState,
+        is_connecting: &mut bool,
     ) -> Result<Response<UpstreamBody>, SendError> {
         let address = &replica.spec.address;
         Ok(match request.grpc {
             Some(_) => Box::pin(self.http2.send(request, address)).await?.map(Either::Right),
             None => {
-                http1::send(request, address, &replica.connection_pool).await?.map(Either::Left)
+                let pool = &replica.connection_pool;
+                http1::send(request, address, pool, is_connecting).await?.map(Either::Left)
             }
         })
     }

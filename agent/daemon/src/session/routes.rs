@@ -4,7 +4,7 @@
 //! `watch_epoch` changes. An *e-value* is a test's evidence against the revision.
 
 use runyard_gateway::{
-    RateLimit, ReadinessProbe, Replica, Route, RouteKey, RouteRevision, WatchSignal,
+    Outcomes, RateLimit, ReadinessProbe, Replica, Route, RouteKey, RouteRevision, WatchSignal,
 };
 use runyard_proto::{agent as wire, v1};
 use runyard_types::{DeploymentName, Digest, DurationMs, ProjectName, TaskKey};
@@ -65,7 +65,7 @@ fn parse_revision(
 ) -> Result<RouteRevision, String> {
     let replicas = message.replicas.iter().map(|replica| {
         let task = TaskKey::parse(project, &replica.task).map_err(|error| error.to_string())?;
-        Ok(Replica { task, address: replica.address.clone() })
+        Ok(Replica { task, address: replica.address.clone(), attempt: replica.attempt })
     });
 
     Ok(RouteRevision {
@@ -89,6 +89,8 @@ fn parse_revision(
         is_past_startup: message.started,
         is_rolling_out: message.on_trial,
         watch_epoch: message.watch_epoch,
+        watch_warm_up_ms: message.watch_warm_up_ms,
+        step: message.step,
         traffic: parse_settings(&message.traffic_json)?,
         watch: parse_settings(&message.watch_json)?,
     })
@@ -105,6 +107,9 @@ pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionR
         ready_replicas: report.ready_replicas,
         detail: report.detail,
         requests: report.requests,
+        outcomes: outcomes_by_name(report.outcomes).collect(),
+        watched_successes: report.watched_successes,
+        step_successes: report.step_successes,
         errors: report.errors,
         e_value: report.e_value,
         rolled_back: report.rolled_back,
@@ -116,13 +121,27 @@ pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionR
         // The requests for which the revision had no capacity.
         rejected: report.rejected,
         alarm: report.alarm,
+        fails_nearly_all: report.fails_nearly_all,
         watch_epoch: report.watch_epoch,
         signals: report.signals.into_iter().map(signal).collect(),
         latency_ms: bounds.into_iter().chain([u32::MAX]).zip(report.latency).collect(),
+        ..Default::default()
     });
     reports.collect()
 }
 
-fn signal(WatchSignal { name, samples, evidence, detail }: WatchSignal) -> v1::WatchSignal {
-    v1::WatchSignal { name, samples, evidence, detail }
+fn outcomes_by_name(outcomes: Outcomes) -> impl Iterator<Item = (String, u64)> {
+    let Outcomes { success, client_error, server_error, abandoned } = outcomes;
+    let counts = [
+        ("success", success),
+        ("client_error", client_error),
+        ("server_error", server_error),
+        ("abandoned", abandoned),
+    ];
+    counts.into_iter().map(|(name, count)| (name.to_owned(), count))
+}
+
+fn signal(signal: WatchSignal) -> v1::WatchSignal {
+    let WatchSignal { name, samples, evidence, detail, blind_reason } = signal;
+    v1::WatchSignal { name, samples, evidence, detail, blind_reason }
 }

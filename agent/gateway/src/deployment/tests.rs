@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::admission::{RevisionSelection, admit};
+use crate::outcome::RequestEnding;
 use crate::route::{Replica, RouteRevision};
+use crate::watch::{RequestEnd, RequestProfile};
 use futures::FutureExt as _;
 use runyard_types::TaskKey;
 
@@ -23,6 +25,7 @@ fn route(canary: u32) -> Route {
         replicas: vec![Replica {
             task: TaskKey::parse(&project, &format!("digits@{number}/replica[0]")).expect("a key"),
             address: format!("127.0.0.1:{number}"),
+            attempt: 1,
         }],
         baseline_revision: number - 1,
         ..RouteRevision::default()
@@ -47,11 +50,13 @@ fn serve(deployment: &Arc<Deployment>, n: u64, fails: impl Fn(u32, u64) -> bool)
     // Independent of the generator that picks revisions, and seeded differently for each
     // deployment.
     let chance = AtomicRng::new(deployment.gateway_context.rng.next());
+    let (request, ()) = http::Request::new(()).into_parts();
     (0..n).find(|_| {
-        let admitted = admit(deployment, RevisionSelection::Weighted { user: None }, None, &[]);
+        let admitted =
+            admit(deployment, &request, RevisionSelection::Weighted { user: None }, None, &[]);
         let attempt = admitted.now_or_never().expect("no wait").expect("a slot");
         let is_error = fails(attempt.revision.number, chance.next());
-        attempt.finish(is_error);
+        attempt.finish(if is_error { RequestEnding::ServerError } else { RequestEnding::Success });
         deployment.lock().latch.is_some()
     })
 }
@@ -126,7 +131,7 @@ impl tracing::Subscriber for WarningCounter {
 }
 
 #[test]
-fn canary_alarm_without_rollback_target_is_logged_once() {
+fn alarm_without_rollback_target_is_raised_once_and_superseded_by_an_outage() {
     let folder = tempfile::tempdir().expect("a folder");
     let deployment = deployment(5, folder.path());
     let mut alone = route(1_000);
@@ -136,11 +141,25 @@ fn canary_alarm_without_rollback_target_is_logged_once() {
         replica.set_ready();
     }
     deployment.on_readiness_changed();
-    let warnings = WarningCounter::default();
-    tracing::subscriber::with_default(warnings.clone(), || {
-        assert_eq!(serve(&deployment, 500, |_, _| true), None);
-    });
-    assert_eq!(warnings.0.load(Ordering::Relaxed), 1);
+    let start = Instant::now();
+    let fail_every_minute = |minutes: std::ops::Range<u64>| {
+        let warnings = WarningCounter::default();
+        let _guard = tracing::subscriber::set_default(warnings.clone());
+        for at in minutes.map(|minute| start + Duration::from_secs(60 * minute)) {
+            let ticket = RoutingTicket::new(2, &deployment.traffic_split().shares, None);
+            let (profile, replica) = (RequestProfile::default(), &alone.revisions[0].replicas[0]);
+            let observation = deployment.watch.begin_observation(ticket, profile, replica, at);
+            let ending = RequestEnding::ServerError;
+            deployment.observe(
+                observation,
+                RequestEnd { ending, replica, is_replica_reachable: true, at },
+            );
+        }
+        (warnings.0.load(Ordering::Relaxed), deployment.reports()[0].fails_nearly_all)
+    };
+    assert_eq!(fail_every_minute(0..15), (1, false));
+    assert_eq!(fail_every_minute(15..100), (1, true));
+
     // Once a rollback target exists, the rollback still happens.
     let mut warm = route(1_000);
     warm.fallback_revision = 1;

@@ -25,16 +25,19 @@ const RESET_WAIT: Duration = Duration::from_millis(200);
 const CLOSE_RACE_MAX: Duration = Duration::from_secs(1);
 
 /// Sends a request, on an idle connection if there is one. If the server was just closing that
-/// connection, sends the request again on a new one.
+/// connection, sends the request again on a new one. `is_connecting` is set until the replica has
+/// accepted a new connection.
 pub(super) async fn send(
     request: &UpstreamRequest,
     address: &str,
     pool: &ConnectionPool,
+    is_connecting: &mut bool,
 ) -> Result<Response<Http1Exchange>, SendError> {
     let mut idle = pool.take();
     let started = Instant::now();
     loop {
         let is_reused = idle.is_some();
+        *is_connecting = !is_reused;
         let connection = match idle.take() {
             Some(connection) => connection,
             None => Box::pin(connect(address))
@@ -42,6 +45,7 @@ pub(super) async fn send(
                 .map(ReplicaConnection::new)
                 .map_err(|error| SendError::Unreachable(format!("failed to connect: {error}")))?,
         };
+        *is_connecting = false;
 
         let mut exchange = Http1Exchange::new(connection, request, address);
         let error = match poll_fn(|context| exchange.poll_head(request, context)).await {

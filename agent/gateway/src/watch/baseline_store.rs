@@ -8,12 +8,23 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use fs_err as fs;
 use runyard_evaluation::watch::WatchBaseline;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
+
+use super::outage::KnownKinds;
 
 const FILE: &str = "baselines.json";
 
 /// Baselines by `PROJECT/DEPLOYMENT` and revision.
-type Baselines = BTreeMap<String, BTreeMap<u32, WatchBaseline>>;
+type Baselines = BTreeMap<String, BTreeMap<u32, StoredBaseline>>;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct StoredBaseline {
+    #[serde(flatten)]
+    pub(super) samples: WatchBaseline,
+    #[serde(default)]
+    pub(super) kinds: KnownKinds,
+}
 
 #[derive(Debug)]
 pub(crate) struct BaselineStore {
@@ -48,11 +59,11 @@ impl BaselineStore {
         }
     }
 
-    pub(super) fn get(&self, deployment: &str, revision: u32) -> Option<WatchBaseline> {
+    pub(super) fn get(&self, deployment: &str, revision: u32) -> Option<StoredBaseline> {
         self.lock().baselines.get(deployment)?.get(&revision).cloned()
     }
 
-    pub(super) fn set(&self, deployment: &str, revision: u32, baseline: WatchBaseline) {
+    pub(super) fn set(&self, deployment: &str, revision: u32, baseline: StoredBaseline) {
         let mut state = self.lock();
         state.baselines.entry(deployment.to_owned()).or_default().insert(revision, baseline);
         state.is_written = false;
@@ -90,5 +101,20 @@ impl BaselineStore {
 
     fn lock(&self) -> MutexGuard<'_, BaselineStoreState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn baseline_without_kinds_of_request_loads() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let contents = r#"{"p/d":{"2":{"errors":{"events":1,"total":90},"signals":[]}}}"#;
+        fs::write(folder.path().join(FILE), contents).expect("a file");
+
+        let stored = BaselineStore::open(folder.path(), Arc::default()).get("p/d", 2);
+        assert_eq!(stored.expect("a baseline").kinds, KnownKinds::default());
     }
 }

@@ -2,10 +2,9 @@
 //!
 //! A monitor's tests compare a revision with its predecessor: in a split test while both get
 //! traffic, and against a stored baseline afterwards. A test has crossed once its evidence exceeds
-//! its threshold. The sampler admits only independent observations, so a user gets one turn per test.
+//! its threshold.
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -13,15 +12,17 @@ use std::time::Instant;
 use runyard_evaluation::watch::{MonitorSpec, RevisionMonitor, SampleKind, WatchSampler};
 use runyard_types::{DeploymentName, ProjectName};
 
-use super::baseline_store::BaselineStore;
-use super::fields::FieldReader;
+use super::baseline_store::{BaselineStore, StoredBaseline};
 use super::observation::{
-    MirrorDraw, MirrorLink, Observation, RequestEnding, ResponseSample, RoutingTicket,
-    SampleAdmission,
+    EndedRequest, MirrorDraw, MirrorLink, Observation, RequestEnd, RoutingTicket, SampleAdmission,
 };
-use super::watched_revision::{MIRROR_WEIGHT, WatchReport, WatchedRevision, predecessor};
-use crate::route::{Route, RouteRevision};
-use crate::traffic_split::TrafficShares;
+use super::outage::OutageTest;
+use super::replica_history::Recurrence;
+use super::request_profile::RequestProfile;
+use super::state::{WatchClock, WatchState, random};
+use super::watched_revision::{WatchReport, WatchedRevision, predecessor};
+use crate::outcome::RequestEnding;
+use crate::route::{Replica, Route, RouteRevision};
 
 #[derive(Debug)]
 pub(crate) struct Watch {
@@ -30,17 +31,8 @@ pub(crate) struct Watch {
     store: Arc<BaselineStore>,
     /// Some revision watches times or fields. Otherwise a request takes the lock only at its end.
     samples_responses: AtomicBool,
+    clock: WatchClock,
     state: Mutex<WatchState>,
-}
-
-#[derive(Debug, Default)]
-struct WatchState {
-    revisions: Vec<WatchedRevision>,
-    sampler: WatchSampler,
-    /// The start of the sampler's clock.
-    clock_origin: Option<Instant>,
-    /// The fields that any revision watches, so that an old revision is sampled for its successor.
-    field_paths: Arc<[String]>,
 }
 
 impl Watch {
@@ -51,7 +43,13 @@ impl Watch {
     ) -> Self {
         let key = format!("{project}/{name}");
         let store = Arc::clone(store);
-        Self { key, store, samples_responses: AtomicBool::new(false), state: Mutex::default() }
+        Self {
+            key,
+            store,
+            samples_responses: AtomicBool::new(false),
+            clock: WatchClock(Instant::now()),
+            state: Mutex::default(),
+        }
     }
 
     /// Applies a new route, or its removal.
@@ -65,6 +63,9 @@ impl Watch {
         if let Some(route) = route {
             route.revisions.iter().for_each(|spec| self.update_revision(&mut state, route, spec));
         }
+        state.pass_on_kinds();
+        self.store_changes(&mut state);
+
         let is_routed = |number| {
             route.is_some_and(|route| route.revisions.iter().any(|spec| spec.number == number))
         };
@@ -83,30 +84,33 @@ impl Watch {
         state.field_paths = field_paths.into_iter().collect();
     }
 
-    /// Starts observing a request that was drawn with `shares` and is about to be sent. It is
-    /// selected for sampling now, so that the selection cannot depend on its duration.
+    /// Starts observing a request that is about to be sent to `replica`. It is selected for sampling
+    /// now, so that the selection cannot depend on its duration.
     pub(crate) fn begin_observation(
         &self,
-        revision: u32,
-        shares: &Arc<TrafficShares>,
-        user: Option<u64>,
+        ticket: RoutingTicket,
+        profile: RequestProfile,
+        replica: &Replica,
+        now: Instant,
     ) -> Observation {
-        let ticket =
-            RoutingTicket { revision, shares: Arc::clone(shares), user_hash: user, mirror: None };
-        if !self.samples_responses.load(Ordering::Relaxed) {
-            return Observation { ticket, mirror_link: None, sample: None };
+        let mut observation = Observation::new(ticket, profile, now);
+        if !self.is_sampled(&observation) {
+            return observation;
         }
 
+        let (ticket, now_ms) = (&observation.ticket, self.clock.ms(now));
         let mut state = self.lock();
+        let is_warming_up = state
+            .find(ticket.revision)
+            .is_some_and(|watched| watched.replicas.begin_request(replica, now_ms));
+
         let is_informative = true;
-        let timing = state.admit(SampleKind::Timing, &ticket, is_informative);
+        let mut timing = state.admit(SampleKind::Timing, ticket, is_informative, now_ms);
+        timing.for_baseline &= !is_warming_up;
         let fields = (!state.field_paths.is_empty())
-            .then(|| state.admit(SampleKind::Fields, &ticket, is_informative));
-        Observation {
-            ticket,
-            mirror_link: None,
-            sample: state.sample(timing, fields.unwrap_or_default()),
-        }
+            .then(|| state.admit(SampleKind::Fields, ticket, is_informative, now_ms));
+        observation.sample = state.sample(timing, fields.unwrap_or_default());
+        observation
     }
 
     /// Starts observing the copy of a request whose response has not begun. A coin toss decides
@@ -123,91 +127,98 @@ impl Watch {
         let ticket = RoutingTicket { revision: shadow, mirror, ..original.ticket.clone() };
         let [link, original_link] = MirrorLink::pair().map(Some);
         original.mirror_link = original_link;
-        let mut copy = Observation { ticket, mirror_link: link, sample: None };
+        let mut copy = Observation::new(ticket, original.profile, original.started);
+        copy.mirror_link = link;
 
-        if self.samples_responses.load(Ordering::Relaxed) {
-            let compared_sample =
-                if is_copy_compared { &mut copy.sample } else { &mut original.sample };
-            let (mut timing, mut fields) = compared_sample
-                .as_ref()
+        if self.is_sampled(original) {
+            let compared = if is_copy_compared { &mut copy } else { original };
+            let (mut timing, mut fields) = (compared.sample.as_ref())
                 .map(|sample| (sample.timing_admission, sample.fields_admission))
                 .unwrap_or_default();
+            let (now_ms, is_informative) = (self.clock.ms(compared.started), true);
             let mut state = self.lock();
-            let now_ms = state.now_ms();
-            let no_user = None;
             timing.for_split_test =
-                state.sampler.admit_to_split(SampleKind::Timing, no_user, MIRROR_WEIGHT, now_ms);
+                state.admit_to_split(SampleKind::Timing, &compared.ticket, is_informative, now_ms);
             fields.for_split_test = !state.field_paths.is_empty();
-            *compared_sample = state.sample(timing, fields);
+            compared.sample = state.sample(timing, fields);
         }
         copy
+    }
+
+    /// Records that a copy is about to be sent to `replica`. Its times start now.
+    pub(crate) fn start_copy(&self, copy: &mut Observation, replica: &Replica, now: Instant) {
+        copy.started = now;
+        let is_warming_up = self.is_sampled(copy)
+            && (self.lock().find(copy.ticket.revision))
+                .is_some_and(|watched| watched.replicas.begin_request(replica, self.clock.ms(now)));
+        if let Some(sample) = &mut copy.sample {
+            sample.timing_admission.for_split_test &= !is_warming_up;
+        }
     }
 
     /// Records the end of a request. Returns the revisions whose tests have crossed.
     pub(crate) fn finish_observation(
         &self,
-        observation: Observation,
-        ending: RequestEnding,
+        mut observation: Observation,
+        end: RequestEnd<'_>,
     ) -> Vec<u32> {
-        let Observation { mut ticket, mirror_link: link, sample } = observation;
-        let has_client_left = ending == RequestEnding::Abandoned && !ticket.is_mirrored_copy();
-        if let (Some(mirror), Some(link)) = (&mut ticket.mirror, link) {
-            // `finish` returns whether this side of the mirrored pair may still be compared.
-            mirror.is_compared &= !has_client_left && link.finish();
-        }
-
-        let is_error = ending == RequestEnding::Failed;
-        let sample = if is_error { None } else { sample };
-        let response = sample.map(|mut sample| {
-            let latency = sample.started.elapsed();
-            match &mut sample.field_reader {
-                Some(reader) if ending == RequestEnding::Complete => reader.parse_buffer(),
-                incomplete => *incomplete = None,
-            }
-            (sample, latency)
-        });
+        let is_intact = observation.unlink(end.ending);
+        let Observation { ticket, profile, started, status, sample, .. } = observation;
+        let is_copy = ticket.is_mirrored_copy();
+        let request = EndedRequest {
+            profile,
+            ending: end.ending,
+            recurrence: Recurrence::NewEvent,
+            status,
+            is_copy,
+            is_orphan: is_copy && !is_intact,
+            started_ms: self.clock.ms(started),
+            ended_ms: self.clock.ms(end.at),
+        };
 
         let mut state = self.lock();
-        let outcome = (ending != RequestEnding::Abandoned)
-            .then(|| state.admit(SampleKind::Outcome, &ticket, is_error));
-        self.feed_monitors(&mut state, |watched| {
-            if let Some(admission) = outcome {
-                watched.observe_outcome(&ticket, admission, is_error);
+        let is_event = state.record_ending(&ticket, request, end);
+        // The wait of a client that left counts, or a revision too slow for any client would pass.
+        if let Some(sample) = &sample
+            && (end.ending == RequestEnding::Success || end.ending.has_client_left())
+        {
+            let revisions = state.revisions.iter_mut();
+            for watched in revisions.filter(|it| is_event || it.number() != ticket.revision) {
+                watched.observe_response(&ticket, sample, end.at - started);
             }
-            if let Some((sample, latency)) = &response {
-                watched.observe_response(&ticket, sample, *latency);
-            }
-        })
+        }
+        self.conclude(&mut state)
     }
 
     /// Records that a request was refused because its revision was full. In a split test, that
     /// counts as an error of an old revision. Otherwise the canary would serve more than its share
     /// of the observed requests, and so have more than its share of the errors.
-    pub(crate) fn record_refusal(
-        &self,
-        revision: u32,
-        shares: &Arc<TrafficShares>,
-        user: Option<u64>,
-    ) {
-        let ticket =
-            RoutingTicket { revision, shares: Arc::clone(shares), user_hash: user, mirror: None };
+    pub(crate) fn record_refusal(&self, ticket: &RoutingTicket, now: Instant) {
         let mut state = self.lock();
-        let is_error = true;
-        let for_split_test = state.admit_to_split(SampleKind::Outcome, &ticket, is_error);
-        for watched in state.revisions.iter_mut().filter(|watched| watched.number() != revision) {
-            watched.observe_outcome(
-                &ticket,
-                SampleAdmission { for_split_test, for_baseline: false },
-                is_error,
-            );
+        let (is_error, now_ms) = (true, self.clock.ms(now));
+        let [for_split_test, is_split_failure] = [SampleKind::Outcome, SampleKind::Failure]
+            .map(|kind| state.admit_to_split(kind, ticket, is_error, now_ms));
+
+        let admission = SampleAdmission { for_split_test, for_baseline: false };
+        for watched in state.revisions.iter_mut().filter(|it| it.number() != ticket.revision) {
+            watched.observe_outcome(ticket, admission, is_error);
+            if is_split_failure {
+                watched.observe_failure(ticket);
+            }
         }
     }
 
     /// Records feedback. Returns the revisions whose tests have crossed.
-    pub(crate) fn record_score(&self, ticket: &RoutingTicket, score: f64) -> Vec<u32> {
+    pub(crate) fn record_score(
+        &self,
+        ticket: &RoutingTicket,
+        score: f64,
+        now: Instant,
+    ) -> Vec<u32> {
+        let now_ms = self.clock.ms(now);
         let mut state = self.lock();
         let is_informative = true;
-        let admission = state.admit(SampleKind::Score, ticket, is_informative);
+        let admission = state.admit(SampleKind::Score, ticket, is_informative, now_ms);
         // A bad score and a failed request share their user's one turn in the error test.
         let is_bad = score <= 0.0;
         let tests_errors = state
@@ -216,16 +227,17 @@ impl Watch {
             .any(|watched| watched.split_weight(ticket).is_some() && !watched.tests_feedback());
         let for_split_test = is_bad
             && tests_errors
-            && state.admit_to_split(SampleKind::Outcome, ticket, is_informative);
+            && state.admit_to_split(SampleKind::Outcome, ticket, is_informative, now_ms);
 
-        self.feed_monitors(&mut state, |watched| match watched.monitor.spec().settings.feedback {
-            Some(_) => watched.observe_score(ticket, admission, score),
-            None => watched.observe_outcome(
-                ticket,
-                SampleAdmission { for_split_test, ..admission },
-                is_bad,
-            ),
-        })
+        for watched in &mut state.revisions {
+            if watched.tests_feedback() {
+                watched.observe_score(ticket, admission, score);
+            } else {
+                let admission = SampleAdmission { for_split_test, ..admission };
+                watched.observe_outcome(ticket, admission, is_bad);
+            }
+        }
+        self.conclude(&mut state)
     }
 
     /// Returns whether a score is an error of the revision.
@@ -235,15 +247,12 @@ impl Watch {
 
     /// Returns the explanation if a test of the revision has crossed its threshold.
     pub(crate) fn crossing_reason(&self, revision: u32) -> Option<String> {
-        self.lock().find(revision)?.monitor.crossing().map(str::to_owned)
+        self.lock().find(revision)?.crossing().map(str::to_owned)
     }
 
     /// Reports a crossing as an alarm. Returns its explanation if the alarm is new.
     pub(crate) fn raise_alarm(&self, revision: u32) -> Option<String> {
-        let mut state = self.lock();
-        let watched = state.find(revision).filter(|watched| watched.alarm.is_none())?;
-        watched.alarm = watched.monitor.crossing().map(str::to_owned);
-        watched.alarm.clone()
+        self.lock().find(revision)?.raise_alarm()
     }
 
     pub(crate) fn report(&self, revision: u32) -> WatchReport {
@@ -254,14 +263,8 @@ impl Watch {
 
     fn update_revision(&self, state: &mut WatchState, route: &Route, spec: &RouteRevision) {
         if state.find(spec.number).is_none() {
-            let (revision, old_revision) = (spec.number, spec.baseline_revision);
-            let monitor_spec = MonitorSpec { revision, old_revision, settings: spec.watch.clone() };
-            let old = state.find(predecessor(route, spec)).map(|old| &old.monitor);
-            let mut monitor = RevisionMonitor::new(monitor_spec, route.gateway_count, old);
-            if let Some(baseline) = self.store.get(&self.key, revision) {
-                monitor.restart(&baseline);
-            }
-            state.revisions.push(WatchedRevision::new(monitor, spec.watch_epoch));
+            let watched = self.start_watching(state, route, spec);
+            state.revisions.push(watched);
             // A new rollout reassigns the users.
             state.sampler = WatchSampler::default();
         }
@@ -271,94 +274,57 @@ impl Watch {
         }
     }
 
-    fn feed_monitors(
+    fn start_watching(
         &self,
         state: &mut WatchState,
-        observe: impl Fn(&mut WatchedRevision),
-    ) -> Vec<u32> {
-        let mut crossed = Vec::new();
+        route: &Route,
+        spec: &RouteRevision,
+    ) -> WatchedRevision {
+        let (revision, old_revision) = (spec.number, spec.baseline_revision);
+        let monitor_spec = MonitorSpec { revision, old_revision, settings: spec.watch.clone() };
+        let old = state.find(predecessor(route, spec)).map(|old| &*old);
+        let mut monitor =
+            RevisionMonitor::new(monitor_spec, route.gateway_count, old.map(|old| &old.monitor));
+
+        let mut outage = OutageTest::default();
+        if let Some(stored) = self.store.get(&self.key, revision) {
+            monitor.restart(&stored.samples);
+            outage = OutageTest::new(stored.kinds);
+        } else if let Some(stored) = self.store.get(&self.key, predecessor(route, spec)) {
+            outage.expect(stored.kinds.for_successor());
+        }
+        WatchedRevision::new(monitor, outage, spec.watch_epoch, old)
+    }
+
+    fn is_sampled(&self, observation: &Observation) -> bool {
+        self.samples_responses.load(Ordering::Relaxed) && !observation.profile.is_health_check
+    }
+
+    /// Stores what an observation has changed. Returns the revisions whose tests have crossed.
+    fn conclude(&self, state: &mut WatchState) -> Vec<u32> {
+        if state.revisions.iter().any(|watched| watched.outage.has_known_changed) {
+            state.pass_on_kinds();
+        }
+        self.store_changes(state);
+
+        let crossed = state.revisions.iter().filter(|watched| watched.needs_action());
+        crossed.map(WatchedRevision::number).collect()
+    }
+
+    fn store_changes(&self, state: &mut WatchState) {
         for watched in &mut state.revisions {
-            observe(watched);
-            if let Some(baseline) = watched.monitor.take_changed_baseline() {
-                self.store.set(&self.key, watched.number(), baseline);
-            }
-            if watched.needs_action() {
-                crossed.push(watched.number());
+            let has_new_kinds = std::mem::take(&mut watched.outage.has_known_changed);
+            let changed = watched.monitor.take_changed_baseline();
+            if let Some(samples) =
+                changed.or_else(|| has_new_kinds.then(|| watched.monitor.baseline()))
+            {
+                let kinds = watched.outage.known.clone();
+                self.store.set(&self.key, watched.number(), StoredBaseline { samples, kinds });
             }
         }
-        crossed
     }
 
     fn lock(&self) -> MutexGuard<'_, WatchState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-impl WatchState {
-    fn find(&mut self, revision: u32) -> Option<&mut WatchedRevision> {
-        self.revisions.iter_mut().find(|watched| watched.number() == revision)
-    }
-
-    /// Asks the sampler about an observation. One that is not informative in a split test, such as
-    /// a success, does not use up its user's turn there.
-    fn admit(
-        &mut self,
-        kind: SampleKind,
-        ticket: &RoutingTicket,
-        is_informative: bool,
-    ) -> SampleAdmission {
-        let may_count_for_baseline = !ticket.is_mirrored_copy();
-        if ticket.user_hash.is_none() && kind != SampleKind::Timing {
-            return SampleAdmission { for_split_test: true, for_baseline: may_count_for_baseline };
-        }
-
-        let now_ms = self.now_ms();
-        SampleAdmission {
-            for_split_test: self.admit_to_split(kind, ticket, is_informative),
-            for_baseline: may_count_for_baseline
-                && self.sampler.admit_to_baseline(kind, ticket.user_hash, now_ms),
-        }
-    }
-
-    fn admit_to_split(
-        &mut self,
-        kind: SampleKind,
-        ticket: &RoutingTicket,
-        is_informative: bool,
-    ) -> bool {
-        // Which side of a mirrored request is compared does not depend on its user.
-        let user = if is_informative && ticket.mirror.is_none() { ticket.user_hash } else { None };
-        let weight = self.revisions.iter().find_map(|watched| watched.split_weight(ticket));
-        weight.is_some_and(|weight| {
-            let now_ms = self.now_ms();
-            self.sampler.admit_to_split(kind, user, weight, now_ms)
-        })
-    }
-
-    fn sample(
-        &self,
-        timing: SampleAdmission,
-        fields: SampleAdmission,
-    ) -> Option<Box<ResponseSample>> {
-        (timing.is_used() || fields.is_used()).then(|| {
-            let reader =
-                fields.is_used().then(|| FieldReader::new(Arc::clone(&self.field_paths), random()));
-            Box::new(ResponseSample {
-                timing_admission: timing,
-                fields_admission: fields,
-                started: Instant::now(),
-                first_byte: None,
-                field_reader: reader,
-            })
-        })
-    }
-
-    fn now_ms(&mut self) -> f64 {
-        self.clock_origin.get_or_insert_with(Instant::now).elapsed().as_secs_f64() * 1e3
-    }
-}
-
-/// Returns a random number. Every `RandomState` has different keys.
-fn random() -> u64 {
-    RandomState::new().hash_one(())
 }

@@ -9,18 +9,38 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use http::{HeaderMap, StatusCode};
+use http::StatusCode;
 
 use super::fields::FieldReader;
+use super::replica_history::Recurrence;
+use super::request_profile::RequestProfile;
+use crate::outcome::RequestEnding;
+use crate::route::Replica;
 use crate::traffic_split::TrafficShares;
 
-/// How a request ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RequestEnding {
-    Complete,
-    Failed,
-    /// The client left. Its wait still counts, or a revision too slow for any client would pass.
-    Abandoned,
+/// How, where and when a request ended.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RequestEnd<'a> {
+    pub(crate) ending: RequestEnding,
+    pub(crate) replica: &'a Replica,
+    /// The replica accepted the connection, and is in the rotation.
+    pub(crate) is_replica_reachable: bool,
+    pub(crate) at: Instant,
+}
+
+/// A request that has ended, with its times on the watch's clock.
+#[derive(Debug)]
+pub(super) struct EndedRequest {
+    pub(super) profile: RequestProfile,
+    pub(super) ending: RequestEnding,
+    pub(super) recurrence: Recurrence,
+    /// `None` if no response began.
+    pub(super) status: Option<StatusCode>,
+    pub(super) is_copy: bool,
+    /// It is a copy whose client has left, so it is unknown how the original would have ended.
+    pub(super) is_orphan: bool,
+    pub(super) started_ms: f64,
+    pub(super) ended_ms: f64,
 }
 
 /// How a request was routed.
@@ -62,6 +82,9 @@ pub(super) struct SampleAdmission {
 #[derive(Debug)]
 pub(crate) struct Observation {
     pub(super) ticket: RoutingTicket,
+    pub(super) profile: RequestProfile,
+    pub(super) started: Instant,
+    pub(super) status: Option<StatusCode>,
     pub(super) mirror_link: Option<MirrorLink>,
     /// `None` unless the request's times or fields are sampled.
     pub(super) sample: Option<Box<ResponseSample>>,
@@ -71,9 +94,10 @@ pub(crate) struct Observation {
 pub(super) struct ResponseSample {
     pub(super) timing_admission: SampleAdmission,
     pub(super) fields_admission: SampleAdmission,
-    pub(super) started: Instant,
     pub(super) first_byte: Option<Duration>,
+    /// Moves to the body's reader, and from there to `fields` if the body is complete.
     pub(super) field_reader: Option<FieldReader>,
+    pub(super) fields: Option<FieldReader>,
 }
 
 impl MirrorLink {
@@ -102,6 +126,11 @@ impl SampleAdmission {
 }
 
 impl RoutingTicket {
+    /// Describes a request that was drawn with `shares`.
+    pub(crate) fn new(revision: u32, shares: &Arc<TrafficShares>, user_hash: Option<u64>) -> Self {
+        Self { revision, shares: Arc::clone(shares), user_hash, mirror: None }
+    }
+
     /// Returns whether this is the copy of a mirrored request.
     pub(super) fn is_mirrored_copy(&self) -> bool {
         self.mirror.is_some_and(|mirror| mirror.shadow_revision == self.revision)
@@ -109,40 +138,39 @@ impl RoutingTicket {
 }
 
 impl Observation {
+    pub(super) fn new(ticket: RoutingTicket, profile: RequestProfile, started: Instant) -> Self {
+        Self { ticket, profile, started, status: None, mirror_link: None, sample: None }
+    }
+
     /// Returns what is needed to count feedback on the response, which a copy never gets.
     pub(crate) fn ticket(&self) -> RoutingTicket {
         RoutingTicket { mirror: None, ..self.ticket.clone() }
     }
 
-    /// Excludes the time so far from the request's times.
-    pub(crate) fn restart_clock(&mut self) {
-        if let Some(sample) = &mut self.sample {
-            sample.started = Instant::now();
-        }
-    }
-
-    /// Records the response's head. Only successful responses have their times and fields compared.
-    pub(crate) fn record_head(&mut self, status: StatusCode, headers: &HeaderMap) {
-        let is_grpc_refusal = || headers.get("grpc-status").is_some_and(|code| code != "0");
-        if self.sample.is_some() && (!status.is_success() || is_grpc_refusal()) {
+    /// Records the response's head. Only 2xx responses have their times and fields compared.
+    pub(crate) fn record_head(&mut self, status: StatusCode) {
+        self.status = Some(status);
+        if !status.is_success() {
             self.sample = None;
-        } else if let Some(reader) =
-            self.sample.as_mut().and_then(|sample| sample.field_reader.as_mut())
-        {
-            reader.record_head(headers);
         }
     }
 
-    /// Records a part of the response's body.
-    pub(crate) fn record_data(&mut self, data: &[u8]) {
-        let Some(sample) = self.sample.as_deref_mut() else { return };
-        if data.is_empty() {
-            return;
+    /// Records that a part of the response's body has arrived.
+    pub(crate) fn record_data(&mut self) {
+        if let Some(sample) = &mut self.sample {
+            sample.first_byte.get_or_insert_with(|| self.started.elapsed());
         }
+    }
 
-        sample.first_byte.get_or_insert_with(|| sample.started.elapsed());
-        if let Some(reader) = &mut sample.field_reader {
-            reader.record_data(data);
-        }
+    /// Separates a mirrored request from its other side. Returns whether they may be compared.
+    pub(super) fn unlink(&mut self, ending: RequestEnding) -> bool {
+        let has_client_left = ending.has_client_left() && !self.ticket.is_mirrored_copy();
+        let (Some(mirror), Some(link)) = (&mut self.ticket.mirror, self.mirror_link.take()) else {
+            return true;
+        };
+
+        let is_intact = !has_client_left && link.finish();
+        mirror.is_compared &= is_intact;
+        is_intact
     }
 }

@@ -7,15 +7,18 @@
 
 use std::time::Duration;
 
-use runyard_evaluation::watch::{
-    EventCount, RevisionMonitor, SampleRole, SignalKey, WatchSignal, WatchValue,
-};
+use runyard_evaluation::watch::{EventCount, RevisionMonitor, SampleRole, SignalKey, WatchValue};
 
-use super::observation::{ResponseSample, RoutingTicket, SampleAdmission};
-use crate::route::{Route, RouteRevision};
+use super::bursts::BurstFilter;
+use super::coverage::{Coverage, TRAFFIC_MIN};
+use super::observation::{EndedRequest, ResponseSample, RoutingTicket, SampleAdmission};
+use super::outage::{OutageTest, StreakScores};
+use super::replica_history::ReplicaHistory;
+use crate::outcome::RequestEnding;
+use crate::route::{Replica, Route, RouteRevision, WatchSignal};
 
 /// The weight of either side of a mirrored request.
-pub(super) const MIRROR_WEIGHT: f64 = 0.5;
+const MIRROR_WEIGHT: f64 = 0.5;
 
 /// The watch's part of a revision's report.
 #[derive(Debug, Default)]
@@ -24,14 +27,24 @@ pub(crate) struct WatchReport {
     pub(crate) e_value: f64,
     /// The alarm's reason, or empty if there is none.
     pub(crate) alarm: String,
+    pub(crate) fails_nearly_all: bool,
     pub(crate) epoch: u32,
+    pub(crate) successes: u64,
+    pub(crate) step_successes: u64,
     pub(crate) signals: Vec<WatchSignal>,
 }
 
 #[derive(Debug)]
 pub(super) struct WatchedRevision {
     pub(super) monitor: RevisionMonitor,
-    pub(super) alarm: Option<String>,
+    pub(super) outage: OutageTest,
+    pub(super) replicas: ReplicaHistory,
+    pub(super) bursts: BurstFilter,
+    coverage: Coverage,
+    outage_reason: Option<String>,
+    crash_loop_reason: Option<String>,
+    alarm: Option<Alarm>,
+    step: u32,
     /// The route's `watch_epoch`. A change clears the alarm and restarts the tests.
     epoch: u32,
     /// The revision is the route's rollback target, so it has none itself.
@@ -40,9 +53,13 @@ pub(super) struct WatchedRevision {
     /// must not freeze its baseline, which happens once a revision serves alone.
     is_rolled_out: bool,
     /// The revision with whose errors this one's are compared, or 0 if there is none.
-    predecessor: u32,
-    /// The number of responses without readable JSON, and the latest cause.
-    unreadable: (u64, &'static str),
+    pub(super) predecessor: u32,
+}
+
+#[derive(Debug)]
+struct Alarm {
+    reason: String,
+    is_outage: bool,
 }
 
 /// Returns the revision with whose errors a revision's are compared, or 0 if there is none.
@@ -55,15 +72,31 @@ pub(super) fn predecessor(route: &Route, spec: &RouteRevision) -> u32 {
 }
 
 impl WatchedRevision {
-    pub(super) fn new(monitor: RevisionMonitor, epoch: u32) -> Self {
+    pub(super) fn new(
+        monitor: RevisionMonitor,
+        outage: OutageTest,
+        epoch: u32,
+        predecessor: Option<&Self>,
+    ) -> Self {
+        let mut coverage = Coverage::default();
+        if let Some(old) = predecessor {
+            coverage.found_fields.clone_from(&old.coverage.found_fields);
+        }
+
         Self {
             monitor,
+            outage,
+            replicas: ReplicaHistory::default(),
+            bursts: BurstFilter::default(),
+            coverage,
+            outage_reason: None,
+            crash_loop_reason: None,
             alarm: None,
+            step: 0,
             epoch,
             is_fallback: false,
             is_rolled_out: false,
             predecessor: 0,
-            unreadable: (0, ""),
         }
     }
 
@@ -83,17 +116,63 @@ impl WatchedRevision {
         self.monitor.set_gateways(route.gateway_count);
         let errors = EventCount { events: spec.baseline_errors, total: spec.baseline_requests };
         self.monitor.set_reported_errors(errors, spec.traffic.sticky_header.is_some());
+        self.outage.is_predecessor_broken = spec.baseline_errors > spec.baseline_requests / 2;
+        self.replicas.update(spec);
 
+        if std::mem::replace(&mut self.step, spec.step) != spec.step {
+            self.coverage.step_successes = 0;
+        }
         if std::mem::replace(&mut self.epoch, spec.watch_epoch) != spec.watch_epoch {
             self.monitor.restart(&self.monitor.baseline());
-            self.alarm = None;
+            self.outage.restart();
+            self.replicas.forget_crashes();
+            (self.outage_reason, self.crash_loop_reason, self.alarm) = (None, None, None);
         }
+    }
+
+    /// Returns the gravest reason for a rollback or an alarm, if there is one.
+    pub(super) fn crossing(&self) -> Option<&str> {
+        let reason = self.outage_reason.as_deref().or(self.crash_loop_reason.as_deref());
+        reason.or_else(|| self.monitor.crossing())
     }
 
     /// Returns whether a test has crossed its threshold, and an alarm or a rollback may still have
     /// to follow.
     pub(super) fn needs_action(&self) -> bool {
-        self.monitor.crossing().is_some() && !(self.is_fallback && self.alarm.is_some())
+        self.crossing().is_some() && !(self.is_fallback && self.has_current_alarm())
+    }
+
+    /// Reports a crossing as an alarm. Returns its reason if the alarm is new.
+    pub(super) fn raise_alarm(&mut self) -> Option<String> {
+        let reason = self.crossing().filter(|_| !self.has_current_alarm())?.to_owned();
+        self.alarm =
+            Some(Alarm { reason: reason.clone(), is_outage: self.outage_reason.is_some() });
+        Some(reason)
+    }
+
+    /// Records a request that this revision served. `beside` describes its predecessor's failures.
+    pub(super) fn record_request(
+        &mut self,
+        request: &EndedRequest,
+        replica: &Replica,
+        beside: StreakScores,
+    ) {
+        let number = self.number();
+        if request.ending == RequestEnding::Disconnected && self.crash_loop_reason.is_none() {
+            self.crash_loop_reason = self.replicas.crash_loop(replica, number);
+        }
+        if request.profile.is_health_check {
+            return;
+        }
+
+        self.coverage.record_request(request);
+        if request.ending == RequestEnding::Success {
+            self.outage.record_success(request);
+        } else if !request.is_orphan
+            && let Some(outage) = self.outage.record_failure(request, beside)
+        {
+            self.outage_reason.get_or_insert_with(|| format!("revision {number} {outage}"));
+        }
     }
 
     /// Returns this revision's share of the traffic that it splits with its predecessor, or `None`
@@ -110,6 +189,14 @@ impl WatchedRevision {
     ) {
         if let Some(role) = self.role(ticket, admission, self.predecessor) {
             self.monitor.observe_outcome(role, is_error);
+        }
+    }
+
+    /// Records a request that did not end well and is admitted to the split test.
+    pub(super) fn observe_failure(&mut self, ticket: &RoutingTicket) {
+        let admission = SampleAdmission { for_split_test: true, for_baseline: false };
+        if let Some(role) = self.role(ticket, admission, self.predecessor) {
+            self.monitor.observe_failure(role);
         }
     }
 
@@ -138,12 +225,9 @@ impl WatchedRevision {
         }
 
         if let (Some(role), Some(reader)) =
-            (self.value_role(ticket, sample.fields_admission), &sample.field_reader)
+            (self.value_role(ticket, sample.fields_admission), &sample.fields)
         {
-            if let Some(problem) = reader.problem() {
-                let (count, _) = self.unreadable;
-                self.unreadable = (count + 1, problem);
-            }
+            self.coverage.record_fields(reader);
             for (path, value) in reader.values() {
                 self.monitor.observe(role, SignalKey::Field(path), value);
             }
@@ -151,16 +235,56 @@ impl WatchedRevision {
     }
 
     pub(super) fn report(&self) -> WatchReport {
-        let mut signals = self.monitor.signals();
-        if let (count @ 1.., cause) = self.unreadable {
-            let prefix = SignalKey::Field("").name();
-            for signal in signals.iter_mut().filter(|signal| signal.name.starts_with(&prefix)) {
-                signal.detail += &format!("; unreadable responses: {count} ({cause})");
-            }
+        WatchReport {
+            e_value: self.monitor.error_e_value(),
+            alarm: self.alarm.as_ref().map(|alarm| alarm.reason.clone()).unwrap_or_default(),
+            fails_nearly_all: self.predecessor != 0
+                && self.alarm.as_ref().is_some_and(|alarm| alarm.is_outage),
+            epoch: self.epoch,
+            successes: self.coverage.outcomes.success,
+            step_successes: self.coverage.step_successes,
+            signals: self
+                .monitor
+                .signals()
+                .into_iter()
+                .map(|it| self.complete_signal(it))
+                .collect(),
+        }
+    }
+
+    /// Adds what only the gateway knows to the monitor's report of a signal.
+    fn complete_signal(&self, signal: runyard_evaluation::watch::WatchSignal) -> WatchSignal {
+        let (mut detail, mut evidence) = (signal.detail, signal.evidence);
+        let fields = self.monitor.spec().settings.fields.iter();
+        let key = [SignalKey::Latency, SignalKey::FirstByte, SignalKey::Feedback]
+            .into_iter()
+            .chain(fields.map(|field| SignalKey::Field(&field.path)))
+            .find(|key| key.name() == signal.name);
+
+        let outcomes = self.coverage.outcomes;
+        if let (Some(SignalKey::Field(_)), (count @ 1.., cause)) = (key, self.coverage.unreadable) {
+            detail += &format!("; unreadable responses: {count} ({cause})");
+        } else if key.is_none() && outcomes.client_error + outcomes.abandoned > 0 {
+            detail +=
+                &format!("; {} of {} requests ended well", outcomes.success, outcomes.total());
+        }
+        if key.is_none() && (self.outage_reason.is_some() || self.crash_loop_reason.is_some()) {
+            evidence = 1.0;
         }
 
-        let alarm = self.alarm.clone().unwrap_or_default();
-        WatchReport { e_value: self.monitor.error_e_value(), alarm, epoch: self.epoch, signals }
+        let blind_reason = match key {
+            Some(key) => self.coverage.blind_reason(key, signal.samples),
+            // A revision that hangs gives few independent failures, and must not pass meanwhile.
+            None => (outcomes.success == 0 && self.outage.unanswered_requests() >= TRAFFIC_MIN)
+                .then(|| "no request has ended well; check the server's log".into()),
+        };
+        let blind_reason = blind_reason.unwrap_or_default();
+        WatchSignal { name: signal.name, samples: signal.samples, evidence, detail, blind_reason }
+    }
+
+    /// Returns whether there is an alarm that no outage supersedes.
+    fn has_current_alarm(&self) -> bool {
+        self.alarm.as_ref().is_some_and(|alarm| alarm.is_outage || self.outage_reason.is_none())
     }
 
     /// Returns how a time, field or score counts. Unlike errors, these are always compared with the

@@ -141,6 +141,7 @@ pub(crate) fn revision(
     let replicas = addresses.iter().enumerate().map(|(at, address)| Replica {
         task: TaskKey::parse(&project, &format!("digits@{number}/replica[{at}]")).expect("a key"),
         address: address.to_string(),
+        attempt: 1,
     });
     RouteRevision {
         number,
@@ -237,6 +238,23 @@ impl Env {
             request = request.header(*name, *value);
         }
         self.send(request.body(Full::default()).expect("a request")).await
+    }
+
+    /// Sends a GET from each of many clients in turn, until `is_done`.
+    pub(crate) async fn get_from_many_until(&self, path: &str, is_done: impl Fn(&Answer) -> bool) {
+        let start = Instant::now();
+        for client in 0_u32.. {
+            let address = std::net::Ipv4Addr::from(client).to_string();
+            if is_done(&self.get_with(path, &[("x-forwarded-for", &address)]).await) {
+                return;
+            }
+            assert!(
+                start.elapsed() < SOON,
+                "not done after {SOON:?}: {:?}",
+                self.gateway.reports()
+            );
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     pub(crate) async fn post(&self, path: &str, body: &str) -> Answer {

@@ -77,6 +77,9 @@ async fn only_statuses_that_blame_the_server_are_errors() {
         );
     }
     assert_eq!(env.get("/digits/").await.status, 415);
+
+    let outcomes = env.until(1, "idle", |report| report.in_flight == 0).await.outcomes;
+    assert_eq!((outcomes.success, outcomes.client_error, outcomes.server_error), (2, 3, 2));
 }
 
 #[tokio::test]

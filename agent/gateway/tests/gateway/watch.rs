@@ -1,9 +1,13 @@
 //! Tests `watch:` with real requests: its signals, the phases of a rollout, and alarms.
 
 mod alarms;
+mod blind_signals;
+mod dead_revisions;
 mod equal_revisions;
 mod fields;
+mod good_revisions;
 mod rollouts;
+mod websockets;
 
 use std::time::Instant;
 
@@ -45,6 +49,16 @@ async fn start(route: &Route) -> Env {
     let env = Env::start().await;
     apply(&env, route).await;
     env
+}
+
+/// Restarts the gateway, after replacing its baselines with `contents` if given.
+async fn restart(env: Env, contents: Option<&str>) -> Env {
+    let Env { gateway, folder, .. } = env;
+    gateway.shutdown(SOON).await;
+    if let Some(contents) = contents {
+        fs_err::write(folder.path().join("gateway/baselines.json"), contents).expect("a file");
+    }
+    Env::start_in(folder).await
 }
 
 async fn send(env: &Env, requests: u32) {

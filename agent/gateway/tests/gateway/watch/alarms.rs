@@ -1,17 +1,7 @@
 //! Alarms when no revision is left to roll back to, and the baselines behind them.
 
-use super::{CAT, DOG, alone, apply, send, send_until_crossed, start, watch_field};
-use crate::common::{Backend, Env, SOON, with_status};
-
-/// Restarts the gateway, after replacing its baselines with `contents` if given.
-async fn restart(env: Env, contents: Option<&str>) -> Env {
-    let Env { gateway, folder, .. } = env;
-    gateway.shutdown(SOON).await;
-    if let Some(contents) = contents {
-        fs_err::write(folder.path().join("gateway/baselines.json"), contents).expect("a file");
-    }
-    Env::start_in(folder).await
-}
+use super::{CAT, DOG, alone, apply, restart, send, send_until_crossed, start, watch_field};
+use crate::common::{Backend, with_status};
 
 #[tokio::test]
 async fn drift_of_a_first_revision_is_an_alarm_until_the_epoch_changes() {

@@ -54,7 +54,12 @@ async fn array_of_predictions_is_sampled_beyond_its_ends() {
 async fn unreadable_responses_pass_through_and_are_reported() {
     let large = format!("{CAT}{}", " ".repeat(300_000));
     for (header, body, start, cause) in [
-        (("content-encoding", "gzip"), CAT, "no samples yet", "compressed"),
+        (
+            ("content-encoding", "gzip"),
+            CAT,
+            "no samples yet",
+            "damaged, or too large to decompress",
+        ),
         (JSON, &large, "no samples yet", "larger than 256 KiB"),
         (JSON, &"[".repeat(10_000), "missing in 100 %; collecting a baseline", "not JSON"),
     ] {

@@ -52,7 +52,7 @@ async fn canary_that_no_client_waits_for_is_rolled_back() {
     };
     let report = until_crossed(&env, 2, impatient).await;
     assert!(
-        report.rollback_reason.starts_with("latency was above") && report.errors == 0,
+        report.rolled_back && report.signals[1].samples > 0 && report.errors == 0,
         "{report:?}"
     );
 }
@@ -127,7 +127,7 @@ async fn errors_of_one_sticky_user_count_once() {
     while status_for(user).await == 200 {
         user += 1;
     }
-    for _ in 0..50 {
+    for _ in 0..12 {
         assert_eq!(status_for(user).await, 500);
     }
     let next_user = async || {

@@ -1,0 +1,178 @@
+//! Reads a response's body as it passes: splits it into JSON documents for the watched fields, and
+//! finds error events in streams.
+
+use http::{HeaderMap, header};
+use serde_json::Value;
+
+use super::decoder::Decoder;
+use super::fields::FieldReader;
+use super::observation::Observation;
+use crate::headers;
+
+/// The longest body, or line of a stream, that is read.
+const DOCUMENT_MAX: usize = 256 * 1024;
+const TOO_LARGE: &str = "larger than 256 KiB";
+/// Parts of the content types that hold one JSON document per line.
+const STREAM_TYPES: [&str; 3] = ["text/event-stream", "ndjson", "jsonl"];
+const ERROR_KEY: &[u8] = b"\"error\"";
+
+#[derive(Debug, Default)]
+pub(crate) struct BodyReader {
+    decoder: Option<Decoder>,
+    fields: Option<FieldReader>,
+    is_stream: bool,
+    /// The body so far, or in a stream the current line.
+    document: Vec<u8>,
+    /// The current document is too large, and is not kept.
+    is_skipping: bool,
+    /// The rest of the body cannot be read.
+    has_stopped: bool,
+    has_error_event: bool,
+    has_final_event: bool,
+}
+
+impl BodyReader {
+    /// Returns a reader if a 2xx response is a stream, or its fields are sampled.
+    pub(crate) fn if_needed(
+        headers: &HeaderMap,
+        observation: Option<&mut Observation>,
+    ) -> Option<Box<Self>> {
+        let fields = observation.and_then(|it| it.sample.as_mut()?.field_reader.take());
+        let content_type = headers::text(headers, header::CONTENT_TYPE).unwrap_or_default();
+        let is_stream = content_type != "application/json"
+            && STREAM_TYPES.iter().any(|stream| content_type.contains(stream));
+        if !is_stream && fields.is_none() {
+            return None;
+        }
+
+        let mut reader = Box::new(Self { fields, is_stream, ..Self::default() });
+        let coding = headers.get(header::CONTENT_ENCODING).map_or(&[][..], |it| it.as_bytes());
+        match Decoder::for_coding(coding) {
+            _ if content_type.starts_with("application/grpc") => reader.stop("gRPC"),
+            Ok(decoder) => reader.decoder = decoder,
+            Err(cause) => reader.stop(cause),
+        }
+        Some(reader)
+    }
+
+    /// Reads the next part of the body.
+    pub(crate) fn read(&mut self, data: &[u8]) {
+        if self.has_stopped {
+            return;
+        }
+        match self.decoder.as_mut().map(|decoder| decoder.decode(data)) {
+            None => self.read_decoded(data),
+            Some(Ok(decoded)) => self.read_decoded(&decoded),
+            Some(Err(cause)) => self.stop(cause),
+        }
+    }
+
+    /// Reads the last document, and gives the fields to the observation.
+    pub(crate) fn finish(&mut self, observation: Option<&mut Observation>) {
+        self.end_document();
+        if let Some(sample) = observation.and_then(|it| it.sample.as_mut()) {
+            sample.fields = self.fields.take();
+        }
+    }
+
+    /// Returns whether a stream has had `event: error`, or a document with an `error` member.
+    pub(crate) fn has_error_event(&self) -> bool {
+        self.has_error_event
+    }
+
+    /// Returns whether a stream has had `data: [DONE]`, after which a client may disconnect.
+    pub(crate) fn has_final_event(&self) -> bool {
+        self.has_final_event
+    }
+
+    fn read_decoded(&mut self, data: &[u8]) {
+        if !self.is_stream {
+            self.append(data);
+            self.has_stopped = self.is_skipping;
+            return;
+        }
+        for part in data.split_inclusive(|byte| *byte == b'\n') {
+            self.append(part);
+            if part.ends_with(b"\n") {
+                self.end_document();
+            }
+        }
+    }
+
+    fn append(&mut self, data: &[u8]) {
+        if self.document.len() + data.len() > DOCUMENT_MAX {
+            (self.is_skipping, self.document) = (true, Vec::new());
+            self.mark_unreadable(TOO_LARGE);
+        } else if !self.is_skipping {
+            self.document.extend_from_slice(data);
+        }
+    }
+
+    fn end_document(&mut self) {
+        let line = &self.document[..];
+        let text = line.strip_prefix(b"data:").unwrap_or(line).trim_ascii();
+        if self.is_stream {
+            let event = line.strip_prefix(b"event:");
+            self.has_error_event |= event.is_some_and(|name| name.trim_ascii() == b"error");
+            self.has_final_event |= text == b"[DONE]";
+        }
+
+        let may_be_error =
+            self.is_stream && text.windows(ERROR_KEY.len()).any(|window| window == ERROR_KEY);
+        if (may_be_error || self.fields.is_some())
+            && let Ok(document) = serde_json::from_slice::<Value>(text)
+        {
+            self.has_error_event |= may_be_error && document.get("error").is_some_and(is_set);
+            if let Some(fields) = &mut self.fields {
+                fields.read(&document);
+            }
+        }
+
+        self.document.clear();
+        self.is_skipping = false;
+    }
+
+    fn stop(&mut self, cause: &'static str) {
+        (self.has_stopped, self.decoder, self.document) = (true, None, Vec::new());
+        self.mark_unreadable(cause);
+    }
+
+    fn mark_unreadable(&mut self, cause: &'static str) {
+        if let Some(fields) = &mut self.fields {
+            fields.unreadable = Some(cause);
+        }
+    }
+}
+
+/// Returns whether the value of an `error` member reports one. Some servers always send the member.
+fn is_set(error: &Value) -> bool {
+    !error.is_null() && error.as_bool() != Some(false) && error.as_str() != Some("")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_events_are_found_however_the_stream_is_split() {
+        let after_long_line = format!("data: {}\n\nevent: error\n", "x".repeat(DOCUMENT_MAX));
+        for (body, has_error) in [
+            ("data: {\"error\": {\"code\": 500}}\r\n\r\ndata: [DONE]\n\n", true),
+            ("event:error\r\ndata: failed\n\n", true),
+            ("{\"a\":1}\n{\"error\":\"out of memory\"}", true),
+            (after_long_line.as_str(), true),
+            ("data: {\"error\":null}\n\ndata: {\"error\":false}\n\n{\"error\":\"\"}\n", false),
+            (
+                "data: {\"token\":\"error\",\"a\":{\"error\":1}}\n\nevent: errors\n[\"error\"]",
+                false,
+            ),
+        ] {
+            for size in [3, usize::MAX] {
+                let mut reader = BodyReader { is_stream: true, ..BodyReader::default() };
+                body.as_bytes().chunks(size).for_each(|chunk| reader.read(chunk));
+                reader.finish(None);
+                assert_eq!(reader.has_error_event(), has_error, "{body:.80}");
+            }
+        }
+    }
+}

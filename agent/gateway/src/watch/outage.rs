@@ -1,0 +1,234 @@
+//! Detects an *outage*: a revision fails nearly all requests, where its predecessor did not.
+//!
+//! The rule sees every request and has no settings, so it also works where the statistical tests
+//! get too few samples. A failure of any sort counts for the kinds of request that the predecessor
+//! answered well. For other requests, only errors of the server count.
+
+use serde::{Deserialize, Serialize};
+
+use super::observation::EndedRequest;
+use super::replica_history::Recurrence;
+use super::request_profile::RequestKind;
+use super::streak::{ESTABLISHED_SUCCESSES, FailureStreak, OUTAGE_SCORE};
+use crate::outcome::RequestEnding;
+
+const KINDS_MAX: usize = 64;
+/// A kind is marginal if another one has this many times its successes.
+const MARGINAL_RATIO: u64 = 10;
+/// The answered kinds are chosen anew when a kind's count doubles, and at multiples of this.
+const REVIEW_INTERVAL: u64 = 1_024;
+
+/// The kinds of request that revisions are known to answer well.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct KnownKinds {
+    /// Those of the predecessor.
+    pub(super) expected: Vec<RequestKind>,
+    /// Those of the revision itself.
+    answered: Vec<RequestKind>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct OutageTest {
+    pub(super) known: KnownKinds,
+    /// `known` has to be stored, and passed on to the successor.
+    pub(super) has_known_changed: bool,
+    /// The predecessor had errors in most of its requests, so those are no change.
+    pub(super) is_predecessor_broken: bool,
+    kinds: Vec<KindRecord>,
+    /// The errors of all reads, and of all other requests. They are apart so that a polled status
+    /// page cannot hide failing predictions.
+    read_errors: FailureStreak,
+    other_errors: FailureStreak,
+}
+
+#[derive(Debug)]
+struct KindRecord {
+    kind: RequestKind,
+    /// The failures outside of long streaks.
+    failures: u64,
+    streak: FailureStreak,
+}
+
+/// The scores of the two streaks to which a request belongs.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct StreakScores {
+    kind: u32,
+    errors: u32,
+}
+
+impl KnownKinds {
+    /// Returns what is expected of a successor. A revision without traffic passes on what was
+    /// expected of itself.
+    pub(super) fn for_successor(&self) -> &[RequestKind] {
+        if self.answered.is_empty() { &self.expected } else { &self.answered }
+    }
+}
+
+impl OutageTest {
+    pub(super) fn new(known: KnownKinds) -> Self {
+        let mut kinds: Vec<_> = known.answered.iter().copied().map(KindRecord::new).collect();
+        kinds.iter_mut().for_each(|record| record.streak.successes = ESTABLISHED_SUCCESSES);
+        Self { known, kinds, ..Self::default() }
+    }
+
+    pub(super) fn expect(&mut self, kinds: &[RequestKind]) {
+        if self.known.expected != kinds {
+            self.known.expected = kinds.to_vec();
+            self.has_known_changed = true;
+        }
+    }
+
+    pub(super) fn record_success(&mut self, request: &EndedRequest) {
+        let (kind, client) = (request.profile.kind, request.profile.client);
+        self.read_errors.record_success(client);
+        if !kind.is_read {
+            self.other_errors.record_success(client);
+        }
+
+        let record = self.record_of(kind);
+        record.streak.record_success(client);
+        if record.is_review_due() {
+            self.review_answered();
+        }
+    }
+
+    /// Records a failure. `beside` holds the predecessor's scores, if it gets the same traffic.
+    /// Returns the description of an outage.
+    pub(super) fn record_failure(
+        &mut self,
+        request: &EndedRequest,
+        beside: StreakScores,
+    ) -> Option<String> {
+        if request.ending == RequestEnding::Cancelled
+            || request.recurrence == Recurrence::Collateral
+        {
+            return None;
+        }
+
+        let of_kind = self.record_failure_of_kind(request, beside.kind);
+        let of_errors = self.record_error(request, beside.errors);
+        of_kind.or(of_errors)
+    }
+
+    pub(super) fn scores(&self, kind: RequestKind) -> StreakScores {
+        let record = self.kinds.iter().find(|record| record.kind == kind);
+        let errors = if kind.is_read { &self.read_errors } else { &self.other_errors };
+        StreakScores { kind: record.map_or(0, |record| record.streak.score), errors: errors.score }
+    }
+
+    /// Returns the failures of expected kinds for which the revision has had no success.
+    pub(super) fn unanswered_requests(&self) -> u64 {
+        let unanswered = self.kinds.iter().filter(|record| record.streak.successes == 0);
+        unanswered.map(|record| record.streak.failures).sum()
+    }
+
+    pub(super) fn restart(&mut self) {
+        let streaks = self.kinds.iter_mut().map(|record| &mut record.streak);
+        streaks
+            .chain([&mut self.read_errors, &mut self.other_errors])
+            .for_each(FailureStreak::restart);
+    }
+
+    fn record_failure_of_kind(&mut self, request: &EndedRequest, old_score: u32) -> Option<String> {
+        let kind = request.profile.kind;
+        let is_expected = self.known.expected.contains(&kind);
+        // Otherwise a scanner would fill the table.
+        if !is_expected && !self.kinds.iter().any(|record| record.kind == kind) {
+            return None;
+        }
+
+        let record = self.record_of(kind);
+        let is_counted =
+            record.streak.record_failure(request) && record.streak.score < OUTAGE_SCORE;
+        record.failures += u64::from(is_counted);
+        let outage = find_outage(&mut record.streak, request, old_score);
+        if is_counted && record.is_review_due() {
+            self.review_answered();
+        }
+
+        let counts = outage.filter(|_| is_expected)?;
+        let cause = match (request.ending, request.status) {
+            (RequestEnding::Abandoned, _) => "the client gave up waiting".into(),
+            (RequestEnding::TimedOut, _) => "it timed out".into(),
+            (RequestEnding::Disconnected, _) => "the connection broke".into(),
+            (_, Some(status)) if status.as_u16() >= 400 => format!("the status was {status}"),
+            _ => "the response reported an error".into(),
+        };
+        Some(format!(
+            "failed {counts} requests of a kind that its predecessor answered well; in the last, {cause}"
+        ))
+    }
+
+    fn record_error(&mut self, request: &EndedRequest, old_score: u32) -> Option<String> {
+        if !request.ending.is_error() {
+            return None;
+        }
+
+        let is_read = request.profile.kind.is_read;
+        let streak = if is_read { &mut self.read_errors } else { &mut self.other_errors };
+        streak.record_failure(request);
+        let counts = find_outage(streak, request, old_score)?;
+        (!self.is_predecessor_broken).then(|| format!("failed {counts} requests with an error"))
+    }
+
+    /// Returns the record of a kind. A new one may take the place of the least used.
+    fn record_of(&mut self, kind: RequestKind) -> &mut KindRecord {
+        if let Some(index) = self.kinds.iter().position(|record| record.kind == kind) {
+            return &mut self.kinds[index];
+        }
+
+        if self.kinds.len() >= KINDS_MAX {
+            let uses = |index: &usize| self.kinds[*index].requests();
+            let least_used = (0..self.kinds.len()).min_by_key(uses).unwrap_or_default();
+            self.kinds.remove(least_used);
+        }
+        let index = self.kinds.len();
+        self.kinds.push(KindRecord::new(kind));
+        &mut self.kinds[index]
+    }
+
+    /// Chooses the kinds that mostly end well and are not marginal. Reads make no other kind marginal.
+    fn review_answered(&mut self) {
+        let most_successes = |includes_reads: bool| {
+            let rivals = self.kinds.iter().filter(|record| includes_reads || !record.kind.is_read);
+            rivals.map(|record| record.streak.successes).max().unwrap_or_default()
+        };
+        let (most_of_all, most_of_others) = (most_successes(true), most_successes(false));
+
+        let answered = self.kinds.iter().filter(|record| {
+            let successes = record.streak.successes;
+            let most = if record.kind.is_read { most_of_all } else { most_of_others };
+            successes >= record.failures.max(1) && successes * MARGINAL_RATIO >= most
+        });
+        let answered: Vec<RequestKind> = answered.map(|record| record.kind).collect();
+        self.has_known_changed |= answered != self.known.answered;
+        self.known.answered = answered;
+    }
+}
+
+impl KindRecord {
+    fn new(kind: RequestKind) -> Self {
+        Self { kind, failures: 0, streak: FailureStreak::default() }
+    }
+
+    fn requests(&self) -> u64 {
+        self.streak.successes + self.failures
+    }
+
+    fn is_review_due(&self) -> bool {
+        self.requests().is_power_of_two() || self.requests().is_multiple_of(REVIEW_INTERVAL)
+    }
+}
+
+/// Returns a streak's counts if it is an outage that the predecessor does not share.
+fn find_outage(
+    streak: &mut FailureStreak,
+    request: &EndedRequest,
+    old_score: u32,
+) -> Option<String> {
+    if old_score >= OUTAGE_SCORE / 2 {
+        streak.restart();
+    }
+    (old_score == 0 && streak.is_outage(request.ended_ms))
+        .then(|| format!("{} of the last {}", streak.failures, streak.requests))
+}
