@@ -223,7 +223,10 @@ impl SourceReader<'_> {
                 sources.add(Declared, format!("parameter {name}"), &value);
             }
         }
-        Some(ServerSources { sources, code: (!stage.code.is_empty()).then(|| files.fingerprint()) })
+
+        // The pipeline file is left out, so that a change of `replicas` is no change of the code.
+        let code = files.whole_snapshot.unwrap_or_else(|| files.fingerprint());
+        Some(ServerSources { sources, code: Some(code) })
     }
 
     /// Adds the settings and inputs that all kinds of stage have.
@@ -295,6 +298,8 @@ struct StageFiles {
     matched: BTreeMap<String, String>,
     /// The parameter variables that the command and the named files mention.
     variables: BTreeSet<String>,
+    /// Without `code:`, the fingerprint of all files but the pipeline file.
+    whole_snapshot: Option<Fingerprint>,
 }
 
 impl StageFiles {
@@ -336,10 +341,15 @@ impl StageFiles {
         let named = Vec::from_iter(
             listing.iter().filter(|file| references.files.contains(&file.path)).cloned(),
         );
-        let matched =
-            if stage.code.is_empty() { BTreeMap::new() } else { digests(&listing, &stage.code) };
         // Without patterns, all files of the listing count.
-        Some(Self { named: digests(&named, &[]), matched, variables: references.variables })
+        let selected = digests(&listing, &stage.code);
+        let (matched, whole_snapshot) = if stage.code.is_empty() {
+            (BTreeMap::new(), Some(Fingerprint::of(&selected)))
+        } else {
+            (selected, None)
+        };
+        let variables = references.variables;
+        Some(Self { named: digests(&named, &[]), matched, variables, whole_snapshot })
     }
 
     fn fingerprint(&self) -> Fingerprint {

@@ -98,7 +98,7 @@ impl SourceSet {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerSources {
     pub sources: SourceSet,
-    /// Identifies the server code of a stage with `code:`. Without it, the whole snapshot counts.
+    /// Identifies the server code. Without `code:`, that is the whole snapshot but the pipeline file.
     pub code: Option<Fingerprint>,
 }
 
