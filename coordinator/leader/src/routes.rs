@@ -4,7 +4,8 @@ use runyard_pipeline::{ReadyCheck, RolloutStep};
 use runyard_proto::agent as wire;
 use runyard_state::State;
 use runyard_state::entity::{
-    Attempt, Deployment, Liveness, Node, Revision, RevisionSpec, RevisionState, TaskState,
+    Attempt, Deployment, FULL_WEIGHT, Liveness, Node, Revision, RevisionSpec, RevisionState,
+    TaskState,
 };
 use runyard_types::{DurationMs, Protocol};
 use serde::Serialize;
@@ -103,7 +104,9 @@ fn route_revision(
         // Unlike `baseline_revision`, these counts are of the last predecessor that had requests.
         baseline_requests: last_with_requests.map_or(0, |predecessor| predecessor.requests),
         baseline_errors: last_with_requests.map_or(0, |predecessor| predecessor.errors),
-        mirror_permille: revision.step().map_or(0, |step| step.mirror_permille.into()),
+        mirror_permille: revision.step().map_or(0, |step| {
+            step.mirror_permille.min(revision.progress.weight_limit.unwrap_or(FULL_WEIGHT)).into()
+        }),
         grpc: spec.protocol == Protocol::Grpc,
         health_service: options.health_service.clone(),
         checked_by_agent: options.ready_check.is_some(),

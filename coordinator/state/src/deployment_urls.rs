@@ -3,7 +3,7 @@
 
 use runyard_types::{DeploymentName, ProjectName, Protocol, TimestampMs};
 
-use crate::entity::{Deployment, Revision};
+use crate::entity::{Deployment, Revision, RevisionState};
 use crate::state::State;
 
 impl State {
@@ -13,7 +13,7 @@ impl State {
         let claimants = self
             .routed_deployments()
             .filter(|deployment| deployment.name == *name && !deployment.needs_project_in_url);
-        claimants.min_by_key(|deployment| deployment.claimed_since(|_| true))
+        claimants.min_by_key(|deployment| deployment.created_at())
     }
 
     /// Returns whether requests must name the project to reach this deployment, existing or not.
@@ -34,10 +34,10 @@ impl State {
 
     /// Returns the deployment that gets the gRPC calls that name none.
     pub fn default_grpc_deployment(&self) -> Option<&Deployment> {
-        let is_grpc = |revision: &Revision| revision.spec.protocol == Protocol::Grpc;
-        self.routed_deployments()
-            .filter(|deployment| deployment.live_revisions().any(is_grpc))
-            .min_by_key(|deployment| deployment.claimed_since(is_grpc))
+        let claims = self
+            .routed_deployments()
+            .filter_map(|deployment| Some((deployment.speaks_grpc_since()?, deployment)));
+        claims.min_by_key(|(since, _)| *since).map(|(_, deployment)| deployment)
     }
 
     /// Returns the names of other projects' deployments that are older than a host name of
@@ -57,7 +57,7 @@ impl State {
         let older = self.routed_deployments().filter(|other| {
             other.project != deployment.project
                 && other.name != deployment.name
-                && other.claimed_since(|_| true) < Some(newest_claim)
+                && other.created_at() < Some(newest_claim)
         });
         older.map(|other| &other.name).collect()
     }
@@ -72,9 +72,22 @@ impl State {
 }
 
 impl Deployment {
-    /// Returns when the first revision that makes a claim was created.
-    fn claimed_since(&self, makes_claim: impl Fn(&Revision) -> bool) -> Option<TimestampMs> {
-        let first = self.current_revisions().iter().find(|revision| makes_claim(revision));
-        first.map(|first| first.created_at)
+    fn created_at(&self) -> Option<TimestampMs> {
+        self.current_revisions().first().map(|first| first.created_at)
+    }
+
+    /// Returns since when the deployment has had a gRPC revision without interruption.
+    fn speaks_grpc_since(&self) -> Option<TimestampMs> {
+        let is_grpc = |revision: &&Revision| revision.spec.protocol == Protocol::Grpc;
+        let oldest_live = self
+            .live_revisions()
+            .find(is_grpc)
+            .or_else(|| self.serving_or_stopped_for_capacity().filter(is_grpc))?;
+
+        let predecessors = self.current_revisions().iter().rev().filter(|earlier| {
+            earlier.number < oldest_live.number
+                && (earlier.state.has_served() || earlier.state == RevisionState::RolledBack)
+        });
+        Some(predecessors.take_while(is_grpc).last().unwrap_or(oldest_live).created_at)
     }
 }

@@ -1,10 +1,10 @@
 //! The readiness of a revision, from its gateways' probes and its agents' checks.
 
 use runyard_proto::agent::{ReplicaHealth, RevisionReport, WorkerReport};
-use runyard_state::entity::{Attempt, Deployment, Liveness, Revision, Task};
+use runyard_state::entity::{Attempt, Deployment, Liveness, Revision, Task, TaskState};
 use runyard_state::{Command, RevisionUpdate, State};
 use runyard_support::truncate_with_ellipsis;
-use runyard_types::{AttemptKey, DurationMs, Protocol, WorkerKey};
+use runyard_types::{AttemptKey, DurationMs, Protocol, TimestampMs, WorkerKey};
 
 use super::commands::update_command;
 use crate::routes;
@@ -197,9 +197,31 @@ pub(super) fn worker_report(
     soft_state.worker_report(&WorkerKey { attempt, rank: 0 })
 }
 
+/// Returns for how long none of a revision's replicas has been placed, if none is.
+pub(super) fn unplaced_for(
+    now: DurationMs,
+    state: &State,
+    deployment: &Deployment,
+    revision: &Revision,
+) -> Option<DurationMs> {
+    let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
+    let queued_since = |task: &Task| match task.state {
+        TaskState::Queued => task.queued_at,
+        _ => None,
+    };
+    let queued: Option<Vec<TimestampMs>> = replicas
+        .filter(|task| revision.wants_replica(task))
+        .map(|task| queued_since(task))
+        .collect();
+    Some(time_since(now, state, queued?.into_iter().max()?))
+}
+
 fn uptime(now: DurationMs, state: &State, attempt: &Attempt) -> DurationMs {
+    time_since(now, state, attempt.started_at.unwrap_or(state.clock.wall))
+}
+
+fn time_since(now: DurationMs, state: &State, start: TimestampMs) -> DurationMs {
     // `state.clock` is the time of the last log entry.
-    let until_last_entry =
-        attempt.started_at.map_or(0, |started_at| state.clock.wall.since(started_at).0);
-    DurationMs(until_last_entry.saturating_add(now.0.saturating_sub(state.clock.elapsed.0)))
+    let since_last_entry = now.0.saturating_sub(state.clock.elapsed.0);
+    DurationMs(state.clock.wall.since(start).0.saturating_add(since_last_entry))
 }

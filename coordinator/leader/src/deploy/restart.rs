@@ -15,7 +15,9 @@ use runyard_types::{AttemptKey, Cause, DurationMs, Protocol};
 
 use super::commands::update_command;
 use super::fit::{has_room, settled_fleet};
-use super::readiness::{gateway_reports, is_replica_ready, replica_health, worker_report};
+use super::readiness::{
+    gateway_reports, have_gateways_reported, is_replica_ready, replica_health, worker_report,
+};
 use crate::scheduling::demands::demand;
 use crate::soft_state::LeaderSoftState;
 
@@ -77,7 +79,12 @@ impl<'a> RunningReplicas<'a> {
         let Self { soft_state, state, deployment, revision, .. } = *self;
         let reports = gateway_reports(soft_state, state, deployment, revision);
         // Before state version 5, a canary would be rolled back for one stopped replica.
-        if revision.state == RevisionState::Canary && !state.version_keeps_deployments_up() {
+        let would_roll_back =
+            revision.state == RevisionState::Canary && !state.version_keeps_deployments_up();
+        // Only the gateways know which replicas are busy.
+        let awaits_reports = revision.spec.protocol != Protocol::None
+            && !have_gateways_reported(soft_state, state, deployment, revision);
+        if would_roll_back || awaits_reports {
             return Vec::new();
         }
 

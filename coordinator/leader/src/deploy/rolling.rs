@@ -38,7 +38,7 @@ pub(super) struct RollingReplacement<'a> {
     deployment: &'a Deployment,
     rolling: &'a Revision,
     serving: &'a Revision,
-    /// The replicas that the rolling revision needs whatever the load.
+    /// The replicas that the rolling revision wants, apart from a replacement.
     replicas: Vec<&'a Task>,
 }
 
@@ -65,7 +65,7 @@ impl<'a> RollingReplacement<'a> {
         let replicas = state
             .replicas(&deployment.project, &deployment.name, rolling.number)
             .map(|task| &**task)
-            .filter(|task| rolling.position_of(task.replica_index()) < rolling.initial_replicas())
+            .filter(|task| rolling.position_of(task.replica_index()) < rolling.wanted_replicas())
             .collect();
         Some(Self { soft_state, state, now, deployment, rolling, serving, replicas })
     }
@@ -94,8 +94,8 @@ impl<'a> RollingReplacement<'a> {
         )
     }
 
-    /// Returns the command that makes room for a starting revision: for its first replica, or for
-    /// each one if they are workers, which have no traffic to shift.
+    /// Returns the command that makes room for a revision without a replica, or for each of its
+    /// replicas if they are workers, which have no traffic to shift.
     pub(super) fn room_for_start(&self) -> Option<Command> {
         let is_worker = self.rolling.spec.protocol == Protocol::None;
         let needs_room = !self.has_placed_replica() || is_worker && self.are_placed_ready();
@@ -115,19 +115,27 @@ impl<'a> RollingReplacement<'a> {
     pub(super) fn runs_all_that_fit(&self) -> bool {
         self.has_placed_replica()
             && self.placed().all(|task| task.running_attempt().is_some())
-            && self.room() != Room::Free
+            && match self.room() {
+                Room::Free => false,
+                Room::AfterYielding(_) => self.rolling.spec.protocol != Protocol::None,
+                Room::NotNeeded | Room::None => true,
+            }
     }
 
-    /// Returns the command that limits the weight of a revision that starts with too few replicas.
+    /// Returns the command that limits the weight of a revision that has no room for all its replicas,
+    /// before it takes its next step.
     ///
     /// A revision that replaces a rolled-back one gets all traffic at once, which stops that one and
     /// frees its capacity.
     pub(super) fn first_limit(&self) -> Option<Command> {
-        let needs_limit = self.first_waiting().is_some()
-            && self.rolling.progress.weight_limit.is_none()
-            && self.rolling.spec.protocol != Protocol::None
-            && (self.deployment.rolling_back_from.is_none() || self.rolling.next_step().is_some());
-        needs_limit.then(|| self.limit(self.bearable_weight(self.placed().count())))
+        let Self { deployment, rolling, .. } = *self;
+        let needs_limit = rolling.progress.weight_limit.is_none()
+            && rolling.spec.protocol != Protocol::None
+            && (deployment.rolling_back_from.is_none() || !rolling.spec.steps().is_empty())
+            && matches!(self.room(), Room::AfterYielding(_) | Room::None);
+
+        let weight = self.bearable_weight(self.placed().count())?.max(rolling.target_weight());
+        needs_limit.then(|| self.limit(Some(weight)))
     }
 
     /// Returns the command that brings a revision with a limited weight closer to its target.
@@ -145,7 +153,10 @@ impl<'a> RollingReplacement<'a> {
         }
 
         // Without room for more, the replicas that it has must do.
-        let accept_shortage = || self.limit(Some(self.rolling.target_weight()));
+        let accept_shortage = || {
+            let permille = Some(self.rolling.target_weight());
+            self.update(RevisionUpdate::LimitWeight { permille, lacks_replicas: true })
+        };
         if is_overdue {
             return Some(accept_shortage());
         }
@@ -164,8 +175,13 @@ impl<'a> RollingReplacement<'a> {
     /// Returns the share of the traffic for this many new replicas, or `None` if they are all.
     fn bearable_weight(&self, ready: usize) -> Option<u16> {
         let beside_old = ready + self.serving.wanted_replicas() as usize;
-        let total = self.replicas.len().min(beside_old).max(1);
-        let weight = usize::from(FULL_WEIGHT) * ready / total;
+        // An autoscaled revision wants only the replicas for its next step, not for all traffic.
+        let total = match self.rolling.autoscale() {
+            Some(_) => beside_old,
+            None => beside_old.min(self.replicas.len()),
+        };
+
+        let weight = usize::from(FULL_WEIGHT) * ready / total.max(1);
         (ready < self.replicas.len()).then(|| u16::try_from(weight).unwrap_or(FULL_WEIGHT))
     }
 
@@ -187,7 +203,7 @@ impl<'a> RollingReplacement<'a> {
     }
 
     fn limit(&self, permille: Option<u16>) -> Command {
-        self.update(RevisionUpdate::LimitWeight { permille })
+        self.update(RevisionUpdate::LimitWeight { permille, lacks_replicas: false })
     }
 
     fn update(&self, update: RevisionUpdate) -> Command {

@@ -22,6 +22,8 @@ use crate::soft_state::LeaderSoftState;
 /// Time allowed for a revision to be placed and prepared, in addition to `ready: within`.
 const PREPARE_MS_MAX: u64 = 30 * 60_000;
 const POLL_MS: u64 = 1_000;
+/// Time for a route to reach the gateways, and for their next report to return.
+const REPORT_DELAY_MS: u64 = 3_000;
 const REASON_BYTES_MAX: usize = 1_000;
 
 /// Returns the command that is due for a revision at `now` on the elapsed clock, and the delay in
@@ -146,7 +148,11 @@ impl ObservedRevision<'_> {
         if progress.paused_by.is_some() {
             return None;
         }
-        if let Some(command) = self.replacement().and_then(|rest| rest.grow(self.is_late())) {
+        let replacement = self.replacement();
+        let grow = |rest: &RollingReplacement<'_>| {
+            rest.room_for_start().or_else(|| rest.grow(self.is_late()))
+        };
+        if let Some(command) = replacement.as_ref().and_then(grow) {
             return Some(command);
         }
 
@@ -159,6 +165,9 @@ impl ObservedRevision<'_> {
         }
 
         let overdue_ms = self.elapsed_ms.checked_sub(revision.step()?.hold.0)?;
+        if let Some(command) = replacement.as_ref().and_then(RollingReplacement::first_limit) {
+            return Some(command);
+        }
         if progress.awaits_approval
             || autoscale::awaits_more_replicas(soft_state, state, deployment, revision, overdue_ms)
         {
@@ -168,7 +177,13 @@ impl ObservedRevision<'_> {
             if !readiness::have_gateways_reported(soft_state, state, deployment, revision) {
                 return None;
             }
-            if let Some(missing) = evidence::missing_for_step(revision, &self.reports) {
+
+            // A gateway that is out of contact, or has yet to see this step, counts an earlier one.
+            let reports = readiness::gateway_reports(soft_state, state, deployment, revision);
+            if revision.spec.options.min_requests.is_some() && self.elapsed_ms < REPORT_DELAY_MS {
+                return None;
+            }
+            if let Some(missing) = evidence::missing_for_step(revision, &reports) {
                 return self.await_evidence(missing);
             }
         }
@@ -194,9 +209,21 @@ impl ObservedRevision<'_> {
             return Some(self.report(RevisionOutcome::Failed { reason }));
         }
 
-        let reason = failure.or(alarm)?;
+        let Some(reason) = failure.or(alarm) else { return self.fail_if_unplaced() };
         let affected = self.sum(|report| report.errors);
         Some(self.report(RevisionOutcome::RolledBack { reason, affected }))
+    }
+
+    /// Ends a canary that has lost its last replica's place, such as to a drain, and finds no other.
+    fn fail_if_unplaced(&self) -> Option<Command> {
+        let Self { state, deployment, revision, now, .. } = *self;
+        let timeout = revision.spec.ready_within;
+        let is_overdue = readiness::unplaced_for(now, state, deployment, revision)? > timeout;
+
+        (is_overdue && state.version_keeps_deployments_up()).then(|| {
+            let reason = format!("there has been no room for any of its replicas for {timeout}");
+            self.report(RevisionOutcome::Failed { reason })
+        })
     }
 
     /// Returns a node of the revision if all nodes on which it has a replica are out of contact.

@@ -187,7 +187,8 @@ impl SourceReader<'_> {
         Some(sources)
     }
 
-    /// Returns what determines how a replica runs. The pace of the rollout is not part of that.
+    /// Returns what determines how a replica runs. Neither their number nor the pace of the rollout
+    /// is part of that.
     fn server(self, stage: &Stage, deploy: &Deploy) -> Option<ServerSources> {
         let Self { snapshots, state, run } = self;
         let files = StageFiles::read(snapshots, run, run.code_root, stage)?;
@@ -205,7 +206,6 @@ impl SourceReader<'_> {
         let options = &deploy.options;
         let limits = TrafficSettings { hosts: Vec::new(), sticky_header: None, ..options.traffic };
         sources.add(Declared, "`gateway`", &limits);
-        sources.add(Declared, "`replicas`", &(deploy.replicas, options.autoscale));
         sources.add(Declared, "`port` or `protocol`", &(deploy.port, deploy.protocol));
         sources.add(Declared, "`ready`", &(&deploy.ready.path, &options.ready_check));
         for name in &stage.secrets {

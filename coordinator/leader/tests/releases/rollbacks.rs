@@ -13,7 +13,9 @@ const CHANGES: [Change; 7] = [
     |cluster| cluster.edit_pipeline("outputs:", "env: { SEED: a }, outputs:"),
     |cluster| cluster.edit_pipeline("stages:", "params: { rate: 0.5 }\nstages:"),
     |cluster| cluster.edit("codec.py", "faster"),
-    |cluster| cluster.edit_pipeline("      rollout:", "      replicas: 2\n      rollout:"),
+    |cluster| {
+        cluster.edit_pipeline("      rollout:", "      gateway: { max-queue: 9 }\n      rollout:")
+    },
     |cluster| cluster.edit_pipeline("    code:", "    env: { MODE: fast }\n    code:"),
 ];
 

@@ -45,7 +45,8 @@ pub enum RevisionUpdate {
     /// Stop replicas of the serving revision, `yielded` in all, to make room for this one.
     TakeCapacity { yielded: u32 },
     /// Give the rolling revision at most this share of the traffic, or lift the limit.
-    LimitWeight { permille: Option<u16> },
+    /// `lacks_replicas` says that this is more than its replicas stand for.
+    LimitWeight { permille: Option<u16>, lacks_replicas: bool },
     /// Change the replacement of one replica.
     Replace { replica: u32, change: ReplacementChange },
 }

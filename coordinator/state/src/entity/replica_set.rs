@@ -106,7 +106,7 @@ impl Revision {
         self.wanted_replicas() + u32::from(self.progress.replacing.is_some())
     }
 
-    fn index_at(&self, position: u32) -> u32 {
+    pub(crate) fn index_at(&self, position: u32) -> u32 {
         self.progress.replica_order.get(position as usize).copied().unwrap_or(position)
     }
 }

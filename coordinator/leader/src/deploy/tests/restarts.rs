@@ -23,6 +23,9 @@ fn restart(fleet: &mut Fleet) {
 fn restart_with_a_spare_gpu_starts_each_replacement_first_and_reuses_indexes() {
     let mut fleet = Fleet::with_gpus(&[3]);
     fleet.deploy("server", "replicas: 2");
+    let (crashed_long_ago, _) = fleet.running(1).remove(0);
+    fleet.end(crashed_long_ago, Cause::Failure);
+    fleet.deploy("server", "replicas: 2");
 
     restart(&mut fleet);
     restart(&mut fleet);

@@ -1,5 +1,7 @@
 //! Rollouts on a fleet that cannot hold both revisions.
 
+use std::collections::BTreeSet;
+
 use runyard_state::RolloutAction;
 use runyard_state::entity::RevisionState::{Canary, Retired, RolledBack, Serving, Warm};
 use runyard_state::entity::TaskState;
@@ -102,7 +104,9 @@ fn workers_are_replaced_one_at_a_time() {
 
     fleet.submit("new", keys);
     fleet.run_until(|fleet| {
-        assert!(fleet.running(1).len() + fleet.running(2).len() >= 2);
+        let running = [fleet.running(1), fleet.running(2)].concat();
+        let indexes = BTreeSet::from_iter(running.iter().map(|(attempt, _)| attempt.task.index));
+        assert!(indexes.len() >= 2 && indexes.len() == running.len(), "{running:?}");
         fleet.running(2).len() == 3
     });
 }
@@ -116,4 +120,56 @@ fn skipped_steps_are_announced_when_only_one_replica_fits() {
 
     assert_eq!(fleet.count_events("and its steps are skipped"), 1);
     assert!(fleet.revision(2).progress.is_unproven);
+}
+
+#[test]
+fn superseded_rollout_gives_back_the_replica_that_it_took() {
+    let keys = "replicas: 3, rollout: { steps: [{ weight: 10%, approval: operator }], hold: 1s }";
+    let mut fleet = Fleet::with_gpus(&[3]);
+    fleet.deploy("old", keys);
+    fleet.submit("new", keys);
+    fleet.run_for(30);
+    assert_eq!(fleet.running(1).len(), 2);
+
+    fleet.deploy("old", keys);
+    assert_eq!(fleet.running(1).len(), 3);
+}
+
+#[test]
+fn canary_that_loses_the_only_spare_gpu_ends_instead_of_waiting_for_ever() {
+    let keys = "ready: { within: 20s }, rollout: { steps: [25%], hold: 10m }";
+    let mut fleet = Fleet::with_gpus(&[1, 1]);
+    fleet.deploy("old", keys);
+    fleet.env.wall_step_ms = 1_000;
+    let task = fleet.submit("new", keys);
+    fleet.run_until(|fleet| fleet.has_state(2, Canary));
+
+    let (_, node) = fleet.running(2).remove(0);
+    fleet.drain(&node, Some(1_000));
+    fleet.run_until(|fleet| fleet.env.state.tasks[&task].state == TaskState::Failed);
+    assert!(fleet.revision(2).reason.contains("no room") && fleet.has_state(1, Serving));
+}
+
+#[test]
+fn autoscaled_revision_that_fills_the_fleet_is_replaced_one_replica_at_a_time() {
+    let keys = "replicas: { min: 1, max: 4, target-concurrency: 1 }";
+    let mut fleet = Fleet::with_gpus(&[4]);
+    fleet.tamper = Box::new(|report| report.concurrency = if report.revision == 1 { 4 } else { 0 });
+    fleet.deploy("old", keys);
+    assert_eq!(fleet.running(1).len(), 4);
+
+    let task = fleet.submit("new", keys);
+    fleet.finish(&task);
+    assert_eq!(fleet.weights[..4], [(250, 1), (333, 1), (500, 2), (666, 2)]);
+}
+
+#[test]
+fn shadow_with_too_few_replicas_gets_fewer_copies() {
+    let keys = "replicas: 3, rollout: { strategy: shadow, hold: 10m }";
+    let mut fleet = Fleet::with_gpus(&[4]);
+    fleet.deploy("old", keys);
+    fleet.submit("new", keys);
+    fleet.run_until(|fleet| fleet.has_state(2, Canary));
+
+    assert_eq!(crate::routes::routes(&fleet.env.state)[0].revisions[1].mirror_permille, 333);
 }

@@ -53,3 +53,15 @@ fn host_name_does_not_capture_the_path_of_an_older_deployment() {
         assert_eq!(routes_of([with_host, created("b", "shop", 2)])[0].reserved_names, reserved);
     }
 }
+
+#[test]
+fn failed_revision_gives_no_claim_to_the_unnamed_grpc_calls() {
+    let mut retried = created("a", "chat", 3);
+    retried.revisions.insert(0, revision(0, RevisionState::Failed, 0, 0));
+    retried.revisions.iter_mut().for_each(|revision| revision.number += 1);
+    let mut deployments = [retried, created("b", "shop", 2)];
+    let revisions = deployments.iter_mut().flat_map(|deployment| &mut deployment.revisions);
+    revisions.for_each(|revision| revision.spec.protocol = Protocol::Grpc);
+
+    assert!(routes_of(deployments)[1].grpc_default);
+}

@@ -1,10 +1,11 @@
 //! Replaces replicas while the deployment serves: those of an old revision during a rollout that
 //! lacks the capacity for both, and single ones for a restart or a drain.
 
-use runyard_types::{AttemptKey, Parent};
+use runyard_types::{AttemptKey, Parent, Protocol, TaskKey};
 
+use super::scale::count_replicas;
 use crate::command::ReplacementChange;
-use crate::entity::{Deployment, Revision, RevisionState};
+use crate::entity::{Deployment, Revision, RevisionState, TaskState};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, State};
@@ -28,10 +29,34 @@ impl State {
             return Err(outdated());
         }
 
-        self.revision_progress_mut(deployment, serving)?.yielded_replicas = yielded;
-        let action = format!("reduced to {} replicas", serving.wanted_replicas() - additional);
-        let by = format!("the rollout of revision {}", revision.number);
-        self.emit_revision_controlled(ctx, deployment, serving, &action, &by);
+        let progress = self.revision_progress_mut(deployment, serving)?;
+        progress.yielded_replicas = yielded;
+        // New workers start from index 0, and may take their share of the work by it.
+        if serving.spec.protocol == Protocol::None && progress.replica_order.is_empty() {
+            progress.replica_order = (0..serving.wanted_replicas()).rev().collect();
+        }
+        // Each replica has the whole timeout for its start.
+        if revision.state == RevisionState::Starting {
+            self.restart_state_clock(deployment, revision);
+        }
+
+        let remaining = serving.wanted_replicas() - additional;
+        let has_placed_replica = self
+            .replicas(&deployment.project, &deployment.name, revision.number)
+            .any(|task| task.state == TaskState::Active);
+        if has_placed_replica {
+            let action = format!("reduced to {}", count_replicas(remaining));
+            let by = format!("the rollout of revision {}", revision.number);
+            self.emit_revision_controlled(ctx, deployment, serving, &action, &by);
+        } else {
+            let message = format!(
+                "reduced to {} before a replacement is ready, because revision {} has no room",
+                count_replicas(remaining),
+                revision.number
+            );
+            let notifies = false;
+            self.warn_about_revision(ctx, deployment, serving, message, notifies);
+        }
 
         let reason = format!("replaced by a replica of revision {}", revision.number);
         self.sync_replicas(ctx, deployment.key_of(serving), &reason);
@@ -40,25 +65,40 @@ impl State {
 
     pub(super) fn limit_weight(
         &mut self,
+        ctx: &mut ApplyContext,
         deployment: &Deployment,
         revision: &Revision,
         permille: Option<u16>,
+        lacks_replicas: bool,
     ) -> Result<(), CommandError> {
         if !revision.state.is_rolling() {
             return Err(CommandError::precondition("the rollout has ended"));
         }
 
-        let now = self.clock.elapsed;
-        let stored = self.deployment_mut(&deployment.project, &deployment.name)?;
-        if let Some(stored) = stored.revision_mut(revision.number) {
-            stored.progress.weight_limit = permille;
-            // The step's hold starts once it has its whole weight.
-            if revision.is_below_target_weight() {
-                stored.state_since = now;
-            }
+        self.revision_progress_mut(deployment, revision)?.weight_limit = permille;
+        // The step's hold starts once it has its whole weight.
+        if revision.is_below_target_weight() {
+            self.restart_state_clock(deployment, revision);
+        }
+
+        if lacks_replicas {
+            let message = format!(
+                "it gets {}% of the traffic before its remaining replicas can start",
+                f64::from(revision.target_weight()) / 10.0
+            );
+            let notifies = false;
+            self.warn_about_revision(ctx, deployment, revision, message, notifies);
         }
         self.describe_rollout_on_task(deployment, revision);
         Ok(())
+    }
+
+    fn restart_state_clock(&mut self, deployment: &Deployment, revision: &Revision) {
+        let now = self.clock.elapsed;
+        let stored = self.deployment_mut(&deployment.project, &deployment.name).ok();
+        if let Some(stored) = stored.and_then(|stored| stored.revision_mut(revision.number)) {
+            stored.state_since = now;
+        }
     }
 
     /// Marks the running replicas of the serving revision, which the leader then replaces.
@@ -106,7 +146,14 @@ impl State {
         progress.replacing = None;
         let mut stop_reason = "no longer needed as a replacement".to_owned();
         match change {
-            ReplacementChange::Start => progress.replacing = Some(replica),
+            ReplacementChange::Start => {
+                progress.replacing = Some(replica);
+                // The replacement's index may belong to a replica that is still stopping.
+                let (project, name) = (deployment.project.clone(), deployment.name.clone());
+                let parent = Parent::Revision { deployment: name, revision: revision.number };
+                let index = Some(revision.index_at(revision.wanted_replicas()));
+                self.forget_replica_crashes(&TaskKey { project, parent, index });
+            }
             ReplacementChange::Cancel => {}
             ReplacementChange::Finish { reason } => {
                 progress.replica_order = revision.order_after_replacing(replica);

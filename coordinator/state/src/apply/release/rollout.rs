@@ -52,8 +52,8 @@ impl State {
             RevisionUpdate::TakeCapacity { yielded } => {
                 self.take_capacity(ctx, deployment, revision, yielded)?;
             }
-            RevisionUpdate::LimitWeight { permille } => {
-                self.limit_weight(deployment, revision, permille)?;
+            RevisionUpdate::LimitWeight { permille, lacks_replicas } => {
+                self.limit_weight(ctx, deployment, revision, permille, lacks_replicas)?;
             }
             RevisionUpdate::Replace { replica, change } => {
                 self.change_replacement(ctx, deployment, revision, replica, change)?;

@@ -1,5 +1,7 @@
 //! Changes the number of a revision's replicas: for the autoscaler, a pipeline or a user.
 
+use runyard_types::Protocol;
+
 use super::DeploymentKey;
 use crate::command::{ControlDeployment, DeploymentAction};
 use crate::entity::{
@@ -153,8 +155,14 @@ impl State {
 
         let Ok(progress) = self.revision_progress_mut(&deployment, serving) else { return };
         progress.yielded_replicas = 0;
-        if ended.size() == serving.size() {
+        // Scaling since the rollout holds for the earlier revision too.
+        if ended.progress.size.is_some() && ended.spec.size() == serving.spec.size() {
+            (progress.size, progress.replicas) = (ended.progress.size, ended.progress.replicas);
+        } else if ended.size() == serving.size() {
             progress.replicas = ended.manual_replicas().or(progress.replicas);
+        }
+        if serving.spec.protocol == Protocol::None {
+            progress.replica_order.clear();
         }
         self.sync_replicas(ctx, deployment.key_of(serving), SCALED_DOWN);
     }
@@ -187,7 +195,9 @@ impl Deployment {
     ) -> RevisionProgress {
         let serving = self.serving_or_stopped_for_capacity();
         let mut newest_first = self.current_revisions().iter().rev();
-        let original = newest_first.find(|earlier| earlier.spec.for_restart() == *spec).or(serving);
+        let original = serving
+            .filter(|serving| serving.spec.size() == spec.size())
+            .or_else(|| newest_first.find(|earlier| earlier.spec.for_restart() == *spec));
         let size = if is_from_pipeline {
             None
         } else {
@@ -202,5 +212,9 @@ impl Deployment {
 }
 
 fn describe_scaling(replicas: u32) -> String {
-    format!("scaled to {replicas} replica{}", if replicas == 1 { "" } else { "s" })
+    format!("scaled to {}", count_replicas(replicas))
+}
+
+pub(super) fn count_replicas(replicas: u32) -> String {
+    format!("{replicas} replica{}", if replicas == 1 { "" } else { "s" })
 }

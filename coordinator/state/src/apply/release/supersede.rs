@@ -277,6 +277,7 @@ impl State {
         let reason = format!("superseded by {newer}");
         self.set_revision_state(ctx, project, name, number, RevisionState::Failed, &reason);
         self.stop_replicas(ctx, project, name, number, &reason);
+        self.restore_serving_replicas(ctx, (project, name), number);
         if let Some(key) = rolling.release_key(project) {
             self.end_release(ctx, &key, ReleaseOutcome::Superseded(format!("by {newer}")));
         }
