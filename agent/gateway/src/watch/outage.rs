@@ -3,6 +3,9 @@
 //! The rule sees every request and has no settings, so it also works where the statistical tests
 //! get too few samples. A failure of any sort counts for the kinds of request that the predecessor
 //! answered well. For other requests, only errors of the server count.
+//!
+//! The longer a revision has answered well, the likelier it is that a dependency is at fault, and
+//! the longer an outage must last.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +20,9 @@ const KINDS_MAX: usize = 64;
 const MARGINAL_RATIO: u64 = 10;
 /// The answered kinds are chosen anew when a kind's count doubles, and at multiples of this.
 const REVIEW_INTERVAL: u64 = 1_024;
+const MINUTE_MS: f64 = 60_000.0;
+/// The healthy time stops growing here, where an outage must last five minutes.
+const HEALTHY_MAX_MS: f64 = 50.0 * MINUTE_MS;
 
 /// The kinds of request that revisions are known to answer well.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -25,6 +31,9 @@ pub(super) struct KnownKinds {
     pub(super) expected: Vec<RequestKind>,
     /// Those of the revision itself.
     answered: Vec<RequestKind>,
+    /// For how long the revision has answered them well.
+    #[serde(default)]
+    healthy_minutes: u32,
 }
 
 #[derive(Debug, Default)]
@@ -35,6 +44,9 @@ pub(super) struct OutageTest {
     /// The predecessor had errors in most of its requests, so those are no change.
     pub(super) is_predecessor_broken: bool,
     kinds: Vec<KindRecord>,
+    /// The time between successes outside of streaks. A pause counts for at most a minute.
+    healthy_ms: f64,
+    last_success_ms: Option<f64>,
     /// The errors of all reads, and of all other requests. They are apart so that a polled status
     /// page cannot hide failing predictions.
     read_errors: FailureStreak,
@@ -68,7 +80,16 @@ impl OutageTest {
     pub(super) fn new(known: KnownKinds) -> Self {
         let mut kinds: Vec<_> = known.answered.iter().copied().map(KindRecord::new).collect();
         kinds.iter_mut().for_each(|record| record.streak.successes = ESTABLISHED_SUCCESSES);
-        Self { known, kinds, ..Self::default() }
+
+        let healthy_ms = f64::from(known.healthy_minutes) * MINUTE_MS;
+        let mut test = Self { known, kinds, healthy_ms, ..Self::default() };
+        for kind in &test.known.answered {
+            test.read_errors.successes = ESTABLISHED_SUCCESSES;
+            if !kind.is_read {
+                test.other_errors.successes = ESTABLISHED_SUCCESSES;
+            }
+        }
+        test
     }
 
     pub(super) fn expect(&mut self, kinds: &[RequestKind]) {
@@ -87,9 +108,26 @@ impl OutageTest {
 
         let record = self.record_of(kind);
         record.streak.record_success(client);
+        let is_failing = record.streak.score > 0;
         if record.is_review_due() {
             self.review_answered();
         }
+        self.add_healthy_time(request.ended_ms, is_failing);
+    }
+
+    fn add_healthy_time(&mut self, now_ms: f64, is_failing: bool) {
+        // Threads read the clock before they take the lock, so times can arrive out of order.
+        let previous_ms = self.last_success_ms.unwrap_or(now_ms);
+        self.last_success_ms = Some(previous_ms.max(now_ms));
+        if is_failing {
+            return;
+        }
+
+        let gap_ms = (now_ms - previous_ms).clamp(0.0, MINUTE_MS);
+        self.healthy_ms = (self.healthy_ms + gap_ms).min(HEALTHY_MAX_MS);
+        let minutes = (self.healthy_ms / MINUTE_MS) as u32;
+        self.has_known_changed |= minutes != self.known.healthy_minutes;
+        self.known.healthy_minutes = minutes;
     }
 
     /// Records a failure. `beside` holds the predecessor's scores, if it gets the same traffic.
@@ -137,11 +175,12 @@ impl OutageTest {
             return None;
         }
 
+        let healthy_ms = self.healthy_ms;
         let record = self.record_of(kind);
         let is_counted =
             record.streak.record_failure(request) && record.streak.score < OUTAGE_SCORE;
         record.failures += u64::from(is_counted);
-        let outage = find_outage(&mut record.streak, request, old_score);
+        let outage = find_outage(&mut record.streak, request, old_score, healthy_ms);
         if is_counted && record.is_review_due() {
             self.review_answered();
         }
@@ -167,7 +206,7 @@ impl OutageTest {
         let is_read = request.profile.kind.is_read;
         let streak = if is_read { &mut self.read_errors } else { &mut self.other_errors };
         streak.record_failure(request);
-        let counts = find_outage(streak, request, old_score)?;
+        let counts = find_outage(streak, request, old_score, self.healthy_ms)?;
         (!self.is_predecessor_broken).then(|| format!("failed {counts} requests with an error"))
     }
 
@@ -225,10 +264,52 @@ fn find_outage(
     streak: &mut FailureStreak,
     request: &EndedRequest,
     old_score: u32,
+    healthy_ms: f64,
 ) -> Option<String> {
     if old_score >= OUTAGE_SCORE / 2 {
         streak.restart();
     }
-    (old_score == 0 && streak.is_outage(request.ended_ms))
+    (old_score == 0 && streak.is_outage(request.ended_ms, healthy_ms))
         .then(|| format!("{} of the last {}", streak.failures, streak.requests))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::watch::RequestProfile;
+
+    /// Returns ten requests for each second from `start_s` on.
+    fn requests(ending: RequestEnding, start_s: u32) -> impl Iterator<Item = EndedRequest> {
+        (start_s * 10..).map(move |tenth| EndedRequest {
+            profile: RequestProfile::default(),
+            ending,
+            recurrence: Recurrence::NewEvent,
+            status: None,
+            is_copy: false,
+            is_orphan: false,
+            started_ms: f64::from(tenth) * 100.0,
+            ended_ms: f64::from(tenth) * 100.0,
+        })
+    }
+
+    fn seconds_to_outage(mut test: OutageTest, start_s: u32) -> Option<usize> {
+        requests(RequestEnding::ServerError, start_s)
+            .take(10_000)
+            .position(|request| test.record_failure(&request, StreakScores::default()).is_some())
+            .map(|tenths| tenths / 10)
+    }
+
+    #[test]
+    fn outage_must_last_a_tenth_of_the_healthy_time_also_after_a_restart() {
+        for (healthy_s, expected_s) in [(0, 3), (30, 10), (601, 60), (7_200, 300)] {
+            let mut test = OutageTest::default();
+            for request in requests(RequestEnding::Success, 0).take(healthy_s as usize * 10) {
+                test.record_success(&request);
+            }
+
+            let restarted = OutageTest::new(test.known.clone());
+            assert_eq!(seconds_to_outage(test, healthy_s), Some(expected_s));
+            assert_eq!(seconds_to_outage(restarted, 0), Some(expected_s));
+        }
+    }
 }

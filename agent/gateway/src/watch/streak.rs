@@ -16,6 +16,8 @@ const EVENTS_MIN: u32 = 4;
 const DURATION_MS: f64 = 3_000.0;
 const ESTABLISHED_DURATION_MS: f64 = 10_000.0;
 pub(super) const ESTABLISHED_SUCCESSES: u64 = 20;
+/// After those successes, an outage must also last this share of the revision's healthy time.
+const HEALTHY_SHARE: f64 = 0.1;
 /// If this many clients fail with no success in between, the fault is not theirs.
 const CLIENTS_MIN: usize = 3;
 
@@ -68,9 +70,13 @@ impl FailureStreak {
         true
     }
 
-    pub(super) fn is_outage(&self, now_ms: f64) -> bool {
+    pub(super) fn is_outage(&self, now_ms: f64, healthy_ms: f64) -> bool {
         let is_established = self.successes >= ESTABLISHED_SUCCESSES;
-        let duration_ms = if is_established { ESTABLISHED_DURATION_MS } else { DURATION_MS };
+        let duration_ms = if is_established {
+            ESTABLISHED_DURATION_MS.max(healthy_ms * HEALTHY_SHARE)
+        } else {
+            DURATION_MS
+        };
         self.score >= OUTAGE_SCORE
             && self.events >= EVENTS_MIN
             && now_ms - self.since_ms >= duration_ms
