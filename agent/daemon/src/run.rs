@@ -84,13 +84,14 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
     }
     let target = ClusterTarget::for_agent(&addresses, &identity)?;
 
+    // First, because it serves from its stored routes and needs nothing that follows.
+    let gateway = start_gateway(&mut config, &paths, tls.as_ref()).await?;
     let host = blocking({
         let (config, paths) = (config.clone(), paths.clone());
         move || HostServices::open(&config, &paths)
     })
     .propagate_panic()
     .await?;
-    let gateway = start_gateway(&mut config, &paths, tls.as_ref()).await?;
     let metrics_listener = match config.metrics {
         Some(address) => Some(metrics::listen(address).await?),
         None => None,
@@ -212,6 +213,8 @@ async fn start_gateway(
     let Some(address) = config.gateway else { return Ok(None) };
     let mut options = GatewayOptions::new(address, paths.gateway_dir());
     options.tls = tls.map(GatewayTls::server_config);
+    options.boot_id = runyard_runtime::clock::boot_id();
+    options.leaving = config.drain_and_exit.clone();
     let gateway = Gateway::start(options).await?;
 
     if tls.is_some() && config.gateway_url.is_none() {

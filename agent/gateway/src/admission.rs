@@ -85,6 +85,7 @@ pub(crate) async fn admit(
                     let profile = RequestProfile::new(request, user, &spec.readiness_probe.path);
                     let ticket = RoutingTicket::new(spec.number, &split.shares, user);
                     let replica = &attempt.replica.spec;
+                    attempt.may_be_mirrored = split.shadow.is_some();
                     attempt.observation =
                         Some(deployment.watch.begin_observation(ticket, profile, replica, now));
                 }
@@ -168,21 +169,23 @@ async fn wait_for_slot(
     tried: &[Arc<ReplicaState>],
     mut shortage: SlotShortage,
 ) -> Result<Arc<ReplicaState>, SlotShortage> {
+    let is_canary = overflow_target(&deployment.traffic_split(), revision, selection).is_some();
     let mut limit = wait_limit(revision, shortage);
-    if overflow_target(&deployment.traffic_split(), revision, selection).is_some() {
+    if is_canary {
         limit = limit.min(CANARY_WAIT_MAX);
     }
 
     let (ticket, is_first) = {
         let mut slots = revision.slots();
-        (slots.enqueue(shortage, Instant::now()).ok_or(shortage)?, slots.queue_len() == 1)
+        (slots.enqueue(shortage, Instant::now()), slots.queue_len() == 1)
     };
+    let Some(ticket) = ticket else { return end_hold(revision, tried).ok_or(shortage) };
     let _dequeue_on_drop = QueueGuard { revision, ticket };
     if is_first && shortage == SlotShortage::Starting {
         deployment.notify_changed();
     }
 
-    let acquired = poll_fn(|context| {
+    let mut acquired = poll_fn(|context| {
         // Read the split under the lock, so that the wake-up after a change is not missed.
         let mut slots = revision.slots();
         if !is_eligible(&deployment.traffic_split(), revision.number, selection) {
@@ -198,8 +201,26 @@ async fn wait_for_slot(
         }
     });
 
-    let acquired = tokio::time::timeout(limit, acquired).await;
-    acquired.unwrap_or(Err(shortage))
+    loop {
+        if let Ok(result) = tokio::time::timeout(limit, &mut acquired).await {
+            return result;
+        }
+
+        // The time for which requests were held does not count towards `queue-timeout`.
+        let since_hold = revision.slots().held_at().map_or(Duration::MAX, |at| at.elapsed());
+        limit = wait_limit(revision, SlotShortage::Busy).saturating_sub(since_hold);
+        if is_canary || limit.is_zero() {
+            return end_hold(revision, tried).ok_or(shortage);
+        }
+    }
+}
+
+/// Finds a slot for a request that cannot wait, in case only `target-concurrency` keeps it out.
+fn end_hold(revision: &Revision, tried: &[Arc<ReplicaState>]) -> Option<Arc<ReplicaState>> {
+    if revision.spec().target_concurrency == 0 {
+        return None;
+    }
+    revision.slots().acquire_at_once(tried, Instant::now())
 }
 
 fn wait_limit(revision: &Revision, shortage: SlotShortage) -> Duration {

@@ -1,12 +1,14 @@
 //! HTTP/1.1 connections to a replica, and the pool of idle ones.
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use socket2::SockRef;
 use tokio::net::TcpStream;
 
 use crate::threads::{self, THREADS_MAX};
@@ -73,32 +75,47 @@ impl IdleConnections {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn pop(&self) -> Option<Box<ReplicaConnection>> {
+    fn pop(&self, now: Instant, check: OpenCheck) -> Option<Box<ReplicaConnection>> {
         loop {
             let (connection, idle_since) = self.lock().pop()?;
-            // This makes no system call unless the server has closed or written.
-            if idle_since.elapsed() < IDLE_TIMEOUT
-                && would_block(connection.stream.try_read(&mut [0]))
-            {
+            if now - idle_since < IDLE_TIMEOUT && check.passes(&connection.stream) {
                 return Some(connection);
             }
         }
     }
 }
 
+/// How to find out that the server has neither closed an idle connection nor written to it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum OpenCheck {
+    /// From the runtime's last poll, which normally takes no system call.
+    LastPoll,
+    /// From the kernel, for a request that cannot be sent again.
+    Kernel,
+}
+
+impl OpenCheck {
+    fn passes(self, stream: &TcpStream) -> bool {
+        let read = match self {
+            Self::LastPoll => stream.try_read(&mut [0]),
+            Self::Kernel => SockRef::from(stream).peek(&mut [MaybeUninit::uninit()]),
+        };
+        read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    }
+}
+
 impl ConnectionPool {
     /// Takes an idle connection, from another thread if necessary. A server that handles one
     /// connection at a time would not accept a new one while another is idle.
-    pub(crate) fn take(&self) -> Option<Box<ReplicaConnection>> {
-        self.0[threads::current_index()].pop().or_else(|| {
-            let stream = self.0.iter().find_map(IdleConnections::pop)?.stream.into_std().ok()?;
-            let stream = would_block(stream.peek(&mut [0])).then_some(stream)?;
-            TcpStream::from_std(stream).ok().map(ReplicaConnection::new)
+    pub(crate) fn take(&self, now: Instant, check: OpenCheck) -> Option<Box<ReplicaConnection>> {
+        self.0[threads::current_index()].pop(now, check).or_else(|| {
+            let other = self.0.iter().find_map(|idle| idle.pop(now, OpenCheck::Kernel))?;
+            TcpStream::from_std(other.stream.into_std().ok()?).ok().map(ReplicaConnection::new)
         })
     }
 
-    pub(crate) fn put(&self, connection: Box<ReplicaConnection>) {
-        self.0[threads::current_index()].lock().push((connection, Instant::now()));
+    pub(crate) fn put(&self, connection: Box<ReplicaConnection>, now: Instant) {
+        self.0[threads::current_index()].lock().push((connection, now));
     }
 
     pub(crate) fn close_expired(&self, now: Instant) {
@@ -106,8 +123,4 @@ impl ConnectionPool {
             idle.lock().retain(|(_, idle_since)| now - *idle_since < IDLE_TIMEOUT);
         }
     }
-}
-
-fn would_block(read: io::Result<usize>) -> bool {
-    read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }

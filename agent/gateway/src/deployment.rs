@@ -17,14 +17,18 @@ use std::time::{Duration, Instant};
 use arc_swap::{ArcSwap, Guard};
 use http::HeaderValue;
 use runyard_types::{DeploymentName, ProjectName};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
+use crate::gateway::GatewayOptions;
+use crate::health::HealthTiming;
 use crate::keys::KeyRing;
-use crate::latch::{LatchStore, RollbackLatch};
+use crate::latch::{LatchError, LatchStore, RollbackLatch};
+use crate::preflight;
 use crate::recent_responses::{RecentResponses, ServedResponse};
-use crate::replica::ReplicaState;
+use crate::replica::{HealthLimits, ReplicaState};
 use crate::revision::{Revision, STALLED_DETAIL};
-use crate::route::{RevisionReport, Route};
+use crate::route::{ReplicaReport, RevisionReport, Route};
+use crate::route_store::RouteStore;
 use crate::traffic_split::{AtomicRng, FULL_WEIGHT, TrafficSplit};
 use crate::watch::{RoutingTicket, Watch};
 
@@ -37,11 +41,27 @@ const SELECTION_GRACE: Duration = Duration::from_millis(100);
 pub(crate) struct GatewayContext {
     pub(crate) rng: AtomicRng,
     pub(crate) latches: LatchStore,
+    pub(crate) routes: RouteStore,
+    pub(crate) health_timing: HealthTiming,
+    /// Applies to revisions that set no `timeout`.
+    response_timeout: Duration,
     /// Counts changes that should be reported immediately.
     pub(crate) changes: watch::Sender<u64>,
 }
 
 impl GatewayContext {
+    /// Loads what an earlier gateway has stored. Blocks.
+    pub(crate) fn open(options: &GatewayOptions, seed: u64) -> Result<Self, LatchError> {
+        Ok(Self {
+            rng: AtomicRng::new(seed),
+            latches: LatchStore::open(&options.state_dir)?,
+            routes: RouteStore::open(&options.state_dir, &options.boot_id),
+            health_timing: options.health_timing,
+            response_timeout: options.response_timeout,
+            changes: watch::Sender::new(0),
+        })
+    }
+
     pub(crate) fn notify_changed(&self) {
         self.changes.send_modify(|count| *count += 1);
     }
@@ -55,6 +75,8 @@ pub(crate) struct Deployment {
     recent_responses: Mutex<RecentResponses>,
     pub(crate) watch: Watch,
     pub(crate) keys: ArcSwap<KeyRing>,
+    /// Limits the requests that reach a replica without a key.
+    pub(crate) preflight_permits: Semaphore,
     /// The current traffic split. Read by every request, and written only while `state` is locked.
     split: ArcSwap<TrafficSplit>,
     state: Mutex<DeploymentState>,
@@ -119,7 +141,17 @@ impl Deployment {
         let state = Mutex::new(DeploymentState { latch, ..DeploymentState::default() });
         let watch = Watch::new(&project, &name, &shared.latches.baselines);
         let (recent_responses, keys, split) = Default::default();
-        Self { project, name, gateway_context: shared, recent_responses, watch, keys, split, state }
+        Self {
+            project,
+            name,
+            gateway_context: shared,
+            recent_responses,
+            watch,
+            keys,
+            preflight_permits: Semaphore::new(preflight::IN_FLIGHT_MAX),
+            split,
+            state,
+        }
     }
 
     /// Records which revision served a request, so that the response can receive feedback.
@@ -186,11 +218,11 @@ impl Deployment {
         added_replicas
     }
 
-    /// Advances the concurrency meters and fails stalled revisions.
+    /// Advances the meters and queues, and fails stalled revisions.
     pub(crate) fn tick(&self, now: Instant) {
         let mut has_failed = false;
         for entry in self.lock().revisions.values() {
-            entry.revision.slots().concurrency_meter.tick(now);
+            entry.revision.slots().tick(now);
             has_failed |= !entry.is_draining && entry.revision.fail_if_stalled(now);
         }
         if has_failed {
@@ -269,6 +301,7 @@ impl Deployment {
             let ready_replicas = revision.ready_replicas();
             let watch = self.watch.report(number);
             let drained = is_drained(revision, state.drain_timeout, now);
+            let replicas = self.replica_reports(revision, now);
             let status = revision.readiness();
             let detail = if is_stalled && !status.failed { STALLED_DETAIL } else { &status.detail };
             let slots = revision.slots();
@@ -297,6 +330,7 @@ impl Deployment {
                 fails_nearly_all: watch.fails_nearly_all,
                 watch_epoch: watch.epoch,
                 signals: watch.signals,
+                replicas,
                 rolled_back: latch.is_some(),
                 rollback_reason: latch.map(|latch| latch.reason.clone()).unwrap_or_default(),
                 affected_requests: latch
@@ -304,6 +338,16 @@ impl Deployment {
             }
         };
         state.revisions.iter().map(report).collect()
+    }
+
+    fn replica_reports(&self, revision: &Revision, now: Instant) -> Vec<ReplicaReport> {
+        let limits = HealthLimits {
+            start: revision.readiness_timeout(),
+            failure: self.gateway_context.health_timing.unhealthy_after,
+            response: revision.response_timeout(self.gateway_context.response_timeout),
+        };
+        let replicas = revision.slots().replicas().to_vec();
+        replicas.iter().map(|replica| replica.report(limits, now)).collect()
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, DeploymentState> {

@@ -30,6 +30,10 @@ impl ReplicasInUse {
         replicas.extract_if(.., |replica| !replica.is_in_use(now)).count() > 0
     }
 
+    pub(crate) fn to_vec(&self) -> Vec<Arc<ReplicaState>> {
+        self.lock().clone()
+    }
+
     /// Stops the readiness probes of all replicas.
     pub(crate) fn stop_probing(&self) {
         self.lock().iter().for_each(|replica| replica.stop_probing.cancel());

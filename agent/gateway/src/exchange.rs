@@ -8,6 +8,7 @@ use std::time::Instant;
 use http::{HeaderMap, HeaderValue, StatusCode};
 
 use crate::deployment::Deployment;
+use crate::health::Activity;
 use crate::outcome::RequestEnding;
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
@@ -25,11 +26,15 @@ pub(crate) struct RequestAttempt {
     pub(crate) observation: Option<Observation>,
     /// No client sees an error of this attempt, because it is mirrored or will be retried.
     pub(crate) is_hidden_from_client: bool,
+    /// The deployment had a shadow revision when the request was admitted.
+    pub(crate) may_be_mirrored: bool,
     /// The replica has yet to accept the connection.
     pub(crate) is_connecting: bool,
     /// `None` unless the response is a stream of events, or its fields are sampled.
     body_reader: Option<Box<BodyReader>>,
-    started: Instant,
+    pub(crate) started: Instant,
+    /// When the response ended, if the clock has been read for that.
+    ended: Option<Instant>,
     ending: RequestEnding,
     /// `ending` has been recorded, and is final.
     is_recorded: bool,
@@ -49,9 +54,11 @@ impl RequestAttempt {
             replica,
             observation: None,
             is_hidden_from_client: false,
+            may_be_mirrored: false,
             is_connecting: false,
             body_reader: None,
             started,
+            ended: None,
             ending: RequestEnding::Abandoned,
             is_recorded: false,
         }
@@ -81,6 +88,13 @@ impl RequestAttempt {
         }
     }
 
+    /// Records that the replica has continued its response after a pause.
+    pub(crate) fn record_progress(&self) {
+        if !self.is_recorded {
+            self.replica.record_activity(Activity::PROGRESS);
+        }
+    }
+
     /// Returns whether the response is a stream that has announced its end.
     pub(crate) fn has_final_event(&self) -> bool {
         self.body_reader.as_ref().is_some_and(|reader| reader.has_final_event())
@@ -94,7 +108,7 @@ impl RequestAttempt {
 
     /// Takes the replica out of rotation until it passes another probe.
     pub(crate) fn mark_unreachable(&self, problem: &str) {
-        if self.replica.mark_unready() {
+        if self.replica.mark_unreachable() {
             self.revision.readiness().detail = format!("{}: {problem}", self.replica.spec.task);
             self.deployment.on_readiness_changed();
         }
@@ -110,7 +124,8 @@ impl RequestAttempt {
     }
 
     /// Ends the attempt after the whole response has passed.
-    pub(crate) fn finish_response(mut self) {
+    pub(crate) fn finish_response(mut self, now: Instant) {
+        self.ended = Some(now);
         let has_error_event = self.body_reader.as_mut().is_some_and(|reader| {
             reader.finish(self.observation.as_mut());
             reader.has_error_event()
@@ -138,11 +153,14 @@ impl RequestAttempt {
             counters.errors.fetch_add(1, Ordering::Relaxed);
         }
 
+        let is_health_check = self.observation.as_ref().is_some_and(Observation::is_health_check);
+        self.replica.record_activity(Activity::of(self.ending, is_health_check));
+
         if let Some(observation) = self.observation.take() {
             let end = RequestEnd {
                 ending: self.ending,
                 replica: &self.replica.spec,
-                is_replica_reachable: !self.is_connecting && self.replica.is_ready(),
+                is_replica_reachable: !self.is_connecting && self.replica.is_reachable(),
                 at: now,
             };
             self.deployment.observe(observation, end);
@@ -152,7 +170,7 @@ impl RequestAttempt {
 
 impl Drop for RequestAttempt {
     fn drop(&mut self) {
-        let now = Instant::now();
+        let now = self.ended.unwrap_or_else(Instant::now);
         if !self.is_recorded {
             self.record_ending(now);
         }

@@ -20,29 +20,34 @@ use tokio_util::task::TaskTracker;
 
 use crate::deployment::{Deployment, GatewayContext};
 use crate::drain::ReplicasInUse;
-use crate::latch::{LatchError, LatchStore};
+use crate::health::HealthTiming;
+use crate::latch::LatchError;
 use crate::proxy::Proxy;
-use crate::readiness::keep_probing;
+use crate::readiness::ReplicaMonitor;
+use crate::replica::ReplicaState;
 use crate::route::{RevisionReport, Route};
 use crate::routing::RoutingTable;
 use crate::server::GatewayServer;
-use crate::threads;
-use crate::traffic_split::AtomicRng;
 use crate::upstream::Upstream;
+use crate::{route_store, threads};
 
 /// Interval at which concurrency meters advance, and idle connections and drains expire.
 const TICK: Duration = Duration::from_millis(250);
 /// Delay before retrying a failed write of the rollback latches.
 const LATCH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the first connections may wait for the probes of the stored routes' replicas.
+const FIRST_PROBES_TIMEOUT: Duration = Duration::from_secs(2);
+const FIRST_PROBES_POLL: Duration = Duration::from_millis(2);
 
 /// Options for starting a gateway.
 #[derive(Debug, Clone)]
 pub struct GatewayOptions {
     /// The address on which to listen for clients. Port 0 picks a free port.
     pub address: SocketAddr,
-    /// The directory that holds `latches.json`, the record of this gateway's own rollbacks. Created
-    /// if missing.
+    /// The directory for this gateway's routes, baselines and own rollbacks. Created if missing.
     pub state_dir: PathBuf,
+    /// The kernel's boot ID. Stored routes are used only if it is known and has not changed.
+    pub boot_id: String,
     /// Response timeout. A replica fails with 504 if it has not started responding this long after
     /// the last request byte, or reads none of the body for this long. A client that sends none of
     /// its body for this long gets 408, which does not count as a replica error. A revision
@@ -55,6 +60,9 @@ pub struct GatewayOptions {
     pub header_timeout: Duration,
     /// If set, the gateway accepts only TLS. The handshake must end within `header_timeout`.
     pub tls: Option<Arc<rustls::ServerConfig>>,
+    pub health_timing: HealthTiming,
+    /// Cancelled when a shutdown is coming. The gateway's health path then fails.
+    pub leaving: CancellationToken,
 }
 
 impl GatewayOptions {
@@ -70,6 +78,9 @@ impl GatewayOptions {
             connections_max: 10_000,
             header_timeout,
             tls: None,
+            boot_id: String::new(),
+            health_timing: HealthTiming::default(),
+            leaving: CancellationToken::new(),
         }
     }
 }
@@ -97,9 +108,9 @@ pub struct Gateway {
     runtime: tokio::runtime::Handle,
     stop: CancellationToken,
     connections: TaskTracker,
-    /// Tracks only the task that persists rollback latches.
-    latch_writer: TaskTracker,
-    latch_writer_stop: CancellationToken,
+    /// Tracks the tasks that persist rollback latches and routes.
+    writers: TaskTracker,
+    writers_stop: CancellationToken,
     /// Ends the threads that serve connections.
     _exit: DropGuard,
 }
@@ -116,11 +127,12 @@ struct GatewayInner {
 }
 
 impl Gateway {
-    /// Loads the rollback latches, binds the address and starts serving. Responds with 404 until
-    /// routes are set.
+    /// Loads the rollback latches and the stored routes, binds the address and starts serving.
+    /// Responds with 503 while there are no routes.
     pub async fn start(options: GatewayOptions) -> Result<Self, GatewayError> {
         // Blocking is acceptable at startup, because nothing else runs on this gateway yet.
-        let latches = LatchStore::open(&options.state_dir)?;
+        let seed = RandomState::new().build_hasher().finish();
+        let shared = Arc::new(GatewayContext::open(&options, seed)?);
 
         let address = options.address;
         let listen_error = |source| GatewayError::Listen { address, source };
@@ -128,16 +140,11 @@ impl Gateway {
         let address = listener.local_addr().map_err(listen_error)?;
 
         let connections = TaskTracker::new();
-        let seed = RandomState::new().build_hasher().finish();
-        let shared = Arc::new(GatewayContext {
-            rng: AtomicRng::new(seed),
-            latches,
-            changes: watch::Sender::new(0),
-        });
         let proxy = Arc::new(Proxy {
             routing_table: ArcSwap::default(),
             upstream: Arc::new(Upstream::new(options.response_timeout)),
             tunnel_tasks: connections.clone(),
+            leaving: options.leaving.child_token(),
         });
 
         let exit = CancellationToken::new();
@@ -152,27 +159,28 @@ impl Gateway {
             stop: stop.clone(),
             connections: connections.clone(),
         });
-        task::spawn("gateway accept", server.accept(listener, threads));
 
         let (deployments, replicas_in_use) = Default::default();
         let inner = Arc::new(GatewayInner { shared, proxy, deployments, replicas_in_use });
+        let (writers, writers_stop) = (TaskTracker::new(), exit.child_token());
         task::spawn("gateway tick", exit.run_until_cancelled_owned(tick(Arc::clone(&inner))));
-        let latch_writer_stop = CancellationToken::new();
-        let write = write_latches(Arc::clone(&inner.shared), latch_writer_stop.clone());
-        let latch_writer = TaskTracker::new();
-        task::spawn("gateway latches", latch_writer.track_future(write));
+        let latches = write_latches(Arc::clone(&inner.shared), writers_stop.clone());
+        task::spawn("gateway latches", writers.track_future(latches));
+        let routes = write_routes(Arc::clone(&inner.shared), writers_stop.clone());
+        task::spawn("gateway routes", writers.track_future(routes));
+
+        if let Some(routes) = inner.shared.routes.routes() {
+            inner.set_routes(routes);
+        }
+        let first_probes =
+            wait_for_first_probes(Arc::clone(&inner), inner.replicas_in_use.to_vec());
+        task::spawn("gateway accept", async move {
+            first_probes.await;
+            server.accept(listener, threads).await;
+        });
 
         let runtime = tokio::runtime::Handle::current();
-        Ok(Self {
-            inner,
-            address,
-            runtime,
-            stop,
-            connections,
-            latch_writer,
-            latch_writer_stop,
-            _exit,
-        })
+        Ok(Self { inner, address, runtime, stop, connections, writers, writers_stop, _exit })
     }
 
     /// Returns the address on which the gateway listens.
@@ -184,39 +192,7 @@ impl Gateway {
     /// drain.
     pub fn set_routes(&self, routes: Vec<Route>) {
         let _runtime = self.runtime.enter();
-        let inner = &self.inner;
-        let mut deployments = inner.deployments();
-        let routed: BTreeMap<DeploymentKey, Route> = routes
-            .into_iter()
-            .map(|route| ((route.project.clone(), route.deployment.clone()), route))
-            .collect();
-        for key in routed.keys() {
-            deployments.entry(key.clone()).or_insert_with(|| {
-                let (project, name) = key.clone();
-                Arc::new(Deployment::new(project, name, Arc::clone(&inner.shared)))
-            });
-        }
-
-        let mut table = RoutingTable::default();
-        let mut has_added = false;
-        for (key, deployment) in deployments.iter() {
-            let route = routed.get(key);
-            for (revision, replica) in deployment.update(route) {
-                inner.replicas_in_use.add(Arc::clone(&replica));
-                has_added = true;
-                let probing = keep_probing(Arc::clone(deployment), revision, replica);
-                task::spawn("gateway prober", probing);
-            }
-            if let Some(route) = route {
-                table.add(route, deployment);
-            }
-        }
-
-        deployments.retain(|key, deployment| routed.contains_key(key) || !deployment.is_empty());
-        inner.proxy.routing_table.store(Arc::new(table));
-        if inner.replicas_in_use.sweep(Instant::now()) || has_added {
-            inner.shared.notify_changed();
-        }
+        self.inner.set_routes(routes);
     }
 
     /// Returns the sorted addresses of the replicas that are in a route, or that left it less than
@@ -242,8 +218,9 @@ impl Gateway {
     }
 
     /// Shuts down gracefully: stops accepting, waits up to `drain_timeout` for open connections to
-    /// finish, and persists the rollback latches.
+    /// finish, and persists the rollback latches and the routes.
     pub async fn shutdown(&self, drain_timeout: Duration) {
+        self.inner.proxy.leaving.cancel();
         self.stop.cancel();
         self.connections.close();
         if tokio::time::timeout(drain_timeout, self.connections.wait()).await.is_err() {
@@ -254,16 +231,69 @@ impl Gateway {
         }
 
         self.inner.replicas_in_use.stop_probing();
-        self.latch_writer_stop.cancel();
-        self.latch_writer.close();
-        self.latch_writer.wait().await;
+        self.writers_stop.cancel();
+        self.writers.close();
+        self.writers.wait().await;
     }
 }
 
 impl GatewayInner {
+    fn set_routes(&self, routes: Vec<Route>) {
+        let mut deployments = self.deployments();
+        self.shared.routes.set_routes(&routes);
+        let routed: BTreeMap<DeploymentKey, Route> = routes
+            .into_iter()
+            .map(|route| ((route.project.clone(), route.deployment.clone()), route))
+            .collect();
+        for key in routed.keys() {
+            deployments.entry(key.clone()).or_insert_with(|| {
+                let (project, name) = key.clone();
+                Arc::new(Deployment::new(project, name, Arc::clone(&self.shared)))
+            });
+        }
+
+        let mut table = RoutingTable::new();
+        let mut has_added = false;
+        for (key, deployment) in deployments.iter() {
+            let route = routed.get(key);
+            for (revision, replica) in deployment.update(route) {
+                self.replicas_in_use.add(Arc::clone(&replica));
+                has_added = true;
+                let monitor =
+                    ReplicaMonitor { deployment: Arc::clone(deployment), revision, replica };
+                task::spawn("gateway prober", monitor.run());
+            }
+            if let Some(route) = route {
+                table.add(route, deployment);
+            }
+        }
+
+        deployments.retain(|key, deployment| routed.contains_key(key) || !deployment.is_empty());
+        self.proxy.routing_table.store(Arc::new(table));
+        if self.replicas_in_use.sweep(Instant::now()) || has_added {
+            self.shared.notify_changed();
+        }
+    }
+
     fn deployments(&self) -> MutexGuard<'_, BTreeMap<DeploymentKey, Arc<Deployment>>> {
         self.deployments.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Waits for the first probe of each restored replica that was ready before. Connections wait in the
+/// kernel's accept queue meanwhile, instead of getting 503.
+async fn wait_for_first_probes(inner: Arc<GatewayInner>, mut replicas: Vec<Arc<ReplicaState>>) {
+    replicas.retain(|replica| inner.shared.routes.is_warm(&replica.spec));
+    if replicas.is_empty() {
+        return;
+    }
+
+    let deadline = Instant::now() + FIRST_PROBES_TIMEOUT;
+    while Instant::now() < deadline && !replicas.iter().all(|replica| replica.has_been_probed()) {
+        tokio::time::sleep(FIRST_PROBES_POLL).await;
+    }
+    // The last prober may not have published its result yet.
+    inner.deployments().values().for_each(|deployment| deployment.on_readiness_changed());
 }
 
 async fn tick(inner: Arc<GatewayInner>) {
@@ -305,6 +335,28 @@ async fn write_latches(shared: Arc<GatewayContext>, stop: CancellationToken) {
             () = shared.latches.wake_writer.notified() => {}
             () = tokio::time::sleep(LATCH_RETRY_INTERVAL), if has_failed => {}
             () = stop.cancelled() => {}
+        }
+    }
+}
+
+/// Stores the routes whenever they change, and renews them periodically and at shutdown.
+async fn write_routes(shared: Arc<GatewayContext>, stop: CancellationToken) {
+    let mut has_failed = false;
+    loop {
+        let changed = shared.routes.wake_writer.notified();
+        let due = tokio::time::timeout(route_store::RENEWAL_INTERVAL, changed);
+        let is_last = stop.run_until_cancelled(due).await.is_none();
+
+        let writer = Arc::clone(&shared);
+        let written = task::blocking(move || writer.routes.write()).await;
+        let error = written.map_err(io::Error::other).and_then(|result| result).err();
+        if let Some(error) = error.as_ref().filter(|_| !has_failed) {
+            tracing::warn!(%error, "failed to store routes; a restart will need a coordinator");
+        }
+        has_failed = error.is_some();
+
+        if is_last {
+            return;
         }
     }
 }

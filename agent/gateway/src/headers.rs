@@ -1,9 +1,12 @@
 //! HTTP header handling: strips hop-by-hop headers, and adds forwarding headers and request IDs.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
+
+use crate::traffic_split::AtomicRng;
 
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(crate) const REVISION: HeaderName = HeaderName::from_static("x-runyard-revision");
@@ -15,26 +18,31 @@ pub(crate) const KEY_NAME: HeaderName = HeaderName::from_static("x-runyard-key-n
 /// Marks a mirrored request, whose response does not reach the client.
 pub(crate) const SHADOW: HeaderName = HeaderName::from_static("x-runyard-shadow");
 pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+pub(crate) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 /// Maximum length of a client's request ID. A longer one is replaced.
 const REQUEST_ID_MAX: usize = 128;
 /// The web UI's login. Cookies ignore ports, so browsers also send it to a gateway that shares a
 /// coordinator's host name.
 const LOGIN_COOKIE: &[u8] = b"__Host-runyard=";
+pub(crate) const UNSUPPORTED_CODING: &str =
+    "a `Transfer-Encoding` other than `chunked`; use `Content-Encoding` for compression";
 
 /// Where the requests of a connection come from.
 #[derive(Debug)]
 pub(crate) struct ClientOrigin {
     address: HeaderValue,
     is_tls: bool,
+    /// Generates request IDs. Each connection has its own, so that threads do not contend for it.
+    pub(crate) rng: AtomicRng,
 }
 
 impl ClientOrigin {
     pub(crate) fn new(peer: SocketAddr, is_tls: bool) -> Self {
         let address = peer.ip().to_canonical().to_string();
-        Self { address: address.try_into().expect("an IP address is ASCII"), is_tls }
+        let rng = AtomicRng::new(RandomState::new().hash_one(peer));
+        Self { address: address.try_into().expect("an IP address is ASCII"), is_tls, rng }
     }
 
     /// Returns whether a request was made with HTTPS, to the gateway or to a proxy before it.
@@ -59,6 +67,13 @@ pub(crate) fn list_items(headers: &HeaderMap, name: HeaderName) -> impl Iterator
 
 pub(crate) fn has_connection_option(headers: &HeaderMap, option: &str) -> bool {
     list_items(headers, header::CONNECTION).any(|item| item.eq_ignore_ascii_case(option.as_bytes()))
+}
+
+/// Returns whether the body has a transfer coding that the gateway would pass on without its name.
+pub(crate) fn has_unsupported_coding(headers: &HeaderMap) -> bool {
+    list_items(headers, header::TRANSFER_ENCODING).any(|coding| {
+        !["chunked", "identity", ""].iter().any(|it| coding.eq_ignore_ascii_case(it.as_bytes()))
+    })
 }
 
 /// Returns whether the message requests a protocol upgrade that the gateway passes on. An upgrade
@@ -97,13 +112,18 @@ pub(crate) fn normalize_request(request: &mut Parts, keep_upgrade: bool) {
     }
 }
 
-/// Removes the headers that only the gateway sets. WSGI servers read `_` in a name as `-`.
+/// Removes the headers that only the gateway sets, and other spellings of those that an outer proxy
+/// may set too. WSGI servers read `_` in a name as `-`.
 pub(crate) fn strip_reserved(headers: &mut HeaderMap) {
     static RESERVED: [HeaderName; 5] =
         [KEY_NAME, SHADOW, FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_PREFIX];
     let is_reserved = |name: &&HeaderName| {
-        let name = name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
-        RESERVED.iter().any(|reserved| name.clone().eq(reserved.as_str().bytes()))
+        let text = name.as_str();
+        let dashed = text.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
+        text.starts_with('x')
+            && RESERVED.iter().any(|reserved| dashed.clone().eq(reserved.as_str().bytes()))
+            && **name != FORWARDED_HOST
+            && **name != FORWARDED_PREFIX
     };
     while let Some(name) = headers.keys().find(is_reserved).cloned() {
         headers.remove(name);
@@ -140,7 +160,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap, keep_upgrade: bool) {
 }
 
 /// Adds the `X-Forwarded-*` headers, which identify the client and the address that it requested.
-/// `prefix` is the name that was removed from the path.
+/// `prefix` is the name that was removed from the path. An outer proxy's values come first.
 pub(crate) fn add_forwarded(
     headers: &mut HeaderMap,
     origin: &ClientOrigin,
@@ -155,12 +175,25 @@ pub(crate) fn add_forwarded(
 
     let scheme = if is_https { "https" } else { "http" };
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(scheme));
-    if let Some(name) = prefix {
-        set(headers, FORWARDED_PREFIX, ["/", name].concat().into());
-    }
     if let Some(host) = headers.get(header::HOST).cloned() {
-        headers.insert(FORWARDED_HOST, host);
+        headers.entry(FORWARDED_HOST).or_insert(host);
     }
+
+    let outer = text(headers, FORWARDED_PREFIX).filter(|outer| is_plain_path(outer));
+    let outer = outer.unwrap_or_default().trim_end_matches('/');
+    let whole = prefix.map_or_else(|| outer.to_owned(), |name| [outer, "/", name].concat());
+    if whole.is_empty() {
+        headers.remove(FORWARDED_PREFIX);
+    } else {
+        set(headers, FORWARDED_PREFIX, whole.into());
+    }
+}
+
+/// Returns whether a server can put `path` before its links without naming another host.
+fn is_plain_path(path: &str) -> bool {
+    path.starts_with('/')
+        && !path.starts_with("//")
+        && path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-._~@%:".contains(&byte))
 }
 
 fn set(headers: &mut HeaderMap, name: HeaderName, value: Vec<u8>) {

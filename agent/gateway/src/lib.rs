@@ -1,4 +1,4 @@
-//! A reverse proxy for served models, with weighted routing, readiness probes, API keys, overload
+//! A reverse proxy for served models, with weighted routing, health checks, API keys, overload
 //! protection, draining, canary monitoring and local rollback.
 //!
 //! A request for `/DEPLOYMENT/rest` is forwarded as `/rest` to a replica of one of the deployment's
@@ -24,10 +24,14 @@ mod feedback;
 mod gateway;
 mod grpc;
 mod headers;
+mod health;
+mod hold;
 mod keys;
 mod latch;
 mod mirror;
 mod outcome;
+mod preflight;
+mod probe;
 mod proxy;
 mod readiness;
 mod recent_responses;
@@ -39,6 +43,7 @@ mod retry;
 mod revision;
 mod rollback;
 mod route;
+mod route_store;
 mod routing;
 mod server;
 mod slots;
@@ -52,9 +57,12 @@ mod watch;
 mod websocket;
 
 pub use gateway::{Gateway, GatewayError, GatewayOptions};
+pub use health::HealthTiming;
 pub use latch::LatchError;
 pub use outcome::Outcomes;
 pub use revision::LATENCY_BUCKETS_MS;
 pub use route::{
-    RateLimit, ReadinessProbe, Replica, RevisionReport, Route, RouteKey, RouteRevision, WatchSignal,
+    RateLimit, ReadinessProbe, Replica, ReplicaReport, RevisionReport, Route, RouteKey,
+    RouteRevision, WatchSignal,
 };
+pub use route_store::remove_stored_routes;

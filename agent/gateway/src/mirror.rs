@@ -25,7 +25,7 @@ pub(crate) fn copy(
     request: &UpstreamRequest,
     primary: &mut RequestAttempt,
 ) {
-    if request.is_upgrade {
+    if !primary.may_be_mirrored || request.is_upgrade {
         return;
     }
 
@@ -52,9 +52,8 @@ pub(crate) fn copy(
         let _permit = permit;
         let Ok(chunks) = body.await else { return };
         let now = Instant::now();
-        let (tried_replicas, queue_ticket) = (&[], None);
-        let slot = shadow.slots().acquire(tried_replicas, queue_ticket, now);
-        let Ok(replica) = slot else { return shadow.slots().count_rejection(now) };
+        let slot = shadow.slots().acquire_at_once(/* tried */ &[], now);
+        let Some(replica) = slot else { return shadow.slots().count_rejection(now) };
 
         let mut attempt = RequestAttempt::begin(&deployment, shadow, replica, now);
         deployment.watch.start_copy(&mut observation, &attempt.replica.spec, now);

@@ -8,8 +8,10 @@ use arc_swap::ArcSwap;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body_util::{BodyExt as _, Either};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use hyper::upgrade::OnUpgrade;
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::admission::RevisionSelection;
@@ -23,8 +25,10 @@ use crate::response::{self, Refusal};
 use crate::routing::{self, Destination, RoutingTable};
 use crate::tracked_body::TrackedBody;
 use crate::upstream::{Upstream, UpstreamBody, UpstreamRequest};
-use crate::{feedback, redirect, retry, upgrade};
+use crate::{feedback, preflight, redirect, retry, upgrade};
 
+/// Where load balancers check the gateway itself, under any host name.
+const HEALTH_PATH: &str = "/-/health";
 /// Where clients report how good an earlier response was.
 const FEEDBACK_PATH: &str = "/-/feedback";
 const FEEDBACK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,6 +40,8 @@ pub(crate) struct Proxy {
     pub(crate) upstream: Arc<Upstream>,
     /// The tasks that relay upgraded connections, such as WebSockets.
     pub(crate) tunnel_tasks: TaskTracker,
+    /// Cancelled when the gateway shuts down, or is about to.
+    pub(crate) leaving: CancellationToken,
 }
 
 impl Proxy {
@@ -45,6 +51,14 @@ impl Proxy {
         request: Request<Incoming>,
     ) -> Response<ResponseBody> {
         let (mut parts, body) = request.into_parts();
+        if parts.uri.path() == HEALTH_PATH {
+            return self.health();
+        }
+        if !body.is_end_stream() && headers::has_unsupported_coding(&parts.headers) {
+            let error = format!("the request has {}", headers::UNSUPPORTED_CODING);
+            return response::json_error(StatusCode::NOT_IMPLEMENTED, &error);
+        }
+
         let is_grpc = grpc::is_call(&parts);
         let is_upgrade = parts.version == Version::HTTP_11 && headers::is_upgrade(&parts.headers);
         let is_https = origin.is_https(&parts.headers);
@@ -64,6 +78,9 @@ impl Proxy {
 
         let selection = match authorize(&deployment, &mut parts, is_grpc) {
             Ok(selection) => selection,
+            Err(refusal) if refusal.lacks_key() && is_open_preflight(&parts, &body) => {
+                return Box::pin(preflight::answer(&deployment, &parts)).await;
+            }
             Err(refusal) => return refusal.into_response(is_grpc),
         };
         if parts.uri.path() == FEEDBACK_PATH {
@@ -71,8 +88,7 @@ impl Proxy {
         }
 
         let prefix = original_uri.as_ref().map(routing::split_path).map(|(name, _rest)| name);
-        let request_id =
-            headers::request_id(&parts.headers, || deployment.gateway_context.rng.next());
+        let request_id = headers::request_id(&parts.headers, || origin.rng.next());
         headers::add_forwarded(&mut parts.headers, origin, prefix, is_https);
         parts.headers.insert(headers::REQUEST_ID, request_id.clone());
         let grpc = is_grpc.then(|| GrpcCall {
@@ -89,6 +105,19 @@ impl Proxy {
         redirect::rewrite_location(response.headers_mut(), &request.parts, prefix, is_https);
         response.headers_mut().insert(headers::REQUEST_ID, request_id);
         response
+    }
+
+    fn health(&self) -> Response<ResponseBody> {
+        let checked = if self.leaving.is_cancelled() {
+            let error = "the gateway is shutting down".to_owned();
+            Err(Refusal::unavailable(error, "use another gateway, or try again later".into()))
+        } else {
+            self.routing_table.load().check_has_routes()
+        };
+        match checked {
+            Ok(()) => response::ok(&json!({ "status": "ok" })),
+            Err(refusal) => refusal.into_response(/* is_grpc */ false),
+        }
     }
 
     fn to_client_response(
@@ -114,6 +143,11 @@ impl Proxy {
             (body, _) => TrackedBody::new(body, attempt, request).boxed_unsync(),
         })
     }
+}
+
+/// Returns whether a request needs no key. Feedback is not open to pages of other origins.
+fn is_open_preflight(request: &Parts, body: &Incoming) -> bool {
+    preflight::is_preflight(request) && body.is_end_stream() && request.uri.path() != FEEDBACK_PATH
 }
 
 async fn handle_feedback(

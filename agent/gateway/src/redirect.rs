@@ -4,6 +4,7 @@
 //! `X-Forwarded-Prefix` when they build a `Location`. It also sees plain HTTP, and uvicorn trusts
 //! `X-Forwarded-Proto` only from its own host.
 
+use http::Uri;
 use http::header::{self, HeaderMap, HeaderValue};
 use http::request::Parts;
 
@@ -18,13 +19,25 @@ pub(crate) fn rewrite_location(
     is_https: bool,
 ) {
     let Some(location) = response.get_mut(header::LOCATION) else { return };
-    let host = headers::text(&request.headers, header::HOST);
-    let text = std::str::from_utf8(location.as_bytes()).ok();
-    let text =
-        text.and_then(|text| client_location(text, host, request.uri.path(), prefix, is_https));
+    let Ok(text) = std::str::from_utf8(location.as_bytes()) else { return };
+    let prefix = prefix.filter(|_| !has_outer_prefix(text, &request.headers));
+
+    let text = [header::HOST, headers::FORWARDED_HOST].into_iter().find_map(|name| {
+        let host = headers::text(&request.headers, name);
+        client_location(text, host, request.uri.path(), prefix, is_https)
+    });
     if let Some(value) = text.and_then(|text| HeaderValue::try_from(text).ok()) {
         *location = value;
     }
+}
+
+/// Returns whether `location` starts with an outer proxy's prefix and the deployment's name.
+fn has_outer_prefix(location: &str, request: &HeaderMap) -> bool {
+    let whole = headers::text(request, headers::FORWARDED_PREFIX).unwrap_or_default();
+    whole.matches('/').count() > 1
+        && location.parse::<Uri>().is_ok_and(|uri| {
+            uri.path().strip_prefix(whole).is_some_and(|it| it.is_empty() || it.starts_with('/'))
+        })
 }
 
 /// Returns `location` with the client's scheme and the prefix. Returns `None` if it is relative or

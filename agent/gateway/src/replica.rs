@@ -1,14 +1,15 @@
 //! The gateway's state for one replica.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::connection_pool::ConnectionPool;
-use crate::route::Replica;
+use crate::health::{Activity, HealthRecord};
+use crate::route::{Replica, ReplicaReport, to_ms};
 
 #[derive(Debug)]
 pub(crate) struct ReplicaState {
@@ -18,13 +19,30 @@ pub(crate) struct ReplicaState {
     pub(crate) connection_pool: ConnectionPool,
     /// When the replica left the route, and its drain timeout.
     removal: OnceLock<(Instant, Duration)>,
-    /// The replica passed its readiness checks, and no connection to it has failed since.
+    added_at: Instant,
+    /// The replica is in the rotation.
     ready: AtomicBool,
+    /// No request has failed to connect since the replica last passed a check.
+    reachable: AtomicBool,
     was_ever_ready: AtomicBool,
-    /// Wakes the replica's prober when a connection has failed.
+    /// The [`Activity`] that `health` has yet to see.
+    activity: AtomicU8,
+    health: Mutex<HealthRecord>,
+    /// Wakes the replica's prober when a request has failed.
     pub(crate) reprobe: Notify,
     /// Stops the replica's prober.
     pub(crate) stop_probing: CancellationToken,
+}
+
+/// The times after which a replica counts as unhealthy.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct HealthLimits {
+    /// For becoming ready at first.
+    pub(crate) start: Option<Duration>,
+    /// For failing its checks afterwards.
+    pub(crate) failure: Duration,
+    /// For answering a request.
+    pub(crate) response: Duration,
 }
 
 impl ReplicaState {
@@ -34,8 +52,12 @@ impl ReplicaState {
             in_flight: AtomicU32::new(0),
             connection_pool: ConnectionPool::default(),
             removal: OnceLock::new(),
+            added_at: Instant::now(),
             ready: AtomicBool::new(false),
+            reachable: AtomicBool::new(false),
             was_ever_ready: AtomicBool::new(false),
+            activity: AtomicU8::new(0),
+            health: Mutex::default(),
             reprobe: Notify::new(),
             stop_probing: CancellationToken::new(),
         }
@@ -75,18 +97,70 @@ impl ReplicaState {
         self.was_ever_ready.load(Ordering::Acquire)
     }
 
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.reachable.load(Ordering::Acquire)
+    }
+
     pub(crate) fn set_ready(&self) {
         self.was_ever_ready.store(true, Ordering::Release);
+        self.reachable.store(true, Ordering::Release);
         self.ready.store(true, Ordering::Release);
     }
 
-    /// Marks the replica as unready after a connection failure, until it passes another probe.
-    /// Returns whether it was ready before.
-    pub(crate) fn mark_unready(&self) -> bool {
-        let was_ready = self.ready.swap(false, Ordering::AcqRel);
-        if was_ready {
+    /// Takes the replica out of the rotation. Returns whether it was in it.
+    pub(crate) fn mark_failing(&self) -> bool {
+        self.ready.swap(false, Ordering::AcqRel)
+    }
+
+    /// Takes the replica out of the rotation after a connection failure. Returns whether that is
+    /// a change.
+    pub(crate) fn mark_unreachable(&self) -> bool {
+        let has_changed = self.reachable.swap(false, Ordering::AcqRel) | self.mark_failing();
+        if has_changed {
             self.reprobe.notify_one();
         }
-        was_ready
+        has_changed
+    }
+
+    /// Records what a request has done. Only the first of each kind since the last check writes.
+    pub(crate) fn record_activity(&self, activity: Activity) {
+        if Activity(self.activity.load(Ordering::Relaxed)).contains(activity) {
+            return;
+        }
+
+        self.activity.fetch_or(activity.0, Ordering::Relaxed);
+        if activity == Activity::ERROR {
+            self.reprobe.notify_one();
+        }
+    }
+
+    /// Returns the health record, after adding the latest activity to it.
+    pub(crate) fn health(&self, now: Instant) -> MutexGuard<'_, HealthRecord> {
+        let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+        // In this order, a request that is just ending shows in at least one of the two.
+        let has_requests = self.requests_in_flight() > 0;
+        health.observe(Activity(self.activity.swap(0, Ordering::Relaxed)), has_requests, now);
+        health
+    }
+
+    /// Returns whether a probe has passed or failed.
+    pub(crate) fn has_been_probed(&self) -> bool {
+        self.was_ever_ready() || !self.health(Instant::now()).problem.is_empty()
+    }
+
+    pub(crate) fn report(&self, limits: HealthLimits, now: Instant) -> ReplicaReport {
+        let health = self.health(now);
+        let busy = health.is_busy(limits.failure, limits.response, now);
+        let missed_start =
+            limits.start.filter(|limit| !self.was_ever_ready() && now - self.added_at >= *limit);
+
+        let problem = if health.problem.is_empty() { "no response yet" } else { &health.problem };
+        let unhealthy = match missed_start {
+            Some(limit) => format!("not ready within {}: {problem}", to_ms(limit)),
+            None if !busy && health.has_failed_for(limits.failure, now) => problem.to_owned(),
+            None => String::new(),
+        };
+        let (task, attempt) = (self.spec.task.clone(), self.spec.attempt);
+        ReplicaReport { task, attempt, ready: self.is_ready(), unhealthy, busy }
     }
 }

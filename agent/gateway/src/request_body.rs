@@ -90,15 +90,15 @@ impl ReplayableBody {
         receiver
     }
 
-    /// Idle timeout: completes when one side has made no progress for `timeout`, and returns that
-    /// side.
-    pub(crate) async fn idle_timeout(&self, timeout: Duration) -> AwaitedParty {
-        let mut remaining = timeout;
+    /// Idle timeout: completes when one side has made no progress for `timeout` since `start`, and
+    /// returns that side.
+    pub(crate) async fn idle_timeout(&self, start: Instant, timeout: Duration) -> AwaitedParty {
+        let mut deadline = start + timeout;
         loop {
-            tokio::time::sleep(remaining).await;
+            tokio::time::sleep_until(deadline.into()).await;
             let Some(state) = self.lock() else { return AwaitedParty::Replica };
-            remaining = timeout.saturating_sub(state.last_progress.elapsed());
-            if remaining.is_zero() {
+            deadline = state.last_progress + timeout;
+            if deadline <= Instant::now() {
                 return state.awaited;
             }
         }
@@ -129,7 +129,7 @@ impl ReplayableBody {
     }
 }
 
-type NextFrame = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
+pub(crate) type NextFrame = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 impl ReplayState {
     fn wait_for(&mut self, awaited: AwaitedParty) {

@@ -55,6 +55,10 @@ impl Refusal {
         Self { reason: Some(reason), ..refusal.retry_after(Duration::from_secs(1)) }
     }
 
+    pub(crate) fn lacks_key(&self) -> bool {
+        self.status == StatusCode::UNAUTHORIZED
+    }
+
     pub(crate) fn retry_after(self, wait: Duration) -> Self {
         Self { retry_after: Some(wait), ..self }
     }

@@ -57,7 +57,7 @@ pub(crate) async fn send(
             Ok(response) => request.failure(response),
             Err(error) => Some(error.ending()),
         };
-        retry_revision = may_retry(request, &result)
+        retry_revision = may_retry(request, &attempt.revision, &result)
             .then(|| failures.next_revision(&attempt, selection))
             .flatten();
         if retry_revision.is_some() {
@@ -86,15 +86,15 @@ pub(crate) async fn send(
 }
 
 /// Returns whether an attempt failed in a way that allows another.
-fn may_retry(request: &UpstreamRequest, result: &SendResult) -> bool {
+fn may_retry(request: &UpstreamRequest, revision: &Revision, result: &SendResult) -> bool {
     let is_unavailable = |response: &Response<UpstreamBody>| {
         matches!(response.status(), StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE)
             || request.grpc.is_some() && grpc::is_unavailable(response.headers())
     };
     let is_safe = match result {
-        Ok(response) => is_unavailable(response) && request.is_idempotent(),
+        Ok(response) => is_unavailable(response) && request.is_repeatable(revision),
         Err(SendError::Unreachable(_)) => true,
-        Err(_) => request.is_idempotent(),
+        Err(_) => request.is_repeatable(revision),
     };
     is_safe && request.body.can_replay_body()
 }
@@ -121,7 +121,7 @@ impl FailedAttempts {
 
         let failed_revision = &failed.revision;
         // An autoscaled revision holds the request, and the same replica may come back.
-        if failed.replica.is_ready() || !failed_revision.queues_while_starting() {
+        if failed.replica.is_reachable() || !failed_revision.queues_while_starting() {
             self.replicas.push(Arc::clone(&failed.replica));
         }
 

@@ -8,7 +8,7 @@ use arc_swap::{ArcSwap, Guard};
 use tokio::sync::Semaphore;
 
 use crate::replica::ReplicaState;
-use crate::route::{RouteRevision, to_ms};
+use crate::route::{RouteRevision, to_duration, to_ms};
 use crate::slots::ReplicaSlots;
 
 /// Upper bounds of the latency histogram buckets, in milliseconds. An additional last bucket is
@@ -114,6 +114,11 @@ impl Revision {
             .filter(|timeout| !timeout.is_zero())
     }
 
+    /// Returns how long a replica may take to start its response.
+    pub(crate) fn response_timeout(&self, default: Duration) -> Duration {
+        self.spec().traffic.timeout.map_or(default, to_duration)
+    }
+
     /// Updates the readiness state after a change of the replicas.
     pub(crate) fn refresh_readiness(&self, now: Instant) {
         let spec = self.spec();
@@ -208,7 +213,7 @@ impl Revision {
 
     /// Returns whether the revision can take a request that has failed on the replicas in `tried`.
     pub(crate) fn can_retry(&self, tried: &[Arc<ReplicaState>]) -> bool {
-        self.queues_while_starting() && self.ready_replicas() == 0
+        self.queues_while_starting() && !self.slots().has_reachable_replica()
             || self.slots().replicas().iter().any(|replica| replica.is_untried_and_was_ready(tried))
     }
 }

@@ -1,15 +1,18 @@
 //! The types exchanged between the daemon and the gateway: routes and reports.
+//!
+//! Routes are stored as JSON, and the next release reads them, so a new field needs a serde default.
 
 use std::time::Duration;
 
 use runyard_types::{
     DeploymentName, Digest, DurationMs, ProjectName, TaskKey, TrafficSettings, WatchSettings,
 };
+use serde::{Deserialize, Serialize};
 
 use crate::outcome::Outcomes;
 
 /// The routing configuration of one deployment: all revisions that have or may get traffic.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     pub project: ProjectName,
     pub deployment: DeploymentName,
@@ -29,10 +32,16 @@ pub struct Route {
     pub hosts: Vec<String>,
     /// The number of gateways, which share the false-alarm rate of automatic rollbacks.
     pub gateway_count: u32,
+    /// The plain name is not this deployment's, so a request must name its project too.
+    pub needs_project: bool,
+    /// It gets the gRPC calls that name no deployment.
+    pub is_grpc_default: bool,
+    /// The deployments whose requests `hosts` does not capture.
+    pub reserved_names: Vec<String>,
 }
 
 /// An API key of a deployment.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteKey {
     pub name: String,
     /// The digest of the key's text.
@@ -41,14 +50,14 @@ pub struct RouteKey {
 }
 
 /// The requests that a key may make per period at each gateway.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RateLimit {
     pub requests: u32,
     pub period: DurationMs,
 }
 
 /// A revision of a deployment.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteRevision {
     pub number: u32,
     /// The revision's share of requests in thousandths, once it is ready.
@@ -67,6 +76,12 @@ pub struct RouteRevision {
     pub grpc: bool,
     /// Replicas come and go. Requests wait while none is ready.
     pub autoscaled: bool,
+    /// The requests that one replica should have, or 0 unless the revision is autoscaled.
+    pub target_concurrency: u32,
+    /// The most replicas that the autoscaler runs.
+    pub replicas_max: u32,
+    /// A replica waits for resources, so more may not come.
+    pub lacks_capacity: bool,
     /// The revision is past its start, so one ready replica is enough.
     pub is_past_startup: bool,
     /// The rollout has not finished. A request may select the revision with `x-runyard-revision`.
@@ -83,7 +98,7 @@ pub struct RouteRevision {
 }
 
 /// A serving process of a revision.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Replica {
     pub task: TaskKey,
     /// `host:port`.
@@ -93,7 +108,7 @@ pub struct Replica {
 }
 
 /// The checks that a revision must pass before it gets traffic.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadinessProbe {
     /// The path polled with GET until it returns 2xx. If empty, `/` is polled and any status below
     /// 500 passes.
@@ -172,6 +187,21 @@ pub struct RevisionReport {
     pub watch_epoch: u32,
     /// The evidence of each watched quantity, such as latency or feedback.
     pub signals: Vec<WatchSignal>,
+    /// One entry for each routed replica.
+    pub replicas: Vec<ReplicaReport>,
+}
+
+/// A gateway's view of one replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplicaReport {
+    pub task: TaskKey,
+    pub attempt: u32,
+    /// It is in the rotation.
+    pub ready: bool,
+    /// Why it should be restarted. Normally empty.
+    pub unhealthy: String,
+    /// A restart would interrupt useful work.
+    pub busy: bool,
 }
 
 /// The state of one watched quantity.

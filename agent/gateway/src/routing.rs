@@ -1,5 +1,6 @@
 //! Finds the deployment of a request: by host name, by header, or by the start of the path.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,12 +13,24 @@ use crate::headers;
 use crate::response::Refusal;
 use crate::route::Route;
 
-/// The routed deployments. A list has several if projects use the same name.
+/// The routed deployments. A list has several if projects use the same name. The default is the
+/// table of a gateway that has yet to get routes.
 #[derive(Debug, Default)]
 pub(crate) struct RoutingTable {
-    by_name: BTreeMap<DeploymentName, Vec<Arc<Deployment>>>,
-    by_host: BTreeMap<String, Vec<Arc<Deployment>>>,
-    grpc: Vec<Arc<Deployment>>,
+    has_routes: bool,
+    by_name: BTreeMap<DeploymentName, Vec<Arc<RoutingEntry>>>,
+    by_host: BTreeMap<String, Vec<Arc<RoutingEntry>>>,
+    grpc: Vec<Arc<RoutingEntry>>,
+}
+
+/// A deployment, with the fields of its [`Route`] that decide which requests it gets.
+#[derive(Debug)]
+struct RoutingEntry {
+    deployment: Arc<Deployment>,
+    needs_project: bool,
+    is_grpc: bool,
+    is_grpc_default: bool,
+    reserved_names: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -31,26 +44,48 @@ pub(crate) enum Destination {
 }
 
 impl RoutingTable {
+    pub(crate) fn new() -> Self {
+        Self { has_routes: true, ..Self::default() }
+    }
+
     pub(crate) fn add(&mut self, route: &Route, deployment: &Arc<Deployment>) {
-        self.by_name.entry(route.deployment.clone()).or_default().push(Arc::clone(deployment));
+        let entry = Arc::new(RoutingEntry {
+            deployment: Arc::clone(deployment),
+            needs_project: route.needs_project,
+            is_grpc: route.revisions.iter().any(|revision| revision.grpc),
+            is_grpc_default: route.is_grpc_default,
+            reserved_names: route.reserved_names.clone(),
+        });
+
+        self.by_name.entry(route.deployment.clone()).or_default().push(Arc::clone(&entry));
         for host in &route.hosts {
-            let on_host = self.by_host.entry(host_name(host)).or_default();
-            on_host.push(Arc::clone(deployment));
+            let on_host = self.by_host.entry(host_name(host).into_owned()).or_default();
+            on_host.push(Arc::clone(&entry));
             on_host.dedup_by(|a, b| Arc::ptr_eq(a, b));
         }
-        if route.revisions.iter().any(|revision| revision.grpc) {
-            self.grpc.push(Arc::clone(deployment));
+        if entry.is_grpc {
+            self.grpc.push(entry);
         }
+    }
+
+    pub(crate) fn check_has_routes(&self) -> Result<(), Refusal> {
+        if self.has_routes {
+            return Ok(());
+        }
+        let reason = "it has not reached a coordinator since its start; try again later";
+        Err(Refusal::unavailable("the gateway has no routes yet".into(), reason.into()))
     }
 
     /// Finds the destination of a request. An error does not reveal the names of other
     /// deployments; `runyard deploy ls` lists those.
     pub(crate) fn find(&self, request: &Parts, is_grpc: bool) -> Result<Destination, Refusal> {
+        self.check_has_routes()?;
         if !self.by_host.is_empty()
             && let Some(host) = headers::text(&request.headers, header::HOST)
-            && let Some(candidates) = self.by_host.get(&host_name(host))
+            && let Some(owners) = self.by_host.get(&*host_name(host))
+            && !owners.iter().any(|owner| self.is_reserved(owner, request, is_grpc))
         {
-            return select_by_project(candidates, host, project_header(request))
+            return select_by_project(owners.iter(), host, project_header(request))
                 .map(Destination::Unprefixed);
         }
 
@@ -61,7 +96,7 @@ impl RoutingTable {
 
         // A stock gRPC client sends `/Service/Method`, and cannot add a prefix.
         if is_grpc && request.uri.path().matches('/').count() == 2 {
-            return self.find_sole_grpc(request).map(Destination::Unprefixed);
+            return self.find_unnamed_grpc(request).map(Destination::Unprefixed);
         }
 
         let (name, _) = split_path(&request.uri);
@@ -74,25 +109,46 @@ impl RoutingTable {
         }
     }
 
+    /// Returns whether a request to the host name of `owner` is meant for an older deployment.
+    fn is_reserved(&self, owner: &RoutingEntry, request: &Parts, is_grpc: bool) -> bool {
+        let is_reserved = |name: &str| owner.reserved_names.iter().any(|it| it == name);
+        let in_header = headers::text(&request.headers, headers::DEPLOYMENT);
+        let name = in_header.unwrap_or_else(|| split_path(&request.uri).0);
+
+        let mut grpc_default = self.grpc.iter().filter(|entry| entry.is_grpc_default);
+        is_reserved(split_name(name).0)
+            || is_grpc
+                && !owner.is_grpc
+                && in_header.is_none()
+                && grpc_default.any(|entry| is_reserved(entry.deployment.name.as_str()))
+    }
+
     fn find_by_name(&self, name: &str, request: &Parts) -> Result<Arc<Deployment>, Refusal> {
         let (name, project) = split_name(name);
         let project = project.or_else(|| project_header(request));
         let error = match (self.by_name.get(name), name) {
-            (Some(candidates), _) => return select_by_project(candidates, name, project),
+            (Some(entries), _) => {
+                let candidates = entries.iter().filter(|it| project.is_some() || !it.needs_project);
+                return select_by_project(candidates, name, project);
+            }
             (None, "") => "the path must start with a deployment name: /DEPLOYMENT/...".to_owned(),
             (None, _) => format!("no deployment `{name}` is served here"),
         };
         Err(Refusal::new(StatusCode::NOT_FOUND, error))
     }
 
-    fn find_sole_grpc(&self, request: &Parts) -> Result<Arc<Deployment>, Refusal> {
+    fn find_unnamed_grpc(&self, request: &Parts) -> Result<Arc<Deployment>, Refusal> {
         let project = project_header(request);
         let mut candidates = self
             .grpc
             .iter()
-            .filter(|deployment| project.is_none_or(|name| deployment.project.as_str() == name));
+            .filter(|entry| project.is_none_or(|name| entry.deployment.project.as_str() == name));
+        if let Some(default) = candidates.clone().find(|entry| entry.is_grpc_default) {
+            return Ok(Arc::clone(&default.deployment));
+        }
+
         let error = match (candidates.next(), candidates.next()) {
-            (Some(deployment), None) => return Ok(Arc::clone(deployment)),
+            (Some(only), None) => return Ok(Arc::clone(&only.deployment)),
             (None, _) => "no deployment with `protocol: grpc` is served here",
             (Some(_), Some(_)) => {
                 "several gRPC deployments are served here; select one with the metadata \
@@ -128,39 +184,46 @@ fn project_header(request: &Parts) -> Option<&str> {
 }
 
 /// Selects one of the deployments that answer to `name`.
-fn select_by_project(
-    candidates: &[Arc<Deployment>],
+fn select_by_project<'a>(
+    candidates: impl Iterator<Item = &'a Arc<RoutingEntry>> + Clone,
     name: &str,
     project: Option<&str>,
 ) -> Result<Arc<Deployment>, Refusal> {
-    match (candidates, project) {
-        ([deployment], None) => Ok(Arc::clone(deployment)),
-        (candidates, None) => {
-            let projects: Vec<&str> =
-                candidates.iter().map(|deployment| deployment.project.as_str()).collect();
+    let matching = candidates
+        .map(|entry| &entry.deployment)
+        .filter(|deployment| project.is_none_or(|name| deployment.project.as_str() == name));
+
+    let mut rest = matching.clone();
+    let error = match (rest.next(), rest.next(), project) {
+        (Some(only), None, _) => return Ok(Arc::clone(only)),
+        (Some(_), Some(_), _) => {
+            let projects: Vec<&str> = matching.map(|it| it.project.as_str()).collect();
             let error = format!(
                 "several projects have a deployment `{name}`; select one with the header \
                  x-runyard-project: {}",
                 projects.join(" or ")
             );
-            Err(Refusal::new(StatusCode::MULTIPLE_CHOICES, error))
+            return Err(Refusal::new(StatusCode::MULTIPLE_CHOICES, error));
         }
-        (candidates, Some(project)) => candidates
-            .iter()
-            .find(|deployment| deployment.project.as_str() == project)
-            .cloned()
-            .ok_or_else(|| {
-                let error =
-                    format!("project `{project}` has no deployment `{name}` on this gateway");
-                Refusal::new(StatusCode::NOT_FOUND, error)
-            }),
-    }
+        (None, _, Some(project)) => {
+            format!("project `{project}` has no deployment `{name}` on this gateway")
+        }
+        (None, _, None) => format!(
+            "no deployment has the plain name `{name}`; write `{name}@PROJECT`, or add the header \
+             x-runyard-project"
+        ),
+    };
+    Err(Refusal::new(StatusCode::NOT_FOUND, error))
 }
 
 /// Returns a `Host` in lower case, without its port and final dot.
-fn host_name(host: &str) -> String {
-    let name = host.split_once(':').map_or(host, |(name, _port)| name);
-    name.trim_end_matches('.').to_ascii_lowercase()
+fn host_name(host: &str) -> Cow<'_, str> {
+    let name = host.split_once(':').map_or(host, |(name, _port)| name).trim_end_matches('.');
+    if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        name.to_ascii_lowercase().into()
+    } else {
+        name.into()
+    }
 }
 
 /// Splits a path into the deployment name and the rest: `/digits/predict?x=1` → `digits`,

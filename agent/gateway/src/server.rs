@@ -138,7 +138,9 @@ impl GatewayServer {
         // Every poll locks the token, so each connection has its own.
         let stop = self.stop.child_token();
         // Cancel-safe: the connection is polled again below, and the other branches hold no data.
+        // Biased, because a random order costs time on every poll.
         tokio::select! {
+            biased;
             result = connection.as_mut() => return result,
             () = first_request_timeout => return Ok(()),
             () = stop.cancelled() => {}

@@ -11,6 +11,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use crate::concurrency::ConcurrencyMeter;
+use crate::hold::{ReplicaCounts, ScaleUpHold};
 use crate::outcome::{Outcomes, RequestEnding};
 use crate::replica::ReplicaState;
 use crate::route::RouteRevision;
@@ -23,7 +24,7 @@ const MAX_QUEUE_DEFAULT: u32 = 1_024;
 pub(crate) enum SlotShortage {
     /// All replicas are at their limit, or earlier requests are waiting.
     Busy,
-    /// No replica is ready, but the revision is autoscaled, so one will start.
+    /// No replica is reachable, but the revision is autoscaled, so one will start.
     Starting,
     /// The revision cannot serve the request, however long it waits.
     Unavailable,
@@ -34,12 +35,19 @@ pub(crate) enum SlotShortage {
 pub(crate) struct QueueTicket(u64);
 
 #[derive(Debug)]
+struct QueuedRequest {
+    waker: Waker,
+    since: Instant,
+}
+
+#[derive(Debug)]
 pub(crate) struct ReplicaSlots {
     replicas: Vec<Arc<ReplicaState>>,
     max_concurrency: u32,
     max_queue: u32,
     is_autoscaled: bool,
-    queue: BTreeMap<QueueTicket, Waker>,
+    hold: ScaleUpHold,
+    queue: BTreeMap<QueueTicket, QueuedRequest>,
     last_ticket: QueueTicket,
     /// The first rejection since a response last completed or the revision was idle.
     stalled_since: Option<Instant>,
@@ -57,6 +65,7 @@ impl ReplicaSlots {
             max_concurrency: MAX_CONCURRENCY_DEFAULT,
             max_queue: MAX_QUEUE_DEFAULT,
             is_autoscaled: false,
+            hold: ScaleUpHold::default(),
             queue: BTreeMap::new(),
             last_ticket: QueueTicket::default(),
             stalled_since: None,
@@ -72,6 +81,10 @@ impl ReplicaSlots {
         &self.replicas
     }
 
+    pub(crate) fn has_reachable_replica(&self) -> bool {
+        self.replicas.iter().any(|replica| replica.is_reachable())
+    }
+
     /// Applies a route, or the revision's removal from it. Returns the newly added replicas.
     pub(crate) fn update(
         &mut self,
@@ -84,9 +97,10 @@ impl ReplicaSlots {
         }
 
         self.is_autoscaled = spec.is_some_and(|spec| spec.autoscaled);
-        if let Some(RouteRevision { traffic, .. }) = spec {
-            self.max_concurrency = traffic.max_concurrency.unwrap_or(MAX_CONCURRENCY_DEFAULT);
-            self.max_queue = traffic.max_queue.unwrap_or(MAX_QUEUE_DEFAULT);
+        if let Some(spec) = spec {
+            self.max_concurrency = spec.traffic.max_concurrency.unwrap_or(MAX_CONCURRENCY_DEFAULT);
+            self.max_queue = spec.traffic.max_queue.unwrap_or(MAX_QUEUE_DEFAULT);
+            self.hold.update(spec, Instant::now());
         }
 
         let added: Vec<_> = routed
@@ -106,32 +120,84 @@ impl ReplicaSlots {
         ticket: Option<QueueTicket>,
         now: Instant,
     ) -> Result<Arc<ReplicaState>, SlotShortage> {
-        let replica = match self.pick(tried) {
-            // A retry that waits for another replica would block the queue behind it, so it may
-            // take one that it has tried.
-            Err(SlotShortage::Busy) if !tried.is_empty() => self.pick(&[]),
+        // A retry has waited already.
+        let target = self.hold.target().filter(|it| *it < self.max_concurrency && tried.is_empty());
+        let replica = match self.pick(tried, target.unwrap_or(self.max_concurrency)) {
+            Err(SlotShortage::Busy) if target.is_some() => self.pick_above_target(now),
+            Err(SlotShortage::Starting) => {
+                self.hold.on_no_replica(now);
+                Err(SlotShortage::Starting)
+            }
             picked => picked,
         }?;
         if self.queue.keys().next().copied() != ticket {
             return Err(SlotShortage::Busy);
         }
 
-        let replica = Arc::clone(replica);
-        replica.in_flight.fetch_add(1, Ordering::Relaxed);
-        self.in_flight += 1;
-        self.requests += 1;
         if let Some(ticket) = ticket {
             self.queue.remove(&ticket);
         }
-        self.on_load_changed(now);
+        self.occupy(&replica, now);
         Ok(replica)
     }
 
-    /// Picks the less loaded of the next two replicas with a free slot. Always picking the least
-    /// loaded would send nearly everything to a replica that fails quickly. Replicas whose last
-    /// connection failed are a last resort.
-    fn pick(&self, tried: &[Arc<ReplicaState>]) -> Result<&Arc<ReplicaState>, SlotShortage> {
-        if self.is_autoscaled && !self.replicas.iter().any(|replica| replica.is_ready()) {
+    /// Takes any free slot, whatever the target and the queue, for a request that cannot wait.
+    pub(crate) fn acquire_at_once(
+        &mut self,
+        tried: &[Arc<ReplicaState>],
+        now: Instant,
+    ) -> Option<Arc<ReplicaState>> {
+        let replica = self.pick(tried, self.max_concurrency).ok()?;
+        self.occupy(&replica, now);
+        Some(replica)
+    }
+
+    fn occupy(&mut self, replica: &ReplicaState, now: Instant) {
+        replica.in_flight.fetch_add(1, Ordering::Relaxed);
+        self.in_flight += 1;
+        self.requests += 1;
+        self.on_load_changed(now);
+    }
+
+    /// Picks a replica when all have reached the target, unless the request is held for a new one.
+    fn pick_above_target(&mut self, now: Instant) -> Result<Arc<ReplicaState>, SlotShortage> {
+        let free = self.pick(&[], self.max_concurrency);
+        let started = self.replicas.iter().filter(|replica| replica.was_ever_ready()).count();
+        let counts = ReplicaCounts { routed: self.replicas.len(), started };
+        let queued_at = self.queue.values().next().map(|first| first.since);
+        let limit = self.hold.limit(counts, queued_at, now);
+        let Some(limit) = limit.filter(|limit| *limit < self.max_concurrency && free.is_ok())
+        else {
+            return free;
+        };
+
+        self.pick(&[], limit).inspect_err(|_| self.hold.held_at = Some(now))
+    }
+
+    /// Picks a replica with fewer than `limit` requests.
+    fn pick(
+        &self,
+        tried: &[Arc<ReplicaState>],
+        limit: u32,
+    ) -> Result<Arc<ReplicaState>, SlotShortage> {
+        match self.pick_untried(tried, limit) {
+            // A retry that waits for another replica would block the queue behind it, so it may
+            // take one that it has tried.
+            Err(SlotShortage::Busy) if !tried.is_empty() => self.pick_untried(&[], limit),
+            picked => picked,
+        }
+        .cloned()
+    }
+
+    /// Picks the less loaded of the next two replicas below `limit`. Always picking the least loaded
+    /// would send nearly everything to a replica that fails quickly. Replicas that have left the
+    /// rotation are a last resort.
+    fn pick_untried(
+        &self,
+        tried: &[Arc<ReplicaState>],
+        limit: u32,
+    ) -> Result<&Arc<ReplicaState>, SlotShortage> {
+        if self.is_autoscaled && !self.has_reachable_replica() {
             return Err(SlotShortage::Starting);
         }
 
@@ -146,7 +212,7 @@ impl ReplicaSlots {
         let is_any_ready = untried.clone().any(|replica| replica.is_ready());
         untried
             .filter(|replica| replica.is_ready() || !is_any_ready)
-            .filter(|replica| replica.requests_in_flight() < self.max_concurrency)
+            .filter(|replica| replica.requests_in_flight() < limit)
             .take(2)
             .min_by_key(|replica| replica.requests_in_flight())
             .ok_or(SlotShortage::Busy)
@@ -178,13 +244,14 @@ impl ReplicaSlots {
         }
 
         self.last_ticket.0 += 1;
-        self.queue.insert(self.last_ticket, Waker::noop().clone());
+        self.queue
+            .insert(self.last_ticket, QueuedRequest { waker: Waker::noop().clone(), since: now });
         self.on_load_changed(now);
         Some(self.last_ticket)
     }
 
     pub(crate) fn set_waker(&mut self, ticket: QueueTicket, waker: &Waker) {
-        self.queue.entry(ticket).and_modify(|stored| stored.clone_from(waker));
+        self.queue.entry(ticket).and_modify(|queued| queued.waker.clone_from(waker));
     }
 
     pub(crate) fn dequeue(&mut self, ticket: QueueTicket, now: Instant) {
@@ -195,7 +262,18 @@ impl ReplicaSlots {
 
     /// Makes all waiting requests check the replicas and the traffic split again.
     pub(crate) fn wake_all(&self) {
-        self.queue.values().for_each(Waker::wake_by_ref);
+        self.queue.values().for_each(|queued| queued.waker.wake_by_ref());
+    }
+
+    /// Advances the meter, and lets the first request check whether it is still held.
+    pub(crate) fn tick(&mut self, now: Instant) {
+        self.concurrency_meter.tick(now);
+        self.wake_first();
+    }
+
+    /// Returns when a request was last held for a new replica.
+    pub(crate) fn held_at(&self) -> Option<Instant> {
+        self.hold.held_at
     }
 
     pub(crate) fn queue_len(&self) -> u32 {
@@ -221,8 +299,12 @@ impl ReplicaSlots {
         if concurrency == 0 {
             self.stalled_since = None;
         }
-        if let Some(first) = self.queue.values().next() {
-            first.wake_by_ref();
+        self.wake_first();
+    }
+
+    fn wake_first(&self) {
+        if let Some((_, first)) = self.queue.first_key_value() {
+            first.waker.wake_by_ref();
         }
     }
 }

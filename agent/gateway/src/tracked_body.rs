@@ -17,7 +17,7 @@ use crate::body::BoxError;
 use crate::exchange::RequestAttempt;
 use crate::grpc::{self, GrpcCall};
 use crate::outcome::RequestEnding;
-use crate::request_body::ReplayableBody;
+use crate::request_body::{NextFrame, ReplayableBody};
 use crate::route::to_duration;
 use crate::upstream::{UpstreamBody, UpstreamRequest};
 
@@ -37,6 +37,8 @@ pub(crate) struct TrackedBody {
     has_data: bool,
     /// Since when the replica is awaited, after the first data.
     paused_since: Option<Instant>,
+    /// The error that the next poll returns.
+    pending_error: Option<BoxError>,
 }
 
 impl TrackedBody {
@@ -55,6 +57,7 @@ impl TrackedBody {
             idle_timer: None,
             has_data: false,
             paused_since: None,
+            pending_error: None,
         };
 
         if is_empty {
@@ -65,16 +68,17 @@ impl TrackedBody {
 
     fn finish(&mut self) {
         let Some((body, attempt)) = self.source.take() else { return };
+        let now = Instant::now();
         // Before the attempt frees its slot on the replica, so that the next request finds the
         // connection.
         if let Either::Left(http1_exchange) = body {
-            http1_exchange.recycle(&attempt.replica.connection_pool);
+            http1_exchange.recycle(&attempt.replica.connection_pool, now);
         }
-        attempt.finish_response();
+        attempt.finish_response(now);
     }
 
     /// Ends the body early. A gRPC client gets a status, and any other a broken stream.
-    fn abort(&mut self, status: StatusCode, problem: &str) -> Result<Frame<Bytes>, BoxError> {
+    fn abort(&mut self, status: StatusCode, problem: &str, context: &Context<'_>) -> NextFrame {
         if let Some((_, attempt)) = self.source.take() {
             attempt.finish(match status {
                 _ if self.request.has_client_failed() => RequestEnding::Cancelled,
@@ -84,10 +88,14 @@ impl TrackedBody {
         }
 
         let message = format!("the replica's response broke off: {problem}");
-        match self.grpc {
-            Some(_) => Ok(Frame::trailers(grpc::error_trailers(status, &message))),
-            None => Err(message.into()),
+        if self.grpc.is_some() {
+            return Poll::Ready(Some(Ok(Frame::trailers(grpc::error_trailers(status, &message)))));
         }
+
+        // An error makes the server discard its buffer, so it gets a turn to send that first.
+        self.pending_error = Some(message.into());
+        context.waker().wake_by_ref();
+        Poll::Pending
     }
 
     fn poll_idle_timeout(&mut self, context: &mut Context<'_>) -> Poll<()> {
@@ -103,7 +111,7 @@ impl Drop for TrackedBody {
     fn drop(&mut self) {
         let Some((_, attempt)) = self.source.take() else { return };
         if attempt.has_final_event() {
-            return attempt.finish_response();
+            return attempt.finish_response(Instant::now());
         }
 
         let is_flowing =
@@ -120,18 +128,15 @@ impl Body for TrackedBody {
     type Data = Bytes;
     type Error = BoxError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> NextFrame {
         let this = self.get_mut();
-        let Some((body, attempt)) = &mut this.source else { return Poll::Ready(None) };
+        let Some((body, attempt)) = &mut this.source else {
+            return Poll::Ready(this.pending_error.take().map(Err));
+        };
         let frame = match Pin::new(&mut *body).poll_frame(context).map(Option::transpose) {
             Poll::Ready(Ok(frame)) => frame,
             Poll::Ready(Err(error)) => {
-                return Poll::Ready(Some(
-                    this.abort(StatusCode::BAD_GATEWAY, &error_chain(&*error)),
-                ));
+                return this.abort(StatusCode::BAD_GATEWAY, &error_chain(&*error), context);
             }
             Poll::Pending => {
                 if this.has_data {
@@ -139,15 +144,19 @@ impl Body for TrackedBody {
                 }
                 ready!(this.poll_idle_timeout(context));
                 let problem = "no data within `stream-timeout`";
-                return Poll::Ready(Some(this.abort(StatusCode::GATEWAY_TIMEOUT, problem)));
+                return this.abort(StatusCode::GATEWAY_TIMEOUT, problem, context);
             }
         };
 
-        (this.idle_timer, this.paused_since) = (None, None);
+        this.idle_timer = None;
+        let has_resumed = this.paused_since.take().is_some();
         let data = frame.as_ref().and_then(Frame::data_ref);
         if let Some(data) = data.filter(|data| !data.is_empty()) {
             this.has_data = true;
             attempt.record_data(data);
+            if has_resumed {
+                attempt.record_progress();
+            }
         }
 
         let trailers = frame.as_ref().and_then(Frame::trailers_ref);
@@ -163,7 +172,7 @@ impl Body for TrackedBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.source.is_none()
+        self.source.is_none() && self.pending_error.is_none()
     }
 
     fn size_hint(&self) -> SizeHint {

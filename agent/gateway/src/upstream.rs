@@ -1,7 +1,7 @@
 //! Sends a request to one replica: gRPC over HTTP/2, and everything else over HTTP/1.1.
 //!
 //! The HTTP/1.1 client is the gateway's own. It works in the request's task, where hyper's needs a
-//! second task and channels, and it can tell whether a closed connection had taken the request.
+//! second task and channels.
 //!
 //! An *attempt* here is one try of a request. Its *observation* is what it adds to the statistics
 //! that decide a rollback.
@@ -25,10 +25,9 @@ use crate::exchange::RequestAttempt;
 use crate::grpc::GrpcCall;
 use crate::headers;
 use crate::outcome::RequestEnding;
-use crate::replica::ReplicaState;
 use crate::request_body::{AwaitedParty, ReplayableBody};
 use crate::revision::Revision;
-use crate::route::{to_duration, to_ms};
+use crate::route::to_ms;
 
 pub(crate) type UpstreamBody = Either<Http1Exchange, Incoming>;
 
@@ -42,13 +41,13 @@ pub(crate) struct UpstreamRequest {
 }
 
 impl UpstreamRequest {
-    /// Returns whether the request is safe to execute twice, because of its method or an
-    /// `Idempotency-Key` header.
-    pub(crate) fn is_idempotent(&self) -> bool {
+    /// Returns whether the request may be sent again after a replica of `revision` may have read it.
+    pub(crate) fn is_repeatable(&self, revision: &Revision) -> bool {
         let method = &self.parts.method;
         !self.is_upgrade
             && (method.is_idempotent()
-                || method == Method::POST && self.parts.headers.contains_key("idempotency-key"))
+                || matches!(*method, Method::POST | Method::PATCH)
+                    && revision.spec().traffic.retry_post)
     }
 
     /// Returns the failure that the head of `response` shows, if any.
@@ -115,7 +114,7 @@ impl Upstream {
 
     /// Returns how long a replica may take to start its response.
     pub(crate) fn timeout(&self, revision: &Revision) -> Duration {
-        revision.spec().traffic.timeout.map_or(self.timeout_default, to_duration)
+        revision.response_timeout(self.timeout_default)
     }
 
     /// Sends the request to the attempt's replica and waits for the head of the response.
@@ -124,13 +123,13 @@ impl Upstream {
         request: &UpstreamRequest,
         attempt: &mut RequestAttempt,
     ) -> Result<Response<UpstreamBody>, SendError> {
-        let timeout = self.timeout(&attempt.revision);
+        let (started, timeout) = (attempt.started, self.timeout(&attempt.revision));
         // Cancel-safe: dropping the request closes its connection or stream, and the other branch
         // holds no state. Biased, so that a response that has arrived wins.
         let result = tokio::select! {
             biased;
-            result = self.exchange(request, &attempt.replica, &mut attempt.is_connecting) => result,
-            awaited = request.body.idle_timeout(timeout) => Err(match awaited {
+            result = self.exchange(request, attempt) => result,
+            awaited = request.body.idle_timeout(started, timeout) => Err(match awaited {
                 AwaitedParty::Client => SendError::ClientTimeout(to_ms(timeout)),
                 AwaitedParty::Replica => SendError::Timeout(to_ms(timeout)),
             }),
@@ -154,16 +153,12 @@ impl Upstream {
     async fn exchange(
         &self,
         request: &UpstreamRequest,
-        replica: &ReplicaState,
-        is_connecting: &mut bool,
+        attempt: &mut RequestAttempt,
     ) -> Result<Response<UpstreamBody>, SendError> {
-        let address = &replica.spec.address;
-        Ok(match request.grpc {
-            Some(_) => Box::pin(self.http2.send(request, address)).await?.map(Either::Right),
-            None => {
-                let pool = &replica.connection_pool;
-                http1::send(request, address, pool, is_connecting).await?.map(Either::Left)
-            }
-        })
+        if request.grpc.is_none() {
+            return Ok(http1::send(request, attempt).await?.map(Either::Left));
+        }
+        let call = self.http2.send(request, &attempt.replica.spec.address);
+        Ok(Box::pin(call).await?.map(Either::Right))
     }
 }

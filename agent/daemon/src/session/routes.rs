@@ -4,7 +4,8 @@
 //! `watch_epoch` changes. An *e-value* is a test's evidence against the revision.
 
 use runyard_gateway::{
-    Outcomes, RateLimit, ReadinessProbe, Replica, Route, RouteKey, RouteRevision, WatchSignal,
+    Outcomes, RateLimit, ReadinessProbe, Replica, ReplicaReport, Route, RouteKey, RouteRevision,
+    WatchSignal,
 };
 use runyard_proto::{agent as wire, v1};
 use runyard_types::{DeploymentName, Digest, DurationMs, ProjectName, TaskKey};
@@ -40,6 +41,9 @@ fn parse_route(route: &wire::Route) -> Result<Route, String> {
         keys: route.keys.iter().filter_map(parse_key).collect(),
         hosts: route.hosts.clone(),
         gateway_count: route.gateways,
+        needs_project: route.needs_project,
+        is_grpc_default: route.grpc_default,
+        reserved_names: route.reserved_names.clone(),
     })
 }
 
@@ -85,6 +89,9 @@ fn parse_revision(
         mirror_permille: message.mirror_permille,
         grpc: message.grpc,
         autoscaled: message.autoscaled,
+        target_concurrency: message.target_concurrency,
+        replicas_max: message.replicas_max,
+        lacks_capacity: message.lacks_capacity,
         // Whether the revision is past its start, and whether its rollout is still in progress.
         is_past_startup: message.started,
         is_rolling_out: message.on_trial,
@@ -125,7 +132,7 @@ pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionR
         watch_epoch: report.watch_epoch,
         signals: report.signals.into_iter().map(signal).collect(),
         latency_ms: bounds.into_iter().chain([u32::MAX]).zip(report.latency).collect(),
-        ..Default::default()
+        replicas: report.replicas.into_iter().map(replica_health).collect(),
     });
     reports.collect()
 }
@@ -139,6 +146,11 @@ fn outcomes_by_name(outcomes: Outcomes) -> impl Iterator<Item = (String, u64)> {
         ("abandoned", abandoned),
     ];
     counts.into_iter().map(|(name, count)| (name.to_owned(), count))
+}
+
+fn replica_health(report: ReplicaReport) -> wire::ReplicaHealth {
+    let ReplicaReport { task, attempt, ready, unhealthy, busy } = report;
+    wire::ReplicaHealth { task: task.to_string(), attempt, ready, unhealthy, busy }
 }
 
 fn signal(signal: WatchSignal) -> v1::WatchSignal {

@@ -9,9 +9,8 @@ use futures::FutureExt as _;
 use runyard_types::TaskKey;
 
 fn deployment(seed: u64, folder: &std::path::Path) -> Arc<Deployment> {
-    let latches = LatchStore::open(folder).expect("an empty folder");
-    let (rng, changes) = (AtomicRng::new(seed), watch::Sender::new(0));
-    let shared = Arc::new(GatewayContext { rng, latches, changes });
+    let options = GatewayOptions::new(([127, 0, 0, 1], 0).into(), folder.into());
+    let shared = Arc::new(GatewayContext::open(&options, seed).expect("an empty folder"));
     let project = ProjectName::default_project();
     let name = DeploymentName::new("digits").expect("a name");
     Arc::new(Deployment::new(project, name, shared))
@@ -41,6 +40,9 @@ fn route(canary: u32) -> Route {
         keys: Vec::new(),
         hosts: Vec::new(),
         gateway_count: 1,
+        needs_project: false,
+        is_grpc_default: false,
+        reserved_names: Vec::new(),
     }
 }
 

@@ -23,6 +23,7 @@ pub(super) fn head(input: &mut BytesMut) -> Result<Option<Response<()>>, BoxErro
         let mut fields = [const { MaybeUninit::uninit() }; HEADERS_MAX];
         let mut parsed = httparse::Response::new(&mut []);
         let progress = httparse::ParserConfig::default()
+            .allow_spaces_after_header_name_in_responses(true)
             .parse_response_with_uninit_headers(&mut parsed, input, &mut fields)
             .map_err(|error| format!("the response is not valid HTTP/1: {error}"))?;
         let Status::Complete(length) = progress else { return incomplete(input) };
@@ -88,6 +89,9 @@ impl BodyDecoder {
 
         let headers = response.headers_mut();
         if let Some(coding) = headers::list_items(headers, header::TRANSFER_ENCODING).last() {
+            if headers::has_unsupported_coding(headers) {
+                return Err(format!("the response has {}", headers::UNSUPPORTED_CODING).into());
+            }
             let is_chunked = coding.eq_ignore_ascii_case(b"chunked");
             headers.remove(header::CONTENT_LENGTH);
             return Ok(if is_chunked { Self::ChunkSize } else { Self::UntilClose });

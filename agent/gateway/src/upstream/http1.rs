@@ -6,38 +6,37 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use http::{Response, StatusCode};
+use http::{Response, StatusCode, header};
 use hyper::body::{Body, Frame, SizeHint};
 use runyard_support::error_chain;
-use tokio::io::{AsyncWrite as _, Interest};
+use tokio::io::AsyncWrite as _;
 use tokio::net::TcpStream;
+use tokio::time::Sleep;
 
 use super::decode::{self, BodyDecoder};
 use super::{SendError, UpstreamRequest, encode};
 use crate::body::BoxError;
-use crate::connection_pool::{ConnectionPool, ReplicaConnection, connect};
+use crate::connection_pool::{ConnectionPool, OpenCheck, ReplicaConnection, connect};
+use crate::exchange::RequestAttempt;
 use crate::request_body::AttemptBody;
 
-/// How long a reset may take to follow the close of a connection. It must cover a round trip.
-const RESET_WAIT: Duration = Duration::from_millis(200);
-/// A connection that fails later than this was not being closed as the request arrived. The server
-/// may have acted on a part of the request.
-const CLOSE_RACE_MAX: Duration = Duration::from_secs(1);
+/// How long the body of a request with `Expect` waits for the server's consent. Some never give it.
+const CONTINUE_WAIT: Duration = Duration::from_millis(250);
 
 /// Sends a request, on an idle connection if there is one. If the server was just closing that
-/// connection, sends the request again on a new one. `is_connecting` is set until the replica has
-/// accepted a new connection.
+/// connection, sends a repeatable request again on a new one.
 pub(super) async fn send(
     request: &UpstreamRequest,
-    address: &str,
-    pool: &ConnectionPool,
-    is_connecting: &mut bool,
+    attempt: &mut RequestAttempt,
 ) -> Result<Response<Http1Exchange>, SendError> {
-    let mut idle = pool.take();
-    let started = Instant::now();
+    let address = &attempt.replica.spec.address;
+    let is_repeatable = request.is_repeatable(&attempt.revision);
+    let check = if is_repeatable { OpenCheck::LastPoll } else { OpenCheck::Kernel };
+    let mut idle = attempt.replica.connection_pool.take(attempt.started, check);
+
     loop {
         let is_reused = idle.is_some();
-        *is_connecting = !is_reused;
+        attempt.is_connecting = !is_reused;
         let connection = match idle.take() {
             Some(connection) => connection,
             None => Box::pin(connect(address))
@@ -45,7 +44,7 @@ pub(super) async fn send(
                 .map(ReplicaConnection::new)
                 .map_err(|error| SendError::Unreachable(format!("failed to connect: {error}")))?,
         };
-        *is_connecting = false;
+        attempt.is_connecting = false;
 
         let mut exchange = Http1Exchange::new(connection, request, address);
         let error = match poll_fn(|context| exchange.poll_head(request, context)).await {
@@ -56,8 +55,7 @@ pub(super) async fn send(
         let may_resend = is_reused
             && !exchange.has_response_begun
             && request.body.can_replay_body()
-            && (request.is_idempotent()
-                || started.elapsed() < CLOSE_RACE_MAX && Box::pin(exchange.was_unread()).await);
+            && is_repeatable;
         if !may_resend {
             return Err(SendError::Broken(error_chain(&*error)));
         }
@@ -71,6 +69,8 @@ pub(crate) struct Http1Exchange {
     /// The part of the request body that is not encoded yet.
     upload: Option<AttemptBody>,
     is_chunked: bool,
+    /// Runs while the upload waits for `100 Continue`. The client is not asked for it until then.
+    continue_timer: Option<Pin<Box<Sleep>>>,
     /// The output holds only the head, which can share a write with the start of the body.
     is_head_unsent: bool,
     has_response_begun: bool,
@@ -88,10 +88,14 @@ impl Http1Exchange {
         let body = request.body.begin_attempt();
         let length = body.size_hint().exact();
         encode::head(&mut connection.output, &request.parts, address, length);
+
+        let expects_continue =
+            length != Some(0) && request.parts.headers.contains_key(header::EXPECT);
         Self {
             connection,
             upload: (length != Some(0)).then_some(body),
             is_chunked: length.is_none(),
+            continue_timer: expects_continue.then(|| Box::pin(tokio::time::sleep(CONTINUE_WAIT))),
             is_head_unsent: true,
             has_response_begun: false,
             is_reset: false,
@@ -101,11 +105,11 @@ impl Http1Exchange {
     }
 
     /// Returns the connection to the pool, if both messages ended where they should.
-    pub(crate) fn recycle(self, pool: &ConnectionPool) {
+    pub(crate) fn recycle(self, pool: &ConnectionPool, now: Instant) {
         let is_sent = self.upload.is_none() && self.connection.output.is_empty();
         let is_received = self.decoder == BodyDecoder::Done && self.connection.input.is_empty();
         if self.is_keep_alive && is_sent && is_received {
-            pool.put(self.connection);
+            pool.put(self.connection, now);
         }
     }
 
@@ -115,13 +119,6 @@ impl Http1Exchange {
         (stream, input)
     }
 
-    /// Returns whether the server closed the connection without reading the whole request. Its
-    /// kernel then sends a reset. A server that read the request and crashed causes none.
-    async fn was_unread(&self) -> bool {
-        let reset = self.connection.stream.ready(Interest::ERROR);
-        self.is_reset || matches!(tokio::time::timeout(RESET_WAIT, reset).await, Ok(Ok(_)))
-    }
-
     fn poll_head(
         &mut self,
         request: &UpstreamRequest,
@@ -129,14 +126,15 @@ impl Http1Exchange {
     ) -> Poll<Result<Response<()>, BoxError>> {
         self.advance_upload(context)?;
         let mut head = loop {
-            let is_open = ready!(self.connection.poll_fill(context))
-                .inspect_err(|error| self.is_reset |= is_reset(error))?;
-            if !is_open {
+            if !ready!(self.connection.poll_fill(context))? {
                 return Poll::Ready(Err("the connection closed before the response".into()));
             }
             self.has_response_begun = true;
-            if let Some(head) = decode::head(&mut self.connection.input)? {
-                break head;
+            let was_waiting = self.continue_timer.take().is_some();
+            match decode::head(&mut self.connection.input)? {
+                Some(head) => break head,
+                None if was_waiting => self.advance_upload(context)?,
+                None => {}
             }
         };
 
@@ -144,8 +142,23 @@ impl Http1Exchange {
             return Poll::Ready(Err("the response is an upgrade that was not requested".into()));
         }
         self.decoder = BodyDecoder::for_response(&request.parts.method, &mut head)?;
-        self.is_keep_alive = decode::is_keep_alive(&head);
+        // After an exception, uvicorn sends 500 and then closes the connection unannounced.
+        self.is_keep_alive =
+            decode::is_keep_alive(&head) && head.status() != StatusCode::INTERNAL_SERVER_ERROR;
+        self.check_body_follows(context)?;
         Poll::Ready(Ok(head))
+    }
+
+    /// Fails if the connection has ended right after the head, while the client can still get 502.
+    fn check_body_follows(&mut self, context: &mut Context<'_>) -> Result<(), BoxError> {
+        let needs_body = !matches!(self.decoder, BodyDecoder::Done | BodyDecoder::UntilClose);
+        if needs_body
+            && self.connection.input.is_empty()
+            && self.connection.poll_fill(context)? == Poll::Ready(false)
+        {
+            return Err("the connection closed before the response's body".into());
+        }
+        Ok(())
     }
 
     /// Sends as much of the request as possible. A reset is no error here, because the server may
@@ -173,6 +186,11 @@ impl Http1Exchange {
 
     /// Moves a frame of the request body to the output. Returns `false` if none is available.
     fn encode_next_frame(&mut self, context: &mut Context<'_>) -> Result<bool, BoxError> {
+        if self.continue_timer.as_mut().is_some_and(|it| it.as_mut().poll(context).is_pending()) {
+            return Ok(false);
+        }
+        self.continue_timer = None;
+
         let Some(body) = &mut self.upload else { return Ok(false) };
         let Poll::Ready(frame) = Pin::new(body).poll_frame(context)? else { return Ok(false) };
 

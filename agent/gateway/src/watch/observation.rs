@@ -23,7 +23,7 @@ use crate::traffic_split::TrafficShares;
 pub(crate) struct RequestEnd<'a> {
     pub(crate) ending: RequestEnding,
     pub(crate) replica: &'a Replica,
-    /// The replica accepted the connection, and is in the rotation.
+    /// The replica accepted the connection, and no other connection to it has just failed.
     pub(crate) is_replica_reachable: bool,
     pub(crate) at: Instant,
 }
@@ -145,6 +145,10 @@ impl Observation {
     /// Returns what is needed to count feedback on the response, which a copy never gets.
     pub(crate) fn ticket(&self) -> RoutingTicket {
         RoutingTicket { mirror: None, ..self.ticket.clone() }
+    }
+
+    pub(crate) fn is_health_check(&self) -> bool {
+        self.profile.is_health_check
     }
 
     /// Records the response's head. Only 2xx responses have their times and fields compared.

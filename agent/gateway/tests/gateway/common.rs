@@ -164,6 +164,9 @@ pub(crate) fn route(serving: u32, revisions: Vec<RouteRevision>) -> Route {
         keys: Vec::new(),
         hosts: Vec::new(),
         gateway_count: 1,
+        needs_project: false,
+        is_grpc_default: false,
+        reserved_names: Vec::new(),
     }
 }
 

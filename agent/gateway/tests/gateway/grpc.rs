@@ -118,3 +118,12 @@ async fn refusals_and_timeouts_are_grpc_statuses() {
     }
     assert_eq!(call(&env, "/Hang/Forever", Some("hurried")).await, 4);
 }
+
+#[tokio::test]
+async fn default_deployment_gets_the_calls_that_name_none() {
+    let default = Route { is_grpc_default: true, ..route(1, vec![server(None).await]) };
+    let mut later = route(1, vec![server(None).await]);
+    (later.deployment, later.requires_key) = (DeploymentName::new("chat").expect("a name"), true);
+    let env = Env::serving(vec![later, default]).await;
+    assert_eq!(call(&env, "/Trailers/0", None).await, 0);
+}

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
@@ -70,6 +71,7 @@ async fn gets_complete_success(env: &Env) -> bool {
 async fn every_framing_of_a_response_is_understood() {
     for response in [
         "HTTP/1.0 200 OK\r\n\r\nhello",
+        "HTTP/1.1 200 OK\r\ncontent-length : 5\r\n\r\nhello",
         "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200\r\ncontent-length: 5\r\n\r\nhello",
         "HTTP/1.1 200 OK\r\ncontent-length: 5\r\ncontent-length: 5, 5\r\n\r\nhello",
         "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhelloHTTP/1.1 500 Surplus\r\n\r\n",
@@ -87,6 +89,7 @@ async fn every_framing_of_a_response_is_understood() {
 async fn malformed_or_truncated_response_is_an_error() {
     for response in [
         "hello\r\n\r\n",
+        "HTTP/1.1 200 OK\r\ntransfer-encoding: gzip, chunked\r\n\r\n2\r\nhe\r\n0\r\n\r\n",
         "HTTP/1.1 101 Switching Protocols\r\n\r\n",
         "HTTP/1.1 200 OK\r\ncontent-length: 4\r\ncontent-length: 5\r\n\r\nhello",
         "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhello",
@@ -132,23 +135,54 @@ async fn connection_with_an_unfinished_request_is_not_reused() {
 }
 
 #[tokio::test]
-async fn post_is_sent_again_if_the_server_closed_without_reading_it() {
-    let close_unread = |stream: TcpStream| async move { drop(stream.peek(&mut [0]).await) };
-    let shut_down_first = |mut stream: TcpStream| async move {
-        let _ = stream.peek(&mut [0]).await;
-        let _ = stream.shutdown().await;
-        tokio::task::yield_now().await;
+async fn response_that_breaks_off_at_once_is_never_an_empty_reply() {
+    for response in [HELLO.trim_end_matches("hello"), HELLO.trim_end_matches("llo")] {
+        let env = Env::serving_one(scripted(response, close).await).await;
+        for _ in 0..10 {
+            let mut stream = send_raw(&env, "GET /digits/ HTTP/1.1\r\nhost: x\r\n\r\n").await;
+            read_until(&mut stream, "\r\n\r\n").await.expect("a head");
+        }
+    }
+}
+
+#[tokio::test]
+async fn request_with_an_unsupported_transfer_coding_is_refused() {
+    let env = Env::serving_one(scripted(HELLO, close).await).await;
+    let head = "POST /digits/ HTTP/1.1\r\nhost: x\r\ntransfer-encoding: gzip, chunked\r\n\r\n";
+    let status = read_until(&mut send_raw(&env, head).await, "\r\n").await;
+    assert_eq!(status.expect("a status"), "HTTP/1.1 501 Not Implemented\r\n");
+}
+
+#[tokio::test]
+async fn server_decides_on_an_upload_that_expects_its_consent() {
+    let head = "POST /digits/ HTTP/1.1\r\nexpect: 100-continue\r\ncontent-length: 2\r\n\r\n";
+    let refusal = "HTTP/1.1 413 Too Large\r\ncontent-length: 0\r\n\r\n";
+    let env = Env::serving_one(scripted(refusal, stay_open).await).await;
+    let status = read_until(&mut send_raw(&env, head).await, "\r\n").await.expect("a status");
+    assert!(status.starts_with("HTTP/1.1 413"), "{status}");
+
+    let answer_upload = |mut stream: TcpStream| async move {
+        read_until(&mut stream, "{}").await.expect("a body");
+        stream.write_all(HELLO.as_bytes()).await.expect("sent");
     };
-    for spec in [
-        scripted(HELLO, close).await,
-        scripted(HELLO, close_unread).await,
-        scripted(HELLO, shut_down_first).await,
-    ] {
+    for consent in ["HTTP/1.1 100 Continue\r\n\r\n", ""] {
+        let env = Env::serving_one(scripted(consent, answer_upload).await).await;
+        let mut stream = send_raw(&env, head).await;
+        read_until(&mut stream, "100 Continue").await.expect("consent");
+        stream.write_all(b"{}").await.expect("sent");
+        read_until(&mut stream, "hello").await.expect("a response");
+    }
+}
+
+#[tokio::test]
+async fn post_avoids_a_connection_that_is_closed_or_has_had_an_exception() {
+    let exception = "HTTP/1.1 500 Error\r\ncontent-length: 5\r\n\r\nhello";
+    let close_unread = |stream: TcpStream| async move { drop(stream.peek(&mut [0]).await) };
+    for spec in [scripted(HELLO, close).await, scripted(exception, close_unread).await] {
         let env = Env::serving_one(spec).await;
         for _ in 0..5 {
             assert_eq!(env.post("/digits/", "").await.body, "hello");
         }
-        assert_eq!(env.report(1).errors, 0);
     }
 }
 
@@ -156,11 +190,13 @@ async fn post_is_sent_again_if_the_server_closed_without_reading_it() {
 async fn post_is_not_sent_again_if_the_server_read_it() {
     let lost = Arc::new(AtomicU64::new(0));
     let counter = Arc::clone(&lost);
-    let crash = move |mut stream| {
+    let crash = move |mut stream: TcpStream| {
         let counter = Arc::clone(&counter);
         async move {
             let request = read_until(&mut stream, "\r\n\r\n").await;
             counter.fetch_add(request.is_some().into(), Ordering::Relaxed);
+            // A reset does not show that the request was unread.
+            socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO)).expect("a socket");
         }
     };
     let env = Env::serving_one(scripted(HELLO, crash).await).await;

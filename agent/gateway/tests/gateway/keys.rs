@@ -1,9 +1,11 @@
 //! Tests API keys and their rate limits.
 
+use http::Request;
+use http_body_util::Full;
 use runyard_gateway::{RateLimit, Route, RouteKey};
 use runyard_types::{Digest, DurationMs};
 
-use crate::common::{Backend, Env, revision, route};
+use crate::common::{Answer, Backend, Env, revision, route, with_status};
 
 /// Returns a route with the keys `web-secret` and `batch-secret`. The second allows two requests
 /// an hour.
@@ -74,4 +76,52 @@ async fn rate_limit_is_per_key_and_survives_route_updates() {
     assert!((1_600..=1_800).contains(&wait), "{wait}");
     assert_eq!(env.get_with("/digits/", &[("x-api-key", "web-secret")]).await.status, 200);
     assert_eq!(env.report(1).errors, 0);
+}
+
+const PREFLIGHT: [(&str, &str); 3] = [
+    ("origin", "https://app.example"),
+    ("access-control-request-method", "POST"),
+    ("x-http-method-override", "POST"),
+];
+
+async fn options(env: &Env, headers: &[(&str, &str)], body: &'static str) -> Answer {
+    let request = Request::options(env.uri("/digits/predict?input=1"));
+    let request = headers.iter().fold(request, |it, (name, value)| it.header(*name, *value));
+    env.send(request.body(Full::from(body)).expect("a request")).await
+}
+
+#[tokio::test]
+async fn preflight_needs_no_key_and_carries_nothing_but_cors_headers() {
+    let backend = Backend::start(|_, request| async move {
+        let is_bare = request.uri() == "/predict" && request.headers().len() == 3;
+        let mut answer = with_status(if is_bare { 200 } else { 500 }, "a prediction");
+        for name in ["access-control-allow-origin", "x-label"] {
+            answer.headers_mut().insert(name, "*".parse().expect("a value"));
+        }
+        answer
+    })
+    .await;
+    let env = Env::serving(vec![protected(&backend)]).await;
+
+    let answer = options(&env, &PREFLIGHT, "").await;
+    assert_eq!((answer.status, answer.body.as_str()), (200, ""));
+    assert_eq!(answer.headers["access-control-allow-origin"], "*");
+    assert!(!answer.headers.contains_key("x-label"));
+
+    assert_eq!(options(&env, &PREFLIGHT, "{}").await.status, 401);
+    assert_eq!(options(&env, &PREFLIGHT[..1], "").await.status, 401);
+    assert_eq!(env.get_with("/digits/predict", &PREFLIGHT).await.status, 401);
+    assert_eq!((backend.count(), env.report(1).requests), (1, 0));
+}
+
+#[tokio::test]
+async fn preflight_passes_without_waking_a_deployment() {
+    let (env, mut asleep) = (Env::start().await, protected(&Backend::saying("").await));
+    let spec = &mut asleep.revisions[0];
+    (spec.replicas, spec.autoscaled, spec.is_past_startup) = (Vec::new(), true, true);
+    env.gateway.set_routes(vec![asleep]);
+
+    let answer = options(&env, &PREFLIGHT, "").await;
+    assert_eq!(answer.headers["access-control-allow-origin"], "https://app.example");
+    assert_eq!((answer.status, env.report(1).concurrency), (204, 0));
 }

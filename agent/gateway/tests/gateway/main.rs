@@ -3,13 +3,16 @@
 mod common;
 mod drain;
 mod grpc;
+mod health;
 mod http1;
 mod keys;
 mod overload;
 mod python_servers;
 mod readiness;
+mod restart;
 mod rollback;
 mod routing;
+mod scaling;
 mod shadow;
 mod traffic;
 mod watch;

@@ -318,7 +318,7 @@ async fn request_dropped_by_canary_is_retried_on_old_revision() {
 }
 
 #[tokio::test]
-async fn post_is_retried_only_if_unsent_or_with_idempotency_key() {
+async fn post_is_retried_only_if_unsent_or_with_retry_post() {
     let old = Backend::saying("old").await;
     let new = Backend::start(|_, _| async { with_status(503, "overloaded") }).await;
     let env = Env::start().await;
@@ -327,10 +327,18 @@ async fn post_is_retried_only_if_unsent_or_with_idempotency_key() {
     env.until_ready(2).await;
     assert_eq!(env.post("/digits/", "{}").await.status, 503);
     let request = Request::post(env.uri("/digits/")).header("idempotency-key", "k");
-    assert_eq!(env.send(request.body(Full::from("{}")).expect("a request")).await.body, "old");
+    assert_eq!(env.send(request.body(Full::from("{}")).expect("a request")).await.status, 503);
     assert_eq!(env.get("/digits/").await.body, "old");
+
+    let mut allowed = canary(old.address, new.address, 1_000);
+    allowed.revisions[1].traffic.retry_post = true;
+    env.gateway.set_routes(vec![allowed]);
+    assert_eq!(env.post("/digits/", "{}").await.body, "old");
+    assert_eq!(new.count(), 4);
+
+    env.gateway.set_routes(vec![canary(old.address, new.address, 1_000)]);
     new.kill();
-    // A refused connection sent nothing, so even a POST without an idempotency key is retried. The
+    // A refused connection sent nothing, so any POST is retried. The
     // sleep lets the pool notice its broken idle connections first.
     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     for _ in 0..5 {

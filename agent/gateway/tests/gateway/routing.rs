@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use runyard_gateway::RouteRevision;
-use runyard_types::DeploymentName;
+use runyard_gateway::{Route, RouteRevision};
+use runyard_types::{DeploymentName, ProjectName};
 
 use crate::common::{Backend, Env, dead_address, revision, route, with_status};
 
@@ -21,12 +21,84 @@ async fn host_wins_over_header_and_header_over_path() {
         ("/chat/a?b", &[][..], "/a?b /chat"),
         ("/chat@default/a", &[], "/a /chat@default"),
         ("/digits/a", &[("host", "Chat.Example.:8443"), named("digits")], "/digits/a -"),
-        ("/digits/a", &[named("chat"), ("x-forwarded-prefix", "/own")], "/digits/a -"),
+        ("/digits/a", &[named("chat")], "/digits/a -"),
         ("/digits/a", &[("host", "other.example")], "digits"),
     ] {
         assert_eq!(env.get_with(path, headers).await.body, seen);
     }
     assert_eq!(env.get_with("/digits/a", &[named("nothing")]).await.status, 404);
+}
+
+fn in_sandbox(name: &str, backend: &Backend) -> Route {
+    Route {
+        project: ProjectName::new("sandbox").expect("a name"),
+        deployment: DeploymentName::new(name).expect("a name"),
+        ..route(1, vec![revision(1, 1_000, &[backend.address])])
+    }
+}
+
+#[tokio::test]
+async fn plain_name_reaches_only_its_owner() {
+    let (owner, other) = (Backend::saying("owner").await, Backend::saying("other").await);
+    let later = Route { needs_project: true, ..in_sandbox("digits", &other) };
+    let first = route(1, vec![revision(1, 1_000, &[owner.address])]);
+    let env = Env::serving(vec![first, later.clone()]).await;
+    assert_eq!(env.get("/digits/").await.body, "owner");
+    assert_eq!(env.get("/digits@sandbox/").await.body, "other");
+    assert_eq!(env.get_with("/digits/", &[("x-runyard-project", "sandbox")]).await.body, "other");
+
+    env.gateway.set_routes(vec![later]);
+    let answer = env.get("/digits/").await;
+    assert!(answer.status == 404 && answer.body.contains("`digits@PROJECT`"), "{}", answer.body);
+}
+
+#[tokio::test]
+async fn host_name_does_not_capture_reserved_names() {
+    let (older, chat) = (Backend::saying("older").await, Backend::saying("chat").await);
+    let mut hosted = in_sandbox("chat", &chat);
+    (hosted.hosts, hosted.reserved_names) = (vec!["ml.example".into()], vec!["digits".into()]);
+    let env =
+        Env::serving(vec![hosted, route(1, vec![revision(1, 1_000, &[older.address])])]).await;
+
+    let (host, named) = (("host", "ml.example"), ("x-runyard-deployment", "digits"));
+    for (path, headers, reached) in [
+        ("/digits/a", &[host][..], "older"),
+        ("/digits@default?a", &[host], "older"),
+        ("/a", &[host, named], "older"),
+        ("/digits2/a", &[host], "chat"),
+    ] {
+        assert_eq!(env.get_with(path, headers).await.body, reached, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn outer_proxy_keeps_its_host_and_prefix() {
+    let backend = Backend::showing(&["x-forwarded-host", "x-forwarded-prefix"]).await;
+    let env = Env::serving_one(revision(1, 1_000, &[backend.address])).await;
+    for (prefix, seen) in [("/ml/", "/ml/digits"), ("//other.example", "/digits")] {
+        let headers = [("x-forwarded-host", "ml.example"), ("x-forwarded-prefix", prefix)];
+        assert_eq!(env.get_with("/digits/", &headers).await.body, format!("/ ml.example {seen}"));
+    }
+}
+
+#[tokio::test]
+async fn redirect_behind_an_outer_proxy_has_the_name_once() {
+    let backend = Backend::start(|_, request| async move {
+        let mut answer = with_status(307, "");
+        answer.headers_mut().insert("location", request.headers()["x-target"].clone());
+        answer
+    });
+    let env = Env::serving_one(revision(1, 1_000, &[backend.await.address])).await;
+    for (target, location) in
+        [("/ml/digits/b", "/ml/digits/b"), ("http://ml.example/b", "http://ml.example/digits/b")]
+    {
+        let headers = [
+            ("x-forwarded-host", "ml.example"),
+            ("x-forwarded-prefix", "/ml"),
+            ("x-target", target),
+        ];
+        assert_eq!(env.get_with("/digits/a", &headers).await.headers["location"], location);
+    }
 }
 
 #[tokio::test]

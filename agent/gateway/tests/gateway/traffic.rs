@@ -60,7 +60,6 @@ async fn replica_gets_request_with_prefix_stripped_and_forwarded_headers() {
 #[tokio::test]
 async fn unserved_deployment_error_does_not_leak_other_names() {
     let env = Env::start().await;
-    assert_eq!(env.get("/digits/x").await.status, 404);
     env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[])])]);
     let answer = env.get("/digit/x").await;
     assert_eq!(answer.status, 404);

@@ -303,8 +303,11 @@ async fn ask(gateway: &str) -> Option<TcpStream> {
 async fn in_flight_gateway_response_survives_agent_shutdown() {
     let group = Group::start().await;
     let (end, may_end) = watch::channel(false);
-    let replica =
-        RouteReplica { task: "digits@1/replica[0]".into(), address: replica(may_end).await };
+    let replica = RouteReplica {
+        task: "digits@1/replica[0]".into(),
+        address: replica(may_end).await,
+        attempt: 1,
+    };
     let revision = RouteRevision {
         number: 1,
         weight_permille: 1_000,

@@ -139,6 +139,9 @@ impl Rollout {
             keys: Vec::new(),
             hosts: Vec::new(),
             gateway_count: 1,
+            needs_project: false,
+            is_grpc_default: false,
+            reserved_names: Vec::new(),
         };
 
         let mut rollout = Self {

@@ -1,0 +1,135 @@
+//! The gateway's own requests to a replica: probes and warm-up requests.
+
+use std::error::Error;
+use std::io;
+
+use bytes::Bytes;
+use http::{Method, Request, Uri, header};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use runyard_support::error_chain;
+
+use crate::body::BoxError;
+use crate::route::RouteRevision;
+use crate::warm_up::WarmUpRequest;
+use crate::{connection_pool, grpc, upstream};
+
+/// Maximum size of the response to a gRPC health check.
+const HEALTH_RESPONSE_MAX: usize = 4 * 1024;
+
+#[derive(Debug)]
+pub(crate) struct ProbeFailure {
+    pub(crate) problem: String,
+    /// The replica has not answered in time, which a busy one may not.
+    pub(crate) is_late: bool,
+}
+
+impl ProbeFailure {
+    pub(crate) fn late(operation: &str, after: std::time::Duration) -> Self {
+        let problem = format!("{operation}: timed out after {} ms", after.as_millis());
+        Self { problem, is_late: true }
+    }
+
+    pub(crate) fn definite(problem: String) -> Self {
+        Self { problem, is_late: false }
+    }
+
+    fn from_error(operation: &str, error: &(dyn Error + 'static)) -> Self {
+        // A server whose accept queue is full lets connections time out.
+        let is_late = std::iter::successors(Some(error), |&error| error.source())
+            .filter_map(|error| error.downcast_ref::<io::Error>())
+            .any(|error| error.kind() == io::ErrorKind::TimedOut);
+        Self { problem: format!("{operation}: {}", error_chain(error)), is_late }
+    }
+}
+
+/// Sends requests to one replica, with no time limit. Dropping it closes its connections, so that
+/// they do not occupy a single-threaded server.
+pub(crate) struct Prober<'a> {
+    spec: &'a RouteRevision,
+    address: &'a str,
+    client: Client<HttpConnector, Full<Bytes>>,
+}
+
+impl<'a> Prober<'a> {
+    pub(crate) fn new(spec: &'a RouteRevision, address: &'a str) -> Self {
+        Self { spec, address, client: upstream::hyper_client(spec.grpc) }
+    }
+
+    /// Returns what [`Self::probe`] does, for messages.
+    pub(crate) fn operation(&self) -> String {
+        if self.spec.readiness_probe.checked_by_agent {
+            "failed to connect".into()
+        } else if self.spec.grpc {
+            "gRPC health check".into()
+        } else {
+            format!("GET {}", self.path())
+        }
+    }
+
+    pub(crate) async fn probe(&self) -> Result<(), ProbeFailure> {
+        let result = if self.spec.readiness_probe.checked_by_agent {
+            connection_pool::connect(self.address).await.map(drop).map_err(BoxError::from)
+        } else if self.spec.grpc {
+            self.check_grpc().await
+        } else {
+            return self.check_path().await;
+        };
+        result.map_err(|error| ProbeFailure::from_error(&self.operation(), &*error))
+    }
+
+    /// Sends a request, reads the whole response and returns its status code.
+    pub(crate) async fn send(&self, request: &WarmUpRequest) -> Result<u16, ProbeFailure> {
+        self.exchange(request).await.map_err(|error| {
+            ProbeFailure::from_error(&format!("{} {}", request.method, request.path), &*error)
+        })
+    }
+
+    fn path(&self) -> &str {
+        let path = &self.spec.readiness_probe.path;
+        if path.is_empty() { "/" } else { path }
+    }
+
+    /// Expects a 2xx status. Without a path, any status below 500 from `/` is enough.
+    async fn check_path(&self) -> Result<(), ProbeFailure> {
+        let request = WarmUpRequest {
+            method: Method::GET,
+            path: self.path().to_owned(),
+            headers: Vec::new(),
+            body: Bytes::new(),
+            expect_status: None,
+        };
+        match self.send(&request).await? {
+            200..300 => Ok(()),
+            ..500 if self.spec.readiness_probe.path.is_empty() => Ok(()),
+            status => Err(ProbeFailure::definite(format!("GET {} returned {status}", self.path()))),
+        }
+    }
+
+    async fn check_grpc(&self) -> Result<(), BoxError> {
+        let service = &self.spec.readiness_probe.health_service;
+        let request = Request::post(format!("http://{}{}", self.address, grpc::HEALTH_PATH))
+            .header(header::CONTENT_TYPE, grpc::CONTENT_TYPE)
+            .header(header::TE, "trailers")
+            .body(Full::new(grpc::health_request(service)))?;
+
+        let (head, body) = self.client.request(request).await?.into_parts();
+        let body = Limited::new(body, HEALTH_RESPONSE_MAX).collect().await?;
+        let metadata = body.trailers().cloned().unwrap_or(head.headers);
+        Ok(grpc::check_health(service, &metadata, &body.to_bytes())?)
+    }
+
+    async fn exchange(&self, request: &WarmUpRequest) -> Result<u16, BoxError> {
+        let mut message = Request::new(Full::new(request.body.clone()));
+        *message.method_mut() = request.method.clone();
+        *message.uri_mut() = format!("http://{}{}", self.address, request.path).parse::<Uri>()?;
+        message.headers_mut().extend(request.headers.iter().cloned());
+
+        let (head, mut body) = self.client.request(message).await?.into_parts();
+        while let Some(frame) = body.frame().await {
+            frame?;
+        }
+        Ok(head.status.as_u16())
+    }
+}
