@@ -1,6 +1,7 @@
 //! Performs a replica's `ready:` check on its node: a command, a file, or text in its output.
 //!
-//! A replica that has passed stays ready until it exits. The leader enforces the deadline.
+//! A replica that has passed stays ready until it exits. A command or a file is checked on, and the
+//! leader restarts a replica that is reported as unhealthy. The leader also enforces the deadline.
 
 mod log_search;
 
@@ -24,25 +25,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EXEC_INTERVAL: Duration = Duration::from_secs(1);
 /// The time that one run of a command may take.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause between two checks of a replica that has passed.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// A replica is unhealthy after this many failed checks in a row, which take at least 30 seconds.
+const FAILED_CHECKS_MAX: u32 = 4;
 
-/// Repeats the replica's check until it passes or the replica ends, and reports each new result.
+/// Repeats the replica's check until the replica ends, and reports each new result.
 pub(crate) async fn watch(
     ctx: Arc<ExecContext>,
     outbox: Arc<ReportOutbox>,
     worker: Arc<WorkerHandle>,
 ) {
-    // Adoption has restored the result of an earlier agent process.
-    if outbox.get(&worker.key).is_some_and(|report| report.ready) {
-        return;
-    }
-
     let probe = ReadyProbe { ctx, worker: worker.clone(), log: None };
     // Cancel-safe: a running command is stopped. Biased, so that the report of a worker that has
     // been removed is not created again.
     tokio::select! {
         biased;
         () = worker.wait_until_finished() => {}
-        () = probe.repeat(&outbox) => {}
+        () = probe.run(&outbox) => {}
     }
 }
 
@@ -53,14 +53,35 @@ struct ReadyProbe {
 }
 
 impl ReadyProbe {
-    async fn repeat(mut self, outbox: &ReportOutbox) {
-        let key = self.worker.key.clone();
+    async fn run(mut self, outbox: &ReportOutbox) {
         let check = self.worker.spec().ready_check.clone().and_then(|ready| ready.check);
+        // Adoption has restored the result of an earlier agent process.
+        if !outbox.get(&self.worker.key).is_some_and(|report| report.ready) {
+            self.wait_until_passed(check.as_ref(), outbox).await;
+        }
+
+        let mut failures = FailedChecks::default();
+        loop {
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+            let result = match check.clone() {
+                Some(Check::Exec(command)) => self.check_command(command).await,
+                Some(Check::File(path)) => (self.check_file(path.clone()).await)
+                    .map_err(|_| format!("its `ready.file`, `{path}`, no longer exists")),
+                Some(Check::Log(_)) | None => return,
+            };
+            if let Some(unhealthy) = failures.record(result) {
+                outbox.update_now(&self.worker.key, |report| report.unhealthy = unhealthy);
+            }
+        }
+    }
+
+    async fn wait_until_passed(&mut self, check: Option<&Check>, outbox: &ReportOutbox) {
+        let key = self.worker.key.clone();
         let mut reported_reason = "the readiness check has not finished".to_owned();
         outbox.update_later(&key, |report| report.not_ready.clone_from(&reported_reason));
 
         loop {
-            let (result, pause) = match check.clone() {
+            let (result, pause) = match check.cloned() {
                 Some(Check::Exec(command)) => (self.check_command(command).await, EXEC_INTERVAL),
                 Some(Check::File(path)) => (self.check_file(path).await, POLL_INTERVAL),
                 Some(Check::Log(text)) => (self.check_log(text).await, POLL_INTERVAL),
@@ -74,7 +95,8 @@ impl ReadyProbe {
             tokio::time::sleep(pause).await;
         }
 
-        let (ctx, worker) = (self.ctx, self.worker);
+        self.log = None;
+        let (ctx, worker) = (self.ctx.clone(), self.worker.clone());
         let save = move || {
             ready_files::save_passed(&ctx.paths, &worker).map_err(|error| error_chain(&error))
         };
@@ -130,8 +152,42 @@ impl ReadyProbe {
     }
 }
 
+/// The latest run of failed checks of a replica that had passed.
+#[derive(Default)]
+struct FailedChecks {
+    count: u32,
+    reported: String,
+}
+
+impl FailedChecks {
+    /// Returns the report's new `unhealthy`, if that has changed.
+    fn record(&mut self, result: Result<(), String>) -> Option<String> {
+        self.count = if result.is_ok() { 0 } else { self.count.saturating_add(1) };
+        let unhealthy =
+            result.err().filter(|_| self.count >= FAILED_CHECKS_MAX).unwrap_or_default();
+        (std::mem::replace(&mut self.reported, unhealthy.clone()) != unhealthy).then_some(unhealthy)
+    }
+}
+
 async fn on_blocking_pool<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     blocking(work).await.map_err(|error| WorkerFailure::from(error).reason)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn run_of_failed_checks_is_reported_once_and_withdrawn_by_a_pass() {
+        let mut failures = FailedChecks::default();
+        let changes: Vec<(usize, String)> = "xxx.xxxxx.."
+            .chars()
+            .map(|mark| failures.record(if mark == '.' { Ok(()) } else { Err("failed".into()) }))
+            .enumerate()
+            .filter_map(|(index, change)| Some((index, change?)))
+            .collect();
+        assert_eq!(changes, [(7, "failed".to_owned()), (9, String::new())]);
+    }
 }

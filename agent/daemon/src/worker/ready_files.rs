@@ -48,7 +48,7 @@ pub(super) fn remove_stale(
     )))
 }
 
-/// Records that the check has passed. It may not pass again, since logs are pruned and files removed.
+/// Records that the check has passed. A check of the log may not pass again, since logs are pruned.
 pub(crate) fn save_passed(paths: &AgentPaths, worker: &WorkerHandle) -> std::io::Result<()> {
     replace_file(&worker.folder(paths).join(PASSED_FILE), worker.unique_name.as_bytes())
 }
