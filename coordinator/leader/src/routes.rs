@@ -71,10 +71,16 @@ fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Ro
         grpc_default: state
             .default_grpc_deployment()
             .is_some_and(|default| std::ptr::eq(default, deployment)),
-        reserved_names: Vec::from_iter(
-            state.names_older_than_hosts(deployment).into_iter().map(ToString::to_string),
-        ),
+        reserved_names: reserved_names(state, deployment),
     }
+}
+
+fn reserved_names(state: &State, deployment: &Deployment) -> Vec<String> {
+    let names = deployment.hosts().into_iter().flat_map(|host| {
+        let older = state.deployments_older_than_host(deployment, host);
+        older.map(move |other| format!("{host}/{}@{}", other.name, other.project))
+    });
+    names.collect()
 }
 
 fn route_revision(
@@ -127,6 +133,9 @@ fn route_revision(
                 .any(|task| task.state == TaskState::Queued),
         watch_warm_up_ms: watch_warm_up(spec).0,
         step: revision.step().map_or(0, |_| revision.progress.step + 1),
+        proven: state.version_requires_evidence()
+            && revision.state == RevisionState::Serving
+            && !revision.progress.is_unproven,
     }
 }
 

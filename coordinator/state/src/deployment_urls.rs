@@ -40,26 +40,22 @@ impl State {
         claims.min_by_key(|(since, _)| *since).map(|(_, deployment)| deployment)
     }
 
-    /// Returns the names of other projects' deployments that are older than a host name of
-    /// `deployment`. That name may be an alias of the gateway, under which their clients call them.
-    pub fn names_older_than_hosts(&self, deployment: &Deployment) -> Vec<&DeploymentName> {
-        let claimed_since = |host: &String| {
-            let mut revisions = deployment.current_revisions().iter();
-            let first = revisions.find(|first| first.spec.options.traffic.hosts.contains(host))?;
-            // A host name from before state version 5 has always taken all its requests.
-            first.release.is_some().then_some(first.created_at)
-        };
-        let Some(newest_claim) = deployment.hosts().into_iter().filter_map(claimed_since).max()
-        else {
-            return Vec::new();
-        };
+    /// Returns other projects' deployments that are older than the claim of `deployment` to `host`.
+    /// That name may be an alias of the gateway, under which their clients call them.
+    pub fn deployments_older_than_host<'a>(
+        &'a self,
+        deployment: &'a Deployment,
+        host: &String,
+    ) -> impl Iterator<Item = &'a Deployment> + use<'a> {
+        let mut revisions = deployment.current_revisions().iter();
+        let first = revisions.find(|first| first.spec.options.traffic.hosts.contains(host));
+        // A host name from before state version 5 has always taken all its requests.
+        let claimed_at =
+            first.filter(|first| first.release.is_some()).map(|first| first.created_at);
 
-        let older = self.routed_deployments().filter(|other| {
-            other.project != deployment.project
-                && other.name != deployment.name
-                && other.created_at() < Some(newest_claim)
-        });
-        older.map(|other| &other.name).collect()
+        self.routed_deployments().filter(move |other| {
+            other.project != deployment.project && other.created_at() < claimed_at
+        })
     }
 
     /// Returns the deployments that take requests.

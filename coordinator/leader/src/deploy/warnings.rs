@@ -21,7 +21,8 @@ pub fn deploy_stage_warnings(
     deploy: &Deploy,
 ) -> Vec<String> {
     let capacity = rollout_capacity_warning(state, project, stage, deploy);
-    capacity.into_iter().chain(url_warning(state, project, stage, deploy)).collect()
+    let url = url_warning(state, project, stage, deploy);
+    [capacity, url, host_warning(state, project, stage, deploy)].into_iter().flatten().collect()
 }
 
 /// Returns a warning if the serving revision's replicas will not all find room.
@@ -98,6 +99,26 @@ fn url_warning(
         )),
         Protocol::Http | Protocol::Grpc | Protocol::None => None,
     }
+}
+
+/// Returns a warning if a new host name will not take all its requests.
+fn host_warning(
+    state: &State,
+    project: &ProjectName,
+    stage: &Stage,
+    deploy: &Deploy,
+) -> Option<String> {
+    let claimed = state.deployment(project, &deploy.name).map(|existing| existing.hosts());
+    let mut hosts = deploy.options.traffic.hosts.iter();
+    let host = hosts.find(|host| claimed.as_ref().is_none_or(|claimed| !claimed.contains(host)))?;
+
+    state.routed_deployments().any(|other| other.project != *project).then(|| {
+        format!(
+            "stage {}: at {host}, a path that starts with the name of another project's older \
+             deployment goes to that deployment; check that the server's paths reach it",
+            stage.name
+        )
+    })
 }
 
 /// Returns a warning if the fleet cannot fit the new revision beside the old one.

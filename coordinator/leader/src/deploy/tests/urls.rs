@@ -43,7 +43,7 @@ fn plain_name_is_not_inherited_when_its_owner_is_removed() {
 
 #[test]
 fn host_name_does_not_capture_the_path_of_an_older_deployment() {
-    for (host_claimed_ms, reserved) in [(3, vec!["shop"]), (1, vec![])] {
+    for (host_claimed_ms, reserved) in [(3, vec!["ml.example.com/shop@b"]), (1, vec![])] {
         let mut with_host = created("a", "chat", host_claimed_ms);
         let first = &mut with_host.revisions[0];
         first.spec.options.traffic.hosts = vec!["ml.example.com".into()];
