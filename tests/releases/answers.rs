@@ -70,6 +70,16 @@ impl RecordedAnswer {
         {
             items.truncate(self.json["items"].as_array().map_or(0, Vec::len));
         }
+        // A corrected result: if projects shared a name, 0.2.0 showed a URL that answered 300.
+        let project_suffix = format!("@{}/", current["project"].as_str().unwrap_or_default());
+        if self.command.starts_with("deploy get")
+            && let Some(addresses) = current.get_mut("addresses").and_then(Value::as_array_mut)
+        {
+            for address in addresses {
+                *address =
+                    address.as_str().unwrap_or_default().replace(&project_suffix, "/").into();
+            }
+        }
         let differences = value_differences(&self.json, &current, "", &masked).into_iter();
         differences.map(|difference| format!("`{}`: {difference}", self.command)).collect()
     }

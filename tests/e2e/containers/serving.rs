@@ -99,7 +99,11 @@ fn container_revisions_using_the_same_port_run_side_by_side() {
     let stdout = forward.stdout.take().expect("piped");
     BufReader::new(stdout).read_line(&mut told).expect("a line");
     let here = told.split(' ').next().expect("an address");
-    assert_eq!(ask(here, "/which"), "second", "{told}");
+    // The gateway serves from its stored routes before the agent has a session again.
+    wait_for("the forwarded port", OVER, || match ask(here, "/which") {
+        body if body == "second" => Ok(()),
+        body => Err(format!("{body:?} from {told}")),
+    });
 
     cluster.cli(&serve, &["rollback", "shop", "--reason", "it is dull"]).exits(0);
     serves(&cluster, "first");
