@@ -48,6 +48,13 @@ impl RevisionSelection {
             Refusal::new(StatusCode::BAD_REQUEST, "x-runyard-revision must be a revision number")
         })
     }
+
+    fn user(self) -> Option<u64> {
+        match self {
+            Self::Weighted { user } => user,
+            Self::Preview(_) => None,
+        }
+    }
 }
 
 /// Begins an attempt on a replica that is not in `tried`. A retry names its revision in
@@ -79,11 +86,12 @@ pub(crate) async fn admit(
 
         match slot {
             Ok(replica) => {
-                let mut attempt = RequestAttempt::begin(deployment, revision, replica, now);
+                let ready_path = &revision.spec().readiness_probe.path;
+                let profile = RequestProfile::new(request, selection.user(), ready_path);
+                let mut attempt =
+                    RequestAttempt::begin(deployment, revision, replica, profile.class(), now);
                 if is_random && let RevisionSelection::Weighted { user } = selection {
-                    let spec = attempt.revision.spec();
-                    let profile = RequestProfile::new(request, user, &spec.readiness_probe.path);
-                    let ticket = RoutingTicket::new(spec.number, &split.shares, user);
+                    let ticket = RoutingTicket::new(attempt.revision.number, &split.shares, user);
                     let replica = &attempt.replica.spec;
                     attempt.may_be_mirrored = split.shadow.is_some();
                     attempt.observation =

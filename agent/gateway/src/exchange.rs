@@ -8,11 +8,14 @@ use std::time::Instant;
 use http::{HeaderMap, HeaderValue, StatusCode};
 
 use crate::deployment::Deployment;
-use crate::health::Activity;
+use crate::health::{Activity, RequestClass};
 use crate::outcome::RequestEnding;
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
 use crate::watch::{BodyReader, Observation, RequestEnd};
+
+/// How often a request may be sent, to whichever replicas.
+const TRIES_MAX: u8 = 3;
 
 /// An attempt to serve a request on one replica. If it is dropped without an ending, the client has
 /// abandoned it.
@@ -24,6 +27,9 @@ pub(crate) struct RequestAttempt {
     /// The record for the watch, which compares revisions statistically. `None` if the watch must
     /// not see the attempt, because it was not routed at random.
     pub(crate) observation: Option<Observation>,
+    pub(crate) class: RequestClass,
+    /// How often the request may still be sent after the current try.
+    pub(crate) spare_tries: u8,
     /// No client sees an error of this attempt, because it is mirrored or will be retried.
     pub(crate) is_hidden_from_client: bool,
     /// The deployment had a shadow revision when the request was admitted.
@@ -46,6 +52,7 @@ impl RequestAttempt {
         deployment: &Arc<Deployment>,
         revision: Arc<Revision>,
         replica: Arc<ReplicaState>,
+        class: RequestClass,
         started: Instant,
     ) -> Self {
         Self {
@@ -53,6 +60,8 @@ impl RequestAttempt {
             revision,
             replica,
             observation: None,
+            class,
+            spare_tries: TRIES_MAX - 1,
             is_hidden_from_client: false,
             may_be_mirrored: false,
             is_connecting: false,
@@ -72,6 +81,8 @@ impl RequestAttempt {
         }
         if status.is_success() {
             self.body_reader = BodyReader::if_needed(headers, self.observation.as_mut());
+        } else if status.is_redirection() {
+            self.class = RequestClass::Trivial;
         }
     }
 
@@ -88,10 +99,14 @@ impl RequestAttempt {
         }
     }
 
-    /// Records that the replica has continued its response after a pause.
-    pub(crate) fn record_progress(&self) {
+    /// Records that the replica has continued its response after a pause. A stream is work even if
+    /// a read has started it.
+    pub(crate) fn record_progress(&self, is_stream: bool) {
         if !self.is_recorded {
-            self.replica.record_activity(Activity::PROGRESS);
+            self.replica.record_activity(match self.class {
+                RequestClass::Read if is_stream => Activity::PROGRESS,
+                class => Activity::of(RequestEnding::Success, class),
+            });
         }
     }
 
@@ -153,8 +168,7 @@ impl RequestAttempt {
             counters.errors.fetch_add(1, Ordering::Relaxed);
         }
 
-        let is_health_check = self.observation.as_ref().is_some_and(Observation::is_health_check);
-        self.replica.record_activity(Activity::of(self.ending, is_health_check));
+        self.replica.record_activity(Activity::of(self.ending, self.class));
 
         if let Some(observation) = self.observation.take() {
             let end = RequestEnd {

@@ -1,7 +1,10 @@
 //! Judges a running replica by its probes and by what its requests do meanwhile.
 //!
-//! A replica makes *progress* when it completes a request well or continues a stream.
+//! A replica makes *progress* when it completes a request well or continues a stream. A
+//! successful *read* (GET or HEAD) is progress only while nothing suggests that the model is dead,
+//! because a server can list its models without one.
 
+use std::ops::BitOr;
 use std::time::{Duration, Instant};
 
 use crate::outcome::RequestEnding;
@@ -35,6 +38,15 @@ impl Default for HealthTiming {
     }
 }
 
+/// How much a request's success says about the model.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequestClass {
+    /// A health check or a redirected request, which needs no model.
+    Trivial,
+    Read,
+    Write,
+}
+
 /// A set of things that a replica's requests have done.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Activity(pub(crate) u8);
@@ -42,22 +54,52 @@ pub(crate) struct Activity(pub(crate) u8);
 impl Activity {
     pub(crate) const NONE: Self = Self(0);
     pub(crate) const PROGRESS: Self = Self(1);
-    pub(crate) const ERROR: Self = Self(2);
-    const ABANDONED: Self = Self(4);
+    /// A read has succeeded.
+    const READ: Self = Self(1 << 1);
+    /// Any request has had an error. The remaining ones leave out trivial requests.
+    pub(crate) const ERROR: Self = Self(1 << 2);
+    const MODEL_ERROR: Self = Self(1 << 3);
+    /// A request has had no complete answer, because its client left or it was lost.
+    const UNANSWERED: Self = Self(1 << 4);
+    const UNANSWERED_WRITE: Self = Self(1 << 5);
+    /// A request has timed out, or its connection has failed.
+    const LOST: Self = Self(1 << 6);
 
-    /// Returns what the end of a request shows. A client's health check needs no model, so only its
-    /// errors count.
-    pub(crate) fn of(ending: RequestEnding, is_health_check: bool) -> Self {
-        match ending {
-            _ if ending.is_error() => Self::ERROR,
-            RequestEnding::Success if !is_health_check => Self::PROGRESS,
-            RequestEnding::Abandoned if !is_health_check => Self::ABANDONED,
-            _ => Self::NONE,
+    /// Returns what the end of a request shows.
+    pub(crate) fn of(ending: RequestEnding, class: RequestClass) -> Self {
+        if class == RequestClass::Trivial {
+            return Self::ERROR.only_if(ending.is_error());
         }
+
+        let is_write = class == RequestClass::Write;
+        let error = Self::ERROR | Self::MODEL_ERROR;
+        let unanswered = Self::UNANSWERED | Self::UNANSWERED_WRITE.only_if(is_write);
+        match ending {
+            RequestEnding::Success if is_write => Self::PROGRESS,
+            RequestEnding::Success => Self::READ,
+            RequestEnding::ServerError => error,
+            RequestEnding::Disconnected | RequestEnding::TimedOut => {
+                error | unanswered | Self::LOST
+            }
+            RequestEnding::Abandoned => unanswered,
+            RequestEnding::ClientError | RequestEnding::Cancelled => Self::NONE,
+        }
+    }
+
+    fn only_if(self, condition: bool) -> Self {
+        if condition { self } else { Self::NONE }
     }
 
     pub(crate) fn contains(self, other: Self) -> bool {
         self.0 & other.0 == other.0
+    }
+}
+
+impl BitOr for Activity {
+    type Output = Self;
+
+    fn bitor(self, other: Self) -> Self {
+        Self(self.0 | other.0)
     }
 }
 
@@ -82,6 +124,8 @@ pub(crate) struct HealthRecord {
     /// Since when requests have been in flight without any progress.
     awaited_since: Option<Instant>,
     failed_probes: u32,
+    /// The last probe has failed, and not by being late.
+    is_probe_refused: bool,
     failing_since: Option<Instant>,
     /// Why the last probe failed, or empty.
     pub(crate) problem: String,
@@ -92,11 +136,25 @@ impl HealthRecord {
     pub(crate) fn observe(&mut self, activity: Activity, has_requests: bool, now: Instant) {
         self.since_check.0 |= activity.0;
         self.since_good_sign.0 |= activity.0;
-        if activity.contains(Activity::PROGRESS) {
+
+        let has_progress = activity.contains(Activity::PROGRESS);
+        if has_progress || activity.contains(Activity::READ) && self.trusts_reads() {
+            self.since_check.0 |= Activity::PROGRESS.0;
             (self.progressed_at, self.awaited_since) = (Some(now), None);
-            self.since_good_sign = Activity::NONE;
+            // A read does not disprove an error, whose probe may be yet to come.
+            let has_error = !has_progress && self.since_good_sign.contains(Activity::MODEL_ERROR);
+            self.since_good_sign = Activity::MODEL_ERROR.only_if(has_error);
         }
         self.awaited_since = has_requests.then(|| self.awaited_since.unwrap_or(now));
+    }
+
+    fn trusts_reads(&self) -> bool {
+        !self.is_broken() && !self.since_good_sign.contains(Activity::UNANSWERED_WRITE)
+    }
+
+    /// Returns whether the replica fails both probes and requests, and not for lack of time.
+    fn is_broken(&self) -> bool {
+        self.is_probe_refused && self.since_good_sign.contains(Activity::MODEL_ERROR)
     }
 
     /// Returns whether the requests since the last check make a probe unnecessary.
@@ -109,6 +167,8 @@ impl HealthRecord {
         result: Result<(), ProbeFailure>,
         now: Instant,
     ) -> HealthVerdict {
+        self.is_probe_refused = result.as_ref().is_err_and(|failure| !failure.is_late);
+
         let activity = std::mem::take(&mut self.since_check);
         let has_progress = activity.contains(Activity::PROGRESS);
         let Some(failure) = result.err().filter(|failure| !(failure.is_late && has_progress))
@@ -118,8 +178,8 @@ impl HealthRecord {
             self.problem.clear();
             return HealthVerdict::Healthy;
         };
-        if failure.is_late && self.awaited_since.is_some() && self.since_good_sign == Activity::NONE
-        {
+        let has_unanswered = self.since_good_sign.contains(Activity::UNANSWERED);
+        if failure.is_late && self.awaited_since.is_some() && !has_unanswered {
             return HealthVerdict::Occupied;
         }
 
@@ -134,7 +194,8 @@ impl HealthRecord {
     }
 
     /// Returns whether a restart would interrupt useful work: the replica has made progress within
-    /// `window`, or has had requests for less than `response_timeout` and has failed none.
+    /// `window`, or has had requests for less than `response_timeout`, has lost none and is not
+    /// broken.
     pub(crate) fn is_busy(
         &self,
         window: Duration,
@@ -142,7 +203,8 @@ impl HealthRecord {
         now: Instant,
     ) -> bool {
         self.progressed_at.is_some_and(|at| now - at < window)
-            || !self.since_good_sign.contains(Activity::ERROR)
+            || !self.since_good_sign.contains(Activity::LOST)
+                && !self.is_broken()
                 && self.awaited_since.is_some_and(|since| now - since < response_timeout)
     }
 
@@ -155,14 +217,35 @@ impl HealthRecord {
 #[cfg(test)]
 mod tests {
     use super::HealthVerdict::{Failing, Healthy, Occupied, Suspect};
+    use super::RequestClass::{Read, Trivial, Write};
     use super::*;
+    use crate::outcome::RequestEnding::{Abandoned, Disconnected, ServerError, Success, TimedOut};
+
+    fn failed_probe(is_late: bool) -> Result<(), ProbeFailure> {
+        Err(ProbeFailure { is_late, ..ProbeFailure::definite("no".into()) })
+    }
+
+    /// Returns whether a replica is due for a restart after a minute of failed probes, in which its
+    /// requests do `first` and then `later` every second.
+    fn is_restarted(is_late: bool, first: Activity, later: Activity, has_requests: bool) -> bool {
+        let (mut record, start) = (HealthRecord::default(), Instant::now());
+        let seconds = Duration::from_secs;
+        record.observe(first, has_requests, start);
+        for now in (0..60).map(|second| start + seconds(second)) {
+            record.observe(later, has_requests, now);
+            record.record_check(failed_probe(is_late), now);
+        }
+
+        let end = start + seconds(60);
+        record.has_failed_for(seconds(30), end) && !record.is_busy(seconds(30), seconds(300), end)
+    }
 
     /// Returns the verdicts on failed probes, each of which follows one of `activities`.
     fn verdicts<const N: usize>(is_late: bool, activities: [Activity; N]) -> [HealthVerdict; N] {
         let (mut record, now) = (HealthRecord::default(), Instant::now());
         activities.map(|activity| {
             record.observe(activity, /* has_requests */ true, now);
-            record.record_check(Err(ProbeFailure { problem: "no".into(), is_late }), now)
+            record.record_check(failed_probe(is_late), now)
         })
     }
 
@@ -176,7 +259,7 @@ mod tests {
     fn late_probe_counts_only_once_a_request_is_lost() {
         let (none, progress) = (Activity::NONE, Activity::PROGRESS);
         assert_eq!(
-            verdicts(true, [none, Activity::ABANDONED, none, none, progress, none]),
+            verdicts(true, [none, Activity::of(Abandoned, Write), none, none, progress, none]),
             [Occupied, Suspect, Suspect, Failing, Healthy, Occupied]
         );
     }
@@ -187,9 +270,38 @@ mod tests {
         let seconds = Duration::from_secs;
         let is_busy = [0, 299, 300].map(|second| {
             let now = start + seconds(second);
-            record.observe(Activity::ABANDONED, /* has_requests */ true, now);
+            record.observe(Activity::of(Abandoned, Write), /* has_requests */ true, now);
             record.is_busy(seconds(30), seconds(300), now)
         });
         assert_eq!(is_busy, [true, true, false]);
+    }
+
+    #[test]
+    fn error_response_does_not_interrupt_a_later_long_request() {
+        let (error, none) = (Activity::of(ServerError, Write), Activity::NONE);
+        assert_eq!(verdicts(true, [error, none, none]), [Occupied; 3]);
+        for (ending, expected) in [(ServerError, false), (TimedOut, true), (Disconnected, true)] {
+            let first = Activity::of(ending, Write);
+            assert_eq!(is_restarted(true, first, none, true), expected, "{ending:?}");
+        }
+    }
+
+    #[test]
+    fn reads_keep_a_replica_busy_unless_probes_and_other_requests_fail() {
+        for (is_late, ending, class, expected) in [
+            (false, ServerError, Write, true),
+            (false, ServerError, Read, true),
+            (true, TimedOut, Write, true),
+            // Only its health path fails.
+            (false, ServerError, Trivial, false),
+            // It serves reads, and is overloaded.
+            (true, TimedOut, Read, false),
+        ] {
+            let (first, read) = (Activity::of(ending, class), Activity::of(Success, Read));
+            for has_requests in [false, true] {
+                let is_restarted = is_restarted(is_late, first, read, has_requests);
+                assert_eq!(is_restarted, expected, "{ending:?} {class:?} {has_requests}");
+            }
+        }
     }
 }

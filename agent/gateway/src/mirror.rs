@@ -43,7 +43,7 @@ pub(crate) fn copy(
 
     let mut observation = deployment.watch.begin_copy_observation(original, shadow.number);
     let mut parts = request.parts.clone();
-    let grpc = request.grpc;
+    let (grpc, class) = (request.grpc, primary.class);
     let body = request.body.copy_when_complete(BODY_MAX);
     parts.headers.insert(headers::SHADOW, HeaderValue::from_static("1"));
 
@@ -55,7 +55,7 @@ pub(crate) fn copy(
         let slot = shadow.slots().acquire_at_once(/* tried */ &[], now);
         let Some(replica) = slot else { return shadow.slots().count_rejection(now) };
 
-        let mut attempt = RequestAttempt::begin(&deployment, shadow, replica, now);
+        let mut attempt = RequestAttempt::begin(&deployment, shadow, replica, class, now);
         deployment.watch.start_copy(&mut observation, &attempt.replica.spec, now);
         attempt.observation = Some(observation);
         attempt.is_hidden_from_client = true;

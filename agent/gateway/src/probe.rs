@@ -23,24 +23,30 @@ pub(crate) struct ProbeFailure {
     pub(crate) problem: String,
     /// The replica has not answered in time, which a busy one may not.
     pub(crate) is_late: bool,
+    /// The connection was refused or reset.
+    pub(crate) is_unreachable: bool,
 }
 
 impl ProbeFailure {
     pub(crate) fn late(operation: &str, after: std::time::Duration) -> Self {
         let problem = format!("{operation}: timed out after {} ms", after.as_millis());
-        Self { problem, is_late: true }
+        Self { problem, is_late: true, is_unreachable: false }
     }
 
     pub(crate) fn definite(problem: String) -> Self {
-        Self { problem, is_late: false }
+        Self { problem, is_late: false, is_unreachable: false }
     }
 
     fn from_error(operation: &str, error: &(dyn Error + 'static)) -> Self {
+        let causes = std::iter::successors(Some(error), |&error| error.source());
+        let mut kinds = causes.filter_map(|error| error.downcast_ref().map(io::Error::kind));
+
         // A server whose accept queue is full lets connections time out.
-        let is_late = std::iter::successors(Some(error), |&error| error.source())
-            .filter_map(|error| error.downcast_ref::<io::Error>())
-            .any(|error| error.kind() == io::ErrorKind::TimedOut);
-        Self { problem: format!("{operation}: {}", error_chain(error)), is_late }
+        let is_late = kinds.clone().any(|kind| kind == io::ErrorKind::TimedOut);
+        let is_unreachable = kinds.any(|kind| {
+            matches!(kind, io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset)
+        });
+        Self { problem: format!("{operation}: {}", error_chain(error)), is_late, is_unreachable }
     }
 }
 

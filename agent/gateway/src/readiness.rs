@@ -137,6 +137,13 @@ impl ReplicaMonitor {
 
     fn conclude(&self, result: Result<(), ProbeFailure>) -> HealthVerdict {
         let now = Instant::now();
+        if result.as_ref().is_err_and(|failure| failure.is_unreachable) {
+            let (watch, replica) = (&self.deployment.watch, &self.replica.spec);
+            for crossed in watch.record_unreachable(self.revision.number, replica, now) {
+                self.deployment.roll_back_or_alarm(crossed);
+            }
+        }
+
         let (verdict, problem) = {
             let mut health = self.replica.health(now);
             (health.record_check(result, now), health.problem.clone())

@@ -129,7 +129,7 @@ impl ReplicaState {
         }
 
         self.activity.fetch_or(activity.0, Ordering::Relaxed);
-        if activity == Activity::ERROR {
+        if activity.contains(Activity::ERROR) {
             self.reprobe.notify_one();
         }
     }

@@ -39,8 +39,8 @@ struct ReplayState {
     /// still polls gets an error.
     latest_attempt: u64,
     awaited: AwaitedParty,
-    /// When `awaited` was last set or data last passed through.
-    last_progress: Instant,
+    /// When data last passed through or the wait for the client began, if ever.
+    last_progress: Option<Instant>,
 }
 
 /// The side that the gateway is waiting for while it forwards a request.
@@ -75,7 +75,7 @@ impl ReplayableBody {
             is_broken: false,
             latest_attempt: 0,
             awaited: AwaitedParty::Replica,
-            last_progress: Instant::now(),
+            last_progress: None,
         }))))
     }
 
@@ -97,7 +97,7 @@ impl ReplayableBody {
         loop {
             tokio::time::sleep_until(deadline.into()).await;
             let Some(state) = self.lock() else { return AwaitedParty::Replica };
-            deadline = state.last_progress + timeout;
+            deadline = state.last_progress.unwrap_or(start) + timeout;
             if deadline <= Instant::now() {
                 return state.awaited;
             }
@@ -118,7 +118,7 @@ impl ReplayableBody {
     pub(crate) fn begin_attempt(&self) -> AttemptBody {
         let attempt_number = self.lock().map_or(0, |mut state| {
             state.latest_attempt += 1;
-            state.wait_for(AwaitedParty::Replica);
+            state.awaited = AwaitedParty::Replica;
             state.latest_attempt
         });
         AttemptBody { source: self.clone(), attempt_number, sent_frames: 0 }
@@ -133,7 +133,7 @@ pub(crate) type NextFrame = Poll<Option<Result<Frame<Bytes>, BoxError>>>;
 
 impl ReplayState {
     fn wait_for(&mut self, awaited: AwaitedParty) {
-        (self.awaited, self.last_progress) = (awaited, Instant::now());
+        (self.awaited, self.last_progress) = (awaited, Some(Instant::now()));
     }
 
     /// Returns the buffered frame with this index.

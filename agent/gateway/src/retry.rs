@@ -17,9 +17,6 @@ use crate::revision::Revision;
 use crate::upstream::{SendError, Upstream, UpstreamBody, UpstreamRequest};
 use crate::{grpc, mirror};
 
-/// Maximum number of attempts per request, including the first.
-const ATTEMPTS_MAX: usize = 3;
-
 type SendResult = Result<Response<UpstreamBody>, SendError>;
 
 /// Returns the response and the attempt that produces it.
@@ -37,6 +34,8 @@ pub(crate) async fn send(
             admit(deployment, &request.parts, selection, retry_revision, &failures.replicas)
                 .await
                 .inspect_err(|_| failures.unhide_errors())?;
+        attempt.spare_tries = failures.spare_tries.unwrap_or(attempt.spare_tries);
+
         // A shadow revision may get a copy of the request.
         mirror::copy(upstream, request, &mut attempt);
         let result = upstream.send(request, &mut attempt).await;
@@ -105,6 +104,8 @@ struct FailedAttempts {
     /// The replicas to avoid.
     replicas: Vec<Arc<ReplicaState>>,
     revisions: Vec<Arc<Revision>>,
+    /// Those of the next attempt, once one has failed.
+    spare_tries: Option<u8>,
 }
 
 impl FailedAttempts {
@@ -115,9 +116,7 @@ impl FailedAttempts {
         failed: &RequestAttempt,
         selection: RevisionSelection,
     ) -> Option<Arc<Revision>> {
-        if self.revisions.len() + 1 >= ATTEMPTS_MAX {
-            return None;
-        }
+        self.spare_tries = Some(failed.spare_tries.checked_sub(1)?);
 
         let failed_revision = &failed.revision;
         // An autoscaled revision holds the request, and the same replica may come back.

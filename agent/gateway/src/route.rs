@@ -36,7 +36,7 @@ pub struct Route {
     pub needs_project: bool,
     /// It gets the gRPC calls that name no deployment.
     pub is_grpc_default: bool,
-    /// The deployments whose requests `hosts` does not capture.
+    /// Entries `HOST/NAME@PROJECT`. That host name does not take the requests for that deployment.
     pub reserved_names: Vec<String>,
 }
 
@@ -86,6 +86,9 @@ pub struct RouteRevision {
     pub is_past_startup: bool,
     /// The rollout has not finished. A request may select the revision with `x-runyard-revision`.
     pub is_rolling_out: bool,
+    /// The revision serves and has answered enough requests, so a short outage is not its fault.
+    #[serde(default)]
+    pub is_proven: bool,
     pub traffic: TrafficSettings,
     /// The statistical tests that compare this revision with `baseline_revision`.
     pub watch: WatchSettings,
@@ -147,8 +150,8 @@ pub struct RevisionReport {
     pub requests: u64,
     /// The requests that have ended.
     pub outcomes: Outcomes,
-    /// The successes that the watch saw, including mirrored copies. Previews, retries and health
-    /// checks are left out.
+    /// The successes that are evidence for the revision, including mirrored copies. Previews,
+    /// retries, redirects, health checks and marginal kinds of request are left out.
     pub watched_successes: u64,
     /// Those of `watched_successes` since the rollout's step changed.
     pub step_successes: u64,

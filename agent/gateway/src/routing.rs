@@ -30,7 +30,24 @@ struct RoutingEntry {
     needs_project: bool,
     is_grpc: bool,
     is_grpc_default: bool,
-    reserved_names: Vec<String>,
+    reserved_names: Vec<ReservedName>,
+}
+
+/// An older deployment of another project, whose clients may call the gateway as `host`.
+#[derive(Debug)]
+struct ReservedName {
+    host: String,
+    name: String,
+    project: String,
+}
+
+impl ReservedName {
+    /// Parses `HOST/NAME@PROJECT`.
+    fn parse(text: &str) -> Option<Self> {
+        let (host, deployment) = text.split_once('/')?;
+        let (name, project) = deployment.split_once('@')?;
+        Some(Self { host: host_name(host).into(), name: name.into(), project: project.into() })
+    }
 }
 
 #[derive(Debug)]
@@ -54,7 +71,11 @@ impl RoutingTable {
             needs_project: route.needs_project,
             is_grpc: route.revisions.iter().any(|revision| revision.grpc),
             is_grpc_default: route.is_grpc_default,
-            reserved_names: route.reserved_names.clone(),
+            reserved_names: route
+                .reserved_names
+                .iter()
+                .filter_map(|it| ReservedName::parse(it))
+                .collect(),
         });
 
         self.by_name.entry(route.deployment.clone()).or_default().push(Arc::clone(&entry));
@@ -82,8 +103,8 @@ impl RoutingTable {
         self.check_has_routes()?;
         if !self.by_host.is_empty()
             && let Some(host) = headers::text(&request.headers, header::HOST)
-            && let Some(owners) = self.by_host.get(&*host_name(host))
-            && !owners.iter().any(|owner| self.is_reserved(owner, request, is_grpc))
+            && let Some((name, owners)) = self.by_host.get_key_value(&*host_name(host))
+            && !owners.iter().any(|owner| self.is_reserved(owner, name, request, is_grpc))
         {
             return select_by_project(owners.iter(), host, project_header(request))
                 .map(Destination::Unprefixed);
@@ -94,8 +115,7 @@ impl RoutingTable {
             return self.find_by_name(&name, request).map(Destination::Unprefixed);
         }
 
-        // A stock gRPC client sends `/Service/Method`, and cannot add a prefix.
-        if is_grpc && request.uri.path().matches('/').count() == 2 {
+        if is_grpc && lacks_grpc_prefix(request) {
             return self.find_unnamed_grpc(request).map(Destination::Unprefixed);
         }
 
@@ -109,18 +129,30 @@ impl RoutingTable {
         }
     }
 
-    /// Returns whether a request to the host name of `owner` is meant for an older deployment.
-    fn is_reserved(&self, owner: &RoutingEntry, request: &Parts, is_grpc: bool) -> bool {
-        let is_reserved = |name: &str| owner.reserved_names.iter().any(|it| it == name);
-        let in_header = headers::text(&request.headers, headers::DEPLOYMENT);
-        let name = in_header.unwrap_or_else(|| split_path(&request.uri).0);
+    /// Returns whether a request to a host name of `owner` is meant for an older deployment.
+    fn is_reserved(
+        &self,
+        owner: &RoutingEntry,
+        host: &str,
+        request: &Parts,
+        is_grpc: bool,
+    ) -> bool {
+        let reserved = || owner.reserved_names.iter().filter(|it| it.host == host);
+        let is_older = |found: Arc<Deployment>| {
+            reserved()
+                .any(|it| it.name == found.name.as_str() && it.project == found.project.as_str())
+        };
 
-        let mut grpc_default = self.grpc.iter().filter(|entry| entry.is_grpc_default);
-        is_reserved(split_name(name).0)
-            || is_grpc
-                && !owner.is_grpc
-                && in_header.is_none()
-                && grpc_default.any(|entry| is_reserved(entry.deployment.name.as_str()))
+        let name = match request.headers.get(headers::DEPLOYMENT) {
+            Some(name) => name.to_str().unwrap_or_default(),
+            None if is_grpc && lacks_grpc_prefix(request) => {
+                return !owner.is_grpc && self.find_unnamed_grpc(request).is_ok_and(is_older);
+            }
+            None => split_path(&request.uri).0,
+        };
+        // The first test spares ordinary requests the cost of a refusal.
+        reserved().any(|it| it.name == split_name(name).0)
+            && self.find_by_name(name, request).is_ok_and(is_older)
     }
 
     fn find_by_name(&self, name: &str, request: &Parts) -> Result<Arc<Deployment>, Refusal> {
@@ -172,6 +204,11 @@ impl RoutingTable {
         }
         format!("/{name}{}", request.uri.path_and_query()?).try_into().ok()
     }
+}
+
+/// A stock gRPC client sends `/Service/Method`, and cannot add a prefix.
+fn lacks_grpc_prefix(request: &Parts) -> bool {
+    request.uri.path().matches('/').count() == 2
 }
 
 /// Splits `NAME` or `NAME@PROJECT`.

@@ -107,6 +107,12 @@ impl TrackedBody {
     }
 }
 
+/// Returns whether data holds only blank lines and the comments of server-sent events.
+fn is_keep_alive(data: &[u8]) -> bool {
+    let mut lines = data.split(|byte| *byte == b'\n');
+    lines.all(|line| matches!(line.trim_ascii(), [] | [b':', ..]))
+}
+
 impl Drop for TrackedBody {
     fn drop(&mut self) {
         let Some((_, attempt)) = self.source.take() else { return };
@@ -154,8 +160,8 @@ impl Body for TrackedBody {
         if let Some(data) = data.filter(|data| !data.is_empty()) {
             this.has_data = true;
             attempt.record_data(data);
-            if has_resumed {
-                attempt.record_progress();
+            if has_resumed && !is_keep_alive(data) {
+                attempt.record_progress(/* is_stream */ body.size_hint().exact().is_none());
             }
         }
 

@@ -10,7 +10,6 @@ use crate::body::BoxError;
 use crate::exchange::RequestAttempt;
 use crate::health::Activity;
 use crate::outcome::RequestEnding;
-use crate::replica::ReplicaState;
 use crate::upstream::Http1Exchange;
 use crate::websocket::ReplicaSocket;
 
@@ -24,14 +23,19 @@ pub(crate) fn spawn_tunnel(
     attempt: RequestAttempt,
 ) {
     let tunnelling = async move {
-        let (mut stream, received) = replica.into_tunnel();
+        let (stream, received) = replica.into_tunnel();
         let state = &*attempt.replica;
         let (result, ending) = if is_websocket {
-            let mut socket = ReplicaSocket::new(stream, &received);
-            (tunnel(client, &mut socket, &received, state).await, socket.ending())
+            let mut socket = ReplicaSocket::new(stream, &received, state);
+            (tunnel(client, &mut socket, &received).await, socket.ending())
         } else {
-            // In an unknown protocol, a fault cannot be told from an ordinary end.
-            (tunnel(client, &mut stream, &received, state).await, RequestEnding::Success)
+            // In an unknown protocol, a ping cannot be told from data, nor a fault from an end.
+            let mut stream = InspectReader::new(stream, |data: &[u8]| {
+                if !data.is_empty() {
+                    state.record_activity(Activity::PROGRESS);
+                }
+            });
+            (tunnel(client, &mut stream, &received).await, RequestEnding::Success)
         };
 
         if let Err(error) = result {
@@ -46,17 +50,11 @@ async fn tunnel(
     client: OnUpgrade,
     replica: &mut (impl AsyncRead + AsyncWrite + Unpin),
     received: &[u8],
-    state: &ReplicaState,
 ) -> Result<(), BoxError> {
     let mut client = TokioIo::new(client.await?);
     client.write_all(received).await?;
     client.flush().await?;
 
-    let mut replica = InspectReader::new(replica, |data: &[u8]| {
-        if !data.is_empty() {
-            state.record_activity(Activity::PROGRESS);
-        }
-    });
-    tokio::io::copy_bidirectional(&mut client, &mut replica).await?;
+    tokio::io::copy_bidirectional(&mut client, replica).await?;
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Follows the frames of a tunnelled WebSocket (RFC 6455) to learn how it ends.
+//! Follows the frames of a tunnelled WebSocket (RFC 6455) to learn how it ends, and whether the
+//! replica makes progress.
 
 use std::io;
 use std::pin::Pin;
@@ -7,7 +8,9 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
+use crate::health::Activity;
 use crate::outcome::RequestEnding;
+use crate::replica::ReplicaState;
 
 /// Lower opcodes belong to data frames.
 const CLOSE_OPCODE: u8 = 8;
@@ -20,18 +23,19 @@ const BAD_GATEWAY: u16 = 1014;
 
 /// The connection to a replica. The first side that closes decides the ending.
 #[derive(Debug)]
-pub(crate) struct ReplicaSocket {
+pub(crate) struct ReplicaSocket<'a> {
     stream: TcpStream,
+    replica: &'a ReplicaState,
     from_replica: FrameScanner,
     from_client: FrameScanner,
     ending: Option<RequestEnding>,
 }
 
-impl ReplicaSocket {
+impl<'a> ReplicaSocket<'a> {
     /// `received` holds the bytes that have already been read from `stream`.
-    pub(crate) fn new(stream: TcpStream, received: &[u8]) -> Self {
+    pub(crate) fn new(stream: TcpStream, received: &[u8], replica: &'a ReplicaState) -> Self {
         let (from_replica, from_client) = Default::default();
-        let mut socket = Self { stream, from_replica, from_client, ending: None };
+        let mut socket = Self { stream, replica, from_replica, from_client, ending: None };
         socket.scan_replica(received);
         socket
     }
@@ -54,6 +58,11 @@ impl ReplicaSocket {
                 _ => RequestEnding::ClientError,
             });
         }
+
+        // A server sends pings and pongs even if its model is dead.
+        if std::mem::take(&mut self.from_replica.has_new_data) {
+            self.replica.record_activity(Activity::PROGRESS);
+        }
     }
 
     fn scan_client(&mut self, bytes: &[u8]) {
@@ -68,7 +77,7 @@ impl ReplicaSocket {
     }
 }
 
-impl AsyncRead for ReplicaSocket {
+impl AsyncRead for ReplicaSocket<'_> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -86,7 +95,7 @@ impl AsyncRead for ReplicaSocket {
     }
 }
 
-impl AsyncWrite for ReplicaSocket {
+impl AsyncWrite for ReplicaSocket<'_> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -117,7 +126,10 @@ struct FrameScanner {
     /// The start of the current frame: at most its header and a close code.
     start: Vec<u8>,
     payload_left: u64,
+    is_payload_data: bool,
     has_data: bool,
+    /// A part of a data frame has passed since this was last reset.
+    has_new_data: bool,
 }
 
 enum Frame {
@@ -131,6 +143,7 @@ impl FrameScanner {
         loop {
             let skipped = self.payload_left.min(bytes.len() as u64);
             self.payload_left -= skipped;
+            self.has_new_data |= self.is_payload_data && skipped > 0;
             let (byte, rest) = bytes[skipped as usize..].split_first()?;
             bytes = rest;
 
@@ -139,7 +152,7 @@ impl FrameScanner {
                 Some(Frame::Close { code }) => return Some(code),
                 Some(Frame::Other { is_data, length }) => {
                     self.has_data |= is_data;
-                    self.payload_left = length;
+                    (self.payload_left, self.is_payload_data) = (length, is_data);
                     self.start.clear();
                 }
                 None => {}
@@ -190,5 +203,16 @@ mod tests {
             let code = wire.chunks(size).find_map(|piece| scanner.find_close(piece));
             assert_eq!((code, scanner.has_data), (Some(INTERNAL_ERROR), true));
         }
+    }
+
+    #[test]
+    fn only_the_payload_of_data_frames_is_new_data() {
+        let mut scanner = FrameScanner::default();
+        let pieces: [&[u8]; 4] = [&[0x89, 1, 0], &[0x81, 2, b'a'], b"b", &[0x8a, 0]];
+        let has_new_data = pieces.map(|piece| {
+            scanner.find_close(piece);
+            std::mem::take(&mut scanner.has_new_data)
+        });
+        assert_eq!(has_new_data, [false, true, true, false]);
     }
 }

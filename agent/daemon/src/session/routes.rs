@@ -95,6 +95,7 @@ fn parse_revision(
         // Whether the revision is past its start, and whether its rollout is still in progress.
         is_past_startup: message.started,
         is_rolling_out: message.on_trial,
+        is_proven: message.proven,
         watch_epoch: message.watch_epoch,
         watch_warm_up_ms: message.watch_warm_up_ms,
         step: message.step,

@@ -24,13 +24,13 @@ use crate::request_body::AttemptBody;
 const CONTINUE_WAIT: Duration = Duration::from_millis(250);
 
 /// Sends a request, on an idle connection if there is one. If the server was just closing that
-/// connection, sends a repeatable request again on a new one.
+/// connection, sends a repeatable request again on a new one, which uses up one of its tries.
 pub(super) async fn send(
     request: &UpstreamRequest,
     attempt: &mut RequestAttempt,
 ) -> Result<Response<Http1Exchange>, SendError> {
     let address = &attempt.replica.spec.address;
-    let is_repeatable = request.is_repeatable(&attempt.revision);
+    let is_repeatable = attempt.spare_tries > 0 && request.is_repeatable(&attempt.revision);
     let check = if is_repeatable { OpenCheck::LastPoll } else { OpenCheck::Kernel };
     let mut idle = attempt.replica.connection_pool.take(attempt.started, check);
 
@@ -59,6 +59,7 @@ pub(super) async fn send(
         if !may_resend {
             return Err(SendError::Broken(error_chain(&*error)));
         }
+        attempt.spare_tries -= 1;
     }
 }
 

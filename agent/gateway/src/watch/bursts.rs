@@ -31,13 +31,15 @@ struct ClientPause {
 impl BurstFilter {
     /// Returns whether a request counts in an error rate. A pause leaves out successes as well as
     /// errors, so it does not lower the rate of a revision that keeps failing.
-    pub(super) fn admit_to_rate(&mut self, request: &EndedRequest) -> bool {
+    ///
+    /// `is_unserved` says that nobody has succeeded for a long time, so the client is not to blame.
+    pub(super) fn admit_to_rate(&mut self, request: &EndedRequest, is_unserved: bool) -> bool {
         let (client, now_ms) = (request.profile.client, request.ended_ms);
         let is_error = request.ending.is_error();
         if let Some(pause) = self.paused_clients.get_mut(&client) {
             if now_ms < pause.until_ms {
                 pause.has_only_errors &= is_error;
-                if pause.has_only_errors {
+                if pause.has_only_errors && !is_unserved {
                     pause.until_ms = now_ms + CLIENT_PAUSE_MS;
                 }
                 return false;
@@ -54,6 +56,12 @@ impl BurstFilter {
             insert_bounded(&mut self.paused_clients, client, pause);
         }
         true
+    }
+
+    /// Returns whether a request falls into a pause, without changing that pause.
+    pub(super) fn is_paused(&self, request: &EndedRequest) -> bool {
+        let pause = self.paused_clients.get(&request.profile.client);
+        request.ended_ms < self.paused_until_ms.max(pause.map_or(0.0, |pause| pause.until_ms))
     }
 
     /// Returns whether a failure counts against a canary. An idle canary finishes its part of a
@@ -75,4 +83,20 @@ fn insert_bounded<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V) {
         map.clear();
     }
     map.insert(key, value);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::outcome::RequestEnding::ServerError;
+
+    #[test]
+    fn client_with_only_errors_counts_again_once_nobody_is_served() {
+        for (is_unserved, expected) in [(false, 1), (true, 4)] {
+            let mut filter = BurstFilter::default();
+            let errors = (0..20).map(|s| EndedRequest::at(f64::from(s) * 1e3, ServerError, 0));
+            let counted = errors.filter(|error| filter.admit_to_rate(error, is_unserved));
+            assert_eq!(counted.count(), expected);
+        }
+    }
 }

@@ -7,16 +7,26 @@ use runyard_evaluation::watch::{SignalKey, WatchValue};
 
 use super::fields::FieldReader;
 use super::observation::EndedRequest;
+use super::outage::MARGINAL_RATIO;
+use super::request_profile::RequestKind;
 use crate::outcome::{Outcomes, RequestEnding};
 
 /// With fewer requests, a signal without samples is not blind yet.
 pub(super) const TRAFFIC_MIN: u64 = 10;
 
-/// The counts leave out health checks.
+/// The counts leave out health checks. A kind is *expected* if the predecessor answered it.
 #[derive(Debug, Default)]
 pub(super) struct Coverage {
+    /// The requests that were not redirected.
     pub(super) outcomes: Outcomes,
+    redirects: u64,
+    pub(super) expected_redirects: u64,
+    /// The successes that are evidence for the revision, in all and in this step.
+    pub(super) proving_successes: u64,
     pub(super) step_successes: u64,
+    expected_requests: u64,
+    /// The successes of kinds that may have replaced the expected ones.
+    successor_successes: u64,
     /// The successes with a 2xx status. Only those have fields.
     complete_answers: u64,
     /// The requests that are not mirrored copies. Only those can get feedback.
@@ -28,13 +38,41 @@ pub(super) struct Coverage {
 }
 
 impl Coverage {
-    pub(super) fn record_request(&mut self, request: &EndedRequest) {
+    pub(super) fn record_request(&mut self, request: &EndedRequest, expected: &[RequestKind]) {
         let is_success = request.ending == RequestEnding::Success;
         let is_2xx = request.status.is_some_and(|status| status.is_success());
+        let is_evidence = self.record_kind(request.profile.kind, is_success, expected);
+
         self.outcomes.add(request.ending);
-        self.step_successes += u64::from(is_success);
+        self.proving_successes += u64::from(is_evidence);
+        self.step_successes += u64::from(is_evidence);
         self.complete_answers += u64::from(is_success && is_2xx);
         self.client_requests += u64::from(!request.is_copy);
+    }
+
+    pub(super) fn record_redirect(&mut self, kind: RequestKind, expected: &[RequestKind]) {
+        self.redirects += 1;
+        self.expected_redirects += u64::from(expected.contains(&kind));
+    }
+
+    /// Returns whether a request is evidence. One of an unexpected kind is so only if the API has
+    /// moved, which leaves the expected kinds marginal. A status page cannot replace predictions.
+    fn record_kind(
+        &mut self,
+        kind: RequestKind,
+        is_success: bool,
+        expected: &[RequestKind],
+    ) -> bool {
+        if expected.is_empty() || expected.contains(&kind) {
+            self.expected_requests += u64::from(!expected.is_empty());
+            return is_success;
+        }
+        if !is_success || expected.iter().all(|old| old.is_read != kind.is_read) {
+            return false;
+        }
+
+        self.successor_successes += 1;
+        self.successor_successes > MARGINAL_RATIO * (self.expected_requests + 1)
     }
 
     pub(super) fn record_fields(&mut self, fields: &FieldReader) {
@@ -50,7 +88,7 @@ impl Coverage {
 
     /// Returns why a signal with this many samples is blind, and what to do about it.
     pub(super) fn blind_reason(&self, key: SignalKey<'_>, samples: u64) -> Option<String> {
-        if self.outcomes.total() < TRAFFIC_MIN {
+        if self.outcomes.total() + self.redirects < TRAFFIC_MIN {
             return None;
         }
 

@@ -190,6 +190,21 @@ impl Watch {
         self.conclude(&mut state)
     }
 
+    /// Records that a probe could not reach a replica. Returns the revisions that have crossed.
+    pub(crate) fn record_unreachable(
+        &self,
+        revision: u32,
+        replica: &Replica,
+        now: Instant,
+    ) -> Vec<u32> {
+        let mut state = self.lock();
+        if let Some(watched) = state.find(revision) {
+            watched.replicas.record_unreachable(replica, self.clock.ms(now));
+            watched.check_crash_loop(replica);
+        }
+        self.conclude(&mut state)
+    }
+
     /// Records that a request was refused because its revision was full. In a split test, that
     /// counts as an error of an old revision. Otherwise the canary would serve more than its share
     /// of the observed requests, and so have more than its share of the errors.

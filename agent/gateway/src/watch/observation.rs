@@ -43,6 +43,27 @@ pub(super) struct EndedRequest {
     pub(super) ended_ms: f64,
 }
 
+impl EndedRequest {
+    /// Returns whether the response only sends the client on, which says nothing about the model.
+    pub(super) fn is_redirect(&self) -> bool {
+        self.status.is_some_and(|status| status.is_redirection()) && !self.ending.is_error()
+    }
+
+    #[cfg(test)]
+    pub(super) fn at(ms: f64, ending: RequestEnding, client: u64) -> Self {
+        Self {
+            profile: RequestProfile { client, ..RequestProfile::default() },
+            ending,
+            recurrence: Recurrence::NewEvent,
+            status: None,
+            is_copy: false,
+            is_orphan: false,
+            started_ms: ms,
+            ended_ms: ms,
+        }
+    }
+}
+
 /// How a request was routed.
 #[derive(Debug, Clone)]
 pub(crate) struct RoutingTicket {
@@ -145,10 +166,6 @@ impl Observation {
     /// Returns what is needed to count feedback on the response, which a copy never gets.
     pub(crate) fn ticket(&self) -> RoutingTicket {
         RoutingTicket { mirror: None, ..self.ticket.clone() }
-    }
-
-    pub(crate) fn is_health_check(&self) -> bool {
-        self.profile.is_health_check
     }
 
     /// Records the response's head. Only 2xx responses have their times and fields compared.

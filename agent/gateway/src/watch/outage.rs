@@ -12,17 +12,17 @@ use serde::{Deserialize, Serialize};
 use super::observation::EndedRequest;
 use super::replica_history::Recurrence;
 use super::request_profile::RequestKind;
-use super::streak::{ESTABLISHED_SUCCESSES, FailureStreak, OUTAGE_SCORE};
+use super::streak::{
+    ESTABLISHED_SUCCESSES, FailureStreak, HEALTHY_MAX_MS, OUTAGE_SCORE, TrackRecord,
+};
 use crate::outcome::RequestEnding;
 
 const KINDS_MAX: usize = 64;
 /// A kind is marginal if another one has this many times its successes.
-const MARGINAL_RATIO: u64 = 10;
+pub(super) const MARGINAL_RATIO: u64 = 10;
 /// The answered kinds are chosen anew when a kind's count doubles, and at multiples of this.
 const REVIEW_INTERVAL: u64 = 1_024;
 const MINUTE_MS: f64 = 60_000.0;
-/// The healthy time stops growing here, where an outage must last five minutes.
-const HEALTHY_MAX_MS: f64 = 50.0 * MINUTE_MS;
 
 /// The kinds of request that revisions are known to answer well.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -43,9 +43,8 @@ pub(super) struct OutageTest {
     pub(super) has_known_changed: bool,
     /// The predecessor had errors in most of its requests, so those are no change.
     pub(super) is_predecessor_broken: bool,
+    pub(super) track: TrackRecord,
     kinds: Vec<KindRecord>,
-    /// The time between successes outside of streaks. A pause counts for at most a minute.
-    healthy_ms: f64,
     last_success_ms: Option<f64>,
     /// The errors of all reads, and of all other requests. They are apart so that a polled status
     /// page cannot hide failing predictions.
@@ -82,7 +81,8 @@ impl OutageTest {
         kinds.iter_mut().for_each(|record| record.streak.successes = ESTABLISHED_SUCCESSES);
 
         let healthy_ms = f64::from(known.healthy_minutes) * MINUTE_MS;
-        let mut test = Self { known, kinds, healthy_ms, ..Self::default() };
+        let track = TrackRecord { healthy_ms, is_proven: false };
+        let mut test = Self { known, kinds, track, ..Self::default() };
         for kind in &test.known.answered {
             test.read_errors.successes = ESTABLISHED_SUCCESSES;
             if !kind.is_read {
@@ -124,8 +124,8 @@ impl OutageTest {
         }
 
         let gap_ms = (now_ms - previous_ms).clamp(0.0, MINUTE_MS);
-        self.healthy_ms = (self.healthy_ms + gap_ms).min(HEALTHY_MAX_MS);
-        let minutes = (self.healthy_ms / MINUTE_MS) as u32;
+        self.track.healthy_ms = (self.track.healthy_ms + gap_ms).min(HEALTHY_MAX_MS);
+        let minutes = (self.track.healthy_ms / MINUTE_MS) as u32;
         self.has_known_changed |= minutes != self.known.healthy_minutes;
         self.known.healthy_minutes = minutes;
     }
@@ -150,8 +150,13 @@ impl OutageTest {
 
     pub(super) fn scores(&self, kind: RequestKind) -> StreakScores {
         let record = self.kinds.iter().find(|record| record.kind == kind);
-        let errors = if kind.is_read { &self.read_errors } else { &self.other_errors };
-        StreakScores { kind: record.map_or(0, |record| record.streak.score), errors: errors.score }
+        let errors = self.errors_like(kind).score;
+        StreakScores { kind: record.map_or(0, |record| record.streak.score), errors }
+    }
+
+    /// Returns whether such requests have had errors, and no success, for an outage's duration.
+    pub(super) fn is_unserved(&self, kind: RequestKind) -> bool {
+        self.errors_like(kind).is_unserved(self.track)
     }
 
     /// Returns the failures of expected kinds for which the revision has had no success.
@@ -167,6 +172,10 @@ impl OutageTest {
             .for_each(FailureStreak::restart);
     }
 
+    fn errors_like(&self, kind: RequestKind) -> &FailureStreak {
+        if kind.is_read { &self.read_errors } else { &self.other_errors }
+    }
+
     fn record_failure_of_kind(&mut self, request: &EndedRequest, old_score: u32) -> Option<String> {
         let kind = request.profile.kind;
         let is_expected = self.known.expected.contains(&kind);
@@ -175,12 +184,12 @@ impl OutageTest {
             return None;
         }
 
-        let healthy_ms = self.healthy_ms;
+        let track = self.track;
         let record = self.record_of(kind);
         let is_counted =
-            record.streak.record_failure(request) && record.streak.score < OUTAGE_SCORE;
+            record.streak.record_failure(request, track) && record.streak.score < OUTAGE_SCORE;
         record.failures += u64::from(is_counted);
-        let outage = find_outage(&mut record.streak, request, old_score, healthy_ms);
+        let outage = find_outage(&mut record.streak, old_score, track);
         if is_counted && record.is_review_due() {
             self.review_answered();
         }
@@ -205,8 +214,8 @@ impl OutageTest {
 
         let is_read = request.profile.kind.is_read;
         let streak = if is_read { &mut self.read_errors } else { &mut self.other_errors };
-        streak.record_failure(request);
-        let counts = find_outage(streak, request, old_score, self.healthy_ms)?;
+        streak.record_failure(request, self.track);
+        let counts = find_outage(streak, old_score, self.track)?;
         (!self.is_predecessor_broken).then(|| format!("failed {counts} requests with an error"))
     }
 
@@ -260,56 +269,101 @@ impl KindRecord {
 }
 
 /// Returns a streak's counts if it is an outage that the predecessor does not share.
-fn find_outage(
-    streak: &mut FailureStreak,
-    request: &EndedRequest,
-    old_score: u32,
-    healthy_ms: f64,
-) -> Option<String> {
+fn find_outage(streak: &mut FailureStreak, old_score: u32, track: TrackRecord) -> Option<String> {
     if old_score >= OUTAGE_SCORE / 2 {
         streak.restart();
     }
-    (old_score == 0 && streak.is_outage(request.ended_ms, healthy_ms))
+    (old_score == 0 && streak.is_outage(track))
         .then(|| format!("{} of the last {}", streak.failures, streak.requests))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::watch::RequestProfile;
+    use crate::outcome::RequestEnding::{Abandoned, ClientError, ServerError, Success};
 
     /// Returns ten requests for each second from `start_s` on.
     fn requests(ending: RequestEnding, start_s: u32) -> impl Iterator<Item = EndedRequest> {
-        (start_s * 10..).map(move |tenth| EndedRequest {
-            profile: RequestProfile::default(),
-            ending,
-            recurrence: Recurrence::NewEvent,
-            status: None,
-            is_copy: false,
-            is_orphan: false,
-            started_ms: f64::from(tenth) * 100.0,
-            ended_ms: f64::from(tenth) * 100.0,
-        })
+        (start_s * 10..).map(move |tenth| EndedRequest::at(f64::from(tenth) * 100.0, ending, 0))
     }
 
-    fn seconds_to_outage(mut test: OutageTest, start_s: u32) -> Option<usize> {
-        requests(RequestEnding::ServerError, start_s)
+    /// Returns a test that expects the kind of [`requests`], after `count` successes of `client`.
+    fn after_successes(count: usize, client: u64) -> OutageTest {
+        let mut test = OutageTest::default();
+        test.expect(&[RequestKind::default()]);
+        for _ in 0..count {
+            test.record_success(&EndedRequest::at(0.0, Success, client));
+        }
+        test
+    }
+
+    /// Returns the index of the failure that makes an outage.
+    fn first_outage(
+        mut test: OutageTest,
+        failures: impl Iterator<Item = EndedRequest>,
+    ) -> Option<usize> {
+        failures
             .take(10_000)
             .position(|request| test.record_failure(&request, StreakScores::default()).is_some())
-            .map(|tenths| tenths / 10)
+    }
+
+    fn seconds_to_outage(test: OutageTest, start_s: u32) -> Option<usize> {
+        first_outage(test, requests(ServerError, start_s)).map(|tenths| tenths / 10)
     }
 
     #[test]
     fn outage_must_last_a_tenth_of_the_healthy_time_also_after_a_restart() {
         for (healthy_s, expected_s) in [(0, 3), (30, 10), (601, 60), (7_200, 300)] {
             let mut test = OutageTest::default();
-            for request in requests(RequestEnding::Success, 0).take(healthy_s as usize * 10) {
+            for request in requests(Success, 0).take(healthy_s as usize * 10) {
                 test.record_success(&request);
             }
 
             let restarted = OutageTest::new(test.known.clone());
             assert_eq!(seconds_to_outage(test, healthy_s), Some(expected_s));
             assert_eq!(seconds_to_outage(restarted, 0), Some(expected_s));
+        }
+    }
+
+    #[test]
+    fn proven_revision_has_the_longest_duration_without_any_history() {
+        let mut test = OutageTest::default();
+        test.track.is_proven = true;
+        assert_eq!(seconds_to_outage(test, 0), Some(300));
+    }
+
+    #[test]
+    fn success_of_another_client_excuses_failures_only_for_the_duration() {
+        for (successes, ending, expected_s) in [
+            (1, ServerError, Some(4)),
+            (1, ClientError, Some(4)),
+            (1, Abandoned, Some(4)),
+            (20, ServerError, Some(11)),
+            (20, ClientError, None),
+        ] {
+            let tenths = first_outage(after_successes(successes, 7), requests(ending, 0));
+            assert_eq!(tenths.map(|tenths| tenths / 10), expected_s, "{successes} {ending:?}");
+        }
+    }
+
+    #[test]
+    fn idle_period_does_not_turn_a_burst_into_an_outage() {
+        for (successes, served_client) in [(1, 0), (20, 0), (20, 7)] {
+            let burst = (0..50).map(|index| 600_000.0 + f64::from(index) * 5.0);
+            let times = std::iter::once(0.0).chain(burst);
+            let failures = times.map(|ms| EndedRequest::at(ms, ServerError, 0));
+            assert_eq!(first_outage(after_successes(successes, served_client), failures), None);
+        }
+    }
+
+    #[test]
+    fn one_failure_a_minute_is_an_outage() {
+        for is_proven in [false, true] {
+            let mut test = after_successes(20, 0);
+            test.track.is_proven = is_proven;
+            let times = (0_u32..).map(|minute| f64::from(minute) * MINUTE_MS);
+            let failures = times.map(|ms| EndedRequest::at(ms, ClientError, 0));
+            assert_eq!(first_outage(test, failures), Some(19));
         }
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! An *incident* begins when a replica leaves a request unanswered, and ends when it answers a later
 //! one. It is a single event, however many requests it takes down.
+//!
+//! A *crash* is a broken connection after which the replica is unreachable. An exception in the
+//! middle of a response breaks only its own connection.
 
 use runyard_types::TaskKey;
 
@@ -15,6 +18,8 @@ const CRASH_MS: f64 = 250.0;
 const REPEAT_MS: f64 = 1_000.0;
 /// The time within which requests find the replicas of a lost node unreachable.
 const NODE_LOSS_MS: f64 = 30_000.0;
+/// The time after a broken connection within which a probe can confirm a crash.
+const CONFIRMATION_MS: f64 = 10_000.0;
 /// This many crashes of one replica within [`CRASH_LOOP_MINUTES`] are an alarm.
 const CRASH_LOOP_COUNT: usize = 3;
 const CRASH_LOOP_MINUTES: f64 = 30.0;
@@ -37,7 +42,7 @@ pub(super) struct ReplicaHistory {
     all_warm_at_ms: f64,
     /// The replica and the time of the last event.
     last_event: Option<(TaskKey, f64)>,
-    /// The attempts that have recently lost a connection, and when.
+    /// The attempts that have recently crashed, and when.
     crashes: Vec<(Replica, f64)>,
 }
 
@@ -46,6 +51,8 @@ struct ReplicaRecord {
     spec: Replica,
     first_request_ms: Option<f64>,
     incident: Option<Incident>,
+    /// When a request's connection last failed.
+    disconnected_ms: Option<f64>,
 }
 
 #[derive(Debug)]
@@ -61,8 +68,12 @@ impl ReplicaHistory {
         self.replicas.retain(|record| spec.replicas.contains(&record.spec));
         for replica in &spec.replicas {
             if !self.replicas.iter().any(|record| record.spec == *replica) {
-                let spec = replica.clone();
-                self.replicas.push(ReplicaRecord { spec, first_request_ms: None, incident: None });
+                self.replicas.push(ReplicaRecord {
+                    spec: replica.clone(),
+                    first_request_ms: None,
+                    incident: None,
+                    disconnected_ms: None,
+                });
             }
         }
     }
@@ -100,7 +111,10 @@ impl ReplicaHistory {
         let Some(record) = record else { return Recurrence::Collateral };
         let is_new_incident = record.record_failure(request, end.is_replica_reachable);
         if request.ending == Disconnected {
-            self.record_crash(end.replica, request.ended_ms);
+            record.disconnected_ms = Some(request.ended_ms);
+            if !end.is_replica_reachable {
+                self.record_crash(end.replica, request.ended_ms);
+            }
         }
 
         // Replicas that fail together, as on one node, are one event too.
@@ -122,6 +136,15 @@ impl ReplicaHistory {
         }
     }
 
+    /// Records that a probe could not reach a replica.
+    pub(super) fn record_unreachable(&mut self, replica: &Replica, now_ms: f64) {
+        let record = self.replicas.iter().find(|record| record.spec == *replica);
+        let disconnected_ms = record.and_then(|record| record.disconnected_ms);
+        if disconnected_ms.is_some_and(|at_ms| now_ms < at_ms + CONFIRMATION_MS) {
+            self.record_crash(replica, now_ms);
+        }
+    }
+
     /// Returns an alarm's reason if the replica has crashed again and again.
     pub(super) fn crash_loop(&self, replica: &Replica, revision: u32) -> Option<String> {
         let count = self.crashes.iter().filter(|(crashed, _)| crashed.task == replica.task).count();
@@ -138,7 +161,7 @@ impl ReplicaHistory {
         self.crashes.clear();
     }
 
-    fn record_answer(&mut self, request: &EndedRequest, replica: &Replica) {
+    pub(super) fn record_answer(&mut self, request: &EndedRequest, replica: &Replica) {
         for record in &mut self.replicas {
             if let Some(incident) = &mut record.incident
                 && !incident.has_ended

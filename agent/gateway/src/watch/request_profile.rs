@@ -6,6 +6,7 @@ use http::request::Parts;
 use serde::{Deserialize, Serialize};
 
 use crate::headers;
+use crate::health::RequestClass;
 
 /// The last segments of the paths that load balancers and monitors poll.
 const HEALTH_NAMES: [&str; 9] =
@@ -57,6 +58,14 @@ impl RequestProfile {
             values.fold(HASH_START, |sum, value| hash(sum, value.as_bytes()))
         });
         Self { kind: RequestKind { hash: kind_hash, is_read }, client, is_health_check }
+    }
+
+    pub(crate) fn class(&self) -> RequestClass {
+        match (self.is_health_check, self.kind.is_read) {
+            (true, _) => RequestClass::Trivial,
+            (false, true) => RequestClass::Read,
+            (false, false) => RequestClass::Write,
+        }
     }
 }
 

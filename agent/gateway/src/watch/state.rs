@@ -48,6 +48,11 @@ impl WatchState {
         mut request: EndedRequest,
         end: RequestEnd<'_>,
     ) -> bool {
+        if request.is_redirect() {
+            self.record_redirect(ticket, &request, end);
+            return true;
+        }
+
         let (ending, now_ms) = (request.ending, request.ended_ms);
         let is_failure = ending != RequestEnding::Success;
         let mut error = SampleAdmission::default();
@@ -72,8 +77,10 @@ impl WatchState {
             server.record_request(&request, end.replica, beside.unwrap_or_default());
 
             let is_event = request.recurrence == Recurrence::NewEvent;
-            error.for_baseline =
-                error.for_baseline && is_event && server.bursts.admit_to_rate(&request);
+            let is_unserved = server.outage.is_unserved(request.profile.kind);
+            error.for_baseline = error.for_baseline
+                && is_event
+                && server.bursts.admit_to_rate(&request, is_unserved);
             is_excused = is_failure && !(is_event && server.bursts.admit_to_split(&request));
         }
 
@@ -156,6 +163,25 @@ impl WatchState {
                 fields: None,
             })
         })
+    }
+
+    /// Records a redirect, which counts only among the requests of an error rate: the route's rate
+    /// of the old revision includes redirects too. It must not use up a sticky user's turn.
+    fn record_redirect(
+        &mut self,
+        ticket: &RoutingTicket,
+        request: &EndedRequest,
+        end: RequestEnd<'_>,
+    ) {
+        let Some(server) = self.find(ticket.revision) else { return };
+        server.record_redirect(request, end.replica);
+
+        let for_baseline =
+            ticket.user_hash.is_none() && !request.is_copy && !server.bursts.is_paused(request);
+        let admission = SampleAdmission { for_split_test: false, for_baseline };
+        for watched in &mut self.revisions {
+            watched.observe_outcome(ticket, admission, /* is_error */ false);
+        }
     }
 
     /// Returns the streaks of the predecessor of a request's revision, if it gets the same traffic.

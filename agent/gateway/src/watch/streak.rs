@@ -1,7 +1,11 @@
 //! Finds a stretch of time in which nearly all requests fail.
+//!
+//! *Failing time* is the sum of the gaps between failures. Each gap is capped, so that an idle
+//! period does not turn one burst into a long outage.
 
 use super::observation::EndedRequest;
 use super::replica_history::Recurrence;
+use crate::outcome::RequestEnding;
 
 /// A failure adds 1 to the score, and a success takes this much. The score therefore grows only if
 /// more than five of six requests fail.
@@ -18,22 +22,38 @@ const ESTABLISHED_DURATION_MS: f64 = 10_000.0;
 pub(super) const ESTABLISHED_SUCCESSES: u64 = 20;
 /// After those successes, an outage must also last this share of the revision's healthy time.
 const HEALTHY_SHARE: f64 = 0.1;
+/// The healthy time stops growing here, where an outage must last five minutes.
+pub(super) const HEALTHY_MAX_MS: f64 = 50.0 * 60_000.0;
+/// A gap between failures counts for at most this share of an outage's duration.
+const GAP_SHARE_MAX: f64 = 0.25;
 /// If this many clients fail with no success in between, the fault is not theirs.
 const CLIENTS_MIN: usize = 3;
+
+/// What speaks for a revision, and so lengthens the time that an outage must last.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct TrackRecord {
+    /// The time between successes outside of streaks. A pause counts for at most a minute.
+    pub(super) healthy_ms: f64,
+    /// The route says so, which holds even if this gateway has never seen a success.
+    pub(super) is_proven: bool,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct FailureStreak {
     /// All successes, including those before the streak.
     pub(super) successes: u64,
     pub(super) score: u32,
-    /// The failures and the requests since the score was last 0, and when that was.
+    /// The failures, the requests and the failing time since the score was last 0.
     pub(super) failures: u64,
     pub(super) requests: u64,
-    since_ms: f64,
+    failing_ms: f64,
+    last_failure_ms: f64,
     last_served_client: Option<u64>,
     /// The independent failures since the last success, and the first clients that had them.
     events: u32,
     failing_clients: Vec<u64>,
+    /// The failing time since the last success.
+    unserved_ms: f64,
 }
 
 impl FailureStreak {
@@ -42,24 +62,29 @@ impl FailureStreak {
         self.requests += 1;
         self.score = self.score.saturating_sub(SUCCESS_WEIGHT);
         self.last_served_client = Some(client);
-        self.events = 0;
+        (self.events, self.unserved_ms) = (0, 0.0);
         self.failing_clients.clear();
     }
 
     /// Records a failure, and returns whether it adds to the score. Those of one or two clients add
     /// only once each if another client was served last, because their requests may be wrong.
-    pub(super) fn record_failure(&mut self, request: &EndedRequest) -> bool {
+    pub(super) fn record_failure(&mut self, request: &EndedRequest, track: TrackRecord) -> bool {
         if self.score == 0 {
-            (self.failures, self.requests, self.since_ms) = (0, 0, request.ended_ms);
+            (self.failures, self.requests) = (0, 0);
+            (self.failing_ms, self.last_failure_ms) = (0.0, request.ended_ms);
         }
         self.failures += 1;
         self.requests += 1;
+        self.add_failing_time(request.ended_ms, track);
 
+        // An established revision may refuse a stranger for any time, as it does a scanner at night.
+        let may_be_wrong = !self.is_unserved(track)
+            || request.ending == RequestEnding::ClientError && self.is_established(track);
         let client = request.profile.client;
         if self.failing_clients.len() < CLIENTS_MIN {
             if !self.failing_clients.contains(&client) {
                 self.failing_clients.push(client);
-            } else if self.last_served_client.is_some_and(|served| served != client) {
+            } else if may_be_wrong && self.last_served_client.is_some_and(|it| it != client) {
                 return false;
             }
         }
@@ -70,20 +95,45 @@ impl FailureStreak {
         true
     }
 
-    pub(super) fn is_outage(&self, now_ms: f64, healthy_ms: f64) -> bool {
-        let is_established = self.successes >= ESTABLISHED_SUCCESSES;
-        let duration_ms = if is_established {
-            ESTABLISHED_DURATION_MS.max(healthy_ms * HEALTHY_SHARE)
-        } else {
-            DURATION_MS
-        };
+    pub(super) fn is_outage(&self, track: TrackRecord) -> bool {
         self.score >= OUTAGE_SCORE
             && self.events >= EVENTS_MIN
-            && now_ms - self.since_ms >= duration_ms
+            && self.failing_ms >= self.duration_ms(track)
+    }
+
+    /// Returns whether requests have failed, and none has succeeded, for an outage's duration.
+    pub(super) fn is_unserved(&self, track: TrackRecord) -> bool {
+        self.unserved_ms >= self.duration_ms(track)
     }
 
     pub(super) fn restart(&mut self) {
-        (self.score, self.events) = (0, 0);
+        (self.score, self.events, self.unserved_ms) = (0, 0, 0.0);
         self.failing_clients.clear();
+    }
+
+    fn add_failing_time(&mut self, now_ms: f64, track: TrackRecord) {
+        // Threads read the clock before they take the lock, so times can arrive out of order.
+        let gap_max_ms = self.duration_ms(track) * GAP_SHARE_MAX;
+        let gap_ms = (now_ms - self.last_failure_ms).clamp(0.0, gap_max_ms);
+        self.last_failure_ms = self.last_failure_ms.max(now_ms);
+
+        self.failing_ms += gap_ms;
+        if !self.failing_clients.is_empty() {
+            self.unserved_ms += gap_ms;
+        }
+    }
+
+    fn is_established(&self, track: TrackRecord) -> bool {
+        track.is_proven || self.successes >= ESTABLISHED_SUCCESSES
+    }
+
+    /// Returns the failing time that an outage needs.
+    fn duration_ms(&self, track: TrackRecord) -> f64 {
+        if !self.is_established(track) {
+            return DURATION_MS;
+        }
+
+        let healthy_ms = if track.is_proven { HEALTHY_MAX_MS } else { track.healthy_ms };
+        ESTABLISHED_DURATION_MS.max(healthy_ms * HEALTHY_SHARE)
     }
 }

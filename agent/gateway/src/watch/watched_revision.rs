@@ -117,6 +117,7 @@ impl WatchedRevision {
         let errors = EventCount { events: spec.baseline_errors, total: spec.baseline_requests };
         self.monitor.set_reported_errors(errors, spec.traffic.sticky_header.is_some());
         self.outage.is_predecessor_broken = spec.baseline_errors > spec.baseline_requests / 2;
+        self.outage.track.is_proven = spec.is_proven;
         self.replicas.update(spec);
 
         if std::mem::replace(&mut self.step, spec.step) != spec.step {
@@ -158,20 +159,34 @@ impl WatchedRevision {
         beside: StreakScores,
     ) {
         let number = self.number();
-        if request.ending == RequestEnding::Disconnected && self.crash_loop_reason.is_none() {
-            self.crash_loop_reason = self.replicas.crash_loop(replica, number);
+        if request.ending == RequestEnding::Disconnected {
+            self.check_crash_loop(replica);
         }
         if request.profile.is_health_check {
             return;
         }
 
-        self.coverage.record_request(request);
+        self.coverage.record_request(request, &self.outage.known.expected);
         if request.ending == RequestEnding::Success {
             self.outage.record_success(request);
         } else if !request.is_orphan
             && let Some(outage) = self.outage.record_failure(request, beside)
         {
             self.outage_reason.get_or_insert_with(|| format!("revision {number} {outage}"));
+        }
+    }
+
+    /// Records a redirect, which is neither a success nor a failure.
+    pub(super) fn record_redirect(&mut self, request: &EndedRequest, replica: &Replica) {
+        self.replicas.record_answer(request, replica);
+        if !request.profile.is_health_check {
+            self.coverage.record_redirect(request.profile.kind, &self.outage.known.expected);
+        }
+    }
+
+    pub(super) fn check_crash_loop(&mut self, replica: &Replica) {
+        if self.crash_loop_reason.is_none() {
+            self.crash_loop_reason = self.replicas.crash_loop(replica, self.number());
         }
     }
 
@@ -241,7 +256,7 @@ impl WatchedRevision {
             fails_nearly_all: self.predecessor != 0
                 && self.alarm.as_ref().is_some_and(|alarm| alarm.is_outage),
             epoch: self.epoch,
-            successes: self.coverage.outcomes.success,
+            successes: self.coverage.proving_successes,
             step_successes: self.coverage.step_successes,
             signals: self
                 .monitor
@@ -272,10 +287,11 @@ impl WatchedRevision {
             evidence = 1.0;
         }
 
+        let unanswered = self.outage.unanswered_requests() + self.coverage.expected_redirects;
         let blind_reason = match key {
             Some(key) => self.coverage.blind_reason(key, signal.samples),
             // A revision that hangs gives few independent failures, and must not pass meanwhile.
-            None => (outcomes.success == 0 && self.outage.unanswered_requests() >= TRAFFIC_MIN)
+            None => (outcomes.success == 0 && unanswered >= TRAFFIC_MIN)
                 .then(|| "no request has ended well; check the server's log".into()),
         };
         let blind_reason = blind_reason.unwrap_or_default();

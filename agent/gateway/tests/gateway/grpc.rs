@@ -127,3 +127,20 @@ async fn default_deployment_gets_the_calls_that_name_none() {
     let env = Env::serving(vec![later, default]).await;
     assert_eq!(call(&env, "/Trailers/0", None).await, 0);
 }
+
+#[tokio::test]
+async fn only_a_grpc_deployments_host_name_takes_the_calls_for_an_older_default() {
+    let default = Route { is_grpc_default: true, ..route(1, vec![server(None).await]) };
+    for (grpc, status) in [(false, 0), (true, 16)] {
+        let hosted = Route {
+            deployment: DeploymentName::new("locked").expect("a name"),
+            requires_key: true,
+            hosts: vec!["127.0.0.1".into()],
+            reserved_names: vec!["127.0.0.1/digits@default".into()],
+            ..route(1, vec![RouteRevision { grpc, ..server(None).await }])
+        };
+        let env = Env::serving(vec![hosted, default.clone()]).await;
+        assert_eq!(call(&env, "/Trailers/0", None).await, status);
+        assert_eq!(call(&env, "/Trailers/0", Some("digits")).await, 0);
+    }
+}

@@ -6,14 +6,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use http::Response;
+use http::{Request, Response};
 use http_body_util::{BodyExt as _, StreamBody};
-use hyper::body::Frame;
+use hyper::body::{Frame, Incoming};
+use hyper_util::rt::TokioIo;
 use runyard_gateway::{GatewayOptions, HealthTiming, RouteRevision};
+use runyard_transport::task;
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 use crate::common::holding::wait_for;
-use crate::common::{Backend, Env, dead_address, revision, route, with_status};
+use crate::common::{Backend, Body, Env, dead_address, revision, route, text, with_status};
 
 const QUICK: HealthTiming = HealthTiming {
     interval: Duration::from_millis(40),
@@ -38,12 +42,20 @@ async fn server() -> (Backend, Arc<Server>) {
     let backend = Backend::start(move |_, request| {
         let (server, path) = (Arc::clone(&shared), request.uri().path().to_owned());
         async move {
-            if path == "/stream" {
-                let tokens = futures::stream::repeat(()).then(|()| async {
+            let endless = |chunk: &'static str| {
+                let chunks = futures::stream::repeat(()).then(move |()| async move {
                     sleep(Duration::from_millis(10)).await;
-                    Ok(Frame::data(Bytes::from("token")))
+                    Ok(Frame::data(Bytes::from(chunk)))
                 });
-                return Response::new(StreamBody::new(tokens).boxed_unsync());
+                Response::new(StreamBody::new(chunks).boxed_unsync())
+            };
+            match path.as_str() {
+                "/stream" => return endless("token"),
+                "/idle-events" => return endless(": ping\r\n\r\n"),
+                "/idle-socket" => return pinging(request),
+                "/models" => return with_status(200, "[]"),
+                "/moved" => return with_status(307, ""),
+                _ => {}
             }
 
             server.warm_ups.fetch_add(u64::from(path == "/warm"), Ordering::Relaxed);
@@ -55,6 +67,18 @@ async fn server() -> (Backend, Arc<Server>) {
         }
     });
     (backend.await, server)
+}
+
+/// Accepts a WebSocket, and sends nothing but pings.
+fn pinging(request: Request<Incoming>) -> Response<Body> {
+    task::spawn("websocket", async move {
+        let mut socket = TokioIo::new(hyper::upgrade::on(request).await.expect("an upgrade"));
+        while socket.write_all(&[0x89, 1, 0]).await.is_ok() {
+            sleep(Duration::from_millis(10)).await;
+        }
+    });
+    let response = Response::builder().status(101).header("connection", "upgrade");
+    response.header("upgrade", "websocket").body(text("")).expect("a response")
 }
 
 fn checked(backends: &[&Backend]) -> RouteRevision {
@@ -154,6 +178,34 @@ async fn streaming_replica_is_not_reported_while_its_probes_and_other_requests_f
 
     drop(stream);
     env.until(1, "unhealthy", |report| !report.replicas[0].unhealthy.is_empty()).await;
+}
+
+#[tokio::test]
+async fn pings_reads_and_redirects_do_not_keep_a_dead_replica_busy() {
+    let (backend, server) = server().await;
+    let timing = HealthTiming { unhealthy_after: Duration::from_secs(2), ..QUICK };
+    let env = serving(checked(&[&backend]), timing).await;
+    let _events = env.client.get(env.uri("/digits/idle-events").parse().expect("a URI")).await;
+    let mut socket = TcpStream::connect(env.gateway.address()).await.expect("a connection");
+    let head =
+        "GET /digits/idle-socket HTTP/1.1\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
+    socket.write_all(head.as_bytes()).await.expect("sent");
+    env.until(1, "both open", |report| report.in_flight == 2).await;
+
+    server.health.store(500, Ordering::Relaxed);
+    server.predict.store(500, Ordering::Relaxed);
+    let clients = async {
+        loop {
+            assert_eq!(env.post("/digits/", "{}").await.status, 500);
+            assert_eq!(env.get("/digits/models").await.status, 200);
+            assert_eq!(env.post("/digits/moved", "").await.status, 307);
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        _ = env.until(1, "unhealthy", |report| !report.replicas[0].unhealthy.is_empty()) => {}
+        _ = clients => {}
+    }
 }
 
 #[tokio::test]

@@ -208,6 +208,37 @@ async fn post_is_not_sent_again_if_the_server_read_it() {
 }
 
 #[tokio::test]
+async fn request_is_sent_three_times_including_those_on_a_new_connection() {
+    let (lost, mut addresses) = (Arc::new(AtomicU64::new(0)), Vec::new());
+    for _ in 0..3 {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        addresses.push(listener.local_addr().expect("an address"));
+        let lost = Arc::clone(&lost);
+        task::spawn("backend", async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                let lost = Arc::clone(&lost);
+                task::spawn("backend connection", async move {
+                    while let Some(head) = read_until(&mut stream, "\r\n\r\n").await {
+                        if head.starts_with("GET /fatal") {
+                            lost.fetch_add(1, Ordering::Relaxed);
+                            return;
+                        }
+                        stream.write_all(HELLO.as_bytes()).await.expect("sent");
+                    }
+                });
+            }
+        });
+    }
+
+    let env = Env::serving_one(revision(1, 1_000, &addresses)).await;
+    for _ in 0..6 {
+        assert_eq!(env.get("/digits/").await.body, "hello");
+    }
+    assert_eq!(env.get("/digits/fatal").await.status, 502);
+    assert_eq!(lost.load(Ordering::Relaxed), 3);
+}
+
+#[tokio::test]
 async fn tunnel_keeps_early_bytes_and_holds_its_replica_until_it_closes() {
     let response = "HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\nwelcome";
     let env = Env::serving_one(scripted(response, stay_open).await).await;

@@ -53,21 +53,36 @@ async fn plain_name_reaches_only_its_owner() {
 }
 
 #[tokio::test]
-async fn host_name_does_not_capture_reserved_names() {
+async fn host_name_leaves_only_the_requests_for_its_reserved_deployments() {
     let (older, chat) = (Backend::saying("older").await, Backend::saying("chat").await);
-    let mut hosted = in_sandbox("chat", &chat);
-    (hosted.hosts, hosted.reserved_names) = (vec!["ml.example".into()], vec!["digits".into()]);
-    let env =
-        Env::serving(vec![hosted, route(1, vec![revision(1, 1_000, &[older.address])])]).await;
+    let newer = Backend::saying("newer").await;
+    let hosted = Route {
+        hosts: vec!["ml.example".into(), "chat.example".into()],
+        reserved_names: ["ml.example/digits@default", "ML.example/chat@default", "digits"]
+            .map(String::from)
+            .into(),
+        needs_project: true,
+        ..in_sandbox("chat", &chat)
+    };
+    let digits = route(1, vec![revision(1, 1_000, &[older.address])]);
+    let namesake = Route { deployment: hosted.deployment.clone(), ..digits.clone() };
+    let later = Route { needs_project: true, ..in_sandbox("digits", &newer) };
+    let env = Env::serving(vec![hosted, digits, namesake, later]).await;
 
     let (host, named) = (("host", "ml.example"), ("x-runyard-deployment", "digits"));
     for (path, headers, reached) in [
         ("/digits/a", &[host][..], "older"),
         ("/digits@default?a", &[host], "older"),
         ("/a", &[host, named], "older"),
+        ("/chat/a", &[host], "older"),
         ("/digits2/a", &[host], "chat"),
+        ("/digits@sandbox/a", &[host], "chat"),
+        ("/digits@nothing/a", &[host], "chat"),
+        ("/digits/a", &[host, ("x-runyard-project", "sandbox")], "chat"),
+        ("/digits/a", &[host, ("x-runyard-deployment", "nothing")], "chat"),
+        ("/digits/a", &[("host", "chat.example")], "chat"),
     ] {
-        assert_eq!(env.get_with(path, headers).await.body, reached, "{path}");
+        assert_eq!(env.get_with(path, headers).await.body, reached, "{path} {headers:?}");
     }
 }
 

@@ -218,6 +218,7 @@ impl Rollout {
         for client in 0..16 {
             self.send(NEW, 0, client, 0, reply(Disconnected, 1.0 + client as f64));
         }
+        self.send(NEW, 0, 0, 0, Reply { is_reachable: false, ..reply(Disconnected, 20.0) });
     }
 
     fn restart(&mut self, replica: usize) {

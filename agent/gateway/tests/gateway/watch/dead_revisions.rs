@@ -9,6 +9,7 @@ use http_body_util::Full;
 use runyard_types::WatchSettings;
 
 use super::{CAT, alone, apply, canary, restart, send, start, until_crossed};
+use crate::common::holding::wait_for;
 use crate::common::{Backend, Body, Env, text, with_status};
 
 const ERROR_EVENT: &str = "data: {\"error\": {\"code\": 500}}\n\ndata: [DONE]\n\n";
@@ -127,6 +128,61 @@ async fn errors_of_a_single_client_are_caught_if_the_predecessor_had_no_traffic(
 }
 
 #[tokio::test]
+async fn smoke_test_does_not_hide_that_the_only_other_client_fails() {
+    for status in [400, 500] {
+        let env = after_good_revision(&Backend::saying(CAT).await).await;
+        let new = Backend::start(move |number, _| async move {
+            with_status(if number == 1 { 200 } else { status }, "")
+        });
+        apply(&env, &alone(2, &new.await, WatchSettings::default())).await;
+        let smoke_test = Request::post(env.uri("/digits/")).header("x-forwarded-for", "10.0.0.1");
+        env.send(smoke_test.body(Full::default()).expect("a request")).await;
+
+        until_crossed(&env, 2, async || predict(&env, 0).await).await;
+    }
+}
+
+#[tokio::test]
+async fn redirects_neither_hide_an_outage_nor_prove_a_revision() {
+    let env = after_good_revision(&Backend::saying(CAT).await).await;
+    let new = Backend::start(|_, request| async move {
+        with_status(if request.uri().query().is_some() { 400 } else { 307 }, "")
+    });
+    apply(&env, &alone(2, &new.await, WatchSettings::default())).await;
+    for _ in 0..10 {
+        env.post("/digits/", "").await;
+    }
+    let report = env.until(2, "blind", |report| !report.signals[0].blind_reason.is_empty()).await;
+    assert_eq!(report.signals[0].samples, 10, "the old revision's rate includes redirects too");
+
+    let follow_redirect = async || {
+        env.post("/digits/", "").await;
+        env.post("/digits/?redirected", "").await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    };
+    let report = until_crossed(&env, 2, follow_redirect).await;
+    assert!(report.fails_nearly_all && report.watched_successes == 0, "{report:?}");
+}
+
+#[tokio::test]
+async fn crashes_that_only_a_probe_confirms_are_an_alarm() {
+    let env = Env::start().await;
+    for attempt in 1..=3 {
+        let backend = dead("hang").await;
+        let mut route = alone(2, &backend, WatchSettings::default());
+        route.revisions[0].replicas[0].attempt = attempt;
+        apply(&env, &route).await;
+        let request = env.begin();
+        wait_for("the request has arrived", || backend.count() == 1).await;
+
+        backend.kill();
+        assert_eq!(request.await.expect("an answer").status, 502);
+        env.until(2, "probed", |report| !report.replicas[0].ready).await;
+    }
+    assert!(env.report(2).alarm.contains("crashed 3 times"), "{:?}", env.report(2));
+}
+
+#[tokio::test]
 async fn replica_that_crashes_three_times_is_an_alarm() {
     let env = Env::start().await;
     for attempt in 1..=3 {
@@ -138,7 +194,9 @@ async fn replica_that_crashes_three_times_is_an_alarm() {
         assert_eq!(env.report(2).alarm, "");
 
         backend.kill();
-        while env.post("/digits/", "{}").await.status == 200 {}
+        while env.report(2).replicas[0].ready {
+            env.post("/digits/", "{}").await;
+        }
     }
 
     let report = env.report(2);

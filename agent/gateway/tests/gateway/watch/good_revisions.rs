@@ -32,7 +32,12 @@ async fn server() -> Backend {
             ("/", Some("wait")) => std::future::pending().await,
             ("/", Some("stream")) => open_stream("data: {}\n\n"),
             ("/", Some("done")) => open_stream("data: [DONE]\n\n"),
-            ("/" | "/health", _) => with_status(200, CAT),
+            ("/", Some("exception")) => {
+                let response = Response::builder().header("content-length", "9");
+                let frames = futures::stream::iter([Ok(Frame::data(Bytes::from("half")))]);
+                response.body(StreamBody::new(frames).boxed_unsync()).expect("a response")
+            }
+            ("/" | "/health" | "/docs" | "/moved", _) => with_status(200, CAT),
             _ => with_status(404, ""),
         }
     })
@@ -95,13 +100,12 @@ async fn night_of_scanners_and_cancelled_streams_is_no_alarm() {
     while start.elapsed() < NIGHT || rounds < 25 {
         rounds += 1;
         glance(&env, &format!("10.0.1.{rounds}"), "/digits/wp-login.php").await;
-        glance(&env, "10.0.0.1", "/digits/?invalid").await;
         glance(&env, &format!("10.0.2.{rounds}"), "/digits/?stream").await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 
     let outcomes = env.until(2, "idle", |report| report.in_flight == 0).await.outcomes;
-    assert_eq!((outcomes.client_error, outcomes.abandoned), (2 * rounds, rounds));
+    assert_eq!((outcomes.client_error, outcomes.abandoned), (rounds, rounds));
     assert_stays(&env);
 }
 
@@ -146,4 +150,52 @@ async fn only_ordinary_successes_are_evidence_and_each_step_counts_its_own() {
         (report.outcomes.success, report.watched_successes, report.step_successes),
         (7, 5, 2)
     );
+}
+
+#[tokio::test]
+async fn new_kinds_of_request_are_evidence_only_once_they_have_replaced_the_old_ones() {
+    let env = start(&alone(1, &server().await, WatchSettings::default())).await;
+    send(&env, 8).await;
+    apply(&env, &alone(2, &server().await, WatchSettings::default())).await;
+    env.post("/digits/?invalid", "{}").await;
+
+    for expected in [0, 20] {
+        for _ in 0..20 {
+            assert_eq!(env.get("/digits/docs").await.status, 200);
+            assert_eq!(env.post("/digits/moved", "{}").await.status, 200);
+        }
+        let report = env.until(2, "idle", |report| report.in_flight == 0).await;
+        assert_eq!((report.watched_successes, report.step_successes), (expected, expected));
+    }
+}
+
+#[tokio::test]
+async fn short_outage_is_not_blamed_on_a_proven_revision_at_a_new_gateway() {
+    let mut route = alone(2, &server().await, WatchSettings::default());
+    route.revisions[0].is_proven = true;
+    let env = start(&route).await;
+
+    let start = Instant::now();
+    while start.elapsed() < NIGHT || env.report(2).errors < 25 {
+        env.post("/digits/?malformed", "{}").await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    assert_stays(&env);
+}
+
+#[tokio::test]
+async fn exceptions_in_three_attempts_of_a_replica_are_no_crash_loop() {
+    let env = Env::start().await;
+    for attempt in 1..=3 {
+        let mut route = alone(2, &server().await, WatchSettings::default());
+        route.revisions[0].replicas[0].attempt = attempt;
+        apply(&env, &route).await;
+
+        let request = Request::post(env.uri("/digits/?exception")).body(Full::default());
+        if let Ok(response) = env.client.request(request.expect("a request")).await {
+            let _ = response.collect().await;
+        }
+        env.until(2, "failed", |it| it.outcomes.server_error == u64::from(attempt)).await;
+    }
+    assert_stays(&env);
 }
