@@ -19,11 +19,10 @@ use http::HeaderValue;
 use runyard_types::{DeploymentName, ProjectName};
 use tokio::sync::{Semaphore, watch};
 
-use crate::gateway::GatewayOptions;
 use crate::health::HealthTiming;
 use crate::keys::KeyRing;
 use crate::latch::{LatchError, LatchStore, RollbackLatch};
-use crate::preflight;
+use crate::options::GatewayOptions;
 use crate::recent_responses::{RecentResponses, ServedResponse};
 use crate::replica::{HealthLimits, ReplicaState};
 use crate::revision::{Revision, STALLED_DETAIL};
@@ -35,6 +34,8 @@ use crate::watch::{RoutingTicket, Watch};
 /// Grace period before an idle revision counts as drained. By then, a request routed just before
 /// the traffic moved is counted as in flight.
 const SELECTION_GRACE: Duration = Duration::from_millis(100);
+/// Maximum number of a deployment's preflights that wait for a replica's answer.
+const PREFLIGHTS_MAX: usize = 8;
 
 /// State shared by all deployments of a gateway.
 #[derive(Debug)]
@@ -148,7 +149,7 @@ impl Deployment {
             recent_responses,
             watch,
             keys,
-            preflight_permits: Semaphore::new(preflight::IN_FLIGHT_MAX),
+            preflight_permits: Semaphore::new(PREFLIGHTS_MAX),
             split,
             state,
         }

@@ -8,11 +8,20 @@ use std::ops::BitOr;
 use std::time::{Duration, Instant};
 
 use crate::outcome::RequestEnding;
-use crate::probe::ProbeFailure;
 
 /// A replica leaves the rotation after this many failed probes in a row. One is enough if its
 /// requests fail too.
 const FAILED_PROBES_MAX: u32 = 3;
+
+/// Why a replica did not pass a probe.
+#[derive(Debug)]
+pub(crate) struct ProbeFailure {
+    pub(crate) problem: String,
+    /// The replica has not answered in time, which a busy one may not.
+    pub(crate) is_late: bool,
+    /// The connection was refused or reset.
+    pub(crate) is_unreachable: bool,
+}
 
 /// The pace of the checks of running replicas.
 #[derive(Debug, Clone, Copy)]

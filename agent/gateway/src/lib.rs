@@ -29,6 +29,7 @@ mod hold;
 mod keys;
 mod latch;
 mod mirror;
+mod options;
 mod outcome;
 mod preflight;
 mod probe;
@@ -56,9 +57,10 @@ mod warm_up;
 mod watch;
 mod websocket;
 
-pub use gateway::{Gateway, GatewayError, GatewayOptions};
+pub use gateway::{Gateway, GatewayError};
 pub use health::HealthTiming;
 pub use latch::LatchError;
+pub use options::GatewayOptions;
 pub use outcome::Outcomes;
 pub use revision::LATENCY_BUCKETS_MS;
 pub use route::{

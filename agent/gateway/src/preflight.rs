@@ -16,8 +16,6 @@ use crate::body::{ResponseBody, full_body};
 use crate::deployment::Deployment;
 use crate::upstream;
 
-/// Maximum number of a deployment's preflights that wait for a replica's answer.
-pub(crate) const IN_FLIGHT_MAX: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn is_preflight(request: &Parts) -> bool {

@@ -11,21 +11,13 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use runyard_support::error_chain;
 
 use crate::body::BoxError;
+use crate::health::ProbeFailure;
 use crate::route::RouteRevision;
 use crate::warm_up::WarmUpRequest;
 use crate::{connection_pool, grpc, upstream};
 
 /// Maximum size of the response to a gRPC health check.
 const HEALTH_RESPONSE_MAX: usize = 4 * 1024;
-
-#[derive(Debug)]
-pub(crate) struct ProbeFailure {
-    pub(crate) problem: String,
-    /// The replica has not answered in time, which a busy one may not.
-    pub(crate) is_late: bool,
-    /// The connection was refused or reset.
-    pub(crate) is_unreachable: bool,
-}
 
 impl ProbeFailure {
     pub(crate) fn late(operation: &str, after: std::time::Duration) -> Self {

@@ -10,7 +10,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::deployment::Deployment;
 use crate::health::HealthVerdict;
-use crate::probe::{ProbeFailure, Prober};
+use crate::health::ProbeFailure;
+use crate::probe::Prober;
 use crate::replica::ReplicaState;
 use crate::revision::Revision;
 use crate::warm_up::{self, WarmUpRequest};

@@ -240,8 +240,7 @@ fn revision_spec(
     let inputs = task.inputs.iter().filter(|input| {
         matches!(input.source, ResolvedSource::Tree(_) | ResolvedSource::Mount { .. })
     });
-    let inputs =
-        inputs.map(|input| preparation::describe_input(stage, &variables, input)).collect();
+    let inputs = inputs.map(|input| stage_spec::describe_input(stage, &variables, input)).collect();
 
     let warm_up = match (&deploy.ready.warm_up, run.code_root) {
         (Some(path), Some(root)) => read_text(run, root, path)?,

@@ -14,7 +14,7 @@ use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, DurationMs, NodeName, Parent, STAGE_GRACE, WorkerKey};
 
 use crate::reports::convert;
-use crate::{forks, launcher, old_agents, preparation, routes, stage_spec};
+use crate::{forks, launcher, old_agents, routes, stage_spec};
 
 /// Maximum length of the stop reason sent to an agent.
 const REASON_BYTES_MAX: usize = 512;
@@ -244,7 +244,7 @@ fn stage_spec(
 
     spec.image = task.image().map(ToString::to_string).unwrap_or_default();
     let inputs =
-        task.inputs.iter().map(|input| preparation::describe_input(stage, &task.env, input));
+        task.inputs.iter().map(|input| stage_spec::describe_input(stage, &task.env, input));
     spec.inputs = inputs.filter_map(wire_input).collect();
 
     let is_rank_zero = key.rank == 0;

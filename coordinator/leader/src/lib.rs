@@ -19,6 +19,7 @@ pub mod context;
 pub mod deploy;
 pub mod deployment_variables;
 mod desired_set;
+pub mod drain;
 pub mod expressions;
 pub mod forks;
 pub mod git_requirements;

@@ -8,9 +8,10 @@ use runyard_state::entity::{Liveness, Node, WorkerPhase};
 use runyard_state::{Command, LoseAttempt, SetLiveness, State, StopAttempt};
 use runyard_types::{Cause, DurationMs, NodeName, Parent, WorkerKey};
 
+use crate::drain;
 use crate::node_timeouts::NodeTimeouts;
 use crate::reports::{checkpoints, idle, ingest};
-use crate::scheduling::{drain, gangs, maintenance};
+use crate::scheduling::{gangs, maintenance};
 use crate::soft_state::{LeaderSoftState, RevisionKey};
 use crate::upgrade;
 

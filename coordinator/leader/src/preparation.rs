@@ -10,7 +10,7 @@ mod tests;
 
 pub use consumers::StageOutlooks;
 pub(crate) use credentials::credential_names;
-pub(crate) use inputs::{commit_variables, describe_input, prepared_source, unprepared_reason};
+pub(crate) use inputs::{commit_variables, hub_snapshot, prepared_source, unprepared_reason};
 pub use steps::{
     PreparationReadiness, PreparationWork, preparation_readiness, restore_recorded_results,
     task_with_same_fetch,

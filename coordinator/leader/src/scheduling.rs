@@ -1,7 +1,6 @@
-//! Where tasks run and when they must leave: queue demands, placement, preemption, drains and maintenance windows.
+//! Where tasks run and when they must leave: queue demands, placement, preemption and maintenance windows.
 
 pub mod demands;
-pub mod drain;
 mod failed_placements;
 pub(crate) mod gangs;
 pub(crate) mod maintenance;

@@ -6,11 +6,11 @@ use runyard_pipeline::{
     Pipeline, PythonSource, SecretName, Source, Stage, StageKind, command_line, param_variable,
 };
 use runyard_proto::agent::{RungRule, WorkerSpec};
-use runyard_state::entity::{Attempt, PythonEnvironment, Run, Task};
+use runyard_state::entity::{Attempt, PythonEnvironment, ResolvedInput, Run, Task, WorkerInput};
 use runyard_state::{State, stage_uses_v4_features};
 use runyard_types::{Name, StageName};
 
-use crate::preparation::credential_names;
+use crate::preparation::{credential_names, hub_snapshot};
 
 /// Returns the parameters that a stage receives and that are part of its cache key.
 ///
@@ -193,6 +193,19 @@ pub(crate) fn pipeline_version(run: &Run, stage: &Stage) -> u32 {
 /// fetch or check an input, gets the credentials for that input.
 pub(crate) fn secret_names(stage: &Stage, task: &Task) -> BTreeSet<SecretName> {
     if stage.preparation.is_some() { credential_names(task) } else { stage.secrets.clone() }
+}
+
+/// Returns a resolved input with the stage's settings for it. `variables` are the task's.
+pub(crate) fn describe_input(
+    stage: &Stage,
+    variables: &BTreeMap<String, String>,
+    input: &ResolvedInput,
+) -> WorkerInput {
+    WorkerInput {
+        resolved: input.clone(),
+        include: include_patterns(stage, &input.name).to_vec(),
+        hub: hub_snapshot(stage, variables, &input.name),
+    }
 }
 
 /// Returns the patterns that select the files of an input's tree. Empty if it is taken whole.

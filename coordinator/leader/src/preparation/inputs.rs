@@ -9,9 +9,7 @@ use runyard_pipeline::{
     HubRepoKind, Input, Preparation, PreparationStep, RemoteSource, Source, Stage, variable_suffix,
 };
 use runyard_state::State;
-use runyard_state::entity::{
-    HubSnapshot, ResolvedInput, ResolvedSource, Run, Task, TaskState, WorkerInput,
-};
+use runyard_state::entity::{HubSnapshot, ResolvedSource, Run, Task, TaskState};
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, Digest, StageName};
 
@@ -96,7 +94,7 @@ pub(crate) fn commit_variables(state: &State, run: &Run, stage: &Stage) -> Vec<(
 }
 
 /// Returns the place of a task's input in the Hugging Face cache layout, if it has one.
-fn hub_snapshot(
+pub(crate) fn hub_snapshot(
     stage: &Stage,
     variables: &BTreeMap<String, String>,
     name: &str,
@@ -113,19 +111,6 @@ fn hub_snapshot(
         revision: revision.clone(),
         commit: variables.get(&commit_variable(name))?.clone(),
     })
-}
-
-/// Returns a resolved input with the stage's settings for it. `variables` are the task's.
-pub(crate) fn describe_input(
-    stage: &Stage,
-    variables: &BTreeMap<String, String>,
-    input: &ResolvedInput,
-) -> WorkerInput {
-    WorkerInput {
-        resolved: input.clone(),
-        include: crate::stage_spec::include_patterns(stage, &input.name).to_vec(),
-        hub: hub_snapshot(stage, variables, &input.name),
-    }
 }
 
 fn commit_variable(input: &str) -> String {

@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use runyard_leader::drain;
 use runyard_leader::reports::ingest::{
     IngestedReports, gang_release_commands, ingest_reports, record_revision_reports,
 };
 use runyard_leader::reports::{convert, orphans};
-use runyard_leader::scheduling::drain;
 use runyard_proto::agent::{NodeHealth, Phase, Report, WorkerReport};
 use runyard_proto::v1::Device;
 use runyard_requests::grpc_status;

@@ -16,10 +16,10 @@ use runyard_test_state::StateFixture;
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, ProjectName, TaskKey, WorkerKey};
 
 use crate::deploy::deployment_commands;
+use crate::drain::due_evictions;
 use crate::release::NoSnapshots;
 use crate::routes::routes;
 use crate::scheduling::demands::ready_demands;
-use crate::scheduling::drain::due_evictions;
 use crate::scheduling::placement::cluster_snapshot;
 use crate::soft_state::LeaderSoftState;
 

@@ -1,6 +1,6 @@
 //! Converts nodes to response messages.
 
-use runyard_leader::scheduling::drain::awaited_workers;
+use runyard_leader::drain::awaited_workers;
 use runyard_proto::v1;
 use runyard_state::State;
 use runyard_state::entity::{Eligibility, Node, NodeDevice};
