@@ -25,7 +25,7 @@ use crate::latch::{LatchError, LatchStore, RollbackLatch};
 use crate::options::GatewayOptions;
 use crate::recent_responses::{RecentResponses, ServedResponse};
 use crate::replica::{HealthLimits, ReplicaState};
-use crate::revision::{Revision, STALLED_DETAIL};
+use crate::revision::{Revision, RevisionCounters, STALLED_DETAIL};
 use crate::route::{ReplicaReport, RevisionReport, Route};
 use crate::route_store::RouteStore;
 use crate::traffic_split::{AtomicRng, FULL_WEIGHT, TrafficSplit};
@@ -335,7 +335,7 @@ impl Deployment {
                 rolled_back: latch.is_some(),
                 rollback_reason: latch.map(|latch| latch.reason.clone()).unwrap_or_default(),
                 affected_requests: latch
-                    .map_or(0, |latch| latch.affected.max(client_visible_errors(revision))),
+                    .map_or(0, |latch| latch.affected.max(affected_requests(revision))),
             }
         };
         state.revisions.iter().map(report).collect()
@@ -356,10 +356,12 @@ impl Deployment {
     }
 }
 
-/// Returns the number of requests for which the client saw an error.
-pub(crate) fn client_visible_errors(revision: &Revision) -> u64 {
-    let errors = revision.counters.errors.load(Ordering::Relaxed);
-    errors.saturating_sub(revision.counters.hidden_errors.load(Ordering::Relaxed))
+/// Returns the number of requests that did not end well for their client.
+pub(crate) fn affected_requests(revision: &Revision) -> u64 {
+    let RevisionCounters { errors, hidden_errors, other_failures, .. } = &revision.counters;
+    let [errors, hidden_errors, other_failures] =
+        [errors, hidden_errors, other_failures].map(|count| count.load(Ordering::Relaxed));
+    errors.saturating_sub(hidden_errors) + other_failures
 }
 
 fn is_drained(revision: &Revision, drain_timeout: Duration, now: Instant) -> bool {

@@ -166,6 +166,8 @@ impl RequestAttempt {
                 .hidden_errors
                 .fetch_add(u64::from(self.is_hidden_from_client), Ordering::Relaxed);
             counters.errors.fetch_add(1, Ordering::Relaxed);
+        } else if self.ending != RequestEnding::Success && !self.is_hidden_from_client {
+            self.revision.counters.other_failures.fetch_add(1, Ordering::Relaxed);
         }
 
         self.replica.record_activity(Activity::of(self.ending, self.class));

@@ -40,6 +40,8 @@ pub(crate) struct RevisionCounters {
     pub(crate) errors: AtomicU64,
     /// The errors that no client saw, because a retry succeeded or the request was mirrored.
     pub(crate) hidden_errors: AtomicU64,
+    /// The clients' requests that did not end well although they are no errors, such as a 4xx.
+    pub(crate) other_failures: AtomicU64,
     latency: [AtomicU64; LATENCY_BUCKETS_MS.len() + 1],
 }
 

@@ -3,7 +3,7 @@
 //!
 //! A *latch* is the gateway's durable record of a rollback, which keeps traffic off the revision.
 
-use crate::deployment::{Deployment, client_visible_errors};
+use crate::deployment::{Deployment, affected_requests};
 use crate::latch::RollbackLatch;
 use crate::watch::{Observation, RequestEnd};
 
@@ -50,7 +50,7 @@ impl Deployment {
             revision: number,
             fallback,
             reason,
-            affected: client_visible_errors(&entry.revision),
+            affected: affected_requests(&entry.revision),
         };
         tracing::warn!(
             deployment = %self.name, revision = number, to = fallback, reason = latch.reason,

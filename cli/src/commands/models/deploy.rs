@@ -193,7 +193,12 @@ impl ListItem for v1::Deployment {
 /// Returns what qualifies a deployment's state in a list.
 fn state_details(deployment: &v1::Deployment, serving: Option<&v1::Revision>) -> String {
     let rollout = deployment.rollout.as_ref();
+    let is_short = |serving: &v1::Revision| {
+        let ready = serving.replicas.iter().filter(|replica| replica.ready);
+        ready.count() < serving.wanted_replicas as usize
+    };
     let details = [
+        (serving.is_some_and(is_short), "lacks replicas"),
         (deployment.waiting_release.is_some(), "a release waits"),
         (rollout.is_some_and(|rollout| !rollout.held_reason.is_empty()), "waits for evidence"),
         (rollout.is_none() && serving.is_some_and(|serving| serving.unproven), "unproven"),
@@ -214,6 +219,8 @@ mod tests {
         let mut deployment = v1::Deployment::default();
         assert_eq!(state_details(&deployment, None), "");
         assert_eq!(state_details(&deployment, Some(&serving)), "unproven, restarting");
+        let short = v1::Revision { wanted_replicas: 2, ..Default::default() };
+        assert_eq!(state_details(&deployment, Some(&short)), "lacks replicas");
 
         deployment.rollout = Some(v1::Rollout { held_reason: "few".into(), ..Default::default() });
         assert_eq!(state_details(&deployment, None), "waits for evidence");

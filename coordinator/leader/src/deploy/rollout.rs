@@ -210,7 +210,7 @@ impl ObservedRevision<'_> {
         }
 
         let Some(reason) = failure.or(alarm) else { return self.fail_if_unplaced() };
-        let affected = self.sum(|report| report.errors);
+        let affected = self.sum(failed_requests);
         Some(self.report(RevisionOutcome::RolledBack { reason, affected }))
     }
 
@@ -353,7 +353,7 @@ impl ObservedRevision<'_> {
         let report = self.reported_alarm()?;
         let fails_nearly_all = report.fails_nearly_all && state.version_requires_evidence();
         revision.takes_alarm(fails_nearly_all).then(|| {
-            let (reason, affected) = (alarm_reason(report), self.sum(|report| report.errors));
+            let (reason, affected) = (alarm_reason(report), self.sum(failed_requests));
             let alarm = RevisionUpdate::RaiseAlarm { epoch, reason, affected, fails_nearly_all };
             update_command(deployment, revision, alarm)
         })
@@ -395,6 +395,12 @@ impl ObservedRevision<'_> {
         let errors = self.sum(|report| report.errors);
         report_command(self.deployment, self.revision.number, outcome, requests, errors)
     }
+}
+
+/// Returns the requests that did not end well. `errors` has only the server's own faults.
+fn failed_requests(report: &RevisionReport) -> u64 {
+    let others = ["client_error", "abandoned"].iter().filter_map(|name| report.outcomes.get(*name));
+    others.fold(report.errors, |sum, count| sum.saturating_add(*count))
 }
 
 fn alarm_reason(report: &RevisionReport) -> String {

@@ -68,6 +68,7 @@ async fn dead_canary_is_rolled_back() {
 
         let report = env.until(2, "idle", |report| report.in_flight == 0).await;
         assert_eq!(report.outcomes.total(), report.requests);
+        assert!(report.affected_requests > 0, "{fault}: {report:?}");
         assert_eq!(report.errors > 0, !matches!(fault, "400" | "hang"), "{fault}: {report:?}");
     })
     .await;

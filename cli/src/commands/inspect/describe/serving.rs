@@ -21,11 +21,12 @@ impl ModelView {
     pub(super) fn status_label<'a>(&'a self, version: &'a v1::ModelVersion) -> &'a str {
         let Self(_, releases) = self;
         let releases = releases.iter().filter(|release| release.model_version == version.version);
-        // A live release decides, or else the newest one that was replaced or rolled back.
+        // A release that was rolled back says little of a model that another release has served well.
         let decisive = releases.map(|release| &*release.state).min_by_key(|state| match *state {
             "live" => 0,
-            "replaced" | "rolled_back" => 1,
-            _ => 2,
+            "replaced" => 1,
+            "rolled_back" => 2,
+            _ => 3,
         });
 
         decisive
@@ -247,6 +248,8 @@ impl Printable for DeploymentView {
         for replica in deployment.revisions.iter().flat_map(|revision| &revision.replicas) {
             let state = if replica.ready { "ready" } else { replica.state.as_str() };
             let location = match replica.node.as_str() {
+                // Its node is that of an earlier attempt.
+                _ if replica.state == "queued" => format!(": see `runyard why {}`", replica.task),
                 "" => String::new(),
                 node => format!(" on {node} {}", replica.address),
             };

@@ -44,6 +44,7 @@ fn raise_alarm(fleet: &mut Fleet, fails_nearly_all: bool) {
     fleet.tamper = Box::new(move |report| {
         if report.revision == 2 {
             (report.alarm, report.fails_nearly_all) = ("too many errors".into(), fails_nearly_all);
+            report.outcomes = [("client_error".into(), 85)].into();
         }
     });
     fleet.run_for(20);
@@ -113,6 +114,7 @@ fn alarm_rolls_an_unproven_revision_back_to_a_cold_one() {
     raise_alarm(&mut fleet, false);
     assert!(fleet.has_state(2, RolledBack) && fleet.has_state(3, Serving));
     assert_eq!(fleet.revision(3).spec.command, "old");
+    assert_eq!(fleet.count_events("85 requests were affected"), 1);
 }
 
 #[test]
