@@ -93,16 +93,18 @@ fn container_revisions_using_the_same_port_run_side_by_side() {
     cluster.start("node-1");
     cluster.wait_nodes("ready", 1);
     serves(&cluster, "second");
-    let way = ["port-forward", "shop@2/replica[0]", "0:80"];
-    let mut forward = cluster.cli_begun(&serve, &way);
-    let mut told = String::new();
-    let stdout = forward.stdout.take().expect("piped");
-    BufReader::new(stdout).read_line(&mut told).expect("a line");
-    let here = told.split(' ').next().expect("an address");
     // The gateway serves from its stored routes before the agent has a session again.
-    wait_for("the forwarded port", OVER, || match ask(here, "/which") {
-        body if body == "second" => Ok(()),
-        body => Err(format!("{body:?} from {told}")),
+    wait_for("the forwarded port", OVER, || {
+        let mut forward = cluster.cli_begun(&serve, &["port-forward", "shop@2/replica[0]", "0:80"]);
+        let mut stdout = BufReader::new(forward.stdout.take().expect("piped"));
+        let mut first_line = String::new();
+        stdout.read_line(&mut first_line).expect("a line");
+
+        let local_address = first_line.split(' ').next().expect("an address");
+        match ask(local_address, "/which") {
+            body if body == "second" => Ok(()),
+            body => Err(format!("{body:?} from {first_line:?}")),
+        }
     });
 
     cluster.cli(&serve, &["rollback", "shop", "--reason", "it is dull"]).exits(0);
