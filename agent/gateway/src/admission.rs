@@ -1,6 +1,7 @@
 //! Admission: picks the revision for a request, and waits for a slot on one of its replicas.
 //!
-//! A *slot* is room for one concurrent request. The *stable* revision is the split's `fallback`.
+//! A *slot* is the capacity for one concurrent request. The *stable* revision is the split's
+//! `fallback`.
 
 use std::future::poll_fn;
 use std::sync::Arc;

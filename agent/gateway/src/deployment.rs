@@ -51,7 +51,7 @@ pub(crate) struct GatewayContext {
 }
 
 impl GatewayContext {
-    /// Loads what an earlier gateway has stored. Blocks.
+    /// Loads the latches and routes that an earlier gateway has stored. Blocks.
     pub(crate) fn open(options: &GatewayOptions, seed: u64) -> Result<Self, LatchError> {
         Ok(Self {
             rng: AtomicRng::new(seed),

@@ -3,10 +3,12 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 
+use http::Version;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 
 use crate::traffic_split::AtomicRng;
+use crate::watch;
 
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(crate) const REVISION: HeaderName = HeaderName::from_static("x-runyard-revision");
@@ -76,6 +78,11 @@ pub(crate) fn has_unsupported_coding(headers: &HeaderMap) -> bool {
     })
 }
 
+/// Returns whether an HTTP/1.1 request has no `Host` header, or several (RFC 9112 §3.2).
+pub(crate) fn lacks_single_host(request: &Parts) -> bool {
+    request.version == Version::HTTP_11 && request.headers.get_all(header::HOST).iter().count() != 1
+}
+
 /// Returns whether the message requests a protocol upgrade that the gateway passes on. An upgrade
 /// to HTTP/2 is not one, because the requests in its tunnel would escape all checks.
 pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
@@ -96,6 +103,7 @@ pub(crate) fn normalize_request(request: &mut Parts, keep_upgrade: bool) {
     let headers = &mut request.headers;
     strip_hop_by_hop(headers, keep_upgrade);
     strip_reserved(headers);
+    strip_unreadable_codings(headers);
 
     if let Some(authority) = request.uri.authority() {
         set(headers, header::HOST, authority.as_str().into());
@@ -112,8 +120,26 @@ pub(crate) fn normalize_request(request: &mut Parts, keep_upgrade: bool) {
     }
 }
 
-/// Removes the headers that only the gateway sets, and other spellings of those that an outer proxy
-/// may set too. WSGI servers read `_` in a name as `-`.
+/// Limits `Accept-Encoding` to the codings that the watch can read. A response in another coding,
+/// such as Brotli, would hide its error events and fields.
+fn strip_unreadable_codings(headers: &mut HeaderMap) {
+    let is_readable = |item: &&[u8]| {
+        let coding = item.split(|byte| *byte == b';').next().unwrap_or_default();
+        watch::can_decode(coding.trim_ascii())
+    };
+    let accepted = || list_items(headers, header::ACCEPT_ENCODING).filter(|item| !item.is_empty());
+    if accepted().all(|item| is_readable(&item)) {
+        return;
+    }
+
+    let readable = accepted().filter(is_readable).collect::<Vec<_>>().join(&b", "[..]);
+    // Without the header, the server could choose any coding.
+    let offered = if readable.is_empty() { b"identity".to_vec() } else { readable };
+    set(headers, header::ACCEPT_ENCODING, offered);
+}
+
+/// Removes the headers that only the gateway sets, and other spellings of the headers that an outer
+/// proxy may set too. WSGI servers read `_` in a name as `-`.
 pub(crate) fn strip_reserved(headers: &mut HeaderMap) {
     static RESERVED: [HeaderName; 5] =
         [KEY_NAME, SHADOW, FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_PREFIX];
@@ -187,6 +213,16 @@ pub(crate) fn add_forwarded(
     } else {
         set(headers, FORWARDED_PREFIX, whole.into());
     }
+}
+
+/// Adds the gateway to `Via`, with the protocol version that the client used (RFC 9110 §7.6.3).
+pub(crate) fn add_via(request: &mut Parts) {
+    let hop = match request.version {
+        Version::HTTP_10 => const { HeaderValue::from_static("1.0 runyard") },
+        Version::HTTP_2 => const { HeaderValue::from_static("2 runyard") },
+        _ => const { HeaderValue::from_static("1.1 runyard") },
+    };
+    request.headers.append(header::VIA, hop);
 }
 
 /// Returns whether a server can put `path` before its links without naming another host.

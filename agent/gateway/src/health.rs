@@ -17,7 +17,7 @@ const FAILED_PROBES_MAX: u32 = 3;
 #[derive(Debug)]
 pub(crate) struct ProbeFailure {
     pub(crate) problem: String,
-    /// The replica has not answered in time, which a busy one may not.
+    /// The replica has not answered in time, which may only mean that it is busy.
     pub(crate) is_late: bool,
     /// The connection was refused or reset.
     pub(crate) is_unreachable: bool,
@@ -65,7 +65,7 @@ impl Activity {
     pub(crate) const PROGRESS: Self = Self(1);
     /// A read has succeeded.
     const READ: Self = Self(1 << 1);
-    /// Any request has had an error. The remaining ones leave out trivial requests.
+    /// Any request has had an error. The remaining flags leave out trivial requests.
     pub(crate) const ERROR: Self = Self(1 << 2);
     const MODEL_ERROR: Self = Self(1 << 3);
     /// A request has had no complete answer, because its client left or it was lost.
@@ -112,7 +112,7 @@ impl BitOr for Activity {
     }
 }
 
-/// What follows from a check.
+/// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HealthVerdict {
     Healthy,

@@ -28,6 +28,7 @@ mod health;
 mod hold;
 mod keys;
 mod latch;
+mod max_forwards;
 mod mirror;
 mod options;
 mod outcome;

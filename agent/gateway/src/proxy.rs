@@ -25,7 +25,7 @@ use crate::response::{self, Refusal};
 use crate::routing::{self, Destination, RoutingTable};
 use crate::tracked_body::TrackedBody;
 use crate::upstream::{Upstream, UpstreamBody, UpstreamRequest};
-use crate::{feedback, preflight, redirect, retry, upgrade};
+use crate::{feedback, max_forwards, preflight, redirect, retry, upgrade};
 
 /// Where load balancers check the gateway itself, under any host name.
 const HEALTH_PATH: &str = "/-/health";
@@ -54,6 +54,10 @@ impl Proxy {
         if parts.uri.path() == HEALTH_PATH {
             return self.health();
         }
+        if headers::lacks_single_host(&parts) {
+            let error = "an HTTP/1.1 request needs exactly one `Host` header";
+            return response::json_error(StatusCode::BAD_REQUEST, error);
+        }
         if !body.is_end_stream() && headers::has_unsupported_coding(&parts.headers) {
             let error = format!("the request has {}", headers::UNSUPPORTED_CODING);
             return response::json_error(StatusCode::NOT_IMPLEMENTED, &error);
@@ -65,9 +69,11 @@ impl Proxy {
         headers::normalize_request(&mut parts, is_upgrade);
 
         // A prefixed request has the deployment's name as the first segment of its path.
-        let (deployment, is_prefixed) = match self.routing_table.load().find(&parts, is_grpc) {
-            Ok(Destination::Unprefixed(deployment)) => (deployment, false),
-            Ok(Destination::Prefixed(deployment)) => (deployment, true),
+        let destination = self.routing_table.load().find(&parts, is_grpc);
+        let (deployment, is_prefixed, grpc_target) = match destination {
+            Ok(Destination::Unprefixed(deployment)) => (deployment, false, None),
+            Ok(Destination::Prefixed(deployment)) => (deployment, true, None),
+            Ok(Destination::UnnamedGrpc(deployment, target)) => (deployment, false, target),
             Ok(Destination::Redirect(location)) => return response::redirect(location),
             Err(refusal) => return refusal.into_response(is_grpc),
         };
@@ -86,10 +92,14 @@ impl Proxy {
         if parts.uri.path() == FEEDBACK_PATH {
             return Box::pin(handle_feedback(&deployment, &parts, body)).await;
         }
+        if let Some(response) = max_forwards::count_hop(&mut parts) {
+            return response;
+        }
 
         let prefix = original_uri.as_ref().map(routing::split_path).map(|(name, _rest)| name);
         let request_id = headers::request_id(&parts.headers, || origin.rng.next());
         headers::add_forwarded(&mut parts.headers, origin, prefix, is_https);
+        headers::add_via(&mut parts);
         parts.headers.insert(headers::REQUEST_ID, request_id.clone());
         let grpc = is_grpc.then(|| GrpcCall {
             compares_revisions: deployment.traffic_split().compares_revisions(),
@@ -98,6 +108,13 @@ impl Proxy {
 
         let result =
             retry::send(&self.upstream, &deployment, &request, selection, &request_id).await;
+        if let Some(target) = grpc_target
+            && result.as_ref().is_ok_and(|(response, _)| request.failure(response).is_none())
+        {
+            let store = &deployment.gateway_context.routes;
+            store.add_grpc_target(&deployment.project, &deployment.name, target);
+        }
+
         let mut response = match result {
             Ok((response, attempt)) => self.to_client_response(response, attempt, &request),
             Err(refusal) => refusal.into_response(is_grpc),

@@ -127,7 +127,7 @@ impl ReplicaMonitor {
                 return self.conclude(result);
             }
 
-            // An occupied server keeps the same probe, because new ones would fill its accept queue.
+            // An occupied server keeps the same probe, because more would fill its accept queue.
             let late = ProbeFailure::late(&prober.operation(), probe_timeout);
             match self.conclude(Err(late)) {
                 HealthVerdict::Occupied => {}

@@ -104,7 +104,7 @@ struct FailedAttempts {
     /// The replicas to avoid.
     replicas: Vec<Arc<ReplicaState>>,
     revisions: Vec<Arc<Revision>>,
-    /// Those of the next attempt, once one has failed.
+    /// The spare tries of the next attempt. `None` until an attempt has failed.
     spare_tries: Option<u8>,
 }
 

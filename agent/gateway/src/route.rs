@@ -153,7 +153,7 @@ pub struct RevisionReport {
     /// The successes that are evidence for the revision, including mirrored copies. Previews,
     /// retries, redirects, health checks and marginal kinds of request are left out.
     pub watched_successes: u64,
-    /// Those of `watched_successes` since the rollout's step changed.
+    /// The part of `watched_successes` since the rollout's step changed.
     pub step_successes: u64,
     /// Counts 5xx responses, connection resets, timeouts, responses with `x-runyard-error: 1`, error
     /// events, negative feedback, and gRPC statuses and WebSocket closes that blame the server. 429

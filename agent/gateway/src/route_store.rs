@@ -1,16 +1,17 @@
 //! Keeps the routes across restarts, in `routes.json` in the gateway's state directory.
 //!
 //! A port does not identify a replica, so stored routes are used only while no other process is
-//! likely to have taken one: in the same boot, and soon after the previous gateway ran. The file's
-//! modification time says when that was.
+//! likely to have taken a port: in the same boot, and soon after the previous gateway ran. The
+//! file's modification time says when that was.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use fs_err as fs;
+use runyard_types::{DeploymentName, ProjectName};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -20,6 +21,10 @@ const FILE: &str = "routes.json";
 /// Interval at which a running gateway renews the file's modification time.
 pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 const AGE_MAX: Duration = Duration::from_secs(300);
+/// Limits on the number of a deployment's gRPC targets and on their length, because clients choose
+/// them.
+const GRPC_TARGETS_MAX: usize = 256;
+const GRPC_TARGET_BYTES_MAX: usize = 512;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct RouteFile {
@@ -28,6 +33,10 @@ struct RouteFile {
     routes: Option<Vec<Route>>,
     /// The routed attempts that have passed their warm-up.
     warm: BTreeSet<Replica>,
+    /// For each routed `NAME@PROJECT`, the `HOST/SERVICE` of the gRPC calls that it has answered
+    /// although they named no deployment. Unlike the routes, these targets do not expire.
+    #[serde(default)]
+    grpc_targets: BTreeMap<String, BTreeSet<String>>,
 }
 
 #[derive(Debug)]
@@ -55,7 +64,7 @@ pub fn remove_stored_routes(state_dir: &Path) -> io::Result<()> {
 }
 
 impl RouteStore {
-    /// Loads the file. An unreadable one is ignored, because a coordinator sends the routes again.
+    /// Loads the file. If it is unreadable, it is ignored: a coordinator sends the routes again.
     pub(crate) fn open(folder: &Path, boot_id: &str) -> Self {
         let path = folder.join(FILE);
         let mut contents = read(&path, boot_id).unwrap_or_else(|error| {
@@ -83,6 +92,10 @@ impl RouteStore {
         let revisions = routes.iter().flat_map(|route| &route.revisions);
         let routed: BTreeSet<&Replica> = revisions.flat_map(|spec| &spec.replicas).collect();
         state.contents.warm.retain(|replica| routed.contains(replica));
+        state.contents.grpc_targets.retain(|name, _| {
+            routes.iter().any(|route| *name == qualified_name(&route.project, &route.deployment))
+        });
+
         state.contents.routes = Some(routes.to_vec());
         state.is_written = false;
         self.wake_writer.notify_one();
@@ -95,6 +108,34 @@ impl RouteStore {
     pub(crate) fn set_warm(&self, replica: &Replica) {
         let mut state = self.lock();
         if state.contents.warm.insert(replica.clone()) {
+            state.is_written = false;
+            self.wake_writer.notify_one();
+        }
+    }
+
+    pub(crate) fn has_grpc_target(
+        &self,
+        project: &ProjectName,
+        deployment: &DeploymentName,
+        target: &str,
+    ) -> bool {
+        let name = qualified_name(project, deployment);
+        self.lock().contents.grpc_targets.get(&name).is_some_and(|known| known.contains(target))
+    }
+
+    /// Records that a deployment has answered a call to `HOST/SERVICE` that named no deployment.
+    pub(crate) fn add_grpc_target(
+        &self,
+        project: &ProjectName,
+        deployment: &DeploymentName,
+        target: String,
+    ) {
+        let name = qualified_name(project, deployment);
+        let mut state = self.lock();
+        let targets = state.contents.grpc_targets.entry(name).or_default();
+
+        let fits = targets.len() < GRPC_TARGETS_MAX && target.len() <= GRPC_TARGET_BYTES_MAX;
+        if fits && targets.insert(target) {
             state.is_written = false;
             self.wake_writer.notify_one();
         }
@@ -131,7 +172,11 @@ impl RouteStore {
     }
 }
 
-/// Reads the file, without its routes if those may be outdated.
+fn qualified_name(project: &ProjectName, deployment: &DeploymentName) -> String {
+    format!("{deployment}@{project}")
+}
+
+/// Reads the file, without its routes if they may be outdated.
 fn read(path: &Path, boot_id: &str) -> io::Result<RouteFile> {
     let mut contents: RouteFile = serde_json::from_slice(&fs::read(path)?)?;
     // The time lies in the future if the clock has been put back.

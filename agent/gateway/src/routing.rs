@@ -56,6 +56,9 @@ pub(crate) enum Destination {
     Unprefixed(Arc<Deployment>),
     /// The path starts with the deployment's name, which the replica does not see.
     Prefixed(Arc<Deployment>),
+    /// A gRPC call that names no deployment. It has a [`grpc_target`] unless a deployment lists its
+    /// host name.
+    UnnamedGrpc(Arc<Deployment>, Option<String>),
     /// The client is sent to this location.
     Redirect(HeaderValue),
 }
@@ -116,7 +119,12 @@ impl RoutingTable {
         }
 
         if is_grpc && lacks_grpc_prefix(request) {
-            return self.find_unnamed_grpc(request).map(Destination::Unprefixed);
+            let deployment = self.find_unnamed_grpc(request)?;
+            let target = headers::text(&request.headers, header::HOST)
+                .map(host_name)
+                .filter(|host| !self.by_host.contains_key(&**host))
+                .map(|host| grpc_target(&host, &request.uri));
+            return Ok(Destination::UnnamedGrpc(deployment, target));
         }
 
         let (name, _) = split_path(&request.uri);
@@ -138,7 +146,7 @@ impl RoutingTable {
         is_grpc: bool,
     ) -> bool {
         let reserved = || owner.reserved_names.iter().filter(|it| it.host == host);
-        let is_older = |found: Arc<Deployment>| {
+        let is_older = |found: &Deployment| {
             reserved()
                 .any(|it| it.name == found.name.as_str() && it.project == found.project.as_str())
         };
@@ -146,13 +154,20 @@ impl RoutingTable {
         let name = match request.headers.get(headers::DEPLOYMENT) {
             Some(name) => name.to_str().unwrap_or_default(),
             None if is_grpc && lacks_grpc_prefix(request) => {
-                return !owner.is_grpc && self.find_unnamed_grpc(request).is_ok_and(is_older);
+                // If both deployments speak gRPC, the older keeps only the calls that name its
+                // project, or that it answered before the host name was listed.
+                return self.find_unnamed_grpc(request).is_ok_and(|found| {
+                    is_older(&found)
+                        && (!owner.is_grpc
+                            || project_header(request).is_some()
+                            || has_answered(&found, &grpc_target(host, &request.uri)))
+                });
             }
             None => split_path(&request.uri).0,
         };
         // The first test spares ordinary requests the cost of a refusal.
         reserved().any(|it| it.name == split_name(name).0)
-            && self.find_by_name(name, request).is_ok_and(is_older)
+            && self.find_by_name(name, request).is_ok_and(|found| is_older(&found))
     }
 
     fn find_by_name(&self, name: &str, request: &Parts) -> Result<Arc<Deployment>, Refusal> {
@@ -209,6 +224,17 @@ impl RoutingTable {
 /// A stock gRPC client sends `/Service/Method`, and cannot add a prefix.
 fn lacks_grpc_prefix(request: &Parts) -> bool {
     request.uri.path().matches('/').count() == 2
+}
+
+/// Returns the `HOST/SERVICE` of a gRPC call without a prefix.
+fn grpc_target(host: &str, uri: &Uri) -> String {
+    let (service, _method) = split_path(uri);
+    [host, "/", service].concat()
+}
+
+fn has_answered(deployment: &Deployment, grpc_target: &str) -> bool {
+    let store = &deployment.gateway_context.routes;
+    store.has_grpc_target(&deployment.project, &deployment.name, grpc_target)
 }
 
 /// Splits `NAME` or `NAME@PROJECT`.

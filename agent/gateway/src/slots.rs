@@ -2,7 +2,7 @@
 //!
 //! One lock guards all three. A replica that has been removed therefore never gains a request.
 //!
-//! A *slot* is room for one request in flight. Each replica has `max_concurrency` of them.
+//! A *slot* is the capacity for one request in flight. Each replica has `max_concurrency` of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const MAX_QUEUE_DEFAULT: u32 = 1_024;
 pub(crate) enum SlotShortage {
     /// All replicas are at their limit, or earlier requests are waiting.
     Busy,
-    /// No replica is reachable, but the revision is autoscaled, so one will start.
+    /// No replica is reachable, but the revision is autoscaled, so a replica will start.
     Starting,
     /// The revision cannot serve the request, however long it waits.
     Unavailable,
@@ -159,7 +159,7 @@ impl ReplicaSlots {
         self.on_load_changed(now);
     }
 
-    /// Picks a replica when all have reached the target, unless the request is held for a new one.
+    /// Picks a replica when all have reached the target, unless the request is held for scaling.
     fn pick_above_target(&mut self, now: Instant) -> Result<Arc<ReplicaState>, SlotShortage> {
         let free = self.pick(&[], self.max_concurrency);
         let started = self.replicas.iter().filter(|replica| replica.was_ever_ready()).count();

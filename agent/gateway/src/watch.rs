@@ -20,6 +20,7 @@ mod watched_revision;
 
 pub(crate) use baseline_store::BaselineStore;
 pub(crate) use body_reader::BodyReader;
+pub(crate) use decoder::can_decode;
 pub(crate) use monitors::Watch;
 pub(crate) use observation::{Observation, RequestEnd, RoutingTicket};
 pub(crate) use request_profile::RequestProfile;

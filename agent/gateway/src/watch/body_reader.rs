@@ -144,7 +144,7 @@ impl BodyReader {
     }
 }
 
-/// Returns whether the value of an `error` member reports one. Some servers always send the member.
+/// Returns whether the value of an `error` member reports an error. Some servers always send it.
 fn is_set(error: &Value) -> bool {
     !error.is_null() && error.as_bool() != Some(false) && error.as_str() != Some("")
 }

@@ -32,7 +32,7 @@ impl BurstFilter {
     /// Returns whether a request counts in an error rate. A pause leaves out successes as well as
     /// errors, so it does not lower the rate of a revision that keeps failing.
     ///
-    /// `is_unserved` says that nobody has succeeded for a long time, so the client is not to blame.
+    /// `is_unserved` says that no request has succeeded for long, so the client is not to blame.
     pub(super) fn admit_to_rate(&mut self, request: &EndedRequest, is_unserved: bool) -> bool {
         let (client, now_ms) = (request.profile.client, request.ended_ms);
         let is_error = request.ending.is_error();

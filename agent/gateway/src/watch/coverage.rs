@@ -25,11 +25,11 @@ pub(super) struct Coverage {
     pub(super) proving_successes: u64,
     pub(super) step_successes: u64,
     expected_requests: u64,
-    /// The successes of kinds that may have replaced the expected ones.
+    /// The successes of kinds that may have replaced the expected kinds.
     successor_successes: u64,
-    /// The successes with a 2xx status. Only those have fields.
+    /// The successes with a 2xx status. No other response has fields.
     complete_answers: u64,
-    /// The requests that are not mirrored copies. Only those can get feedback.
+    /// The requests that are not mirrored copies. A copy cannot get feedback.
     client_requests: u64,
     /// The number of responses of either revision without readable JSON, and the latest cause.
     pub(super) unreadable: (u64, &'static str),
@@ -55,8 +55,8 @@ impl Coverage {
         self.expected_redirects += u64::from(expected.contains(&kind));
     }
 
-    /// Returns whether a request is evidence. One of an unexpected kind is so only if the API has
-    /// moved, which leaves the expected kinds marginal. A status page cannot replace predictions.
+    /// Returns whether a request is evidence. An unexpected kind counts only if the API has moved,
+    /// which leaves the expected kinds marginal. A status page cannot replace predictions.
     fn record_kind(
         &mut self,
         kind: RequestKind,

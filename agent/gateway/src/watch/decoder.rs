@@ -12,6 +12,13 @@ const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 const UNKNOWN_CODING: &str = "compressed with other than gzip, deflate or zstd";
 const UNDECODABLE: &str = "damaged, or too large to decompress";
 
+/// Returns whether a body with this content coding can be read. Must agree with
+/// [`Decoder::for_coding`].
+pub(crate) fn can_decode(coding: &[u8]) -> bool {
+    let known_codings = ["gzip", "deflate", "zstd", "identity", "x-gzip"];
+    known_codings.iter().any(|known| coding.eq_ignore_ascii_case(known.as_bytes()))
+}
+
 pub(super) enum Decoder {
     Gzip(Box<MultiGzDecoder<BoundedOutput>>),
     Deflate(Box<ZlibDecoder<BoundedOutput>>),

@@ -18,18 +18,18 @@ use super::streak::{
 use crate::outcome::RequestEnding;
 
 const KINDS_MAX: usize = 64;
-/// A kind is marginal if another one has this many times its successes.
+/// A kind is marginal if another kind has this many times its successes.
 pub(super) const MARGINAL_RATIO: u64 = 10;
-/// The answered kinds are chosen anew when a kind's count doubles, and at multiples of this.
+/// The answered kinds are chosen again when a kind's count doubles, and at multiples of this.
 const REVIEW_INTERVAL: u64 = 1_024;
 const MINUTE_MS: f64 = 60_000.0;
 
 /// The kinds of request that revisions are known to answer well.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct KnownKinds {
-    /// Those of the predecessor.
+    /// The kinds that the predecessor answered.
     pub(super) expected: Vec<RequestKind>,
-    /// Those of the revision itself.
+    /// The kinds that the revision itself has answered.
     answered: Vec<RequestKind>,
     /// For how long the revision has answered them well.
     #[serde(default)]
@@ -41,7 +41,7 @@ pub(super) struct OutageTest {
     pub(super) known: KnownKinds,
     /// `known` has to be stored, and passed on to the successor.
     pub(super) has_known_changed: bool,
-    /// The predecessor had errors in most of its requests, so those are no change.
+    /// The predecessor had errors in most of its requests, so errors are no regression.
     pub(super) is_predecessor_broken: bool,
     pub(super) track: TrackRecord,
     kinds: Vec<KindRecord>,
@@ -68,8 +68,8 @@ pub(super) struct StreakScores {
 }
 
 impl KnownKinds {
-    /// Returns what is expected of a successor. A revision without traffic passes on what was
-    /// expected of itself.
+    /// Returns the kinds that a successor must answer. A revision without traffic passes on its
+    /// predecessor's kinds.
     pub(super) fn for_successor(&self) -> &[RequestKind] {
         if self.answered.is_empty() { &self.expected } else { &self.answered }
     }
@@ -219,7 +219,7 @@ impl OutageTest {
         (!self.is_predecessor_broken).then(|| format!("failed {counts} requests with an error"))
     }
 
-    /// Returns the record of a kind. A new one may take the place of the least used.
+    /// Returns the record of a kind. A new kind may replace the least used kind.
     fn record_of(&mut self, kind: RequestKind) -> &mut KindRecord {
         if let Some(index) = self.kinds.iter().position(|record| record.kind == kind) {
             return &mut self.kinds[index];

@@ -1,4 +1,4 @@
-//! What the watch remembers of a revision's replicas: their warm-up, incidents and crashes.
+//! The watch's history of a revision's replicas: their warm-up, incidents and crashes.
 //!
 //! An *incident* begins when a replica leaves a request unanswered, and ends when it answers a later
 //! one. It is a single event, however many requests it takes down.
@@ -24,7 +24,7 @@ const CONFIRMATION_MS: f64 = 10_000.0;
 const CRASH_LOOP_COUNT: usize = 3;
 const CRASH_LOOP_MINUTES: f64 = 30.0;
 
-/// How a request's ending relates to earlier ones.
+/// How a request's ending relates to earlier endings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Recurrence {
     NewEvent,

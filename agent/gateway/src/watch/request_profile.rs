@@ -1,4 +1,4 @@
-//! What the watch knows of a request: its kind, its client, and whether it is a health check.
+//! Describes a request for the watch: its kind, its client, and whether it is a health check.
 
 use http::Method;
 use http::header::UPGRADE;
@@ -19,7 +19,7 @@ pub(crate) struct RequestProfile {
     pub(super) kind: RequestKind,
     /// A hash of the sticky header, or else of the API key's name and the client's addresses.
     pub(super) client: u64,
-    /// The request needs no model, so its success says nothing about one.
+    /// The request needs no model, so its success says nothing about the model.
     pub(super) is_health_check: bool,
 }
 

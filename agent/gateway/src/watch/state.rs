@@ -1,4 +1,4 @@
-//! The watched revisions of one deployment, and the selection of what counts in their tests.
+//! The watched revisions of one deployment, and the selection of samples for their tests.
 //!
 //! The sampler admits only independent observations, so a user gets one turn per test.
 
@@ -85,8 +85,8 @@ impl WatchState {
         }
 
         for watched in &mut self.revisions {
-            // Only the new revision is excused. The old one has more traffic and would be excused
-            // more often, which would raise the new one's share of the failures.
+            // Only the new revision is excused. The old revision has more traffic and would be
+            // excused more often, which would raise the new revision's share of the failures.
             let counts_in_split = !is_excused || watched.number() != ticket.revision;
             let for_split_test = error.for_split_test && counts_in_split;
             let admission = SampleAdmission { for_split_test, ..error };
@@ -109,8 +109,8 @@ impl WatchState {
         }
     }
 
-    /// Asks the sampler about an observation. One that is not informative in a split test, such as
-    /// a success, does not use up its user's turn there.
+    /// Asks the sampler about an observation. If it is not informative in a split test, such as
+    /// a success, it does not use up its user's turn there.
     pub(super) fn admit(
         &mut self,
         kind: SampleKind,

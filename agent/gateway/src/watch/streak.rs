@@ -20,7 +20,7 @@ const EVENTS_MIN: u32 = 4;
 const DURATION_MS: f64 = 3_000.0;
 const ESTABLISHED_DURATION_MS: f64 = 10_000.0;
 pub(super) const ESTABLISHED_SUCCESSES: u64 = 20;
-/// After those successes, an outage must also last this share of the revision's healthy time.
+/// After [`ESTABLISHED_SUCCESSES`], an outage must also last this share of the healthy time.
 const HEALTHY_SHARE: f64 = 0.1;
 /// The healthy time stops growing here, where an outage must last five minutes.
 pub(super) const HEALTHY_MAX_MS: f64 = 50.0 * 60_000.0;
@@ -29,7 +29,7 @@ const GAP_SHARE_MAX: f64 = 0.25;
 /// If this many clients fail with no success in between, the fault is not theirs.
 const CLIENTS_MIN: usize = 3;
 
-/// What speaks for a revision, and so lengthens the time that an outage must last.
+/// The evidence in a revision's favour, which lengthens the time that an outage must last.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct TrackRecord {
     /// The time between successes outside of streaks. A pause counts for at most a minute.
@@ -40,7 +40,7 @@ pub(super) struct TrackRecord {
 
 #[derive(Debug, Default)]
 pub(super) struct FailureStreak {
-    /// All successes, including those before the streak.
+    /// All successes, also from before the streak.
     pub(super) successes: u64,
     pub(super) score: u32,
     /// The failures, the requests and the failing time since the score was last 0.
@@ -66,8 +66,8 @@ impl FailureStreak {
         self.failing_clients.clear();
     }
 
-    /// Records a failure, and returns whether it adds to the score. Those of one or two clients add
-    /// only once each if another client was served last, because their requests may be wrong.
+    /// Records a failure, and returns whether it adds to the score. If only one or two clients
+    /// fail and another client was served last, each adds once, because its requests may be wrong.
     pub(super) fn record_failure(&mut self, request: &EndedRequest, track: TrackRecord) -> bool {
         if self.score == 0 {
             (self.failures, self.requests) = (0, 0);

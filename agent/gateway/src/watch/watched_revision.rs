@@ -131,7 +131,7 @@ impl WatchedRevision {
         }
     }
 
-    /// Returns the gravest reason for a rollback or an alarm, if there is one.
+    /// Returns the most serious reason for a rollback or an alarm, if there is one.
     pub(super) fn crossing(&self) -> Option<&str> {
         let reason = self.outage_reason.as_deref().or(self.crash_loop_reason.as_deref());
         reason.or_else(|| self.monitor.crossing())

@@ -7,9 +7,9 @@ use hyper::body::Frame;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use runyard_gateway::{Route, RouteRevision};
-use runyard_types::{DeploymentName, DurationMs};
+use runyard_types::{DeploymentName, DurationMs, ProjectName};
 
-use crate::common::{Backend, Body, Env, revision, route, text};
+use crate::common::{Backend, Body, Env, SOON, revision, route, text};
 
 const SERVING: &[u8] = &[0, 0, 0, 0, 2, 8, 1];
 const NOT_SERVING: &[u8] = &[0, 0, 0, 0, 2, 8, 2];
@@ -45,10 +45,14 @@ async fn server(health: Option<&'static [u8]>) -> RouteRevision {
 
 /// Makes a call and returns its status.
 async fn call(env: &Env, path: &str, deployment: Option<&str>) -> u32 {
+    call_with(env, path, deployment.map(|name| ("x-runyard-deployment", name))).await
+}
+
+async fn call_with(env: &Env, path: &str, metadata: Option<(&str, &str)>) -> u32 {
     let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
     let mut request = Request::post(env.uri(path)).header("content-type", "application/grpc");
-    if let Some(name) = deployment {
-        request = request.header("x-runyard-deployment", name);
+    if let Some((name, value)) = metadata {
+        request = request.header(name, value);
     }
     let request = request.body(Full::<Bytes>::from(vec![0; 5])).expect("a request");
     let (head, body) = client.request(request).await.expect("a response").into_parts();
@@ -143,4 +147,38 @@ async fn only_a_grpc_deployments_host_name_takes_the_calls_for_an_older_default(
         assert_eq!(call(&env, "/Trailers/0", None).await, status);
         assert_eq!(call(&env, "/Trailers/0", Some("digits")).await, 0);
     }
+}
+
+#[tokio::test]
+async fn older_default_keeps_the_services_that_it_answered_under_a_host_name() {
+    let default = Route { is_grpc_default: true, ..route(1, vec![server(None).await]) };
+    let hosted = Route {
+        project: ProjectName::new("sandbox").expect("a name"),
+        deployment: DeploymentName::new("locked").expect("a name"),
+        requires_key: true,
+        hosts: vec!["127.0.0.1".into()],
+        reserved_names: vec!["127.0.0.1/digits@default".into()],
+        ..route(1, vec![server(None).await])
+    };
+    let serve = async |env: &Env, routes: &[&Route]| {
+        let set_routes = || env.gateway.set_routes(routes.iter().copied().cloned().collect());
+        let is_ready = || env.gateway.reports().iter().all(|report| report.ready);
+        env.until_signalled(set_routes, is_ready).await;
+    };
+
+    let env = Env::serving(vec![default.clone()]).await;
+    assert_eq!(call(&env, "/Trailers/0", None).await, 0);
+    assert_eq!(call(&env, "/Headers/12", None).await, 12);
+
+    // Status 16 shows that a call has reached `locked`.
+    serve(&env, &[&default, &hosted]).await;
+    assert_eq!(call(&env, "/Trailers/3", None).await, 3);
+    assert_eq!(call(&env, "/Headers/0", None).await, 16);
+    assert_eq!(call_with(&env, "/Headers/0", Some(("x-runyard-project", "default"))).await, 0);
+    assert_eq!(call(&env, "/Trailers/0", Some("locked")).await, 16);
+
+    env.gateway.shutdown(SOON).await;
+    let env = Env::start_in(env.folder).await;
+    serve(&env, &[&default, &hosted]).await;
+    assert_eq!(call(&env, "/Trailers/0", None).await, 0);
 }

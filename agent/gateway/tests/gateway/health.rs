@@ -187,8 +187,8 @@ async fn pings_reads_and_redirects_do_not_keep_a_dead_replica_busy() {
     let env = serving(checked(&[&backend]), timing).await;
     let _events = env.client.get(env.uri("/digits/idle-events").parse().expect("a URI")).await;
     let mut socket = TcpStream::connect(env.gateway.address()).await.expect("a connection");
-    let head =
-        "GET /digits/idle-socket HTTP/1.1\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
+    let head = "GET /digits/idle-socket HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\n\
+         upgrade: websocket\r\n\r\n";
     socket.write_all(head.as_bytes()).await.expect("sent");
     env.until(1, "both open", |report| report.in_flight == 2).await;
 

@@ -103,6 +103,23 @@ async fn malformed_or_truncated_response_is_an_error() {
 }
 
 #[tokio::test]
+async fn http_1_1_request_needs_exactly_one_host() {
+    let backend = Backend::saying("hello").await;
+    let env = Env::serving_one(revision(1, 1_000, &[backend.address])).await;
+    for (head, status) in [
+        ("GET /digits/ HTTP/1.1", " 400 "),
+        ("GET /digits/ HTTP/1.1\r\nhost: a\r\nhost: b", " 400 "),
+        ("GET /digits/ HTTP/1.0", " 200 "),
+        ("GET /-/health HTTP/1.1", " 200 "),
+    ] {
+        let mut stream = send_raw(&env, &format!("{head}\r\n\r\n")).await;
+        let status_line = read_until(&mut stream, "\r\n").await.expect("a response");
+        assert!(status_line.contains(status), "{head}: {status_line}");
+    }
+    assert_eq!(backend.count(), 1);
+}
+
+#[tokio::test]
 async fn response_to_head_keeps_its_length_and_has_no_body() {
     let env = Env::serving_one(scripted(HELLO.trim_end_matches("hello"), stay_open).await).await;
     let request = Request::head(env.uri("/digits/")).body(Full::default()).expect("a request");
@@ -155,7 +172,8 @@ async fn request_with_an_unsupported_transfer_coding_is_refused() {
 
 #[tokio::test]
 async fn server_decides_on_an_upload_that_expects_its_consent() {
-    let head = "POST /digits/ HTTP/1.1\r\nexpect: 100-continue\r\ncontent-length: 2\r\n\r\n";
+    let head =
+        "POST /digits/ HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 2\r\n\r\n";
     let refusal = "HTTP/1.1 413 Too Large\r\ncontent-length: 0\r\n\r\n";
     let env = Env::serving_one(scripted(refusal, stay_open).await).await;
     let status = read_until(&mut send_raw(&env, head).await, "\r\n").await.expect("a status");
@@ -242,7 +260,8 @@ async fn request_is_sent_three_times_including_those_on_a_new_connection() {
 async fn tunnel_keeps_early_bytes_and_holds_its_replica_until_it_closes() {
     let response = "HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\nwelcome";
     let env = Env::serving_one(scripted(response, stay_open).await).await;
-    let head = "GET /digits/ HTTP/1.1\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
+    let head =
+        "GET /digits/ HTTP/1.1\r\nhost: x\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
     let mut stream = send_raw(&env, head).await;
     read_until(&mut stream, "welcome").await.expect("a greeting");
     env.gateway.set_routes(Vec::new());

@@ -3,6 +3,7 @@
 mod common;
 mod drain;
 mod grpc;
+mod headers;
 mod health;
 mod http1;
 mod keys;
