@@ -23,7 +23,7 @@ use runyard_state::{Command, Deploy, FailTask, State};
 use runyard_types::{Cause, Digest, DurationMs, ProjectName, TaskKey};
 
 use self::restart::RunningReplicas;
-pub(crate) use self::restart::has_room_for_replacement;
+pub(crate) use self::restart::has_capacity_for_replacement;
 use self::rollout::next_command;
 use crate::expressions::TaskEnv;
 use crate::release::{CodeSnapshots, changed_servers, deploy_sources};

@@ -9,7 +9,7 @@ use runyard_state::entity::{Eligibility, Node, Task};
 use runyard_state::{Command, EvictAttempt, State};
 use runyard_types::{DurationMs, Parent, ProjectName, Protocol, WorkerKey};
 
-use crate::deploy::has_room_for_replacement;
+use crate::deploy::has_capacity_for_replacement;
 use crate::soft_state::LeaderSoftState;
 
 /// What happens to a worker on a draining node.
@@ -106,9 +106,27 @@ pub fn awaited_workers<'a>(
 ) -> impl Iterator<Item = (&'a WorkerKey, String)> {
     let draining_workers = (node.eligibility == Eligibility::Draining).then_some(&node.workers);
     draining_workers.into_iter().flatten().map(|key| match drain_action(soft_state, state, key) {
-        DrainAction::Evict => (key, "it is about to be evicted".to_owned()),
+        DrainAction::Evict => (key, describe_eviction(state, key)),
         DrainAction::Keep(reason) => (key, reason.to_owned()),
     })
+}
+
+/// Describes an imminent eviction, and what a deployment loses by it.
+fn describe_eviction(state: &State, key: &WorkerKey) -> String {
+    let capacity_loss = || {
+        let (task, attempt) = state.attempt(&key.attempt)?;
+        let Parent::Revision { deployment: name, revision } = &task.key.parent else { return None };
+        let replicas =
+            state.deployment(&task.key.project, name)?.revision(*revision)?.wanted_replicas();
+
+        attempt.started_at.map(|_| {
+            format!(
+                " before a replacement is ready, which leaves {name} with {} of {replicas} replicas",
+                replicas.saturating_sub(1)
+            )
+        })
+    };
+    format!("it is about to be evicted{}", capacity_loss().unwrap_or_default())
 }
 
 fn drain_action(soft_state: &LeaderSoftState, state: &State, key: &WorkerKey) -> DrainAction {
@@ -133,7 +151,7 @@ fn drain_action(soft_state: &LeaderSoftState, state: &State, key: &WorkerKey) ->
     let revision = deployment.and_then(|deployment| deployment.revision(*number));
     if let Some((deployment, revision)) = deployment.zip(revision)
         && (revision.progress.replacing.is_some()
-            || has_room_for_replacement(
+            || has_capacity_for_replacement(
                 soft_state,
                 state,
                 state.clock.elapsed,
@@ -285,6 +303,10 @@ mod tests {
         assert_eq!(asked(&soft_state, &env), [], "the other one is not ready");
         say(&soft_state, 2);
         assert_eq!(named(&asked(&soft_state, &env)), ["digits@2/replica[0].1"], "one at a time");
+
+        let awaited = awaited_workers(&soft_state, &env.state, &env.state.nodes[&n1()]);
+        let reasons: Vec<String> = awaited.map(|(_, reason)| reason).collect();
+        assert!(reasons.concat().contains("leaves digits with 1 of 2 replicas"), "{reasons:?}");
     }
 
     /// Deploys a second revision with one replica on each of `nodes`.

@@ -1,8 +1,11 @@
 //! Keeps work away from agents that are too old to run it as specified.
 
+use runyard_pipeline::Python;
 use runyard_proto::agent as wire;
 use runyard_scheduler::ClusterSnapshot;
 use runyard_state::State;
+use runyard_state::entity::{Node, RevisionSpec};
+use runyard_types::{Parent, TaskKey};
 
 use crate::soft_state::{AgentCapabilities, LeaderSoftState};
 
@@ -21,6 +24,25 @@ pub fn mark_old_agents(soft_state: &LeaderSoftState, fleet: &mut ClusterSnapshot
             node.has_old_agent = !capabilities.supports_pipeline_v2;
         }
     }
+}
+
+/// Returns whether the node's agent would look for `python: $RUNYARD_MODEL/…` in the code snapshot.
+pub(crate) fn lacks_model_environments(node: &Node) -> bool {
+    ["0.1.", "0.2."].iter().any(|release| node.version.starts_with(release))
+}
+
+/// Returns whether the task is a replica of a revision for which [`has_model_environment`] holds.
+pub(crate) fn needs_model_environment(state: &State, task: &TaskKey) -> bool {
+    let Parent::Revision { deployment, revision } = &task.parent else { return false };
+    let deployment = state.deployment(&task.project, deployment);
+    let revision = deployment.and_then(|deployment| deployment.revision(*revision));
+    revision.is_some_and(|revision| has_model_environment(&revision.spec))
+}
+
+/// Returns whether a revision's Python environment is built from a file of its model.
+pub(crate) fn has_model_environment(spec: &RevisionSpec) -> bool {
+    let python = spec.python.as_ref();
+    python.is_some_and(|python| Python::path_in_model(&python.requirements_path).is_some())
 }
 
 /// Makes the workers in `set` that the agent is too old for fail without running any of their code.

@@ -200,6 +200,36 @@ fn replicas_get_the_version_shell_and_commits_of_their_deploy_stage() {
 }
 
 #[test]
+fn replica_with_its_models_requirements_avoids_agents_of_release_0_2() {
+    let mut env = submitted(
+        "version: 2\nname: p\nstages:\n  a:\n    python: $RUNYARD_MODEL/requirements.txt\n    deploy: { name: digits, model: digits@1, run: serve }\n",
+    );
+    env.model();
+    let items = vec![(task("p-1/a"), runyard_state::Resolution::Begin { inputs: Vec::new() })];
+    env.ok(Command::ResolveTasks(runyard_state::ResolveTasks { items }));
+    let (soft_state, now) = (LeaderSoftState::new(), env.state.clock.elapsed);
+    let (mut commands, _) = deployment_commands(
+        &soft_state,
+        &env.state,
+        now,
+        &|_, _, _| Ok(String::new()),
+        &NoSnapshots,
+    );
+    env.ok(commands.remove(0));
+
+    for (version, placements) in [("0.2.0", 0), ("0.3.0", 1)] {
+        for name in ["n1", "n2"] {
+            let stored = env.state.nodes.get_mut(&node(name)).expect("a node");
+            std::sync::Arc::make_mut(stored).version = version.into();
+        }
+
+        let queue = ready_demands(&env.state, now, usize::MAX).demands;
+        let plan = schedule(&cluster_snapshot(&env.state), &queue, &PassOptions::default());
+        assert_eq!(plan.placements.len(), placements, "{version}");
+    }
+}
+
+#[test]
 fn uv_settings_count_as_code_from_version_2() {
     let listing = [CodeFile { path: "uv.toml".into(), ..CodeFile::default() }];
     for (version, count) in [(1, 0), (2, 1)] {

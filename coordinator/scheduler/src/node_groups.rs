@@ -35,6 +35,7 @@ struct NodeShape {
     has_containers: bool,
     refuses_forks: bool,
     has_old_agent: bool,
+    lacks_model_environments: bool,
     host_kind: usize,
     /// Each device's kind and free thousandths.
     devices: Vec<(usize, u32)>,
@@ -65,6 +66,7 @@ impl NodeShape {
             has_containers: node.has_containers,
             refuses_forks: node.refuses_forks,
             has_old_agent: node.has_old_agent,
+            lacks_model_environments: node.lacks_model_environments,
             host_kind: node.host_kind,
             devices,
         })
@@ -123,6 +125,7 @@ impl NodeGroups {
             has_containers: false,
             refuses_forks: false,
             has_old_agent: false,
+            lacks_model_environments: false,
             host_kind: 0,
             devices: Vec::new(),
         };

@@ -55,6 +55,8 @@ pub(crate) struct NodeState<'a> {
     pub(crate) refuses_forks: bool,
     /// Whether the agent is too old for the newer pipeline features.
     pub(crate) has_old_agent: bool,
+    /// Whether the agent is too old to build a Python environment from a file of a model.
+    pub(crate) lacks_model_environments: bool,
     pub(crate) host_kind: usize,
     pub(crate) allocations: &'a [WorkerAllocation],
     /// Whether the node is being or has been freed for a waiting demand by preemption.
@@ -187,6 +189,7 @@ impl<'a> ClusterView<'a> {
                     has_containers: node.has_containers,
                     refuses_forks: node.refuses_forks,
                     has_old_agent: node.has_old_agent,
+                    lacks_model_environments: node.lacks_model_environments,
                     host_kind: host_kinds.intern(HostAttributes::from_node(node)),
                     allocations: &node.allocations,
                     is_promised: false,

@@ -30,7 +30,10 @@ fn manual_scale_lasts_over_a_restart_and_a_new_revision() {
 
     shop.deploy("two");
     shop.wait_until("two new replicas", |it| ready_replicas(it, 1) == 2);
-    shop.assert_prints(&["deploy", "scale", "shop", "5"], "warning: there is no room for all 5");
+    shop.assert_prints(
+        &["deploy", "scale", "shop", "5"],
+        "warning: there is no capacity for all 5",
+    );
     shop.stop();
 }
 

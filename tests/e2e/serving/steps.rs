@@ -80,7 +80,7 @@ fn broken_shadow_revision_is_rolled_back_without_failing_a_request() {
     shop.deploy("one");
     shop.submit("broken");
     shop.send_until("", GET, "revision 2 was rolled back");
-    shop.assert_prints(&["events", "shop"], " 0 requests were affected");
+    shop.assert_prints(&["events", "shop"], "to revision 1 by the gateway's watch: ");
     shop.stop();
 }
 

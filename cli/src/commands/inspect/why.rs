@@ -1,5 +1,7 @@
-//! `runyard why`: explains why a task is not running, or shows a model version's lineage.
+//! `runyard why`: explains why a task is not running or what a deployment serves, or shows
+//! a model version's lineage.
 
+mod deployment;
 mod hang;
 mod lineage;
 
@@ -15,6 +17,7 @@ use runyard_proto::v1;
 use runyard_types::GpuMilli;
 use serde_json::{Value, json};
 
+use crate::commands::models::deploy;
 use crate::commands::runs::logs::TailFilter;
 use crate::commands::runs::run::failure_logs::describe_first_rank_error;
 use crate::commands::stdin;
@@ -22,7 +25,7 @@ use crate::commands::stdin;
 /// Arguments of `runyard why`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// RUN, RUN/STAGE, a replica of DEPLOYMENT@REVISION, MODEL@ALIAS or MODEL@VERSION
+    /// RUN, RUN/STAGE, DEPLOYMENT, a replica of DEPLOYMENT@REVISION, MODEL@ALIAS or MODEL@VERSION
     #[arg(value_name = "NAME")]
     target: String,
 }
@@ -41,15 +44,23 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 
     // A deployment's replica does not belong to a run.
+    let mut explanations = Vec::new();
     let mut queries = match name.split_once('@') {
         Some((deployment, _)) if !deployment.is_empty() => {
             vec![WhyQuery { key: name, similar_tasks: 0 }]
         }
-        _ => waiting_tasks(&client, &client.resolve_target(&name).await?).await?,
+        _ => match run_queries(&client, &name).await {
+            Ok(queries) => queries,
+            Err(error) if matches!(error.kind, CliErrorKind::NotFound | CliErrorKind::Usage) => {
+                let deployment = deploy::get(&client, &name).await.map_err(|_| error)?;
+                explanations.push(deployment::explain(&deployment));
+                deployment::queued_replicas(&deployment)
+            }
+            Err(error) => return Err(error),
+        },
     };
     let omitted = queries.split_off(queries.len().min(EXPLAINED_TASKS_MAX));
 
-    let mut explanations = Vec::new();
     for WhyQuery { key, similar_tasks } in queries {
         let response = client.why(&key).await?;
         let deciding_worker = &response.log;
@@ -114,6 +125,11 @@ struct WhyQuery {
     key: String,
     /// Number of other tasks that it represents.
     similar_tasks: usize,
+}
+
+/// Returns the tasks to explain for the run, stage or task that `name` selects.
+async fn run_queries(client: &Client, name: &str) -> Result<Vec<WhyQuery>> {
+    waiting_tasks(client, &client.resolve_target(name).await?).await
 }
 
 /// Returns the waiting tasks of a run or stage, or the target itself if no task is waiting.

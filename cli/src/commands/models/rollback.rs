@@ -38,6 +38,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let deployment = rolled_back.await?;
 
     env.printer.note(&escape_controls(&describe_rollback(&before, &deployment)));
+    deployment.warnings.iter().for_each(|note| env.printer.note(&escape_controls(note)));
     if env.printer.is_structured_format() {
         env.printer.show(&DeploymentView(deployment))?;
     }

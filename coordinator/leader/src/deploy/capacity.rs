@@ -16,7 +16,7 @@ use super::fit::{
     all_fit, evictable_warm_revisions, is_replica_of, replica_demands, replicas_that_can_stay,
     settled_fleet,
 };
-use super::rolling::{RollingReplacement, Room};
+use super::rolling::{ReplicaCapacity, RollingReplacement};
 use crate::old_agents::mark_old_agents;
 use crate::scheduling::demands::{demand, ready_demands};
 use crate::scheduling::placement::{cluster_snapshot, without_allocations, without_attempts};
@@ -115,7 +115,8 @@ fn make_capacity_for_rollout(
         let replacement = RollingReplacement::of(soft_state, state, now, deployment, rolling);
         if replacement.is_some_and(|replacement| {
             !is_serving_unplaced(state, deployment)
-                && (replacement.has_placed_replica() || replacement.room() != Room::None)
+                && (replacement.has_placed_replica()
+                    || replacement.capacity() != ReplicaCapacity::None)
         }) {
             return None;
         }

@@ -6,7 +6,7 @@ use runyard_state::entity::{Deployment, Revision, RevisionState};
 use runyard_types::{DurationMs, Parent, Resources, TaskKey};
 
 use super::readiness::can_retire_warm_revision;
-use crate::old_agents::mark_old_agents;
+use crate::old_agents::{has_model_environment, mark_old_agents};
 use crate::scheduling::placement::{cluster_snapshot, without_attempts};
 use crate::scheduling::sharing::add_sharing_snapshot;
 use crate::soft_state::LeaderSoftState;
@@ -41,7 +41,7 @@ pub(super) fn evictable_warm_revisions<'a>(
 }
 
 /// Returns whether the demands fit on `fleet`, if need be after a warm revision is evicted.
-pub(super) fn has_room(
+pub(super) fn has_capacity(
     soft_state: &LeaderSoftState,
     state: &State,
     fleet: &ClusterSnapshot,
@@ -87,7 +87,11 @@ pub(super) fn replica_demands(deployment: &Deployment, revision: &Revision) -> V
     );
     // Older agents cannot run the features that state version 4 added.
     let needs_new_agent = spec.uses_v4_features();
-    demands.into_iter().map(|demand| Demand { needs_new_agent, ..demand }).collect()
+    let needs_model_environment = has_model_environment(spec);
+    demands
+        .into_iter()
+        .map(|demand| Demand { needs_new_agent, needs_model_environment, ..demand })
+        .collect()
 }
 
 pub(super) fn identical_demands(

@@ -1,7 +1,7 @@
-//! Restarts unhealthy replicas, and replaces those that a user restarts or a drain moves.
+//! Restarts unhealthy replicas, and replaces the replicas that a user restarts or a drain moves.
 //!
-//! A healthy replica is replaced by an additional one that is ready first. Without room for that, it
-//! is evicted and starts again, and `apply` warns.
+//! A healthy replica is replaced by an additional replica that is ready first. Without capacity for
+//! both, the old replica is evicted and starts again, and `apply` warns.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use runyard_support::truncate_with_ellipsis;
 use runyard_types::{AttemptKey, Cause, DurationMs, Protocol};
 
 use super::commands::update_command;
-use super::fit::{has_room, settled_fleet};
+use super::fit::{has_capacity, settled_fleet};
 use super::readiness::{
     gateway_reports, have_gateways_reported, is_replica_ready, replica_health, worker_report,
 };
@@ -35,7 +35,7 @@ pub(super) struct RunningReplicas<'a> {
 
 /// Returns whether a replacement could start before one of the revision's replicas stops. A worker
 /// gets none, because it may take its share of the work by its index.
-pub(crate) fn has_room_for_replacement(
+pub(crate) fn has_capacity_for_replacement(
     soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
@@ -54,7 +54,7 @@ pub(crate) fn has_room_for_replacement(
     let mut replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
     let Some(replica) = replicas.next() else { return false };
     let demands = [Demand { avoid: BTreeSet::new(), ..demand(state, replica) }];
-    has_room(soft_state, state, &settled_fleet(soft_state, state, now), &demands)
+    has_capacity(soft_state, state, &settled_fleet(soft_state, state, now), &demands)
 }
 
 impl<'a> RunningReplicas<'a> {
@@ -127,13 +127,13 @@ impl<'a> RunningReplicas<'a> {
 
         let (leaving, reason) =
             self.wanted().find_map(|replica| Some((replica, self.reason_to_replace(replica)?)))?;
-        if self.has_room() {
+        if self.has_capacity() {
             return Some(self.replace(leaving.replica_index(), ReplacementChange::Start));
         }
 
         // A drain has its own rule and deadline for evicting a replica without a replacement.
         let mut others = self.wanted().filter(|other| other.key != leaving.key);
-        // A replica that has never had room must not hold up the restart.
+        // A replica that has never been placed must not hold up the restart.
         let are_others_settled =
             others.all(|other| other.attempts.is_empty() || self.is_ready(other));
         (self.revision.must_restart(leaving) && are_others_settled).then(|| {
@@ -164,7 +164,7 @@ impl<'a> RunningReplicas<'a> {
             finish(format!("{reason}; replaced by {}", new.key))
         } else if new.failures > 0 && self.revision.must_restart(old) {
             Some(ReplacementChange::Fail { reason: new.reason.clone() })
-        } else if new.state == TaskState::Queued && !self.has_room() {
+        } else if new.state == TaskState::Queued && !self.has_capacity() {
             Some(ReplacementChange::Cancel)
         } else {
             None
@@ -191,9 +191,9 @@ impl<'a> RunningReplicas<'a> {
         self.state.nodes.get(&worker.node).map(|node| &**node)
     }
 
-    fn has_room(&self) -> bool {
+    fn has_capacity(&self) -> bool {
         let Self { soft_state, state, now, deployment, revision } = *self;
-        has_room_for_replacement(soft_state, state, now, deployment, revision)
+        has_capacity_for_replacement(soft_state, state, now, deployment, revision)
     }
 
     fn is_ready(&self, replica: &Task) -> bool {

@@ -10,7 +10,7 @@ use runyard_state::{Command, RevisionUpdate, State};
 use runyard_types::{DurationMs, Protocol};
 
 use super::commands::update_command;
-use super::fit::{has_room, replicas_that_can_stay, settled_fleet};
+use super::fit::{has_capacity, replicas_that_can_stay, settled_fleet};
 use super::readiness::is_replica_ready;
 use crate::scheduling::demands::demand;
 use crate::soft_state::LeaderSoftState;
@@ -20,8 +20,8 @@ const PREEMPTION_GRACE: DurationMs = DurationMs(3_000);
 
 /// Where the next replica of a rolling revision can go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Room {
-    /// No replica waits for room.
+pub(super) enum ReplicaCapacity {
+    /// No replica waits for capacity.
     NotNeeded,
     /// The scheduler is about to place it.
     Free,
@@ -30,7 +30,7 @@ pub(super) enum Room {
     None,
 }
 
-/// A rolling revision, and the serving one whose replicas it can replace.
+/// A rolling revision, and the serving revision whose replicas it can replace.
 pub(super) struct RollingReplacement<'a> {
     soft_state: &'a LeaderSoftState,
     state: &'a State,
@@ -74,27 +74,27 @@ impl<'a> RollingReplacement<'a> {
         self.placed().next().is_some()
     }
 
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn capacity(&self) -> ReplicaCapacity {
         let Self { soft_state, state, now, deployment, serving, .. } = *self;
-        let Some(next) = self.first_waiting() else { return Room::NotNeeded };
+        let Some(next) = self.first_waiting() else { return ReplicaCapacity::NotNeeded };
 
         let demands = [demand(state, next)];
         let fleet = settled_fleet(soft_state, state, now);
-        if has_room(soft_state, state, &fleet, &demands) {
-            return Room::Free;
+        if has_capacity(soft_state, state, &fleet, &demands) {
+            return ReplicaCapacity::Free;
         }
 
         let replicas_min = 1;
         replicas_that_can_stay(state, &fleet, (deployment, serving), replicas_min, &demands).map_or(
-            Room::None,
+            ReplicaCapacity::None,
             |remaining| {
                 let additional = serving.wanted_replicas() - remaining;
-                Room::AfterYielding(serving.progress.yielded_replicas + additional)
+                ReplicaCapacity::AfterYielding(serving.progress.yielded_replicas + additional)
             },
         )
     }
 
-    /// Returns the command that makes room for a revision without a replica, or for each of its
+    /// Returns the command that frees capacity for a revision without a replica, or for each of its
     /// replicas if they are workers, which have no traffic to shift.
     pub(super) fn room_for_start(&self) -> Option<Command> {
         let is_worker = self.rolling.spec.protocol == Protocol::None;
@@ -107,7 +107,7 @@ impl<'a> RollingReplacement<'a> {
             return None;
         }
 
-        let Room::AfterYielding(yielded) = self.room() else { return None };
+        let ReplicaCapacity::AfterYielding(yielded) = self.capacity() else { return None };
         Some(self.update(RevisionUpdate::TakeCapacity { yielded }))
     }
 
@@ -115,24 +115,24 @@ impl<'a> RollingReplacement<'a> {
     pub(super) fn runs_all_that_fit(&self) -> bool {
         self.has_placed_replica()
             && self.placed().all(|task| task.running_attempt().is_some())
-            && match self.room() {
-                Room::Free => false,
-                Room::AfterYielding(_) => self.rolling.spec.protocol != Protocol::None,
-                Room::NotNeeded | Room::None => true,
+            && match self.capacity() {
+                ReplicaCapacity::Free => false,
+                ReplicaCapacity::AfterYielding(_) => self.rolling.spec.protocol != Protocol::None,
+                ReplicaCapacity::NotNeeded | ReplicaCapacity::None => true,
             }
     }
 
-    /// Returns the command that limits the weight of a revision that has no room for all its replicas,
+    /// Returns the command that limits the weight of a revision that lacks capacity for all its replicas,
     /// before it takes its next step.
     ///
-    /// A revision that replaces a rolled-back one gets all traffic at once, which stops that one and
-    /// frees its capacity.
+    /// A revision that replaces a rolled-back revision gets all traffic at once, which stops the old
+    /// revision and frees its capacity.
     pub(super) fn first_limit(&self) -> Option<Command> {
         let Self { deployment, rolling, .. } = *self;
         let needs_limit = rolling.progress.weight_limit.is_none()
             && rolling.spec.protocol != Protocol::None
             && (deployment.rolling_back_from.is_none() || !rolling.spec.steps().is_empty())
-            && matches!(self.room(), Room::AfterYielding(_) | Room::None);
+            && matches!(self.capacity(), ReplicaCapacity::AfterYielding(_) | ReplicaCapacity::None);
 
         let weight = self.bearable_weight(self.placed().count())?.max(rolling.target_weight());
         needs_limit.then(|| self.limit(Some(weight)))
@@ -152,7 +152,7 @@ impl<'a> RollingReplacement<'a> {
             return None;
         }
 
-        // Without room for more, the replicas that it has must do.
+        // Without capacity for more replicas, the existing replicas take the whole share.
         let accept_shortage = || {
             let permille = Some(self.rolling.target_weight());
             self.update(RevisionUpdate::LimitWeight { permille, lacks_replicas: true })
@@ -163,12 +163,12 @@ impl<'a> RollingReplacement<'a> {
         if !self.are_placed_ready() {
             return None;
         }
-        match self.room() {
-            Room::AfterYielding(yielded) => {
+        match self.capacity() {
+            ReplicaCapacity::AfterYielding(yielded) => {
                 Some(self.update(RevisionUpdate::TakeCapacity { yielded }))
             }
-            Room::None => Some(accept_shortage()),
-            Room::Free | Room::NotNeeded => None,
+            ReplicaCapacity::None => Some(accept_shortage()),
+            ReplicaCapacity::Free | ReplicaCapacity::NotNeeded => None,
         }
     }
 

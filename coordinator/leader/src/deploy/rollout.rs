@@ -221,7 +221,8 @@ impl ObservedRevision<'_> {
         let is_overdue = readiness::unplaced_for(now, state, deployment, revision)? > timeout;
 
         (is_overdue && state.version_keeps_deployments_up()).then(|| {
-            let reason = format!("there has been no room for any of its replicas for {timeout}");
+            let reason =
+                format!("there has been no capacity for any of its replicas for {timeout}");
             self.report(RevisionOutcome::Failed { reason })
         })
     }

@@ -1,13 +1,13 @@
 //! Tells users in advance when a deployment will lack capacity, skip steps or get another URL.
 
 use runyard_pipeline::{Deploy, Stage};
-use runyard_state::entity::{Deployment, TaskState};
+use runyard_state::entity::{Deployment, Revision, RevisionState, TaskState};
 use runyard_state::{EventKind, State};
 use runyard_types::{DeploymentName, DurationMs, ProjectName, Protocol};
 
 use super::capacity::{NEEDS_BOTH_REVISIONS, needs_both_revisions};
-use super::fit::{all_fit, has_room, identical_demands, replica_demands, settled_fleet};
-use super::restart::has_room_for_replacement;
+use super::fit::{all_fit, has_capacity, identical_demands, replica_demands, settled_fleet};
+use super::restart::has_capacity_for_replacement;
 use super::rolling::can_replace_gradually;
 use crate::scheduling::demands::demand;
 use crate::scheduling::placement::{cluster_snapshot, without_allocations};
@@ -25,7 +25,7 @@ pub fn deploy_stage_warnings(
     [capacity, url, host_warning(state, project, stage, deploy)].into_iter().flatten().collect()
 }
 
-/// Returns a warning if the serving revision's replicas will not all find room.
+/// Returns a warning if the serving revision's replicas do not all fit on the fleet.
 pub fn scale_warning(
     soft_state: &LeaderSoftState,
     state: &State,
@@ -42,11 +42,47 @@ pub fn scale_warning(
 
     let fleet = settled_fleet(soft_state, state, state.clock.elapsed);
     let last = &waiting.last()?.key;
-    (!has_room(soft_state, state, &fleet, &waiting)).then(|| {
+    (!has_capacity(soft_state, state, &fleet, &waiting)).then(|| {
         format!(
-            "there is no room for all {} replicas now; the others start when there is. \
+            "there is no capacity for all {} replicas now; the others start when resources are free. \
              See `runyard why {last}`",
             serving.wanted_replicas()
+        )
+    })
+}
+
+/// Returns a warning if no replica of a starting revision can be placed until other work ends or a
+/// node joins.
+pub fn rollout_wait_warning(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    deployment: &Deployment,
+    revision: &Revision,
+) -> Option<String> {
+    let Deployment { project, name, .. } = deployment;
+    let replicas = || state.replicas(project, name, revision.number);
+    let is_unplaced = replicas().all(|task| task.state == TaskState::Queued);
+    if revision.state != RevisionState::Starting || !is_unplaced {
+        return None;
+    }
+
+    let first_replica = replicas().next()?;
+    let new_demands = [demand(state, first_replica)];
+    let fleet = settled_fleet(soft_state, state, state.clock.elapsed);
+    if has_capacity(soft_state, state, &fleet, &new_demands) {
+        return None;
+    }
+
+    // If only the serving revision is in the way, the leader is about to stop its replicas.
+    let empty_fleet = without_allocations(fleet);
+    let replaces_serving = deployment.serving_revision().is_some_and(|serving| {
+        let both = [&replica_demands(deployment, serving)[..], &new_demands].concat();
+        all_fit(&empty_fleet, &new_demands) && !all_fit(&empty_fleet, &both)
+    });
+    (!replaces_serving).then(|| {
+        format!(
+            "{name} revision {} is waiting for capacity; see `runyard why {name}`",
+            revision.number
         )
     })
 }
@@ -61,14 +97,14 @@ pub fn restart_warning(
     let deployment = state.deployment(project, name)?;
     let serving = deployment.serving_revision()?;
     if serving.progress.replacing.is_some()
-        || has_room_for_replacement(soft_state, state, state.clock.elapsed, deployment, serving)
+        || has_capacity_for_replacement(soft_state, state, state.clock.elapsed, deployment, serving)
     {
         return None;
     }
 
     let cause = match serving.spec.protocol {
         Protocol::None => "a worker keeps its index",
-        Protocol::Http | Protocol::Grpc => "there is no room for an additional replica",
+        Protocol::Http | Protocol::Grpc => "there is no capacity for an additional replica",
     };
     match serving.wanted_replicas() {
         0 => None,
@@ -155,7 +191,7 @@ pub(super) fn rollout_capacity_warning(
         let has_spare = all_fit(&fleet, &[&old_demands, first_new].concat());
         return (!has_spare).then(|| {
             format!(
-                "stage {}: there is no room for an additional replica of {}, so a new revision \
+                "stage {}: there is no capacity for an additional replica of {}, so a new revision \
                  replaces the replicas one at a time, and fewer of them serve in the meantime",
                 stage.name, deploy.name
             )
@@ -192,9 +228,9 @@ pub(super) fn rollout_capacity_warning(
     ))
 }
 
-/// Returns how long the most recent revision to become ready took to start, if the state still has
-/// its events.
-fn last_startup_duration(
+/// Returns how long the most recent revision to become ready took to start, without its wait in
+/// the queue, if the state still has its events.
+pub(super) fn last_startup_duration(
     state: &State,
     project: &ProjectName,
     name: &DeploymentName,
@@ -219,7 +255,11 @@ fn last_startup_duration(
                     && ready_revision == *revision
                     && ready_event.number.0 > event.number.0
                 {
-                    return Some(ready_event.at.since(event.at));
+                    let placed_at = (state.replicas(project, name, *revision))
+                        .filter_map(|replica| Some(replica.attempts.first()?.placed_at))
+                        .filter(|placed_at| *placed_at <= ready_event.at)
+                        .max();
+                    return Some(ready_event.at.since(placed_at.unwrap_or(event.at)));
                 }
             }
             _ => {}

@@ -5,6 +5,7 @@ mod deployment_view;
 pub(super) mod lineage;
 mod releases;
 mod replicas;
+mod rollback;
 mod rollout;
 #[cfg(test)]
 mod tests;
@@ -285,17 +286,23 @@ impl Models for ModelsService {
             principal: principal.name,
             reason: request.reason,
         };
-        propose_idempotent(
+        let (project, name) = (command.project.clone(), command.deployment.clone());
+        let reply = propose_idempotent(
             &self.ctx.replicated,
             principal.idempotency_key,
             Command::Rollback(command),
         )
         .await?;
-        self.deployment_response(
-            &self.ctx.replicated.local_view().state,
-            &request.project,
-            &request.deployment,
-        )
+
+        let state = &self.ctx.replicated.local_view().state;
+        let mut response =
+            self.deployment_response(state, &request.project, &request.deployment)?;
+        if let runyard_state::CommandReply::Revision(from) = reply
+            && let Some(deployment) = state.deployment(&project, &name)
+        {
+            response.get_mut().warnings.extend(rollback::changed_inputs_note(deployment, from));
+        }
+        Ok(response)
     }
 
     async fn remove_deployment(

@@ -42,7 +42,7 @@ pub enum RevisionUpdate {
     AwaitEvidence { step: u32, missing: MissingEvidence },
     /// The serving revision has answered enough requests.
     Prove,
-    /// Stop replicas of the serving revision, `yielded` in all, to make room for this one.
+    /// Stop replicas of the serving revision, `yielded` in all, to free capacity for this revision.
     TakeCapacity { yielded: u32 },
     /// Give the rolling revision at most this share of the traffic, or lift the limit.
     /// `lacks_replicas` says that this is more than its replicas stand for.
@@ -56,9 +56,9 @@ pub enum RevisionUpdate {
 pub enum ReplacementChange {
     /// Start an additional replica.
     Start,
-    /// The additional replica is ready: stop the old one.
+    /// The additional replica is ready: stop the old replica.
     Finish { reason: String },
-    /// Stop the additional replica, which is not needed or has no room.
+    /// Stop the additional replica, which is not needed or does not fit.
     Cancel,
     /// The additional replica has failed: stop it, and give up the restart that a user asked for.
     Fail { reason: String },

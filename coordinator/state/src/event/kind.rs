@@ -307,8 +307,13 @@ event_kinds! {
         subject: deployment.to_string(),
         message: {
             let to = to.map_or_else(|| "nothing".to_owned(), |to| format!("revision {to}"));
+            // Only failed requests are counted, so 0 does not mean that the answers were right.
+            let failures = match affected {
+                0 => String::new(),
+                _ => format!("; {affected} requests were affected"),
+            };
             format!(
-                "rolled back from revision {from} to {to} by {by}; {affected} requests were affected{}",
+                "rolled back from revision {from} to {to} by {by}{failures}{}",
                 reason_suffix(reason)
             )
         },

@@ -115,6 +115,22 @@ fn alarm_rolls_an_unproven_revision_back_to_a_cold_one() {
     assert!(fleet.has_state(2, RolledBack) && fleet.has_state(3, Serving));
     assert_eq!(fleet.revision(3).spec.command, "old");
     assert_eq!(fleet.count_events("85 requests were affected"), 1);
+    let reason = &fleet.revision(2).reason;
+    assert!(reason.contains("too many errors"), "{reason}");
+}
+
+#[test]
+fn rollback_for_wrong_answers_gives_no_count_of_affected_requests() {
+    let mut fleet = with_cold_predecessor();
+    fleet.tamper = Box::new(|report| {
+        if report.revision == 2 {
+            report.alarm = "field label has shifted".into();
+        }
+    });
+    fleet.run_for(20);
+
+    assert_eq!(fleet.count_events("deployment.rolled_back"), 1);
+    assert_eq!(fleet.count_events("were affected"), 0);
 }
 
 #[test]

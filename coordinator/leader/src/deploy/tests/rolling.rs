@@ -7,6 +7,7 @@ use runyard_state::entity::RevisionState::{Canary, Retired, RolledBack, Serving,
 use runyard_state::entity::TaskState;
 
 use super::fleet::Fleet;
+use crate::deploy::warnings;
 
 const THREE_WITH_STEP: &str = "replicas: 3, rollout: { steps: [25%], hold: 20s }";
 
@@ -147,7 +148,7 @@ fn canary_that_loses_the_only_spare_gpu_ends_instead_of_waiting_for_ever() {
     let (_, node) = fleet.running(2).remove(0);
     fleet.drain(&node, Some(1_000));
     fleet.run_until(|fleet| fleet.env.state.tasks[&task].state == TaskState::Failed);
-    assert!(fleet.revision(2).reason.contains("no room") && fleet.has_state(1, Serving));
+    assert!(fleet.revision(2).reason.contains("no capacity") && fleet.has_state(1, Serving));
 }
 
 #[test]
@@ -172,4 +173,27 @@ fn shadow_with_too_few_replicas_gets_fewer_copies() {
     fleet.run_until(|fleet| fleet.has_state(2, Canary));
 
     assert_eq!(crate::routes::routes(&fleet.env.state)[0].revisions[1].mirror_permille, 333);
+}
+
+#[test]
+fn rollout_that_waits_for_capacity_warns_and_the_wait_is_not_startup_time() {
+    let mut fleet = Fleet::with_gpus(&[]);
+    let task = fleet.submit("old", "replicas: 1");
+    fleet.run_for(40);
+    let wait_warning = |fleet: &Fleet| {
+        let (state, deployment) = (&fleet.env.state, fleet.deployment());
+        warnings::rollout_wait_warning(&fleet.soft_state, state, deployment, fleet.revision(1))
+    };
+    assert!(wait_warning(&fleet).unwrap().contains("revision 1 is waiting for capacity"));
+
+    fleet.env.node("n1", &[]);
+    fleet.env.devices("n1", 1);
+    assert_eq!(wait_warning(&fleet), None);
+    fleet.finish(&task);
+
+    let (state, deployment) = (&fleet.env.state, fleet.deployment());
+    let placed_at =
+        state.tasks[&runyard_test_state::task("digits@1/replica[0]")].attempts[0].placed_at;
+    let startup = warnings::last_startup_duration(state, &deployment.project, &deployment.name);
+    assert!(startup.unwrap() <= state.clock.wall.since(placed_at), "{startup:?}");
 }

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use crate::context::ServerContext;
 
-/// Proposes the action, and returns a warning if there is too little room for it.
+/// Proposes the action, and returns a warning if there is too little capacity for it.
 pub(super) async fn control(
     ctx: &ServerContext,
     principal: Principal,
@@ -34,7 +34,7 @@ pub(super) async fn control(
             Ok(scale_warning(&ctx.soft_state, &view().state, &project, &name))
         }
         DeploymentAction::Restart => {
-            // Afterwards, a replica that has already stopped would look like spare room.
+            // Afterwards, a replica that has already stopped would look like spare capacity.
             let warning = restart_warning(&ctx.soft_state, &view().state, &project, &name);
             proposal.await?;
             Ok(warning)

@@ -55,7 +55,7 @@ async fn scale_and_restart_warn_when_there_is_no_room() {
     assert_eq!(scale("digits", 1).await.expect("accepted").warnings, [""; 0]);
     let scaled = scale("digits", 3).await.expect("accepted");
     assert_eq!((scaled.revisions[0].wanted_replicas, scaled.revisions[0].replicas.len()), (3, 3));
-    assert!(scaled.warnings[0].contains("no room for all 3 replicas"), "{scaled:?}");
+    assert!(scaled.warnings[0].contains("no capacity for all 3 replicas"), "{scaled:?}");
     assert_eq!(get(&server, &models).await.warnings, [""; 0]);
 
     for (name, replicas, code) in [

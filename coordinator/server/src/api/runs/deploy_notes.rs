@@ -1,5 +1,6 @@
 //! What a deploy task's views say about its deployment, beyond the task's own reason.
 
+use runyard_leader::deploy::warnings::rollout_wait_warning;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_state::entity::{Revision, RevisionState, Task, TaskState};
 use runyard_state::{EventKind, State};
@@ -8,9 +9,13 @@ use runyard_types::{AttemptKey, DeploymentName, WorkerKey};
 /// The number of warnings shown. `runyard events` has all of them.
 const WARNINGS_MAX: usize = 3;
 
-/// Returns the newest warnings about the deployment during the task's rollout, and a hold that more
-/// requests will not end.
-pub(super) fn rollout_warning(state: &State, task: &Task) -> Option<String> {
+/// Returns the newest warnings about the deployment during the task's rollout, a hold that more
+/// requests will not end, a wait for capacity, and a GPU that the server may reject.
+pub(super) fn rollout_warning(
+    state: &State,
+    soft_state: &LeaderSoftState,
+    task: &Task,
+) -> Option<String> {
     let (name, revision) = created_revision(state, task)?;
     let events = (state.events.values().rev())
         .skip_while(|event| task.ended_at.is_some_and(|ended_at| event.at > ended_at))
@@ -34,7 +39,51 @@ pub(super) fn rollout_warning(state: &State, task: &Task) -> Option<String> {
     if revision.state.is_rolling() && missing.is_some_and(|missing| missing.is_blind) {
         warnings.push(task.reason.clone());
     }
+
+    let deployment = state.deployment(&task.key.project, name)?;
+    warnings.extend(rollout_wait_warning(soft_state, state, deployment, revision));
+    warnings.extend(vllm_on_mig_warning(state, task, revision));
     (!warnings.is_empty()).then(|| warnings.join("; "))
+}
+
+/// Returns a warning if vLLM has got a MIG instance, unless it has started there.
+fn vllm_on_mig_warning(state: &State, task: &Task, revision: &Revision) -> Option<String> {
+    let may_have_failed = matches!(revision.state, RevisionState::Starting | RevisionState::Failed);
+    if !may_have_failed || !revision.spec.command.contains("vllm serve") {
+        return None;
+    }
+
+    let replicas = state.replicas_of(task);
+    let attempts = replicas.iter().filter_map(|replica| replica.attempts.last());
+    let mut devices =
+        attempts.flat_map(|attempt| &attempt.workers).flat_map(|worker| &worker.devices);
+    devices.any(|uuid| uuid.starts_with("MIG-")).then(|| {
+        "a replica has a MIG instance, whose UUID in CUDA_VISIBLE_DEVICES some releases of vLLM \
+         cannot parse; if it fails with `invalid literal for int()`, use a whole GPU or a share"
+            .to_owned()
+    })
+}
+
+/// Says that the revision which the task has rolled out was rolled back later, if it was.
+pub(super) fn rollback_note(state: &State, task: &Task) -> Option<String> {
+    let (name, revision) = created_revision(state, task)?;
+    if task.state != TaskState::Succeeded {
+        return None;
+    }
+
+    let number = revision.number;
+    if state.deployment(&task.key.project, name)?.rolling_back_from == Some(number) {
+        return Some(format!("{name} revision {number} is being rolled back"));
+    }
+
+    // After a rollback that restarted an earlier revision, the reason starts with these words.
+    let cause = match revision.reason.strip_prefix("rolled back") {
+        Some(cause) => cause.to_owned(),
+        None if revision.reason.is_empty() => String::new(),
+        None => format!(": {}", revision.reason),
+    };
+    (revision.state == RevisionState::RolledBack)
+        .then(|| format!("{name} revision {number} was later rolled back{cause}"))
 }
 
 /// Returns an agent's warning about a replica of the task's revision, such as that the model was

@@ -64,7 +64,7 @@ pub(super) fn why(
         })
         .or_else(|| tasks.iter().find(|task| task.state == TaskState::Active))
         .or_else(|| tasks.iter().find(|task| task.state == TaskState::Waiting))
-        .or_else(|| ended::decisive_task(&tasks))
+        .or_else(|| ended::decisive_task(state, &tasks))
         .ok_or_else(|| Status::not_found(format!("`{}` has no tasks", request.target)))?;
 
     let mut response = WhyResponse {

@@ -50,7 +50,7 @@ impl State {
             self.emit_revision_controlled(ctx, deployment, serving, &action, &by);
         } else {
             let message = format!(
-                "reduced to {} before a replacement is ready, because revision {} has no room",
+                "reduced to {} before a replacement is ready, because revision {} lacks capacity",
                 count_replicas(remaining),
                 revision.number
             );

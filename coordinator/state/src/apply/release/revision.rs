@@ -83,7 +83,7 @@ impl State {
                         ", and its steps are skipped"
                     };
                     let message = format!(
-                        "there is no room beside revision {previous}, so no request is served until \
+                        "there is no capacity beside revision {previous}, so no request is served until \
                          it is ready{skipped_steps}"
                     );
                     let notifies = !skipped_steps.is_empty();
@@ -127,7 +127,8 @@ impl State {
         // from `previous`.
         let rolled_back = stored_deployment.rolling_back_from.take();
         if let Some(bad) = rolled_back {
-            self.abort_revision(ctx, project, name, bad, RevisionState::RolledBack, "rolled back")?;
+            let reason = self.rolled_back_reason((project, name), bad);
+            self.abort_revision(ctx, project, name, bad, RevisionState::RolledBack, &reason)?;
         }
         if let Some(previous) = previous.filter(|previous| rolled_back != Some(*previous)) {
             let reason = format!("replaced by revision {number}");
@@ -146,6 +147,16 @@ impl State {
             self.transition_task(ctx, task, TaskState::Succeeded, &reason);
         }
         Ok(())
+    }
+
+    /// Returns the reason of a revision that kept serving after its rollback, and now stops.
+    fn rolled_back_reason(&self, (project, name): DeploymentKey<'_>, number: u32) -> String {
+        match self.releases.rollback_holds.get(&(project.clone(), (name.clone(), number))) {
+            Some(hold) if self.version_requires_evidence() => {
+                format!("rolled back {}", hold.rollback.cause)
+            }
+            _ => "rolled back".to_owned(),
+        }
     }
 
     pub(crate) fn report_revision(
@@ -317,7 +328,8 @@ impl State {
 
         if was_rolling_back {
             let to = RevisionState::RolledBack;
-            self.set_revision_state(ctx, project, name, stopped.number, to, "rolled back");
+            let reason = self.rolled_back_reason(deployment_key, stopped.number);
+            self.set_revision_state(ctx, project, name, stopped.number, to, &reason);
             if !is_same {
                 self.mark_model_rolled_back(ctx, deployment_key, stopped, next);
             }

@@ -12,9 +12,10 @@ use super::describe_wedged_worker;
 use crate::api::runs::deploy_notes;
 
 /// Returns the task that determined the outcome of these finished tasks: the first to fail, else
-/// the first to be cancelled, else the one that tells why nothing was deployed, else the
-/// last. A trial never determines it, unless there are only trials.
-pub(super) fn decisive_task<'a, 'b>(tasks: &'b [&'a Task]) -> Option<&'b &'a Task> {
+/// the first to be cancelled, else a deploy task whose revision was rolled back, else the task that
+/// tells why nothing was deployed, else the last. A trial never determines it, unless there are only
+/// trials.
+pub(super) fn decisive_task<'a, 'b>(state: &State, tasks: &'b [&'a Task]) -> Option<&'b &'a Task> {
     let non_trials = || tasks.iter().filter(|task| task.trial().is_none());
     let first_to_end_in = |states: &[TaskState]| {
         non_trials()
@@ -24,6 +25,7 @@ pub(super) fn decisive_task<'a, 'b>(tasks: &'b [&'a Task]) -> Option<&'b &'a Tas
 
     first_to_end_in(&[TaskState::Failed, TaskState::Error])
         .or_else(|| first_to_end_in(&[TaskState::Cancelled]))
+        .or_else(|| non_trials().rfind(|task| deploy_notes::rollback_note(state, task).is_some()))
         .or_else(|| non_trials().rfind(|task| is_overtaken(task)))
         .or_else(|| {
             // Only a deploy task has a `revision`.
@@ -43,6 +45,9 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
     response.sentence = describe_outcome(state, task);
     if let Some(reason) = not_promoted_reason(state, task) {
         response.sentence.push_str(&format!("\nnot promoted: {reason}"));
+    }
+    if let Some(note) = deploy_notes::rollback_note(state, task) {
+        response.sentence.push_str(&format!("\n{note}"));
     }
     if let Some(note) = deploy_notes::unproven_note(state, task) {
         response.sentence.push_str(&format!("\nits revision is {note}"));
@@ -84,7 +89,7 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
 
     // A deploy stage has no log of its own. Its replicas' logs show why they did not start.
     let replicas = state.replicas_of(task);
-    let logging_task = match decisive_task(&replicas) {
+    let logging_task = match decisive_task(state, &replicas) {
         Some(&replica) if task.attempts.is_empty() => replica,
         _ => task,
     };

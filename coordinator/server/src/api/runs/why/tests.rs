@@ -67,10 +67,52 @@ fn deploy_task_shows_its_deployments_warning_and_that_its_revision_is_unproven()
     let run = env.state.runs.values().next().expect("a run");
     let view = crate::api::runs::view::run(&env.state, &LeaderSoftState::new(), run);
     let shown = &view.stages[0].tasks[0];
-    assert!(shown.warning.starts_with("digits revision 2: there is no room beside"), "{shown:?}");
+    assert!(
+        shown.warning.starts_with("digits revision 2: there is no capacity beside"),
+        "{shown:?}"
+    );
     assert!(shown.reason.contains(", unproven until"), "{shown:?}");
     let sentence = ask(&env, "big-1").sentence;
     assert!(sentence.contains("its revision is unproven until"), "{sentence}");
+}
+
+fn deploy_task_warning(env: &StateFixture) -> String {
+    let run = env.state.runs.values().next().expect("a run");
+    let view = crate::api::runs::view::run(&env.state, &LeaderSoftState::new(), run);
+    view.stages[0].tasks[0].warning.clone()
+}
+
+#[test]
+fn deploy_task_warns_while_its_revision_waits_for_capacity() {
+    assert!(deploy_task_warning(&deploying_run_fixture(9)).contains("waiting for capacity"));
+    assert_eq!(deploy_task_warning(&deploying_run_fixture(1)), "");
+}
+
+#[test]
+fn deploy_task_warns_if_vllm_gets_a_mig_instance() {
+    let mut env = deploying_run_fixture(0);
+    let attempt = env.place("digits@1/replica[0]", &["n1"]);
+    change_deployment(&mut env, |deployment| {
+        deployment.revisions[0].spec.command = "vllm serve m".into()
+    });
+    assert_eq!(deploy_task_warning(&env), "");
+
+    let replica = env.state.tasks.get_mut(&attempt.task).map(Arc::make_mut).expect("a replica");
+    replica.attempts[0].workers[0].devices = vec!["MIG-1".into()];
+    assert!(deploy_task_warning(&env).contains("a MIG instance"));
+}
+
+#[test]
+fn why_says_that_the_runs_revision_was_rolled_back_later() {
+    let mut env = deploying_run_fixture(0);
+    env.advance(1, RevisionStep::Serving);
+    change_deployment(&mut env, |deployment| {
+        deployment.revisions[0].state = runyard_state::entity::RevisionState::RolledBack;
+        deployment.revisions[0].reason = "wrong labels".into();
+    });
+
+    let sentence = ask(&env, "big-1").sentence;
+    assert!(sentence.ends_with("revision 1 was later rolled back: wrong labels"), "{sentence}");
 }
 
 #[test]

@@ -1,0 +1,96 @@
+//! `runyard why DEPLOYMENT`: says what serves, what became of newer revisions, and which replicas wait.
+
+use runyard_proto::v1;
+
+use super::{TaskExplanation, WhyQuery};
+
+/// Describes the serving revision, the newest other revision if that failed or was rolled back, and
+/// the rollout in progress.
+pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
+    let is_serving = |revision: &&v1::Revision| revision.number == deployment.serving_revision;
+    let mut lines = vec![match deployment.revisions.iter().find(is_serving) {
+        Some(serving) => {
+            let ready = serving.replicas.iter().filter(|replica| replica.ready).count();
+            let unproven = if serving.unproven { " and unproven" } else { "" };
+            format!("{} is serving{unproven}; ready replicas: {ready}", label(serving))
+        }
+        None => "no revision is serving".to_owned(),
+    }];
+
+    let newest_other = deployment.revisions.iter().rfind(|revision| !is_serving(revision));
+    lines.extend(newest_other.and_then(describe_failure));
+    lines.extend(deployment.rollout.iter().map(|rollout| rollout.status.clone()));
+
+    let response = v1::WhyResponse {
+        task: deployment.name.clone(),
+        state: deployment.state.clone(),
+        sentence: lines.join("\n"),
+        next: format!("runyard deploy get {}", deployment.name),
+        ..Default::default()
+    };
+    TaskExplanation { response, last_lines: Vec::new(), similar_tasks: 0 }
+}
+
+/// Returns one query for the queued replicas of each revision.
+pub(super) fn queued_replicas(deployment: &v1::Deployment) -> Vec<WhyQuery> {
+    let queries = deployment.revisions.iter().filter_map(|revision| {
+        let mut queued = revision.replicas.iter().filter(|replica| replica.state == "queued");
+        Some(WhyQuery { key: queued.next()?.task.clone(), similar_tasks: queued.count() })
+    });
+    queries.collect()
+}
+
+fn describe_failure(revision: &v1::Revision) -> Option<String> {
+    let outcome = match revision.state.as_str() {
+        "failed" => "failed",
+        "rolled_back" => "was rolled back",
+        _ => return None,
+    };
+
+    let cause = match revision.reason.strip_prefix("rolled back") {
+        Some(cause) => cause.to_owned(),
+        None if revision.reason.is_empty() => String::new(),
+        None => format!(": {}", revision.reason),
+    };
+    Some(format!("{} {outcome}{cause}", label(revision)))
+}
+
+fn label(revision: &v1::Revision) -> String {
+    match revision.run.as_str() {
+        "" => format!("revision {}", revision.number),
+        run => format!("revision {} (run {run})", revision.number),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deployment_is_explained_by_its_revisions_and_queued_replicas() {
+        let replica = |index: u32, state: &str| v1::Replica {
+            task: format!("shop@1/replica[{index}]"),
+            ready: state == "running",
+            state: state.into(),
+            ..Default::default()
+        };
+        let replicas = vec![replica(0, "running"), replica(1, "queued"), replica(2, "queued")];
+        let serving = v1::Revision { number: 1, replicas, ..Default::default() };
+        let rolled_back = v1::Revision {
+            number: 2,
+            run: "train-7".into(),
+            state: "rolled_back".into(),
+            reason: "wrong labels".into(),
+            ..Default::default()
+        };
+        let revisions = vec![serving, rolled_back];
+        let deployment = v1::Deployment { serving_revision: 1, revisions, ..Default::default() };
+
+        assert_eq!(
+            explain(&deployment).response.sentence,
+            "revision 1 is serving; ready replicas: 1\nrevision 2 (run train-7) was rolled back: wrong labels"
+        );
+        let query = WhyQuery { key: "shop@1/replica[1]".into(), similar_tasks: 1 };
+        assert_eq!(queued_replicas(&deployment), [query]);
+    }
+}
