@@ -26,13 +26,13 @@ pub fn mark_old_agents(soft_state: &LeaderSoftState, fleet: &mut ClusterSnapshot
     }
 }
 
-/// Returns whether the node's agent would look for `python: $RUNYARD_MODEL/…` in the code snapshot.
-pub(crate) fn lacks_model_environments(node: &Node) -> bool {
+/// Returns whether the node's agent is of release 0.1 or 0.2.
+pub(crate) fn has_agent_before_0_3(node: &Node) -> bool {
     ["0.1.", "0.2."].iter().any(|release| node.version.starts_with(release))
 }
 
-/// Returns whether the task is a replica of a revision for which [`has_model_environment`] holds.
-pub(crate) fn needs_model_environment(state: &State, task: &TaskKey) -> bool {
+/// Returns whether the task uses features that an agent of release 0.2.0 lacks.
+pub(crate) fn needs_agent_0_3(state: &State, task: &TaskKey) -> bool {
     let Parent::Revision { deployment, revision } = &task.parent else { return false };
     let deployment = state.deployment(&task.project, deployment);
     let revision = deployment.and_then(|deployment| deployment.revision(*revision));

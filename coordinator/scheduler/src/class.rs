@@ -33,7 +33,7 @@ pub(crate) struct DemandShape<'a> {
     needs_container: bool,
     is_fork: bool,
     needs_new_agent: bool,
-    needs_model_environment: bool,
+    needs_agent_0_3: bool,
     /// The nodes, or devices by UUID, on which the task has just failed.
     avoid: &'a BTreeSet<(NodeName, Option<String>)>,
     cached_inputs: &'a BTreeMap<NodeName, ByteSize>,
@@ -61,7 +61,7 @@ impl<'a> DemandShape<'a> {
             needs_container: demand.needs_container,
             is_fork: demand.is_fork,
             needs_new_agent: demand.needs_new_agent,
-            needs_model_environment: demand.needs_model_environment,
+            needs_agent_0_3: demand.needs_agent_0_3,
             avoid: &demand.avoid,
             cached_inputs: &demand.cached_inputs,
             max_duration_ms: demand.max_duration_ms,
@@ -100,7 +100,7 @@ pub(crate) struct DemandClass {
     /// Whether the node's agent must be newer than release 0.1.0.
     pub(crate) needs_new_agent: bool,
     /// Whether the node's agent must be newer than release 0.2.0.
-    pub(crate) needs_model_environment: bool,
+    pub(crate) needs_agent_0_3: bool,
     /// Nodes whose end time comes before the task is certain to have finished.
     pub(crate) ending_too_soon: BTreeSet<usize>,
     /// Nodes whose maintenance window starts before the task is expected to finish.
@@ -185,7 +185,7 @@ impl DemandClass {
             is_fork: demand.is_fork,
             // An old agent would not hold a worker to its share.
             needs_new_agent: demand.needs_new_agent || gpu.share.is_some(),
-            needs_model_environment: demand.needs_model_environment,
+            needs_agent_0_3: demand.needs_agent_0_3,
             ending_too_soon: view
                 .end_times
                 .iter()

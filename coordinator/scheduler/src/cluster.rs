@@ -87,8 +87,8 @@ pub struct Node {
     pub refuses_forks: bool,
     /// Whether the node's agent knows only the pipeline files of release 0.1.0.
     pub has_old_agent: bool,
-    /// Whether the agent is too old to build a Python environment from a file of a model.
-    pub lacks_model_environments: bool,
+    /// Whether the node's agent is of release 0.1 or 0.2.
+    pub has_agent_before_0_3: bool,
     /// The CPU architecture, or `None` if unknown.
     pub arch: Option<Arch>,
     /// Taints, each of which excludes the tasks that do not tolerate it.

@@ -30,8 +30,8 @@ pub struct Demand {
     pub is_fork: bool,
     /// Whether the task uses pipeline features that an agent of release 0.1.0 would ignore.
     pub needs_new_agent: bool,
-    /// Whether the replica's Python environment is built from a file of its model.
-    pub needs_model_environment: bool,
+    /// Whether the task uses features that an agent of release 0.2.0 lacks.
+    pub needs_agent_0_3: bool,
     /// Nodes (`None`) and devices (`Some(uuid)`) on which the task has just failed. They are reused
     /// only if no other open node could run the task, even when empty. The nodes are allowed again
     /// first, and the devices only as a last resort.
@@ -93,7 +93,7 @@ impl Demand {
             needs_container: false,
             is_fork: false,
             needs_new_agent: false,
-            needs_model_environment: false,
+            needs_agent_0_3: false,
             avoid: BTreeSet::new(),
             cached_inputs: BTreeMap::new(),
             sibling_replicas: BTreeMap::new(),

@@ -35,7 +35,7 @@ struct NodeShape {
     has_containers: bool,
     refuses_forks: bool,
     has_old_agent: bool,
-    lacks_model_environments: bool,
+    has_agent_before_0_3: bool,
     host_kind: usize,
     /// Each device's kind and free thousandths.
     devices: Vec<(usize, u32)>,
@@ -66,7 +66,7 @@ impl NodeShape {
             has_containers: node.has_containers,
             refuses_forks: node.refuses_forks,
             has_old_agent: node.has_old_agent,
-            lacks_model_environments: node.lacks_model_environments,
+            has_agent_before_0_3: node.has_agent_before_0_3,
             host_kind: node.host_kind,
             devices,
         })
@@ -125,7 +125,7 @@ impl NodeGroups {
             has_containers: false,
             refuses_forks: false,
             has_old_agent: false,
-            lacks_model_environments: false,
+            has_agent_before_0_3: false,
             host_kind: 0,
             devices: Vec::new(),
         };

@@ -170,8 +170,7 @@ fn for_each_blocker(
         (class.needs_container && !node.has_containers).then_some(Blocker::Container),
         (class.is_fork && node.refuses_forks).then_some(Blocker::Fork),
         (class.needs_new_agent && node.has_old_agent).then_some(Blocker::OldAgent),
-        (class.needs_model_environment && node.lacks_model_environments)
-            .then_some(Blocker::OldAgent),
+        (class.needs_agent_0_3 && node.has_agent_before_0_3).then_some(Blocker::OldAgent),
         class.host_mismatches[node.host_kind].map(|mismatch| match mismatch {
             HostMismatch::Arch => Blocker::Arch,
             HostMismatch::Label => Blocker::Unlabelled,

@@ -56,7 +56,7 @@ pub(crate) struct NodeState<'a> {
     /// Whether the agent is too old for the newer pipeline features.
     pub(crate) has_old_agent: bool,
     /// Whether the agent is too old to build a Python environment from a file of a model.
-    pub(crate) lacks_model_environments: bool,
+    pub(crate) has_agent_before_0_3: bool,
     pub(crate) host_kind: usize,
     pub(crate) allocations: &'a [WorkerAllocation],
     /// Whether the node is being or has been freed for a waiting demand by preemption.
@@ -189,7 +189,7 @@ impl<'a> ClusterView<'a> {
                     has_containers: node.has_containers,
                     refuses_forks: node.refuses_forks,
                     has_old_agent: node.has_old_agent,
-                    lacks_model_environments: node.lacks_model_environments,
+                    has_agent_before_0_3: node.has_agent_before_0_3,
                     host_kind: host_kinds.intern(HostAttributes::from_node(node)),
                     allocations: &node.allocations,
                     is_promised: false,

@@ -87,10 +87,10 @@ pub(super) fn replica_demands(deployment: &Deployment, revision: &Revision) -> V
     );
     // Older agents cannot run the features that state version 4 added.
     let needs_new_agent = spec.uses_v4_features();
-    let needs_model_environment = has_model_environment(spec);
+    let needs_agent_0_3 = has_model_environment(spec);
     demands
         .into_iter()
-        .map(|demand| Demand { needs_new_agent, needs_model_environment, ..demand })
+        .map(|demand| Demand { needs_new_agent, needs_agent_0_3, ..demand })
         .collect()
 }
 

@@ -15,7 +15,7 @@ use runyard_types::{DurationMs, NodeName, Parent, TaskKey};
 
 use super::failed_placements::{failed_placements, hung_nodes};
 use crate::forks::is_fork_task;
-use crate::old_agents::needs_model_environment;
+use crate::old_agents::needs_agent_0_3;
 use crate::permissions::check_owner_may_submit;
 
 /// Maximum number of tasks considered in one pass. Considering more would only delay the result.
@@ -283,7 +283,7 @@ pub fn demand(state: &State, task: &Task) -> Demand {
         needs_container: task.image().is_some(),
         is_fork: is_fork_task(state, &task.key),
         needs_new_agent: needs_new_agent(state, task),
-        needs_model_environment: needs_model_environment(state, &task.key),
+        needs_agent_0_3: needs_agent_0_3(state, &task.key),
         avoid: failed_placements(task),
         sibling_replicas: sibling_replicas(state, &task.key),
         ..Demand::new(task.key.clone(), resources)

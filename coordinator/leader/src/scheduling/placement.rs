@@ -20,7 +20,7 @@ use super::preempt::{self, PREEMPTION_INTERVAL};
 use super::prefetch::{self, PREFETCH_TIMEOUT};
 use super::running_workers::running_workers;
 use super::sharing::add_sharing_snapshot;
-use crate::old_agents::{lacks_model_environments, mark_old_agents};
+use crate::old_agents::{has_agent_before_0_3, mark_old_agents};
 use crate::requeue::Requeue;
 use crate::soft_state::LeaderSoftState;
 
@@ -326,7 +326,7 @@ pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
                 has_containers: !node.container_runtime.is_empty(),
                 refuses_forks: false,
                 has_old_agent: false,
-                lacks_model_environments: lacks_model_environments(node),
+                has_agent_before_0_3: has_agent_before_0_3(node),
                 arch: Arch::of_platform(&node.platform),
                 taints: node.all_taints().into_iter().cloned().collect(),
                 labels: node.all_labels(),
