@@ -7,8 +7,8 @@ use http::Version;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 
+use crate::decoder;
 use crate::traffic_split::AtomicRng;
-use crate::watch;
 
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(crate) const REVISION: HeaderName = HeaderName::from_static("x-runyard-revision");
@@ -125,7 +125,7 @@ pub(crate) fn normalize_request(request: &mut Parts, keep_upgrade: bool) {
 fn strip_unreadable_codings(headers: &mut HeaderMap) {
     let is_readable = |item: &&[u8]| {
         let coding = item.split(|byte| *byte == b';').next().unwrap_or_default();
-        watch::can_decode(coding.trim_ascii())
+        decoder::can_decode(coding.trim_ascii())
     };
     let accepted = || list_items(headers, header::ACCEPT_ENCODING).filter(|item| !item.is_empty());
     if accepted().all(|item| is_readable(&item)) {

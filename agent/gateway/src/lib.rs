@@ -17,6 +17,7 @@ mod admission;
 mod body;
 mod concurrency;
 mod connection_pool;
+mod decoder;
 mod deployment;
 mod drain;
 mod exchange;

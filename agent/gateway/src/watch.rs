@@ -5,7 +5,6 @@ mod baseline_store;
 mod body_reader;
 mod bursts;
 mod coverage;
-mod decoder;
 mod fields;
 mod monitors;
 mod observation;
@@ -20,7 +19,6 @@ mod watched_revision;
 
 pub(crate) use baseline_store::BaselineStore;
 pub(crate) use body_reader::BodyReader;
-pub(crate) use decoder::can_decode;
 pub(crate) use monitors::Watch;
 pub(crate) use observation::{Observation, RequestEnd, RoutingTicket};
 pub(crate) use request_profile::RequestProfile;

@@ -4,9 +4,9 @@
 use http::{HeaderMap, header};
 use serde_json::Value;
 
-use super::decoder::Decoder;
 use super::fields::FieldReader;
 use super::observation::Observation;
+use crate::decoder::Decoder;
 use crate::headers;
 
 /// The longest body, or line of a stream, that is read.

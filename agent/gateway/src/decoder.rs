@@ -19,19 +19,19 @@ pub(crate) fn can_decode(coding: &[u8]) -> bool {
     known_codings.iter().any(|known| coding.eq_ignore_ascii_case(known.as_bytes()))
 }
 
-pub(super) enum Decoder {
+pub(crate) enum Decoder {
     Gzip(Box<MultiGzDecoder<BoundedOutput>>),
     Deflate(Box<ZlibDecoder<BoundedOutput>>),
     Zstd(Box<zstd::stream::write::Decoder<'static, BoundedOutput>>),
 }
 
 #[derive(Debug, Default)]
-pub(super) struct BoundedOutput(Vec<u8>);
+pub(crate) struct BoundedOutput(Vec<u8>);
 
 impl Decoder {
     /// Returns the decoder for a `Content-Encoding`, or `None` if it needs none. The error says why
     /// the body is unreadable.
-    pub(super) fn for_coding(coding: &[u8]) -> Result<Option<Self>, &'static str> {
+    pub(crate) fn for_coding(coding: &[u8]) -> Result<Option<Self>, &'static str> {
         let output = BoundedOutput::default();
         Ok(Some(match &coding.to_ascii_lowercase()[..] {
             b"" | b"identity" => return Ok(None),
@@ -47,7 +47,7 @@ impl Decoder {
     }
 
     /// Returns the bytes that the next chunk adds to the body.
-    pub(super) fn decode(&mut self, chunk: &[u8]) -> Result<Vec<u8>, &'static str> {
+    pub(crate) fn decode(&mut self, chunk: &[u8]) -> Result<Vec<u8>, &'static str> {
         let feed =
             |decoder: &mut dyn Write| decoder.write_all(chunk).and_then(|()| decoder.flush());
         let (result, output) = match self {
