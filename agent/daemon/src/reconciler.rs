@@ -203,15 +203,17 @@ fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, handle: &Arc<Work
         }
     }
 
-    let (log_ctx, inbox, task_handle) = (log_ctx.clone(), ctx.inbox.clone(), handle.clone());
+    let (log_ctx, task_ctx, task_handle) = (log_ctx.clone(), ctx.clone(), handle.clone());
     ctx.tasks.spawn("seal", async move {
-        // Wait for both: `LogSealed` allows the removal of the directory that they read.
-        let (sealed, ()) = tokio::join!(
+        // Wait for all: `LogSealed` allows the removal of the directory that they read.
+        let (sealed, (), ()) = tokio::join!(
             logs::follow(&log_ctx, &task_handle),
-            logs::follow_metrics(&log_ctx, &task_handle)
+            logs::follow_metrics(&log_ctx, &task_handle),
+            worker::keep_files(&task_ctx, &task_handle)
         );
-        if sealed {
-            inbox.send_input(CoreInput::LogSealed { key: task_handle.key.clone() }).await;
+        // A stopping agent may have left kept files for its successor to upload.
+        if sealed && !task_ctx.tasks.stop.is_cancelled() {
+            task_ctx.inbox.send_input(CoreInput::LogSealed { key: task_handle.key.clone() }).await;
         }
     });
 }
@@ -304,5 +306,9 @@ fn queue_status(
         | ReportedPhase::Released => {
             ctx.outbox.update_now(key, change);
         }
+    }
+
+    if let Some(handle) = handle.filter(|_| status.outcome.is_some()) {
+        handle.set_has_result();
     }
 }

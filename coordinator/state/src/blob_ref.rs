@@ -7,6 +7,7 @@ use runyard_types::{
 };
 
 use crate::blob_lifetime::BlobLifetime;
+use crate::entity::KeptKind;
 
 /// A reference from the state to an object in the blob store.
 #[derive(Debug, Clone, Copy)]
@@ -64,8 +65,18 @@ impl fmt::Display for BlobRef<'_> {
             BlobPart::File(path) => write!(f, "file:{path} of {owner}"),
             BlobPart::Input(name) => write!(f, "input {name} of {owner}"),
             BlobPart::Output(name) => write!(f, "output {name} of {owner}"),
+            BlobPart::LoggedModel(name) => write!(f, "logged model {name:?} of {owner}"),
             BlobPart::GateRecord => write!(f, "gate decision of {owner}"),
             BlobPart::Checkpoint(step) => write!(f, "checkpoint {step} of {owner}"),
+            BlobPart::Kept { kind: KeptKind::Partial, name, attempt, rank } => {
+                write!(f, "partial output {name} of {owner}.{attempt}:{rank}")
+            }
+            BlobPart::Kept { kind: KeptKind::Changes, attempt, rank, .. } => {
+                write!(f, "changed files of {owner}.{attempt}:{rank}")
+            }
+            BlobPart::Kept { kind: KeptKind::Wandb, attempt, rank, .. } => {
+                write!(f, "W&B runs of {owner}.{attempt}:{rank}")
+            }
             BlobPart::Log { attempt, rank } => write!(f, "log of {owner}.{attempt}:{rank}"),
             BlobPart::Metrics { attempt, rank } => write!(f, "metrics of {owner}.{attempt}:{rank}"),
         }
@@ -127,8 +138,15 @@ pub enum BlobPart<'a> {
     File(&'a str),
     Input(&'a str),
     Output(&'a str),
+    LoggedModel(&'a str),
     GateRecord,
     Checkpoint(&'a str),
+    Kept {
+        kind: KeptKind,
+        name: &'a str,
+        attempt: u32,
+        rank: u32,
+    },
     Log {
         attempt: u32,
         rank: u32,
@@ -151,6 +169,8 @@ pub enum StorageKind {
     Code,
     Outputs,
     Checkpoints,
+    /// What unsuccessful attempts left at the paths of their outputs.
+    Partial,
     Logs,
     /// What MLflow clients have logged.
     Tracking,
@@ -173,6 +193,7 @@ impl StorageKind {
             Self::Code => "code",
             Self::Outputs => "outputs",
             Self::Checkpoints => "checkpoints",
+            Self::Partial => "partial",
             Self::Logs => "logs",
             Self::Tracking => "tracking",
             Self::History => "history",

@@ -19,8 +19,11 @@ use super::gpu_attribution::ShareState;
 use super::prepared::PreparedWorker;
 use super::watcher::WorkerEvents;
 use crate::checkpoints::{CheckpointWatcher, CheckpointedWorker};
-use crate::metrics::MergedMetrics;
+use crate::fault::WorkerFailure;
+use crate::metrics::{MergedMetrics, MetricMerger};
+use crate::outbox::ReportOutbox;
 use crate::state_dir::AgentPaths;
+use crate::track_rpc::UncommittedPoints;
 use crate::worker_spec::SharedWorkerSpec;
 
 /// Maximum concurrent MLflow requests of one worker. Others wait.
@@ -40,6 +43,8 @@ pub(crate) struct WorkerHandle {
     pub(crate) events: Arc<WorkerEvents>,
     /// Whether the worker will write nothing more.
     finished: watch::Sender<bool>,
+    /// Whether the worker's result is in the outbox.
+    has_result: watch::Sender<bool>,
     /// The lease deadline of an exclusive worker, on the boot-time clock. 0 until a lease is
     /// granted.
     lease_deadline_ms: watch::Sender<u64>,
@@ -50,6 +55,8 @@ pub(crate) struct WorkerHandle {
     pub(crate) mlflow_requests: Arc<Semaphore>,
     /// Counts the worker's MLflow requests that show progress.
     pub(crate) mlflow_writes: AtomicU64,
+    /// The MLflow requests whose points the leader has acknowledged from memory.
+    pub(crate) uncommitted_points: UncommittedPoints,
     state: Mutex<WorkerHandleState>,
 }
 
@@ -124,11 +131,13 @@ impl WorkerHandle {
             // the result again.
             skip_optional_steps: CancellationToken::new(),
             finished: watch::Sender::new(false),
+            has_result: watch::Sender::new(false),
             lease_deadline_ms: watch::Sender::new(0),
             checkpoint_watcher: tokio::sync::Mutex::default(),
             merged_metrics: MergedMetrics::default(),
             mlflow_requests: Arc::new(Semaphore::new(MLFLOW_REQUESTS_MAX)),
             mlflow_writes: AtomicU64::new(0),
+            uncommitted_points: UncommittedPoints::default(),
             state: Mutex::new(WorkerHandleState {
                 desired,
                 prepared: None,
@@ -169,6 +178,18 @@ impl WorkerHandle {
     /// Returns the worker's spec.
     pub(crate) fn spec(&self) -> SharedWorkerSpec {
         SharedWorkerSpec(self.desired())
+    }
+
+    /// Starts or continues the merge of the worker's metrics. Blocks.
+    pub(super) fn open_merger(&self, paths: &AgentPaths) -> Result<MetricMerger, WorkerFailure> {
+        let started = self
+            .open_shim_dir(paths)
+            .and_then(|shim| shim.map(|shim| shim.started_ms()).transpose());
+        let started = started.map_err(|error| WorkerFailure::system_error_from(&error))?;
+        // Event files older than the worker's start are ignored: all of them if it never started.
+        let started_ms = started.flatten().unwrap_or(u64::MAX);
+        MetricMerger::open(&self.folder(paths), started_ms, &self.spec())
+            .map_err(|error| WorkerFailure::system_error_from(&error))
     }
 
     /// Sets the lease deadline, on the boot-time clock.
@@ -280,6 +301,17 @@ impl WorkerHandle {
         let _ = self.finished.subscribe().wait_for(|finished| *finished).await;
     }
 
+    /// Records that the worker's result is in the outbox.
+    pub(crate) fn set_has_result(&self) {
+        self.has_result.send_replace(true);
+    }
+
+    /// Waits until the worker's result is in the outbox.
+    pub(super) async fn wait_for_result(&self) {
+        // Cannot fail, since `self` owns the sender.
+        let _ = self.has_result.subscribe().wait_for(|has_result| *has_result).await;
+    }
+
     /// Returns the exit status that the shim recorded, or `None` if the worker has not ended or the
     /// shim recorded none.
     pub(crate) fn read_exit_status(
@@ -342,6 +374,23 @@ impl CheckpointedWorker for WorkerHandle {
 
     fn watcher(&self) -> &tokio::sync::Mutex<Option<CheckpointWatcher>> {
         &self.checkpoint_watcher
+    }
+
+    fn report_metrics(&self, paths: &AgentPaths, outbox: &ReportOutbox) {
+        if !self.spec().merges_metrics {
+            return;
+        }
+
+        match self.merged_metrics.current_metrics(|| self.open_merger(paths)) {
+            Ok(Some(current)) => outbox.update_later(&self.key, |report| {
+                (report.metrics, report.objective) = (current.metrics, current.objective);
+            }),
+            // The task that ships the metrics has reported those of the ended worker.
+            Ok(None) => {}
+            Err(fault) => {
+                tracing::warn!(worker = %self.key, reason = fault.reason, "failed to read metrics for a checkpoint");
+            }
+        }
     }
 
     fn open_shim(&self, paths: &AgentPaths) -> Result<Option<WorkerDir>, WorkerError> {

@@ -11,7 +11,10 @@ use runyard_transport::task::blocking;
 use runyard_types::Outcome;
 
 use super::prepared::PreparedWorker;
-use super::{WorkerContext, WorkerHandle, container, directory, inputs, python_env, snapshot};
+use super::{
+    WorkerContext, WorkerHandle, container, directory, inputs, kept_files, overlays, python_env,
+    snapshot,
+};
 use crate::checkpoints;
 use crate::containers::PullRequester;
 use crate::fault::WorkerFailure;
@@ -132,6 +135,11 @@ async fn materialise_workspace(
         prepared.snapshot_changes = blocking(remove).await??;
     }
 
+    if needs_fetching(&spec) {
+        let earlier_changes = std::mem::take(&mut prepared.earlier_changes);
+        kept_files::record_baseline(&ctx.paths, job, earlier_changes).await?;
+    }
+
     if let Some(image) = container::image(&spec)? {
         let (key, cancel) = (job.key.clone(), job.cancel_prepare.clone());
         let requester = PullRequester { key, cancel, outbox: ctx.outbox.clone() };
@@ -149,10 +157,12 @@ async fn materialise_workspace(
 fn needs_fetching(spec: &wire::WorkerSpec) -> bool {
     let has_model = spec.serve.as_ref().is_some_and(|serve| !serve.model_root.is_empty());
     let has_checkpoints = spec.checkpoints.is_some();
-    !spec.code_root.is_empty() || !spec.inputs.is_empty() || has_model || has_checkpoints
+    let has_files =
+        !spec.code_root.is_empty() || !spec.inputs.is_empty() || !spec.overlays.is_empty();
+    has_files || has_model || has_checkpoints
 }
 
-/// Downloads the code, inputs, model and checkpoint into the workspace.
+/// Downloads the code, inputs, model, overlays and checkpoint into the workspace.
 async fn fetch_all(
     ctx: &WorkerContext,
     job: &Arc<WorkerHandle>,
@@ -182,8 +192,18 @@ async fn fetch_all(
         fetch(ctx, job, &label, &serve.model_root, &model).await?;
         prepared.model = Some(model);
     }
+
+    // A checkpoint is complete, so it replaces a partial output. A shell's changes replace both.
+    let (changes, outputs): (Vec<_>, Vec<_>) =
+        spec.overlays.iter().partition(|overlay| overlay.path.is_empty());
+    for overlay in outputs {
+        overlays::place(&ctx.blobs(job), overlay, &workspace.work_dir(), &mut prepared).await?;
+    }
     if let Some(rule) = &spec.checkpoints {
         checkpoints::restore(&ctx.checkpoint_context(job), rule).await?;
+    }
+    for overlay in changes {
+        overlays::place(&ctx.blobs(job), overlay, &workspace.work_dir(), &mut prepared).await?;
     }
     Ok(prepared)
 }

@@ -6,18 +6,19 @@
 use std::sync::Arc;
 
 use runyard_agent_core::CoreInput;
-use runyard_blobs::files::{LinkPolicy, ScanOptions};
+use runyard_blobs::files::{LinkPolicy, RootDir, ScanLimits, ScanOptions, scan_paths_below};
 use runyard_blobs::{PublishedTree, RelPath, Uploader};
 use runyard_devices::health::WorkloadImpact;
-use runyard_proto::agent::{WorkerReport, WorkerSpec};
+use runyard_proto::agent::{OutputSpec, WorkerReport, WorkerSpec};
 use runyard_proto::v1::Output;
 use runyard_runtime::workspace::Workspace;
 use runyard_transport::task::blocking;
 use runyard_types::{ByteSize, Cause, Outcome};
 
+use super::kept_files::{self, WorkerEnd};
 use super::{
     WorkerContext, WorkerHandle, container, device_usage, directory, gpu_share, hub_cache,
-    logged_error, metric_merge, outcome, output_values, result_files,
+    logged_error, metric_merge, mlflow_commit, outcome, output_files, output_values, result_files,
 };
 use crate::checkpoints;
 use crate::fault::WorkerFailure;
@@ -41,7 +42,10 @@ pub(crate) fn try_publish_inline(
     was_stop_requested: bool,
 ) -> Option<CoreInput> {
     let spec = worker.spec();
-    if spec.checkpoints.is_some() || hub_cache::has_cache(&spec.inputs) {
+    if spec.checkpoints.is_some()
+        || hub_cache::has_cache(&spec.inputs)
+        || !worker.uncommitted_points.is_empty()
+    {
         return None;
     }
 
@@ -59,6 +63,8 @@ pub(crate) fn try_publish_inline(
     if outcome == Outcome::Succeeded && (has_mounts_to_verify || !no_outputs) {
         return None;
     }
+    let end = WorkerEnd { has_succeeded: outcome == Outcome::Succeeded, was_stop_requested };
+    report.has_files_to_keep = kept_files::check_quickly(&ctx.paths, worker, end)?;
     if !metric_merge::has_nothing_to_merge(&ctx.paths, worker) {
         return None;
     }
@@ -83,8 +89,8 @@ pub(crate) async fn publish(
     worker: &Arc<WorkerHandle>,
     was_stop_requested: bool,
 ) {
-    // A worker that is stopped without time for a checkpoint was cancelled. It is never resumed, so
-    // its final checkpoints are not saved.
+    // A worker that is stopped without time for a checkpoint was cancelled. Its devices do not wait
+    // for its final checkpoints, which are saved with its kept files.
     let mut checkpoint_warning = None;
     if !was_stop_requested || worker.checkpoint_grace_ms() > 0 {
         let checkpoint_ctx = ctx.checkpoint_context(worker);
@@ -109,6 +115,10 @@ pub(crate) async fn publish(
         add_warning(&mut report, checkpoint_warning);
     }
 
+    let end = WorkerEnd { has_succeeded: outcome == Outcome::Succeeded, was_stop_requested };
+    report.has_files_to_keep = kept_files::check(&ctx.paths, worker, end).await;
+
+    mlflow_commit::commit_points(ctx, worker).await;
     if !report.outputs.is_empty() {
         save_report(&ctx.paths, worker, &report).await;
     }
@@ -123,6 +133,7 @@ pub(super) fn merge_final_report(current: &mut WorkerReport, result: WorkerRepor
     current.outputs = result.outputs;
     current.metrics = result.metrics;
     current.rungs = result.rungs;
+    current.objective = result.objective;
     current.values = result.values;
     current.summary = result.summary;
     current.warning = result.warning;
@@ -135,6 +146,7 @@ pub(super) fn merge_final_report(current: &mut WorkerReport, result: WorkerRepor
     // The worker's device usage.
     current.used = result.used;
     current.logged_error = result.logged_error;
+    current.has_files_to_keep = result.has_files_to_keep;
     // `struck` describes a device fault, which may have been reported while the worker ran.
     if !result.struck.is_empty() {
         current.struck = result.struck;
@@ -158,7 +170,7 @@ async fn collect_result(
     if let Err(fault) = add_merged_metrics(&ctx.paths, worker, was_stop_requested, report).await {
         add_warning(
             report,
-            format!("failed to read TensorBoard and MLflow metrics: {}", fault.reason),
+            format!("failed to read TensorBoard, MLflow and W&B metrics: {}", fault.reason),
         );
     }
     if let Outcome::Ended { cause, reason } = outcome {
@@ -282,7 +294,7 @@ async fn read_stage_files(
 ) -> Result<(), WorkerFailure> {
     let workspace = worker.workspace(paths);
     let root = worker.folder(paths).join(worker_layout::WORKSPACE_DIR);
-    let tracker = MetricsTracker::new(worker.spec().rung_rule.as_ref());
+    let tracker = MetricsTracker::new(&worker.spec());
 
     let read_files = blocking(move || {
         let [metrics_bytes, summary_bytes, values_bytes] = stage_file_sizes(&workspace);
@@ -293,7 +305,8 @@ async fn read_stage_files(
             match read_all_metrics(&root, tracker) {
                 Ok((metrics, bytes)) => {
                     contents.metrics = metrics.latest_values().clone();
-                    contents.rungs = metrics.rungs().cloned();
+                    contents.rungs = metrics.rungs();
+                    contents.objective = metrics.objective();
                     contents.metrics_end = bytes.min(SERIES_BYTES_MAX);
                     contents.detail = metrics.skipped_lines_warning().unwrap_or_default();
                     if bytes > SERIES_BYTES_MAX {
@@ -336,6 +349,7 @@ async fn read_stage_files(
     let (contents, output_error) = read_files.await?;
     report.metrics = contents.metrics;
     report.rungs = contents.rungs;
+    report.objective = contents.objective;
     report.metrics_end = contents.metrics_end;
     report.values = contents.values;
     report.summary = contents.summary;
@@ -432,17 +446,7 @@ async fn upload_outputs(
     let declared = if spec.collect_outputs { spec.outputs.as_slice() } else { &[] };
     for output in declared {
         let label = format!("output `{}`", output.name);
-        let path = RelPath::parse(&output.path)
-            .map_err(|error| WorkerFailure::user_failure(format!("{label}: `path`: {error}")))?;
-        let work = workspace.work_dir();
-        let links = LinkPolicy::keep_if(spec.keep_links);
-        let options =
-            ScanOptions { links, exclude: output.exclude.clone(), ..ScanOptions::default() };
-        let publish = async move |uploader: Uploader| {
-            uploader.with_scan_options(options).publish_dir(&work, &path).await
-        };
-
-        let tree = ctx.blobs(worker).retry_until_stored(&label, publish).await?;
+        let tree = upload_output(ctx, worker, output, &label).await?;
         if tree.files == 0 && !output.exclude.is_empty() && spec.rank == 0 {
             add_warning(report, format!("{label} has no files; check its `exclude` patterns"));
         }
@@ -453,6 +457,44 @@ async fn upload_outputs(
         published.push(output_to_wire(RESULTS, RESULTS, &tree));
     }
     Ok(published)
+}
+
+async fn upload_output(
+    ctx: &WorkerContext,
+    worker: &WorkerHandle,
+    output: &OutputSpec,
+    label: &str,
+) -> Result<PublishedTree, WorkerFailure> {
+    let invalid =
+        |reason: String| WorkerFailure::user_failure(format!("{label}: `path`: {reason}"));
+    let path = RelPath::parse(&output.path).map_err(|error| invalid(error.to_string()))?;
+    let (spec, work) = (worker.spec(), worker.workspace(&ctx.paths).work_dir());
+    let links = LinkPolicy::keep_if(spec.keep_links);
+    let options = ScanOptions { links, exclude: output.exclude.clone(), ..ScanOptions::default() };
+    if !output_files::is_pattern(&work, &path) {
+        let publish = async move |uploader: Uploader| {
+            uploader.with_scan_options(options).publish_dir(&work, &path).await
+        };
+        return ctx.blobs(worker).retry_until_stored(label, publish).await;
+    }
+
+    let (work_dir, output) = (work.clone(), output.clone());
+    let found = blocking(move || output_files::find(&work_dir, &output, &spec.inputs)).await?;
+    let found = Arc::new(found.map_err(invalid)?);
+    if found.entries.is_empty() {
+        return Err(WorkerFailure::user_failure(format!(
+            "{label} is missing: nothing in the stage's working directory matches `{path}`"
+        )));
+    }
+
+    let publish = async move |uploader: Uploader| {
+        let scan = move || {
+            let root = RootDir::open(&work)?;
+            scan_paths_below(root, &found.base, &found.entries, ScanLimits::default(), &options)
+        };
+        uploader.publish(blocking(scan).await??).await
+    };
+    ctx.blobs(worker).retry_until_stored(label, publish).await
 }
 
 /// Makes `uploader` store each results file once, so that a link such as `latest.csv` does not

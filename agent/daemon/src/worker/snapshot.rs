@@ -7,6 +7,7 @@ use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use runyard_blobs::{ChunkRef, RelPath, Tree, TreeFile};
+use runyard_pipeline::output_path::{self, OutputMatcher};
 use runyard_pipeline::{PathPatterns, PatternDialect};
 use runyard_proto::agent::WorkerSpec;
 
@@ -120,8 +121,14 @@ impl SnapshotChanges {
             }
         }
 
-        let is_below =
-            |path: &RelPath| ancestors(path.as_str()).any(|ancestor| paths.contains(ancestor));
+        let output_patterns = paths.iter().filter(|path| is_output_pattern(path, tree, spec));
+        let output_patterns: Vec<_> =
+            output_patterns.map(|path| OutputMatcher::new(path)).collect();
+
+        let is_below = |path: &RelPath| {
+            ancestors(path.as_str()).any(|ancestor| paths.contains(ancestor))
+                || output_patterns.iter().any(|pattern| pattern.covers(path.as_str()))
+        };
         let is_fresh = |path: &RelPath| {
             is_below(path) || globs.iter().any(|matcher| matcher.matches(path.as_str()))
         };
@@ -180,6 +187,18 @@ impl SnapshotChanges {
     }
 }
 
+/// Returns whether a fresh path is an output's pattern, and not the name of something in `snapshot`.
+fn is_output_pattern(path: &str, snapshot: &Tree, spec: &WorkerSpec) -> bool {
+    let is_checkpoint = |path: &RelPath| {
+        spec.checkpoints
+            .as_ref()
+            .is_some_and(|rule| RelPath::parse(&rule.path).as_ref() == Ok(path))
+    };
+    output_path::is_pattern(path)
+        && RelPath::parse(path)
+            .is_ok_and(|path| !is_checkpoint(&path) && snapshot.files_below(&path).next().is_none())
+}
+
 /// Returns the `removed` files that the environment build may read: the requirements file,
 /// and what it may include. Files among the inputs and checkpoints cannot be removed afterwards.
 fn build_files(removed: Vec<RelPath>, spec: &WorkerSpec, inputs: &[PlannedInput]) -> Vec<RelPath> {
@@ -221,8 +240,9 @@ fn name(path: &RelPath) -> &str {
     path.components().last().unwrap_or_default()
 }
 
-fn list_files(files: &[RelPath]) -> String {
-    let quote = |file: &RelPath| format!("`{}`", file.as_str().replace(char::is_control, "?"));
+/// Names the first few `files` for the user.
+pub(super) fn list_files<T: ToString>(files: &[T]) -> String {
+    let quote = |file: &T| format!("`{}`", file.to_string().replace(char::is_control, "?"));
     let names = files.iter().take(NAMED_MAX).map(quote).collect::<Vec<_>>().join(", ");
     match files.len().saturating_sub(NAMED_MAX) {
         0 => names,

@@ -1,9 +1,17 @@
-//! `runyard artifacts`: lists and downloads the outputs of stages.
+//! `runyard artifacts`: lists and downloads the outputs of stages, their kept files, and a run's code.
 //!
 //! An output's `root` is the digest of its files. In the JSON of other lists, `index` is the Raft
 //! index of the read; here it is always 0.
 
+mod kept;
+mod kept_list;
+mod wait;
+
+pub(crate) use kept_list::describe_kept_files;
+pub(crate) use wait::suggest_partial_outputs;
+
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, RunTarget};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
@@ -13,8 +21,13 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
+use self::kept::{KeptEntry, KeptFlags, KeptKind};
+use self::kept_list::KeptList;
+
 /// Default download directory. Each run gets a subdirectory.
 const DEFAULT_DIR: &str = "artifacts";
+/// How long `ls` waits for the files of attempts that have just ended.
+const LIST_WAIT: Duration = Duration::from_secs(10);
 
 /// Arguments of `runyard artifacts`.
 #[derive(Debug, clap::Args)]
@@ -25,18 +38,18 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum ArtifactsCommand {
-    /// List outputs
+    /// List outputs, and other files that were kept
     Ls {
         /// Run, stage or task; STAGE:OUTPUT selects a single output
         #[arg(value_name = "NAME")]
         target: String,
     },
-    /// Download and verify outputs
+    /// Download and verify outputs, or a shell's changed files; flags select other files instead
     Get {
         /// Run, stage or task; STAGE:OUTPUT selects a single output
         #[arg(value_name = "NAME")]
         target: String,
-        /// Download only these outputs
+        /// Download only the outputs, checkpoints or models with these names
         #[arg(value_name = "OUTPUT")]
         outputs: Vec<String>,
         /// Destination directory; each output goes to STAGE/OUTPUT inside it [default:
@@ -46,6 +59,11 @@ enum ArtifactsCommand {
         /// Overwrite existing files
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        kept: KeptFlags,
+        /// Download the run's code snapshot, to `code` in the destination
+        #[arg(long, conflicts_with_all = ["KeptFlags", "outputs"])]
+        code: bool,
     },
 }
 
@@ -53,24 +71,17 @@ enum ArtifactsCommand {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.read_only_client().await?;
     match args.verb {
-        ArtifactsCommand::Ls { target } => {
-            let (name, output) = split_output(&target);
-            let target = client.resolve_target(name).await?;
-            let items = list_outputs(&client, &target).await?;
-            let items = match output {
-                Some(output) => select_outputs(items, &target, &[output.to_owned()])?,
-                None => items,
-            };
-
-            let expiry = expiry_message(&items);
-            env.printer.show(&ArtifactList(items))?;
-            expiry.iter().for_each(|message| env.printer.warn(&escape_controls(message)));
-        }
-        ArtifactsCommand::Get { target, outputs: mut names, into, force } => {
+        ArtifactsCommand::Ls { target } => list(&client, env, &target).await?,
+        ArtifactsCommand::Get { target, outputs: mut names, into, force, kept, code } => {
             let (name, output) = split_output(&target);
             names.extend(output.map(str::to_owned));
             let target = client.resolve_target(name).await?;
-            let chosen = select_outputs(list_outputs(&client, &target).await?, &target, &names)?;
+            if code {
+                download_code(&client, env, &target.run, into, force).await?;
+                return Ok(ExitOutcome::OK);
+            }
+
+            let chosen = choose(&client, env, &target, &names, kept.kind()).await?;
             if let Some(message) = expiry_message(&chosen) {
                 let help =
                     format!("`runyard artifacts ls {}` shows which outputs are kept", target.run);
@@ -78,33 +89,132 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             }
 
             let into = into.map_or_else(|| create_run_dir(Path::new(""), &target.run), Ok)?;
-            let destinations = prepare_destinations(&chosen, &into, force)?;
-
-            let mut fetched = Vec::new();
-            let progress = Progress::new(&env.printer);
-            for (item, destination) in chosen.iter().zip(destinations) {
-                let root = &item.output.root;
-                client.fetch_tree(root, &destination, force, &progress).await?;
-                progress.print_line(&format!(
-                    "✓ {} ({}, {})",
-                    destination.display(),
-                    bytes(item.output.bytes),
-                    count(item.output.files, "file")
-                ));
-                if !env.printer.is_machine_readable() {
-                    env.printer.write_stdout(format!("{}\n", destination.display()).as_bytes())?;
-                }
-                fetched.push(json!({
-                    "task": item.task,
-                    "name": item.output.name,
-                    "root": root,
-                    "path": destination.display().to_string(),
-                }));
-            }
-            env.printer.show_if_structured(&json!({ "index": 0, "items": fetched }))?;
+            download(&client, env, &chosen, &into, force).await?;
         }
     }
     Ok(ExitOutcome::OK)
+}
+
+async fn list(client: &Client, env: &CommandContext, target: &str) -> Result<()> {
+    let (name, output) = split_output(target);
+    let target = client.resolve_target(name).await?;
+    let run = client.get_run(&target.run).await?;
+    let run = wait::for_kept_files(client, env, run, &target, Some(LIST_WAIT)).await?;
+
+    let (mut items, mut kept) = (list_outputs(&run, &target), kept::list(&run, &target));
+    if let Some(output) = output {
+        let names = [output.to_owned()];
+        items = select_outputs(items, &target, &names, kept::hint(&kept, &target, &names))?;
+        kept.retain(|entry| entry.files.name == output);
+    }
+
+    let expiry = expiry_message(&items);
+    let kept = KeptList(kept);
+    env.printer.show(&ArtifactList { items, kept: &kept })?;
+    if !kept.0.is_empty() && !env.printer.is_machine_readable() {
+        env.printer.write_stdout(b"\n")?;
+        env.printer.show(&kept)?;
+    }
+    expiry.iter().for_each(|message| env.printer.warn(&escape_controls(message)));
+    if wait::is_uploading(&run, &target) {
+        env.printer.warn("more files are still being uploaded");
+    }
+    Ok(())
+}
+
+/// Returns what `get` downloads: the kept files of `kind`, or else the outputs or a shell's changes.
+async fn choose(
+    client: &Client,
+    env: &CommandContext,
+    target: &RunTarget,
+    names: &[String],
+    kind: Option<KeptKind>,
+) -> Result<Vec<ArtifactEntry>> {
+    let mut run = client.get_run(&target.run).await?;
+    if kind.is_some() || list_outputs(&run, target).is_empty() {
+        run = wait::for_kept_files(client, env, run, target, None).await?;
+    }
+
+    let (outputs, kept) = (list_outputs(&run, target), kept::list(&run, target));
+    // A shell's run may also have the outputs of the stages that it needs.
+    let has_changes = kept.iter().any(|entry| entry.is(KeptKind::Changes));
+    let Some(kind) = kind.or((has_changes && names.is_empty()).then_some(KeptKind::Changes)) else {
+        return select_outputs(outputs, target, names, kept::hint(&kept, target, names));
+    };
+
+    let selected = kept::select(kept, kind, target, names)?;
+    for (entry, _) in selected.iter().filter(|(entry, _)| !entry.files.note.is_empty()) {
+        env.printer.warn(&escape_controls(&format!("warning: {}", entry.describe_note())));
+    }
+    let stored = selected.into_iter().filter(|(entry, _)| !entry.files.root.is_empty());
+    Ok(stored.map(|(entry, directory)| ArtifactEntry::for_kept(entry, directory)).collect())
+}
+
+async fn download(
+    client: &Client,
+    env: &CommandContext,
+    items: &[ArtifactEntry],
+    into: &Path,
+    force: bool,
+) -> Result<()> {
+    let destinations = prepare_destinations(items, into, force)?;
+    let mut fetched = Vec::new();
+    let progress = Progress::new(&env.printer);
+    for (item, destination) in items.iter().zip(destinations) {
+        let root = &item.output.root;
+        client.fetch_tree(root, &destination, force, &progress).await?;
+        let size = match &item.kept {
+            Some(files) => {
+                format!("{}, from {}", kept_list::describe_size(files), kept_list::origin(files))
+            }
+            None => format!("{}, {}", bytes(item.output.bytes), count(item.output.files, "file")),
+        };
+        progress.print_line(&escape_controls(&format!("✓ {} ({size})", destination.display())));
+        if !env.printer.is_machine_readable() {
+            env.printer.write_stdout(format!("{}\n", destination.display()).as_bytes())?;
+        }
+
+        let mut value = json!({
+            "task": item.task,
+            "name": item.kept.as_ref().map_or(&item.output.name, |files| &files.name),
+            "root": root,
+            "path": destination.display().to_string(),
+        });
+        if let Some(files) = &item.kept {
+            value["kept"] = json_of("KeptFiles", files)?;
+        }
+        fetched.push(value);
+    }
+    env.printer.show_if_structured(&json!({ "index": 0, "items": fetched }))
+}
+
+async fn download_code(
+    client: &Client,
+    env: &CommandContext,
+    run: &str,
+    into: Option<PathBuf>,
+    force: bool,
+) -> Result<()> {
+    let v1::Run { code_root: root, code_expired, .. } = client.get_run(run).await?;
+    if root.is_empty() {
+        return Err(CliError::not_found(format!("{run} has no code snapshot")));
+    }
+    if let Some(reason) = code_expired {
+        return Err(CliError::not_found(format!("the code of {run} has {reason}")));
+    }
+
+    let destination = into.map_or_else(|| create_run_dir(Path::new(""), run), Ok)?.join("code");
+    prepare_destination(&destination, force)?;
+    let progress = Progress::new(&env.printer);
+    client.fetch_tree(&root, &destination, force, &progress).await?;
+
+    let path = destination.display().to_string();
+    progress.print_line(&format!("✓ {path}"));
+    if !env.printer.is_machine_readable() {
+        env.printer.write_stdout(format!("{path}\n").as_bytes())?;
+    }
+    let item = json!({ "task": "", "name": "code", "root": root, "path": path });
+    env.printer.show_if_structured(&json!({ "index": 0, "items": [item] }))
 }
 
 /// Splits `digits-42/train:model` into `digits-42/train` and `model`. A worker's rank uses the same
@@ -126,32 +236,44 @@ struct ArtifactEntry {
     /// The task's matrix values, such as `seed=0`, or empty if it has none.
     label: String,
     output: v1::Output,
+    /// Set if these are kept files. `output` is then named for their directory.
+    kept: Option<v1::KeptFiles>,
 }
 
-async fn list_outputs(client: &Client, target: &RunTarget) -> Result<Vec<ArtifactEntry>> {
-    let run = client.get_run(&target.run).await?;
-    let mut items = Vec::new();
-    for task in run.stages.into_iter().flat_map(|stage| stage.tasks) {
-        if !target.overlaps_task(&task.key) {
-            continue;
-        }
-        for output in task.outputs {
-            items.push(ArtifactEntry { task: task.key.clone(), label: task.label.clone(), output });
-        }
+impl ArtifactEntry {
+    fn for_kept(KeptEntry { task, label, files }: KeptEntry, directory: String) -> Self {
+        let (root, expired) = (files.root.clone(), files.expired.clone());
+        let output = v1::Output { name: directory, root, expired, ..v1::Output::default() };
+        Self { task, label, output, kept: Some(files) }
     }
-    Ok(items)
+}
+
+fn list_outputs(run: &v1::Run, target: &RunTarget) -> Vec<ArtifactEntry> {
+    let entries = kept::tasks(run, target).flat_map(|task| {
+        task.outputs.iter().map(move |output| ArtifactEntry {
+            task: task.key.clone(),
+            label: task.label.clone(),
+            output: output.clone(),
+            kept: None,
+        })
+    });
+    entries.collect()
 }
 
 /// Selects the outputs in `names`, or all if it is empty. Fails if a name does not exist or there
-/// are no outputs.
+/// are no outputs; `kept_hint` then says how to get other files.
 fn select_outputs(
     items: Vec<ArtifactEntry>,
     target: &RunTarget,
     names: &[String],
+    kept_hint: Option<String>,
 ) -> Result<Vec<ArtifactEntry>> {
     if items.is_empty() {
-        return Err(CliError::not_found(format!("{} has no outputs (yet)", target.key()))
-            .help(format!("`runyard describe {}` shows its progress", target.run)));
+        let help = kept_hint
+            .unwrap_or_else(|| format!("`runyard describe {}` shows its progress", target.run));
+        return Err(
+            CliError::not_found(format!("{} has no outputs (yet)", target.key())).help(help)
+        );
     }
 
     for name in names {
@@ -160,8 +282,10 @@ fn select_outputs(
                 items.iter().map(|item| item.output.name.as_str()).collect();
             available.sort_unstable();
             available.dedup();
-            return Err(CliError::not_found(format!("{} has no output `{name}`", target.key()))
-                .help(format!("available outputs: {}", available.join(", "))));
+            let help =
+                kept_hint.unwrap_or_else(|| format!("available outputs: {}", available.join(", ")));
+            let message = format!("{} has no output `{name}`", target.key());
+            return Err(CliError::not_found(message).help(help));
         }
     }
 
@@ -208,21 +332,24 @@ fn prepare_destinations(items: &[ArtifactEntry], into: &Path, force: bool) -> Re
         }
         destination.push(path_component(&item.output.name)?);
 
-        if destination.symlink_metadata().is_ok() && !force {
-            return Err(CliError::new(
-                CliErrorKind::Conflict,
-                format!("`{}` already exists", destination.display()),
-            )
-            .help("use --force to overwrite it, or --into DIR to download elsewhere"));
-        }
-        if let Some(parent) = destination.parent() {
-            fs_err::create_dir_all(parent).context(CliErrorKind::Failed, || {
-                format!("failed to create `{}`", parent.display())
-            })?;
-        }
+        prepare_destination(&destination, force)?;
         destinations.push(destination);
     }
     Ok(destinations)
+}
+
+fn prepare_destination(destination: &Path, force: bool) -> Result<()> {
+    if destination.symlink_metadata().is_ok() && !force {
+        return Err(CliError::new(
+            CliErrorKind::Conflict,
+            format!("`{}` already exists", destination.display()),
+        )
+        .help("use --force to overwrite it, or --into DIR to download elsewhere"));
+    }
+
+    let Some(parent) = destination.parent() else { return Ok(()) };
+    fs_err::create_dir_all(parent)
+        .context(CliErrorKind::Failed, || format!("failed to create `{}`", parent.display()))
 }
 
 /// Checks that a name from the coordinator is a single path component, to prevent path traversal.
@@ -237,12 +364,16 @@ fn path_component(part: &str) -> Result<&str> {
     }
 }
 
-struct ArtifactList(Vec<ArtifactEntry>);
+/// The outputs. Only JSON has the kept files too, under a key of their own.
+struct ArtifactList<'a> {
+    items: Vec<ArtifactEntry>,
+    kept: &'a KeptList,
+}
 
-impl Printable for ArtifactList {
+impl Printable for ArtifactList<'_> {
     fn json(&self) -> Result<Value> {
         let mut items = Vec::new();
-        for item in &self.0 {
+        for item in &self.items {
             let mut value = json_of("Output", &item.output)?;
             if let Some(map) = value.as_object_mut() {
                 map.insert("task".into(), json!(item.task));
@@ -250,11 +381,13 @@ impl Printable for ArtifactList {
             }
             items.push(value);
         }
-        Ok(json!({ "api_version": "runyard.v1", "index": 0, "items": items }))
+        Ok(
+            json!({ "api_version": "runyard.v1", "index": 0, "items": items, "kept": self.kept.json()? }),
+        )
     }
 
     fn names(&self) -> Vec<String> {
-        self.0.iter().map(|item| item.output.name.clone()).collect()
+        self.items.iter().map(|item| item.output.name.clone()).collect()
     }
 
     fn table(&self, _options: &RenderOptions) -> Table {
@@ -267,12 +400,12 @@ impl Printable for ArtifactList {
             Column::wide_only("ROOT"),
             Column::wide_only_if(
                 "EXPIRED",
-                self.0.iter().all(|item| item.output.expired.is_none()),
+                self.items.iter().all(|item| item.output.expired.is_none()),
             ),
         ];
 
         let mut table = Table::new(columns, "No outputs.");
-        for item in &self.0 {
+        for item in &self.items {
             table.row([
                 Cell::new(&item.task),
                 Cell::new(&item.output.name),
@@ -295,7 +428,7 @@ mod tests {
 
     fn item(task: &str, label: &str, name: &str) -> ArtifactEntry {
         let output = v1::Output { name: name.into(), ..Default::default() };
-        ArtifactEntry { task: task.into(), label: label.into(), output }
+        ArtifactEntry { task: task.into(), label: label.into(), output, kept: None }
     }
 
     #[test]
@@ -317,10 +450,10 @@ mod tests {
     fn missing_output_error_lists_available_outputs() {
         let target = RunTarget { run: "d-1".into(), subpath: "train".into() };
         let items = || vec![item("d-1/train", "", "model"), item("d-1/train", "", "log")];
-        let chosen = select_outputs(items(), &target, &["log".into()]).expect("is there");
+        let chosen = select_outputs(items(), &target, &["log".into()], None).expect("is there");
         assert_eq!(chosen.len(), 1);
         assert_eq!(chosen[0].output.name, "log");
-        let error = select_outputs(items(), &target, &["nope".into()]).err().expect("is not");
+        let error = select_outputs(items(), &target, &["nope".into()], None).err().expect("is not");
         assert_eq!(error.kind, CliErrorKind::NotFound);
         assert!(error.render().contains("log, model"), "{}", error.render());
     }

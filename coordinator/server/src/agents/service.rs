@@ -22,10 +22,10 @@ use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::agent_server::Agent;
 use runyard_proto::agent::{
     CacheDone, CacheReport, CertifyGatewayRequest, CertifyGatewayResponse, CheckDone, CheckReport,
-    EnterOutput, FromAgent, HeartbeatRequest, HeartbeatResponse, JoinResponse, MeasureRequest,
-    MeasureResponse, RenewRequest, Report, SealRequest, SealResponse, SecretsRequest,
-    SecretsResponse, SurveyDone, SurveyReport, TailChunk, TailDone, ToAgent, TrackRequest, Welcome,
-    WorkerReport, from_agent, to_agent,
+    EnterOutput, FromAgent, HeartbeatRequest, HeartbeatResponse, JoinResponse, KeepFilesRequest,
+    KeepFilesResponse, KeepPlan, KeepPlanRequest, MeasureRequest, MeasureResponse, RenewRequest,
+    Report, SealRequest, SealResponse, SecretsRequest, SecretsResponse, SurveyDone, SurveyReport,
+    TailChunk, TailDone, ToAgent, TrackRequest, Welcome, WorkerReport, from_agent, to_agent,
 };
 use runyard_proto::v1::WorkerInput;
 use runyard_replication::ReplicatedState;
@@ -45,7 +45,9 @@ use super::clone_detection::{self, AgentProcess, CloneDetector};
 use super::context::SessionContext;
 use super::exec_tunnel::AgentStream;
 use super::tracking_tunnel::{self, TrackResponses};
-use super::{enrol, gateway_certificate, ingest, log_sealing, lost_logs, push, secrets, takeover};
+use super::{
+    enrol, gateway_certificate, ingest, kept_files, log_sealing, lost_logs, push, secrets, takeover,
+};
 
 /// Size limit for one batch of reports. The resulting commands must fit in one log entry.
 const REPORTS_BYTES_MAX: usize = 256 << 10;
@@ -252,6 +254,26 @@ impl Agent for AgentService {
     async fn seal(&self, request: Request<SealRequest>) -> Result<Response<SealResponse>, Status> {
         let node = self.authenticate_node(&request)?;
         log_sealing::seal(&self.ctx.report_context(), node, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn plan_kept_files(
+        &self,
+        request: Request<KeepPlanRequest>,
+    ) -> Result<Response<KeepPlan>, Status> {
+        let node = self.authenticate_node(&request)?;
+        kept_files::plan(&self.ctx.report_context(), &node, request.get_ref())
+            .await
+            .map(Response::new)
+    }
+
+    async fn keep_files(
+        &self,
+        request: Request<KeepFilesRequest>,
+    ) -> Result<Response<KeepFilesResponse>, Status> {
+        let node = self.authenticate_node(&request)?;
+        kept_files::record(&self.ctx.report_context(), node, request.into_inner())
             .await
             .map(Response::new)
     }

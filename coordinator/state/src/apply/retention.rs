@@ -24,9 +24,22 @@ impl State {
         self.version >= V4
     }
 
+    /// Returns the kinds of data that have a retention under the state's version.
+    pub fn retained_data(&self) -> impl Iterator<Item = RetainedData> + use<> {
+        let has_partial = self.version_keeps_files();
+        RetainedData::ALL
+            .into_iter()
+            .filter(move |data| has_partial || *data != RetainedData::Partial)
+    }
+
     /// Starts the expiry clock when the state version is raised. Only a cluster without history gets
-    /// default periods: the users of an upgraded one were promised that nothing expires.
+    /// default periods: the users of an upgraded one were promised that nothing expires. That promise
+    /// does not cover partial outputs, which earlier versions deleted at once.
     pub(super) fn start_retention(&mut self) {
+        if self.version_keeps_files() {
+            let partial = RetainedData::Partial;
+            self.retention.defaults.entry(partial).or_insert(partial.initial_period());
+        }
         if !self.supports_retention() || self.retention.clock.is_some() {
             return;
         }
@@ -35,7 +48,7 @@ impl State {
             Some(ExpiryClock { wall: self.clock.unadjusted_wall, elapsed: self.clock.elapsed });
         if self.events.is_empty() && self.tokens.is_empty() && self.run_numbers.is_empty() {
             self.retention.defaults =
-                RetainedData::ALL.map(|data| (data, data.initial_period())).into();
+                self.retained_data().map(|data| (data, data.initial_period())).collect();
         }
     }
 
@@ -163,13 +176,18 @@ impl State {
             .collect()
     }
 
-    /// Drops the references to the expired checkpoints and logs of a finished run that is about to be
-    /// reopened. An unfinished run keeps all that it references, and these may be gone.
+    /// Drops the references to the expired checkpoints, partial outputs and logs of a finished run
+    /// that is about to be reopened. An unfinished run keeps all that it references, and these may be
+    /// gone.
     pub(super) fn forget_expired_data(&mut self, ctx: &mut ApplyContext, run: &Run) {
         if self.is_past_retention(run, RetainedData::Logs)
             && let Ok(entity) = self.run_mut(&run.project, &run.name)
         {
             entity.logs_expired_until = run.ended_at;
+        }
+
+        if self.is_past_retention(run, RetainedData::Partial) {
+            self.discard_partial_outputs(run);
         }
 
         if !self.is_past_retention(run, RetainedData::Checkpoints) {

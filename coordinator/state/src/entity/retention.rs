@@ -21,10 +21,13 @@ pub enum RetainedData {
     Logs,
     /// The outputs that stage cache entries name.
     Cache,
+    /// What unsuccessful attempts left at the paths of their outputs. Needs state version 5.
+    Partial,
 }
 
 impl RetainedData {
-    pub const ALL: [Self; 4] = [Self::Outputs, Self::Checkpoints, Self::Logs, Self::Cache];
+    pub const ALL: [Self; 5] =
+        [Self::Outputs, Self::Checkpoints, Self::Logs, Self::Cache, Self::Partial];
 
     /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
@@ -33,6 +36,7 @@ impl RetainedData {
             Self::Checkpoints => "checkpoints",
             Self::Logs => "logs",
             Self::Cache => "cache",
+            Self::Partial => "partial",
         }
     }
 
@@ -41,7 +45,7 @@ impl RetainedData {
     pub(crate) fn initial_period(self) -> RetentionPeriod {
         let days = match self {
             Self::Outputs => 90,
-            Self::Checkpoints => 14,
+            Self::Checkpoints | Self::Partial => 14,
             Self::Logs => 365,
             Self::Cache => 30,
         };

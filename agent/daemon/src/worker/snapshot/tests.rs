@@ -119,3 +119,11 @@ fn file_input_and_mount_replace_what_is_in_their_way_in_both_versions() {
         );
     }
 }
+
+#[test]
+fn stage_starts_without_the_matches_of_an_output_pattern_unless_it_is_a_literal_path() {
+    let mut snapshot = tree("runs/old/best.pt runs/old/notes v1/a v[1]/a");
+    select(&mut snapshot, &stage(&["runs/*/best.pt", "v[1]"], &[]), &[]);
+    let files: Vec<&str> = snapshot.files.iter().map(|file| file.path.as_str()).collect();
+    assert_eq!(files, ["runs/old/notes", "v1/a"]);
+}

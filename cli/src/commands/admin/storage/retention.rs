@@ -1,7 +1,7 @@
 //! `runyard storage retention`: shows and sets how long the data of finished runs is kept.
 
 use runyard_client::CommandContext;
-use runyard_errors::{ExitOutcome, Result};
+use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, time_to_minute};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
@@ -27,6 +27,9 @@ pub(super) struct Args {
     /// How long a stage cache entry keeps its outputs after its last use
     #[arg(long, value_name = "PERIOD", value_parser = parse_period)]
     cache: Option<String>,
+    /// How long a finished run keeps what its unsuccessful attempts wrote at their output paths
+    #[arg(long, value_name = "PERIOD", value_parser = parse_period)]
+    partial: Option<String>,
     /// Show or set the default, which applies where a project has no setting of its own
     #[arg(long)]
     all_projects: bool,
@@ -52,9 +55,16 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     });
     let mut policy = current.await?;
 
+    // An older coordinator would ignore the field.
+    if args.partial.is_some() && !policy.rules.iter().any(|rule| rule.kind == "partial") {
+        let message = "this cluster does not keep partial outputs yet";
+        return Err(CliError::new(CliErrorKind::Conflict, message)
+            .help("upgrade its coordinators, then run `runyard cluster finalize`"));
+    }
+
     // An empty period leaves the setting as it is.
-    let periods =
-        [args.outputs, args.checkpoints, args.logs, args.cache].map(Option::unwrap_or_default);
+    let periods = [args.outputs, args.checkpoints, args.logs, args.cache, args.partial]
+        .map(Option::unwrap_or_default);
     if periods.iter().any(|period| !period.is_empty()) {
         let shortened = shortened_periods(&policy, &periods);
         if !shortened.is_empty() {
@@ -66,8 +76,9 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.confirm(&format!("permanently delete, in {scope}, {}?", shortened.join(" and ")))?;
         }
 
-        let [outputs, checkpoints, logs, cache] = periods;
-        let request = v1::SetRetentionRequest { project, outputs, checkpoints, logs, cache };
+        let [outputs, checkpoints, logs, cache, partial] = periods;
+        let request =
+            v1::SetRetentionRequest { project, outputs, checkpoints, logs, cache, partial };
         let updated = client.write(|client| {
             let (mut storage, request) = (client.storage(), request.clone());
             async move { storage.set_retention(request).await }
@@ -80,7 +91,7 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 }
 
 /// Describes the data that the new `periods` may keep for a shorter time than `policy` does.
-/// Both are in the order outputs, checkpoints, logs, cache.
+/// Both are in the order outputs, checkpoints, logs, cache, partial.
 fn shortened_periods(policy: &v1::RetentionPolicy, periods: &[String]) -> Vec<String> {
     let changes = policy.rules.iter().zip(periods).filter_map(|(rule, period)| {
         if period == "default" {

@@ -6,7 +6,7 @@ use runyard_state::{BlobLifetime, RetentionRules, State};
 use runyard_types::{ProjectName, TaskKey};
 use tonic::Status;
 
-/// Marks the outputs in `view` that are no longer kept.
+/// Marks the outputs and the code in `view` that are no longer kept.
 pub(super) fn mark_expired_outputs(view: &mut v1::Run, state: &State, run: &Run) {
     if !state.is_past_retention(run, RetainedData::Outputs) {
         return;
@@ -15,6 +15,9 @@ pub(super) fn mark_expired_outputs(view: &mut v1::Run, state: &State, run: &Run)
     let rules = RetentionRules::new(state, &run.project);
     let retention = rules.for_run(run);
     let reason = state.retention.describe_expiry(&run.project, RetainedData::Outputs);
+    if matches!(retention.code_lifetime(), BlobLifetime::Expired(_)) {
+        view.code_expired = Some(reason.clone());
+    }
 
     for task_view in view.stages.iter_mut().flat_map(|stage| &mut stage.tasks) {
         let task =
@@ -23,6 +26,9 @@ pub(super) fn mark_expired_outputs(view: &mut v1::Run, state: &State, run: &Run)
             .is_some_and(|task| matches!(retention.output_lifetime(task), BlobLifetime::Expired(_)))
         {
             task_view.outputs.iter_mut().for_each(|output| output.expired = Some(reason.clone()));
+            let kept = task_view.kept.iter_mut();
+            let logged_models = kept.filter(|kept| kept.kind == super::kept_files::LOGGED_MODEL);
+            logged_models.for_each(|model| model.expired = Some(reason.clone()));
         }
     }
 }

@@ -128,7 +128,10 @@ fn task_items(
     let mut items = Vec::new();
     let mut add = |reference: BlobRef<'_>| {
         let is_selected = match (output, reference.owner) {
-            (Some(output), _) => reference.part == BlobPart::Output(output),
+            (Some(output), _) => matches!(
+                reference.part,
+                BlobPart::Output(name) | BlobPart::Kept { name, .. } if name == output
+            ),
             (None, BlobOwner::Run(_)) => matches!(target, ResolvedTarget::Run(_)),
             (None, _) => true,
         };

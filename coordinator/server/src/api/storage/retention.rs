@@ -25,14 +25,15 @@ pub(super) async fn set(
     principal: Principal,
     request: SetRetentionRequest,
 ) -> Result<RetentionPolicy, Status> {
-    let SetRetentionRequest { project, outputs, checkpoints, logs, cache } = request;
+    let SetRetentionRequest { project, outputs, checkpoints, logs, cache, partial } = request;
     let project = project_or_all(&project)?;
     if let Some(project) = &project {
         check_project_exists(ctx, project).await?;
     }
 
     let mut periods = BTreeMap::new();
-    for (data, text) in RetainedData::ALL.into_iter().zip([outputs, checkpoints, logs, cache]) {
+    let texts = [outputs, checkpoints, logs, cache, partial];
+    for (data, text) in RetainedData::ALL.into_iter().zip(texts) {
         let period = match text.as_str() {
             "" => continue,
             "default" => None,
@@ -82,6 +83,6 @@ fn policy(state: &State, project: Option<&ProjectName>) -> RetentionPolicy {
 
     RetentionPolicy {
         project: project.map(ToString::to_string).unwrap_or_default(),
-        rules: RetainedData::ALL.map(rule).into(),
+        rules: state.retained_data().map(rule).collect(),
     }
 }

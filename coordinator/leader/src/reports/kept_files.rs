@@ -1,0 +1,222 @@
+//! Decides which files an ended worker keeps for its user, and checks what its node has stored.
+
+use runyard_blobs::StoreError;
+use runyard_proto::agent::{KeepFilesRequest, KeepPlan, Phase, StoredFiles};
+use runyard_state::entity::{Attempt, KeptFiles, KeptKind, OutputRoot, WorkerPhase};
+use runyard_state::{Command, KeepFiles, KeepStep, SaveCheckpoint, State};
+use runyard_support::truncate_with_ellipsis;
+use runyard_types::{ByteSize, Digest, NodeName, Outcome, TimestampMs, WorkerKey};
+
+use crate::context::LeaderContext;
+use crate::forks;
+use crate::soft_state::LeaderSoftState;
+
+/// The most that one worker of a fork's run keeps.
+const FORK_BYTES_MAX: u64 = 1_000_000_000;
+/// What a shell keeps even if the storage quota is used up, so that its edits are not lost.
+const SHELL_BYTES_MIN: u64 = 16_000_000;
+
+/// Returns the commands that announce the uploads of an attempt's workers, or only that of
+/// `only_rank`. They must precede the workers' results in the same entry.
+pub(super) fn announcements(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    key: &WorkerKey,
+    attempt: &Attempt,
+    only_rank: Option<u32>,
+) -> Vec<Command> {
+    if !state.version_keeps_files() {
+        return Vec::new();
+    }
+
+    let workers = attempt.workers.iter().zip(0..);
+    let selected = workers.filter(|(_, rank)| only_rank.is_none_or(|only| only == *rank));
+    let commands = selected.filter_map(|(worker, rank)| {
+        let worker_key = WorkerKey { attempt: key.attempt.clone(), rank };
+        let report = soft_state.worker_report(&worker_key)?;
+        (report.has_files_to_keep && report.phase >= Phase::Finished as i32).then(|| {
+            let (node, step) = (worker.node.clone(), KeepStep::Announced);
+            Command::KeepFiles(KeepFiles { node, worker: worker_key, step })
+        })
+    });
+    commands.collect()
+}
+
+/// Returns what `node` should keep of a worker. `stored_bytes` is the size of the project's blobs.
+pub fn plan(state: &State, node: &NodeName, key: &WorkerKey, stored_bytes: u64) -> KeepPlan {
+    let is_expected = state.nodes.get(node).is_some_and(|node| node.uploading_kept.contains(key));
+    let nothing = KeepPlan { is_expected, ..KeepPlan::default() };
+    let found = state.attempt(&key.attempt).zip(state.worker(key));
+    let Some(((task, attempt), (_, worker))) = found else { return nothing };
+    if worker.node != *node || !state.version_keeps_files() {
+        return nothing;
+    }
+    if attempt.outcome.is_none() || worker.phase < WorkerPhase::Finished {
+        return KeepPlan { is_pending: true, ..nothing };
+    }
+    if !is_expected {
+        return nothing;
+    }
+
+    let has_succeeded = attempt.outcome == Some(Outcome::Succeeded);
+    // Another attempt continues the work of a requeued one, and a stopped trial is not wanted.
+    let is_requeued = attempt.stop.as_ref().is_some_and(|stop| stop.is_requeued);
+    let was_stopped_early = task.trial().is_some_and(|trial| trial.stopped_at.is_some());
+    let (bytes_max, limit_name) = byte_limit(state, key, stored_bytes);
+    KeepPlan {
+        has_succeeded,
+        keeps_partial: !(has_succeeded || is_requeued || was_stopped_early),
+        keeps_checkpoint: state.accepts_late_checkpoint(key) && bytes_max > 0,
+        bytes_max,
+        shell_bytes_max: bytes_max.max(SHELL_BYTES_MIN),
+        limit_name,
+        ..nothing
+    }
+}
+
+/// Returns the most that a worker may keep, and the name of that limit.
+fn byte_limit(state: &State, key: &WorkerKey, stored_bytes: u64) -> (u64, String) {
+    let task = &key.attempt.task;
+    let quota = state.quotas.get(&task.project).and_then(|quota| quota.stored).map(|limit| {
+        let name = format!("the storage quota of project {} ({limit})", task.project);
+        (limit.0.saturating_sub(stored_bytes), name)
+    });
+    let fork = forks::is_fork_task(state, task).then(|| {
+        (FORK_BYTES_MAX, format!("the limit for a fork's run ({})", ByteSize(FORK_BYTES_MAX)))
+    });
+    quota.into_iter().chain(fork).min().unwrap_or((u64::MAX, String::new()))
+}
+
+/// Returns the commands that record what `node` has stored. A tree that is not complete in the store
+/// is replaced by a note. The caller guards against collection until they are committed.
+///
+/// # Errors
+/// Fails if the store cannot be read now.
+pub fn record(
+    ctx: &impl LeaderContext,
+    node: NodeName,
+    worker: WorkerKey,
+    request: KeepFilesRequest,
+) -> Result<Vec<Command>, StoreError> {
+    let complete_root = |root: &str| {
+        let Ok(root) = Digest::parse(root) else { return Ok(None) };
+        match ctx.has_tree(&worker.attempt.task.project, root) {
+            Ok(is_complete) => Ok(is_complete.then_some(root)),
+            Err(error) if error.is_transient() => Err(error),
+            Err(_) => Ok(None),
+        }
+    };
+
+    let mut commands = Vec::new();
+    if let Some(checkpoint) = request.checkpoint
+        && runyard_blobs::tree::check_name(&checkpoint.step).is_ok()
+        && let Some(root) = complete_root(&checkpoint.root)?
+    {
+        commands.push(Command::SaveCheckpoint(SaveCheckpoint {
+            worker: worker.clone(),
+            step: checkpoint.step,
+            saved_at: TimestampMs(checkpoint.saved_ms),
+            root,
+            bytes: checkpoint.bytes,
+            metrics: None,
+        }));
+    }
+
+    let mut files = Vec::new();
+    for stored in request.files.into_iter().take(KeptFiles::PER_WORKER_MAX) {
+        let root = complete_root(&stored.root)?;
+        files.extend(kept_files(stored, root));
+    }
+    commands.push(Command::KeepFiles(KeepFiles { node, worker, step: KeepStep::Stored(files) }));
+    Ok(commands)
+}
+
+/// Converts a reported tree, whose verified root is `root`. Returns `None` for an unknown kind.
+fn kept_files(stored: StoredFiles, root: Option<Digest>) -> Option<KeptFiles> {
+    let kinds = [KeptKind::Partial, KeptKind::Changes, KeptKind::Wandb];
+    let kind = kinds.into_iter().find(|kind| kind.as_str() == stored.kind)?;
+    let note = if root.is_none() && !stored.root.is_empty() {
+        "the upload was incomplete in the blob store"
+    } else {
+        &stored.note
+    };
+
+    let shorten =
+        |text: &str, bytes_max: usize| truncate_with_ellipsis(text, bytes_max - '…'.len_utf8());
+    let StoredFiles { bytes, files, .. } = stored;
+    Some(KeptFiles {
+        kind,
+        name: shorten(&stored.name, KeptFiles::NAME_BYTES_MAX),
+        tree: root.map(|root| OutputRoot { root, kind: String::new(), bytes, files }),
+        note: shorten(note, KeptFiles::NOTE_BYTES_MAX),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::{EvictAttempt, SetQuota};
+    use runyard_test_state::StateFixture;
+    use runyard_types::{Cause, ProjectName};
+
+    use super::*;
+
+    fn n1() -> NodeName {
+        "n1".parse().expect("a name")
+    }
+
+    /// Returns a cluster with a placed worker that has announced files.
+    fn announced() -> (StateFixture, WorkerKey) {
+        let mut env = StateFixture::finalized();
+        env.node("n1", &[]);
+        env.submit("version: 1\nname: p\nstages: { a: { run: x, outputs: { model: out } } }\n");
+        env.queue("p-1/a", Vec::new());
+        let worker = WorkerKey { attempt: env.place("p-1/a", &["n1"]), rank: 0 };
+        let step = KeepStep::Announced;
+        env.ok(Command::KeepFiles(KeepFiles { node: n1(), worker: worker.clone(), step }));
+        (env, worker)
+    }
+
+    fn end(env: &mut StateFixture, worker: &WorkerKey, cause: Cause) {
+        let outcome = Outcome::Ended { cause, reason: "it ended".into() };
+        env.finish(worker.attempt.clone(), outcome, 0, Default::default());
+    }
+
+    #[test]
+    fn plan_waits_for_the_outcome_and_keeps_no_partial_outputs_of_an_evicted_attempt() {
+        let (mut env, worker) = announced();
+        assert!(plan(&env.state, &n1(), &worker, 0).is_pending);
+        end(&mut env, &worker, Cause::Failure);
+        assert!(plan(&env.state, &n1(), &worker, 0).keeps_partial);
+
+        let (mut env, worker) = announced();
+        let (attempt, reason) = (worker.attempt.clone(), "drained".into());
+        env.ok(Command::EvictAttempt(EvictAttempt { attempt, reason }));
+        end(&mut env, &worker, Cause::Error);
+        let evicted = plan(&env.state, &n1(), &worker, 0);
+        assert!(evicted.is_expected && !evicted.keeps_partial, "{evicted:?}");
+    }
+
+    #[test]
+    fn lower_of_the_fork_limit_and_the_remaining_quota_applies() {
+        let (mut env, worker) = announced();
+        end(&mut env, &worker, Cause::Failure);
+        env.mark_as_fork("p-1");
+        assert_eq!(plan(&env.state, &n1(), &worker, 0).bytes_max, FORK_BYTES_MAX);
+
+        let stored = Some(ByteSize(1_000));
+        let quota = runyard_state::entity::Quota { stored, ..Default::default() };
+        let project = ProjectName::default_project();
+        env.ok(Command::SetQuota(SetQuota { project, quota, principal: "ada".into() }));
+        let limited = plan(&env.state, &n1(), &worker, 900);
+        assert_eq!((limited.bytes_max, limited.shell_bytes_max), (100, SHELL_BYTES_MIN));
+        assert!(limited.limit_name.contains("storage quota"), "{limited:?}");
+    }
+
+    #[test]
+    fn incomplete_tree_becomes_a_note() {
+        let root = Digest::of(b"missing").to_string();
+        let stored = StoredFiles { kind: "partial".into(), root, ..Default::default() };
+        let kept = kept_files(stored, None).expect("a known kind");
+        assert!(kept.tree.is_none() && kept.note.contains("incomplete"), "{kept:?}");
+    }
+}

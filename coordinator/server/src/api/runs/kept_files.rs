@@ -1,0 +1,75 @@
+//! Lists the files of a task that users can download, but that are not its outputs.
+
+use runyard_proto::v1;
+use runyard_state::State;
+use runyard_state::entity::{Attempt, RetainedData, Task};
+use runyard_types::AttemptKey;
+
+/// The kind of a model from MLflow's `log_model`. It expires with its task's outputs.
+pub(super) const LOGGED_MODEL: &str = "logged_model";
+
+/// Returns the task's logged models, kept files and complete checkpoints, the newest first.
+pub(super) fn kept_files(state: &State, task: &Task) -> Vec<v1::KeptFiles> {
+    let project = &task.key.project;
+    let Some(run) = task.key.run().and_then(|run| state.run(project, run)) else {
+        return Vec::new();
+    };
+    let expiry = |data: RetainedData| {
+        state.is_past_retention(run, data).then(|| state.retention.describe_expiry(project, data))
+    };
+    let attempt_name = |attempt: &Attempt| {
+        AttemptKey { task: task.key.clone(), number: attempt.number }.to_string()
+    };
+
+    let last_attempt = || task.attempts.last().map(attempt_name);
+    let logged_in =
+        task.producing_attempt().map(|attempt| attempt.to_string()).or_else(last_attempt);
+    let logged_models = task.result.mlflow.iter().flat_map(|mlflow| &mlflow.models);
+    let mut views = Vec::from_iter(logged_models.map(|model| v1::KeptFiles {
+        kind: LOGGED_MODEL.to_owned(),
+        name: model.name.clone(),
+        attempt: logged_in.clone().unwrap_or_default(),
+        root: model.tree.root.to_string(),
+        bytes: model.tree.bytes,
+        files: model.tree.files,
+        saved_ms: task.ended_at.map_or(0, |at| at.0),
+        ..v1::KeptFiles::default()
+    }));
+    for attempt in task.attempts.iter().rev() {
+        for (worker, rank) in attempt.workers.iter().zip(0..) {
+            views.extend(worker.kept.iter().map(|kept| v1::KeptFiles {
+                kind: kept.kind.as_str().to_owned(),
+                name: kept.name.clone(),
+                attempt: attempt_name(attempt),
+                rank,
+                root: kept.tree.as_ref().map(|tree| tree.root.to_string()).unwrap_or_default(),
+                bytes: kept.tree.as_ref().map_or(0, |tree| tree.bytes),
+                files: kept.tree.as_ref().map_or(0, |tree| tree.files),
+                saved_ms: attempt.ended_at.map_or(0, |at| at.0),
+                expired: expiry(kept.kind.retained_as()),
+                note: kept.note.clone(),
+            }));
+        }
+
+        let checkpoints = attempt.checkpoints.iter().flat_map(|progress| &progress.saved);
+        for checkpoint in checkpoints.rev().filter(|checkpoint| checkpoint.is_complete) {
+            views.extend(checkpoint.parts.iter().map(|(rank, part)| v1::KeptFiles {
+                kind: "checkpoint".to_owned(),
+                name: checkpoint.step.clone(),
+                attempt: attempt_name(attempt),
+                rank: *rank,
+                root: part.root.to_string(),
+                bytes: part.bytes,
+                saved_ms: checkpoint.saved_at.0,
+                expired: expiry(RetainedData::Checkpoints),
+                ..v1::KeptFiles::default()
+            }));
+        }
+    }
+    views
+}
+
+/// Returns whether a node may still add to the task's kept files.
+pub(super) fn is_uploading(state: &State, task: &Task) -> bool {
+    task.attempts.iter().any(|attempt| state.is_uploading_kept(&task.key, attempt))
+}
