@@ -14,31 +14,28 @@ import random
 import statistics
 import subprocess
 import time
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable
 from typing import Any
 
-import hpo_benchmarks
 import numpy as np
 import optuna
 from sklearn.datasets import load_digits
 from sklearn.model_selection import train_test_split
 from sklearn.neural_network import MLPClassifier
+from tuning_tasks import (
+    Dimension,
+    Task,
+    analytic_task,
+    held_out_tasks,
+    rosenbrock,
+    tuning_tasks,
+)
 
 TRIALS = 100
 # Keeps a task that both samplers solve from deciding the geometric mean.
 REGRET_FLOOR = 1e-4
-
-# A range of floats, a range of integers, or a number of categories.
-Dimension = tuple[float, float] | range | int
-
-
-@dataclass
-class Task:
-    name: str
-    dimensions: list[Dimension]
-    # 0 at the optimum, and 1 at the median of the space.
-    regret: Callable[[list[float]], float]
+BOOTSTRAP_DRAWS = 10_000
+PARTS = ["held-out", "tuning", "latency", "asha"]
 
 
 class Tuner:
@@ -55,12 +52,15 @@ class Tuner:
     def minimize(self, task: Task, seed: int, trials: int = TRIALS) -> tuple[float, list[float]]:
         """Returns the best regret, and the seconds that each suggestion took."""
         parameters = [{"name": f"x{i}", "distribution": distribution(d)} for i, d in enumerate(task.dimensions)]
+        for index, (parent, category) in task.conditions.items():
+            parameters[index]["when"] = {f"x{parent}": [f"c{category}"]}
         self.call(start={"method": "tpe", "parameters": parameters, "seed": seed})
         regrets: list[float] = []
         seconds = []
         for _ in range(trials):
             answer = self.call(ask=regrets[-1] if regrets else None)
-            regrets.append(task.regret([float(answer["point"][f"x{i}"].lstrip("c")) for i in range(len(parameters))]))
+            values = [answer["point"].get(parameter["name"], "nan") for parameter in parameters]
+            regrets.append(task.regret([float(value.lstrip("c")) for value in values]))
             seconds.append(answer["seconds"])
         return min(regrets), seconds
 
@@ -81,73 +81,49 @@ def optuna_study(task: Task, seed: int, trials: int = TRIALS) -> optuna.Study:
             return trial.suggest_int(name, dimension[0], dimension[-1])
         return trial.suggest_float(name, *dimension)
 
+    def objective(trial: optuna.Trial) -> float:
+        point: list[float] = []
+        for index, dimension in enumerate(task.dimensions):
+            condition = task.conditions.get(index)
+            is_active = condition is None or point[condition[0]] == condition[1]
+            point.append(suggest(trial, f"x{index}", dimension) if is_active else math.nan)
+        return task.regret(point)
+
     study = optuna.create_study(sampler=optuna.samplers.TPESampler(seed=seed))
-    study.optimize(lambda t: task.regret([suggest(t, f"x{i}", d) for i, d in enumerate(task.dimensions)]), trials)
+    study.optimize(objective, trials)
     return study
 
 
-def table_task(family: Any, name: str) -> Task:
-    """A table of results. The loss is the mean over the stored training seeds."""
-    table = family(name)
-    [(metric, direction)] = table.directions.items()
-    sign = 1 if direction == "minimize" else -1
-    losses = {key: sign * statistics.fmean(row[metric]) for key, row in table._dataset.items()}
-    best, median = min(losses.values()), statistics.median(losses.values())
-    dimensions: list[Dimension] = [
-        len(values) if family.param_types[key] is str else range(len(values))
-        for key, values in family.search_space.items()
-    ]
-    return Task(name, dimensions, lambda x: (losses["".join(str(int(i)) for i in x)] - best) / (median - best))
+def regret_ratio(ours: list[float], theirs: list[float]) -> float:
+    return max(statistics.fmean(ours), REGRET_FLOOR) / max(statistics.fmean(theirs), REGRET_FLOOR)
 
 
-def analytic_task(name: str, bounds: list[tuple[float, float]], f: Callable[[list[float]], float], best: float) -> Task:
+def bootstrap_interval(regrets: list[tuple[list[float], list[float]]]) -> str:
+    """Returns a 95% percentile interval of the geometric mean ratio, resampling the tasks and then each sampler's seeds."""
     rng = random.Random(0)
-    median = statistics.median(f([rng.uniform(*bound) for bound in bounds]) for _ in range(5000))
-    return Task(name, list(bounds), lambda x: (f(x) - best) / (median - best))
+
+    def draw() -> float:
+        tasks = rng.choices(regrets, k=len(regrets))
+        ratios = (regret_ratio(*(rng.choices(side, k=len(side)) for side in task)) for task in tasks)
+        return statistics.geometric_mean(ratios)
+
+    low, *_, high = statistics.quantiles([draw() for _ in range(BOOTSTRAP_DRAWS)], n=40)
+    return f"{low:.2f} to {high:.2f}"
 
 
-def branin(x: list[float]) -> float:
-    valley = x[1] - 5.1 / (4 * math.pi**2) * x[0] ** 2 + 5 / math.pi * x[0] - 6
-    return valley**2 + 10 * (1 - 1 / (8 * math.pi)) * math.cos(x[0]) + 10
+def compare_regret(tuner: Tuner, tasks: Iterable[Task], seeds: int) -> None:
+    print(f"mean regret after {TRIALS} trials, {seeds} seeds: ours, Optuna {optuna.__version__}, ratio (95% interval)")
+    regrets = []
+    for task in tasks:
+        ours = [tuner.minimize(task, seed)[0] for seed in range(seeds)]
+        theirs = [optuna_study(task, seed).best_value for seed in range(seeds)]
+        regrets.append((ours, theirs))
+        means = f"{statistics.fmean(ours):.5f} {statistics.fmean(theirs):.5f}"
+        print(f"{task.name:26} {means} {regret_ratio(ours, theirs):5.2f} ({bootstrap_interval(regrets[-1:])})", flush=True)
 
-
-HARTMANN = [
-    (1.0, [10, 3, 17, 3.5, 1.7, 8], [0.1312, 0.1696, 0.5569, 0.0124, 0.8283, 0.5886]),
-    (1.2, [0.05, 10, 17, 0.1, 8, 14], [0.2329, 0.4135, 0.8307, 0.3736, 0.1004, 0.9991]),
-    (3.0, [3, 3.5, 1.7, 10, 17, 8], [0.2348, 0.1451, 0.3522, 0.2883, 0.3047, 0.6650]),
-    (3.2, [17, 8, 0.05, 10, 0.1, 14], [0.4047, 0.8828, 0.8732, 0.5743, 0.1091, 0.0381]),
-]
-
-
-def hartmann(x: list[float]) -> float:
-    return -sum(
-        depth * math.exp(-sum(a * (xi - p) ** 2 for a, xi, p in zip(widths, x, centre, strict=True)))
-        for depth, widths, centre in HARTMANN
-    )
-
-
-def rosenbrock(x: list[float]) -> float:
-    return sum(100 * (b - a**2) ** 2 + (1 - a) ** 2 for a, b in itertools.pairwise(x))
-
-
-def tasks() -> Iterator[Task]:
-    for family in [hpo_benchmarks.HPOBench, hpo_benchmarks.HPOLib, hpo_benchmarks.NASBench201]:
-        for name in family.available_dataset_names:
-            yield table_task(family, name)
-    yield analytic_task("branin", [(-5, 10), (0, 15)], branin, 0.397887)
-    yield analytic_task("hartmann6", [(0, 1)] * 6, hartmann, -3.32237)
-    yield analytic_task("rosenbrock4", [(-5, 10)] * 4, rosenbrock, 0)
-
-
-def compare_regret(tuner: Tuner, seeds: int) -> None:
-    print(f"mean regret after {TRIALS} trials, {seeds} seeds: ours, Optuna {optuna.__version__}, ratio")
-    ratios = []
-    for task in tasks():
-        ours = statistics.fmean(tuner.minimize(task, seed)[0] for seed in range(seeds))
-        theirs = statistics.fmean(optuna_study(task, seed).best_value for seed in range(seeds))
-        ratios.append(max(ours, REGRET_FLOOR) / max(theirs, REGRET_FLOOR))
-        print(f"{task.name:26} {ours:.5f} {theirs:.5f} {ratios[-1]:5.2f}", flush=True)
-    print(f"geometric mean {statistics.geometric_mean(ratios):.2f}; ours is lower on {sum(r < 1 for r in ratios)} tasks")
+    ratios = [regret_ratio(*task) for task in regrets]
+    mean = f"{statistics.geometric_mean(ratios):.2f} ({bootstrap_interval(regrets)})"
+    print(f"geometric mean {mean}; ours is lower on {sum(ratio < 1 for ratio in ratios)} of {len(ratios)} tasks")
 
 
 def compare_latency(tuner: Tuner) -> None:
@@ -230,12 +206,19 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", help="the built ask_tell example")
     parser.add_argument("--seeds", type=int, default=20)
+    parser.add_argument("--only", choices=PARTS, help="run one part")
     args = parser.parse_args()
     optuna.logging.set_verbosity(optuna.logging.WARNING)
     tuner = Tuner(args.program)
-    compare_regret(tuner, args.seeds)
-    compare_latency(tuner)
-    compare_asha(tuner)
+    parts = [args.only] if args.only else PARTS
+    for part, tasks in [("held-out", held_out_tasks), ("tuning", tuning_tasks)]:
+        if part in parts:
+            print(f"{part} tasks")
+            compare_regret(tuner, tasks(), args.seeds)
+    if "latency" in parts:
+        compare_latency(tuner)
+    if "asha" in parts:
+        compare_asha(tuner)
 
 
 if __name__ == "__main__":
