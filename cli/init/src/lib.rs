@@ -1,15 +1,16 @@
 //! Generates a first `runyard.yaml` for an existing repository; the library behind `runyard init`.
 //!
 //! `repository` finds the scripts, the Python environment and the data. `python`, `options`,
-//! `argv` and `subcommands` extract each script's command-line options, and `role` classifies
-//! them. `saving` finds its checkpoints, and `dvc` reads DVC's files. `compose` turns the result
-//! into YAML.
+//! `argv`, `dataclass` and `subcommands` extract each script's command-line options, and `role`
+//! classifies them. `switches` finds the defaults of its booleans, `saving` finds its checkpoints,
+//! and `dvc` reads DVC's files. `compose` turns the result into YAML.
 //!
 //! Invariant: this crate never executes the repository's code and writes no file. What it cannot
 //! determine is a [`PipelineGap`].
 
 mod argv;
 mod compose;
+mod dataclass;
 mod dvc;
 mod gap;
 mod ignore;
@@ -20,6 +21,7 @@ mod repository;
 mod role;
 mod saving;
 mod subcommands;
+mod switches;
 
 use std::path::Path;
 
@@ -28,6 +30,7 @@ use runyard_pipeline::WandbSweep;
 pub use gap::PipelineGap;
 pub use ignore::NAME as IGNORE_FILE_NAME;
 pub use repository::DataPath;
+pub use switches::{ScriptSwitches, SwitchDefault};
 
 /// The files generated for a repository, and what the analysis detected in it.
 #[derive(Debug)]

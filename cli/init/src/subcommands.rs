@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use runyard_types::Name;
 
+use crate::dataclass::{passed_to, tyro_parameters};
 use crate::options::{OptionType, ScriptOption, options, parse_argparse_option};
 use crate::python::{PyCall, PyParameter, PyValue, calls, signature};
 
@@ -57,10 +58,13 @@ pub(super) fn subcommands(text: &str) -> Vec<ScriptSubcommand> {
         .collect()
 }
 
-/// Returns the options of a script without subcommands: its argparse or click options, or the
-/// parameters of the function that Typer or Fire calls.
+/// Returns the options of a script without subcommands: its argparse, click or tyro options, or
+/// the parameters of the function that Typer or Fire calls.
 pub(super) fn top_level_options(text: &str) -> Vec<ScriptOption> {
-    let options = options(text);
+    let mut options = options(text);
+    if options.is_empty() {
+        options.extend(tyro_parameters(text).iter().filter_map(tyro_option));
+    }
     if !options.is_empty() || !(text.contains("typer") || text.contains("fire.Fire")) {
         return options;
     }
@@ -75,6 +79,32 @@ pub(super) fn top_level_options(text: &str) -> Vec<ScriptOption> {
         Some(PyValue::Code(function)) => signature_options(text, function),
         _ => Vec::new(),
     }
+}
+
+/// Returns the functions whose parameters Typer or Fire turns into options.
+pub(super) fn command_functions(text: &str) -> Vec<String> {
+    if !text.contains("typer") && !text.contains("fire.Fire") {
+        return Vec::new();
+    }
+
+    let commands = decorated_commands(text).into_iter().chain(subcommands(text));
+    let called = [passed_to(text, "typer.run"), passed_to(text, "fire.Fire")].concat();
+    commands.map(|command| command.function).chain(called).collect()
+}
+
+/// Describes a parameter of `tyro.cli` that takes one plain value. Any other type may be a nested
+/// class, whose fields are the options.
+fn tyro_option(parameter: &PyParameter) -> Option<ScriptOption> {
+    let is_fire = true; // As with Fire, every parameter is a flag.
+    let option = option_from_parameter(parameter, is_fire)?;
+    let [kind] = parameter.annotation.as_slice() else { return None };
+    let is_switch = kind == "bool" && option.default.is_some();
+
+    (is_switch || matches!(kind.as_str(), "int" | "float" | "str" | "Path")).then(|| ScriptOption {
+        flag: option.flag.replace('_', "-"),
+        is_switch,
+        ..option
+    })
 }
 
 /// Returns the source of a top-level function, or all of `text` if there is no such function.

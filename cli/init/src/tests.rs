@@ -2,6 +2,7 @@
 
 mod dvc_import;
 mod gaps;
+mod switches;
 mod triggers;
 mod wandb;
 

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use runyard_text::shell_quote_if_needed;
 use runyard_types::{DeploymentName, Name};
 
-use crate::model::{Args, ParamType, ParamValue, Pipeline, Stage, TuneParameter};
+use crate::model::{Args, ParamValue, Pipeline, Stage, TuneParameter};
+use crate::switches::hyperparameter;
 
 /// Converts a name to upper case and replaces non-alphanumeric characters with `_`: `val-set`
 /// becomes `VAL_SET`.
@@ -48,23 +50,24 @@ pub fn params_env(values: &BTreeMap<Name, ParamValue>) -> BTreeMap<String, Strin
 
 /// Returns the stage's command with `params` appended as its `args:` and the file's version
 /// require. From version 2, `args: flags` passes a boolean as `--name` if it is true, and otherwise
-/// omits it. For a trial, `params` includes its hyperparameters.
+/// as its words in `if-false`, if any. For a trial, `params` includes its hyperparameters.
 pub fn command_line(pipeline: &Pipeline, stage: &Stage, params: &BTreeMap<Name, String>) -> String {
     let written_command = stage.command().unwrap_or_default();
     let Some(args) = stage.args else { return written_command.to_owned() };
 
-    let has_switches = pipeline.version >= 2 && args == Args::Flags;
     let mut command = written_command.trim_end().to_owned();
     for (name, value) in params {
-        let hyperparameter = stage.tune.as_ref().and_then(|tune| tune.parameter(name.as_str()));
-        let written_name = hyperparameter.map_or(name.as_str(), TuneParameter::written_name);
-        let is_bool = pipeline.params.get(name).is_some_and(|param| param.kind == ParamType::Bool)
-            || hyperparameter.is_some_and(|parameter| parameter.is_switch);
-
-        if !(has_switches && is_bool && matches!(value.as_str(), "true" | "false")) {
-            command += &format_argument(args, name, written_name);
-        } else if value == "true" {
-            command += &format!(" --{written_name}");
+        let written_name =
+            hyperparameter(stage, name).map_or(name.as_str(), TuneParameter::written_name);
+        match (pipeline.is_switch(stage, name), value.as_str()) {
+            (true, "true") => command += &format!(" --{written_name}"),
+            (true, "false") => {
+                let text = stage.if_false.get(name).map_or("", String::as_str);
+                for word in text.split_whitespace() {
+                    command += &format!(" {}", shell_quote_if_needed(word));
+                }
+            }
+            _ => command += &format_argument(args, name, written_name),
         }
     }
     command

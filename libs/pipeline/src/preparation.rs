@@ -197,6 +197,7 @@ fn built_in_stage(
             from: Collect::First,
             exclude: Vec::new(),
             register: None,
+            logged_model: None,
         };
         (Name::new(name).expect("a constant"), output)
     });
@@ -237,6 +238,9 @@ fn built_in_stage(
         approval: None,
         priority: consumer.priority,
         preparation: Some(Box::new(preparation)),
+        shell_host: None,
+        tracks_mlflow: false,
+        if_false: Default::default(),
     }
 }
 

@@ -5,6 +5,7 @@
 //! stage".
 
 mod approval;
+mod args;
 mod checkpoint;
 mod concurrency;
 mod context;

@@ -1,12 +1,15 @@
 //! Analyses the shell code of `run:` without running it: whether appended arguments reach its
-//! program, and which failures it ignores.
+//! program, which failures it ignores, and which files it runs.
 
 mod appended_args;
 mod ignored_failures;
 mod lexer;
+mod programs;
 
 pub(crate) use appended_args::args_obstacle;
 pub(crate) use ignored_failures::ignored_failures;
+pub(crate) use programs::invoked_files;
+pub use programs::{InvokedFile, InvokedKind};
 
 use self::lexer::{TokenKind, tokenize};
 

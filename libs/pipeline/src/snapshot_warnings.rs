@@ -1,10 +1,12 @@
-//! Warns where a stage's paths and patterns do not fit the files of the code snapshot.
+//! Warns where a stage's scripts, paths and patterns do not fit the files of the code snapshot.
 
 use std::path::Path;
 
-use crate::model::{Pipeline, Stage};
-use crate::patterns::{PathPatterns, PatternDialect};
-use crate::snapshot_paths::{fresh_paths, unmatched_code_patterns};
+use crate::diagnostic::excerpt;
+use crate::model::{Pipeline, Python, Stage, StageKind};
+use crate::path_warnings::path_warnings;
+use crate::script::InvokedKind;
+use crate::snapshot_paths::{FreshPathMatcher, invoked_files, unmatched_code_patterns};
 
 /// Files that only keep an empty directory in git.
 const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".gitignore", ".keep"];
@@ -32,6 +34,10 @@ pub fn snapshot_warnings(
             )
         }));
 
+        let problems = [unusable_script(pipeline, stage, paths), missing_file(stage, paths)];
+        let problems = problems.into_iter().flatten().chain(path_warnings(stage));
+        warnings.extend(problems.map(|problem| format!("stage {name}: {problem}")));
+
         if pipeline.version >= 2 {
             continue;
         }
@@ -50,28 +56,66 @@ pub fn snapshot_warnings(
     warnings
 }
 
-/// Returns the files at or below the paths that the stage writes.
-fn stale_files<'p>(stage: &Stage, paths: &[&'p str]) -> Vec<&'p str> {
-    let mut stale_paths = Vec::new();
-    for written_path in fresh_paths(stage) {
-        let written_path = written_path.trim_start_matches("./").trim_end_matches('/');
-        // The whole working directory is the code itself.
-        if matches!(written_path, "" | ".") {
-            continue;
+/// Describes the first script that the stage runs but starts without.
+fn unusable_script(pipeline: &Pipeline, stage: &Stage, paths: &[&str]) -> Option<String> {
+    let files = invoked_files(stage);
+    let fresh_paths =
+        (pipeline.version >= 2 && !files.is_empty()).then(|| FreshPathMatcher::new(stage));
+
+    files.iter().find_map(|file| {
+        let script = excerpt(&file.path);
+        if !contains(paths, &file.path) {
+            return (file.kind != InvokedKind::Module).then(|| {
+                format!(
+                    "its command runs `{script}`, which is not in the code snapshot; correct the \
+                     path or the ignore rules"
+                )
+            });
         }
 
-        let pattern = PathPatterns::lenient(PatternDialect::Plain, &[written_path]);
-        stale_paths.extend(
-            paths
-                .iter()
-                .copied()
-                .filter(|path| Path::new(path).starts_with(written_path) || pattern.matches(path)),
-        );
-    }
+        fresh_paths.as_ref()?.covers(&file.path).then(|| {
+            format!(
+                "it starts without `{script}`, which its command runs, because its outputs, results \
+                 or checkpoints go there; write them to a directory of their own"
+            )
+        })
+    })
+}
 
-    stale_paths.retain(|path| !PLACEHOLDERS.iter().any(|name| Path::new(path).ends_with(name)));
+/// Describes a file that the stage's settings name, but that the snapshot lacks.
+fn missing_file(stage: &Stage, paths: &[&str]) -> Option<String> {
+    let requirements = stage.python.as_ref().and_then(Python::snapshot_file);
+    let warm_up = match &stage.kind {
+        StageKind::Deploy(deploy) => deploy.ready.warm_up.as_deref(),
+        StageKind::Task | StageKind::Evaluation | StageKind::Gate(_) => None,
+    };
+
+    let files = [(requirements, "Python environment"), (warm_up, "warm-up requests")];
+    files.into_iter().find_map(|(path, purpose)| {
+        let path = path.filter(|path| *path != "." && !contains(paths, path))?;
+        Some(format!(
+            "it needs `{}` for its {purpose}, which is not in the code snapshot; correct the path \
+             or the ignore rules",
+            excerpt(path)
+        ))
+    })
+}
+
+/// Returns whether `path` is one of the snapshot's files or directories.
+fn contains(paths: &[&str], path: &str) -> bool {
+    paths.iter().any(|file| {
+        file.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    })
+}
+
+/// Returns the files at or below the paths that the stage writes, sorted.
+fn stale_files<'p>(stage: &Stage, paths: &[&'p str]) -> Vec<&'p str> {
+    let fresh_paths = FreshPathMatcher::new(stage);
+    let is_placeholder =
+        |path: &str| PLACEHOLDERS.iter().any(|name| Path::new(path).ends_with(name));
+    let mut stale_paths: Vec<&str> = paths.to_vec();
+    stale_paths.retain(|path| fresh_paths.covers(path) && !is_placeholder(path));
     stale_paths.sort_unstable();
-    stale_paths.dedup();
     stale_paths
 }
 

@@ -7,6 +7,7 @@ mod model_dir;
 mod release;
 mod results;
 mod sweep;
+mod switches;
 mod train;
 
 use std::collections::BTreeSet;
@@ -119,7 +120,7 @@ impl<'a> PipelineComposer<'a> {
         if let Some(prepare) = &repository.prepare {
             self.write_prepare(prepare);
         }
-        self.write_train(train);
+        let train_command = self.write_train(train);
         if let Some(eval) = &repository.eval {
             match self.model_folder {
                 Some(_) => {
@@ -140,6 +141,8 @@ impl<'a> PipelineComposer<'a> {
             }
             (None, _) => {}
         }
+
+        self.pass_switches_with_args(train, &train_command);
 
         for (folder, files) in &repository.partly_tracked_folders {
             self.add_pipeline_todo(&format!(

@@ -19,8 +19,8 @@ pub(crate) struct Args {
     /// Pipeline file; `-` reads from stdin
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Treat warnings as errors, except those about version 1, the code snapshot and a deploy stage that
-    /// does not need its gate
+    /// Treat warnings as errors, except those about version 1, the code snapshot, the paths that a stage
+    /// writes, parameters that a script would not get, and a deploy stage that does not need its gate
     #[arg(long)]
     strict: bool,
     /// Rewrite a version 1 file as version 2, and list what changes in each stage

@@ -1,12 +1,59 @@
 //! Rejects an `args:` whose parameters might not reach the stage's program.
 
+use std::collections::BTreeSet;
+
+use runyard_types::Name;
+
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::env::param_variable;
+use crate::model::ParamType;
 use crate::read::{PipelineDraft, ReadContext, StagePart};
 use crate::script::{args_obstacle, interpreter_name, is_shell, shebang};
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
+    check_commands(cx, draft);
+    check_if_false_names(cx, draft);
+}
+
+/// Rejects the keys of `if-false` that name no boolean. A hyperparameter of any sweep counts,
+/// because `defaults` apply to all stages.
+fn check_if_false_names(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
+    // An invalid declaration has been reported already, so it counts as a boolean.
+    let params = draft.param_names.iter().map(|(name, _)| name).filter(|name| {
+        draft.params.get(*name).is_none_or(|(param, _)| param.kind == ParamType::Bool)
+    });
+    let hyperparameters = draft.stages.iter().flat_map(|stage| {
+        stage.hyperparameters().map(|(name, _)| name).filter(move |name| {
+            let parameter =
+                stage.stage.tune.as_ref().and_then(|tune| tune.parameter(name.as_str()));
+            parameter.is_none_or(|parameter| parameter.is_switch)
+        })
+    });
+    let booleans: BTreeSet<&Name> = params.chain(hyperparameters).collect();
+
+    let mut reported = BTreeSet::new();
+    for stage in &draft.stages {
+        for name in stage.stage.if_false.keys() {
+            if booleans.contains(name) || !reported.insert(name) {
+                continue;
+            }
+            let message = format!(
+                "`if-false` names `{name}`, which is no boolean parameter or hyperparameter"
+            );
+            cx.error(
+                Code::BadReference,
+                &stage.span_of(&StagePart::IfFalse(name.clone())),
+                message,
+            );
+            if !cx.suggest(name.as_str(), booleans.iter().map(|name| name.as_str())) {
+                cx.help(format!("declare it under `params:`, as in `{name}: true`"));
+            }
+        }
+    }
+}
+
+fn check_commands(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     for stage in draft.stages.iter().filter(|stage| stage.stage.args.is_some()) {
         // Without parameters, nothing is appended. A version 1 file may have a misplaced `args:`,
         // except in a sweep, whose trials would all run with the same defaults.

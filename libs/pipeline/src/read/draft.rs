@@ -42,6 +42,8 @@ pub(crate) enum StagePart {
     Condition,
     Run,
     Args,
+    /// A key of `args.if-false`.
+    IfFalse(Name),
     Resources,
     Matrix,
     Tune,

@@ -61,8 +61,12 @@ schema_maps! {
         max: Option<f64>,
     }
     struct Output {
-        /// The output's path, relative to the working directory.
-        path: String,
+        /// The output's path, relative to the working directory. It may be a
+        /// [pattern](patterns.md#output-paths), such as `out/*.pt`. Required unless there is `logged-model`.
+        path: Option<String>,
+        /// Instead of `path`: the name under which the stage [logs a model](mlflow.md#logged-models)
+        /// with MLflow's `log_model`. The default `type` is then `model`. Needs `version: 2`.
+        logged_model: Option<String>,
         /// The output's type, such as `model` or `dataset`. Default: `files`.
         r#type: Option<String>,
         /// Whether a gang's output is collected from the `first` worker or from `all` workers.

@@ -311,6 +311,7 @@ mod tests {
             }
             crate::script::ignored_failures(&script);
             crate::script::args_obstacle(&script);
+            crate::script::invoked_files(&script);
         }
     }
 }

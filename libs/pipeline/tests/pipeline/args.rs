@@ -5,7 +5,7 @@ use std::process::Command;
 
 use runyard_pipeline::{Pipeline, command_line, param_variable};
 
-use crate::common::{accepted, name, only, version_2, with_script, with_stages};
+use crate::common::{accepted, codes, name, only, version_2, with_script, with_stages};
 
 /// Runs the first stage's command, in which `show` prints its arguments, and returns the output.
 fn received(pipeline: &Pipeline, values: &[(&str, &str)]) -> String {
@@ -107,4 +107,61 @@ fn boolean_is_a_switch_only_for_flags_in_version_2() {
         );
         assert_eq!(received(&accepted(&source).pipeline, &values), expected);
     }
+}
+
+/// Returns a file with the booleans `amp` and `anneal`, and a stage with these keys.
+fn with_booleans(keys: &str) -> String {
+    format!(
+        "version: 2\nname: t\nparams: {{ amp: false, anneal: true, lr: 1 }}\n\
+         stages: {{ a: {{ run: show, {keys} }} }}\n"
+    )
+}
+
+const SWEEP: &str = "tune: { metric: { name: loss, goal: min }, trials: 2, parameters: { \
+                     Use_EMA: { values: [true, false] }, fixed: { value: true } } }";
+
+#[test]
+fn if_false_passes_its_words_for_parameters_and_hyperparameters() {
+    let args = "{ style: flags, if-false: { anneal: --no-anneal, Use_EMA: --ema False, amp: '' } }";
+    let own = with_booleans(&format!("{SWEEP}, args: {args}"));
+    let inherited = with_booleans(SWEEP) + &format!("defaults: {{ args: {args} }}");
+    for source in [own, inherited] {
+        let pipeline = accepted(&source).pipeline;
+        let all =
+            |value| received(&pipeline, &["amp", "anneal", "use_ema"].map(|key| (key, value)));
+        assert_eq!(all("false"), "[--no-anneal][--ema][False]");
+        assert_eq!(all("true"), "[--amp][--anneal][--Use_EMA]");
+        assert_eq!(pipeline.omitted_switches(&pipeline.stages[0]), []);
+    }
+}
+
+#[test]
+fn switches_that_can_be_false_without_an_argument_are_listed() {
+    let omitted = |source: &str| {
+        let pipeline = accepted(source).pipeline;
+        let switches = pipeline.omitted_switches(&pipeline.stages[0]).into_iter();
+        switches.map(|it| format!("{}={}", it.name, it.defaults_to_true)).collect::<Vec<_>>()
+    };
+    let source = with_booleans(&format!("{SWEEP}, args: flags"));
+    assert_eq!(omitted(&source), ["amp=false", "anneal=true", "Use_EMA=false"]);
+    assert_eq!(omitted(&source.replace("flags", "hydra")), [""; 0]);
+    assert_eq!(omitted(&source.replace("version: 2", "version: 1")), [""; 0]);
+}
+
+#[test]
+fn if_false_that_could_have_no_effect_is_rejected() {
+    for (args, expected) in [
+        ("style: flags, if-false: { aneal: --no }", "RY0114"),
+        ("style: flags, if-false: { lr: --no }", "RY0114"),
+        ("style: flags, if-false: { amp: false }", "RY0106"),
+        ("style: flags, if-false: { amp: '--amp \"$X\"; rm' }", "RY0113"),
+        ("style: flags, if-false: { amp: --a, AMP: --b }", "RY0104"),
+        ("style: hydra, if-false: { amp: --no }", "RY0112"),
+    ] {
+        let error = only(&with_booleans(&format!("args: {{ {args} }}")));
+        assert!(error.contains(expected), "{args}: {error}");
+    }
+    let source = with_booleans("args: { style: flags, if-false: { amp: --no } }");
+    assert!(codes(&source.replace("style: flags, ", "")).contains(&"RY0107".to_owned()));
+    assert!(only(&source.replace("version: 2", "version: 1")).contains("RY0120"));
 }

@@ -262,7 +262,7 @@ fn retry_timeout_and_other_task_options_are_parsed() {
         ("env: { a-b: x }", "RY0109"),
         ("env: { A: [1] }", "RY0106"),
         ("priority: urgent", "RY0113"),
-        ("args: { a: 1 }", "RY0106"),
+        ("args: [flags]", "RY0106"),
     ] {
         assert_eq!(codes(&with_task(lines)), [code], "{lines}");
     }

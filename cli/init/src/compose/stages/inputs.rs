@@ -6,6 +6,7 @@ use runyard_pipeline::variable_suffix;
 
 use super::super::command::ScriptCommandLine;
 use super::super::{MOUNT_THRESHOLD_BYTES, yaml};
+use super::switches::{enables_saving, unset_flags, unset_flags_note};
 use super::{KEY_INDENT, PipelineComposer, last_component, looks_like_file, paths_overlap};
 use crate::options::{OptionType, ScriptOption};
 use crate::paths::is_plain_relative;
@@ -71,13 +72,12 @@ impl PipelineComposer<'_> {
         writes_model: bool,
     ) -> ScriptCommandLine {
         let mut line = ScriptCommandLine::new(script);
-        let mut switches = Vec::new();
         for option in &script.options {
             match role(option, writes_model) {
                 OptionRole::Value if writes_model && enables_saving(option) => {
                     line.set_switch(option);
                 }
-                OptionRole::Value if option.is_switch => switches.push(option.flag.clone()),
+                OptionRole::Value if option.is_switch => {}
                 OptionRole::Value => self.pass_as_parameter(script, option, &mut line),
                 OptionRole::Data => self.pass_data_option(script, option, &mut line),
                 OptionRole::OtherPath if option.required => {
@@ -96,11 +96,7 @@ impl PipelineComposer<'_> {
             }
         }
 
-        if !switches.is_empty() {
-            let list = switches.join(" ");
-            self.notes
-                .push(format!("{} has flags that the pipeline does not set: {list}", script.path));
-        }
+        self.notes.extend(unset_flags_note(script, &unset_flags(script, writes_model)));
         line
     }
 
@@ -331,11 +327,4 @@ impl PipelineComposer<'_> {
             data.path
         ));
     }
-}
-
-/// Returns whether an option is a switch such as `--save-model`, without which there is no output.
-fn enables_saving(option: &ScriptOption) -> bool {
-    option.is_switch
-        && option.default != Some(PyValue::Bool(true))
-        && matches!(option.name.replace('_', "-").as_str(), "save" | "save-model")
 }

@@ -8,7 +8,8 @@ use crate::role::WRITES_MODEL;
 use crate::saving::checkpoint_advice;
 
 impl PipelineComposer<'_> {
-    pub(super) fn write_train(&mut self, script: &Script) {
+    /// Writes the stage, and returns its command.
+    pub(super) fn write_train(&mut self, script: &Script) -> String {
         self.current_stage = "train";
         self.write_line("  train:");
 
@@ -73,6 +74,7 @@ impl PipelineComposer<'_> {
 
         self.model_folder = location.folder;
         self.model_file = location.file;
+        command
     }
 
     /// Returns whether `folder` holds code or data that a stage needs at its start.

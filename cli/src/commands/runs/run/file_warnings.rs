@@ -1,10 +1,14 @@
 //! Warns about local files that would make a run differ from what its author expects.
 
+mod lost_params;
+
 use std::collections::BTreeSet;
 
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{FileOrigin, ScanLimits, scan_code, scan_user_path};
+use runyard_client::files;
 
+use self::lost_params::lost_param_warnings;
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 
 /// Returns the warnings about the code snapshot for the stages in `only` (all if it is empty).
@@ -29,6 +33,14 @@ pub(crate) fn snapshot_warnings(
         &paths,
         upgrade_hint,
     ));
+
+    let read_file =
+        |path: &str| paths.contains(&path).then(|| files::read_text(&folder.join(path)).ok())?;
+    for stage in &file.pipeline.stages {
+        if only.is_empty() || only.iter().any(|name| name == stage.name.as_str()) {
+            warnings.extend(lost_param_warnings(&file.pipeline, stage, &read_file));
+        }
+    }
     warnings
 }
 

@@ -1,0 +1,132 @@
+//! Warns about parameters that a run would record, but that its script would not get.
+
+use runyard_init::{ScriptSwitches, SwitchDefault};
+use runyard_pipeline::{InvokedKind, OmittedSwitch, Pipeline, Stage, invoked_files};
+use serde_json::Value;
+
+/// Returns the warnings about `stage`. `read_file` returns the text of a file of the code snapshot.
+pub(super) fn lost_param_warnings(
+    pipeline: &Pipeline,
+    stage: &Stage,
+    read_file: &dyn Fn(&str) -> Option<String>,
+) -> Vec<String> {
+    let mut problems = lost_false_values(pipeline, stage, read_file);
+    problems.extend(untagged_notebook(stage, read_file));
+    problems.iter().map(|problem| format!("stage {}: {problem}", stage.name)).collect()
+}
+
+fn lost_false_values(
+    pipeline: &Pipeline,
+    stage: &Stage,
+    read_file: &dyn Fn(&str) -> Option<String>,
+) -> Vec<String> {
+    let omitted = pipeline.omitted_switches(stage);
+    if omitted.is_empty() {
+        return Vec::new();
+    }
+
+    // A command with `args:` has only one program.
+    let script = invoked_files(stage).pop().and_then(|file| {
+        let in_src = (file.kind == InvokedKind::Module).then(|| format!("src/{}", file.path));
+        let mut paths = [file.path].into_iter().chain(in_src);
+        paths.find_map(|path| Some((ScriptSwitches::find(&read_file(&path)?), path)))
+    });
+
+    let describe = |switch: &OmittedSwitch<'_>| {
+        let name = switch.name;
+        let setting = |argument: &str| {
+            format!("`args: {{ style: flags, if-false: {{ {name}: {argument} }} }}`")
+        };
+        let declared =
+            script.as_ref().and_then(|(switches, path)| Some((switches.default_of(name)?, path)));
+        match declared {
+            Some((SwitchDefault::On { off_argument }, path)) => {
+                let remedy = match off_argument {
+                    Some(argument) => format!("write {}", setting(argument)),
+                    None => "give the script an argument that turns it off, and name that under \
+                             `if-false` in `args`"
+                        .to_owned(),
+                };
+                Some(format!(
+                    "`{name}=false` has no effect: `args: flags` passes nothing for false, and \
+                     `{path}` has the option on by default; {remedy}"
+                ))
+            }
+            None if switch.defaults_to_true => Some(format!(
+                "`{name}=false` may have no effect: it defaults to true, and `args: flags` passes \
+                 nothing for false; name the program's argument, as in {}, or \"\" if it needs none",
+                setting(&format!("--no-{name}"))
+            )),
+            Some((SwitchDefault::Off, _)) | None => None,
+        }
+    };
+    omitted.iter().filter_map(describe).collect()
+}
+
+/// Describes a notebook whose own values would overwrite those that papermill is given.
+fn untagged_notebook(stage: &Stage, read_file: &dyn Fn(&str) -> Option<String>) -> Option<String> {
+    let is_parameters_cell = |cell: &Value| {
+        let mut tags = cell["metadata"]["tags"].as_array().into_iter().flatten();
+        // papermill replaces the cell that an earlier call of it has added.
+        tags.any(|tag| tag == "parameters" || tag == "injected-parameters")
+    };
+
+    invoked_files(stage).into_iter().find_map(|file| {
+        let sets_parameters = file.kind == InvokedKind::Notebook { sets_parameters: true };
+        let text = sets_parameters.then(|| read_file(&file.path))??;
+        let notebook: Value = serde_json::from_str(&text).ok()?;
+        (!notebook["cells"].as_array()?.iter().any(is_parameters_cell)).then(|| {
+            format!(
+                "`{}` has no cell tagged `parameters`, so the notebook's own values replace those \
+                 that papermill is given; add that tag to the cell that sets them",
+                file.path
+            )
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ON: &str = "p.add_argument('--anneal', action=BooleanOptionalAction, default=True)";
+    const OFF: &str = "p.add_argument('--anneal', action='store_true')";
+
+    /// Returns the warnings about a stage with these keys, if every file has `text`.
+    fn warnings(params: &str, keys: &str, text: &str) -> String {
+        let source =
+            format!("version: 2\nname: t\nparams: {params}\nstages: {{ a: {{ {keys} }} }}");
+        let pipeline = runyard_pipeline::parse("", &source).expect("parses").pipeline;
+        lost_param_warnings(&pipeline, &pipeline.stages[0], &|_| Some(text.to_owned())).concat()
+    }
+
+    #[test]
+    fn false_that_cannot_reach_the_script_is_reported_with_its_remedy() {
+        let flags = "run: python a.py, args: flags";
+        let remedy = "write `args: { style: flags, if-false: { anneal: --no-anneal } }`";
+        let sweep = format!(
+            "{flags}, tune: {{ metric: {{ name: loss, goal: min }}, trials: 2, \
+             parameters: {{ anneal: {{ values: [true, false] }} }} }}"
+        );
+        assert!(warnings("{ anneal: false }", flags, ON).ends_with(remedy));
+        assert!(warnings("{}", &sweep, ON).ends_with(remedy));
+        assert!(warnings("{ anneal: true }", flags, "").contains("may have no effect"));
+
+        assert_eq!(warnings("{ anneal: true }", flags, OFF), "");
+        assert_eq!(warnings("{ anneal: false }", flags, ""), "");
+        let confirmed = "run: python a.py, args: { style: flags, if-false: { anneal: '' } }";
+        assert_eq!(warnings("{ anneal: true }", confirmed, ""), "");
+    }
+
+    #[test]
+    fn notebook_that_gets_parameters_needs_a_tagged_cell() {
+        let notebook =
+            |tag: &str| format!(r#"{{"cells": [{{}}, {{"metadata": {{"tags": ["{tag}"]}}}}]}}"#);
+        let run = "run: papermill a.ipynb out.ipynb -p lr 1";
+        assert!(warnings("{}", run, &notebook("other")).contains("`a.ipynb` has no cell tagged"));
+
+        assert_eq!(warnings("{}", run, &notebook("parameters")), "");
+        assert_eq!(warnings("{}", run, "not JSON"), "");
+        assert_eq!(warnings("{}", "run: papermill a.ipynb out.ipynb", &notebook("other")), "");
+    }
+}

@@ -1,0 +1,207 @@
+//! Warns at submission about stages that the cluster's state would stop only after the stages
+//! before them have run.
+//!
+//! These are never errors, because the model or the node may be added in the meantime.
+
+use std::path::Path;
+
+use runyard_pipeline::{
+    Gate, IfNone, ModelAt, ModelRef, Pipeline, RegisterAs, Source, Stage, StageKind,
+};
+use runyard_state::State;
+use runyard_state::entity::promoted_alias;
+use runyard_types::ProjectName;
+
+/// Returns the warnings about `pipeline`. `may_promote` is false if its run will release nothing.
+pub(super) fn late_failure_warnings(
+    state: &State,
+    project: &ProjectName,
+    pipeline: &Pipeline,
+    may_promote: bool,
+) -> Vec<String> {
+    let submission = Submission { state, project, pipeline, may_promote };
+    let mut warnings = Vec::new();
+    for stage in pipeline.stages.iter().filter(|stage| stage.preparation.is_none()) {
+        let mut problems = Vec::from_iter(submission.unavailable_mount(stage));
+        match &stage.kind {
+            StageKind::Gate(gate) => {
+                problems.extend(submission.missing_baseline(stage, gate));
+                problems.extend(submission.foreign_alias(gate));
+            }
+            StageKind::Deploy(deploy) if may_promote => {
+                problems.extend(submission.missing_model(stage, &deploy.model));
+            }
+            StageKind::Deploy(_) | StageKind::Task | StageKind::Evaluation => {}
+        }
+        // From version 2, a submission with a missing model input is refused.
+        for input in stage.inputs.values().filter(|_| pipeline.version == 1) {
+            if let Source::Model(model) = &input.source {
+                problems.extend(submission.missing_model(stage, model));
+            }
+        }
+        warnings.extend(problems.iter().map(|problem| format!("stage {}: {problem}", stage.name)));
+    }
+    warnings
+}
+
+/// A pipeline, and the state in which it is submitted.
+struct Submission<'a> {
+    state: &'a State,
+    project: &'a ProjectName,
+    pipeline: &'a Pipeline,
+    may_promote: bool,
+}
+
+impl Submission<'_> {
+    /// Returns whether `model` neither exists nor is declared to come from a stage other than `user`.
+    fn is_missing(&self, user: &Stage, model: &ModelRef) -> bool {
+        let registered = self.state.model(self.project, &model.name);
+        if registered.is_some_and(|registered| registered.version_at(&model.at).is_some()) {
+            return false;
+        }
+
+        let may_create = |stage: &Stage| {
+            match (&model.at, promoted_alias(stage)) {
+            (ModelAt::Alias(_), promoted) => promoted.as_ref() == Some(model),
+            (ModelAt::Version(_), Some(promoted)) => promoted.name == model.name,
+            (ModelAt::Version(_), None) => stage.outputs.values().any(|output| {
+                matches!(&output.register, Some(RegisterAs::Model(name)) if *name == model.name)
+            }),
+        }
+        };
+        let mut others = self.pipeline.stages.iter().filter(|stage| stage.name != user.name);
+        !(self.may_promote && others.any(may_create))
+    }
+
+    fn missing_baseline(&self, stage: &Stage, gate: &Gate) -> Option<String> {
+        let against = gate.against.as_ref()?;
+        let champion = &against.model;
+        if self.is_missing(stage, champion) {
+            return (against.if_none == IfNone::Block).then(|| {
+                format!(
+                    "{champion} does not exist, so the gate cannot pass; for a first model, add \
+                     `if-none: absolute` to `against`"
+                )
+            });
+        }
+
+        let anchor = &against.anchor.as_ref()?.model;
+        self.is_missing(stage, anchor).then(|| {
+            format!(
+                "the anchor {anchor} does not exist, so the gate cannot pass; `runyard models get {}` \
+                 lists the versions",
+                anchor.name
+            )
+        })
+    }
+
+    fn foreign_alias(&self, gate: &Gate) -> Option<String> {
+        let (alias, owner) =
+            self.state.uncompared_foreign_alias(self.project, &self.pipeline.name, gate)?;
+        self.may_promote.then(|| {
+            format!(
+                "{alias} belongs to pipeline {owner}, so the promotion will wait for an operator; \
+                 compare with that alias, using `against` and a check with a `margin`"
+            )
+        })
+    }
+
+    fn missing_model(&self, stage: &Stage, model: &ModelRef) -> Option<String> {
+        // From version 2, a script can register the model through MLflow. That is unlikely to be
+        // the plan of a pipeline with a gate that promotes.
+        let has_promotion =
+            self.pipeline.stages.iter().any(|other| promoted_alias(other).is_some());
+        let may_come_from_script = self.pipeline.version >= 2 && !has_promotion;
+
+        // A stage that waits for no other fails at once, with its own message.
+        (!stage.needs.is_empty() && !may_come_from_script && self.is_missing(stage, model)).then(|| {
+            format!(
+                "{model} does not exist, and no stage of this run promotes or registers it; check \
+                 the name with `runyard models ls`"
+            )
+        })
+    }
+
+    fn unavailable_mount(&self, stage: &Stage) -> Option<String> {
+        let nodes = &self.state.nodes;
+        stage.inputs.values().find_map(|input| {
+            let Source::Mount { path, .. } = &input.source else { return None };
+            let mut allowed = nodes.values().flat_map(|node| &node.mounts);
+            // A cluster without nodes has a warning of its own.
+            (!nodes.is_empty() && !allowed.any(|mount| Path::new(path).starts_with(mount))).then(|| {
+                format!(
+                    "no node allows `mount:{path}`, so the stage will wait; start an agent with \
+                     `--mount {path}`"
+                )
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use runyard_test_state::StateFixture;
+
+    use super::*;
+
+    /// Returns the warnings about a pipeline whose gate has these keys, and that has these further
+    /// stages.
+    fn warnings(env: &StateFixture, gate_keys: &str, stages: &str, may_promote: bool) -> String {
+        let text = format!(
+            "version: 2\nname: t\nstages:\n  train: {{ run: x, outputs: {{ model: out }} }}\n  \
+             eval: {{ run: x, evaluates: {{ model: train.model }} }}\n  \
+             gate: {{ gate: {{ results: eval, {gate_keys} }} }}\n{stages}"
+        );
+        let pipeline = runyard_pipeline::parse("", &text).expect("parses").pipeline;
+        let project = ProjectName::default_project();
+        late_failure_warnings(&env.state, &project, &pipeline, may_promote).join("\n")
+    }
+
+    const BOUND: &str = "checks: { acc: { metric: correct, min: 0.5 } }";
+    const MARGIN: &str = "checks: { acc: { metric: correct, min: 0.5, margin: 1pt } }";
+    const PROMOTE: &str = "promote: { model: train.model, to: m@live }";
+
+    #[test]
+    fn models_and_mounts_that_a_later_stage_lacks_are_named() {
+        let mut env = StateFixture::finalized();
+        env.node("n1", &["/nas"]);
+        let first = format!("{MARGIN}, against: {{ model: m@live, if-none: absolute }}, {PROMOTE}");
+        let later = |model: &str, mount: &str| {
+            format!(
+                "  serve: {{ needs: gate, deploy: {{ name: d, model: {model}, run: x }} }}\n  \
+                 report: {{ needs: gate, run: x, inputs: {{ d: 'mount:{mount}' }} }}\n"
+            )
+        };
+        assert_eq!(warnings(&env, &first, &later("m@live", "/nas/d"), true), "");
+
+        let typos = warnings(&env, &first, &later("m@life", "/nas2"), true);
+        assert!(typos.contains("stage serve: m@life does not exist"), "{typos}");
+        assert!(typos.contains("stage report: no node allows `mount:/nas2`"), "{typos}");
+        assert_eq!(warnings(&env, &first, &later("m@life", "/nas"), false), "");
+
+        let blocked = warnings(&env, &first.replace(", if-none: absolute", ""), "", true);
+        assert!(blocked.starts_with("stage gate: m@live does not exist"), "{blocked}");
+    }
+
+    #[test]
+    fn missing_anchor_and_alias_of_another_pipeline_are_named() {
+        let mut env = StateFixture::finalized();
+        env.model();
+        let (key, model) = env.state.models.first().expect("a model");
+        let (key, mut model) = (key.clone(), runyard_state::entity::Model::clone(model));
+        let alias =
+            serde_json::json!({ "version": 1, "protected": false, "moves": [], "owner": "other" });
+        let alias = serde_json::from_value(alias).expect("an alias");
+        model.aliases.insert("live".parse().expect("a name"), alias);
+        let name = format!("{}@live", model.name);
+        env.state.models.insert_mut(key, Arc::new(model));
+        let found = |keys: String| warnings(&env, &keys.replace("m@live", &name), "", true);
+
+        assert_eq!(found(format!("{MARGIN}, against: {{ model: m@live }}, {PROMOTE}")), "");
+        assert!(found(format!("{BOUND}, {PROMOTE}")).contains("belongs to pipeline other"));
+        let anchored = "against: { model: m@live, anchor: { model: other@9, margin: 1pt } }";
+        assert!(found(format!("{MARGIN}, {anchored}")).contains("the anchor other@9"));
+    }
+}

@@ -1,0 +1,84 @@
+//! Interprets an output's `path`, which is literal or a pattern.
+//!
+//! A path with pattern characters is a pattern only if nothing exists under that very name when the
+//! stage ends, so an output such as `runs/[v2]` keeps its meaning. A pattern has the
+//! [`Plain`](PatternDialect::Plain) dialect, and a directory that matches selects everything in it.
+
+use crate::patterns::{PathPatterns, PatternDialect, check_glob_syntax};
+
+/// The characters that start a wildcard, a class or a list of alternatives.
+const PATTERN_CHARS: [char; 4] = ['*', '?', '[', '{'];
+
+/// Returns whether `path` can be read as a pattern. One with invalid syntax, such as `a[1`, is
+/// always literal.
+pub fn is_pattern(path: &str) -> bool {
+    path.contains(PATTERN_CHARS) && check_glob_syntax(path).is_ok()
+}
+
+/// Returns the directories of a pattern before its first component with a special character:
+/// `out/ckpt` for `out/ckpt/*/model.pt`, and the empty string for `*.pt`. The output's files are
+/// stored relative to it. A literal path is returned unchanged.
+pub fn literal_dir(path: &str) -> &str {
+    if !is_pattern(path) {
+        return path;
+    }
+
+    let literal_prefix = path.split(|c| c == '\\' || PATTERN_CHARS.contains(&c)).next();
+    literal_prefix.and_then(|prefix| prefix.rsplit_once('/')).map_or("", |(dir, _)| dir)
+}
+
+/// The paths that an output's `path` can stand for, in either reading.
+#[derive(Debug, Clone)]
+pub struct OutputMatcher<'a> {
+    path: &'a str,
+    pattern: Option<PathPatterns>,
+}
+
+impl<'a> OutputMatcher<'a> {
+    /// Compiles `path`, which is relative to the working directory.
+    pub fn new(path: &'a str) -> Self {
+        let compile = || PathPatterns::lenient(PatternDialect::Plain, &[path]);
+        Self { path, pattern: is_pattern(path).then(compile) }
+    }
+
+    /// Returns whether `candidate`, or a directory above it, is the path or matches it.
+    pub fn covers(&self, candidate: &str) -> bool {
+        let directories = candidate.match_indices('/').map(|(end, _)| &candidate[..end]);
+        directories.chain([candidate]).any(|ancestor| {
+            ancestor == self.path
+                || self.pattern.as_ref().is_some_and(|pattern| pattern.matches(ancestor))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pattern_is_split_before_its_first_special_component() {
+        for (path, dir) in [
+            ("*.pt", ""),
+            ("out/ckpt-*/model.pt", "out"),
+            ("a/b/**", "a/b"),
+            ("a/{b/c,d}/e", "a"),
+            (r"a/b\[/c*", "a"),
+        ] {
+            assert_eq!((is_pattern(path), literal_dir(path)), (true, dir), "{path}");
+        }
+        for path in ["", "out/model.pt", "out/a[1", "out/{a", r"a\b"] {
+            assert_eq!((is_pattern(path), literal_dir(path)), (false, path), "{path}");
+        }
+    }
+
+    #[test]
+    fn output_covers_its_literal_path_its_matches_and_their_contents() {
+        let matcher = OutputMatcher::new("out/[ab]");
+        for path in ["out/[ab]", "out/[ab]/x", "out/a", "out/b/x/y"] {
+            assert!(matcher.covers(path), "{path}");
+        }
+        for path in ["out", "out/ab", "x/out/a"] {
+            assert!(!matcher.covers(path), "{path}");
+        }
+    }
+}
