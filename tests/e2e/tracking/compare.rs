@@ -81,3 +81,43 @@ fn resumed_and_cached_runs_are_searched_and_compared_with_whole_curves() {
     let typo = cli(&["ps", "--where", "metrics.los < 1"]).exits(3);
     assert!(typo.stderr.contains("did you mean `metrics.loss`?"), "{typo}");
 }
+
+const FLAG_PIPELINE: &str = r#"version: 2
+name: t
+params: { anneal: true }
+stages:
+  train:
+    run: sh train.sh
+    args: flags
+    inputs: { rows: "file:rows.csv" }
+"#;
+
+#[test]
+fn lost_false_is_reported_and_its_fix_shows_in_the_comparison_of_code_and_data() {
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let folder = cluster.folder("code");
+    let cli = |args: &[&str]| cluster.cli(&folder, args);
+    let files = [("train.sh", "echo \"got [$*]\"\n"), ("rows.csv", "1\n")];
+    write_files(&folder, &files);
+    write_files(&folder, &[("runyard.yaml", FLAG_PIPELINE)]);
+
+    let checked = cli(&["validate", "--strict"]).exits(0);
+    assert!(checked.stderr.contains("`anneal=false` may have no effect"), "{checked}");
+    let lost = cli(&["run", "-p", "anneal=false"]).exits(0);
+    assert!(lost.stderr.contains("may have no effect") && lost.stdout.contains("got []"), "{lost}");
+
+    let fixed =
+        FLAG_PIPELINE.replace("flags", "{ style: flags, if-false: { anneal: --no-anneal } }");
+    write_files(&folder, &[("runyard.yaml", &fixed)]);
+    let passed = cli(&["run", "-p", "anneal=false"]).exits(0);
+    assert!(passed.stdout.contains("got [--no-anneal]"), "it is not cached: {passed}");
+    assert!(!passed.stderr.contains("no effect"), "{passed}");
+
+    write_files(&folder, &[("rows.csv", "2\n")]);
+    cli(&["run", "-d"]).exits(0);
+    let text = cli(&["compare", "t-1", "t-3", "--diff"]).exits(0).stdout;
+    assert!(text.contains("+++ t-3/runyard.yaml") && text.contains("-    args: flags"), "{text}");
+    let answer = cli(&["compare", "t-2", "t-3", "-o", "json"]).exits(0).json();
+    let changes = &answer["items"][1]["changes"];
+    assert_eq!(changes["inputs"][0]["name"], "rows", "{answer}");
+}

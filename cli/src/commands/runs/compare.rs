@@ -1,5 +1,7 @@
-//! `runyard compare`: shows runs side by side, with their parameters, metrics and curves.
+//! `runyard compare`: shows runs side by side, with their parameters, code, inputs, metrics and
+//! curves.
 
+mod changes;
 mod chart;
 mod comparison;
 #[cfg(test)]
@@ -28,6 +30,9 @@ pub(crate) struct Args {
     /// Maximum number of points per curve; downsampling keeps spikes
     #[arg(long, value_name = "N", default_value_t = 500)]
     points: u32,
+    /// Show a unified diff of the text files that differ from the first run's code
+    #[arg(long)]
+    diff: bool,
 }
 
 /// Runs `runyard compare`.
@@ -46,6 +51,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         names: args.metrics.clone(),
         points_max: args.points,
         summary_only: printer.is_machine_readable() && !printer.is_structured_format(),
+        changes: true,
+        diffs: args.diff,
         ..v1::CompareRunsRequest::default()
     };
     let read = client.read(|client| {
@@ -56,6 +63,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     let notes: BTreeSet<&String> = response.items.iter().flat_map(|item| &item.notes).collect();
     notes.into_iter().for_each(|note| printer.warn(&format!("note: {}", escape_controls(note))));
+    if args.diff && response.items.iter().all(|item| item.changes.is_none()) {
+        printer.warn(
+            "note: --diff needs two pipeline runs, and a coordinator of release 0.3 or later",
+        );
+    }
     keep_named_metrics(&mut response, &args.metrics)?;
     printer.show(&RunComparison { response, has_chosen_metrics: !args.metrics.is_empty() })?;
     Ok(ExitOutcome::OK)

@@ -1,5 +1,7 @@
 //! The `Experiments` service: searches and compares runs by their parameters and metrics.
 
+mod changes;
+mod code_diff;
 mod compare;
 mod curve_query;
 mod mlflow_runs;

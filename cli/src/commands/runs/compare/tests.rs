@@ -96,3 +96,52 @@ fn metric_that_no_run_has_is_an_error() {
     let error = keep_named_metrics(&mut response, &["eval:loss".into()]).expect_err("it is not");
     assert_eq!(error.message(), "none of these runs has the metric `eval:loss`");
 }
+
+#[test]
+fn changed_files_and_inputs_are_listed_and_diffs_are_safe_to_print() {
+    let file = |path: &str, change: &str, diff: &str| v1::FileChange {
+        path: path.into(),
+        change: change.into(),
+        diff: diff.into(),
+        ..Default::default()
+    };
+    let changes = |run: &str| v1::RunChanges {
+        run: run.into(),
+        base_run: "t-1".into(),
+        ..Default::default()
+    };
+    let edited = v1::RunChanges {
+        files: vec![file("a\u{1b}.py", "added", "@@ -0,0 +1,2 @@\n+\tx = '\u{1b}[2J'\n+```\n")],
+        file_count: 3,
+        inputs: vec![v1::InputChange {
+            stage: "train".into(),
+            name: "data".into(),
+            before: "dataset://wine@1".into(),
+            after: "dataset://wine@2".into(),
+        }],
+        input_count: 1,
+        ..changes("t-2")
+    };
+    let expired = v1::RunChanges { code_note: "its files have expired".into(), ..changes("t-4") };
+    let runs = [None, Some(edited), Some(changes("t-3")), Some(expired)].into_iter().zip(1..).map(
+        |(changes, number)| v1::ComparedRun {
+            changes,
+            ..compared(&format!("t-{number}"), &[], &[])
+        },
+    );
+    let runs = comparison(runs.collect());
+
+    let text = runs.text(&look(None, false)).expect("text");
+    for expected in [
+        "t-3 has the code and inputs of t-1.",
+        "And 2 more files.",
+        "dataset://wine@1  dataset://wine@2",
+        "The code of t-4 is not compared: its files have expired.",
+        "--- /dev/null\n+++ t-2/a\\u{1b}.py\n@@ -0,0 +1,2 @@\n+\tx = '\\u{1b}[2J'\n",
+    ] {
+        assert!(text.contains(expected), "{expected}\n{text}");
+    }
+    let markdown = runs.markdown(&look(None, false)).expect("Markdown");
+    assert!(markdown.contains("````diff\n"), "{markdown}");
+    assert!(!text.contains('\u{1b}') && !markdown.contains('\u{1b}'));
+}

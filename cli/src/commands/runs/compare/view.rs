@@ -8,6 +8,7 @@ use runyard_output::{
 };
 use serde_json::Value;
 
+use super::changes::{self, Markup};
 use super::chart;
 use super::comparison::{RunComparison, RunCurve};
 
@@ -59,31 +60,32 @@ impl Printable for RunComparison {
     }
 
     fn text(&self, options: &RenderOptions) -> Option<String> {
-        let mut parts = self.tables(options, Table::render);
+        let mut parts = self.tables(options, Markup::Terminal);
         parts.extend(self.charts(options));
+        parts.extend(changes::diffs(&self.response, Markup::Terminal));
         Some(parts.join("\n"))
     }
 
     fn markdown(&self, options: &RenderOptions) -> Option<String> {
-        Some(self.tables(options, Table::markdown).join("\n"))
+        let mut parts = self.tables(options, Markup::Markdown);
+        parts.extend(changes::diffs(&self.response, Markup::Markdown));
+        Some(parts.join("\n"))
     }
 }
 
 impl RunComparison {
-    fn tables(
-        &self,
-        options: &RenderOptions,
-        render: fn(&Table, &RenderOptions) -> String,
-    ) -> Vec<String> {
-        let mut parts = vec![render(&self.params_table(options), options)];
+    fn tables(&self, options: &RenderOptions, markup: Markup) -> Vec<String> {
+        let mut parts = vec![markup.table(&self.params_table(options), options)];
         if self.response.items.len() > 1 && self.params(/* include_equal */ false).is_empty() {
             parts.push("No parameter differs.\n".into());
         }
+        parts.extend(changes::summaries(&self.response, markup, options));
+
         let metrics = self.metrics_table();
         parts.push(if metrics.is_empty() {
             "No metrics.\n".into()
         } else {
-            render(&metrics, options)
+            markup.table(&metrics, options)
         });
         parts
     }

@@ -11,6 +11,7 @@ use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
 use tonic::Status;
 
+use super::changes::run_changes;
 use super::curve_query::CurveQuery;
 use super::mlflow_runs;
 use super::target::CurveTarget;
@@ -31,21 +32,32 @@ pub(super) async fn compare(
     let tracking_data = mlflow_runs::snapshot_or_note(&ctx.tracking.project(&project)).await;
 
     let read = |target: String| read_target(ctx, &project, target, &query, &tracking_data);
-    let mut items: Vec<ComparedRun> =
-        stream::iter(request.targets).map(read).buffered(CONCURRENT_READS).try_collect().await?;
+    let reads = stream::iter(request.targets).map(read).buffered(CONCURRENT_READS);
+    let (mut items, targets): (Vec<ComparedRun>, Vec<Option<CurveTarget>>) =
+        reads.try_collect().await?;
     shorten_keys(&mut items);
+
+    if request.changes || request.diffs {
+        let wants_diffs = request.diffs;
+        let changes = blocking(move || run_changes(&targets, wants_diffs)).await;
+        let changes = changes.map_err(grpc_status::task_failed("compare the code"))?;
+        items.iter_mut().zip(changes).for_each(|(item, changes)| item.changes = changes);
+    }
     Ok(CompareRunsResponse { items })
 }
 
+/// Returns a target's side of the comparison, and the loaded target unless it is an MLflow run.
 async fn read_target(
     ctx: &ServerContext,
     project: &ProjectName,
     target: String,
     query: &CurveQuery,
     tracking_data: &Result<TrackingSnapshot, String>,
-) -> Result<ComparedRun, Status> {
+) -> Result<(ComparedRun, Option<CurveTarget>), Status> {
     if mlflow_runs::is_run_id(&target) {
-        return mlflow_runs::compared_run(&ctx.tracking.project(project), &target, query).await;
+        let compared =
+            mlflow_runs::compared_run(&ctx.tracking.project(project), &target, query).await?;
+        return Ok((compared, None));
     }
 
     let target = CurveTarget::load(ctx, project, &target).await?;
@@ -53,7 +65,7 @@ async fn read_target(
     let read = blocking(move || {
         let mut compared = compared_tasks(&target, &query, tracking_data.as_ref().ok())?;
         compared.notes.extend(tracking_data.err());
-        Ok(compared)
+        Ok((compared, Some(target)))
     });
     read.await.map_err(grpc_status::task_failed("read curves"))?
 }

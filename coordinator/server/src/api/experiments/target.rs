@@ -27,7 +27,7 @@ pub(in crate::api) struct CurveTarget {
     project: ProjectName,
     text: String,
     view: Arc<StateView>,
-    /// Views with the runs that produced the results of cached tasks.
+    /// Views with the runs that produced the results of cached tasks, or inherited checkpoints.
     producers: BTreeMap<RunName, Arc<StateView>>,
 }
 
@@ -39,18 +39,24 @@ impl CurveTarget {
         text: &str,
     ) -> Result<Self, Status> {
         let view = ctx.with_archived(project.as_str(), text).await?.replicated.local_view();
-        let runs: BTreeSet<RunName> = names::resolve_target(&view.state, project, text)?
-            .tasks(&view.state)
-            .into_iter()
+        let tasks = names::resolve_target(&view.state, project, text)?.tasks(&view.state);
+        let mut runs: BTreeSet<RunName> = tasks
+            .iter()
             .filter(|task| !task.result.metrics.is_empty())
             .filter_map(|task| producing_attempt(task)?.task.run().cloned())
             .collect();
+        let own_run = tasks.first().and_then(|task| task.key.run());
+        runs.extend(own_run.map(|run| resumed_runs(&view.state, project, run)).unwrap_or_default());
 
         let mut producers = BTreeMap::new();
-        for run in runs.into_iter().take(PRODUCERS_MAX) {
+        for _ in 0..PRODUCERS_MAX {
+            let Some(run) = runs.pop_last() else { break };
             // Without its producer, a task still has its last values, and gets a note.
             if let Ok(producer_ctx) = ctx.with_archived(project.as_str(), &run.to_string()).await {
-                producers.insert(run, producer_ctx.replicated.local_view());
+                let producer_view = producer_ctx.replicated.local_view();
+                runs.extend(resumed_runs(&producer_view.state, project, &run));
+                producers.insert(run, producer_view);
+                runs.retain(|run| !producers.contains_key(run));
             }
         }
 
@@ -91,7 +97,9 @@ impl CurveTarget {
             _ => (self.state(), task, selection),
         };
 
-        let curves = self.reader().read(state, source, selection).map_err(curve_error_to_status)?;
+        let state_with = |run: &RunName| self.producers.get(run).map(|view| &*view.state);
+        let curves = self.reader().read_across_runs(state, source, selection, &state_with);
+        let curves = curves.map_err(curve_error_to_status)?;
         let note = curves.expiry_reason.as_ref().map(|reason| {
             if curves.metrics.is_empty() {
                 format!("the metric series of {} have {reason}", source.key)
@@ -108,6 +116,12 @@ impl CurveTarget {
         // After a restore from a backup, the name may belong to another run.
         (task.content_key == cached_task.content_key).then_some((state, task))
     }
+}
+
+/// Returns the runs that saved the checkpoints which `run` inherits.
+fn resumed_runs(state: &State, project: &ProjectName, run: &RunName) -> Vec<RunName> {
+    let points = state.run(project, run).into_iter().flat_map(|run| run.pinned_checkpoints());
+    points.filter_map(|point| point.attempt.task.run().cloned()).collect()
 }
 
 /// Returns the attempts whose series a target means.
