@@ -31,7 +31,7 @@ const PAGE_RUNS_MAX: u32 = 1_000;
 #[serde(deny_unknown_fields)]
 pub(crate) struct ProjectQuery {
     #[serde(default)]
-    project: String,
+    pub(crate) project: String,
 }
 
 /// The query parameters for one page of a model's or a dataset's versions.

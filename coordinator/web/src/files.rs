@@ -1,4 +1,4 @@
-//! Lists and serves the files of outputs, models, datasets and MLflow runs.
+//! Lists and serves the files of outputs, models, datasets, MLflow runs and other stored trees.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ pub(crate) struct FileQuery {
 #[derive(Debug)]
 struct TreeLocation {
     project: ProjectName,
-    /// `None` for an MLflow run without artifacts.
+    /// `None` for an MLflow run or a logged model without files.
     root: Option<Digest>,
     path: RelPath,
 }
@@ -168,7 +168,8 @@ async fn locate(ctx: &WebContext, query: &FileQuery) -> Result<TreeLocation, Sta
 
     let invalid = || {
         Status::invalid_argument(
-            "`source` must be output:TASK:NAME, model:NAME@N, dataset:NAME@N or mlflow:RUN_ID",
+            "`source` must be output:TASK:NAME, model:NAME@N, dataset:NAME@N, mlflow:RUN_ID, \
+             logged-model:MODEL_ID or tree:DIGEST",
         )
     };
     let root = match query.source.split_once(':').ok_or_else(invalid)? {
@@ -184,18 +185,26 @@ async fn locate(ctx: &WebContext, query: &FileQuery) -> Result<TreeLocation, Sta
         ("dataset", name) => {
             Some(sources::dataset_root(&api::latest_view(ctx).await?.state, &project, name)?)
         }
-        ("mlflow", id) => {
-            let tracking = ctx.tracking.project(&project);
-            let run = ArtifactOwner::Run(id.into());
-            let top_directory = "";
-            tracking
-                .artifact_root(&run, top_directory)
-                .await
-                .map_err(grpc_status::tracking_status)?
+        ("mlflow", id) => artifact_root(ctx, &project, ArtifactOwner::Run(id.into())).await?,
+        ("logged-model", id) => {
+            artifact_root(ctx, &project, ArtifactOwner::Model(id.into())).await?
         }
+        // As in `Blobs/ReadChunks`, which needs the same role, a digest is looked up only among
+        // the project's own blobs.
+        ("tree", digest) => Some(Digest::parse(digest).map_err(|_| invalid())?),
         _ => return Err(invalid()),
     };
     Ok(TreeLocation { project, root, path })
+}
+
+/// Returns the tree of an MLflow run's or a logged model's files, or `None` if it has none.
+async fn artifact_root(
+    ctx: &WebContext,
+    project: &ProjectName,
+    owner: ArtifactOwner,
+) -> Result<Option<Digest>, Status> {
+    let (tracking, top_directory) = (ctx.tracking.project(project), "");
+    tracking.artifact_root(&owner, top_directory).await.map_err(grpc_status::tracking_status)
 }
 
 /// Runs `read` on a blocking thread, with a processing permit.

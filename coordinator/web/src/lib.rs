@@ -11,6 +11,7 @@ mod files;
 mod guard;
 mod json;
 mod log_lines;
+mod logged_models;
 mod login;
 mod logs;
 mod me;
@@ -87,6 +88,7 @@ pub fn routes(ctx: &WebContext, services: Router) -> Vec<HttpRoute> {
         ("/api/v1/log-file/{*target}", get(log_lines::file)),
         ("/api/v1/files", get(files::list)),
         ("/api/v1/file", get(files::file)),
+        ("/api/v1/logged-models/{run}", get(logged_models::list)),
         ("/api/v1/table", get(previews::table)),
         ("/api/v1/gate-diff/{*gate}", get(previews::gate_diff)),
     ];

@@ -49,6 +49,10 @@ pub(super) fn explore_sweep(ui: &mut WebUi) {
     ui.wait_for_text("3 of 3");
     ui.wait_for_texts("tbody td.numeric b", &["8", "10", "12"]);
     assert_eq!(ui.count(".parallel-lines path"), 3);
+    ui.wait_for_text("Score (last loss)");
+    // The last and the best value follow the score.
+    assert_eq!(ui.texts("tbody td:nth-child(5)"), ["8", "10", "12"]);
+    assert_eq!(ui.texts("tbody td:nth-child(6)"), ["4", "5", "6"]);
     // The upper part of the axis of `lr` has the values 5 and 6.
     ui.drag(".brush-area", (0.5, 0.01), (0.5, 0.7));
     ui.wait_for_route("range=params.lr:");

@@ -62,6 +62,25 @@ fn log_hostile_mlflow_run(ui: &mut WebUi, token: &str) -> String {
     id.as_str().expect("a run ID").to_owned()
 }
 
+/// Logs a model in the MLflow run, which has no artifacts, and checks that its page opens on that model.
+fn check_logged_model(ui: &mut WebUi, token: &str, mlflow_run: &str) {
+    const NAME: &str = "<img src=x onerror=owned=14>";
+    let model = json!({ "experiment_id": "1", "name": NAME, "source_run_id": mlflow_run });
+    let created = call_mlflow(ui, token, "logged-models", model);
+    let uri = created["model"]["info"]["artifact_uri"].as_str().expect("a location");
+    let directory = uri.trim_start_matches("mlflow-artifacts:").trim_start_matches('/');
+    let url = format!("/mlflow/default/api/2.0/mlflow-artifacts/artifacts/{directory}/MLmodel");
+    let headers = json!({ "authorization": format!("Bearer {token}") });
+    let upload = json!({ "method": "PUT", "headers": headers, "body": EVIL });
+    assert_eq!(ui.value(&format!("fetch('{url}', {upload}).then((it) => it.status)")), 200);
+
+    ui.click_text(".tabs a", "Artifacts");
+    ui.wait_for_texts("[aria-label=Artifacts] [aria-current] .truncate:first-child", &[NAME]);
+    ui.wait_for_texts("[aria-label=Artifacts] .chip", &["incomplete"]);
+    ui.wait_for_texts(".file-text", &[EVIL]);
+    ui.assert_harmless();
+}
+
 #[test]
 fn a33_web_ui_does_not_execute_malicious_names_or_logs() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
@@ -100,6 +119,7 @@ fn a33_web_ui_does_not_execute_malicious_names_or_logs() {
     ui.click_text(".tabs a", "Parameters and tags");
     ui.wait_for_texts(".card:first-child dd", &[&format!("param {EVIL}")]);
     ui.wait_for_text(&format!("tag {EVIL}"));
+    check_logged_model(&mut ui, &token, &mlflow_run);
     ui.go("/events");
     ui.wait_for_text("run.submitted");
     ui.assert_harmless();

@@ -2,6 +2,7 @@
 
 mod actions;
 mod artifacts;
+mod kept_files;
 mod logs;
 
 use std::path::Path;

@@ -140,7 +140,7 @@ export const FLOAT_FIELDS: Record<string, Record<string, string>> = {
   Sweep: { progress: "SweepProgress", best: "BestTrial", trials: "Trial", confirmations: "Trial", history: "BestSoFar", importance: "ParameterImportance" },
   SweepProgress: { best_value: "double", confirmed: "ConfirmedScore" },
   Task: { metrics: "double{}" },
-  Trial: { value: "double" },
+  Trial: { value: "double", last_value: "double", best_value: "double" },
   Usage: { gpu_hours: "double", utilization: "double" },
   UsageResponse: { items: "Usage", total: "Usage" },
   WatchSignal: { evidence: "double" },

@@ -390,6 +390,8 @@ export interface CompareRunsRequest {
   summary_only: boolean;
   from_step?: number;
   to_step?: number;
+  changes: boolean;
+  diffs: boolean;
 }
 
 export interface CompareRunsResponse {
@@ -418,6 +420,7 @@ export interface ComparedRun {
   gpu_curves: MetricCurve[];
   notes: string[];
   mlflow_runs: ExperimentRun[];
+  changes?: RunChanges;
 }
 
 export interface ConfirmedScore {
@@ -736,6 +739,13 @@ export interface FairShare {
   hidden: boolean;
 }
 
+export interface FileChange {
+  path: string;
+  change: string;
+  diff: string;
+  diff_note: string;
+}
+
 export interface FinalizeRequest {
   oldest_agent?: string;
 }
@@ -834,6 +844,26 @@ export interface HostCheck {
   state: string;
   found: string;
   remedy: string;
+}
+
+export interface InputChange {
+  stage: string;
+  name: string;
+  before: string;
+  after: string;
+}
+
+export interface KeptFiles {
+  kind: string;
+  name: string;
+  attempt: string;
+  rank: number;
+  root: string;
+  bytes: number;
+  files: number;
+  saved_ms: number;
+  expired?: string;
+  note: string;
 }
 
 export interface LabelNodeRequest {
@@ -1686,6 +1716,19 @@ export interface Run {
   registered: Record<string, string>;
   alias_warnings: string[];
   outcome: string;
+  resumed_from: string;
+  resume_command: string;
+  code_expired?: string;
+}
+
+export interface RunChanges {
+  run: string;
+  base_run: string;
+  files: FileChange[];
+  file_count: number;
+  code_note: string;
+  inputs: InputChange[];
+  input_count: number;
 }
 
 export interface ScaleDeploymentRequest {
@@ -1794,6 +1837,13 @@ export interface SetUserRequest {
   disabled?: boolean;
 }
 
+export interface ShellRequest {
+  stage: string;
+  task: string;
+  script: string;
+  changes_bytes_max: number;
+}
+
 export interface StackGroup {
   ranks: string;
   frames: string[];
@@ -1893,6 +1943,9 @@ export interface SubmitRequest {
   code_files: CodeFile[];
   no_promote: boolean;
   commit_log?: CommitLog;
+  resume_from: string;
+  shell?: ShellRequest;
+  tracks_mlflow: boolean;
 }
 
 export interface SubmitResponse {
@@ -1901,6 +1954,7 @@ export interface SubmitResponse {
   warnings: string[];
   index: number;
   existed: boolean;
+  notes: string[];
 }
 
 export interface Sweep {
@@ -1919,6 +1973,7 @@ export interface Sweep {
   gpu_ms_saved: number;
   run_ms: number;
   run_ms_saved: number;
+  warnings: string[];
 }
 
 export interface SweepProgress {
@@ -1938,6 +1993,10 @@ export interface SweepProgress {
   gpu_ms_budget?: number;
   best_params: Record<string, string>;
   confirming: boolean;
+  summary: string;
+  warnings: string[];
+  is_tied: boolean;
+  counts_reports: boolean;
 }
 
 export interface TaintNodeRequest {
@@ -1965,6 +2024,8 @@ export interface Task {
   warning: string;
   trial: string;
   first_failure?: FirstFailure;
+  kept: KeptFiles[];
+  is_uploading_kept: boolean;
 }
 
 export interface TokenInfo {
@@ -2011,6 +2072,9 @@ export interface Trial {
   started_ms: number;
   ended_ms: number;
   gpu_ms: number;
+  last_value?: number;
+  best_value?: number;
+  score_note: string;
 }
 
 export interface Trigger {

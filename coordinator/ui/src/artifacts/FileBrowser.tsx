@@ -1,4 +1,4 @@
-// The files of an output, a model, a dataset or an MLflow run. The URL parameters are `path` and `file`.
+// The files of an output, a model, a dataset, an MLflow run or another stored tree. The URL parameters are `path` and `file`.
 
 import { Fragment } from "preact";
 import { useState } from "preact/hooks";
@@ -30,7 +30,7 @@ function hrefOf(path: string, file?: string): string {
   return hrefWith({ path, file, view: undefined, column: undefined });
 }
 
-/** `source` is `output:TASK:NAME`, `model:NAME@N`, `dataset:NAME@N` or `mlflow:RUN_ID`. */
+/** `source` is `output:TASK:NAME`, `model:NAME@N`, `dataset:NAME@N`, `mlflow:RUN_ID`, `logged-model:MODEL_ID` or `tree:DIGEST`. */
 export function FileBrowser({ source }: { source: string }) {
   const [directory] = useParam("path");
   return <DirectoryView key={`${source} ${directory}`} source={source} directory={directory} />;
@@ -51,8 +51,8 @@ async function listFiles(source: string, path: string, pages: number, linkedName
 function DirectoryView({ source, directory }: { source: string; directory: string }) {
   const [selected] = useParam("file");
   const [pages, setPages] = useState(1);
-  // Only an MLflow run's files can change.
-  const options = { intervalMs: source.startsWith("mlflow:") ? 15_000 : 0, keepPrevious: true };
+  // Only files that are logged through MLflow can change.
+  const options = { intervalMs: /^(mlflow|logged-model):/.test(source) ? 15_000 : 0, keepPrevious: true };
   const query = useQuery(["files", source, directory, pages], (signal) => listFiles(source, directory, pages, selected, signal), options);
   const files = query.data?.items.filter((item) => !item.is_dir).map(({ name, bytes }) => ({ source, directory, name, bytes })) ?? [];
   const images = files.filter(({ name }) => fileKind(name) === "image");

@@ -1,17 +1,21 @@
-// The content of one file: an image, a table, Markdown or text.
+// The content of one file: an image, a table, Markdown, a notebook or text.
 
-import { useState } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 import { apiUrl, getJson, send, useQuery } from "../api";
 import { DataTable, EmptyState, Icon, Loaded, numberOrText, Segmented, type Column } from "../components";
 import { formatBytes, plural } from "../format";
 import { useParam } from "../router";
 import { decodeText, fileKind, joinPath } from "./fileKind";
-import { Markdown } from "./Markdown";
+import { Markdown, type ImageUrl } from "./Markdown";
 import { resolveRelative } from "./markdownSyntax";
+import { Notebook } from "./Notebook";
+import { parseNotebook } from "./notebookCells";
 
 const TEXT_BYTES_MAX = 256_000;
 const MARKDOWN_BYTES_MAX = 64_000;
 const IMAGE_BYTES_MAX = 32_000_000;
+/** A notebook is one JSON document, so it is read whole or not at all. */
+const NOTEBOOK_BYTES_MAX = 20_000_000;
 /** Bounds the elements of a table. */
 const CELLS_MAX = 20_000;
 const COLUMNS_MAX = 100;
@@ -34,11 +38,11 @@ export function fileUrl({ source, directory, name }: Omit<StoredFile, "bytes">, 
   return apiUrl("file", { source, path: joinPath(directory, name), ...params });
 }
 
-/** The URL parameter `view=source` shows a table or Markdown as text. */
+/** The URL parameter `view=source` shows a table, Markdown or a notebook as text. */
 export function FilePreview({ file }: { file: StoredFile }) {
   const [view, setView] = useParam("view", "preview");
   const kind = fileKind(file.name);
-  const hasSource = kind === "markdown" || (kind === "table" && !/\.parquet$/i.test(file.name));
+  const hasSource = kind === "markdown" || kind === "notebook" || (kind === "table" && !/\.parquet$/i.test(file.name));
   const shown = hasSource && view === "source" ? "text" : kind;
   return (
     <div class="file-preview">
@@ -53,6 +57,7 @@ export function FilePreview({ file }: { file: StoredFile }) {
           : shown === "binary" ? <NoPreview reason="This is a binary file." />
           : shown === "image" ? <ImagePreview file={file} />
           : shown === "table" ? <TablePreview file={file} />
+          : shown === "notebook" ? <NotebookPreview file={file} />
           : <TextPreview file={file} isMarkdown={shown === "markdown"} />}
       </div>
     </div>
@@ -70,21 +75,36 @@ function ImagePreview({ file }: { file: StoredFile }) {
   return <div class="file-image"><img src={fileUrl(file)} alt={file.name} onError={() => setFailed(true)} /></div>;
 }
 
+function imagesBeside({ source, directory }: StoredFile): ImageUrl {
+  return (address) => {
+    const name = resolveRelative(directory, address);
+    return name && fileKind(name) === "image" ? fileUrl({ source, directory: "", name }) : undefined;
+  };
+}
+
+function NotebookPreview({ file }: { file: StoredFile }) {
+  const isTooLarge = file.bytes > NOTEBOOK_BYTES_MAX;
+  const url = fileUrl(file, { max_bytes: NOTEBOOK_BYTES_MAX });
+  const load = async (signal: AbortSignal) => parseNotebook(await (await send(url, { signal })).text());
+  const query = useQuery(isTooLarge ? null : [url, file.bytes], load, { intervalMs: 0 });
+  const { data } = query;
+  // The run's screen renders again on every poll, and a notebook has thousands of elements.
+  const view = useMemo(() => data && ("problem" in data ? <NoPreview reason={data.problem} /> : <Notebook content={data} imageUrl={imagesBeside(file)} />), [data]);
+  if (isTooLarge) return <NoPreview reason={`This notebook is larger than ${formatBytes(NOTEBOOK_BYTES_MAX)}.`} />;
+  return <Loaded query={query}>{() => view}</Loaded>;
+}
+
 function TextPreview({ file, isMarkdown }: { file: StoredFile; isMarkdown: boolean }) {
   const limit = isMarkdown ? MARKDOWN_BYTES_MAX : TEXT_BYTES_MAX;
   const url = fileUrl(file, { max_bytes: limit });
   const load = async (signal: AbortSignal) => ({ text: decodeText(new Uint8Array(await (await send(url, { signal })).arrayBuffer())) });
   const query = useQuery([url, file.bytes], load, { intervalMs: 0 });
-  const imageUrl = (address: string) => {
-    const name = resolveRelative(file.directory, address);
-    return name && fileKind(name) === "image" ? fileUrl({ source: file.source, directory: "", name }) : undefined;
-  };
   return (
     <Loaded query={query}>
       {({ text }) => text === undefined ? <NoPreview reason="This is a binary file." /> : (
         <>
           {file.bytes > limit && <p class="file-note">Showing the first {formatBytes(limit)}. Download the file for the rest.</p>}
-          {isMarkdown ? <Markdown text={text} imageUrl={imageUrl} /> : <pre class="file-text">{text}</pre>}
+          {isMarkdown ? <Markdown text={text} imageUrl={imagesBeside(file)} /> : <pre class="file-text">{text}</pre>}
         </>
       )}
     </Loaded>

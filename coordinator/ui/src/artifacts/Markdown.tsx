@@ -6,10 +6,12 @@ import { useMemo } from "preact/hooks";
 import "./markdown.css";
 import { decodeEntities, externalUrl, NESTING_MAX, parseMarkdown } from "./markdownSyntax";
 
+/** Returns the URL of an image that is stored beside the document. Other images become links or text. */
+export type ImageUrl = (address: string) => string | undefined;
+
 interface MarkdownProps {
   text: string;
-  /** Returns the URL of an image that is stored beside the document. Other images become links or text. */
-  imageUrl?: (address: string) => string | undefined;
+  imageUrl?: ImageUrl;
 }
 
 interface RenderContext {

@@ -15,5 +15,6 @@ test("a cut character is dropped, and binary data is not text", () => {
 test("a directory opens on its most informative file", () => {
   assert.equal(defaultFile(["model.pt", "config.json", "card.md", "README"]), "README");
   assert.equal(defaultFile(["model.pt", "config.json"]), "config.json");
+  assert.equal(defaultFile(["loss.png", "report.ipynb"]), "report.ipynb");
   assert.equal(defaultFile([]), undefined);
 });

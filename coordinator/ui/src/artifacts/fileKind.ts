@@ -1,11 +1,12 @@
 // Chooses how to preview a file.
 
-export type FileKind = "image" | "table" | "markdown" | "text" | "binary";
+export type FileKind = "image" | "table" | "markdown" | "notebook" | "text" | "binary";
 
 const EXTENSIONS: [FileKind, RegExp][] = [
   ["image", /\.(png|jpe?g|gif|webp)$/i],
   ["table", /\.(csv|tsv|jsonl|ndjson|parquet)$/i],
   ["markdown", /\.(md|markdown)$/i],
+  ["notebook", /\.ipynb$/i],
   ["binary", /\.(pt|pth|ckpt|bin|safetensors|onnx|gguf|h5|keras|pb|pkl|pickle|joblib|skops|np[yz]|arrow|zip|tar|t?gz|zst|pdf|wav|mp[34])$|^events\.out\.tfevents\./i],
 ];
 
@@ -22,7 +23,8 @@ export function decodeText(bytes: Uint8Array): string | undefined {
 /** Returns the file that a directory shows first: its README, or else the most informative kind. */
 export function defaultFile(names: string[]): string | undefined {
   const first = (kind: FileKind) => names.find((name) => fileKind(name) === kind);
-  return names.find((name) => /^readme(\.\w+)?$/i.test(name)) ?? first("markdown") ?? first("image") ?? first("table") ?? first("text") ?? names[0];
+  const readme = names.find((name) => /^readme(\.\w+)?$/i.test(name));
+  return readme ?? first("markdown") ?? first("notebook") ?? first("image") ?? first("table") ?? first("text") ?? names[0];
 }
 
 export function joinPath(directory: string, name: string): string {

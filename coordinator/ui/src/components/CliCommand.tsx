@@ -1,5 +1,5 @@
 import { useEffect, useState } from "preact/hooks";
-import { shellQuote } from "../format";
+import { cleanText, shellQuote } from "../format";
 import { currentProject, DEFAULT_PROJECT, sessionStore } from "../session";
 import { useStore } from "../store";
 import { Icon } from "./Icon";
@@ -19,13 +19,18 @@ export function CopyButton({ text, label = "Copy" }: { text: string; label?: str
   );
 }
 
-/** Shows `runyard ARGS…` to copy. It quotes the arguments, and adds `--project` unless `clusterWide` is set. */
-export function CliCommand({ args, clusterWide = false }: { args: string[]; clusterWide?: boolean }) {
+/** A command's arguments after `runyard`, which are quoted here, or a whole line that the coordinator has quoted. */
+type CommandText = { args: string[] } | { line: string };
+
+/** Shows a command to copy. It adds `--project` unless `clusterWide` is set. */
+export function CliCommand({ clusterWide = false, ...text }: CommandText & { clusterWide?: boolean }) {
   // The shell's current project may be any that the user has.
   const projects = [currentProject(), ...(useStore(sessionStore)?.projects ?? []).map(({ name }) => name)];
   const isOnlyProject = projects.every((name) => name === DEFAULT_PROJECT);
   const project = clusterWide || isOnlyProject ? [] : ["--project", currentProject()];
-  const command = ["runyard", ...args, ...project].map(shellQuote).join(" ");
+  // The text that is copied must not differ from the text that is shown.
+  const start = "line" in text ? cleanText(text.line) : ["runyard", ...text.args].map(shellQuote).join(" ");
+  const command = [start, ...project.map(shellQuote)].join(" ");
   return (
     <span class="cli">
       <code title={command}>{command}</code>

@@ -50,7 +50,7 @@ pub(super) fn check_markdown(ui: &mut WebUi, container: &str) {
     ui.assert_harmless();
 }
 
-fn open_file(ui: &mut WebUi, name: &str) {
+pub(super) fn open_file(ui: &mut WebUi, name: &str) {
     ui.click_text("[aria-label=Files] .truncate", name);
 }
 

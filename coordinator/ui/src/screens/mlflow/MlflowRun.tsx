@@ -1,11 +1,11 @@
-// One MLflow run: its curves, parameters, tags, artifacts and nested runs.
+// One MLflow run: its curves, parameters, tags, artifacts, logged models and nested runs.
 
 import type { ExperimentRun } from "../../api";
-import { FileBrowser } from "../../artifacts/FileBrowser";
 import { CurveGrid, useCurves } from "../../charts/MetricCharts";
 import { Age, Card, DataTable, Elapsed, EmptyState, Facts, Loaded, Page, sortRows, StateBadge, Tabs, type Column } from "../../components";
 import { href, links, runOf, useParam } from "../../router";
 import { withComparison } from "../runs/fields";
+import { MlflowFiles } from "./MlflowFiles";
 
 const NESTED_COLUMNS: Column<ExperimentRun>[] = [
   { key: "state", title: "State", sort: (run) => run.state, render: ({ state }) => <StateBadge state={state} /> },
@@ -71,7 +71,7 @@ export function MlflowRun({ id }: { id: string }) {
                 <ValueCard title="Parameters" values={run?.params ?? {}} />
                 <ValueCard title="Tags" values={run?.mlflow?.tags ?? {}} />
               </div>
-            ) : tab === "artifacts" ? <FileBrowser source={`mlflow:${id}`} />
+            ) : tab === "artifacts" ? <MlflowFiles id={id} />
               : tab === "nested" ? <NestedRuns runs={nested} />
               : <CurveGrid curves={curves} />}
           </>

@@ -36,7 +36,7 @@ function Lineage({ graph: { subject, upstream, downstream, truncated, unrecorded
   );
 }
 
-function graphNode({ id, kind, name, version, aliases, state, pin }: LineageNode): Omit<GraphNode, "parents"> {
+function graphNode({ id, kind, name, version, aliases, state, pin, run }: LineageNode): Omit<GraphNode, "parents"> {
   const detail = (...parts: string[]) => [kind, ...parts].filter(Boolean).join(" · ").replaceAll("_", " ");
   const labels = aliases.map((alias) => `@${alias}`).join(" ");
   const title = `${name}@${version}`;
@@ -47,6 +47,8 @@ function graphNode({ id, kind, name, version, aliases, state, pin }: LineageNode
       return { id, title, href: state === "removed" ? undefined : links.dataset(name, { version }), detail: detail(labels || state) };
     case "deployment":
       return { id, title: name, href: links.deployment(name, { revision: version }), detail: `deployment · revision ${version}`, state };
+    case "checkpoint":
+      return { id, title: name.replace(/^checkpoint:/, ""), href: run ? links.run(run) : undefined, detail: kind };
     default:
       return { id, title: name, detail: detail(pin.slice(0, 12)) };
   }

@@ -2,6 +2,7 @@ import type { ComponentChildren } from "preact";
 import type { Run } from "../../api";
 import { Age, Elapsed, Icon } from "../../components";
 import { formatDuration } from "../../format";
+import { links } from "../../router";
 import { describeTrigger, forgeLinks } from "./origin";
 import { sortedEntries } from "./tasks";
 import { formatMoney } from "./usage";
@@ -28,6 +29,7 @@ export function Headline({ run }: { run: Run }) {
           </li>
         )}
         {trigger && <li><ForgeLink url={forge.pullRequest}>{describeTrigger(trigger)}</ForgeLink></li>}
+        {run.resumed_from && <li>resumed from <a href={links.run(run.resumed_from)}>{run.resumed_from}</a></li>}
         <li>by {run.principal}, <Age ms={run.created_ms} /></li>
         {run.started_ms > 0 && run.ended_ms !== run.started_ms && <li><Icon name="clock" /> <Elapsed startedMs={run.started_ms} endedMs={run.ended_ms} /></li>}
         {run.device_ms > 0 && <li>{formatDuration(run.device_ms)} of GPU time</li>}

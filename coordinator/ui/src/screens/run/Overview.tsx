@@ -2,7 +2,7 @@
 
 import { useRpc, type Run, type Stage } from "../../api";
 import { Markdown } from "../../artifacts/Markdown";
-import { Card, Facts, Notice } from "../../components";
+import { Card, CliCommand, Facts, Notice } from "../../components";
 import { formatCount, formatNumber } from "../../format";
 import { links, useParam } from "../../router";
 import { GateSummary } from "../gate";
@@ -38,6 +38,11 @@ export function Overview({ run }: { run: Run }) {
       {run.stages.map((it) => <StageApprovalRequest key={it.name} run={run} stage={it} />)}
       <RunNotices run={run} />
       <Explanations run={run} findings={failures} />
+      {run.resume_command && (
+        <Card class="run-resume">
+          <div class="row">This run left checkpoints. To continue from them with your current code: <CliCommand line={run.resume_command} /></div>
+        </Card>
+      )}
       {gates.map(({ key, state }) => <GateSummary key={key} task={key} state={state} />)}
       <PipelineGraph run={run} selected={taskStage?.name} />
       <div class="run-columns">
@@ -104,6 +109,7 @@ function SweepCard({ run, stage: { name, sweep, tasks } }: { run: Run; stage: St
           ["Best", best && <a href={links.run(run.name, { task: best })}>{sweep.metric} {formatNumber(sweep.best_value)}</a>],
           ["Parameters", best && <code>{Object.entries(sweep.best_params).sort().map(([key, value]) => `${key}=${value}`).join("  ")}</code>],
           ["Confirmed", confirmed && formatNumber(confirmed.value) + interval],
+          ["Warnings", sweep.warnings.length > 0 && sweep.warnings.map((warning) => <p key={warning} class="warn"><Message text={warning} /></p>)],
         ]}
       />
     </Card>

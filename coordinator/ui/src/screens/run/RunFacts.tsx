@@ -5,6 +5,7 @@ import type { Run } from "../../api";
 import { Card, CopyButton, Facts } from "../../components";
 import { formatDuration, formatTime } from "../../format";
 import { links } from "../../router";
+import { CODE_SOURCE } from "./ArtifactsTab";
 import { Message } from "./Explanation";
 import { describeTrigger } from "./origin";
 import { decisionFacts } from "./StageApproval";
@@ -49,6 +50,7 @@ export function RunFacts({ run }: { run: Run }) {
             ["Commit", git?.commit && <span class="run-copy"><code class="truncate" title={git.commit}>{git.commit}</code><CopyButton text={git.commit} label="Copy the commit" /></span>],
             ["Author", git?.author],
             ["Tag", git?.tag],
+            ["Code", run.code_root && <a href={links.run(run.name, { tab: "artifacts", source: CODE_SOURCE })}>Browse the files</a>],
             ["Retry of", run.again && <a href={links.run(run.again)}>{run.again}</a>],
             ["Approved by", trigger?.approver],
             ...decisionFacts(run),

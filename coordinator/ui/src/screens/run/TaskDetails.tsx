@@ -1,15 +1,18 @@
 // Everything that is known about one task.
 
 import { useLayoutEffect, useRef } from "preact/hooks";
-import type { Attempt, Run, Stage, Task, Worker } from "../../api";
+import type { Attempt, Checkpoint, Run, Stage, Task, Worker } from "../../api";
 import { Markdown } from "../../artifacts/Markdown";
-import { Age, Card, Elapsed, Facts, Icon, StateBadge } from "../../components";
-import { formatBytes, formatDuration, formatNumber, plural } from "../../format";
-import { hrefWith, links } from "../../router";
+import { Age, Card, Chip, Elapsed, Facts, Icon, StateBadge } from "../../components";
+import { formatBytes, formatCount, formatDuration, formatNumber, plural } from "../../format";
+import { hrefWith, links, runOf } from "../../router";
 import { outputSource } from "./ArtifactsTab";
 import { Message } from "./Explanation";
+import { describeKeptSize, keptEntries } from "./keptFiles";
 import { attemptNumber, attemptState, shortKey, sortedEntries, taskName, taskState } from "./tasks";
 import { formatMoney } from "./usage";
+
+const KEPT_SHOWN = 12;
 
 export function TaskDetails({ run, stage, task }: { run: Run; stage: Stage; task: Task }) {
   const element = useRef<HTMLDivElement>(null);
@@ -45,6 +48,7 @@ export function TaskDetails({ run, stage, task }: { run: Run; stage: Stage; task
               ["Metrics", metrics.length > 0 && metrics.map(([name, value]) => <span key={name} class="run-metric"><span class="muted">{name}</span> {formatNumber(value, 6)}</span>)],
               ["Values", values.length > 0 && values.map(([name, value]) => <div key={name}><span class="muted">{name}</span> <code>{value}</code></div>)],
               ["Outputs", outputs.length > 0 && outputs],
+              ["Kept files", (task.kept.length > 0 || task.is_uploading_kept) && <KeptList run={run} task={task} />],
               ["Content key", task.content_key && <code title={task.content_key}>{task.content_key.slice(0, 12)}</code>],
               ["Needs", stage.needs.join(", ")],
             ]}
@@ -57,10 +61,37 @@ export function TaskDetails({ run, stage, task }: { run: Run; stage: Stage; task
   );
 }
 
+function KeptList({ run, task }: { run: Run; task: Task }) {
+  const entries = keptEntries(task);
+  return (
+    <div class="run-kept">
+      {entries.slice(0, KEPT_SHOWN).map(({ key, name, kindLabel, origin, files }) => (
+        <div key={key}>
+          <a href={links.run(run.name, { tab: "artifacts", source: key })}>{name}</a>{" "}
+          <Chip tone={files.kind === "partial" ? "warn" : "idle"}>{kindLabel}</Chip>{" "}
+          <span class="muted">{origin}, {describeKeptSize(files)}</span>
+          {files.note && <p class="warn"><Message text={files.note} /></p>}
+        </div>
+      ))}
+      {entries.length > KEPT_SHOWN && (
+        <a href={links.run(run.name, { tab: "artifacts", artifacts: shortKey(task.key) })}>and {formatCount(entries.length - KEPT_SHOWN)} more</a>
+      )}
+      {task.is_uploading_kept && <p class="muted">still uploading</p>}
+    </div>
+  );
+}
+
+/** With `--resume-from`, the checkpoint is another run's. */
+function ResumedFrom({ attempt, from }: { attempt: Attempt; from: Checkpoint }) {
+  const run = runOf(from.attempt);
+  const origin = run === runOf(attempt.key) ? shortKey(from.attempt) : <a href={links.run(run, { task: from.attempt })}>{from.attempt}</a>;
+  return <>resumed from checkpoint {from.step} of {origin}</>;
+}
+
 function AttemptDetails({ attempt }: { attempt: Attempt }) {
   const { from, saved, lost_ms: lostMs } = attempt;
   const notes = [
-    from && `resumed from checkpoint ${from.step} of ${shortKey(from.attempt)}`,
+    from && <ResumedFrom attempt={attempt} from={from} />,
     saved && `last checkpoint ${saved.step}`,
     lostMs && attempt.outcome !== "succeeded" && `${formatDuration(lostMs)} of work lost`,
     attempt.ended_ms > 0 && !attempt.released && "devices not released yet",
@@ -74,7 +105,7 @@ function AttemptDetails({ attempt }: { attempt: Attempt }) {
         <span class="grow"><Message text={attempt.reason} /></span>
         <span class="muted"><Age ms={attempt.placed_ms} /></span>
       </div>
-      {notes.length > 0 && <p>{notes.join("; ")}</p>}
+      {notes.length > 0 && <p>{notes.map((note, index) => <>{index > 0 && "; "}{note}</>)}</p>}
       {attempt.workers.map((worker, rank) => (
         <p key={worker.key} class="muted">
           <a href={links.logs(worker.key)}>{attempt.workers.length > 1 ? `Log of worker ${rank}` : "Log"}</a> · {describeWorker(worker, attempt)}

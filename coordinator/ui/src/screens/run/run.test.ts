@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import type { Attempt, Git, Run, Stage, Task, Worker } from "../../api";
+import type { Attempt, Git, KeptFiles, Run, Stage, Task, Worker } from "../../api";
 import { findActivity, findFailures } from "./findings";
+import { describeKeptSize, downloadArguments, keptEntries } from "./keptFiles";
 import { forgeLinks } from "./origin";
-import { cachedAttempt, defaultLogTask, directParents, findByKey, taskState } from "./tasks";
+import { cachedAttempt, defaultLogTask, directParents, findByKey, isSettled, taskState } from "./tasks";
 import { axisTicks, buildTimeline } from "./timeline";
 
 function attempt(key: string, [placed_ms, started_ms, ended_ms]: number[], outcome = ""): Attempt {
@@ -99,4 +100,46 @@ test("only remotes on GitHub and GitLab become links", () => {
   for (const remote of ["", "javascript:x", "https://github.com.example.org/a/b", "https://github.com/../b", "https://token@github.com/a/b"]) {
     assert.deepEqual(linksOf(remote), {});
   }
+});
+
+test("kept files name their kind, attempt and worker, and equal names get different addresses", () => {
+  const kept = (kind: string, name: string, more: Partial<KeptFiles> = {}) =>
+    ({ kind, name, attempt: "r-1/a.1", rank: 0, root: "ab", bytes: 1500, files: 0, saved_ms: 1, ...more }) as KeptFiles;
+  const gang = { ...attempt("a.2", [1, 2, 3]), workers: [{}, {}] as Worker[] };
+  const entries = keptEntries(task("a", "failed", {
+    attempts: [attempt("a.1", [1, 2, 3]), gang],
+    kept: [
+      kept("partial", "model", { attempt: "r-1/a.2", rank: 1, files: 2 }),
+      kept("partial", "model", { root: "" }),
+      kept("logged_model", "model", { saved_ms: 9 }),
+      kept("logged_model", "model"),
+      kept("constructor", "", { expired: "" }),
+    ],
+  }));
+  assert.deepEqual(entries.map(({ key, kindLabel, origin, files }) => [key, kindLabel, origin, describeKeptSize(files)]), [
+    ["partial:r-1/a.2:1:model", "partial output", "a.2:1", "1.5 kB, 2 files"],
+    ["partial:r-1/a.1:0:model", "partial output", "a.1", "not kept"],
+    ["logged_model:r-1/a.1:0:model:2", "logged model", "a.1", "1.5 kB"],
+    ["logged_model:r-1/a.1:0:model", "logged model", "a.1", "1.5 kB"],
+    ["constructor:r-1/a.1:0:", "constructor", "a.1", "expired"],
+  ]);
+});
+
+test("the command for kept files names their attempt and kind, and no name becomes a flag", () => {
+  const command = (kind: string, name: string) => downloadArguments(task("a", "failed"), { kind, name, attempt: "r-1/a.2" } as KeptFiles).slice(2).join(" ");
+  assert.deepEqual(
+    [command("partial", "model"), command("changes", "changes"), command("logged_model", "--force")],
+    ["r-1/a.2 model --partial", "r-1/a.2", "r-1/a.2 --logged-models"],
+  );
+});
+
+test("a cached task's logged model names the run that logged it, and is downloaded from the cached task", () => {
+  const model = { kind: "logged_model", name: "model", attempt: "r-0/a.1" } as KeptFiles;
+  const cached = task("a", "succeeded", { kept: [model] });
+  assert.deepEqual([keptEntries(cached)[0]?.origin, downloadArguments(cached, model)[2]], ["r-0/a.1", "r-1/a"]);
+});
+
+test("an ended run is not settled while its kept files are uploading", () => {
+  const ended = (is_uploading_kept: boolean) => run("failed", [stage("a", "failed", [task("a", "failed", { logs: "sealed", is_uploading_kept })])]);
+  assert.deepEqual([isSettled(ended(true)), isSettled(ended(false))], [false, true]);
 });

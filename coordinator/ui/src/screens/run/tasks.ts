@@ -16,9 +16,9 @@ export function allTasks(run: Run): Task[] {
   return run.stages.flatMap((stage) => stage.tasks);
 }
 
-/** Returns whether a run has ended and its agents have uploaded the last of its logs and metrics. */
+/** Returns whether a run has ended and its agents have uploaded the last of its logs, metrics and kept files. */
 export function isSettled(run: Run): boolean {
-  return isFinal(run) && allTasks(run).every(({ logs }) => logs !== "live" && logs !== "sealing");
+  return isFinal(run) && allTasks(run).every(({ logs, is_uploading_kept }) => logs !== "live" && logs !== "sealing" && !is_uploading_kept);
 }
 
 export function sortedEntries<T>(map: Record<string, T>): [string, T][] {

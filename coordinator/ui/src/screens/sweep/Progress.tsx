@@ -14,11 +14,12 @@ export function Headlines({ sweep: { progress, best, gpu_ms, gpu_ms_saved, run_m
   const counts = Object.entries({ running: progress.running, complete: progress.complete, "stopped early": progress.stopped, failed: progress.failed });
   const interval = confirmed?.low === undefined ? "" : `, 95% interval ${formatNumber(confirmed.low)} to ${formatNumber(confirmed.high)}`;
   const [used, saved] = gpu_ms > 0 ? [gpu_ms, gpu_ms_saved] : [run_ms, run_ms_saved];
+  const scoredBy = progress.summary && `; scored by each trial's ${progress.summary} value`;
   const budget = gpu_ms > 0 && progress.gpu_ms_budget ? ` of ${formatDuration(progress.gpu_ms_budget)}` : "";
   return (
     <Stats
       items={[
-        [`Best ${progress.metric}`, best ? formatNumber(best.trial_value) : "–", `${progress.goal === "min" ? "lower" : "higher"} is better`],
+        [`Best ${progress.metric}`, best ? formatNumber(best.trial_value) : "–", `${progress.goal === "min" ? "lower" : "higher"} is better${scoredBy}`],
         confirmed
           ? ["Confirmed with new seeds", formatNumber(confirmed.value), plural(confirmed.runs, "run") + interval]
           : ["Confirmation runs", progress.confirming && `${progress.confirmations_finished} of ${progress.confirmations_planned}`],
@@ -58,11 +59,12 @@ export function BestSoFar({ sweep }: { sweep: Sweep }) {
   );
 }
 
-export function BestParameters({ sweep: { best, importance } }: { sweep: Sweep }) {
+export function BestParameters({ sweep: { best, importance, progress } }: { sweep: Sweep }) {
+  const absence = progress?.complete ? "No trial qualifies as the best." : "No trial is complete yet.";
   return (
     <Card title="Best parameters" actions={best && <a href={links.logs(best.task)}>{best.task.split("/").at(-1)}</a>}>
       <div class="stack">
-        {best ? <Facts items={Object.entries(best.params).map(([name, value]) => [name, <code key={name}>{value}</code>])} /> : <p class="muted">No trial is complete yet.</p>}
+        {best ? <Facts items={Object.entries(best.params).map(([name, value]) => [name, <code key={name}>{value}</code>])} /> : <p class="muted">{absence}</p>}
         <div>
           <h3>Importance</h3>
           {importance.length === 0 && <p class="muted">The trials are too few to tell which parameters matter.</p>}

@@ -7,8 +7,9 @@ import { useSelection } from "../runs/Selection";
 
 const ROWS_PER_PAGE = 200;
 
-function note({ cached, stopped_step, reason }: Trial): string {
-  return [cached && "cached", reason || (stopped_step !== undefined && `stopped at step ${formatCount(stopped_step)}`)].filter(Boolean).join(", ");
+function note({ cached, stopped_step: step, reason, score_note }: Trial, countsReports = false): string {
+  const stop = reason || (step !== undefined && (countsReports ? `stopped after ${plural(step, "report")}` : `stopped at step ${formatCount(step)}`));
+  return [cached && "cached", stop, score_note].filter(Boolean).join(", ");
 }
 
 function paramColumn(name: string): Column<Trial> {
@@ -31,6 +32,9 @@ export function TrialTable({ label, sweep, trials, onHover }: TrialTableProps) {
   const [limit, setLimit] = useState(ROWS_PER_PAGE);
   const [order] = useParam("sort");
   const formatScore = columnFormat(sweep.trials.map(({ value }) => value));
+  const { metric, summary, counts_reports: countsReports } = sweep.progress ?? {};
+  const curveColumn = (key: "last_value" | "best_value", title: string): Column<Trial> =>
+    ({ key, title, numeric: true, class: "muted", sort: (trial) => trial[key], render: (trial) => formatScore(trial[key]) });
   const name = (trial: Trial) => (
     <>
       <a class="run-name" href={links.logs(trial.task)} title="Show its log">#{trial.number}</a>
@@ -40,9 +44,11 @@ export function TrialTable({ label, sweep, trials, onHover }: TrialTableProps) {
   const columns: Column<Trial>[] = [
     { key: "number", title: "Trial", sort: (trial) => trial.number, render: name },
     { key: "status", title: "Status", sort: (trial) => trial.status, render: (trial) => <StateBadge state={trial.status} /> },
-    { key: "value", title: sweep.progress?.metric, numeric: true, sort: (trial) => trial.value, render: (trial) => <b>{formatScore(trial.value)}</b> },
+    { key: "value", title: summary ? `Score (${summary} ${metric})` : metric, numeric: true, sort: (trial) => trial.value, render: (trial) => <b>{formatScore(trial.value)}</b> },
+    curveColumn("last_value", "Last"),
+    curveColumn("best_value", "Best"),
     ...sweep.parameters.map(paramColumn),
-    { key: "note", title: "Note", wide: true, class: "muted", render: note },
+    { key: "note", title: "Note", wide: true, class: "muted", render: (trial) => note(trial, countsReports) },
     {
       key: "duration",
       title: "Duration",
