@@ -1,6 +1,8 @@
 //! Tests resuming training from a checkpoint: after a host failure, on preemption, at the timeout,
 //! when the newest checkpoint is corrupt, and with several workers.
 
+mod resume;
+
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::Duration;

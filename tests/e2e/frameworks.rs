@@ -141,6 +141,57 @@ fn trainer_resumes_to_the_same_weights_and_is_gated_and_served() {
 }
 
 #[test]
+#[ignore = "long: runs the Hugging Face Trainer three times"]
+fn fixed_trainer_resumes_from_the_crashed_run_to_the_same_weights() {
+    const SCRIPT: &str = include_str!("frameworks/tiny_trainer.py");
+    const PIPELINE: &str = r#"version: 2
+name: t
+stages:
+  train:
+    run: PYTHON train.py
+    env: { HF_HUB_OFFLINE: "1", OMP_NUM_THREADS: "1" }
+    checkpoint: out/
+    outputs: { model: { path: out, type: model, exclude: ["checkpoint-*/", "runs/"] } }
+"#;
+    let Some(python) = crate::tracking::mlflow_python(3) else { return };
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let folder = cluster.folder("code");
+    let pipeline = PIPELINE.replace("PYTHON", &python);
+    let with_bug = SCRIPT.replace("BUG_AT_STEP = None", "BUG_AT_STEP = 10");
+    write_files(&folder, &[("runyard.yaml", &pipeline), ("train.py", &with_bug)]);
+    let crashed = cluster.wait_over(&submit(&cluster, &folder, &[]), OVER);
+    assert_eq!(
+        crashed["resume_command"],
+        "runyard run --resume-from t-1",
+        "{}",
+        log(&cluster, "t-1")
+    );
+
+    write_files(&folder, &[("train.py", SCRIPT)]);
+    let runs = [&["--resume-from", "t-1"][..], &[]].map(|args| {
+        let run = submit(&cluster, &folder, args);
+        assert_eq!(cluster.wait_over(&run, OVER)["state"], "succeeded", "{}", log(&cluster, &run));
+        run
+    });
+    let [resumed_log, undisturbed_log] = runs.each_ref().map(|run| log(&cluster, run));
+    assert!(resumed_log.contains("starting from out/checkpoint-8"), "{resumed_log}");
+    assert!(undisturbed_log.contains("starting from None"), "{undisturbed_log}");
+
+    let [resumed, undisturbed] = runs
+        .each_ref()
+        .map(|run| fs_err::read(download_model(&cluster, run).join("model.safetensors")).unwrap());
+    assert!(resumed == undisturbed, "the crash changed the weights");
+    let [resumed, undisturbed] = runs.each_ref().map(|run| {
+        let metrics = cluster.cli(&folder, &["metrics", run, "-o", "json"]).exits(0).json();
+        let mut series = metrics["series"].as_array().unwrap().iter();
+        let loss = series.find(|series| series["name"] == "train/loss").unwrap();
+        let points = loss["points"].as_array().unwrap().iter();
+        points.map(|point| (point["step"].clone(), point["value"].clone())).collect::<Vec<_>>()
+    });
+    assert_eq!((resumed.len(), &resumed), (12, &undisturbed), "the curve continues");
+}
+
+#[test]
 #[ignore = "long: installs PyTorch, and downloads and fine-tunes a model"]
 fn trainer_resumes_on_two_nodes_under_torchrun() {
     if skip_without(&["micromamba"]) {

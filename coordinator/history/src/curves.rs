@@ -1,4 +1,4 @@
-//! The metric curves of tasks: read from sealed series, joined across resumed attempts, and
+//! The metric curves of tasks: read from sealed series, joined across resumed attempts and runs, and
 //! downsampled so that spikes survive.
 //!
 //! Invariant: a cached summary can be deleted at any time, and never changes an answer.

@@ -7,14 +7,14 @@ use runyard_pipeline::{Checkpoint, Collect, Stage, StageKind, WhenIdle};
 use runyard_proto::agent as wire;
 use runyard_state::State;
 use runyard_state::entity::{
-    Attempt, HubSnapshot, PythonEnvironment, ResolvedSource, RevisionSpec, Run, Task, Worker,
-    WorkerInput, WorkerPhase,
+    Attempt, HubSnapshot, PythonEnvironment, ResolvedSource, ResumePoint, RevisionSpec, Run, Task,
+    Worker, WorkerInput, WorkerPhase,
 };
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, DurationMs, NodeName, Parent, STAGE_GRACE, WorkerKey};
 
 use crate::reports::convert;
-use crate::{forks, launcher, old_agents, routes, stage_spec};
+use crate::{forks, launcher, old_agents, routes, shell, stage_spec};
 
 /// Maximum length of the stop reason sent to an agent.
 const REASON_BYTES_MAX: usize = 512;
@@ -145,7 +145,9 @@ fn desired_worker(
         Parent::Stage { run, .. } => {
             let run = state.run(&key.attempt.task.project, run)?;
             let mut spec = stage_spec(run, task, attempt, key)?;
-            stage_spec::set_metric_sources(state, &mut spec);
+            let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
+            stage_spec::set_metric_sources(state, stage, &mut spec);
+            spec.objective_rule = crate::metric_summary::objective_rule(state, task, attempt);
             spec.env.extend(crate::deployment_variables::address_variables(state, run, task));
             spec
         }
@@ -243,14 +245,16 @@ fn stage_spec(
     spec.python = stage_spec::pinned_python_environment(stage, task).as_ref().map(wire_python);
 
     spec.image = task.image().map(ToString::to_string).unwrap_or_default();
-    let inputs =
-        task.inputs.iter().map(|input| stage_spec::describe_input(stage, &task.env, input));
+    let inputs = task.inputs.iter().filter(|input| input.name != ResumePoint::INPUT_NAME);
+    let inputs = inputs.map(|input| stage_spec::describe_input(stage, &task.env, input));
     spec.inputs = inputs.filter_map(wire_input).collect();
 
     let is_rank_zero = key.rank == 0;
     spec.outputs = stage
         .outputs
         .iter()
+        // The leader adds these outputs itself.
+        .filter(|(_, output)| output.logged_model.is_none())
         .filter(|(_, output)| is_rank_zero || output.from == Collect::All)
         .map(|(name, output)| wire::OutputSpec {
             name: name.to_string(),
@@ -270,10 +274,12 @@ fn stage_spec(
     launcher::configure(stage, &mut spec);
     spec.timeout_ms = stage.timeout.map_or(0, |timeout| timeout.0);
     spec.lease_ms = stage.lease.map_or(0, |lease| lease.0);
-    spec.checkpoints = stage.checkpoint.as_ref().map(|rule| checkpoints(rule, task, attempt, key));
+    spec.checkpoints =
+        stage.checkpoint.as_ref().map(|rule| checkpoints(rule, run, task, attempt, key));
     spec.hang_after_ms = crate::hangs::hang_policy(stage).map_or(0, |policy| policy.after.0);
     spec.idle = if spec.devices.is_empty() { None } else { idle_rule(stage) };
     spec.collect_outputs = is_rank_zero || !spec.outputs.is_empty();
+    shell::configure_worker(run, stage, task, &mut spec);
 
     if let Some(preparation) = &stage.preparation {
         spec.preparation = serde_json::to_string(preparation).ok()?;
@@ -294,6 +300,7 @@ fn idle_rule(stage: &Stage) -> Option<wire::IdleRule> {
 
 fn checkpoints(
     rule: &Checkpoint,
+    run: &Run,
     task: &Task,
     attempt: &Attempt,
     key: &WorkerKey,
@@ -312,7 +319,9 @@ fn checkpoints(
     let has_started = worker.is_some_and(|worker| worker.phase >= WorkerPhase::Running);
     let resume_from =
         attempt.checkpoints.as_ref().and_then(|progress| progress.resumed_from.as_ref());
-    if !has_started && let Some(checkpoint) = resume_from.and_then(|id| task.checkpoint(id)) {
+    if !has_started
+        && let Some(checkpoint) = resume_from.and_then(|id| run.referenced_checkpoint(task, id))
+    {
         message.step.clone_from(&checkpoint.step);
         // A checkpoint has one tree per rank. The agent expects this worker's own last.
         let other_ranks = checkpoint.parts.iter().filter(|(rank, _)| **rank != key.rank);

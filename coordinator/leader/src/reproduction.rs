@@ -7,7 +7,8 @@ use runyard_pipeline::expr::{Reference, Template};
 use runyard_pipeline::{ModelAt, Pipeline, Source, Stage, StartWith, TuneMethod};
 use runyard_state::State;
 use runyard_state::entity::{
-    Ancestor, OriginalTrial, Reproduction, ResolvedSource, Run, RunPolicy, Task, TaskState,
+    Ancestor, OriginalTrial, Reproduction, ResolvedSource, Resumption, Run, RunPolicy, Task,
+    TaskState,
 };
 use runyard_types::{Name, StageName};
 
@@ -16,7 +17,7 @@ use crate::stage_spec::visible_params;
 use crate::sweep::summarize_sweep;
 
 /// Returns `run` reduced to the stages that led to `version`, the output of `task`. Images, git
-/// commits, inputs and trials are pinned to those that `run` used.
+/// commits, inputs, inherited checkpoints and trials are pinned to those that `run` used.
 ///
 /// # Errors
 /// Returns a message if the record does not say what the run used.
@@ -31,7 +32,7 @@ pub fn reproducing_run(
     let mut reproduction = Reproduction {
         version,
         original_run: run.name.clone(),
-        original_policy: run.policy.clone(),
+        original_policy: RunPolicy { resumes: None, ..run.policy.clone() },
         git_commits: BTreeMap::new(),
         trials: BTreeMap::new(),
     };
@@ -78,6 +79,7 @@ pub fn reproducing_run(
     rerun.policy = RunPolicy {
         no_promote: Some(format!("the run reproduces {}", reproduction.version)),
         reproduces: Some(Box::new(reproduction)),
+        resumes: used_checkpoints(state, run, &pipeline).map(Arc::new),
         ..RunPolicy::default()
     };
     rerun.pipeline = Arc::new(pipeline);
@@ -98,6 +100,20 @@ fn needed_stages(run: &Run, producer: &StageName) -> Pipeline {
     needed.extend(pipeline.preparations_of(&needed));
     pipeline.retain_stages(&needed);
     pipeline
+}
+
+/// Returns the inherited checkpoints from which the tasks of the stages in `reduced` started in `run`.
+fn used_checkpoints(state: &State, run: &Run, reduced: &Pipeline) -> Option<Resumption> {
+    let mut points: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for stage in &reduced.stages {
+        let tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
+        for point in tasks.filter_map(|task| run.inherited_checkpoint(task)) {
+            points.entry(stage.name.clone()).or_default().push(point.clone());
+        }
+    }
+
+    let earlier = run.policy.resumes.as_ref()?.run.clone();
+    (!points.is_empty()).then_some(Resumption { run: earlier, points })
 }
 
 /// Returns for each parameter the stages of `reduced` that received it in `run`. `reduced` cannot tell,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use runyard_pipeline::expr::Expr;
 use runyard_pipeline::{ModelAt, ModelRef, Preparation, Source, Stage, StageKind};
 use runyard_state::entity::{
-    ModelVersion, ResolvedInput, ResolvedSource, Run, StageProgress, Task,
+    ModelVersion, RecordedTask, ResolvedInput, ResolvedSource, Run, StageProgress, Task,
 };
 use runyard_state::{Resolution, StageModel, State};
 use runyard_types::{Cause, Digest, ProjectName, TaskKey};
@@ -61,6 +61,13 @@ pub fn task_readiness(
         return Ok(TaskReadiness::Resolved(Resolution::RequestApproval));
     }
 
+    if let Some(recorded) = run.policy.shell.as_ref().and_then(|shell| shell.recorded.clone()) {
+        let RecordedTask { inputs, env } = recorded;
+        let reason = "it hosts a shell".to_owned();
+        let queued = Resolution::Queue { content_key: None, inputs, env, reason };
+        return Ok(TaskReadiness::Resolved(queued));
+    }
+
     let inputs = resolve_inputs(state, run, stage, task)?;
     // The state cannot resolve an image's tag or a git branch, or fingerprint a sweep's mounts.
     let is_mount = |input: &ResolvedInput| matches!(input.source, ResolvedSource::Mount { .. });
@@ -107,7 +114,9 @@ fn skip_reason(
                 format!("{need} {}", describe_outcome(progress))
             })
     };
-    let Some(source) = &stage.condition else { return Ok(blocking_need()) };
+    // A user who asks for a shell gets it, whatever the stage's condition says.
+    let condition = stage.condition.as_ref().filter(|_| stage.shell_host.is_none());
+    let Some(source) = condition else { return Ok(blocking_need()) };
 
     let expr = Expr::parse(source).map_err(|error| {
         (Cause::Error, format!("failed to parse condition `{source}`: {}", error.message))

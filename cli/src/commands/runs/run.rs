@@ -111,11 +111,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 
     let shows_logs = !args.wait && !env.printer.is_machine_readable();
-    let finished_run =
+    let mut finished_run =
         match attach::attach(&client, env, &progress, &run, shows_logs, args.timeout).await? {
             attach::AttachOutcome::Completed(run) => *run,
             attach::AttachOutcome::Detached(exit) => return Ok(exit),
         };
+    // The coordinator does not know where the pipeline file is.
+    if let Some(arguments) = finished_run.resume_command.strip_prefix("runyard run") {
+        finished_run.resume_command = file.command_line("run") + arguments;
+    }
     finish(&client, env, &progress, &args, finished_run).await
 }
 
@@ -152,6 +156,9 @@ async fn submit(
         env.printer.warn(&format!("warning: {}", escape_controls(warning)));
     }
     progress.print_line(&format!("● {} submitted", escape_controls(&response.run)));
+    for note in &response.notes {
+        progress.print_line(&format!("  {}", escape_controls(note)));
+    }
     Ok(response)
 }
 
@@ -190,6 +197,7 @@ async fn finish(
         for command in suggested_commands(&run) {
             env.printer.suggest_command(&escape_controls(&command));
         }
+        super::artifacts::suggest_partial_outputs(client, env, &run).await;
     }
 
     if args.exit_status
@@ -201,7 +209,7 @@ async fn finish(
 }
 
 /// Returns the most useful commands to suggest after a run: show its sweeps, and list its
-/// deployment, explain its failure, or describe it.
+/// deployment, explain its failure, or describe it; and resume it.
 fn suggested_commands(run: &v1::Run) -> Vec<String> {
     let sweeps = run.stages.iter().filter(|stage| stage.sweep.is_some() && !stage.tasks.is_empty());
     let mut commands: Vec<String> =
@@ -216,6 +224,7 @@ fn suggested_commands(run: &v1::Run) -> Vec<String> {
         _ if commands.is_empty() => commands.push(format!("runyard describe {}", run.name)),
         _ => {}
     }
+    commands.extend((!run.resume_command.is_empty()).then(|| run.resume_command.clone()));
     commands
 }
 

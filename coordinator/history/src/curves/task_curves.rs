@@ -11,7 +11,7 @@ use runyard_blobs::manifest_chain::segments_from;
 use runyard_evaluation::metrics::gpu_curve_name;
 use runyard_state::State;
 use runyard_state::entity::{Attempt, Task};
-use runyard_types::{AttemptKey, WorkerKey};
+use runyard_types::{AttemptKey, RunName, WorkerKey};
 
 use super::cache::SummaryCache;
 use super::sample::CurveSample;
@@ -20,6 +20,8 @@ use super::stream::{CurveError, MetricStream, ResumeCut, is_gpu_metric};
 /// A point's time is when the agent read it, which it does once a second. A point that was written
 /// just before a checkpoint may therefore have a time up to this much later.
 const READ_DELAY_MS: u64 = 2_000;
+/// Maximum number of runs that one curve continues through.
+const RUNS_MAX: usize = 32;
 
 /// The attempts and workers whose series make up a task's curves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,13 +72,27 @@ impl CurveReader<'_> {
         task: &Task,
         selection: AttemptSelection,
     ) -> Result<TaskCurves, CurveError> {
-        let mut curves = TaskCurves::default();
+        self.read_across_runs(state, task, selection, &|_| None)
+    }
+
+    /// Like [`Self::read`], for a task that may have resumed from runs that `state` lacks. `state_with`
+    /// returns a state that includes such a run.
+    pub fn read_across_runs<'a>(
+        &self,
+        state: &'a State,
+        task: &'a Task,
+        selection: AttemptSelection,
+        state_with: &dyn Fn(&RunName) -> Option<&'a State>,
+    ) -> Result<TaskCurves, CurveError> {
+        let (chain, missing) = attempts_across_runs(state, task, selection, state_with);
+        let expiry_reason = missing.map(|key| format!("been lost with {}", key.task));
+        let mut curves = TaskCurves { expiry_reason, ..TaskCurves::default() };
 
         // Read the newest attempt first, because its steps say where the one before it ends.
         let mut series_by_stream = Vec::new();
         // Where the attempt's series end, because a later attempt resumed from there.
         let mut cut = None::<ResumeCut>;
-        for attempt in attempts_newest_first(task, selection) {
+        for (state, task, attempt) in chain {
             let mut streams = streams(task, attempt, selection, cut.as_ref());
             if let Some(reason) = state.log_expiry_reason(&task.key, attempt)
                 && !streams.is_empty()
@@ -182,6 +198,41 @@ impl TaskCurves {
         }
         self.streams.push(stream);
     }
+}
+
+/// Returns the attempt of an earlier run whose work the selected attempts of `task` continue.
+fn inherited_attempt<'a>(
+    state: &'a State,
+    task: &Task,
+    selection: AttemptSelection,
+) -> Option<&'a AttemptKey> {
+    if matches!(selection, AttemptSelection::Only(_) | AttemptSelection::Worker(..)) {
+        return None;
+    }
+
+    let oldest = attempts_newest_first(task, selection).last()?;
+    oldest.checkpoints.as_ref()?.resumed_from.as_ref().filter(|from| from.is_inherited())?;
+    let run = state.run(&task.key.project, task.key.run()?)?;
+    Some(&run.inherited_checkpoint(task)?.attempt)
+}
+
+/// Returns the attempts that make up a curve, newest first, and the earlier one that is missing.
+fn attempts_across_runs<'a>(
+    mut state: &'a State,
+    mut task: &'a Task,
+    mut selection: AttemptSelection,
+    state_with: &dyn Fn(&RunName) -> Option<&'a State>,
+) -> (Vec<(&'a State, &'a Task, &'a Attempt)>, Option<&'a AttemptKey>) {
+    let mut chain = Vec::new();
+    for _ in 0..RUNS_MAX {
+        chain.extend(attempts_newest_first(task, selection).map(|attempt| (state, task, attempt)));
+        let Some(key) = inherited_attempt(state, task, selection) else { break };
+
+        state = key.task.run().and_then(state_with).unwrap_or(state);
+        let Some((earlier, _)) = state.attempt(key) else { return (chain, Some(key)) };
+        (task, selection) = (earlier, AttemptSelection::EndingWith(key.number));
+    }
+    (chain, None)
 }
 
 /// Follows each attempt to the one that saved its checkpoint. An attempt that started from the

@@ -20,7 +20,7 @@ use runyard_leader::stage_spec;
 use runyard_pipeline::Stage;
 use runyard_proto::v1::CodeFile;
 use runyard_requests::grpc_status::{self, proposal_status};
-use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task, TaskState};
+use runyard_state::entity::{ResolvedInput, ResolvedSource, ResumePoint, Run, Task, TaskState};
 use runyard_state::{Command, Resolution, ResolveTasks, State};
 use runyard_transport::task::blocking;
 use runyard_types::{Cause, TaskKey, encode};
@@ -32,7 +32,7 @@ use self::mounts::{FingerprintStatus, MountPolicy};
 use self::previous_inputs::CacheKeyHistory;
 use self::selected_files::SelectedFiles;
 use super::context::ControllerContext;
-use crate::stage_cache;
+use crate::stage_cache::{self, RegistryCheck, RegistryVerdict};
 
 /// Maximum number of tasks resolved per log entry.
 const BATCH_TASKS_MAX: usize = 256;
@@ -199,8 +199,11 @@ fn resolutions(
                 Ok(ResolveDecision::Resolved(resolution)) => resolution,
                 Ok(ResolveDecision::Runs(resolution, components)) => {
                     // Later runs and plans explain cache misses from this history, so keep out the
-                    // inputs of forks and of reproductions of old runs.
-                    if !run.policy.is_fork() && run.policy.reproduces.is_none() {
+                    // inputs of forks, of shells and of reproductions of old runs.
+                    if !run.policy.is_fork()
+                        && stage.shell_host.is_none()
+                        && run.policy.reproduces.is_none()
+                    {
                         history.set(ctx, &task.key, &components);
                     }
                     resolution
@@ -246,14 +249,37 @@ enum ResolveDecision {
     Later,
 }
 
+/// Restores a task's ordinary result, or else one that began at an inherited checkpoint. If the cache
+/// has neither, the task runs, from its newest inherited checkpoint if it has one.
 fn decide(
     ctx: &ControllerContext,
     state: &State,
     run: &Run,
     stage: &Stage,
     task: &Task,
-    ResolveContext { code, history, git, built_in, selected, mounts }: ResolveContext<'_, '_>,
+    mut resolvers: ResolveContext<'_, '_>,
 ) -> Result<ResolveDecision, ResolveFailure> {
+    let mut decision = decide_from(ctx, (state, run, stage, task), None, &mut resolvers)?;
+    for point in run.resume_points(task) {
+        if matches!(decision, ResolveDecision::Runs(..)) {
+            decision = decide_from(ctx, (state, run, stage, task), Some(point), &mut resolvers)?;
+        }
+        if let ResolveDecision::Runs(Resolution::Queue { reason, .. }, _) = &mut decision {
+            *reason = format!("resumes from {}", point.label());
+        }
+    }
+    Ok(decision)
+}
+
+/// Resolves a task that starts from `point`, or from the beginning.
+fn decide_from(
+    ctx: &ControllerContext,
+    (state, run, stage, task): WaitingTask<'_>,
+    point: Option<&ResumePoint>,
+    resolvers: &mut ResolveContext<'_, '_>,
+) -> Result<ResolveDecision, ResolveFailure> {
+    let mounts = resolvers.mounts;
+    let ResolveContext { code, history, git, built_in, selected, .. } = resolvers;
     if let Some(preparation) = &stage.preparation {
         let resolution =
             built_in.resolve(ctx, history, mounts, (state, run, stage, task), preparation)?;
@@ -299,9 +325,10 @@ fn decide(
         return Ok(ResolveDecision::Resolved(Resolution::Begin { inputs }));
     }
 
+    inputs.extend(point.into_iter().flat_map(ResumePoint::inputs));
     let mut variables = task_variables(state, run, stage, task)?;
     variables.extend(runyard_leader::deployment_variables::revision_variables(state, run, stage));
-    let files = match code {
+    let files = match &mut **code {
         Some(files) => files,
         None => code.insert(read_code_digests(ctx, run, stage)?),
     };
@@ -313,6 +340,16 @@ fn decide(
         && !run.no_cache
         && !matches!(fingerprint_status, FingerprintStatus::Unknown(_));
     let cached = may_use_cache.then(|| stage_cache::find(&ctx.store, &run.project, &key)).flatten();
+    let registry = RegistryCheck {
+        tracking: &ctx.tracking,
+        soft_state: &ctx.soft_state,
+        is_plan: matches!(mounts, MountPolicy::AssumeUnchanged),
+    };
+    let (cached, registry_miss) = match cached.as_ref().map(|it| registry.verdict(state, run, it)) {
+        Some(RegistryVerdict::Later) => return Ok(ResolveDecision::Later),
+        Some(RegistryVerdict::Run(reason)) => (None, Some(reason)),
+        Some(RegistryVerdict::Restore) | None => (cached, None),
+    };
     let access = cached
         .as_ref()
         .map(|entry| cache_access(state, run, stage, entry.trust, entry.code.as_ref()));
@@ -339,7 +376,9 @@ fn decide(
                 reason: format!("no dependency has changed since {}", cached.attempt),
             }));
         }
-        (None, _) => miss_reason(ctx, history, run, stage, task, &components, &fingerprint_status),
+        (None, _) => registry_miss.unwrap_or_else(|| {
+            miss_reason(ctx, history, run, stage, task, &components, &fingerprint_status)
+        }),
     };
 
     let has_fingerprint = |input: &ResolvedInput| {

@@ -8,7 +8,9 @@ use runyard_pipeline::{self as pipeline, Collect};
 use runyard_types::{AttemptKey, Cause, DurationMs, Outcome, TaskKey};
 
 use crate::command::{LoseCheckpoint, SaveCheckpoint};
-use crate::entity::{Attempt, Checkpoint, CheckpointPart, CheckpointRef, Task};
+use crate::entity::{
+    Attempt, Checkpoint, CheckpointPart, CheckpointRef, ResumePoint, SweepRole, Task,
+};
 use crate::error::CommandError;
 use crate::state::{ApplyContext, CommandReply, State};
 use crate::version::V4;
@@ -21,9 +23,11 @@ impl State {
         &mut self,
         command: SaveCheckpoint,
     ) -> Result<CommandReply, CommandError> {
-        let SaveCheckpoint { worker, step, saved_at, root, bytes } = command;
+        let SaveCheckpoint { worker, step, saved_at, root, bytes, metrics } = command;
         let key = &worker.attempt;
-        self.check_current_attempt(key)?;
+        if !self.accepts_late_checkpoint(&worker) {
+            self.check_current_attempt(key)?;
+        }
         let config = self.stage_checkpoint_config(&key.task).cloned().ok_or_else(|| {
             CommandError::precondition(format!("the stage of {key} has no `checkpoint`"))
         })?;
@@ -39,6 +43,7 @@ impl State {
         }
 
         let task = self.task_mut(&key.task)?;
+        let known_metrics = task.known_metrics(key.number);
         let Some(attempt) = task.attempt_mut(key.number) else {
             return Err(CommandError::not_found("attempt", key));
         };
@@ -85,12 +90,14 @@ impl State {
                 saved_at,
                 parts: Default::default(),
                 is_complete: false,
+                metrics: known_metrics,
             };
             progress.saved.insert(index, empty);
         }
 
         let checkpoint = &mut progress.saved[index];
         checkpoint.parts.insert(worker.rank, CheckpointPart { root, bytes });
+        checkpoint.metrics = metrics.or(checkpoint.metrics.take());
         checkpoint.saved_at = checkpoint.saved_at.max(saved_at);
         checkpoint.is_complete = checkpoint.parts.len() == expected_parts;
         let saved_at = checkpoint.saved_at;
@@ -107,7 +114,8 @@ impl State {
 
     /// Applies `LoseCheckpoint`: drops the checkpoint that the attempt could not resume from, and
     /// stops the attempt without counting a retry. The next attempt resumes from the previous
-    /// checkpoint.
+    /// checkpoint. An inherited checkpoint has no previous one, so its loss is an error: the task must
+    /// not start from the beginning instead.
     pub(crate) fn lose_checkpoint(
         &mut self,
         ctx: &mut ApplyContext,
@@ -123,6 +131,16 @@ impl State {
                 "attempt {key} does not resume from a checkpoint"
             )));
         };
+
+        if reference.is_inherited() {
+            let reason = format!(
+                "{reason}; the checkpoint that the run resumes from is lost, so resume from another \
+                 run, or start from the beginning without `--resume-from`"
+            );
+            let is_requeued = false;
+            self.record_stop_request(ctx, key, Cause::Error, &reason, is_requeued);
+            return Ok(CommandReply::Done);
+        }
 
         let counts_loss = self.version >= V4;
         let task = self.task_mut(&key.task)?;
@@ -147,6 +165,23 @@ impl State {
         let is_requeued = true;
         self.record_stop_request(ctx, key, Cause::Error, reason, is_requeued);
         Ok(CommandReply::Done)
+    }
+
+    /// Returns the checkpoint of an earlier run from which a task starts until it has one of its own.
+    pub(super) fn inherited_point<'a>(&'a self, task: &Task) -> Option<&'a ResumePoint> {
+        self.run(&task.key.project, task.key.run()?)?.inherited_checkpoint(task)
+    }
+
+    /// Gives a trial that is about to start from an inherited checkpoint its values at the earlier rungs.
+    pub(super) fn inherit_rungs(&mut self, key: &TaskKey) {
+        let point = self.tasks.get(key).and_then(|task| self.inherited_point(task));
+        let Some(inherited) = point.and_then(|point| point.trial.clone()) else { return };
+
+        if let Ok(task) = self.task_mut(key)
+            && let Some(SweepRole::Trial(trial)) = task.sweep_role.as_deref_mut()
+        {
+            trial.rungs.extend(inherited.rungs);
+        }
     }
 
     /// Returns the checkpoint configuration of the task's stage, if it has one.
@@ -179,6 +214,7 @@ impl State {
         let Some(attempt) = task.attempt_mut(key.number) else { return };
         if let Some(progress) = &mut attempt.checkpoints {
             progress.saved.retain(|checkpoint| checkpoint.is_complete);
+            progress.inherited_metrics = None;
         }
 
         let Some(started_at) = attempt.started_at else { return };
@@ -202,17 +238,10 @@ fn matches_reference(checkpoint: &Checkpoint, reference: &CheckpointRef) -> bool
     checkpoint.step == reference.step && checkpoint.saved_at == reference.saved_at
 }
 
-/// Returns the newest complete checkpoint, from which the task's next attempt resumes.
+/// Returns the task's newest complete checkpoint.
 pub(super) fn newest_checkpoint(task: &Task) -> Option<CheckpointRef> {
-    task.attempts.iter().rev().find_map(|attempt| {
-        let saved = &attempt.checkpoints.as_ref()?.saved;
-        let newest = saved.iter().rev().find(|checkpoint| checkpoint.is_complete)?;
-        Some(CheckpointRef {
-            attempt: attempt.number,
-            step: newest.step.clone(),
-            saved_at: newest.saved_at,
-        })
-    })
+    let (attempt, newest) = task.resumable_checkpoints().next()?;
+    Some(CheckpointRef { attempt, step: newest.step.clone(), saved_at: newest.saved_at })
 }
 
 /// Discards the task's checkpoints. Called when its inputs or variables change, which invalidates
@@ -241,6 +270,14 @@ fn prune_old_checkpoints(task: &mut Task, keep: usize) {
 }
 
 impl Task {
+    /// Returns the complete checkpoints, newest first, each with the number of its attempt.
+    pub fn resumable_checkpoints(&self) -> impl Iterator<Item = (u32, &Checkpoint)> {
+        self.attempts.iter().rev().flat_map(|attempt| {
+            let saved = attempt.checkpoints.iter().flat_map(|progress| progress.saved.iter().rev());
+            saved.filter(|saved| saved.is_complete).map(|saved| (attempt.number, saved))
+        })
+    }
+
     /// Returns the checkpoint that `reference` refers to, if it is still retained.
     pub fn checkpoint(&self, reference: &CheckpointRef) -> Option<&Checkpoint> {
         let progress = self.attempt(reference.attempt)?.checkpoints.as_ref()?;

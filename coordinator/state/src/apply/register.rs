@@ -148,6 +148,7 @@ impl State {
         {
             version.principal = run.owner().to_owned();
             version.made_from = self.made_from(run, key);
+            version.mlflow_run = task.result.mlflow_run_of(root);
             let output = task.result.outputs.values().find(|output| output.root == root);
             (version.bytes, version.files) =
                 output.map_or((0, 0), |output| (output.bytes, output.files));
@@ -155,8 +156,9 @@ impl State {
         version
     }
 
-    /// Returns the data that the task read, and the data of all stages whose results it used.
-    fn made_from(&self, run: &Run, task: &TaskKey) -> Vec<Ancestor> {
+    /// Returns the data and the inherited checkpoint that the task read, and those of all stages whose
+    /// results it used.
+    pub fn made_from(&self, run: &Run, task: &TaskKey) -> Vec<Ancestor> {
         let task_stage: BTreeSet<_> =
             self.tasks.get(task).and_then(|task| task.stage.clone()).into_iter().collect();
         let stages_with_used_results = run.pipeline.lenders(&task_stage);
@@ -177,9 +179,29 @@ impl State {
                     self.ancestor(run, stage, name, &input.source, root)
                 }));
             }
+
+            let contributors = self
+                .stage_tasks(&run.project, &run.name, &stage.name)
+                .filter(|other| other.key == *task || !task_stage.contains(&stage.name));
+            for task in contributors {
+                ancestors.extend(run.inherited_checkpoint(task).map(|point| point.ancestor()));
+                ancestors.extend(task.versions_read());
+            }
         }
 
         ancestors.into_iter().collect()
+    }
+
+    /// Returns the data that the input `name` of `stage` stands for, as far as the run has fixed it.
+    pub fn input_origin(&self, run: &Run, stage: &Stage, name: &Name) -> Option<Ancestor> {
+        let source = &stage.inputs.get(name)?.source;
+        let root = match source {
+            Source::File(path) => run.files.get(path).copied(),
+            _ => self.stage_tasks(&run.project, &run.name, &stage.name).find_map(|task| {
+                content_read(task, task.inputs.iter().find(|input| input.name == name.as_str())?)
+            }),
+        };
+        self.ancestor(run, stage, name, source, root)
     }
 
     /// Describes an input that was resolved to `root`: a tree, or a mount's fingerprint.

@@ -107,6 +107,7 @@ impl State {
                 task.inputs = inputs;
                 task.env = env.into();
                 task.cache_reason = reason.into();
+                self.inherit_rungs(key);
                 self.transition_task(ctx, key, TaskState::Queued, no_reason);
             }
             Resolution::Restore { content_key, inputs, result, reason } => {

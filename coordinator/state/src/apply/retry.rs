@@ -26,6 +26,13 @@ impl State {
                 run.state.as_str()
             )));
         }
+        // A finished shell does not keep the files that it took over.
+        if let Some(origin) = run.policy.shell.as_ref().and_then(|shell| shell.origin.as_ref()) {
+            return Err(CommandError::precondition(format!(
+                "run {name} was a shell with the files of {origin}, and cannot be retried; open a \
+                 new one with `runyard shell`"
+            )));
+        }
         if let Some(stage) = stage
             && run.pipeline.stage(stage.as_str()).is_none()
         {
@@ -159,7 +166,7 @@ impl State {
         task.revision = None;
         // Clear the previous result so that it is not mistaken for the retry's. The earlier
         // attempt and its log remain.
-        task.result = Default::default();
+        task.result = task.result_for_rerun().into();
         task.cached &= !emits_rerun_events;
         task.cache_reason = Default::default();
 

@@ -1,9 +1,12 @@
 //! Checkpoints, which an attempt saves so that the next attempt can resume from them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use runyard_types::{Digest, DurationMs, TimestampMs};
 use serde::{Deserialize, Serialize};
+
+use super::MetricSummary;
 
 /// Maximum number of partial checkpoints, which still lack some worker's part, per attempt. This
 /// limits how far apart a gang's workers may drift.
@@ -25,6 +28,10 @@ pub struct CheckpointProgress {
     /// `None` if it is live or succeeded.
     #[serde(rename = "lost", default, skip_serializing_if = "Option::is_none")]
     pub lost_work: Option<DurationMs>,
+    /// The metrics of the checkpoint that the attempt resumed from, which may be pruned meanwhile.
+    /// `None` once the attempt has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited_metrics: Option<Arc<MetricSummary>>,
 }
 
 impl CheckpointProgress {
@@ -53,13 +60,23 @@ impl CheckpointProgress {
 /// Identifies a checkpoint of a task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointRef {
-    /// The number of the attempt that saved it.
+    /// The number of the attempt that saved it, or [`Self::INHERITED`].
     pub attempt: u32,
     /// The checkpoint's name within the stage's checkpoint directory.
     pub step: String,
     /// When the checkpoint was completed, by the node's clock. For a gang, the time of the last
     /// part.
     pub saved_at: TimestampMs,
+}
+
+impl CheckpointRef {
+    /// The `attempt` of a checkpoint from an earlier run. Real attempts are numbered from 1.
+    pub const INHERITED: u32 = 0;
+
+    /// Returns whether an earlier run saved the checkpoint. `Run::inherited_checkpoint` names it.
+    pub fn is_inherited(&self) -> bool {
+        self.attempt == Self::INHERITED
+    }
 }
 
 /// A checkpoint, which may still be missing parts.
@@ -72,6 +89,9 @@ pub struct Checkpoint {
     /// Whether all parts have arrived, so that an attempt can resume from the checkpoint.
     #[serde(rename = "whole")]
     pub is_complete: bool,
+    /// What the task had reported when the checkpoint was recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<Arc<MetricSummary>>,
 }
 
 /// One worker's part of a checkpoint.

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use runyard_pipeline::RegisterAs;
-use runyard_types::{DatasetName, Digest, ModelName};
+use runyard_types::{AttemptKey, DatasetName, Digest, ModelName};
 use serde::{Deserialize, Serialize};
 
 use super::{DatasetVersion, ModelVersion};
@@ -33,6 +33,15 @@ pub enum Ancestor {
         path: String,
         root: Digest,
     },
+    /// The checkpoint of an earlier run from which the training resumed. It stands in for the data
+    /// in `trained_on`, which the version therefore does not keep.
+    Checkpoint {
+        attempt: AttemptKey,
+        step: String,
+        /// Tells apart the checkpoints that an attempt saved under one name.
+        pin: String,
+        trained_on: Vec<Ancestor>,
+    },
 }
 
 impl fmt::Display for Ancestor {
@@ -43,6 +52,9 @@ impl fmt::Display for Ancestor {
             Self::Remote { source, pin, .. } if pin.is_empty() => f.write_str(source),
             Self::Remote { source, pin, .. } => write!(f, "{source} ({pin})"),
             Self::File { path, root } => write!(f, "file:{path} ({})", root.short()),
+            Self::Checkpoint { attempt, step, pin, .. } => {
+                write!(f, "checkpoint:{attempt}/{step} ({pin})")
+            }
         }
     }
 }

@@ -160,6 +160,9 @@ impl RunReport {
             let branch = format!("commit {} on {}", short_commit(&git), git.branch);
             facts.push(format!("{} ({})", escape(&branch), escape(&git.subject)));
         }
+        if !run.resumed_from.is_empty() {
+            facts.push(format!("resumed from {}", escape(&run.resumed_from)));
+        }
         if !run.code_root.is_empty() {
             facts.push(format!("code {}", abbreviate(&run.code_root)));
         }

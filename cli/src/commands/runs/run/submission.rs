@@ -16,6 +16,8 @@ use crate::commands::pipelines::ungated_deploys::ungated_deploy_warnings;
 
 /// The first state version in which every coordinator honours `no_promote`.
 const NO_PROMOTE_STATE_VERSION: u32 = 4;
+/// The first state version in which every coordinator honours `resume_from`.
+const RESUME_STATE_VERSION: u32 = 5;
 
 /// Uploads the code and inputs that the run needs, and returns the submit request.
 pub(crate) async fn prepare_submission(
@@ -110,8 +112,12 @@ async fn build_request_without_files(
     let params = parse_params(&file.pipeline, &source.params)?;
     let only_stages = select_stages(&file.pipeline, source)?;
     if source.no_promote {
-        let status = retry(|| async { client.fleet().status(v1::StatusRequest {}).await }).await?;
-        check_no_promote_supported(status.state_version)?;
+        check_supported("--no-promote", NO_PROMOTE_STATE_VERSION, state_version(client).await?)?;
+    }
+    let mut resume_from = String::new();
+    if let Some(run) = &source.resume_from {
+        check_supported("--resume-from", RESUME_STATE_VERSION, state_version(client).await?)?;
+        resume_from = resolve_earlier_run(client, run).await?;
     }
 
     let folder = file.folder();
@@ -152,6 +158,8 @@ async fn build_request_without_files(
         strict: source.strict,
         only_stages,
         priority: source.priority,
+        resume_from,
+        tracks_mlflow: source.tracks_mlflow(),
         ..Default::default()
     };
     Ok((request, input_paths))
@@ -189,15 +197,31 @@ fn uses_git(pipeline: &Pipeline) -> bool {
     texts.any(|text| fields.iter().any(|field| text.contains(field)))
 }
 
-/// Refuses `--no-promote` on an older cluster, whose coordinators would ignore it and promote.
-fn check_no_promote_supported(state_version: u32) -> Result<()> {
-    if state_version >= NO_PROMOTE_STATE_VERSION {
+/// Returns the name of the run that `--resume-from` means.
+async fn resolve_earlier_run(client: &Client, text: &str) -> Result<String> {
+    let target = client.resolve_target(text).await?;
+    if target.subpath.is_empty() {
+        return Ok(target.run);
+    }
+    Err(CliError::usage(format!("--resume-from takes a whole run, not `{}`", target.key())).help(
+        format!("use --resume-from {}, and select stages with --stage or --only", target.run),
+    ))
+}
+
+async fn state_version(client: &Client) -> Result<u32> {
+    let status = retry(|| async { client.fleet().status(v1::StatusRequest {}).await }).await?;
+    Ok(status.state_version)
+}
+
+/// Refuses `flag` on an older cluster, whose coordinators would ignore it.
+fn check_supported(flag: &str, needed_version: u32, state_version: u32) -> Result<()> {
+    if state_version >= needed_version {
         return Ok(());
     }
 
     let message = format!(
-        "--no-promote needs state version {NO_PROMOTE_STATE_VERSION}, and the cluster has \
-         {state_version}; nothing was submitted"
+        "{flag} needs state version {needed_version}, and the cluster has {state_version}; nothing \
+         was submitted"
     );
     Err(CliError::new(CliErrorKind::Conflict, message)
         .help("upgrade all coordinators, then run `runyard cluster finalize`"))
@@ -294,9 +318,10 @@ mod tests {
 
     #[test]
     fn no_promote_is_refused_if_a_coordinator_could_ignore_it() {
-        let error = check_no_promote_supported(3).expect_err("release 0.1 would promote");
+        let check = |version| check_supported("--no-promote", NO_PROMOTE_STATE_VERSION, version);
+        let error = check(3).expect_err("release 0.1 would promote");
         assert!(error.render().contains("cluster finalize"), "{}", error.render());
-        assert!(check_no_promote_supported(4).is_ok());
+        assert!(check(4).is_ok());
     }
 
     #[test]

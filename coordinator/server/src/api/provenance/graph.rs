@@ -90,6 +90,7 @@ impl ProjectRecords<'_> {
                     .and_then(|dataset| dataset.version(*version))
                     .map(|version| version.made_from.clone())
             }
+            LineageItem::Data(Ancestor::Checkpoint { trained_on, .. }) => Some(trained_on.clone()),
             LineageItem::Data(_) => {
                 self.model_version(item).map(|version| version.made_from.clone())
             }
@@ -128,6 +129,12 @@ impl ProjectRecords<'_> {
                 |version| LineageItem::Data(Ancestor::Model { name: model.name.clone(), version });
             items.extend(model.versions.iter().map(|version| item(version.number)));
         }
+
+        let inputs = items.iter().flat_map(|item| self.inputs(item));
+        let checkpoints: BTreeSet<_> = inputs
+            .filter(|input| matches!(input, LineageItem::Data(Ancestor::Checkpoint { .. })))
+            .collect();
+        items.extend(checkpoints);
 
         let mut consumers: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for item in items {
@@ -198,6 +205,12 @@ impl ProjectRecords<'_> {
                 node.name = format!("file:{path}");
                 node.pin = root.to_string();
                 "file"
+            }
+            LineageItem::Data(Ancestor::Checkpoint { attempt, step, pin, .. }) => {
+                node.name = format!("checkpoint:{attempt}/{step}");
+                node.pin = pin.clone();
+                node.run = run_of(Some(&attempt.task));
+                "checkpoint"
             }
             LineageItem::Revision(name, number) => {
                 node.name = name.to_string();

@@ -116,7 +116,7 @@ pub(super) fn producer_and_root(
             }
             version.map(|version| (version.task.clone(), version.root))
         }
-        Ancestor::Remote { .. } | Ancestor::File { .. } => None,
+        Ancestor::Remote { .. } | Ancestor::File { .. } | Ancestor::Checkpoint { .. } => None,
     };
 
     match task_and_root {

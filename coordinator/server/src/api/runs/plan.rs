@@ -15,6 +15,7 @@ use runyard_transport::task::blocking;
 use tonic::Status;
 
 use self::predict::predict;
+use super::earlier_run::{self, EarlierRuns};
 use super::submit::{self, BlobRequirement};
 use crate::context::ServerContext;
 
@@ -23,14 +24,20 @@ pub(super) async fn plan(
     request: SubmitRequest,
 ) -> Result<PlanResponse, Status> {
     ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+    let earlier_runs = EarlierRuns::load(ctx, &request).await?;
     let ctx = ctx.clone();
-    blocking(move || build_plan(&ctx, &request))
+    blocking(move || build_plan(&ctx, &earlier_runs, &request))
         .await
         .map_err(grpc_status::task_failed("plan the run"))?
 }
 
-fn build_plan(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, Status> {
-    let mut submission = submit::validate_submission(ctx, request, BlobRequirement::DigestOnly)?;
+fn build_plan(
+    ctx: &ServerContext,
+    earlier_runs: &EarlierRuns,
+    request: &SubmitRequest,
+) -> Result<PlanResponse, Status> {
+    let mut submission =
+        earlier_run::validate(ctx, earlier_runs, request, BlobRequirement::DigestOnly)?;
     let view = ctx.replicated.local_view();
     let prediction = grpc_status::with_available_store(|| {
         predict(ctx, &view.state, view.index, &submission, request)

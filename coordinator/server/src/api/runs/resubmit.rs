@@ -3,18 +3,20 @@
 use std::sync::Arc;
 
 use runyard_leader::content_key;
-use runyard_pipeline::Selection;
+use runyard_leader::resume::is_worth_resuming;
+use runyard_pipeline::{Selection, Stage};
 use runyard_proto::v1::SubmitRequest;
 use runyard_requests::admission::storage_quota;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::grpc_status;
 use runyard_requests::proposals::propose_idempotent;
-use runyard_state::entity::{Run, RunState};
+use runyard_state::entity::{RetainedData, Run, RunState};
 use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
 use runyard_transport::task::blocking;
 use runyard_types::{Digest, RunName, StageName, Uid};
 use tonic::Status;
 
+use super::resume;
 use super::submit::{self, ValidatedSubmission};
 use crate::context::ServerContext;
 
@@ -46,15 +48,31 @@ pub(super) async fn resubmit(
 
     storage_quota::check_storage_quota(&ctx.replicated, &ctx.store, &run.project)?;
     let _collection_guard = ctx.store.guard_against_collection();
+    let archived_ctx = ctx.with_archived(run.project.as_str(), &run.name.to_string()).await?;
     let submission = blocking({
         let ctx = ctx.clone();
         let run = Arc::clone(&run);
-        move || {
+        move || -> Result<_, Status> {
             check_still_stored(&ctx, &run)?;
-            match stage {
-                None => Ok(full_submission(&run)),
-                Some(stage) => submission_from_stage(&ctx, &run, &stage),
+            let mut submission = match stage {
+                None => full_submission(&run),
+                Some(stage) => submission_from_stage(&ctx, &run, &stage)?,
+            };
+
+            // Like any retry, that of a resumed run prefers the run's own, newer checkpoints.
+            let state = &archived_ctx.replicated.local_view().state;
+            let mut stages = submission.pipeline.stages.iter();
+            let has_points = |stage: &Stage| {
+                run.policy.resumes.as_ref().is_some_and(|it| it.points.contains_key(&stage.name))
+            };
+            if stages.any(has_points)
+                && is_worth_resuming(state, &run)
+                && !state.is_past_retention(&run, RetainedData::Checkpoints)
+            {
+                resume::pin_checkpoints(&ctx, state, &run, &mut submission)?;
+                submission.check_inherited_size()?;
             }
+            Ok(submission)
         }
     });
     let submission = submission.await.map_err(grpc_status::task_failed("read the run"))??;
@@ -89,7 +107,18 @@ pub(crate) fn check_still_stored(ctx: &ServerContext, run: &Run) -> Result<(), S
     let files = run.files.iter().map(|(path, root)| (format!("input `file:{path}`"), *root));
     let pinned = run.pinned.iter().map(|(source, pin)| (format!("input `{source}`"), pin.root));
 
-    for (description, root) in code.into_iter().chain(files).chain(pinned) {
+    let checkpoints = run.pinned_checkpoints().flat_map(|point| {
+        point
+            .checkpoint
+            .parts
+            .values()
+            .map(|part| (format!("inherited {}", point.label()), part.root))
+    });
+    let shell_inputs = run.policy.shell.iter().flat_map(|shell| shell.trees());
+    let shell_inputs = shell_inputs.map(|(name, root)| (format!("input `{name}`"), root));
+
+    let inputs = files.chain(pinned).chain(checkpoints).chain(shell_inputs);
+    for (description, root) in code.into_iter().chain(inputs) {
         if !ctx.store.has_tree(&run.project, root).map_err(grpc_status::store_status)? {
             return Err(Status::failed_precondition(format!(
                 "the {} of run {} is no longer in the store; submit the pipeline again with \
@@ -113,6 +142,8 @@ pub(super) fn full_submission(run: &Run) -> ValidatedSubmission {
         cached_upstream: Default::default(),
         code_files: Vec::new(),
         warnings: Vec::new(),
+        notes: Vec::new(),
+        git: None,
         policy: run.policy.clone(),
         ancestry: run.git.ancestry.clone(),
         pinned: run.pinned.clone(),

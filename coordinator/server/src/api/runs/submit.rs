@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_leader::deploy::warnings::deploy_stage_warnings;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster_snapshot;
+use runyard_leader::shell::{host_in_stage, shell_policy};
 use runyard_leader::{content_key, git_requirements, stage_spec};
 use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
@@ -15,16 +16,18 @@ use runyard_requests::auth::authorization;
 use runyard_requests::grpc_status::{self, proposal_status, refusal_status};
 use runyard_requests::names;
 use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
-use runyard_state::entity::{CommitAncestry, GitInfo, PinnedVersion, RunPolicy};
+use runyard_state::entity::{CommitAncestry, GitInfo, PinnedVersion, RunPolicy, ShellSetup};
 use runyard_state::{Command, CommandReply, DataTriggerChange, IdempotencyKey, State, SubmitRun};
 use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName, StageName, Uid, encode};
 use tonic::Status;
 
-use super::data_trigger;
+use super::earlier_run::{self, EarlierRuns};
+use super::late_failures::late_failure_warnings;
 use super::omitted_deploys::omitted_deploy_warnings;
 use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
+use super::{data_trigger, shell};
 use crate::api::secrets;
 use crate::context::ServerContext;
 use crate::controllers::sweep::check_earlier_sweeps;
@@ -52,6 +55,10 @@ pub(crate) struct ValidatedSubmission {
     /// The files of the code snapshot.
     pub(super) code_files: Vec<CodeFile>,
     pub(super) warnings: Vec<String>,
+    /// What the run takes over from an earlier one.
+    pub(super) notes: Vec<String>,
+    /// The origin of the code, if the run has that of an earlier run instead of the request's.
+    pub(super) git: Option<GitInfo>,
     pub(super) policy: RunPolicy,
     pub(super) ancestry: CommitAncestry,
     /// The versions of the `dataset://` inputs, and of the `model://` inputs that are already fixed.
@@ -73,10 +80,12 @@ pub(super) async fn submit(
 
     // Keeps the code and files from being garbage-collected until the run is committed.
     let _guard = ctx.store.guard_against_collection();
+    let earlier_runs = EarlierRuns::load(ctx, &request).await?;
     let blocking_ctx = ctx.clone();
     // Parse on a blocking thread: a hostile file takes a bounded but significant time.
     let check_request = move || {
-        let submission = validate_submission(&blocking_ctx, &request, BlobRequirement::Stored)?;
+        let submission =
+            earlier_run::validate(&blocking_ctx, &earlier_runs, &request, BlobRequirement::Stored)?;
         match describe_uncached_upstream(&blocking_ctx, &submission, &request)? {
             Some(message) => Err(Status::failed_precondition(message)),
             None => Ok(submission),
@@ -107,7 +116,7 @@ pub(super) async fn submit(
         &submission.pipeline.name,
         &mut submission.data_trigger,
     ));
-    let warnings = submission.warnings.clone();
+    let (warnings, notes) = (submission.warnings.clone(), submission.notes.clone());
 
     let idempotency = IdempotencyKey { principal: principal.name.clone(), key, request: digest };
     let mut command = submission.into_command(idempotency, git, no_cache, priority);
@@ -126,6 +135,7 @@ pub(super) async fn submit(
                 run: name.to_string(),
                 uid: uid.to_string(),
                 warnings,
+                notes,
                 index: ctx.replicated.local_view().index,
                 existed,
             })
@@ -143,6 +153,22 @@ pub(crate) enum BlobRequirement {
 }
 
 impl ValidatedSubmission {
+    /// Checks that the run's log entry has space for what the run takes over from an earlier one.
+    pub(super) fn check_inherited_size(&self) -> Result<(), Status> {
+        if self.policy.resumes.is_none() && self.policy.shell.is_none() {
+            return Ok(());
+        }
+        let bytes = encode(&(&self.pipeline, &self.params, &self.policy)).len();
+        if bytes <= RUN_BYTES_MAX {
+            return Ok(());
+        }
+
+        Err(Status::invalid_argument(format!(
+            "with the list of what it takes over, the run is {bytes} bytes, over the limit of \
+             {RUN_BYTES_MAX}; resume fewer tasks at a time, or use `runyard retry`"
+        )))
+    }
+
     /// Converts the submission into the command that creates its run.
     pub(crate) fn into_command(
         self,
@@ -159,7 +185,7 @@ impl ValidatedSubmission {
             code_root: self.code_root,
             files: self.files,
             param_readers: self.param_usage,
-            git: GitInfo {
+            git: self.git.unwrap_or(GitInfo {
                 commit: git.commit,
                 branch: git.branch,
                 author: git.author,
@@ -168,7 +194,7 @@ impl ValidatedSubmission {
                 remote: git.remote,
                 tag: git.tag,
                 ancestry: self.ancestry,
-            },
+            }),
             no_cache,
             priority,
             resubmits: None,
@@ -239,10 +265,22 @@ pub(crate) fn validate_except_secrets(
         warnings.iter().map(|warning| warning.message.clone()).collect();
     let mut params = resolve_params(&pipeline, request)?;
 
+    let view = ctx.replicated.local_view();
+    let shell = shell::supported_shell(&view.state, request, &pipeline, &mut warnings)?;
+    if request.tracks_mlflow && view.state.version_resumes_runs() {
+        pipeline.stages.iter_mut().for_each(|stage| stage.tracks_mlflow = true);
+    }
+
     let full_pipeline = pipeline.clone();
-    let (mut pipeline, cached_upstream) = match request.only_stages.as_slice() {
-        [] => (pipeline, BTreeSet::new()),
-        selected => select_stages(pipeline, selected)?,
+    let (mut pipeline, cached_upstream) = match (shell, request.only_stages.as_slice()) {
+        (Some(shell), _) => {
+            let host = shell::shell_host(shell)?;
+            let hosted = host_in_stage(&mut pipeline, &shell.stage, host, &shell.script);
+            warnings.extend(hosted.map_err(Status::invalid_argument)?);
+            (pipeline, BTreeSet::new())
+        }
+        (None, []) => (pipeline, BTreeSet::new()),
+        (None, selected) => select_stages(pipeline, selected)?,
     };
     let pinned = ctx.replicated.local_view().state.resolve_pins(&project, &pipeline, pins);
     let pinned = pinned.map_err(|refusal| refusal_status(&refusal))?;
@@ -259,8 +297,8 @@ pub(crate) fn validate_except_secrets(
     };
     let files = check_file_inputs(ctx, &project, &pipeline, request, blobs)?;
 
-    let view = ctx.replicated.local_view();
     warnings.extend(check_placement(&view.state, &project, &pipeline, request.strict)?);
+    warnings.extend(late_failure_warnings(&view.state, &project, &pipeline, !request.no_promote));
 
     let code_files = match (code_root, blobs) {
         (Some(root), BlobRequirement::Stored) => {
@@ -276,7 +314,7 @@ pub(crate) fn validate_except_secrets(
         &code_files,
         &pipeline,
     ));
-    if !request.no_promote {
+    if !request.no_promote && shell.is_none() {
         warnings.extend(omitted_deploy_warnings(&pipeline, &full_pipeline));
     }
 
@@ -284,7 +322,12 @@ pub(crate) fn validate_except_secrets(
     stage_spec::retain_params_of(&pipeline, &full_pipeline, &param_usage, &mut params);
 
     let no_promote = request.no_promote.then(|| "the run has `--no-promote`".to_owned());
-    let mut policy = RunPolicy { no_promote, ..RunPolicy::default() };
+    let mut policy = match shell {
+        Some(shell) => {
+            shell_policy(ShellSetup { script: shell.script.clone(), ..Default::default() })
+        }
+        None => RunPolicy { no_promote, ..RunPolicy::default() },
+    };
     let mut ancestry = CommitAncestry::default();
     if view.state.version_has_release_policy() {
         policy.note_omitted_stages(&pipeline, &full_pipeline);
@@ -305,10 +348,12 @@ pub(crate) fn validate_except_secrets(
         cached_upstream,
         code_files,
         warnings,
+        notes: Vec::new(),
+        git: None,
         policy,
         ancestry,
         pinned,
-        data_trigger,
+        data_trigger: data_trigger.filter(|_| request.shell.is_none()),
     })
 }
 
@@ -433,7 +478,7 @@ pub(super) fn describe_uncached_upstream(
 }
 
 /// Rejects a priority so large that it would outweigh the priority classes in the pipeline file.
-fn check_priority(priority: i32) -> Result<(), Status> {
+pub(super) fn check_priority(priority: i32) -> Result<(), Status> {
     if priority.unsigned_abs() <= PRIORITY_MAX {
         return Ok(());
     }

@@ -1,0 +1,300 @@
+//! Turns a stage, or a task that has ended, into the host of `runyard shell`.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_pipeline::expr::{Reference, Template};
+use runyard_pipeline::{Pipeline, ShellHost, Stage, StageKind, expand_matrix, variable_suffix};
+use runyard_proto::agent as wire;
+use runyard_state::State;
+use runyard_state::entity::{
+    Attempt, KeptFiles, KeptKind, RecordedTask, ResumePoint, Resumption, Run, RunPolicy,
+    ShellOverlay, ShellSetup, Task,
+};
+use runyard_types::{Launch, StageName};
+use tonic::Status;
+
+use crate::resolve::task_variables;
+use crate::resume::{EarlierRun, HasTree};
+use crate::{forks, stage_spec};
+
+/// Holds the command that the stage would have run.
+const COMMAND_VARIABLE: &str = "RUNYARD_STAGE_COMMAND";
+
+/// Returns the policy of a run that hosts a shell.
+pub fn shell_policy(setup: ShellSetup) -> RunPolicy {
+    RunPolicy {
+        no_promote: Some("the run hosts a shell".to_owned()),
+        shell: Some(Arc::new(setup)),
+        ..RunPolicy::default()
+    }
+}
+
+/// Reduces `pipeline` to the stage `name`, which hosts a shell that runs `script`, and the stages whose
+/// results it uses. Returns warnings.
+///
+/// # Errors
+/// Returns a message if there is no such stage, or if it runs no command on a node.
+pub fn host_in_stage(
+    pipeline: &mut Pipeline,
+    name: &str,
+    host: ShellHost,
+    script: &str,
+) -> Result<Vec<String>, String> {
+    let can_host = |stage: &Stage| !stage_spec::runs_on_coordinator(stage);
+    let Some(stage) = pipeline.stage(name).filter(|stage| can_host(stage)) else {
+        let hosts = pipeline.stages.iter().filter(|stage| can_host(stage));
+        let names: Vec<&str> = hosts.map(|stage| stage.name.as_str()).collect();
+        return Err(format!(
+            "the pipeline has no stage `{}` that runs a command; choose one of {}",
+            name.escape_debug(),
+            names.join(", ")
+        ));
+    };
+
+    let mut needed = BTreeSet::from([stage.name.clone()]);
+    needed.extend(pipeline.lenders(&needed));
+    keep_only(pipeline, &needed);
+
+    let mut warnings = Vec::new();
+    for stage in pipeline.stages.iter_mut().filter(|stage| stage.name.as_str() == name) {
+        warnings.extend(keep_first_matrix_point(stage));
+        warnings.extend(drop_hyperparameters(stage));
+        make_host(stage, host, script);
+    }
+    Ok(warnings)
+}
+
+/// A shell must neither replace nor hold up the runs of its pipeline, nor announce its end.
+fn keep_only(pipeline: &mut Pipeline, stages: &BTreeSet<StageName>) {
+    pipeline.retain_stages(stages);
+    pipeline.concurrency = None;
+    pipeline.notify.clear();
+}
+
+fn keep_first_matrix_point(stage: &mut Stage) -> Option<String> {
+    let first = expand_matrix(stage).ok()?.into_iter().next()?;
+    let matrix = stage.matrix.as_mut()?;
+    matrix.axes = first.values.into_iter().map(|(axis, value)| (axis, vec![value])).collect();
+    matrix.exclude.clear();
+    Some(format!("stage {} has a matrix; the shell gets the values {}", stage.name, first.label))
+}
+
+fn drop_hyperparameters(stage: &mut Stage) -> Option<String> {
+    let tune = stage.tune.take()?;
+    let is_tuned = |reference: &Reference| matches!(reference, Reference::Param(name) if tune.parameter(name).is_some());
+    stage.env.retain(|_, text| {
+        let template = Template::parse(text);
+        !template.is_ok_and(|it| it.references().any(|(reference, _)| is_tuned(reference)))
+    });
+
+    Some(format!(
+        "stage {0} is a sweep, and the shell gets no sampled values; for those of a trial, use \
+         `runyard shell RUN/{0}[N]`",
+        stage.name
+    ))
+}
+
+/// Makes `stage` run once, as one plain worker.
+fn make_host(stage: &mut Stage, host: ShellHost, script: &str) {
+    // A timeout is meant for the stage's command, unless that is the shell itself.
+    if stage.run.as_deref() != Some(script) {
+        stage.timeout = None;
+    }
+    stage.shell_host = Some(host);
+    stage.kind = StageKind::Task;
+    stage.nodes = 1;
+    stage.launch = Launch::None;
+    stage.cache = false;
+    stage.retry.max = 0;
+    stage.hang = None;
+    stage.lease = None;
+    stage.evaluates.clear();
+    stage.outputs.retain(|_, output| output.logged_model.is_none());
+    stage.outputs.values_mut().for_each(|output| output.register = None);
+}
+
+/// Returns the one-stage run of a shell with the set-up and the files of the ended `task`, and warnings.
+///
+/// # Errors
+/// Fails with a remedy if the task has not run a command, or has not ended.
+pub fn run_for_task(
+    state: &State,
+    run: &Run,
+    task: &Task,
+    (host, script): (ShellHost, &str),
+    has_tree: HasTree<'_>,
+) -> Result<(Run, Vec<String>), Status> {
+    let stage = stage_of_ended_task(run, task).map_err(Status::failed_precondition)?;
+    let mut recorded = recorded_task(state, run, stage, task)?;
+    let mut warnings = Vec::new();
+
+    let mut source = EarlierRun { state, run, has_tree, warnings: Vec::new() };
+    let point = match source.points_of(task, &mut None) {
+        Ok(mut points) => points.pop(),
+        Err(error) if error.code() == tonic::Code::FailedPrecondition => {
+            warnings.push(format!("the checkpoints of {} are no longer stored", task.key));
+            None
+        }
+        Err(error) => return Err(error),
+    };
+    warnings.extend(source.warnings.into_iter().map(|(_, warning)| warning));
+    let point = point.map(|point| ResumePoint { values: Default::default(), trial: None, ..point });
+    recorded.inputs.extend(point.iter().flat_map(ResumePoint::inputs));
+
+    let mut overlays = Vec::new();
+    for overlay in output_overlays(stage, task).into_iter().chain(shell_files(run, task)) {
+        if has_tree(overlay.root)? {
+            overlays.push(overlay);
+        } else {
+            let place = if overlay.path.is_empty() { "." } else { &overlay.path };
+            warnings.push(format!("what {} left at {place} is no longer stored", task.key));
+        }
+    }
+
+    let is_fork = run.policy.is_fork();
+    let mut pipeline = Pipeline::clone(&run.pipeline);
+    keep_only(&mut pipeline, &BTreeSet::from([stage.name.clone()]));
+    for stage in &mut pipeline.stages {
+        make_host(stage, host, script);
+        (stage.matrix, stage.tune, stage.condition) = (None, None, None);
+        stage.secrets.retain(|_| !is_fork);
+    }
+
+    let mut policy = shell_policy(ShellSetup {
+        script: script.to_owned(),
+        origin: Some(task.key.clone()),
+        recorded: Some(recorded),
+        overlays,
+        fork_cache_scope: is_fork.then(|| forks::cache_scope(run)),
+    });
+    policy.resumes = point.map(|point| {
+        let points = [(stage.name.clone(), vec![point])].into();
+        Arc::new(Resumption { run: run.name.clone(), points })
+    });
+
+    let mut shell_run = Run { pipeline: Arc::new(pipeline), policy, ..run.clone() };
+    let params = stage_spec::task_params(run, stage, task).into_iter();
+    shell_run.params = params.map(|(name, value)| (name.to_string(), value)).collect();
+    // The recorded inputs have what the stage read of these.
+    shell_run.files.clear();
+    let is_read =
+        |source: &String| stage.inputs.values().any(|it| it.source.to_string() == *source);
+    shell_run.pinned.retain(|source, _| is_read(source));
+    Ok((shell_run, warnings))
+}
+
+fn stage_of_ended_task<'a>(run: &'a Run, task: &Task) -> Result<&'a Stage, String> {
+    let key = &task.key;
+    let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
+    let stage = stage.filter(|it| it.preparation.is_none() && !stage_spec::runs_on_coordinator(it));
+    let stage = stage.ok_or_else(|| format!("{key} runs no command, so it has no shell"))?;
+
+    if !task.state.is_final() {
+        Err(format!("{key} has not ended; once it runs, `runyard shell {key}` enters it"))
+    } else if task.attempts.is_empty() && !task.cached {
+        Err(format!(
+            "{key} never started; `runyard shell --stage {}` opens a shell for that stage of the \
+             local file",
+            stage.name
+        ))
+    } else {
+        Ok(stage)
+    }
+}
+
+/// Returns the inputs of `task` and all the variables that depend on its run.
+fn recorded_task(
+    state: &State,
+    run: &Run,
+    stage: &Stage,
+    task: &Task,
+) -> Result<RecordedTask, Status> {
+    // A task that was restored from the cache never had its variables evaluated.
+    let mut env = if task.cached {
+        let variables = task_variables(state, run, stage, task);
+        variables.map_err(|(_, reason)| Status::failed_precondition(reason))?
+    } else {
+        (*task.env).clone()
+    };
+    env.extend(stage_spec::trial_variables(run, task));
+    for (axis, value) in stage_spec::matrix_values(task) {
+        env.insert(format!("RUNYARD_MATRIX_{}", variable_suffix(axis)), value.to_owned());
+    }
+    env.entry(COMMAND_VARIABLE.to_owned()).or_insert_with(|| stage_spec::command(run, stage, task));
+
+    let inputs = task.inputs.iter().filter(|input| input.name != ResumePoint::INPUT_NAME);
+    Ok(RecordedTask { inputs: inputs.cloned().collect(), env })
+}
+
+/// Returns what an attempt's workers kept of one kind, with that of the first worker last.
+fn kept_by(attempt: &Attempt, kind: KeptKind) -> impl Iterator<Item = &KeptFiles> {
+    let kept = attempt.workers.iter().rev().flat_map(|worker| &worker.kept);
+    kept.filter(move |kept| kept.kind == kind && kept.tree.is_some())
+}
+
+/// Returns a task's outputs, or else the partial ones of the last attempt that left any.
+fn output_overlays(stage: &Stage, task: &Task) -> Vec<ShellOverlay> {
+    let mut trees: Vec<_> = task.result.outputs.iter().collect();
+    for attempt in task.attempts.iter().rev() {
+        if trees.is_empty() {
+            let partial = kept_by(attempt, KeptKind::Partial);
+            trees.extend(partial.filter_map(|kept| Some((&kept.name, kept.tree.as_ref()?))));
+        }
+    }
+
+    let overlays = trees.into_iter().filter_map(|(name, tree)| {
+        let output = stage.outputs.get(name.as_str()).filter(|it| it.logged_model.is_none())?;
+        Some(ShellOverlay { root: tree.root, path: output.path.clone() })
+    });
+    overlays.collect()
+}
+
+/// Returns the files that a shell has on top of its code: those that it was started with, and the
+/// changes of its attempts. Empty for any other task.
+pub fn shell_files(run: &Run, task: &Task) -> Vec<ShellOverlay> {
+    let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
+    let is_host = stage.is_some_and(|stage| stage.shell_host.is_some());
+    let Some(setup) = run.policy.shell.as_ref().filter(|_| is_host) else { return Vec::new() };
+
+    let changes = task.attempts.iter().flat_map(|attempt| kept_by(attempt, KeptKind::Changes));
+    let changes = changes.filter_map(|kept| kept.tree.as_ref());
+    let changes: Vec<_> =
+        changes.map(|tree| ShellOverlay { root: tree.root, path: String::new() }).collect();
+    // A shell's changes include those that it was started with.
+    let initial = setup.overlays.iter().filter(|it| changes.is_empty() || !it.path.is_empty());
+    initial.chain(&changes).cloned().collect()
+}
+
+/// Returns whether the task hosts a shell in place of a command, which it then gets as a variable.
+pub(crate) fn replaces_command(run: &Run, task: &Task) -> bool {
+    let host = run.stage_of(&task.key).filter(|stage| stage.shell_host.is_some());
+    let script = run.policy.shell.as_ref().map(|setup| &setup.script);
+    host.is_some_and(|stage| stage.run.as_ref() != script)
+}
+
+/// Makes the worker of a shell's stage run the shell's script, and store nothing but its changes.
+pub(crate) fn configure_worker(run: &Run, stage: &Stage, task: &Task, spec: &mut wire::WorkerSpec) {
+    let Some((host, setup)) = stage.shell_host.zip(run.policy.shell.as_ref()) else { return };
+    let command = std::mem::replace(&mut spec.command, setup.script.clone());
+    if command != setup.script {
+        spec.env.entry(COMMAND_VARIABLE.to_owned()).or_insert(command);
+    }
+    if spec.pipeline_version >= 2 {
+        "sh".clone_into(&mut spec.shell);
+    }
+
+    spec.shell_host = Some(wire::ShellHost { changes_bytes_max: host.changes_bytes_max });
+    let overlays = shell_files(run, task).into_iter();
+    spec.overlays =
+        overlays.map(|it| wire::Overlay { root: it.root.to_string(), path: it.path }).collect();
+    spec.outputs.clear();
+    spec.results.clear();
+    spec.collect_results = false;
+    if let Some(checkpoints) = &mut spec.checkpoints {
+        checkpoints.keep = 0;
+    }
+}

@@ -1,0 +1,124 @@
+//! Tests the runs and workers that host a shell.
+
+use runyard_state::Resolution;
+use runyard_state::entity::{OutputRoot, ResolvedInput, ResolvedSource, TaskResult};
+use runyard_test_state::{StateFixture, task};
+use runyard_types::{Cause, Digest, Outcome};
+
+use super::*;
+use crate::desired_set::desired_set;
+use crate::old_agents::needs_agent_0_3;
+use crate::resolve::{TaskReadiness, task_readiness};
+
+const HOST: ShellHost = ShellHost { changes_bytes_max: 7 };
+const FILE: &str = "version: 2
+name: t
+params: { lr: 0.1 }
+concurrency: { group: one }
+secrets: [TOKEN]
+stages:
+  lint: { run: x }
+  data: { run: x, outputs: { rows: rows } }
+  train:
+    needs: lint
+    if: params.lr > 1
+    run: train $RUNYARD_PARAM_LR
+    nodes: 2
+    launch: torchrun
+    timeout: 5s
+    secrets: [TOKEN]
+    matrix: { axes: { seed: [4, 5] } }
+    inputs: { rows: data.rows }
+    outputs: { model: out }
+  report: { run: x, inputs: { model: train.model } }
+";
+
+fn submit(env: &mut StateFixture, pipeline: &Pipeline, policy: &RunPolicy) -> Run {
+    env.submit_with(FILE, |run| {
+        run.params = [("lr".into(), "0.1".into())].into();
+        (run.pipeline, run.policy) = (pipeline.clone(), policy.clone());
+    });
+    Run::clone(env.state.runs.values().last().expect("a run"))
+}
+
+/// Resolves and places a shell's task, and returns its worker's specification.
+fn start(env: &mut StateFixture, key: &str) -> wire::WorkerSpec {
+    let run = &Run::clone(env.state.runs.values().last().expect("a run"));
+    let stage = run.pipeline.stage("train").expect("the stage");
+    match task_readiness(&env.state, run, stage, &env.state.tasks[&task(key)]).expect("ready") {
+        TaskReadiness::Runs(inputs) => env.queue(key, inputs),
+        TaskReadiness::Resolved(resolution @ Resolution::Queue { .. }) => {
+            let items = vec![(task(key), resolution)];
+            env.ok(runyard_state::Command::ResolveTasks(runyard_state::ResolveTasks { items }));
+        }
+        TaskReadiness::Resolved(other) => panic!("{other:?}"),
+    }
+
+    env.place(key, &["n1"]);
+    let mut set = desired_set(&env.state, 1, 1, &"n1".parse().expect("a name"));
+    set.workers.pop().and_then(|worker| worker.spec).expect("a worker")
+}
+
+#[test]
+fn shell_for_a_stage_is_one_plain_worker_with_its_set_up() {
+    let mut pipeline = runyard_pipeline::parse("runyard.yaml", FILE).expect("valid").pipeline;
+    let error = host_in_stage(&mut pipeline, "fit", HOST, "wait").expect_err("no such stage");
+    assert!(error.contains("lint, data, train"), "{error}");
+    host_in_stage(&mut pipeline, "train", HOST, "wait").expect("it runs a command");
+    assert_eq!((pipeline.stages.len(), &pipeline.concurrency), (2, &None));
+
+    let mut env = StateFixture::finalized();
+    env.node("n1", &[]);
+    let policy = shell_policy(ShellSetup { script: "wait".into(), ..Default::default() });
+    let run = submit(&mut env, &pipeline, &policy);
+    let data = run.pipeline.stage("data").expect("a stage");
+    assert!(stage_spec::visible_params(&run, data).is_empty(), "its cache key stays the same");
+    env.work("t-1/data", "n1", "rows");
+
+    let spec = start(&mut env, "t-1/train[0]");
+    assert_eq!((spec.command.as_str(), spec.shell.as_str(), spec.argv.len()), ("wait", "sh", 0));
+    assert_eq!((spec.inputs.len(), spec.outputs.len(), spec.timeout_ms), (1, 0, 0));
+    assert_eq!(spec.env[COMMAND_VARIABLE], "train $RUNYARD_PARAM_LR");
+    assert_eq!((&*spec.env["RUNYARD_PARAM_LR"], &*spec.env["RUNYARD_MATRIX_SEED"]), ("0.1", "4"));
+    assert_eq!(spec.shell_host, Some(wire::ShellHost { changes_bytes_max: 7 }));
+    assert!(needs_agent_0_3(&env.state, &task("t-1/train[0]")));
+}
+
+#[test]
+fn shell_for_a_task_of_a_fork_has_its_inputs_files_and_limits() {
+    let mut env = StateFixture::finalized();
+    env.node("n1", &[]);
+    env.submit(&FILE.replace("nodes: 2", "nodes: 1"));
+    env.mark_as_fork("t-1");
+    env.work("t-1/lint", "n1", "none");
+    env.work("t-1/data", "n1", "rows");
+    let source = ResolvedSource::Tree(Digest::of(b"rows"));
+    let rows =
+        ResolvedInput { name: "rows".into(), source, ..ResolvedInput::git("".into(), "".into()) };
+    env.queue("t-1/train[1]", vec![rows]);
+    let attempt = env.place("t-1/train[1]", &["n1"]);
+
+    let failed_run = Run::clone(env.state.runs.values().next().expect("a run"));
+    let shell_for = |state: &State, task: &Task| {
+        run_for_task(state, &failed_run, task, (HOST, "wait"), &|_| Ok(true))
+    };
+    let error = shell_for(&env.state, &env.state.tasks[&attempt.task]).expect_err("it runs");
+    assert!(error.message().contains("has not ended"), "{error}");
+
+    let failure = Outcome::Ended { cause: Cause::Failure, reason: "a bug".into() };
+    env.finish(attempt.clone(), failure, 0, TaskResult::default());
+    let mut failed = Task::clone(&env.state.tasks[&attempt.task]);
+    let tree = OutputRoot { root: Digest::of(b"part"), kind: "files".into(), bytes: 1, files: 1 };
+    let (kind, name, note) = (KeptKind::Partial, "model".into(), String::new());
+    failed.attempts[0].workers[0].kept.push(KeptFiles { kind, name, tree: Some(tree), note });
+    let (shell, _) = shell_for(&env.state, &failed).expect("it has ended");
+
+    let run = submit(&mut env, &shell.pipeline, &shell.policy);
+    let spec = start(&mut env, "t-2/train");
+    assert_eq!(spec.inputs[0].root, Digest::of(b"rows").to_string());
+    assert_eq!(spec.env["RUNYARD_MATRIX_SEED"], "5");
+    let overlay = wire::Overlay { root: Digest::of(b"part").to_string(), path: "out".into() };
+    assert_eq!(spec.overlays, [overlay]);
+    assert_eq!((spec.cache_scope.as_str(), spec.secrets.len()), ("default/t-1@c0ffee", 0));
+    assert!(run.policy.is_fork() && needs_agent_0_3(&env.state, &task("t-2/train")));
+}
