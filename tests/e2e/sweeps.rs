@@ -2,6 +2,7 @@
 
 mod control;
 mod scale;
+mod scores;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Reads a worker's `$RUNYARD_METRICS`, and merges its TensorBoard scalars, MLflow points and GPU
+//! Reads a worker's `$RUNYARD_METRICS`, and merges its TensorBoard, MLflow and W&B points and its GPU
 //! samples into a second file of JSON lines. The two are shipped together.
 //!
 //! Every source is a file that is read from a saved offset, so the next agent process continues
@@ -12,17 +12,23 @@ mod event_scalars;
 #[cfg(test)]
 mod fixtures;
 mod latest;
+mod merged_objective;
 mod merger;
 mod mlflow_inbox;
 mod notes;
+mod objective;
 mod point;
 mod rungs;
 mod stage_file;
 #[cfg(test)]
 mod tests;
+mod wandb_records;
+mod wandb_rows;
 
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
+
+use runyard_proto::agent::{WorkerReport, WorkerSpec};
 
 pub(crate) use latest::MergedSummary;
 pub(crate) use merger::{MERGED_POINTS_FILE, MetricMerger};
@@ -51,23 +57,44 @@ impl MergedMetrics {
     /// Finishes the merge of an ended worker if a few small reads show that it has no sources.
     /// Returns whether the merge is finished and empty. Does not wait for a merge in progress.
     /// `is_adopted` means that an earlier agent process started the worker.
-    pub(crate) fn finish_if_empty(&self, worker_dir: &Path, is_adopted: bool) -> bool {
+    pub(crate) fn finish_if_empty(
+        &self,
+        worker_dir: &Path,
+        spec: &WorkerSpec,
+        is_adopted: bool,
+    ) -> bool {
         let Ok(mut state) = self.0.try_lock() else { return false };
         if matches!(*state, MergeState::Unopened)
             && !is_adopted
-            && merger::has_no_sources(worker_dir, INLINE_ENTRIES_MAX)
+            && merger::has_no_sources(worker_dir, spec, INLINE_ENTRIES_MAX)
         {
             *state = MergeState::Finished(MergedSummary::default());
         }
         matches!(&*state, MergeState::Finished(summary) if *summary == MergedSummary::default())
     }
 
-    /// Returns how much of a running worker's TensorBoard files has been read. Blocks during a merge.
+    /// Returns how much of a running worker's event files has been read. Blocks during a merge.
     pub(crate) fn event_bytes_read(&self) -> u64 {
         match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
             MergeState::Open(merger) => merger.event_bytes_read(),
             MergeState::Unopened | MergeState::Finished(_) => 0,
         }
+    }
+
+    /// Returns a report with the metrics of all that a running worker has logged by now, or `None`
+    /// if it has ended. `open` creates the merger on first use. Blocks.
+    pub(crate) fn current_metrics(
+        &self,
+        open: impl FnOnce() -> Result<MetricMerger, WorkerFailure>,
+    ) -> Result<Option<WorkerReport>, WorkerFailure> {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(*state, MergeState::Unopened) {
+            *state = MergeState::Open(Box::new(open()?));
+        }
+        Ok(match &mut *state {
+            MergeState::Open(merger) => Some(merger.current_metrics()),
+            MergeState::Unopened | MergeState::Finished(_) => None,
+        })
     }
 
     /// Merges the new points and `gpu_lines`, or with `is_final`, all remaining points. `open`

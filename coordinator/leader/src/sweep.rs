@@ -6,12 +6,14 @@ mod early_stop;
 mod new_trials;
 mod origin;
 pub(crate) mod outputs;
+mod repeated_failure;
 mod replay;
 mod store;
 mod summary;
 #[cfg(test)]
 mod tests;
 mod trial;
+mod warnings;
 
 pub use advance::{advance_sweep, advance_sweeps};
 pub use origin::earlier_sweep;

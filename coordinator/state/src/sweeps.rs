@@ -5,10 +5,12 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{SearchPoint, Tune};
+use runyard_pipeline::{CurveScore, RunsScore, SearchPoint, Tune, TuneMetric};
 use runyard_types::{Cause, Name, ProjectName, StageName, TaskKey};
 
-use crate::entity::{Run, RungValues, Sweep, SweepRole, Task, TaskState, Trial};
+use crate::entity::{
+    ObjectiveRun, ObjectiveSummary, Run, RungValues, Sweep, SweepRole, Task, TaskState, Trial,
+};
 use crate::state::State;
 
 /// Returns whether the task is a trial or a confirmation run of a sweep.
@@ -69,6 +71,42 @@ impl Task {
     pub fn search_point(&self) -> SearchPoint {
         let values = self.trial().into_iter().flat_map(|_| self.param_values.iter());
         values.filter_map(|(name, value)| Some((Name::new(name).ok()?, value.to_owned()))).collect()
+    }
+
+    /// Returns the summary of the curve of `metric` in a trial's result. An agent of release 0.2.0
+    /// reports none, and a cached result may have that of another metric.
+    pub fn objective(&self, metric: &TuneMetric) -> Option<&ObjectiveSummary> {
+        self.result.objective.as_deref().filter(|objective| objective.metric == metric.name)
+    }
+
+    /// Returns the last or the best value of the curve of `metric` in a trial's result. With
+    /// `runs: mean`, that is the mean over its runs, and unknown if some were omitted.
+    pub fn curve_value(&self, metric: &TuneMetric, which: CurveScore) -> Option<f64> {
+        let value_of = |run: &ObjectiveRun| match which {
+            CurveScore::Last => run.last,
+            CurveScore::Best => run.best(metric.goal),
+        };
+        let objective = self.objective(metric);
+        if let Some(ObjectiveSummary { runs, has_omitted_runs, .. }) = objective
+            && metric.runs == RunsScore::Mean
+            && runs.len() > 1
+        {
+            let mean = runs.iter().map(value_of).sum::<f64>() / runs.len() as f64;
+            return (!has_omitted_runs).then_some(mean);
+        }
+
+        let of_last_run = objective.and_then(|objective| objective.runs.last()).map(value_of);
+        match which {
+            CurveScore::Last => self.result.metrics.get(&metric.name).copied().or(of_last_run),
+            CurveScore::Best => of_last_run,
+        }
+    }
+
+    /// Returns the score in a trial's result. It is not finite if the curve ends that way, even with
+    /// `summary: best`: the outputs of a training that diverged may be useless.
+    pub fn trial_score(&self, metric: &TuneMetric) -> Option<f64> {
+        let last = self.curve_value(metric, CurveScore::Last)?;
+        if last.is_finite() { self.curve_value(metric, metric.summary) } else { Some(last) }
     }
 
     /// Returns a trial's value of `metric` at the rung `step`, as reported while it ran or else

@@ -11,10 +11,11 @@ use super::tensorboard::{curves, first_task};
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(900);
 
-const SCRIPTS: [(&str, &str); 3] = [
+const SCRIPTS: [(&str, &str); 4] = [
     ("trainer.py", include_str!("frameworks/trainer.py")),
     ("fit.py", include_str!("frameworks/fit.py")),
     ("writers.py", include_str!("frameworks/writers.py")),
+    ("offline.py", include_str!("frameworks/offline.py")),
 ];
 const HEADER: &str = r#"version: 2
 name: t
@@ -154,4 +155,41 @@ fn scalars_of_each_tensorboard_writer_are_read() {
         }
     }
     assert_eq!(*done.metrics("write"), expected);
+}
+
+#[test]
+#[ignore = "long: runs W&B offline"]
+fn offline_wandb_runs_feed_curves_and_sweeps() {
+    let stages = r#"
+  log:
+    run: PYTHON offline.py log
+    env: { OFFLINE, WANDB_DIR: .cache }
+  synced:
+    run: PYTHON offline.py synced
+    env: { OFFLINE }
+  search:
+    run: PYTHON offline.py folds
+    env: { OFFLINE }
+    tune:
+      metric: { name: val.loss, goal: min, summary: best, runs: mean }
+      parameters: { x: { values: [2, 9] } }
+      start-with: [{ x: 2 }, { x: 9 }]
+      trials: 2
+      parallel: 1
+      early-stop: { by: reports, min-step: 2, max-step: 3 }
+"#;
+    let offline = r#"WANDB_MODE: offline, WANDB_ERROR_REPORTING: "false""#;
+    let Some(done) = FinishedRun::of(&stages.replace("OFFLINE", offline)) else { return };
+
+    let metrics = done.metrics("log").as_object().expect("a map");
+    assert_eq!(metrics.keys().collect::<Vec<_>>(), ["diverged", "flag", "loss", "val.top.1"]);
+    assert!(metrics["loss"] == 0.25 && metrics["val.top.1"] == 4.0, "{metrics:?}");
+    done.wait_for_steps("t-1/log", "loss", &[1, 2, 3, 4]);
+    done.wait_for_steps("t-1/synced", "val/loss", &[100, 200, 300]);
+
+    let show = ["sweep", "show", "t-1/search", "-o", "json"];
+    let sweep = done.cluster.cli(done.cluster.root(), &show).exits(0).json();
+    let (good, bad) = (&sweep["trials"][0], &sweep["trials"][1]);
+    assert!(good["value"] == 2.5 && good["last_value"] == 3.5, "{sweep}");
+    assert!(bad["status"] == "stopped" && bad["stopped_step"] == 2, "{sweep}");
 }

@@ -1,4 +1,5 @@
-//! Finds the TensorBoard event files in a workspace, without following symlinks.
+//! Finds the *event files* in a workspace, without following symlinks: TensorBoard's, and the
+//! `.wandb` files of W&B runs.
 
 use nix::dir::{Dir, Type};
 use nix::fcntl::AtFlags;
@@ -6,8 +7,9 @@ use nix::sys::stat::{FileStat, SFlag, fstat, fstatat};
 use runyard_blobs::RelPath;
 use runyard_blobs::files::RootDir;
 
-/// The working directory, `$RUNYARD_CHECKPOINT_DIR` and `$RUNYARD_RESULTS`.
-const ROOTS: [&str; 3] = ["work", "run/checkpoint", "run/results"];
+/// The working directory, `$RUNYARD_CHECKPOINT_DIR`, `$RUNYARD_RESULTS`, and W&B's directory if the
+/// script points it to `$TMPDIR` or `$HOME`.
+const ROOTS: [&str; 5] = ["work", "run/checkpoint", "run/results", "tmp/wandb", "home/wandb"];
 /// Directories of tools, which can be large and hold no logs of the stage.
 const SKIPPED: [&str; 6] =
     [".git", ".cache", ".venv", "__pycache__", "node_modules", "site-packages"];
@@ -25,7 +27,9 @@ pub(super) struct FoundEventFile {
 
 /// The limits of a search.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct SearchLimits {
+pub(super) struct SearchLimits<'a> {
+    /// The stage's `$WANDB_DIR`, which is searched too if it is in the workspace.
+    pub(super) wandb_dir: Option<&'a str>,
     /// Files last modified before this time, in Unix milliseconds, are ignored.
     pub(super) since_ms: u64,
     pub(super) entries_max: usize,
@@ -36,16 +40,18 @@ pub(super) struct SearchLimits {
 /// Only names are listed; other files are not examined.
 pub(super) fn find_event_files(
     workspace: &RootDir,
-    limits: SearchLimits,
+    limits: SearchLimits<'_>,
 ) -> (Vec<FoundEventFile>, bool) {
     let mut files = Vec::new();
     let is_complete = search(workspace, limits, &mut files);
     files.sort_by(|a, b| a.path.cmp(&b.path));
+    files.dedup_by(|a, b| a.path == b.path);
     (files, is_complete)
 }
 
-fn search(workspace: &RootDir, limits: SearchLimits, files: &mut Vec<FoundEventFile>) -> bool {
+fn search(workspace: &RootDir, limits: SearchLimits<'_>, files: &mut Vec<FoundEventFile>) -> bool {
     let roots = ROOTS.iter().filter_map(|root| RelPath::parse(root).ok());
+    let roots = limits.wandb_dir.and_then(wandb_root).into_iter().chain(roots);
     // Each directory comes with whether a directory above it has an event file.
     let mut queue: Vec<_> = roots.map(|root| (root, false)).collect();
     let mut entries = 0;
@@ -95,13 +101,36 @@ fn search(workspace: &RootDir, limits: SearchLimits, files: &mut Vec<FoundEventF
             files.push(FoundEventFile { path, inode: stat.st_ino, is_nested });
         }
 
-        let is_nested = is_nested || files.len() > files_before;
+        let is_tensorboard = |file: &FoundEventFile| !is_wandb_file(file.path.as_str());
+        let is_nested = is_nested || files[files_before..].iter().any(is_tensorboard);
         queue.extend(subdirectories.into_iter().map(|path| (path, is_nested)));
     }
     true
 }
 
+/// Returns the directory in the workspace to which W&B writes its runs, given `$WANDB_DIR`.
+fn wandb_root(wandb_dir: &str) -> Option<RelPath> {
+    let base = match wandb_dir.strip_prefix('/') {
+        // An isolated stage's `/tmp` is the workspace's.
+        Some(path) => path.starts_with("tmp/").then_some("")?,
+        None => "work",
+    };
+    let parts = [base].into_iter().chain(wandb_dir.split('/')).chain(["wandb"]);
+    let parts: Vec<_> = parts.filter(|part| !matches!(*part, "" | ".")).collect();
+    RelPath::parse(&parts.join("/")).ok()
+}
+
+/// Returns whether a path or a name is that of a W&B run's file.
+pub(super) fn is_wandb_file(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    name.starts_with("run-") && name.ends_with(".wandb")
+}
+
 fn is_event_file(name: &str) -> bool {
+    is_wandb_file(name) || is_tensorboard_file(name)
+}
+
+fn is_tensorboard_file(name: &str) -> bool {
     const OTHER_ENDINGS: [&str; 4] = [".profile-empty", ".sagemaker-uploaded", ".gz", ".zip"];
     (name.contains(".tfevents.") || name.ends_with(".tfevents"))
         && !OTHER_ENDINGS.iter().any(|ending| name.ends_with(ending))

@@ -1,4 +1,4 @@
-//! Follows the TensorBoard event files that a stage writes.
+//! Follows the *event files* that a stage writes: TensorBoard's, and the `.wandb` files of W&B runs.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -10,11 +10,13 @@ use runyard_blobs::files::{FileError, RootDir};
 use runyard_support::{error_chain, wall_ms};
 use serde::{Deserialize, Serialize};
 
-use super::discovery::{FoundEventFile, SearchLimits, find_event_files, unix_ms};
+use super::discovery::{FoundEventFile, SearchLimits, find_event_files, is_wandb_file, unix_ms};
 use super::event_records::{BatchEnd, read_records};
 use super::event_scalars::{Event, metric_name};
 use super::notes::{MergeFault, MergeWarnings, escape_for_message};
-use super::point::{MetricPoint, PointWriter};
+use super::point::{MetricPoint, PointBatch, PointSource, PointWriter};
+use super::wandb_records::read_wandb_records;
+use super::wandb_rows::{WandbRecord, WandbRow};
 
 /// Maximum number of event files per worker.
 const FILES_MAX: usize = 1_000;
@@ -44,10 +46,15 @@ pub(super) fn discover(
     files: &mut Vec<EventFile>,
     workspace: &RootDir,
     started_ms: u64,
+    wandb_dir: Option<&str>,
     notes: &mut MergeWarnings,
 ) {
-    let limits =
-        SearchLimits { since_ms: started_ms, entries_max: usize::MAX, files_max: FILES_MAX };
+    let limits = SearchLimits {
+        wandb_dir,
+        since_ms: started_ms,
+        entries_max: usize::MAX,
+        files_max: FILES_MAX,
+    };
     let (discovered, mut is_complete) = find_event_files(workspace, limits);
 
     for FoundEventFile { path, inode, is_nested } in discovered {
@@ -70,8 +77,8 @@ pub(super) fn discover(
     if !is_complete {
         notes.add(MergeFault::TooManyFiles, || {
             format!(
-                "the stage wrote more than {FILES_MAX} TensorBoard event files, and the others were \
-                 not read; create one writer and reuse it"
+                "the stage wrote more than {FILES_MAX} TensorBoard event files or W&B runs, and the \
+                 others were not read; create one writer and reuse it"
             )
         });
     }
@@ -86,20 +93,23 @@ pub(super) struct EventFileRead<'a> {
     /// Whether the stage has ended, so that an incomplete record stays incomplete.
     pub(super) is_final: bool,
     pub(super) notes: &'a mut MergeWarnings,
-    pub(super) points: &'a mut Vec<MetricPoint>,
+    pub(super) batch: &'a mut PointBatch,
 }
 
 impl EventFile {
-    /// Reads a batch of new scalars into `read.points`. Returns whether more are waiting.
+    pub(super) fn source(&self) -> PointSource {
+        if is_wandb_file(&self.path) { PointSource::Wandb } else { PointSource::TensorBoard }
+    }
+
+    /// Reads a batch of new scalars into `read.batch`. Returns whether more are waiting.
     pub(super) fn read(&mut self, read: &mut EventFileRead<'_>) -> bool {
         self.try_read(read).unwrap_or_else(|error| {
             // While the stage runs, the next read tries again.
             if read.is_final {
-                let path = self.display_path();
+                let file = self.describe();
                 let error = escape_for_message(&error_chain(&error));
-                read.notes.add(MergeFault::Unreadable, || {
-                    format!("failed to read TensorBoard event file `{path}`: {error}")
-                });
+                read.notes
+                    .add(MergeFault::Unreadable, || format!("failed to read {file}: {error}"));
             }
             false
         })
@@ -126,11 +136,18 @@ impl EventFile {
 
         let mut offset = self.offset;
         let mut damaged_at = None;
-        let end = read_records(&file, meta.len(), &mut offset, |at, payload| {
-            if payload.and_then(|payload| self.add_event(payload, read)).is_none() {
+        let is_wandb = self.source() == PointSource::Wandb;
+        let on_record = |at, payload: Option<Bytes>| {
+            let add = if is_wandb { Self::add_wandb_record } else { Self::add_event };
+            if payload.and_then(|payload| add(self, payload, read)).is_none() {
                 damaged_at.get_or_insert(at);
             }
-        });
+        };
+        let end = if is_wandb {
+            read_wandb_records(&file, meta.len(), &mut offset, on_record)
+        } else {
+            read_records(&file, meta.len(), &mut offset, on_record)
+        };
         self.offset = offset;
         let end = end?;
 
@@ -143,48 +160,76 @@ impl EventFile {
     /// Adds the scalars of one event. Returns `None` if it is not an event.
     fn add_event(&mut self, payload: Bytes, read: &mut EventFileRead<'_>) -> Option<()> {
         let event = Event::decode(payload).ok()?;
-        let has_time = event.wall_time >= CLOCK_SECONDS_MIN;
-        let at_ms = if has_time { (event.wall_time * 1e3) as u64 } else { wall_ms() };
-        // TensorFlow rounds the time of a file's first event down to a second.
-        let rounding_ms = if event.wall_time.fract() == 0.0 { 1_000 } else { 1 };
-        let is_old = has_time && at_ms.saturating_add(rounding_ms) <= read.started_ms;
-        if self.created_ms.is_none() {
-            self.created_ms = Some(at_ms);
-            self.is_inherited = is_old;
-        }
-        if self.is_inherited && is_old {
+        let Some(at_ms) = self.own_event_ms(event.wall_time, read.started_ms) else {
             return Some(());
-        }
+        };
 
         let (directory, _) = split(&self.first_path);
-        let writer = PointWriter {
-            id: crc32c::crc32c(self.first_path.as_bytes()),
-            directory_id: crc32c::crc32c(directory.as_bytes()),
-            started_ms: self.created_ms.unwrap_or(at_ms),
-        };
+        let writer =
+            PointWriter { directory_id: crc32c::crc32c(directory.as_bytes()), ..self.writer() };
         let step = event.step;
         let add = |tag: &str, value| {
             let name = metric_name(directory, self.is_nested, tag);
-            read.points.push(MetricPoint { name, step, at_ms, value, writer });
+            read.batch.points.push(MetricPoint { name, step, at_ms, value, writer });
         };
         event.for_each_scalar(add).ok()
     }
 
+    /// Adds the numbers of one record of a W&B file. Returns `None` if it is not a record.
+    fn add_wandb_record(&mut self, payload: Bytes, read: &mut EventFileRead<'_>) -> Option<()> {
+        let record = WandbRecord::decode(payload).ok()?;
+        if record.finishes_run() {
+            read.batch.finished_runs.push(self.writer().id);
+        }
+
+        if let Some(WandbRow { step, wall_time, values }) = record.into_row().ok()?
+            && let Some(at_ms) = self.own_event_ms(wall_time, read.started_ms)
+        {
+            let writer = self.writer();
+            let point = |(name, value)| MetricPoint { name, step, at_ms, value, writer };
+            read.batch.points.extend(values.into_iter().map(point));
+        }
+        Some(())
+    }
+
+    /// Converts an event's time from Unix seconds to milliseconds. Returns `None` if the event came
+    /// with a file from before the worker's start.
+    fn own_event_ms(&mut self, wall_time: f64, started_ms: u64) -> Option<u64> {
+        let has_time = wall_time >= CLOCK_SECONDS_MIN;
+        let at_ms = if has_time { (wall_time * 1e3) as u64 } else { wall_ms() };
+        // TensorFlow rounds the time of a file's first event down to a second.
+        let rounding_ms = if wall_time.fract() == 0.0 { 1_000 } else { 1 };
+        let is_old = has_time && at_ms.saturating_add(rounding_ms) <= started_ms;
+        if self.created_ms.is_none() {
+            self.created_ms = Some(at_ms);
+            self.is_inherited = is_old;
+        }
+        (!self.is_inherited || !is_old).then_some(at_ms)
+    }
+
+    fn writer(&self) -> PointWriter {
+        // A W&B file is named after its run, so a copy is the same run.
+        let (_, name) = split(&self.first_path);
+        let identity = if is_wandb_file(name) { name } else { self.first_path.as_str() };
+        let started_ms = self.created_ms.unwrap_or(0);
+        PointWriter { id: crc32c::crc32c(identity.as_bytes()), directory_id: 0, started_ms }
+    }
+
     fn warn_of_damage(&self, end: BatchEnd, damaged_at: Option<u64>, read: &mut EventFileRead<'_>) {
-        let path = self.display_path();
+        let file = self.describe();
         let offset = self.offset;
 
         if end == BatchEnd::Corrupt {
             read.notes.add(MergeFault::Corrupt, || {
                 format!(
-                    "TensorBoard event file `{path}` is corrupt at byte {offset}, and its later events \
+                    "{file} is corrupt at byte {offset}, and its later events \
                      were not read; check that only one process writes it"
                 )
             });
         } else if let Some(at) = damaged_at {
             read.notes.add(MergeFault::Corrupt, || {
                 format!(
-                    "TensorBoard event file `{path}` has a corrupt event at byte {at}, which was \
+                    "{file} has a corrupt event at byte {at}, which was \
                      skipped; check that only one process writes it"
                 )
             });
@@ -193,15 +238,17 @@ impl EventFile {
         if end == BatchEnd::Partial && read.is_final {
             read.notes.add(MergeFault::Truncated, || {
                 format!(
-                    "TensorBoard event file `{path}` is truncated after byte {offset}, so its last \
+                    "{file} is truncated after byte {offset}, so its last \
                      event was not read; close the writer before the stage exits"
                 )
             });
         }
     }
 
-    fn display_path(&self) -> String {
-        escape_for_message(self.path.strip_prefix("work/").unwrap_or(&self.path))
+    fn describe(&self) -> String {
+        let kind = if is_wandb_file(&self.path) { "W&B file" } else { "TensorBoard event file" };
+        let path = escape_for_message(self.path.strip_prefix("work/").unwrap_or(&self.path));
+        format!("{kind} `{path}`")
     }
 }
 

@@ -12,7 +12,7 @@ const CHECKSUM_BYTES: u64 = 4;
 /// Larger records hold media or graphs, and are skipped without being read.
 const RECORD_BYTES_MAX: u64 = 16 << 20;
 /// Approximate number of bytes that one call reads.
-const BATCH_BYTES: u64 = 1 << 20;
+pub(super) const BATCH_BYTES: u64 = 1 << 20;
 
 /// Why a batch of records ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,9 +1,13 @@
-//! Writes event files for tests.
+//! Writes TensorBoard and W&B files for tests.
 
 use prost::Message as _;
 
 use super::event_records::masked_checksum;
 use super::event_scalars::{Event, Summary, SummaryValue};
+use super::wandb_records::{
+    BLOCK_BYTES, FILE_HEADER, FIRST, FRAGMENT_HEADER_BYTES, LAST, MIDDLE, WHOLE, fragment_checksum,
+};
+use super::wandb_rows::{History, HistoryItem, WandbRecord};
 
 /// Frames `payload` as a record.
 pub(super) fn record(payload: &[u8]) -> Vec<u8> {
@@ -18,4 +22,44 @@ pub(super) fn scalar_record(at_ms: u64, step: i64, tag: &str, number: f32) -> Ve
     (value.tag, value.simple_value) = (tag.to_owned().into(), Some(number));
     let summary = Some(Summary { values: vec![value.encode_to_vec().into()] });
     record(&Event { wall_time: (at_ms as f64 + 0.5) / 1e3, step, summary }.encode_to_vec())
+}
+
+/// Returns a W&B file with these records.
+pub(super) fn wandb_file(payloads: &[Vec<u8>]) -> Vec<u8> {
+    let (block_bytes, header_bytes) = (BLOCK_BYTES as usize, FRAGMENT_HEADER_BYTES as usize);
+    let mut file = FILE_HEADER.to_vec();
+    for payload in payloads {
+        let (mut rest, mut is_first) = (&payload[..], true);
+        while is_first || !rest.is_empty() {
+            if block_bytes - file.len() % block_bytes < header_bytes {
+                file.resize(file.len().next_multiple_of(block_bytes), 0);
+            }
+            let capacity = block_bytes - file.len() % block_bytes - header_bytes;
+            let (data, later) = rest.split_at(rest.len().min(capacity));
+            let kind = match (is_first, later.is_empty()) {
+                (true, true) => WHOLE,
+                (true, false) => FIRST,
+                (false, false) => MIDDLE,
+                (false, true) => LAST,
+            };
+
+            file.extend(fragment_checksum(kind, data).to_le_bytes());
+            file.extend((data.len() as u16).to_le_bytes());
+            file.push(kind);
+            file.extend_from_slice(data);
+            (rest, is_first) = (later, false);
+        }
+    }
+    file
+}
+
+/// Returns the payload of a W&B history row with these keys and JSON values. A dot nests a key.
+pub(super) fn wandb_row(items: &[(&str, &str)]) -> Vec<u8> {
+    let encode_item = |(key, json): &(&str, &str)| {
+        let nested_key = key.split('.').map(str::to_owned).collect();
+        let value_json = (*json).to_owned();
+        HistoryItem { key: String::new(), nested_key, value_json }.encode_to_vec().into()
+    };
+    let history = Some(History { items: items.iter().map(encode_item).collect() });
+    WandbRecord { history, exit: None }.encode_to_vec()
 }

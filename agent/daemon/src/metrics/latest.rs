@@ -1,12 +1,13 @@
-//! The last values and rung values of the points merged from TensorBoard and MLflow, and how they
-//! combine with those of `$RUNYARD_METRICS`. A rung is a step at which a sweep compares its trials.
+//! The last values and rung values of the points merged from TensorBoard, MLflow and W&B, and how
+//! they combine with those of `$RUNYARD_METRICS`. A rung is a step at which a sweep compares its trials.
 
 use std::collections::BTreeMap;
 
 use runyard_evaluation::metrics::{GPU_PREFIX, Line, NAME_BYTES_MAX, NAMES_MAX, is_valid_name};
-use runyard_proto::agent::{RungRule, RungValues, WorkerReport};
+use runyard_proto::agent::{ObjectiveSummary, RungRule, RungValues, WorkerReport};
 
 use super::notes::{MergeFault, MergeWarnings, escape_for_message};
+use super::objective::combine_summaries;
 use super::point::MetricPoint;
 use super::rungs::RungTracker;
 
@@ -34,6 +35,7 @@ struct LatestPoint {
 pub(crate) struct MergedSummary {
     pub(super) values: BTreeMap<String, f64>,
     pub(super) rungs: Option<RungValues>,
+    pub(crate) objective: Option<ObjectiveSummary>,
     pub(super) notes: MergeWarnings,
     /// The length of the file of merged points.
     pub(crate) bytes: u64,
@@ -120,6 +122,9 @@ impl MergedSummary {
         if count(&self.rungs) > count(&report.rungs) {
             report.rungs.clone_from(&self.rungs);
         }
+        let objectives = report.objective.take().into_iter().chain(self.objective.clone());
+        report.objective = objectives.reduce(combine_summaries);
+
         notes.messages(was_killed).map(str::to_owned).collect()
     }
 }

@@ -1,5 +1,5 @@
-//! Reads a worker's TensorBoard event files and MLflow points, and appends each point once to the
-//! file of merged points. Everything here blocks.
+//! Reads a worker's TensorBoard and W&B files and its MLflow points, and appends each point once to
+//! the file of merged points. Everything here blocks.
 
 use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::os::unix::fs::FileExt as _;
@@ -9,18 +9,19 @@ use std::time::{Duration, Instant};
 use fs_err as fs;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use runyard_blobs::files::RootDir;
-use runyard_evaluation::metrics::Lines;
-use runyard_proto::agent::RungRule;
+use runyard_proto::agent::{WorkerReport, WorkerSpec};
+use runyard_support::wall_ms;
 use serde::{Deserialize, Serialize};
 
 use super::discovery::{SearchLimits, find_event_files};
 use super::duplicates::{DuplicateFilter, PointVerdict};
 use super::event_files::{self, EventFile, EventFileRead};
 use super::latest::{LatestPoints, MergedSummary};
+use super::merged_objective::MergedObjective;
 use super::mlflow_inbox::{INBOX_FILE, MlflowInboxReader};
 use super::notes::{MergeFault, MergeWarnings, escape_for_message};
-use super::point::MetricPoint;
-use super::stage_file::read_metrics_chunk;
+use super::point::{MetricPoint, PointBatch, PointSource};
+use super::stage_file::{CHUNK_BYTES, MetricsTracker, read_metrics_chunk};
 use crate::state_dir::replace_file;
 use crate::worker_layout::WORKSPACE_DIR;
 
@@ -48,6 +49,19 @@ struct MergeProgress {
     inbox_offset: u64,
     event_files: Vec<EventFile>,
     notes: MergeWarnings,
+    /// The state of a trial's [`MergedObjective`] at these offsets.
+    #[serde(default)]
+    objective: Vec<Vec<u8>>,
+}
+
+/// The occasion of a read of the sources.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ReadOccasion {
+    Poll,
+    /// A checkpoint is about to be reported, so no point waits for others to arrive.
+    Checkpoint,
+    /// The stage has ended.
+    End,
 }
 
 /// Merges the sources of one worker.
@@ -55,20 +69,24 @@ struct MergeProgress {
 pub(crate) struct MetricMerger {
     folder: PathBuf,
     started_ms: u64,
+    /// The stage's `$WANDB_DIR`.
+    wandb_dir: Option<String>,
     progress: MergeProgress,
     latest: LatestPoints,
+    objective: MergedObjective,
     duplicates: DuplicateFilter,
     inbox: MlflowInboxReader,
-    /// The parser and read offset of `$RUNYARD_METRICS`, whose points are only remembered here.
-    stage_lines: (Lines, u64),
+    /// The values and read offset of `$RUNYARD_METRICS`, whose points are not merged.
+    stage_file: (MetricsTracker, u64),
     next_search: Instant,
     /// Set after a failed write. The series then ends, but the last values stay correct.
     is_unwritable: bool,
 }
 
 /// Returns whether the worker with directory `folder` certainly logged no point.
-pub(super) fn has_no_sources(folder: &Path, entries_max: usize) -> bool {
-    let limits = SearchLimits { since_ms: 0, entries_max, files_max: 0 };
+pub(super) fn has_no_sources(folder: &Path, spec: &WorkerSpec, entries_max: usize) -> bool {
+    let limits =
+        SearchLimits { wandb_dir: wandb_dir(spec), since_ms: 0, entries_max, files_max: 0 };
     // With a limit of 0 files, the search completes only if it finds none.
     let has_no_events = |workspace: RootDir| {
         let (_, is_complete) = find_event_files(&workspace, limits);
@@ -78,22 +96,23 @@ pub(super) fn has_no_sources(folder: &Path, entries_max: usize) -> bool {
         && RootDir::open(&folder.join(WORKSPACE_DIR)).is_ok_and(has_no_events)
 }
 
+fn wandb_dir(spec: &WorkerSpec) -> Option<&str> {
+    spec.env.get("WANDB_DIR").map(String::as_str)
+}
+
 impl MetricMerger {
     /// Starts the merge for a worker's directory, or continues that of an earlier agent process.
-    /// For a trial, `rule` names the metric and the steps at which it may be stopped early.
-    pub(crate) fn open(
-        folder: &Path,
-        started_ms: u64,
-        rule: Option<&RungRule>,
-    ) -> io::Result<Self> {
+    pub(crate) fn open(folder: &Path, started_ms: u64, spec: &WorkerSpec) -> io::Result<Self> {
         let mut merger = Self {
             folder: folder.to_owned(),
             started_ms,
+            wandb_dir: wandb_dir(spec).map(str::to_owned),
             progress: MergeProgress::default(),
-            latest: LatestPoints::new(rule),
+            latest: LatestPoints::new(spec.rung_rule.as_ref()),
+            objective: MergedObjective::new(spec.objective_rule.as_ref()),
             duplicates: DuplicateFilter::default(),
             inbox: MlflowInboxReader::default(),
-            stage_lines: Default::default(),
+            stage_file: (MetricsTracker::new(spec), 0),
             next_search: Instant::now(),
             is_unwritable: false,
         };
@@ -119,15 +138,29 @@ impl MetricMerger {
                 self.latest.record(&point);
             }
         }
+        self.objective.restore(&saved.objective);
         self.progress = saved;
         Ok(())
     }
 
     /// Merges `gpu_lines` and what a running stage has logged since the last call.
     pub(super) fn poll(&mut self, gpu_lines: &[u8]) -> MergedSummary {
-        let (has_metrics, is_final) = (false, false);
+        let has_metrics = false;
         self.append(gpu_lines, has_metrics);
-        self.read_sources(is_final)
+        self.read_sources(ReadOccasion::Poll)
+    }
+
+    /// Returns a report with the metrics of all that a running stage has logged by now.
+    pub(super) fn current_metrics(&mut self) -> WorkerReport {
+        while self.read_stage_file() {}
+        let merged = self.read_sources(ReadOccasion::Checkpoint);
+
+        let (stage_file, _) = &self.stage_file;
+        let (metrics, objective) = (stage_file.latest_values().clone(), stage_file.objective());
+        let mut report = WorkerReport { metrics, objective, ..WorkerReport::default() };
+        let was_killed = false;
+        merged.add_to(&mut report, was_killed);
+        report
     }
 
     pub(super) fn event_bytes_read(&self) -> u64 {
@@ -136,25 +169,26 @@ impl MetricMerger {
 
     /// Merges everything that an ended stage has logged.
     pub(super) fn finish(&mut self) -> MergedSummary {
-        let is_final = true;
-        self.read_sources(is_final)
+        self.read_sources(ReadOccasion::End)
     }
 
-    fn read_sources(&mut self, is_final: bool) -> MergedSummary {
+    fn read_sources(&mut self, occasion: ReadOccasion) -> MergedSummary {
+        let is_final = occasion == ReadOccasion::End;
         let workspace = RootDir::open(&self.folder.join(WORKSPACE_DIR)).ok();
         let started_at = Instant::now();
         if let Some(workspace) = &workspace
             && (is_final || started_at >= self.next_search)
         {
             let MergeProgress { event_files, notes, .. } = &mut self.progress;
-            event_files::discover(event_files, workspace, self.started_ms, notes);
+            let wandb_dir = self.wandb_dir.as_deref();
+            event_files::discover(event_files, workspace, self.started_ms, wandb_dir, notes);
             let pause = (started_at.elapsed() * SEARCH_PAUSE_FACTOR).min(SEARCH_PAUSE_MAX);
             self.next_search = Instant::now() + pause;
         }
 
         if !self.progress.event_files.is_empty() || self.folder.join(INBOX_FILE).exists() {
             let deadline = Instant::now() + POLL_TIME_MAX;
-            while self.read_round(workspace.as_ref(), is_final) {
+            while self.read_round(workspace.as_ref(), occasion) {
                 if !is_final && Instant::now() >= deadline {
                     break;
                 }
@@ -162,23 +196,28 @@ impl MetricMerger {
         }
 
         let MergeProgress { bytes, metric_bytes, ref notes, .. } = self.progress;
-        MergedSummary { bytes, metric_bytes, notes: notes.clone(), ..self.latest.summary() }
+        let mut summary =
+            MergedSummary { bytes, metric_bytes, notes: notes.clone(), ..self.latest.summary() };
+        self.objective.add_to(&mut summary);
+        summary
     }
 
     /// Reads one batch of each source, so that the duplicates of a point arrive while it is still
     /// remembered. Returns whether more are waiting.
-    fn read_round(&mut self, workspace: Option<&RootDir>, is_final: bool) -> bool {
+    fn read_round(&mut self, workspace: Option<&RootDir>, occasion: ReadOccasion) -> bool {
+        let is_final = occasion == ReadOccasion::End;
         let mut has_more = self.read_stage_file();
-        let (mut points, mut lines) = (Vec::new(), Vec::new());
+        let (mut batch, mut lines) = (PointBatch::default(), Vec::new());
         let MergeProgress { inbox_offset, notes, .. } = &mut self.progress;
-        match self.inbox.read(&self.folder, inbox_offset, &mut points) {
+        let now_ms = (occasion == ReadOccasion::Poll).then(wall_ms);
+        match self.inbox.read(&self.folder, inbox_offset, now_ms, &mut batch) {
             Ok(more) => has_more |= more,
             Err(error) if is_final => notes.add(MergeFault::Unreadable, || {
                 format!("failed to read the task's MLflow metrics on its node: {error}")
             }),
             Err(_) => {}
         }
-        self.merge(&mut points, &mut lines);
+        self.merge(&mut batch, PointSource::Mlflow, &mut lines);
 
         let has_metrics = true;
         for index in 0..self.progress.event_files.len() {
@@ -186,9 +225,10 @@ impl MetricMerger {
             let MergeProgress { event_files, notes, .. } = &mut self.progress;
             let started_ms = self.started_ms;
             let mut read =
-                EventFileRead { workspace, started_ms, is_final, notes, points: &mut points };
+                EventFileRead { workspace, started_ms, is_final, notes, batch: &mut batch };
             has_more |= event_files[index].read(&mut read);
-            self.merge(&mut points, &mut lines);
+            let source = event_files[index].source();
+            self.merge(&mut batch, source, &mut lines);
             if lines.len() >= APPEND_BYTES {
                 self.append(&std::mem::take(&mut lines), has_metrics);
             }
@@ -198,23 +238,26 @@ impl MetricMerger {
         has_more
     }
 
+    /// Reads a chunk of `$RUNYARD_METRICS`. Returns whether more may be waiting.
     fn read_stage_file(&mut self) -> bool {
-        let (lines, offset) = &mut self.stage_lines;
+        let (tracker, offset) = &mut self.stage_file;
         let bytes =
             read_metrics_chunk(&self.folder.join(WORKSPACE_DIR), *offset).unwrap_or_default();
         *offset += bytes.len() as u64;
-        lines.push(&bytes, |line| {
+        tracker.push_and_inspect(&bytes, |line| {
             let Some(step) = line.step else { return };
             line.values
                 .iter()
                 .for_each(|(name, _)| self.duplicates.remember_stage_point(name, step));
         });
-        !bytes.is_empty()
+        bytes.len() as u64 == CHUNK_BYTES
     }
 
-    fn merge(&mut self, points: &mut Vec<MetricPoint>, lines: &mut Vec<u8>) {
+    fn merge(&mut self, batch: &mut PointBatch, source: PointSource, lines: &mut Vec<u8>) {
+        self.objective.add_batch(batch, source);
+
         let notes = &mut self.progress.notes;
-        for point in points.drain(..) {
+        for point in std::mem::take(batch).points {
             if !self.latest.admits_name(&point.name, notes) {
                 continue;
             }
@@ -242,11 +285,12 @@ impl MetricMerger {
         if has_metrics {
             self.progress.metric_bytes = self.progress.bytes;
         }
+        self.progress.objective = self.objective.save();
         if let Err(error) = self.write(lines, old_bytes) {
             (self.progress.bytes, self.progress.metric_bytes) = (old_bytes, old_metric_bytes);
             self.is_unwritable = true;
             self.progress.notes.add(MergeFault::Unwritable, || {
-                format!("the task's TensorBoard, MLflow and GPU curves end early: {error}")
+                format!("the task's TensorBoard, MLflow, W&B and GPU curves end early: {error}")
             });
         }
     }

@@ -3,6 +3,9 @@
 //!
 //! A record is appended before the client gets its response. If the agent dies in between, the
 //! client repeats the request.
+//!
+//! A client that logs asynchronously, as Trainer does, sends several requests at once, and they are
+//! accepted in any order. The reader therefore lets records settle, and sorts their points.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Seek as _, SeekFrom, Write as _};
@@ -12,21 +15,29 @@ use fs_err as fs;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use serde::{Deserialize, Serialize};
 
-use super::point::{MetricPoint, PointWriter};
+use super::point::{MetricPoint, PointBatch, PointWriter};
 
 pub(super) const INBOX_FILE: &str = "mlflow-points";
 /// Approximate number of bytes that one call reads.
 const BATCH_BYTES: u64 = 1 << 20;
 /// Maximum number of runs whose start is remembered.
 const RUNS_MAX: usize = 10_000;
+/// How long a record waits for the requests that it may have overtaken.
+const SETTLE_MS: u64 = 2_000;
 
-/// Points that were logged to an MLflow run, or with none, the creation of that run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Points that were logged to an MLflow run, or with none, the creation or end of that run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MlflowRecord {
     pub(crate) run: String,
     /// When the request arrived, in Unix milliseconds.
     pub(crate) at_ms: u64,
     pub(crate) points: Vec<MlflowPoint>,
+    /// When the coordinator had accepted the request, in Unix milliseconds.
+    #[serde(default)]
+    pub(crate) accepted_ms: u64,
+    /// Whether the request ended the run as successful.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) finishes_run: bool,
 }
 
 /// A point of an MLflow run.
@@ -59,41 +70,37 @@ pub(super) struct MlflowInboxReader {
 }
 
 impl MlflowInboxReader {
-    /// Reads a batch of records, adds the points after offset `merged_to` to `points`, and advances
-    /// that offset. Returns whether more are waiting.
+    /// Reads a batch of records, adds those after offset `merged_to` to `batch`, and advances that
+    /// offset. With `now_ms`, records that have not settled by then are left for a later call.
+    /// Returns whether more can be read at once.
     pub(super) fn read(
         &mut self,
         folder: &Path,
         merged_to: &mut u64,
-        points: &mut Vec<MetricPoint>,
+        now_ms: Option<u64>,
+        batch: &mut PointBatch,
     ) -> io::Result<bool> {
-        let mut file = match fs::File::open(folder.join(INBOX_FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            other => BufReader::new(other?),
-        };
-        file.seek(SeekFrom::Start(self.offset))?;
+        let (mut records, is_full) = read_records(folder, self.offset)?;
+        let count = now_ms.map_or(records.len(), |now_ms| settled_count(&records, now_ms));
+        let has_more = is_full && count == records.len();
+        records.truncate(count);
 
-        let batch_end = self.offset + BATCH_BYTES;
-        let mut line = Vec::new();
-        while self.offset < batch_end {
-            line.clear();
-            file.read_until(b'\n', &mut line)?;
-            if !line.ends_with(b"\n") {
-                return Ok(false);
-            }
-            self.offset += line.len() as u64;
-
-            let Ok(record) = serde_json::from_slice::<MlflowRecord>(&line) else { continue };
+        for (end, record) in records {
+            self.offset = end;
+            let Some(record) = record else { continue };
             let writer = self.writer(&record);
-            if self.offset > *merged_to {
-                *merged_to = self.offset;
-                points.extend(record.points.into_iter().map(|point| {
+            if end > *merged_to {
+                *merged_to = end;
+                batch.finished_runs.extend(record.finishes_run.then_some(writer.id));
+                batch.points.extend(record.points.into_iter().map(|point| {
                     let MlflowPoint { name, step, at_ms, bits } = point;
                     MetricPoint { name, step, at_ms, value: f64::from_bits(bits), writer }
                 }));
             }
         }
-        Ok(true)
+
+        batch.points.sort_by_key(|point| (point.at_ms, point.step));
+        Ok(has_more)
     }
 
     /// Identifies the record's run as a source of points. Only event files have a `directory_id`.
@@ -105,4 +112,51 @@ impl MlflowInboxReader {
         let started_ms = *self.started_ms.entry(id).or_insert(record.at_ms);
         PointWriter { id, directory_id: 0, started_ms }
     }
+}
+
+/// The offset after a line, and its record if it is one.
+type InboxLine = (u64, Option<MlflowRecord>);
+
+/// Returns a batch of lines from `offset`, and whether it is full.
+fn read_records(folder: &Path, mut offset: u64) -> io::Result<(Vec<InboxLine>, bool)> {
+    let mut records = Vec::new();
+    let mut file = match fs::File::open(folder.join(INBOX_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((records, false)),
+        other => BufReader::new(other?),
+    };
+    file.seek(SeekFrom::Start(offset))?;
+
+    let batch_end = offset + BATCH_BYTES;
+    let mut line = Vec::new();
+    while offset < batch_end {
+        line.clear();
+        file.read_until(b'\n', &mut line)?;
+        if !line.ends_with(b"\n") {
+            return Ok((records, false));
+        }
+        offset += line.len() as u64;
+        records.push((offset, serde_json::from_slice(&line).ok()));
+    }
+    Ok((records, true))
+}
+
+/// Returns how many of the first lines can be merged: those that have settled, and all up to the
+/// last that one of them has overtaken.
+fn settled_count(lines: &[InboxLine], now_ms: u64) -> usize {
+    let mut count = 0;
+    // The latest point of the lines so far, and of the first `count`.
+    let (mut latest, mut latest_settled) = (None, None);
+    for (index, (_, record)) in lines.iter().enumerate() {
+        let points = record.iter().flat_map(|record| &record.points);
+        let order = points.map(|point| (point.at_ms, point.step));
+        latest = latest.max(order.clone().max());
+
+        // The clock may have been set back.
+        let has_settled = |record: &MlflowRecord| now_ms.abs_diff(record.accepted_ms) >= SETTLE_MS;
+        let is_overtaken = order.min().is_some_and(|earliest| Some(earliest) < latest_settled);
+        if is_overtaken || index == count && record.as_ref().is_none_or(has_settled) {
+            (count, latest_settled) = (index + 1, latest);
+        }
+    }
+    count
 }

@@ -1,9 +1,33 @@
-//! A point from TensorBoard or MLflow, and its line in a worker's series.
+//! A point from TensorBoard, MLflow or W&B, and its line in a worker's series.
 
 use runyard_evaluation::metrics::{AT_MS_KEY, GPU_PREFIX};
 use serde_json::Value;
 
-/// The event file or MLflow run that a point comes from.
+/// A way in which a stage logs points.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PointSource {
+    StageFile,
+    TensorBoard,
+    Wandb,
+    Mlflow,
+}
+
+impl PointSource {
+    /// Returns whether each writer is a run of its own. One training may open several event files.
+    pub(super) fn has_runs(self) -> bool {
+        matches!(self, Self::Wandb | Self::Mlflow)
+    }
+}
+
+/// What one read of a source gives.
+#[derive(Debug, Default)]
+pub(super) struct PointBatch {
+    pub(super) points: Vec<MetricPoint>,
+    /// The writer IDs of the runs that the script has ended as successful.
+    pub(super) finished_runs: Vec<u32>,
+}
+
+/// The file or MLflow run that a point comes from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct PointWriter {
     pub(super) id: u32,
@@ -17,7 +41,7 @@ pub(super) struct PointWriter {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct MetricPoint {
     pub(super) name: String,
-    /// Both libraries record 0 if the caller gives no step.
+    /// TensorBoard and MLflow record 0 if the caller gives no step.
     pub(super) step: i64,
     pub(super) at_ms: u64,
     pub(super) value: f64,

@@ -5,8 +5,10 @@ use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 
 use runyard_evaluation::metrics::{Line, Lines, NAMES_MAX};
-use runyard_proto::agent::{RungRule, RungValues};
+use runyard_proto::agent::{ObjectiveSummary, RungValues, WorkerSpec};
 
+use super::objective::ObjectiveTracker;
+use super::point::{MetricPoint, PointSource, PointWriter};
 use super::rungs::RungTracker;
 use crate::fault::WorkerFailure;
 use crate::stage_files::open_stage_file;
@@ -15,14 +17,18 @@ use crate::stage_files::open_stage_file;
 /// whole file regardless.
 pub(crate) const SERIES_BYTES_MAX: u64 = 256 << 20;
 
-/// Reads up to 1 MiB of `$RUNYARD_METRICS` in the workspace `root`, at offset `from`. The stage
+/// Maximum bytes of `$RUNYARD_METRICS` that are read at a time.
+pub(super) const CHUNK_BYTES: u64 = 1 << 20;
+
+/// Reads a chunk of `$RUNYARD_METRICS` in the workspace `root`, at offset `from`. The stage
 /// controls the file, so it may be missing or not a regular file.
 pub(crate) fn read_metrics_chunk(root: &Path, from: u64) -> Result<Vec<u8>, WorkerFailure> {
     let mut file =
         open_stage_file(root, "run/metrics.jsonl").map_err(WorkerFailure::user_failure)?;
     let mut bytes = Vec::new();
-    let read =
-        file.seek(SeekFrom::Start(from)).and_then(|_| file.take(1 << 20).read_to_end(&mut bytes));
+    let read = file
+        .seek(SeekFrom::Start(from))
+        .and_then(|_| file.take(CHUNK_BYTES).read_to_end(&mut bytes));
     read.map(|_| bytes).map_err(|error| WorkerFailure::system_error(error.to_string()))
 }
 
@@ -39,25 +45,44 @@ struct LatestMetrics {
     skipped_lines: u64,
     first_skip_reason: Option<String>,
     rungs: Option<RungTracker>,
+    objective: Option<ObjectiveTracker>,
 }
 
 impl MetricsTracker {
-    /// Creates a tracker that also records the values at the rungs of `rule`: the steps at which a
-    /// sweep compares its trials.
-    pub(crate) fn new(rule: Option<&RungRule>) -> Self {
-        let latest =
-            LatestMetrics { rungs: rule.map(RungTracker::new), ..LatestMetrics::default() };
+    /// Creates a tracker. For a trial, it also follows the metric of the sweep.
+    pub(crate) fn new(spec: &WorkerSpec) -> Self {
+        let objective_rule = spec.objective_rule.as_ref();
+        let latest = LatestMetrics {
+            rungs: spec.rung_rule.as_ref().map(RungTracker::new),
+            objective: objective_rule
+                .map(|rule| ObjectiveTracker::new(rule, PointSource::StageFile)),
+            ..LatestMetrics::default()
+        };
         Self { lines: Lines::default(), latest }
     }
 
-    /// Returns the values at the rungs, once one is reached.
-    pub(crate) fn rungs(&self) -> Option<&RungValues> {
-        self.latest.rungs.as_ref()?.reached_values()
+    /// Returns the values at the rungs, at which a sweep compares its trials, once one is reached.
+    pub(crate) fn rungs(&self) -> Option<RungValues> {
+        let by_steps = self.latest.rungs.as_ref().and_then(RungTracker::reached_values);
+        by_steps.cloned().or_else(|| self.latest.objective.as_ref()?.rungs())
+    }
+
+    /// Returns the summary of the sweep's metric, once the file has it.
+    pub(crate) fn objective(&self) -> Option<ObjectiveSummary> {
+        self.latest.objective.as_ref()?.summary()
     }
 
     /// Parses the next bytes of the file.
     pub(crate) fn push(&mut self, bytes: &[u8]) {
-        self.lines.push(bytes, |line| self.latest.add_line(line));
+        self.push_and_inspect(bytes, |_| ());
+    }
+
+    /// Parses the next bytes of the file, and shows each line to `inspect`.
+    pub(super) fn push_and_inspect(&mut self, bytes: &[u8], mut inspect: impl FnMut(&Line)) {
+        self.lines.push(bytes, |line| {
+            inspect(&line);
+            self.latest.add_line(line);
+        });
     }
 
     /// Parses a final line without a newline. Call this once the worker has ended.
@@ -86,6 +111,16 @@ impl LatestMetrics {
     fn add_line(&mut self, line: Line) {
         if let Some(rungs) = &mut self.rungs {
             rungs.add_line(&line);
+        }
+        if let Some(objective) = &mut self.objective
+            && let Some((name, value)) =
+                line.values.iter().find(|(name, _)| name == objective.metric())
+        {
+            // Lines have no time, so their numbers order them.
+            let (step, at_ms, writer) =
+                (line.step.unwrap_or(0), line.number, PointWriter::default());
+            let point = MetricPoint { name: name.clone(), step, at_ms, value: *value, writer };
+            objective.add_point(&point, PointSource::StageFile);
         }
 
         let mut skip_reason = line.refused;

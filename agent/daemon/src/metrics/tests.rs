@@ -1,12 +1,15 @@
 //! Tests the merger on workspaces with event files and MLflow points.
 
+mod trials;
+mod wandb;
+
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use fs_err as fs;
 use runyard_evaluation::metrics::{Lines, NAMES_MAX};
-use runyard_proto::agent::{RungRule, WorkerReport};
+use runyard_proto::agent::{RungRule, WorkerReport, WorkerSpec};
 use runyard_runtime::workspace::Workspace;
 use runyard_support::wall_ms;
 
@@ -48,13 +51,18 @@ impl TestWorker {
     fn log(&self, second: u64, step: i64, name: &str, value: f64) {
         let at_ms = self.started_ms + second * 1_000;
         let points = vec![MlflowPoint { name: name.into(), step, at_ms, bits: value.to_bits() }];
-        let record = MlflowRecord { run: "r".into(), at_ms: self.started_ms, points };
+        let record =
+            MlflowRecord { run: "r".into(), at_ms: self.started_ms, points, ..Default::default() };
         record.append(self.folder.path()).expect("appended");
     }
 
     fn merger(&self) -> MetricMerger {
         let rule = RungRule { metric: "loss".into(), steps: vec![1, 3], is_resumed: false };
-        MetricMerger::open(self.folder.path(), self.started_ms, Some(&rule)).expect("opened")
+        self.merger_of(&WorkerSpec { rung_rule: Some(rule), ..WorkerSpec::default() })
+    }
+
+    fn merger_of(&self, spec: &WorkerSpec) -> MetricMerger {
+        MetricMerger::open(self.folder.path(), self.started_ms, spec).expect("opened")
     }
 
     /// Returns the points as a reader of the series sees them, in the form `NAME@STEP=VALUE`.
@@ -231,7 +239,7 @@ fn gpu_samples_are_in_the_series_but_have_no_last_value() {
 #[test]
 fn quick_check_rules_out_sources_only_in_a_small_workspace() {
     let worker = TestWorker::new();
-    let has_none = || has_no_sources(worker.folder.path(), 3);
+    let has_none = || has_no_sources(worker.folder.path(), &WorkerSpec::default(), 3);
     worker.append("work/src/train.py", b"");
     assert!(has_none());
     worker.append("work/src/x.tfevents", b"");
@@ -242,5 +250,28 @@ fn quick_check_rules_out_sources_only_in_a_small_workspace() {
     assert!(!has_none(), "there are too many entries");
     let other = TestWorker::new();
     other.log(1, 1, "loss", 1.0);
-    assert!(!has_no_sources(other.folder.path(), 3));
+    assert!(!has_no_sources(other.folder.path(), &WorkerSpec::default(), 3));
+}
+
+#[test]
+fn mlflow_requests_that_overtake_each_other_give_points_in_order() {
+    let worker = TestWorker::new();
+    let accept = |step: i64, accepted_ms| {
+        let at_ms = worker.started_ms.saturating_add_signed(step);
+        let points = vec![MlflowPoint { name: "loss".into(), step, at_ms, bits: 0 }];
+        let record = MlflowRecord { run: "r".into(), points, accepted_ms, ..Default::default() };
+        record.append(worker.folder.path()).expect("appended");
+    };
+    let expected =
+        |steps: i64| (1..=steps).map(|step| format!("loss@{step}=0")).collect::<Vec<_>>();
+
+    // A time just ahead of the clock stays recent for longer on a busy machine.
+    let (long_ago, just_now) = (worker.started_ms, || wall_ms() + 1_900);
+    let mut merger = worker.merger();
+    accept(2, long_ago);
+    accept(1, just_now());
+    accept(4, just_now());
+    assert_eq!(worker.series(&merger.poll(&[])), expected(2));
+    accept(3, just_now());
+    assert_eq!(worker.series(&merger.finish()), expected(4));
 }

@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use runyard_support::wall_ms;
 use serde_json::Value;
 
 use crate::metrics::{MlflowPoint, MlflowRecord};
@@ -9,8 +10,7 @@ use crate::metrics::{MlflowPoint, MlflowRecord};
 /// Returns the points of a `log-metric` or `log-batch` request that arrived at `at_ms`.
 pub(super) fn from_request(body: &[u8], at_ms: u64) -> Option<MlflowRecord> {
     let request: Value = serde_json::from_slice(body).ok()?;
-    let id_keys = ["run_id", "run_uuid", "runId", "runUuid"];
-    let run = id_keys.iter().find_map(|key| request[key].as_str().filter(|id| !id.is_empty()))?;
+    let run = run_id(&request)?;
     let metrics = match request["metrics"].as_array() {
         Some(batch) => batch.as_slice(),
         None if request["key"].is_null() => &[],
@@ -28,14 +28,28 @@ pub(super) fn from_request(body: &[u8], at_ms: u64) -> Option<MlflowRecord> {
         })
     };
     let points = metrics.iter().map(point).collect::<Option<_>>()?;
-    Some(MlflowRecord { run: run.to_owned(), at_ms, points })
+    Some(MlflowRecord { run, at_ms, points, accepted_ms: wall_ms(), finishes_run: false })
 }
 
 /// Returns the record of the run in the response to a `runs/create` that arrived at `at_ms`.
 pub(super) fn from_created_run(body: &[u8], at_ms: u64) -> Option<MlflowRecord> {
     let response: Value = serde_json::from_slice(body).ok()?;
     let run = response["run"]["info"]["run_id"].as_str()?.to_owned();
-    Some(MlflowRecord { run, at_ms, points: Vec::new() })
+    Some(MlflowRecord { run, at_ms, ..MlflowRecord::default() })
+}
+
+/// Returns the record of a `runs/update` request that arrived at `at_ms`, if it ends its run as
+/// successful.
+pub(super) fn from_run_update(body: &[u8], at_ms: u64) -> Option<MlflowRecord> {
+    let request: Value = serde_json::from_slice(body).ok()?;
+    let run = run_id(&request).filter(|_| request["status"] == "FINISHED")?;
+    Some(MlflowRecord { run, at_ms, finishes_run: true, ..MlflowRecord::default() })
+}
+
+fn run_id(request: &Value) -> Option<String> {
+    let keys = ["run_id", "run_uuid", "runId", "runUuid"];
+    let id = keys.iter().find_map(|key| request[key].as_str().filter(|id| !id.is_empty()));
+    id.map(str::to_owned)
 }
 
 fn integer(value: &Value) -> Option<i64> {

@@ -1,5 +1,5 @@
-//! Drives the [merge](crate::metrics) of a worker's TensorBoard scalars, MLflow points and GPU
-//! samples into one file.
+//! Drives the [merge](crate::metrics) of a worker's TensorBoard, MLflow and W&B points and its
+//! GPU samples into one file.
 
 use std::sync::Arc;
 
@@ -7,14 +7,18 @@ use runyard_transport::task::blocking;
 
 use super::WorkerHandle;
 use crate::fault::WorkerFailure;
-use crate::metrics::{MergedSummary, MetricMerger};
+use crate::metrics::MergedSummary;
 use crate::state_dir::AgentPaths;
 
 /// Fast path for a worker that has ended: returns `true` if a few small reads show that it has
 /// nothing to merge.
 pub(super) fn has_nothing_to_merge(paths: &AgentPaths, worker: &WorkerHandle) -> bool {
     !worker.spec().merges_metrics
-        || worker.merged_metrics.finish_if_empty(&worker.folder(paths), worker.is_adopted())
+        || worker.merged_metrics.finish_if_empty(
+            &worker.folder(paths),
+            &worker.spec(),
+            worker.is_adopted(),
+        )
 }
 
 /// Merges the points that a running worker has logged since the last call, and `gpu_lines`, its
@@ -51,16 +55,8 @@ async fn merge(
     }
 
     let (paths, worker) = (paths.clone(), worker.clone());
-    blocking(move || worker.merged_metrics.merge(&gpu_lines, is_final, || open(&paths, &worker)))
-        .await?
-}
-
-fn open(paths: &AgentPaths, worker: &WorkerHandle) -> Result<MetricMerger, WorkerFailure> {
-    let started =
-        worker.open_shim_dir(paths).and_then(|shim| shim.map(|shim| shim.started_ms()).transpose());
-    let started = started.map_err(|error| WorkerFailure::system_error_from(&error))?;
-    // Event files older than the worker's start are ignored: all of them if it never started.
-    let started_ms = started.flatten().unwrap_or(u64::MAX);
-    MetricMerger::open(&worker.folder(paths), started_ms, worker.spec().rung_rule.as_ref())
-        .map_err(|error| WorkerFailure::system_error_from(&error))
+    blocking(move || {
+        worker.merged_metrics.merge(&gpu_lines, is_final, || worker.open_merger(&paths))
+    })
+    .await?
 }

@@ -7,6 +7,7 @@ use runyard_state::entity::{Run, Task};
 use runyard_state::{AdvanceSweep, Command, State, SweepStep};
 use runyard_types::TimestampMs;
 
+use super::repeated_failure::repeated_failure;
 use super::store::{EmptyStore, SweepStore};
 use super::summary::{SweepSummary, summarize_sweep};
 use super::{conclude, early_stop, new_trials, origin};
@@ -59,11 +60,17 @@ fn next_step(
     }
 
     let slots = state.free_trial_slots(summary.task) as usize;
-    if let Some(step) = new_trials::search_step(run, summary, slots, store) {
+    let first_failed = repeated_failure(state, summary);
+    if first_failed.is_none()
+        && let Some(step) = new_trials::search_step(run, summary, slots, store)
+    {
         return Some(step);
     }
     if summary.trials.iter().any(|trial| trial.status.is_open()) {
         return early_stop::record_rungs_step(soft_state, summary);
+    }
+    if let Some(trial) = first_failed {
+        return Some(conclude::give_up(summary, trial));
     }
 
     match state.open_trials(summary.task) {

@@ -10,7 +10,7 @@ use runyard_support::truncate_with_ellipsis;
 use runyard_types::Cause;
 
 use super::summary::{BestTrialSummary, SweepSummary};
-use super::trial::TrialStatus;
+use super::trial::{TrialStatus, TrialSummary};
 
 /// The number of trials that must succeed without the metric before the sweep gives up on it.
 const UNREPORTED_TRIALS: usize = 3;
@@ -40,11 +40,9 @@ fn describe_missing_metric(summary: &SweepSummary<'_>, trials_min: usize) -> Opt
     let quoted_names: Vec<_> =
         names.iter().take(NAMES_MAX).map(|name| format!("`{name}`")).collect();
     let remedy = match names.len() {
-        0 => {
-            "they reported no metrics; write it to $RUNYARD_METRICS, or log it with TensorBoard or \
-              MLflow"
-                .to_owned()
-        }
+        0 => "they reported no metrics; write it to $RUNYARD_METRICS, or log it with TensorBoard, \
+              MLflow or W&B"
+            .to_owned(),
         count => format!(
             "they reported {}{}; correct `tune.metric.name`",
             quoted_names.join(", "),
@@ -54,9 +52,28 @@ fn describe_missing_metric(summary: &SweepSummary<'_>, trials_min: usize) -> Opt
     Some(format!("the finished trials never reported the metric `{metric}`: {remedy}"))
 }
 
+/// Returns the step that fails a sweep whose first trials all failed as `example` did.
+pub(super) fn give_up(summary: &SweepSummary<'_>, example: &TrialSummary<'_>) -> SweepStep {
+    let reason = format!(
+        "the first {} trials all failed in the same way, so no more were started; {}; to try the \
+         other values all the same, use `runyard retry` or `runyard sweep extend`",
+        summary.count(TrialStatus::Failed),
+        describe_failure(summary, example)
+    );
+    SweepStep::Fail { cause: Cause::Failure, reason }
+}
+
+fn describe_failure(summary: &SweepSummary<'_>, trial: &TrialSummary<'_>) -> String {
+    let reason = truncate_with_ellipsis(&trial.reason(summary.tune), QUOTE_BYTES_MAX);
+    format!("trial {}: {reason}; see `runyard logs '{}'`", trial.number, trial.task.key)
+}
+
 /// Returns the step that ends a sweep that has no trial left to run.
 pub(super) fn conclude(summary: &SweepSummary<'_>) -> SweepStep {
     let trials = describe_trials(summary);
+    if let Some(best) = summary.best.as_ref().filter(|best| best.is_refuted()) {
+        return SweepStep::Fail { cause: Cause::Failure, reason: describe_refuted(summary, best) };
+    }
     if let Some(best) = &summary.best {
         let reason = format!("{}; {trials}", describe_best(summary, best));
         let best = BestTrial { number: best.trial.number, value: best.value() };
@@ -74,11 +91,22 @@ pub(super) fn conclude(summary: &SweepSummary<'_>) -> SweepStep {
         (None, None) if summary.sweep.stop.is_some() => (Cause::Cancelled, None),
         (trial, _) => (Cause::Failure, trial.or(summary.trials.first())),
     };
-    let example = example.map_or_else(String::new, |trial| {
-        let reason = truncate_with_ellipsis(&trial.reason(summary.tune), QUOTE_BYTES_MAX);
-        format!("; trial {}: {reason}; see `runyard logs '{}'`", trial.number, trial.task.key)
-    });
+    let example =
+        example.map_or_else(String::new, |trial| format!("; {}", describe_failure(summary, trial)));
     SweepStep::Fail { cause, reason: format!("no trial has a score; {trials}{example}") }
+}
+
+fn describe_refuted(summary: &SweepSummary<'_>, best: &BestTrialSummary<'_>) -> String {
+    let values = truncate_with_ellipsis(&best.trial.task.label, QUOTE_BYTES_MAX);
+    let example = best.confirmations.iter().find(|run| run.status == TrialStatus::Failed);
+    format!(
+        "trial {} had the best score ({values}), but failed in {} of {} confirmation runs, so it is \
+         not passed on; {}",
+        best.trial.number,
+        best.count_confirmations(TrialStatus::Failed),
+        best.confirmations.len(),
+        example.map(|run| describe_failure(summary, run)).unwrap_or_default()
+    )
 }
 
 fn describe_best(summary: &SweepSummary<'_>, best: &BestTrialSummary<'_>) -> String {

@@ -99,7 +99,13 @@ pub fn earlier_sweep<'a>(
             "that sweep's metric is `{}`{}, so its scores do not rank trials by `{}`; use the same \
              `metric`, or list its best values as a point",
             earlier_metric.name,
-            if earlier_metric.goal == metric.goal { "" } else { " with the opposite goal" },
+            if earlier_metric.goal != metric.goal {
+                " with the opposite goal"
+            } else if earlier_metric.name == metric.name {
+                " with another `summary` or `runs`"
+            } else {
+                ""
+            },
             metric.name
         ))),
     }

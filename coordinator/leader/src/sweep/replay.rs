@@ -45,6 +45,11 @@ pub(super) fn cache_key(
     // The sweep task has no hyperparameter values, so the templates and `args:` count too.
     let env = TaskEnv { state, run, stage, task }.variables().ok()?;
     let stage_key = content_key::components(run, stage, task, &task.inputs, &env, &code).key();
+    // Added only where it is used, so that the keys of other sweeps stay valid.
+    let stage_key = match stage.if_false.len() {
+        0 => stage_key,
+        _ => Digest::of(&encode(&(stage_key, &stage.if_false))),
+    };
     let search = (tune.method, &tune.parameters, tune.seed, &tune.metric, tune.early_stop);
     Some(Digest::of(&encode(&("sweep", stage_key, &stage.env, stage.args, search, origin))))
 }

@@ -1,7 +1,7 @@
 //! Summarizes a sweep from its run and tasks.
 //!
-//! A trial's *score* is its metric's last value, but only if the trial is complete. A *loss* is a
-//! value signed so that lower is better.
+//! A trial's *score* is its metric's last or best value, but only if the trial is complete. A *loss*
+//! is a value signed so that lower is better.
 
 use runyard_pipeline::Tune;
 use runyard_state::State;
@@ -47,6 +47,17 @@ impl BestTrialSummary<'_> {
     /// because the trial was chosen for it.
     pub fn value(&self) -> f64 {
         self.confirmed.map(|score| score.mean).or(self.trial.value).unwrap_or(f64::NAN)
+    }
+
+    /// Returns whether more confirmation runs have failed than completed. The score of the others
+    /// would misrepresent the trial's values.
+    pub fn is_refuted(&self) -> bool {
+        self.count_confirmations(TrialStatus::Failed)
+            > self.count_confirmations(TrialStatus::Complete)
+    }
+
+    pub(super) fn count_confirmations(&self, status: TrialStatus) -> usize {
+        self.confirmations.iter().filter(|run| run.status == status).count()
     }
 }
 

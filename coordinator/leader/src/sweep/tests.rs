@@ -1,8 +1,10 @@
 //! Tests of sweeps on the real state machine, and the cluster that they share.
 
 mod control;
+mod failures;
 mod models;
 mod reuse;
+mod scores;
 mod search;
 
 use std::collections::BTreeMap;

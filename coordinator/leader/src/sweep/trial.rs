@@ -3,8 +3,8 @@
 //! A trial's *point* is its set of hyperparameter values. A *rung* is a training step at which the
 //! early stopping rule compares trials.
 
-use runyard_pipeline::Tune;
-use runyard_state::entity::{EarlierTrial, Task, TaskState};
+use runyard_pipeline::{RunsScore, Tune};
+use runyard_state::entity::{EarlierTrial, ObjectiveSummary, Task, TaskState};
 use runyard_tuning::{Trial, TrialOutcome};
 use runyard_types::TimestampMs;
 
@@ -20,7 +20,7 @@ pub enum TrialStatus {
     /// The trial crashed, or ended without a finite score. This counts against its point.
     Failed,
     /// The trial was cancelled, ran out of retries for errors that were not its fault, or resumed
-    /// after its last report.
+    /// from a checkpoint without metrics after its last report.
     Abandoned,
 }
 
@@ -50,7 +50,7 @@ pub struct TrialSummary<'a> {
     /// The task's index.
     pub number: u32,
     pub status: TrialStatus,
-    /// The metric's last value if the task succeeded, and otherwise its value at the last rung that
+    /// The result's score if the task succeeded, and otherwise its value at the last rung that
     /// the trial passed or was stopped at. It is finite for a complete trial.
     pub value: Option<f64>,
     /// The GPU time of all attempts.
@@ -64,7 +64,7 @@ impl<'a> TrialSummary<'a> {
     pub fn from_task(task: &'a Task, tune: &Tune, now: TimestampMs) -> Option<Self> {
         let trial = task.trial()?;
         let value = match (task.state, trial.stopped_at) {
-            (TaskState::Succeeded, _) => task.result.metrics.get(&tune.metric.name).copied(),
+            (TaskState::Succeeded, _) => task.trial_score(&tune.metric),
             (TaskState::Failed, _) => None,
             (_, Some(step)) => trial.rungs.get(&step).copied(),
             (_, None) => trial.rungs.values().next_back().copied(),
@@ -110,12 +110,28 @@ impl<'a> TrialSummary<'a> {
         let metric = &tune.metric.name;
         match (self.status, self.task.state, self.value) {
             (TrialStatus::Complete, ..) => String::new(),
+            (_, TaskState::Succeeded, None) if self.task.objective(&tune.metric).is_some() => {
+                format!(
+                    "more than {} runs reported `{metric}`; write their mean to $RUNYARD_METRICS",
+                    ObjectiveSummary::RUNS_MAX
+                )
+            }
             (TrialStatus::Abandoned, TaskState::Succeeded, _) => {
                 format!("it resumed from a checkpoint, and did not report `{metric}` afterwards")
             }
             (_, TaskState::Succeeded, None) => format!("it did not report `{metric}`"),
             (_, TaskState::Succeeded, Some(value)) => format!("its last `{metric}` is {value}"),
             _ => self.task.reason.clone(),
+        }
+    }
+
+    /// Says which runs count, if several MLflow or W&B runs reported the metric. Otherwise empty.
+    pub fn score_note(&self, tune: &Tune) -> String {
+        let runs = self.task.objective(&tune.metric).map_or(0, |objective| objective.runs.len());
+        match tune.metric.runs {
+            _ if runs < 2 => String::new(),
+            RunsScore::Last => format!("last of {runs} runs"),
+            RunsScore::Mean => format!("mean of {runs} runs"),
         }
     }
 

@@ -155,8 +155,10 @@ impl State {
         let trials = self.stage_tasks(&key.project, run, stage).filter(|task| is_rerun(task));
         let reruns = trials.filter_map(|task| task.key.index).collect();
 
+        let records_continuation = self.version_summarizes_metrics();
         if let Ok(sweep) = self.sweep_mut(key) {
             sweep.revision += 1;
+            sweep.is_continued = records_continuation && sweep.trials_created > 0;
             sweep.reruns = reruns;
             sweep.stop = None;
             sweep.best = None;

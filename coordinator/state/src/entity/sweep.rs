@@ -43,6 +43,9 @@ pub struct Sweep {
     #[serde(default, skip_serializing_if = "is_default")]
     pub reruns: BTreeSet<u32>,
     pub stop: Option<SweepStop>,
+    /// Whether a retry or an extension has continued the sweep after it had ended with trials.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_continued: bool,
     /// Set when the sweep succeeds.
     pub best: Option<BestTrial>,
 }
@@ -68,7 +71,7 @@ pub struct SweepOrigin {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct EarlierTrial {
     pub point: SearchPoint,
-    /// The metric's last value, or `None` if the trial failed.
+    /// The trial's score or its value at the stop, or `None` if it failed.
     pub value: Option<f64>,
     /// The step at which the trial was stopped early, if it was.
     pub stopped_at: Option<u64>,

@@ -34,6 +34,17 @@ impl Tune {
     /// The maximum number of trials, which is the limit on the tasks of a matrix.
     pub const TRIALS_MAX: u32 = 4_096;
 
+    /// Returns whether early stopping counts the metric's reports instead of reading their steps.
+    pub fn counts_reports(&self) -> bool {
+        self.early_stop.is_some_and(|rule| rule.by == RungUnit::Reports)
+    }
+
+    /// Returns whether the sweep needs more of a trial's curve than its last value and its values at
+    /// given steps, which is all that release 0.2.0 records.
+    pub fn needs_whole_curve(&self) -> bool {
+        !is_default(&self.metric.summary) || !is_default(&self.metric.runs) || self.counts_reports()
+    }
+
     /// Returns the hyperparameter with the given name.
     pub fn parameter(&self, name: &str) -> Option<&TuneParameter> {
         self.parameters.iter().find(|parameter| parameter.name.as_str() == name)
@@ -100,9 +111,37 @@ impl Tune {
 pub struct TuneMetric {
     pub name: String,
     pub goal: Goal,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub summary: CurveScore,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub runs: RunsScore,
+}
+
+/// Which value of its curve is a trial's score.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CurveScore {
+    #[default]
+    Last,
+    Best,
+}
+
+/// How a trial is scored if several of its MLflow or W&B runs report the metric.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RunsScore {
+    /// By the run that reported last.
+    #[default]
+    Last,
+    Mean,
 }
 
 impl TuneMetric {
+    /// Returns a metric that scores a trial by its last value.
+    pub fn new(name: impl Into<String>, goal: Goal) -> Self {
+        Self { name: name.into(), goal, summary: CurveScore::Last, runs: RunsScore::Last }
+    }
+
     /// Converts a value of the metric to a loss, for which lower is always better.
     pub fn loss(&self, value: f64) -> f64 {
         match self.goal {
@@ -154,6 +193,19 @@ pub struct EarlyStop {
     pub max_step: Option<u64>,
     /// At least 2.
     pub eta: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub by: RungUnit,
+}
+
+/// What the steps of a stopping rule count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RungUnit {
+    /// The steps that a trial reports with the metric.
+    #[default]
+    Steps,
+    /// How often a trial has reported the metric.
+    Reports,
 }
 
 /// Which trials continue at a rung.
@@ -164,4 +216,9 @@ pub enum EarlyStopKind {
     Asha,
     /// Those that are no worse than the median.
     Median,
+}
+
+/// Defaults are not encoded, so that the cache keys of earlier sweeps stay valid.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

@@ -15,7 +15,7 @@ use runyard_types::DurationMs;
 
 pub(crate) use self::values::json_text;
 use crate::codes::Code;
-use crate::model::{Distribution, Goal, Tune, TuneMethod, TuneMetric};
+use crate::model::{CurveScore, Distribution, Goal, RunsScore, Tune, TuneMethod, TuneMetric};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{StageDraft, StagePart};
 use crate::schema;
@@ -143,6 +143,9 @@ pub(crate) fn read_tune(
 fn read_metric(cx: &mut ReadContext<'_>, tune_fields: MapFields<'_>) -> Option<TuneMetric> {
     const GOALS: &[(&str, Goal)] =
         &[("min", Goal::Min), ("max", Goal::Max), ("minimize", Goal::Min), ("maximize", Goal::Max)];
+    const SUMMARIES: &[(&str, CurveScore)] =
+        &[("last", CurveScore::Last), ("best", CurveScore::Best)];
+    const RUNS: &[(&str, RunsScore)] = &[("last", RunsScore::Last), ("mean", RunsScore::Mean)];
     const EXAMPLE: &str =
         "name the metric and its direction: `metric: { name: val/loss, goal: min }`";
 
@@ -158,7 +161,14 @@ fn read_metric(cx: &mut ReadContext<'_>, tune_fields: MapFields<'_>) -> Option<T
         return None;
     };
     let goal = cx.choice(goal, "`goal`", GOALS);
-    Some(TuneMetric { name: name?.to_owned(), goal: goal? })
+    let summary = fields.get("summary").and_then(|node| cx.choice(node, "`summary`", SUMMARIES));
+    let runs = fields.get("runs").and_then(|node| cx.choice(node, "`runs`", RUNS));
+    Some(TuneMetric {
+        name: name?.to_owned(),
+        goal: goal?,
+        summary: summary.unwrap_or_default(),
+        runs: runs.unwrap_or_default(),
+    })
 }
 
 fn read_budget(cx: &mut ReadContext<'_>, node: &YamlNode, has_gpus: bool) -> Option<DurationMs> {

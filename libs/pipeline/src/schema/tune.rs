@@ -20,6 +20,9 @@ schema_keywords! {
     enum TuneMethod { Tpe, Bayes, Random, Sobol, Grid, }
     enum TuneGoal { Min, Max, Minimize, Maximize, }
     enum EarlyStopType { Asha, Median, }
+    enum CurveScore { Last, Best, }
+    enum RunsScore { Last, Mean, }
+    enum RungUnit { Steps, Reports, }
 }
 
 #[derive(JsonSchema)]
@@ -78,6 +81,11 @@ schema_maps! {
         name: String,
         /// Whether lower or higher values are better.
         goal: TuneGoal,
+        /// Which value of its curve is a trial's score. Default: `last`.
+        summary: Option<CurveScore>,
+        /// How a trial is scored if several of its MLflow or W&B runs, such as folds, report the
+        /// metric. Default: `last`.
+        runs: Option<RunsScore>,
     }
     struct Hyperparameter {
         /// The distribution. Default: `constant` with `value`, `categorical` with `values`,
@@ -119,6 +127,9 @@ schema_maps! {
         max_step: Option<u32>,
         /// The factor between the steps of two comparisons, from 2 to 100. Default: 3.
         eta: Option<u32>,
+        /// What `min-step` and `max-step` count: the `steps` that a trial reports with the metric, or
+        /// its `reports` of the metric. Default: `steps`.
+        by: Option<RungUnit>,
     }
     struct Budget {
         /// The GPU-hours of all trials together. The stage must request a GPU.

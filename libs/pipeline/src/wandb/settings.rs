@@ -117,9 +117,24 @@ fn metric(
             .push("the metric has no `goal`, so it is minimized as in W&B: check that".into());
     }
 
-    let fields = [("name", name.unwrap_or("loss")), ("goal", goal.unwrap_or("min"))];
-    let fields = fields.map(|(key, text)| new_entry(key, span, text_value(text)));
-    Some(new_entry("metric", span, YamlValue::Map(fields.into())))
+    // W&B has no key for the best value. A sweep names the entry that `define_metric` adds to a
+    // run's summary instead.
+    let (name, goal) = (name.unwrap_or("loss"), goal.unwrap_or("min"));
+    let summarized = name
+        .rsplit_once('.')
+        .filter(|(curve, suffix)| !curve.is_empty() && (*suffix == goal || *suffix == "best"));
+    let mut fields = vec![("name", summarized.map_or(name, |(curve, _)| curve)), ("goal", goal)];
+    if let Some((curve, _)) = summarized {
+        fields.push(("summary", "best"));
+        remarks.notes.push(format!(
+            "the metric `{}` became the best value of `{}`, as `define_metric` would summarize it",
+            excerpt(name),
+            excerpt(curve)
+        ));
+    }
+
+    let fields = fields.into_iter().map(|(key, text)| new_entry(key, span, text_value(text)));
+    Some(new_entry("metric", span, YamlValue::Map(fields.collect())))
 }
 
 /// Converts Hyperband. W&B compares runs at `min_iter * eta^k`, or, given `max_iter` and `s`, at
@@ -182,14 +197,15 @@ fn early_stop(
         }
     };
 
-    remarks.action_items.push(format!(
-        "Hyperband became ASHA, which first compares trials at step {first_step}. W&B counts a metric's \
-         reports, whereas `early-stop` reads their `step`: report the steps 1, 2, 3 and so on, or \
-         scale `min-step` and `max-step`"
+    remarks.notes.push(format!(
+        "Hyperband became ASHA, which first compares trials at report {first_step} of the metric"
     ));
 
     let steps = [("min-step", Some(first_step)), ("max-step", max_iter), ("eta", Some(eta))];
-    let mut rule = vec![new_entry("type", &node.span, text_value("asha"))];
+    let mut rule = vec![
+        new_entry("type", &node.span, text_value("asha")),
+        new_entry("by", &node.span, text_value("reports")),
+    ];
     rule.extend(
         steps
             .iter()

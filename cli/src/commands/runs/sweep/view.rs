@@ -43,11 +43,12 @@ impl SweepView {
     fn facts(&self) -> Vec<(&'static str, String)> {
         let (sweep, progress) = (&self.sweep, &self.progress);
         let goal = if progress.goal == "max" { "maximize" } else { "minimize" };
+        let which = if progress.summary == "best" { "the best " } else { "" };
         let mut facts = vec![
             ("sweep", sweep.name.clone()),
             ("state", format!("{} {}", glyph(&sweep.state), sweep.state)),
             ("reason", sweep.reason.clone()),
-            ("search", format!("{}, to {goal} {}", sweep.method, progress.metric)),
+            ("search", format!("{}, to {goal} {which}{}", sweep.method, progress.metric)),
             ("trials", self.trial_counts()),
         ];
         facts.extend(best_trial_facts(progress));
@@ -173,17 +174,29 @@ impl SweepView {
         columns.extend(
             params.iter().map(|name| Column::with_csv_title(name, &format!("params.{name}"))),
         );
+        // The table shows the one of these two that is not the score, if it adds anything.
+        let adds_nothing = |value_of: fn(&v1::Trial) -> Option<f64>| {
+            let mut complete = trials.iter().filter(|trial| trial.status == "complete");
+            complete.all(|trial| value_of(trial).is_none() || value_of(trial) == trial.value)
+        };
         columns.extend([
             Column::new("TOOK"),
             Column::wide_only("GPU HOURS"),
             Column::wide_only("STOPPED STEP"),
             Column::wide_only_if("REASON", trials.iter().all(|trial| reason(trial).is_empty())),
+            Column::wide_only_if("LAST", adds_nothing(|trial| trial.last_value)),
+            Column::wide_only_if("BEST", adds_nothing(|trial| trial.best_value)),
+            Column::wide_only_if(
+                "SCORED BY",
+                trials.iter().all(|trial| trial.score_note.is_empty()),
+            ),
         ]);
 
         let mut table = Table::new(columns, "No trials yet.");
         for trial in trials {
             let step = trial.stopped_step.map(|step| step.to_string()).unwrap_or_default();
             let details = match trial.stopped_step {
+                Some(step) if self.progress.counts_reports => format!("report {step}"),
                 Some(step) => format!("step {step}"),
                 None if trial.cached => "cached".to_owned(),
                 None => String::new(),
@@ -192,7 +205,7 @@ impl SweepView {
             let mut cells = vec![
                 Cell::with_csv(without_run(&trial.task), &trial.task),
                 Cell::state_with_details(&trial.status, &details),
-                trial.value.map(|value| Cell::with_csv(number(value), value)).unwrap_or_default(),
+                value_cell(trial.value),
             ];
             let value = |name: &String| trial.params.get(name).map(Cell::new).unwrap_or_default();
             cells.extend(params.iter().map(value));
@@ -201,6 +214,9 @@ impl SweepView {
                 Cell::with_csv(hours(trial.gpu_ms), trial.gpu_ms as f64 / HOUR_MS),
                 Cell::new(step),
                 Cell::lines(reason(trial)),
+                value_cell(trial.last_value),
+                value_cell(trial.best_value),
+                Cell::new(&trial.score_note),
             ]);
             table.row(cells);
         }
@@ -244,6 +260,10 @@ impl Printable for SweepView {
         }
         Some(text)
     }
+}
+
+fn value_cell(value: Option<f64>) -> Cell {
+    value.map(|value| Cell::with_csv(number(value), value)).unwrap_or_default()
 }
 
 /// Returns why a trial has no score. Empty for one that was stopped early: its status says so.

@@ -16,12 +16,12 @@ fn stop(now: bool) -> Command {
     })
 }
 
-fn extend(trials: u32) -> Command {
+pub(super) fn extend(trials: u32) -> Command {
     let (task, gpu_time) = (task("p-1/s"), DurationMs::ZERO);
     Command::ExtendSweep(ExtendSweep { task, trials, gpu_time, principal: "ann".into() })
 }
 
-fn retry() -> Command {
+pub(super) fn retry() -> Command {
     let (project, run) = (ProjectName::default_project(), "p-1".parse().expect("a name"));
     Command::RetryRun(RetryRun { project, run, stage: None, principal: "ann".into() })
 }

@@ -7,13 +7,13 @@ use crate::content_key::components;
 use crate::sweep::trials_to_remember;
 
 impl SweepCluster {
-    fn submit_next(&mut self, run: &'static str, text: &str) {
+    pub(super) fn submit_next(&mut self, run: &'static str, text: &str) {
         self.env.submit(text);
         self.run = run;
         self.settle();
     }
 
-    fn content_key(&self, name: &str) -> Digest {
+    pub(super) fn content_key(&self, name: &str) -> Digest {
         let (run, none) = (self.run(), BTreeMap::new());
         components(run, &run.pipeline.stages[0], self.task(name), &[], &none, &none).key()
     }

@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 
 use runyard_leader::sweep::{SweepSummary, TrialStatus, TrialSummary};
-use runyard_pipeline::{Goal, TuneMethod};
+use runyard_pipeline::{CurveScore, Goal, TuneMethod};
 use runyard_proto::v1;
 use runyard_state::entity::TaskState;
 
 /// Returns a sweep with all of its trials.
 pub(super) fn sweep(summary: &SweepSummary<'_>) -> v1::Sweep {
     let tune = summary.tune;
-    let best = summary.best.as_ref();
+    let best = summary.best.as_ref().filter(|best| !best.is_refuted() || is_confirming(summary));
     let importance = summary.importance().into_iter();
 
     v1::Sweep {
@@ -56,6 +56,7 @@ pub(super) fn sweep(summary: &SweepSummary<'_>) -> v1::Sweep {
         gpu_ms_saved: summary.gpu_ms_saved,
         run_ms: summary.run_ms,
         run_ms_saved: summary.run_ms_saved,
+        warnings: summary.warnings(),
     }
 }
 
@@ -85,6 +86,10 @@ pub(crate) fn progress(summary: &SweepSummary<'_>) -> v1::SweepProgress {
         confirming: is_confirming(summary),
         confirmed: confirmed_score(summary),
         gpu_ms_budget: summary.sweep.gpu_time_budget.map(|budget| budget.0),
+        summary: if metric.summary == CurveScore::Best { "best" } else { "last" }.to_owned(),
+        warnings: summary.warnings(),
+        is_tied: summary.is_tied(),
+        counts_reports: summary.tune.counts_reports(),
     }
 }
 
@@ -131,8 +136,9 @@ fn is_confirming(summary: &SweepSummary<'_>) -> bool {
 }
 
 fn confirmed_score(summary: &SweepSummary<'_>) -> Option<v1::ConfirmedScore> {
-    let score = summary.best.as_ref()?.confirmed?;
-    if is_confirming(summary) {
+    let best = summary.best.as_ref()?;
+    let score = best.confirmed?;
+    if is_confirming(summary) || best.is_refuted() || summary.is_tied() {
         return None;
     }
 
@@ -165,6 +171,11 @@ fn trial_message(summary: &SweepSummary<'_>, trial: &TrialSummary<'_>) -> v1::Tr
         (Some(at), _) => at.0,
     };
 
+    // An open trial's result is that of an earlier attempt.
+    let curve_value = |which| {
+        let value = task.curve_value(&summary.tune.metric, which);
+        value.filter(|value| value.is_finite() && !trial.status.is_open())
+    };
     v1::Trial {
         task: task.key.to_string(),
         number: trial.number,
@@ -177,6 +188,9 @@ fn trial_message(summary: &SweepSummary<'_>, trial: &TrialSummary<'_>) -> v1::Tr
         started_ms,
         ended_ms,
         gpu_ms: trial.gpu_ms,
+        last_value: curve_value(CurveScore::Last),
+        best_value: curve_value(CurveScore::Best),
+        score_note: trial.score_note(summary.tune),
     }
 }
 

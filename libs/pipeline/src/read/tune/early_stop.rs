@@ -2,7 +2,7 @@
 
 use super::is_map;
 use crate::codes::Code;
-use crate::model::{EarlyStop, EarlyStopKind};
+use crate::model::{EarlyStop, EarlyStopKind, RungUnit};
 use crate::read::context::{MapShape, ReadContext};
 use crate::schema;
 use crate::yaml::YamlNode;
@@ -12,9 +12,16 @@ const EARLY_STOP: MapShape = MapShape::new("`early-stop`", schema::tune::EarlySt
 const KINDS: &[(&str, EarlyStopKind)] =
     &[("asha", EarlyStopKind::Asha), ("median", EarlyStopKind::Median)];
 
+const UNITS: &[(&str, RungUnit)] = &[("steps", RungUnit::Steps), ("reports", RungUnit::Reports)];
+
 /// Asynchronous successive halving (ASHA): the best `1 / eta` of the trials pass each comparison.
-const DEFAULT: EarlyStop =
-    EarlyStop { kind: EarlyStopKind::Asha, min_step: 1, max_step: None, eta: 3 };
+const DEFAULT: EarlyStop = EarlyStop {
+    kind: EarlyStopKind::Asha,
+    min_step: 1,
+    max_step: None,
+    eta: 3,
+    by: RungUnit::Steps,
+};
 
 /// Parses the name of a rule, or a map.
 pub(super) fn read_early_stop(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<EarlyStop> {
@@ -24,6 +31,7 @@ pub(super) fn read_early_stop(cx: &mut ReadContext<'_>, node: &YamlNode) -> Opti
 
     let fields = cx.fields(node, &EARLY_STOP)?;
     let kind = fields.get("type").and_then(|node| cx.choice(node, "`type`", KINDS));
+    let unit = fields.get("by").and_then(|node| cx.choice(node, "`by`", UNITS));
     let mut parse_integer = |key: &str, min, max| {
         fields.get(key).and_then(|node| cx.integer_between(node, &format!("`{key}`"), min, max))
     };
@@ -32,6 +40,7 @@ pub(super) fn read_early_stop(cx: &mut ReadContext<'_>, node: &YamlNode) -> Opti
         min_step: parse_integer("min-step", 1, u32::MAX).map_or(DEFAULT.min_step, u64::from),
         max_step: parse_integer("max-step", 1, u32::MAX).map(u64::from),
         eta: parse_integer("eta", 2, 100).unwrap_or(DEFAULT.eta),
+        by: unit.unwrap_or(DEFAULT.by),
     };
 
     if let (Some(max), Some(node)) = (rule.max_step, fields.get("max-step"))

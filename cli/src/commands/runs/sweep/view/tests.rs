@@ -101,10 +101,10 @@ fn csv_has_exact_scores_and_a_column_per_parameter() {
     let csv = SweepView::new(sweep(), Some(3)).table(&LOOK).csv();
     assert_eq!(
         csv,
-        "trial,status,value,params.lr,params.momentum,took,gpu_hours,stopped_step,reason\n\
-         d-1/search[2],complete,0.3123456,0.001,,60000,0.5,,\n\
-         d-1/search[0],complete,0.5,0.010,,60000,0.5,,\n\
-         d-1/search[1],stopped,0.9,1e-5,,60000,0.5,3,\n"
+        "trial,status,value,params.lr,params.momentum,took,gpu_hours,stopped_step,reason,last,best,scored_by\n\
+         d-1/search[2],complete,0.3123456,0.001,,60000,0.5,,,,,\n\
+         d-1/search[0],complete,0.5,0.010,,60000,0.5,,,,,\n\
+         d-1/search[1],stopped,0.9,1e-5,,60000,0.5,3,,,,\n"
     );
 }
 
@@ -141,4 +141,19 @@ fn a35_sweep_values_and_names_stay_text() {
     }
     assert!(!markdown.contains("<img") && !markdown.contains("1|"), "{markdown}");
     assert!(!csv.contains(",=1"), "{csv}");
+}
+
+#[test]
+fn table_shows_the_value_that_is_not_the_score_and_the_warnings() {
+    let mut sweep = sweep();
+    let overfitted = &mut sweep.trials[1];
+    (overfitted.last_value, overfitted.best_value) = (Some(0.5), Some(0.2137));
+    overfitted.score_note = "last of 3 runs".into();
+    sweep.progress.as_mut().expect("progress").warnings.push("only the last run counts".into());
+
+    let text = SweepView::new(sweep, None).text(&LOOK).expect("text");
+    for part in ["BEST", "0.2137", "last of 3 runs", "only the last run counts"] {
+        assert!(text.contains(part), "{text}");
+    }
+    assert!(!text.contains("LAST"), "{text}");
 }
