@@ -2,7 +2,9 @@
 
 mod access;
 mod files;
+mod notebooks;
 mod ports;
+mod shells;
 mod terminals;
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};

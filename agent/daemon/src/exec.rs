@@ -4,13 +4,12 @@
 //! ticket. The protocol calls this entering a worker, and the command or port an errand.
 
 mod capture;
+mod port;
 mod process;
 mod terminal;
 mod unattended;
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -18,14 +17,12 @@ use runyard_proto::MESSAGE_BYTES_MAX;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{EnterOutput, EnterRequest};
 use runyard_proto::v1::{self, WorkerInput, WorkerOutput, errand, worker_input, worker_output};
-use runyard_runtime::container::{PublishedPort, published_port};
+use runyard_runtime::container::published_port;
 use runyard_runtime::{IsolationMode, WorkerDirState};
-use runyard_support::error_chain;
 use runyard_transport::flow_control::{self, FlowWindow, WINDOW_BYTES};
 use runyard_transport::task::blocking;
 use runyard_types::{NodeName, ProjectName, WorkerKey};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex};
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -39,12 +36,10 @@ use crate::client::CoordinatorClient;
 use crate::containers::ContainerManager;
 use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
-use crate::worker::{ProcessHost, WorkerHandle, WorkerRegistry};
+use crate::worker::{ProcessHost, WorkerHandle, WorkerRegistry, report_open_session};
 
 /// Capacity of the queue of messages to the coordinator.
 const OUTGOING_MAX: usize = 16;
-/// Timeout for connecting to a forwarded port on this host.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The parts of the agent needed to run a command in a worker or to forward one of its ports.
 #[derive(Debug)]
@@ -63,18 +58,22 @@ pub(crate) async fn handle_exec_request(ctx: &Arc<ExecContext>, request: EnterRe
     let opened = open_streams(ctx, &request).await;
     let error_message = opened.as_ref().err().cloned().unwrap_or_default();
     let output = opened.is_ok().then(|| {
-        let node = ctx.node.to_string();
-        let part = worker_output::Part::Entered(v1::Entered { worker: request.worker, node });
+        let (worker, node) = (request.worker.clone(), ctx.node.to_string());
+        let part = worker_output::Part::Entered(v1::Entered { worker, node });
         WorkerOutput { part: Some(part) }
     });
     // Does not block: the queue is still empty.
-    let _ =
-        sender.send(EnterOutput { ticket: request.ticket, refused: error_message, output }).await;
+    let ticket = request.ticket.to_owned();
+    let _ = sender.send(EnterOutput { ticket, refused: error_message, output }).await;
 
     let mut client =
         AgentClient::new(ctx.client.channels.exec()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     match (opened, client.enter(ReceiverStream::new(receiver)).await) {
-        (Ok(streams), Ok(input)) => streams.serve(input.into_inner(), sender).await,
+        (Ok(streams), Ok(input)) => tokio::select! {
+            () = streams.serve(input.into_inner(), sender) => {}
+            // Never completes.
+            () = hold_off_idle_timeout(ctx, &request) => {}
+        },
         // The client has gone. Dropping the streams ends the command or connection.
         (Ok(_), Err(status)) => tracing::info!(%status, "failed to open exec stream to the client"),
         (Err(_), _) => {}
@@ -125,7 +124,7 @@ async fn open_streams(
         WorkerFailure::flatten(shim_dir.await).map_err(|fault| fault.reason)?;
 
     match action {
-        errand::What::Port(port) => connect(port, published).await,
+        errand::What::Port(port) => port::connect(ctx, shim_dir, port, published).await,
         errand::What::Exec(exec) => {
             let (ctx, worker) = (ctx.clone(), worker.clone());
             // May block: for a container, the stage's environment is found by scanning all
@@ -146,42 +145,14 @@ fn find_worker(registry: &WorkerRegistry, request: &EnterRequest) -> Option<Arc<
     registry.get(&WorkerKey::parse(&project, &request.worker).ok()?)
 }
 
-/// Connects to a worker's port on loopback, since stages share the host's network. The exception is
-/// a container with a `published` port, where only that port is reachable.
-async fn connect(port: u32, published: Option<PublishedPort>) -> Result<ExecStreams, String> {
-    let number = u16::try_from(port).ok().filter(|port| *port > 0);
-    let number = match (number.ok_or_else(|| format!("invalid port {port}"))?, published) {
-        (number, None) => number,
-        (number, Some(mapping)) if number == mapping.container_port => mapping.host_port,
-        (_, Some(mapping)) => {
-            return Err(format!(
-                "the container has its own network and publishes only port {}",
-                mapping.container_port
-            ));
-        }
-    };
-
-    // IPv4 comes last because only the last error is reported, and most servers listen on IPv4.
-    let addresses = [
-        SocketAddr::from((Ipv6Addr::LOCALHOST, number)),
-        SocketAddr::from((Ipv4Addr::LOCALHOST, number)),
-    ];
-    let connecting = TcpStream::connect(&addresses[..]);
-    let stream = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => {
-            return Err(format!("failed to connect to port {port}: {}", error_chain(&error)));
-        }
-        Err(_) => {
-            return Err(format!("timed out after {CONNECT_TIMEOUT:?} connecting to port {port}"));
-        }
-    };
-
-    // Send keystrokes without delay.
-    let _ = stream.set_nodelay(true);
-    let (output, input) = stream.into_split();
-    let outputs: Vec<OutputSource> = vec![(worker_output::Part::Stdout, Box::new(output))];
-    Ok(ExecStreams { input: Box::new(input), outputs, process: None })
+/// Reports the session as use of its worker's shell, until the future is dropped.
+async fn hold_off_idle_timeout(ctx: &ExecContext, request: &EnterRequest) {
+    let action = request.errand.as_ref().and_then(|errand| errand.what.as_ref());
+    let is_passive = matches!(action, Some(errand::What::Exec(exec)) if exec.is_passive);
+    match find_worker(&ctx.registry, request) {
+        Some(worker) if !is_passive => report_open_session(&ctx.paths, &worker).await,
+        _ => std::future::pending().await,
+    }
 }
 
 /// An output stream, with the constructor of the message that carries its bytes.

@@ -64,27 +64,42 @@ fn ssh_and_scp_reach_a_worker() {
     if !["ssh", "sshd", "ssh-keygen"].iter().all(|one| found(one).is_ok_and(|is| is.success())) {
         return runyard_harness::skip("OpenSSH's client and server are not installed");
     }
-    let (cluster, run) = running(PIPELINE);
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    cluster.set_secret("API_KEY", "it's \"two\"\n$lines");
+    let set_up = "secrets: [API_KEY]\n    env: { PATH: \"/own/bin:/usr/bin:/bin\", COLOUR: teal }";
+    let pipeline = PIPELINE.replace("env: { COLOUR: teal }", set_up);
+    let run = begin(&cluster, &format!("{pipeline}secrets: [API_KEY]\n"));
     let desk = cluster.folder("desk");
     let entry = cluster.cli(&desk, &["ssh-config", &run]).exits(0);
     write_files(&desk, &[("config", &entry.stdout), ("letter", "to the stage\n")]);
     let host = "long-1-wait-1-0";
-    let call = |program: &str, args: &[&str]| {
+    let call_with_input = |program: &str, args: &[&str], input: &str| {
         let called = cluster.command(&desk, &[]);
         let mut command = Command::new(program);
-        command.args(["-F", "config"]).args(args).current_dir(&desk).stdin(Stdio::null());
+        command.args(["-F", "config"]).args(args).current_dir(&desk);
         for (name, value) in called.get_envs() {
             value.map(|value| command.env(name, value));
         }
-        let output = command.output().expect("it starts");
+        let output = fed(command, input.as_bytes());
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned(), said)
     };
+    let call = |program: &str, args: &[&str]| call_with_input(program, args, "");
     let (code, shown, said) = call("ssh", &[host, "echo $RUNYARD_STAGE; exit 9"]);
     assert_eq!((code, shown.as_str()), (Some(9), "wait\n"), "{said}\n{}", entry.stdout);
-    let place = format!("{host}:/tmp/letter");
-    let (code, _, said) = call("scp", &["letter", &place]);
+
+    // A command and a login both get what `exec` gets. No file holds the secret.
+    let script = r#"echo "$PWD $PATH $COLOUR ${CUDA_VISIBLE_DEVICES-unset} $API_KEY $(umask)"
+        grep -rlsF "$COLOUR" /tmp/tmp.* /dev/shm; true"#;
+    let expected = cluster.cli(&desk, &["exec", &run, "sh", "-c", script]).exits(0).stdout;
+    assert!(expected.contains("/work /own/bin:/usr/bin:/bin teal  it's"), "{expected}");
+    let (_, shown, said) = call("ssh", &[host, script]);
+    assert_eq!(shown, expected, "{said}");
+    let (_, shown, said) = call_with_input("ssh", &["-T", host], script);
+    assert_eq!(shown, expected, "{said}");
+
+    let (code, _, said) = call("scp", &["letter", &format!("{host}:letter")]);
     assert_eq!(code, Some(0), "{said}");
-    let read = cluster.cli(&desk, &["exec", &run, "cat", "/tmp/letter"]).exits(0);
+    let read = cluster.cli(&desk, &["exec", &run, "cat", "letter"]).exits(0);
     assert_eq!(read.stdout, "to the stage\n");
 }

@@ -12,18 +12,20 @@ use super::cache_scope::is_fork_host_process;
 use super::mlflow_server;
 use super::prepared::PreparedWorker;
 use super::ranks::process_count;
+use super::shell_activity::idle_marker;
 use crate::fault::WorkerFailure;
 use crate::host;
 
 /// Prefixes of the variables that the coordinator sets as part of the stage contract, as opposed to
 /// the stage's own `env`.
-const CONTRACT_PREFIXES: [&str; 6] = [
+const CONTRACT_PREFIXES: [&str; 7] = [
     "RUNYARD_PARAM_",
     "RUNYARD_MATRIX_",
     "RUNYARD_TRIAL",
     "RUNYARD_COMMIT_",
     "RUNYARD_DEPLOYMENT_",
     "RUNYARD_REVISION_",
+    "RUNYARD_STAGE_COMMAND",
 ];
 
 /// The properties of the node that the variables depend on.
@@ -107,6 +109,9 @@ pub(super) fn variables(
         // Always the UUIDs, in the order of `CUDA_VISIBLE_DEVICES`.
         add("RUNYARD_DEVICES", devices.join(",").into());
     }
+    if spec.shell_host.is_some() {
+        add("RUNYARD_IDLE_MARKER", idle_marker(workspace).into());
+    }
     if let Some(serve) = &spec.serve {
         for (name, value) in replica_variables(
             serve,
@@ -134,6 +139,11 @@ pub(super) fn variables(
     if let Some(share) = &spec.gpu_share {
         let limits = super::gpu_share::variables(share, |name| is_set(&env, name));
         env.extend(limits.into_iter().map(|(name, value)| (name.into(), value.into())));
+    }
+    // W&B would write its file only every 15 seconds.
+    const WANDB_FLUSH_SECONDS: &str = "WANDB_X_TRANSACTION_LOG_FLUSH_INTERVAL";
+    if spec.merges_metrics && !is_set(&env, WANDB_FLUSH_SECONDS) {
+        env.push((WANDB_FLUSH_SECONDS.into(), "1".into()));
     }
     if !is_set(&env, "PYTHONUNBUFFERED") {
         env.push(("PYTHONUNBUFFERED".into(), "1".into()));

@@ -55,7 +55,7 @@ pub(crate) async fn run(
         env.entry("TERM".to_owned()).or_insert(kind);
     }
 
-    let exec = Exec { argv, env, terminal };
+    let exec = Exec { argv, env, terminal, is_passive: false };
     let stream = client.open_exec_stream(&selector.target, selector.rank, What::Exec(exec)).await?;
     let control = stream.control_sender();
     let _raw_mode = if streams.has_terminal && streams.forwards_stdin {

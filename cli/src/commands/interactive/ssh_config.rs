@@ -31,16 +31,21 @@ pub(crate) struct Args {
     serve: Option<PathBuf>,
 }
 
-/// Shell script that runs `sshd` for a single connection, accepting the public key in `$1`. It runs
-/// as the stage's user and passes the stage's search paths, GPU selection and `RUNYARD_*` variables
-/// on to the session. It fails with an explanation if `sshd` is missing, or if root is the only
-/// user in the stage's user namespace.
+/// Shell script that runs `sshd` as the stage's user for a single connection, accepting the public
+/// key in `$1`. It fails with an explanation if `sshd` is missing, or if root is the only user in
+/// the stage's user namespace.
+///
+/// `sshd` clears the environment, so a forced command restores the variables and the directory.
+/// They include secrets, and are therefore read from a file in memory that has no name. The
+/// session's shell is not a login shell, because `/etc/profile` resets `PATH`. A forced command
+/// rules out `sshd`'s built-in SFTP server.
 const SSHD_SCRIPT: &str = r#"if [ "$(id -u)" = 0 ] && [ "$(grep -scv ' 1$' /proc/self/uid_map)" = 0 ]; then
   echo 'sshd needs users other than root, but this stage has none: for a rootless container, add ID ranges for the agent user to /etc/subuid and /etc/subgid on the host and run `podman system migrate`, or use `runyard shell` instead' >&2; exit 127
 fi
 sshd=$(PATH=$PATH:/usr/sbin:/usr/local/sbin command -v sshd) ||
   { echo 'sshd not found in this stage: install openssh-server on the host or in the image; it does not have to be running' >&2; exit 127; }
 set -e
+mask=$(umask)
 umask 077
 here=$(mktemp -d)
 trap 'rm -rf -- "$here"' EXIT
@@ -48,12 +53,25 @@ trap 'exit 1' HUP TERM
 ssh-keygen -q -t ed25519 -N '' -f "$here/host"
 printf '%s\n' "$1" > "$here/keys"
 if [ "$(id -u)" = 0 ]; then mkdir -p /run/sshd; fi
-variables=
-for name in PATH HOME PYTHONPATH VIRTUAL_ENV LD_LIBRARY_PATH CUDA_VISIBLE_DEVICES CUDA_DEVICE_ORDER HF_HOME HF_HUB_CACHE TORCH_HOME $(env | sed -n 's/^\(RUNYARD_[A-Z0-9_]*\)=.*/\1/p'); do
-  eval "value=\${$name-}"
-  case "$name$value" in "$name" | *[\"\\]* | *'
-'*) ;; *) variables="$variables \"$name=$value\"" ;; esac
-done
+variables=$(mktemp /dev/shm/ssh.XXXXXX 2>/dev/null) || variables=$here/variables
+exec 3> "$variables"
+rm -- "$variables"
+(export RUNYARD_SSH_DIR="$PWD"; unset TERM PWD OLDPWD SHLVL _; export -p) >&3
+printf 'login_shell=$SHELL\n. /proc/%s/fd/3\numask %s\n' "$$" "$mask" > "$here/session"
+cat >> "$here/session" <<'END'
+cd "$RUNYARD_SSH_DIR" || exit
+set -- "${SSH_ORIGINAL_COMMAND-}"
+unset RUNYARD_SSH_DIR SSH_ORIGINAL_COMMAND
+case $1 in
+  '') exec "$login_shell" ;;
+  runyard-sftp*)
+    server=$(PATH=/usr/lib/openssh:/usr/libexec/openssh:/usr/lib/ssh:/usr/libexec/ssh:/usr/libexec:/usr/local/libexec:$PATH command -v sftp-server) && exec "$server"
+    echo 'sftp-server not found in this stage: install openssh-sftp-server, or use `scp -O`' >&2; exit 127 ;;
+esac
+# At the first level, bash would read ~/.bashrc again.
+export SHLVL=1
+exec "$login_shell" -c "$1"
+END
 cat > "$here/config" <<END
 HostKey $here/host
 AuthorizedKeysFile $here/keys
@@ -63,8 +81,9 @@ UsePAM no
 PidFile none
 PrintMotd no
 LogLevel ERROR
-Subsystem sftp internal-sftp
-SetEnv$variables
+Subsystem sftp runyard-sftp
+ForceCommand exec /bin/sh $here/session
+SetEnv "HOME=${HOME:-/}"
 END
 "$sshd" -i -f "$here/config""#;
 

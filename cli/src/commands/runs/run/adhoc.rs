@@ -1,5 +1,6 @@
 //! Generates a single-stage pipeline for an ad hoc command.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use runyard_errors::{CliError, Result};
@@ -39,6 +40,35 @@ pub(super) fn pipeline_text(source: &RunSourceArgs, folder: &Path) -> Result<Str
     if let Some(python) = &source.python {
         stage.insert("python".into(), json!(python.display().to_string()));
     }
+    if let Some(image) = &source.image {
+        stage.insert("image".into(), json!(image));
+    }
+    let secrets = BTreeSet::from_iter(&source.secrets);
+    if !secrets.is_empty() {
+        stage.insert("secrets".into(), json!(secrets));
+    }
+
+    let mut inputs = serde_json::Map::new();
+    for input in &source.inputs {
+        let (name, from) = split_assignment("--input", "NAME=SOURCE", input)?;
+        if inputs.insert(name.into(), json!(from)).is_some() {
+            return Err(CliError::usage(format!("two inputs are named `{name}`"))
+                .help("give each --input its own name"));
+        }
+    }
+    if !inputs.is_empty() {
+        stage.insert("inputs".into(), Value::Object(inputs));
+    }
+
+    let mut variables = serde_json::Map::new();
+    for variable in &source.variables {
+        let (name, value) = split_assignment("--env", "NAME=VALUE", variable)?;
+        // A value is text, but `env:` would evaluate `${{ }}` in it.
+        variables.insert(name.into(), json!(value.replace("${{", "${{ '$' }}{{")));
+    }
+    if !variables.is_empty() {
+        stage.insert("env".into(), Value::Object(variables));
+    }
 
     let mut outputs = serde_json::Map::new();
     for output in &source.outputs {
@@ -60,8 +90,18 @@ pub(super) fn pipeline_text(source: &RunSourceArgs, folder: &Path) -> Result<Str
         stage.insert("shell".into(), json!("sh"));
     }
 
-    let file = json!({ "version": version, "name": name, "stages": { "main": stage } });
+    let mut file = json!({ "version": version, "name": name, "stages": { "main": stage } });
+    if !secrets.is_empty() {
+        file["secrets"] = json!(secrets);
+    }
     Ok(format!("{file:#}\n"))
+}
+
+/// Splits the value of `flag`, which must have the given `form`, at its first `=`.
+fn split_assignment<'a>(flag: &str, form: &str, text: &'a str) -> Result<(&'a str, &'a str)> {
+    text.split_once('=').ok_or_else(|| {
+        CliError::usage(format!("{flag} {text} has no `=`")).help(format!("use {flag} {form}"))
+    })
 }
 
 /// Parses the value of `--pipeline-version`.
@@ -167,6 +207,42 @@ mod tests {
         assert_eq!(version(&["--pipeline-version", "2", "--", "true"]), 2);
         for bad in [&["--pipeline-version=3", "--", "true"][..], &["--pipeline-version=2"]] {
             assert!(SourceParser::try_parse_from([&["run"], bad].concat()).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn a_command_takes_inputs_an_image_variables_and_secrets() {
+        let flags = "--input data=dataset://digits --image python:3.12 --env A=1=2 --env A=no \
+                     --secret HF_TOKEN --secret HF_TOKEN -- true";
+        let text = written(&flags.split(' ').collect::<Vec<_>>());
+        let parsed = runyard_pipeline::parse("(command)", &text).expect("parses");
+        let stage = &parsed.pipeline.stages[0];
+        assert_eq!((stage.inputs.len(), stage.secrets.len()), (1, 1));
+        assert!(stage.image.is_some());
+        assert_eq!(stage.env["A"], "no");
+
+        for bad in [&["--input", "data"][..], &["--env", "A"], &["--input=a=x", "--input=a=y"]] {
+            let line = SourceParser::try_parse_from([&["run"], bad, &["--", "true"]].concat());
+            assert!(
+                pipeline_text(&line.expect("parses").source, Path::new("/x")).is_err(),
+                "{bad:?}"
+            );
+        }
+        for bad in [&["run", "--env", "A=1"][..], &["run", "-f", "x.yaml", "--image", "x"]] {
+            assert!(SourceParser::try_parse_from(bad).is_err(), "{bad:?}");
+        }
+    }
+
+    #[test]
+    fn a_command_is_tracked_unless_an_output_keeps_mlflows_files() {
+        let is_tracked = |arguments: &[&str]| {
+            let line = SourceParser::try_parse_from([&["run"], arguments].concat());
+            line.expect("parses").source.tracks_mlflow()
+        };
+        assert!(is_tracked(&["--out", "mlruns=model", "--", "true"]));
+        assert!(!is_tracked(&[]), "a pipeline file has its own version");
+        for output in ["runs=./mlruns/", "runs=mlruns/0", "db=src/mlflow.db"] {
+            assert!(!is_tracked(&["--out", output, "--", "true"]), "{output}");
         }
     }
 

@@ -9,7 +9,7 @@ use runyard_pipeline::Severity;
 use super::{adhoc, submission};
 use crate::commands::pipelines::pipeline_file::{self, DiagnosticFormat, PipelineFile};
 
-/// Resources and limits for an ad hoc stage.
+/// The resources, limits and set-up of an ad hoc stage.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AdhocResourceArgs {
     /// GPUs for the stage, such as 1, 0.5, H100:2 or 24GB:1
@@ -27,10 +27,22 @@ pub(crate) struct AdhocResourceArgs {
     /// Stop the stage after this long, such as 2h; required to run on a node with an end time, such
     /// as a Slurm allocation
     #[arg(long, value_name = "DURATION")]
-    timeout: Option<String>,
+    pub(crate) timeout: Option<String>,
     /// Version of the pipeline file format whose rules the stage follows: 1 or 2 [default: 1]
     #[arg(long, value_name = "N", value_parser = adhoc::parse_pipeline_version)]
     pipeline_version: Option<u32>,
+    /// Give the stage an input, such as data=dataset://digits, at $RUNYARD_INPUT_NAME
+    #[arg(long = "input", value_name = "NAME=SOURCE")]
+    inputs: Vec<String>,
+    /// Container image for the stage
+    #[arg(long, value_name = "IMAGE")]
+    image: Option<String>,
+    /// Set an environment variable of the stage
+    #[arg(long = "env", value_name = "NAME=VALUE")]
+    variables: Vec<String>,
+    /// Pass a secret of the project to the stage, as an environment variable
+    #[arg(long = "secret", value_name = "NAME")]
+    secrets: Vec<String>,
 }
 
 /// Arguments that select what to run, and which of its stages.
@@ -54,6 +66,9 @@ pub(crate) struct RunSourceArgs {
     /// Run every stage, ignoring cached results
     #[arg(long)]
     pub(super) no_cache: bool,
+    /// Start each stage from its last checkpoint in this earlier run
+    #[arg(long, value_name = "RUN")]
+    pub(super) resume_from: Option<String>,
     /// Let gates judge, but promote and deploy nothing; needs only the submitter role
     #[arg(long)]
     pub(super) no_promote: bool,
@@ -98,6 +113,23 @@ pub(crate) struct RunSourceArgs {
     #[arg(long, value_name = "N", requires = "command", conflicts_with = "file",
           value_parser = adhoc::parse_pipeline_version)]
     pub(super) pipeline_version: Option<u32>,
+    /// Give the command an input, such as data=dataset://digits, at $RUNYARD_INPUT_NAME
+    #[arg(
+        long = "input",
+        value_name = "NAME=SOURCE",
+        requires = "command",
+        conflicts_with = "file"
+    )]
+    pub(super) inputs: Vec<String>,
+    /// Container image for the command
+    #[arg(long, value_name = "IMAGE", requires = "command", conflicts_with = "file")]
+    pub(super) image: Option<String>,
+    /// Set an environment variable of the command
+    #[arg(long = "env", value_name = "NAME=VALUE", requires = "command", conflicts_with = "file")]
+    pub(super) variables: Vec<String>,
+    /// Pass a secret of the project to the command, as an environment variable
+    #[arg(long = "secret", value_name = "NAME", requires = "command", conflicts_with = "file")]
+    pub(super) secrets: Vec<String>,
     /// Whether `command` is a script of the CLI, not the user's command.
     #[arg(skip)]
     pub(super) is_builtin_script: bool,
@@ -121,6 +153,10 @@ impl RunSourceArgs {
             python,
             timeout: stage_timeout,
             pipeline_version,
+            inputs,
+            image,
+            variables,
+            secrets,
         } = resources;
         let (name, command) = (Some(name.to_owned()), vec![script]);
         Self {
@@ -132,9 +168,26 @@ impl RunSourceArgs {
             stage_timeout,
             command,
             pipeline_version,
+            inputs,
+            image,
+            variables,
+            secrets,
             is_builtin_script: true,
             ..Self::default()
         }
+    }
+
+    /// Creates a source that selects one stage of a pipeline file.
+    pub(crate) fn for_stage(file: Option<PathBuf>, stage: String, params: Vec<String>) -> Self {
+        Self { file, params, only: vec![stage], ..Self::default() }
+    }
+
+    /// Returns whether the run asks for a tracking URI although its pipeline may have version 1.
+    /// A command whose `--out` keeps MLflow's local files needs MLflow to write them.
+    pub(super) fn tracks_mlflow(&self) -> bool {
+        let is_mlflow_store = |part: &str| matches!(part, "mlruns" | "mlflow.db");
+        let mut paths = self.outputs.iter().filter_map(|output| output.split_once('='));
+        !self.command.is_empty() && !paths.any(|(_, path)| path.split('/').any(is_mlflow_store))
     }
 
     /// Reads and parses the pipeline file, or generates one for the command, and checks that the

@@ -1,0 +1,162 @@
+//! Tells a stage that hosts a shell that it is in use: by a session, or by work on its GPU.
+//!
+//! The stage's script owns the idle timeout, so that the stage ends even without an agent. It
+//! creates the file `$RUNYARD_IDLE_MARKER`, and counts the time for which that file stays. Removing
+//! the file reports activity.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_devices::DeviceSample;
+use runyard_runtime::workspace::Workspace;
+use runyard_runtime::{cpu_ticks, exec_session_pids};
+use runyard_transport::task::blocking;
+use runyard_types::{TimestampMs, WorkerKey};
+use rustix::fs::{AtFlags, Mode, OFlags};
+
+use super::{WorkerContext, WorkerHandle};
+use crate::state_dir::AgentPaths;
+
+/// Shorter than the script's shortest step of one second.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+const GPU_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The utilization from which a GPU is busy.
+const BUSY_RATIO_MIN: f64 = 0.05;
+/// The CPU time between two checks, in ticks of 10 ms, from which a process is taken to feed a GPU.
+/// One that only holds its memory, such as an idle notebook kernel, uses less.
+const BUSY_TICKS_MIN: u64 = 5;
+const MARKER_FILE: &str = "idle";
+
+/// Returns `$RUNYARD_IDLE_MARKER`.
+pub(super) fn idle_marker(workspace: &Workspace) -> PathBuf {
+    workspace.output_file().with_file_name(MARKER_FILE)
+}
+
+/// Reports activity until the future is dropped. Does nothing if the worker hosts no shell.
+pub(crate) async fn report_open_session(paths: &AgentPaths, worker: &WorkerHandle) {
+    if worker.spec().shell_host.is_none() {
+        return std::future::pending().await;
+    }
+
+    loop {
+        let workspace = worker.workspace(paths);
+        let _ = blocking(move || report_activity(&workspace)).await;
+        tokio::time::sleep(REPORT_INTERVAL).await;
+    }
+}
+
+fn report_activity(workspace: &Workspace) {
+    // The stage could replace the marker's directory with a link to any other.
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let marker = idle_marker(workspace);
+    if let Some(folder) = marker.parent()
+        && let Ok(folder) = rustix::fs::open(folder, flags, Mode::empty())
+    {
+        // The marker is absent until the script's next step.
+        let _ = rustix::fs::unlinkat(&folder, MARKER_FILE, AtFlags::empty());
+    }
+}
+
+/// Reports activity for the shells whose GPUs are busy with their own work, until the agent stops.
+pub(crate) async fn watch_shell_gpus(ctx: Arc<WorkerContext>) {
+    let mut histories: BTreeMap<WorkerKey, LoadHistory> = BTreeMap::new();
+    loop {
+        tokio::time::sleep(GPU_CHECK_INTERVAL).await;
+        let holders = ctx.registry.device_holders();
+        histories.retain(|key, _| holders.contains(key));
+
+        let workers = holders.iter().filter_map(|key| ctx.registry.get(key));
+        for worker in workers.filter(|worker| worker.spec().shell_host.is_some()) {
+            let (ctx, key) = (ctx.clone(), worker.key.clone());
+            let mut history = histories.remove(&key).unwrap_or_default();
+            let checked = blocking(move || {
+                if history.has_own_load(&ctx, &worker) {
+                    report_activity(&worker.workspace(&ctx.paths));
+                }
+                history
+            });
+            // The task fails only by panicking, which is logged.
+            histories.insert(key, checked.await.unwrap_or_default());
+        }
+    }
+}
+
+/// What the previous check of a shell's GPUs saw.
+#[derive(Debug, Default)]
+struct LoadHistory {
+    sampled_at: TimestampMs,
+    ticks_by_pid: BTreeMap<u32, u64>,
+}
+
+impl LoadHistory {
+    /// Returns whether a new sample shows one of the worker's GPUs busy with its work. May block.
+    fn has_own_load(&mut self, ctx: &WorkerContext, worker: &WorkerHandle) -> bool {
+        let spec = worker.spec();
+        let is_new_and_busy = |sample: &DeviceSample| {
+            spec.devices.contains(&sample.uuid)
+                && sample.at > self.sampled_at
+                && sample.utilization_ratio.is_some_and(|ratio| ratio >= BUSY_RATIO_MIN)
+        };
+        let Some(sample) = ctx.devices.samples().into_iter().find(is_new_and_busy) else {
+            return false;
+        };
+        self.sampled_at = sample.at;
+
+        let is_simulated = ctx.devices.is_simulated(&sample.uuid);
+        if !ctx.devices.has_other_holder(&sample.uuid, &worker.key) {
+            // A simulated GPU reads as busy whenever it is held, so any job stands for its load.
+            return !is_simulated || !exec_session_pids(&worker.unique_name).is_empty();
+        }
+
+        // The driver reports one utilization for all shares. It is this worker's too if its
+        // processes on the device are computing.
+        let pids_on_device = worker.with_gpu_share(|share| {
+            (!is_simulated && !share.is_usage_unknown()).then(|| Vec::from_iter(share.pids.clone()))
+        });
+        let pids = pids_on_device.unwrap_or_else(|| exec_session_pids(&worker.unique_name));
+        self.is_computing(pids.into_iter().filter_map(|pid| Some((pid, cpu_ticks(pid)?))).collect())
+    }
+
+    /// Records the processes' CPU times, and returns whether they have worked since the last call.
+    fn is_computing(&mut self, ticks_by_pid: BTreeMap<u32, u64>) -> bool {
+        let used = ticks_by_pid.iter().map(|(pid, ticks)| {
+            ticks.saturating_sub(self.ticks_by_pid.get(pid).copied().unwrap_or_default())
+        });
+        let is_computing = used.sum::<u64>() >= BUSY_TICKS_MIN;
+        self.ticks_by_pid = ticks_by_pid;
+        is_computing
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn load_of_a_shared_gpu_counts_only_while_the_shells_processes_compute() {
+        let mut history = LoadHistory::default();
+        assert!(!history.is_computing(BTreeMap::new()), "it has no process on the device");
+        assert!(history.is_computing(BTreeMap::from([(7, 300)])));
+        assert!(!history.is_computing(BTreeMap::from([(7, 301)])), "it only holds memory");
+        assert!(history.is_computing(BTreeMap::from([(7, 390)])));
+    }
+
+    #[test]
+    fn activity_removes_the_marker_but_follows_no_link() {
+        let root = tempfile::tempdir().expect("a folder");
+        let workspace = Workspace::create(&root.path().join("space")).expect("created");
+        let marker = idle_marker(&workspace);
+        fs_err::write(&marker, "").expect("written");
+        report_activity(&workspace);
+        assert!(!marker.exists());
+
+        fs_err::write(&marker, "").expect("written");
+        let (folder, moved) = (marker.parent().expect("a folder"), root.path().join("elsewhere"));
+        fs_err::rename(folder, &moved).expect("moved");
+        std::os::unix::fs::symlink(&moved, folder).expect("linked");
+        report_activity(&workspace);
+        assert!(moved.join(MARKER_FILE).exists());
+    }
+}
