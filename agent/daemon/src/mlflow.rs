@@ -74,6 +74,7 @@ async fn forward(
         method: request.method.to_string(),
         path_and_query: path_and_query.to_owned(),
         content_type: content_type.unwrap_or_default().to_owned(),
+        ..TrackRequestHead::default()
     };
 
     // The semaphores are never closed.
@@ -83,7 +84,7 @@ async fn forward(
         return tunnel::transfer_artifact(ctx, &head, body, permits).await;
     }
 
-    let call = tunnel::call(ctx, &head, body).await?;
+    let call = tunnel::call(ctx, &worker.uncommitted_points, &head, body).await?;
     if request.method != "GET" && !has_only_system_metrics(&call.request) {
         worker.mlflow_writes.fetch_add(1, Ordering::Relaxed);
     }
@@ -98,6 +99,12 @@ async fn forward(
     {
         // The creation time only helps to detect duplicate points, so a failure is ignored.
         let _ = append_record(worker.folder(&ctx.paths), record).await;
+    } else if request.uri.path().ends_with("/runs/update")
+        && worker.spec().objective_rule.is_some()
+        && let Some(record) = logged_points::from_run_update(&call.request, at_ms)
+    {
+        // After a resume, this tells a trial's next fold from the rest of this run.
+        append_record(worker.folder(&ctx.paths), record).await?;
     }
 
     Ok(tunnel::http_response(&call.head, call.response.into()))

@@ -9,8 +9,9 @@
 use percent_encoding::percent_decode_str;
 use runyard_state::State;
 use runyard_tracking::ArtifactOwner;
-use runyard_types::{ModelName, ProjectName};
+use runyard_types::{Digest, ModelName};
 
+use crate::caller::MlflowCaller;
 use crate::error::MlflowError;
 
 const SCHEME: &str = "mlflow-artifacts:/";
@@ -35,28 +36,26 @@ impl ArtifactLocation {
     /// Parses an `mlflow-artifacts:/…` URI.
     pub(crate) fn from_uri(
         state: &State,
-        project: &ProjectName,
+        caller: &MlflowCaller,
         uri: &str,
     ) -> Result<Self, MlflowError> {
-        Self::parse(state, project, uri.strip_prefix(SCHEME).ok_or_else(|| no_owner_error(uri))?)
+        Self::parse(state, caller, uri.strip_prefix(SCHEME).ok_or_else(|| no_owner_error(uri))?)
     }
 
     /// Parses a path of the proxy. IDs are unique in a project, so the experiment is not checked.
     pub(crate) fn parse(
         state: &State,
-        project: &ProjectName,
+        caller: &MlflowCaller,
         text: &str,
     ) -> Result<Self, MlflowError> {
         let text = &normalize(text)?;
         let names: Vec<&str> = text.split('/').collect();
         let (owner, path) = match names[..] {
             [VERSIONS_PREFIX, name, version, ref path @ ..] => {
-                let model = name.parse().ok().and_then(|name| state.model(project, &name));
-                let version = model.and_then(|model| model.version(version.parse().ok()?));
-                let version = version.ok_or_else(|| {
+                let root = version_root(state, caller, name, version).ok_or_else(|| {
                     MlflowError::not_found(format!("no model version has the files {text:?}"))
                 })?;
-                (ArtifactOwner::Tree(version.root), path)
+                (ArtifactOwner::Tree(root), path)
             }
             [_, "models", id, "artifacts", ref path @ ..] => {
                 (ArtifactOwner::Model(id.to_owned()), path)
@@ -66,6 +65,21 @@ impl ArtifactLocation {
         };
         Ok(Self { owner, path: path.join("/") })
     }
+}
+
+/// Returns the files of a registered version, or of a draft of the calling stage's run.
+fn version_root(state: &State, caller: &MlflowCaller, name: &str, number: &str) -> Option<Digest> {
+    let (name, number): (ModelName, u64) = (name.parse().ok()?, number.parse().ok()?);
+    if let Some(version) =
+        state.model(&caller.project, &name).and_then(|model| model.version(number))
+    {
+        return Some(version.root);
+    }
+
+    let (_, run) = caller.as_pipeline_stage()?;
+    let drafts = state.registry_drafts(run).into_iter().filter(|(model, _)| *model == name);
+    let mut versions = drafts.filter_map(|(_, change)| change.added_version());
+    versions.find(|(drafted, _)| *drafted == number).map(|(_, tree)| tree.root)
 }
 
 /// Decodes a path until no escape is left, and refuses `#`. The client does both to the names in a listing, so it could not

@@ -14,7 +14,7 @@ use crate::body;
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::{MlflowError, MlflowResult};
-use crate::ownership::{ChangeKind, check_may_change_model_id, check_may_change_run_by_id};
+use crate::ownership::{ChangeKind, check_may_change_model_id, visible_run_id, writable_run_id};
 use crate::request::{MlflowPath, MlflowRequest};
 use crate::response::{empty_reply, reply};
 use crate::route::{MlflowRoute, route};
@@ -30,12 +30,16 @@ pub(crate) fn routes() -> Vec<MlflowRoute> {
     ]
 }
 
-fn locate(
+async fn locate(
     ctx: &MlflowContext,
     caller: &MlflowCaller,
     path: &str,
 ) -> Result<ArtifactLocation, MlflowError> {
-    ArtifactLocation::parse(&ctx.replicated.local_view().state, &caller.project, path)
+    let mut location = ArtifactLocation::parse(&ctx.replicated.local_view().state, caller, path)?;
+    if let ArtifactOwner::Run(id) = &mut location.owner {
+        *id = visible_run_id(caller, &caller.tracking(ctx).snapshot().await?, id);
+    }
+    Ok(location)
 }
 
 /// Locates a path that the caller is about to change.
@@ -44,10 +48,10 @@ async fn locate_writable(
     caller: &MlflowCaller,
     path: &str,
 ) -> Result<ArtifactLocation, MlflowError> {
-    let location = locate(ctx, caller, path)?;
-    match &location.owner {
+    let mut location = locate(ctx, caller, path).await?;
+    match &mut location.owner {
         ArtifactOwner::Run(id) => {
-            check_may_change_run_by_id(ctx, caller, id, ChangeKind::Content).await?
+            *id = writable_run_id(ctx, caller, id, ChangeKind::Content).await?
         }
         ArtifactOwner::Model(id) => {
             check_may_change_model_id(ctx, caller, id, ChangeKind::Content).await?
@@ -76,8 +80,8 @@ async fn list_of_run(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let id = request.fields().run_id()?;
     let tracking = caller.tracking(&ctx);
+    let id = &visible_run_id(&caller, &tracking.snapshot().await?, request.fields().run_id()?);
     let path = &normalize(request.fields().non_empty_text("path")?.unwrap_or_default())?;
     let root_uri = tracking.snapshot().await?.run(id)?.artifact_uri.clone();
     let entries = tracking.list_artifacts(&ArtifactOwner::Run(id.to_owned()), path).await?;
@@ -103,7 +107,8 @@ async fn list(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let ArtifactLocation { owner, path } = locate(&ctx, &caller, request.fields().text("path")?)?;
+    let ArtifactLocation { owner, path } =
+        locate(&ctx, &caller, request.fields().text("path")?).await?;
     let entries = caller.tracking(&ctx).list_artifacts(&owner, &path).await?;
     reply(json!({ "files": file_infos("", entries) }))
 }
@@ -114,7 +119,7 @@ async fn download(
     caller: MlflowCaller,
     MlflowPath(path): MlflowPath<String>,
 ) -> Result<Response, MlflowError> {
-    let ArtifactLocation { owner, path } = locate(&ctx, &caller, &path)?;
+    let ArtifactLocation { owner, path } = locate(&ctx, &caller, &path).await?;
     let permit = ctx.auth.admission.acquire_stream_permit(caller.user_name())?;
     let file = caller.tracking(&ctx).open_artifact(&owner, &path).await?;
 

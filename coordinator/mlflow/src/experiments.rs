@@ -1,6 +1,7 @@
 //! The calls on experiments.
 
 use axum::extract::State;
+use runyard_tracking::{Experiment, TrackingError};
 use serde_json::json;
 
 use crate::caller::MlflowCaller;
@@ -40,8 +41,27 @@ async fn create(
     let name = fields.text("name")?;
     let tags = fields.key_values("tags")?;
     let artifact_location = None;
-    let experiment = caller.tracking(&ctx).create_experiment(name, artifact_location, tags).await?;
+    let tracking = caller.tracking(&ctx);
+    let experiment = match tracking.create_experiment(name, artifact_location, tags).await {
+        Err(exists @ TrackingError::AlreadyExists(_)) => {
+            let snapshot = tracking.snapshot().await?;
+            let existing = snapshot.experiment_named(name);
+            existing
+                .filter(|existing| has_lost_race_for(&caller, existing))
+                .cloned()
+                .ok_or(exists)?
+        }
+        created => created?,
+    };
     reply(json!({ "experiment_id": experiment.id }))
+}
+
+/// Returns whether the caller is a stage whose run was submitted before `experiment` existed. Parallel
+/// trials each look an experiment up and then create it, and all but one would fail.
+fn has_lost_race_for(caller: &MlflowCaller, experiment: &Experiment) -> bool {
+    let created_ms = u64::try_from(experiment.created_ms).unwrap_or(0);
+    !experiment.is_deleted()
+        && caller.as_pipeline_stage().is_some_and(|(_, run)| created_ms >= run.created_at.0)
 }
 
 async fn get(

@@ -17,6 +17,7 @@ mod experiments;
 mod logged_models;
 mod logging;
 mod ownership;
+mod point_receipt;
 pub mod policy;
 mod registry;
 mod request;
@@ -40,6 +41,8 @@ pub use self::body::JSON_BYTES_MAX;
 pub use self::context::MlflowContext;
 use self::error::MlflowError;
 pub use self::logging::LoggedTaskMetrics;
+pub use self::point_receipt::{KeptPoints, PointReceipt};
+pub use self::registry::describe_changed_read;
 use self::route::MlflowRoute;
 
 const HEADERS: [(&str, &str); 3] = [
@@ -64,6 +67,7 @@ pub fn calls_router(ctx: &MlflowContext) -> Router {
         .fold(Router::new(), add_route)
         .fallback(not_served)
         .method_not_allowed_fallback(not_served)
+        .layer(from_fn_with_state(ctx.tracking.clone(), point_receipt::add_receipt))
         .with_state(ctx.clone())
 }
 

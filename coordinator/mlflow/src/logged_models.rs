@@ -1,9 +1,4 @@
 //! The calls on MLflow 3's logged models.
-//!
-//! Permissions depend on the kind of change: `Values` for parameters and tags, and `Content` for
-//! what affects a model's files or existence.
-//!
-//! A run's `no_promote` holds the reason if it may neither promote nor deploy.
 
 use axum::extract::State;
 use runyard_tracking::{LoggedModel, LoggedModelStatus, NewLoggedModel};
@@ -12,7 +7,8 @@ use serde_json::json;
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::MlflowResult;
-use crate::ownership::{ChangeKind, check_may_change_model_id, check_may_change_run_by_id};
+use crate::ownership::{ChangeKind, check_may_change_model_id, shown_source_run, writable_run_id};
+use crate::registry::drafting_attempt;
 use crate::request::{MlflowPath, MlflowRequest, missing_field_error};
 use crate::response::{empty_reply, reply};
 use crate::route::{MlflowRoute, route};
@@ -36,8 +32,14 @@ pub(crate) fn routes() -> Vec<MlflowRoute> {
     ]
 }
 
-fn reply_with(model: &LoggedModel) -> MlflowResult {
-    reply(json!({ "model": views::logged_model(model) }))
+async fn reply_with(
+    ctx: &MlflowContext,
+    caller: &MlflowCaller,
+    model: &LoggedModel,
+) -> MlflowResult {
+    let snapshot = caller.tracking(ctx).snapshot().await?;
+    let source_run_id = shown_source_run(caller, &snapshot, model);
+    reply(json!({ "model": views::logged_model(model, source_run_id) }))
 }
 
 async fn create(
@@ -46,7 +48,7 @@ async fn create(
     request: MlflowRequest,
 ) -> MlflowResult {
     let fields = request.fields();
-    let new_model = NewLoggedModel {
+    let mut new_model = NewLoggedModel {
         experiment_id: fields.text("experiment_id")?.to_owned(),
         name: fields.optional_string("name")?.unwrap_or_default(),
         model_type: fields.optional_string("model_type")?,
@@ -56,13 +58,13 @@ async fn create(
     };
 
     // The client resolves `runs:/RUN/NAME` to the newest such model, so this is a change to the run's files.
-    if let Some(run_id) = &new_model.source_run_id {
-        check_may_change_run_by_id(&ctx, &caller, run_id, ChangeKind::Content).await?;
+    if let Some(run_id) = &mut new_model.source_run_id {
+        *run_id = writable_run_id(&ctx, &caller, run_id, ChangeKind::Content).await?;
     }
 
     let model = caller.tracking(&ctx).create_model(new_model).await?;
     caller.audit.set_subject(model.id.clone());
-    reply_with(&model)
+    reply_with(&ctx, &caller, &model).await
 }
 
 async fn get(
@@ -72,10 +74,9 @@ async fn get(
     request: MlflowRequest,
 ) -> MlflowResult {
     let snapshot = caller.tracking(&ctx).snapshot().await?;
-    match request.fields().flag("allow_deleted")? {
-        Some(true) => reply_with(snapshot.model(&id)?),
-        Some(false) | None => reply_with(snapshot.active_model(&id)?),
-    }
+    let allows_deleted = request.fields().flag("allow_deleted")?.unwrap_or(false);
+    let model = if allows_deleted { snapshot.model(&id)? } else { snapshot.active_model(&id)? };
+    reply_with(&ctx, &caller, model).await
 }
 
 async fn finalize(
@@ -92,7 +93,7 @@ async fn finalize(
 
     check_may_change_model_id(&ctx, &caller, &id, ChangeKind::Content).await?;
     let model = caller.tracking(&ctx).finalize_model(&id, status).await?;
-    reply_with(&model)
+    reply_with(&ctx, &caller, &model).await
 }
 
 async fn delete(
@@ -100,7 +101,7 @@ async fn delete(
     caller: MlflowCaller,
     MlflowPath(id): MlflowPath<String>,
 ) -> MlflowResult {
-    check_may_change_model_id(&ctx, &caller, &id, ChangeKind::Content).await?;
+    check_may_change_model_id(&ctx, &caller, &id, ChangeKind::Deletion).await?;
     caller.tracking(&ctx).delete_model(&id).await?;
     empty_reply()
 }
@@ -126,7 +127,12 @@ async fn set_tags(
     let tags = tags::from_client(request.fields().key_values("tags")?);
     // The client's `register_model` ends by setting this tag. Any stage that may promote may set it, because the model may
     // come from an earlier run whose stage was cached.
-    let is_registration = matches!(&tags[..], [(key, _)] if key == VERSIONS_TAG)
+    let lists_versions = matches!(&tags[..], [(key, _)] if key == VERSIONS_TAG);
+    if lists_versions && drafting_attempt(&ctx.replicated.local_view().state, &caller).is_some() {
+        // The version is only a draft.
+        return empty_reply();
+    }
+    let is_registration = lists_versions
         && caller.as_pipeline_stage().is_some_and(|(_, run)| run.policy.no_promote.is_none());
     if !is_registration {
         check_may_change_model_id(&ctx, &caller, &id, ChangeKind::Values).await?;

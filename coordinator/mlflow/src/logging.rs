@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::{MlflowError, MlflowResult};
-use crate::ownership::{self, ChangeKind, check_may_change_run_by_id};
+use crate::ownership::{self, ChangeKind, writable_run_id};
+use crate::point_receipt::BufferedPoints;
 use crate::request::{MlflowRequest, RequestFields, missing_field_error};
 use crate::response::empty_reply;
 use crate::route::{MlflowRoute, route};
@@ -101,12 +102,12 @@ async fn log(
     run_id: &str,
     RunBatch { mut metrics, params, tags }: RunBatch,
 ) -> Result<Response, MlflowError> {
+    let run_id = &writable_run_id(ctx, caller, run_id, ChangeKind::Values).await?;
     let tracking = caller.tracking(ctx);
     // Runs are copied on write while a snapshot shares them, so drop the snapshot before the write.
     let is_task_metrics = {
         let snapshot = tracking.snapshot().await?;
         let run = snapshot.run(run_id)?;
-        ownership::check_may_change_run(ctx, caller, run, ChangeKind::Values)?;
 
         // After `load_model`, the client links every metric to that model. Refusing would fail the stage, so a point for a
         // model that the stage may not change goes to the run alone.
@@ -122,24 +123,28 @@ async fn log(
 
     let params = tags::params_from_client(params);
     let tags = tags::from_client(tags);
+    let has_only_points = !metrics.is_empty() && params.is_empty() && tags.is_empty();
     tracking.log_batch(run_id, RunBatch { metrics, params, tags }).await?;
 
     let mut response = empty_reply().into_response();
     if is_task_metrics {
         response.extensions_mut().insert(LoggedTaskMetrics);
     }
+    if has_only_points {
+        response.extensions_mut().insert(BufferedPoints);
+    }
     Ok(response)
 }
 
-/// Returns whether `run` belongs to the caller's task and is not nested in another run of that task.
+/// Returns whether the caller is a stage, and `run` is not nested in another run of its task.
 fn is_top_level_of_task(
     caller: &MlflowCaller,
     snapshot: &TrackingSnapshot,
     run: &TrackedRun,
 ) -> bool {
-    let is_from_task = |run: &TrackedRun| ownership::is_own_task(caller, run.origin.as_ref());
     let parent = run.parent_id().and_then(|id| snapshot.run(id).ok());
-    is_from_task(run) && !parent.is_some_and(|parent| is_from_task(parent))
+    let stage = caller.as_pipeline_stage();
+    stage.is_some_and(|(attempt, _)| !parent.is_some_and(|parent| parent.is_used_by(&attempt.task)))
 }
 
 async fn delete_tag(
@@ -150,7 +155,7 @@ async fn delete_tag(
     let id = request.fields().run_id()?;
     let key = request.fields().text("key")?;
     tags::check_tag_not_reserved(key)?;
-    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    let id = &writable_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).delete_run_tag(id, key).await?;
     empty_reply()
 }
@@ -180,7 +185,7 @@ async fn log_inputs(
     }
 
     let id = fields.run_id()?;
-    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    let id = &writable_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).log_inputs(id, datasets, models).await?;
     empty_reply()
 }
@@ -197,7 +202,7 @@ async fn log_outputs(
         models.push(ModelOutput { model_id, step: output.integer("step")?.unwrap_or_default() });
     }
 
-    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    let id = &writable_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).log_outputs(id, models).await?;
     empty_reply()
 }
@@ -224,7 +229,7 @@ async fn log_model(
         }
     }
 
-    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    let id = &writable_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).append_model_history(id, model.into()).await?;
     empty_reply()
 }

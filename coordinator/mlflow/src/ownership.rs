@@ -1,11 +1,16 @@
 //! Decides which runs and logged models a caller may change.
 //!
-//! A stage changes only what an attempt of its own task created. A user adds values to any run, but needs the operator role to
-//! delete another user's run or to change its files.
+//! A stage changes what its own task created, and [continues](continuation) the runs of the stages
+//! that it follows. A user adds values to any run, but needs the operator role to delete another
+//! user's run or to change its files.
+
+mod continuation;
 
 use runyard_state::entity::Role;
 use runyard_tracking::{LoggedModel, StageOrigin, TrackedRun, TrackingSnapshot};
 
+use self::continuation::{Continuation, continuation, copy_run};
+pub(crate) use self::continuation::{shown_source_run, visible_run_id};
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::MlflowError;
@@ -15,12 +20,14 @@ use crate::error::MlflowError;
 pub(crate) enum ChangeKind {
     /// Adds or sets parameters, metrics, tags or the status.
     Values,
-    /// Deletes or restores the entity, or changes its files.
+    /// Changes the entity's files.
     Content,
+    /// Deletes or restores the entity.
+    Deletion,
 }
 
 /// Returns whether the caller is a stage of the pipeline run in `origin`.
-pub(crate) fn is_own_pipeline_run(caller: &MlflowCaller, origin: Option<&StageOrigin>) -> bool {
+fn is_own_pipeline_run(caller: &MlflowCaller, origin: Option<&StageOrigin>) -> bool {
     caller
         .as_pipeline_stage()
         .zip(origin)
@@ -28,21 +35,47 @@ pub(crate) fn is_own_pipeline_run(caller: &MlflowCaller, origin: Option<&StageOr
 }
 
 /// Returns whether the caller is an attempt of the task in `origin`.
-pub(crate) fn is_own_task(caller: &MlflowCaller, origin: Option<&StageOrigin>) -> bool {
+fn is_own_task(caller: &MlflowCaller, origin: Option<&StageOrigin>) -> bool {
     let caller_task = caller.as_pipeline_stage().map(|(attempt, _)| &attempt.task);
     is_own_pipeline_run(caller, origin) && caller_task == origin.map(|origin| &origin.attempt.task)
 }
 
-/// Checks that the caller may make a change to `run`.
-pub(crate) fn check_may_change_run(
+/// Checks that the caller may make a change to the run `id`, and returns the ID of the run that takes
+/// the change: `id`, or that of a copy.
+pub(crate) async fn writable_run_id(
+    ctx: &MlflowContext,
+    caller: &MlflowCaller,
+    id: &str,
+    kind: ChangeKind,
+) -> Result<String, MlflowError> {
+    let snapshot = caller.tracking(ctx).snapshot().await?;
+    let run = snapshot.run(&visible_run_id(caller, &snapshot, id))?;
+    let Some((_, pipeline_run)) = caller.as_pipeline_stage() else {
+        return check_user(ctx, caller, run, kind).map(|()| run.id.clone());
+    };
+
+    let origin = run.origin.as_ref();
+    if is_own_task(caller, origin) {
+        return Ok(run.id.clone());
+    }
+    let continuation = match kind {
+        ChangeKind::Deletion => None,
+        _ if is_own_pipeline_run(caller, origin) => Some(Continuation::InPlace),
+        _ => continuation(&ctx.replicated.local_view().state, pipeline_run, run),
+    };
+    match continuation {
+        Some(Continuation::InPlace) => Ok(run.id.clone()),
+        Some(Continuation::InCopy) => copy_run(ctx, caller, pipeline_run, id).await,
+        None => Err(foreign_entity_error("run", &run.id, origin)),
+    }
+}
+
+fn check_user(
     ctx: &MlflowContext,
     caller: &MlflowCaller,
     run: &TrackedRun,
     kind: ChangeKind,
 ) -> Result<(), MlflowError> {
-    if caller.as_pipeline_stage().is_some() {
-        return check_stage(caller, "run", &run.id, run.origin.as_ref());
-    }
     if kind == ChangeKind::Values || run.user == caller.user_name() {
         return Ok(());
     }
@@ -59,44 +92,23 @@ pub(crate) fn check_may_change_model(
     model: &LoggedModel,
     kind: ChangeKind,
 ) -> Result<(), MlflowError> {
-    if caller.as_pipeline_stage().is_some() {
-        // A later stage evaluates and registers the model, and the client then tags it.
-        if kind == ChangeKind::Values && is_own_pipeline_run(caller, model.origin.as_ref()) {
-            return Ok(());
-        }
-        return check_stage(caller, "logged model", &model.id, model.origin.as_ref());
-    }
-
     let source = model.source_run_id.as_ref().and_then(|id| snapshot.run(id).ok());
-    source.map_or(Ok(()), |run| check_may_change_run(ctx, caller, run, kind))
-}
+    let Some((_, pipeline_run)) = caller.as_pipeline_stage() else {
+        return source.map_or(Ok(()), |run| check_user(ctx, caller, run, kind));
+    };
 
-fn check_stage(
-    caller: &MlflowCaller,
-    noun: &str,
-    id: &str,
-    origin: Option<&StageOrigin>,
-) -> Result<(), MlflowError> {
-    if is_own_task(caller, origin) {
+    // A later stage evaluates and registers the model, and the client then tags it.
+    let origin = model.origin.as_ref();
+    let follows_creator = || {
+        let state = &ctx.replicated.local_view().state;
+        is_own_pipeline_run(caller, origin)
+            || source.and_then(|run| continuation(state, pipeline_run, run))
+                == Some(Continuation::InPlace)
+    };
+    if is_own_task(caller, origin) || kind == ChangeKind::Values && follows_creator() {
         return Ok(());
     }
-
-    let creator = origin.map_or("a user".to_owned(), |origin| origin.attempt.task.to_string());
-    Err(MlflowError::denied(format!(
-        "a stage may change only what its own task created, and {noun} {id} was created by \
-         {creator}; log to a new run instead"
-    )))
-}
-
-/// Checks that the caller may make a change to the run `id`.
-pub(crate) async fn check_may_change_run_by_id(
-    ctx: &MlflowContext,
-    caller: &MlflowCaller,
-    id: &str,
-    kind: ChangeKind,
-) -> Result<(), MlflowError> {
-    let snapshot = caller.tracking(ctx).snapshot().await?;
-    check_may_change_run(ctx, caller, snapshot.run(id)?, kind)
+    Err(foreign_entity_error("logged model", &model.id, origin))
 }
 
 /// Checks that the caller may make a change to the logged model `id`.
@@ -108,4 +120,12 @@ pub(crate) async fn check_may_change_model_id(
 ) -> Result<(), MlflowError> {
     let snapshot = caller.tracking(ctx).snapshot().await?;
     check_may_change_model(ctx, caller, &snapshot, snapshot.model(id)?, kind)
+}
+
+fn foreign_entity_error(noun: &str, id: &str, origin: Option<&StageOrigin>) -> MlflowError {
+    let creator = origin.map_or("a user".to_owned(), |origin| origin.attempt.task.to_string());
+    MlflowError::denied(format!(
+        "this stage may not make that change to {noun} {id}, which was created by {creator}; log \
+         to a new run instead"
+    ))
 }

@@ -20,7 +20,7 @@ pub struct MlflowPolicy {
     /// The policy for users. Its `path` is `METHOD PATH`, without `/api/VERSION/`. See [`Self::path`].
     pub rpc_policy: RpcPolicy,
     pub role: Role,
-    /// Whether a stage may make the call. The handler limits a stage's changes to what its task created.
+    /// Whether a stage may make the call. The handler limits what a stage may change.
     pub allows_stages: bool,
 }
 
@@ -120,7 +120,7 @@ pub static MLFLOW_CALLS: &[MlflowPolicy] = &[
     read("GET mlflow-artifacts/artifacts/{*path}"),
     change("PUT mlflow-artifacts/artifacts/{*path}", Submitter).allow_stages().streamed(),
     change("DELETE mlflow-artifacts/artifacts/{*path}", Submitter).allow_stages(),
-    // The model registry. The handlers refuse a stage whose run may not promote, or whose owner lacks the role.
+    // The model registry. The handlers refuse a stage whose owner lacks the role, and make drafts if its run may not promote.
     change("POST mlflow/registered-models/create", Submitter).allow_stages(),
     read("GET mlflow/registered-models/get"),
     read("GET mlflow/registered-models/search"),

@@ -1,13 +1,15 @@
 //! The calls that create, read, end and delete runs.
 
+use std::borrow::Cow;
+
 use axum::extract::State;
-use runyard_tracking::{NewRun, RunUpdate, TrackedRunStatus};
+use runyard_tracking::{NewRun, PARENT_RUN_TAG, RunUpdate, TrackedRun, TrackedRunStatus};
 use serde_json::json;
 
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::MlflowResult;
-use crate::ownership::{ChangeKind, check_may_change_run_by_id};
+use crate::ownership::{ChangeKind, visible_run_id, writable_run_id};
 use crate::request::MlflowRequest;
 use crate::response::{empty_reply, reply};
 use crate::route::{MlflowRoute, route};
@@ -37,13 +39,18 @@ async fn create(
     request: MlflowRequest,
 ) -> MlflowResult {
     let fields = request.fields();
+    let mut tags = tags::with_origin_tags(&caller, fields.key_values("tags")?);
+    if let Some((_, parent_id)) = tags.iter_mut().rfind(|(key, _)| key == PARENT_RUN_TAG) {
+        *parent_id = visible_run_id(&caller, &caller.tracking(&ctx).snapshot().await?, parent_id);
+    }
+
     let new_run = NewRun {
         experiment_id: fields.optional_string("experiment_id")?.unwrap_or_default(),
         name: fields.optional_string("run_name")?.unwrap_or_default(),
         // The client's `user_id` is only the name of its Unix account.
         user: caller.user_name().to_owned(),
         start_ms: fields.integer("start_time")?,
-        tags: tags::with_origin_tags(&caller, fields.key_values("tags")?),
+        tags,
     };
 
     let run = caller.tracking(&ctx).create_run(new_run).await?;
@@ -57,8 +64,17 @@ async fn get(
     request: MlflowRequest,
 ) -> MlflowResult {
     let snapshot = caller.tracking(&ctx).snapshot().await?;
-    let run = snapshot.run(request.fields().run_id()?)?;
-    reply(json!({ "run": views::run(run) }))
+    let id = request.fields().run_id()?;
+    let run = snapshot.run(&visible_run_id(&caller, &snapshot, id))?;
+    reply(json!({ "run": views::run(&known_as(id, run)) }))
+}
+
+/// Returns `run`, which may be a stage's copy of the run `id`, under that ID.
+fn known_as<'a>(id: &str, run: &'a TrackedRun) -> Cow<'a, TrackedRun> {
+    if run.id == id {
+        return Cow::Borrowed(run);
+    }
+    Cow::Owned(TrackedRun { id: id.to_owned(), ..run.clone() })
 }
 
 async fn update(
@@ -77,9 +93,9 @@ async fn update(
     }
 
     let id = fields.run_id()?;
-    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Values).await?;
-    let run = caller.tracking(&ctx).update_run(id, update).await?;
-    reply(json!({ "run_info": views::run_info(&run) }))
+    let writable_id = writable_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
+    let run = caller.tracking(&ctx).update_run(&writable_id, update).await?;
+    reply(json!({ "run_info": views::run_info(&known_as(id, &run)) }))
 }
 
 async fn delete(
@@ -88,8 +104,7 @@ async fn delete(
     request: MlflowRequest,
 ) -> MlflowResult {
     let id = request.fields().run_id()?;
-    // `Content` covers deleting, restoring and changing files; `Values` only what is logged.
-    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Content).await?;
+    let id = &writable_run_id(&ctx, &caller, id, ChangeKind::Deletion).await?;
     caller.tracking(&ctx).delete_run(id).await?;
     empty_reply()
 }
@@ -100,7 +115,7 @@ async fn restore(
     request: MlflowRequest,
 ) -> MlflowResult {
     let id = request.fields().run_id()?;
-    check_may_change_run_by_id(&ctx, &caller, id, ChangeKind::Content).await?;
+    let id = &writable_run_id(&ctx, &caller, id, ChangeKind::Deletion).await?;
     caller.tracking(&ctx).restore_run(id).await?;
     empty_reply()
 }

@@ -15,6 +15,7 @@ use serde::ser::{SerializeMap as _, Serializer};
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::MlflowError;
+use crate::ownership::{shown_source_run, visible_run_id};
 use crate::request::{MlflowRequest, RequestFields};
 use crate::route::{MlflowRoute, route};
 use crate::views;
@@ -107,7 +108,10 @@ async fn logged_models(
 
     let snapshot = caller.tracking(&ctx).snapshot().await?;
     run_search(move || {
-        Ok(respond("models", &search.run(&snapshot)?, |model| views::logged_model(model)))
+        let page = search.run(&snapshot)?;
+        Ok(respond("models", &page, |model| {
+            views::logged_model(model, shown_source_run(&caller, &snapshot, model))
+        }))
     })
     .await
 }
@@ -130,7 +134,9 @@ async fn metric_history(
     let offset = fields.page_offset()?;
     let size = fields.max_results(unlimited, unlimited)?;
 
-    let points = caller.tracking(&ctx).metric_history(run_id, &key).await?;
+    let tracking = caller.tracking(&ctx);
+    let run_id = visible_run_id(&caller, &tracking.snapshot().await?, run_id);
+    let points = tracking.metric_history(&run_id, &key).await?;
     run_search(move || {
         let (items, next_token) = crate::response::page(points, offset, size);
         Ok(respond("metrics", &SearchPage { items, next_token }, |point| {

@@ -1,5 +1,8 @@
 //! The tags that record which stage created a run or logged model, and the shortening of long values.
 
+use std::collections::BTreeMap;
+
+use runyard_tracking::PARENT_RUN_TAG;
 use runyard_tracking::limits::{PARAM_VALUE_CHARS_MAX, TAG_VALUE_CHARS_MAX};
 
 use crate::caller::MlflowCaller;
@@ -11,6 +14,8 @@ type KeyValues = Vec<(String, String)>;
 const ORIGIN_TAGS: [&str; 4] = ["runyard.run", "runyard.task", "runyard.commit", "runyard.fork"];
 /// The client sets this tag only in a Git checkout, which a stage's directory is not.
 const COMMIT_TAG: &str = "mlflow.source.git.commit";
+/// The ID of the run that a run is a copy of.
+pub(crate) const COPY_TAG: &str = "runyard.copy_of";
 const TRUNCATION_MARK: &str = "...[truncated]";
 
 /// Returns the tags of a new run or logged model: the client's, and those of the calling stage.
@@ -28,6 +33,16 @@ pub(crate) fn with_origin_tags(caller: &MlflowCaller, tags: KeyValues) -> KeyVal
     let origin = ORIGIN_TAGS.map(str::to_owned).into_iter().zip(values);
     tags.extend(origin.filter(|(_, value)| !value.is_empty()));
     tags
+}
+
+/// Changes the `tags` of the run `original_id` into those of the calling stage's copy.
+pub(crate) fn mark_copy(
+    caller: &MlflowCaller,
+    original_id: String,
+    tags: &mut BTreeMap<String, String>,
+) {
+    tags.retain(|key, _| !ORIGIN_TAGS.contains(&key.as_str()) && key != PARENT_RUN_TAG);
+    tags.extend(with_origin_tags(caller, vec![(COPY_TAG.to_owned(), original_id)]));
 }
 
 /// Shortens long tags, and drops origin tags, which arrive when a client copies the tags of another run.

@@ -236,7 +236,10 @@ struct LoggedModelInfoView<'a> {
     tags: KeyValues<'a>,
 }
 
-pub(crate) fn logged_model<'a>(model: &'a LoggedModel) -> LoggedModelView<'a> {
+pub(crate) fn logged_model<'a>(
+    model: &'a LoggedModel,
+    source_run_id: &'a str,
+) -> LoggedModelView<'a> {
     let model_metric = |latest_metric: &'a ModelMetric| MetricView {
         model_id: Some(&model.id),
         run_id: Some(&latest_metric.run_id),
@@ -255,7 +258,7 @@ pub(crate) fn logged_model<'a>(model: &'a LoggedModel) -> LoggedModelView<'a> {
             artifact_uri: &model.artifact_uri,
             status: model.status.as_str(),
             model_type: model.model_type.as_deref().unwrap_or_default(),
-            source_run_id: model.source_run_id.as_deref().unwrap_or_default(),
+            source_run_id,
             tags: KeyValues(&model.tags),
         },
         data: DataView {

@@ -1,18 +1,24 @@
 //! The stage cache: results of earlier tasks by content key, kept in the blob store.
 
+mod registry_use;
+
 use std::sync::Arc;
 
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_leader::cache_trust::{ResultCode, RunTrust};
 use runyard_leader::forks::is_fork_task;
 use runyard_replication::ReplicatedState;
-use runyard_state::State;
-use runyard_state::entity::{Run, Task, TaskResult, TaskState};
+use runyard_state::entity::{Run, Task, TaskResult};
+use runyard_state::{Command, FinishAttempt, State};
 use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
-use runyard_types::{AttemptKey, Digest, ProjectName, TaskKey, decode, encode};
+use runyard_types::{AttemptKey, Digest, Outcome, ProjectName, TaskKey, decode, encode};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::registry_use::{RegistryCheck, RegistryVerdict};
+
+/// The first version of entries that record what their task did with the model registry.
+const REGISTRY_USE_VERSION: u32 = 2;
 /// A hit is recorded at most this often per entry, because recording it writes the entry again.
 const USE_PRECISION_MS: u64 = 3_600_000;
 
@@ -38,6 +44,10 @@ pub(crate) struct StageCacheEntry {
 }
 
 impl StageCacheEntry {
+    fn has_drafts(&self) -> bool {
+        self.result.registry_use().is_some_and(|registry| !registry.drafts.is_empty())
+    }
+
     /// Returns when the entry was written or last hit, to within an hour.
     pub(crate) fn last_used_ms(&self) -> u64 {
         self.used_ms.unwrap_or(self.at_ms)
@@ -72,11 +82,8 @@ pub(crate) fn find(
     store.check_caught_up().ok()?;
     let bytes = store.get_stage_cache_entry(project, key)?;
     let mut entry: StageCacheEntry = decode("a cached result", &bytes).ok()?;
-    let has_all_outputs = entry
-        .result
-        .outputs
-        .values()
-        .all(|output| store.has_tree(project, output.root).unwrap_or(false));
+    let has_all_outputs =
+        entry.result.trees().all(|tree| store.has_tree(project, tree.root).unwrap_or(false));
 
     let now = wall_ms();
     if has_all_outputs && now.saturating_sub(entry.last_used_ms()) > USE_PRECISION_MS {
@@ -104,15 +111,25 @@ pub(crate) fn adopt_for_run(
     );
 }
 
-/// Caches the results of those `attempts` that succeeded and whose stage is cacheable.
+/// Caches the results with which `commands` finish those of `attempts` whose stage is cacheable.
+///
+/// Call it before the commands are proposed. A result is that of a successful execution even if they
+/// then fail to commit.
 pub(crate) async fn store_results(
     replicated: &ReplicatedState,
     store: &Arc<BlobStore>,
+    commands: &[Command],
     attempts: &[AttemptKey],
 ) {
     let view = replicated.local_view();
-    let entries: Vec<_> =
-        attempts.iter().filter_map(|attempt| entry_for_attempt(&view.state, attempt)).collect();
+    let entries = commands.iter().filter_map(|command| match command {
+        Command::FinishAttempt(finish) if attempts.contains(&finish.attempt) => {
+            let rejected_until_ms = lookup_time_ms(&view.state, &finish.attempt.task);
+            Some((entry_for_attempt(&view.state, finish)?, rejected_until_ms))
+        }
+        _ => None,
+    });
+    let entries: Vec<_> = entries.collect();
     drop(view);
     if entries.is_empty() {
         return;
@@ -120,9 +137,9 @@ pub(crate) async fn store_results(
 
     let store = store.clone();
     let write_task = blocking(move || {
-        for (project, key, entry) in entries {
+        for ((project, key, entry), rejected_until_ms) in entries {
             // A failure here only costs a later recomputation.
-            let put = || store.put_stage_cache_entry(&project, &key, &encode(&entry));
+            let put = || put_entry(&store, (&project, &key), &entry, rejected_until_ms);
             if let Err(error) = store.without_waiting(put) {
                 tracing::warn!(attempt = entry.attempt, %error, "failed to cache task result");
             }
@@ -131,14 +148,36 @@ pub(crate) async fn store_results(
     let _ = write_task.await;
 }
 
+/// Returns when the cache had nothing that the task could restore, or 0 if it was not consulted.
+fn lookup_time_ms(state: &State, key: &TaskKey) -> u64 {
+    let task = state.tasks.get(key).filter(|_| is_consulted(state, key));
+    task.and_then(|task| task.queued_at).map_or(0, |at| at.0)
+}
+
+/// Writes `entry`. One with drafts, which no release can restore, replaces one without only if that
+/// is older than `rejected_until_ms`, and so was of no use to its task.
+fn put_entry(
+    store: &BlobStore,
+    (project, key): (&ProjectName, &Digest),
+    entry: &StageCacheEntry,
+    rejected_until_ms: u64,
+) -> Result<(), StoreError> {
+    let is_better = |old: StageCacheEntry| !old.has_drafts() && old.at_ms >= rejected_until_ms;
+    if entry.has_drafts() && find(store, project, key).is_some_and(is_better) {
+        return Ok(());
+    }
+    store.put_stage_cache_entry(project, key, &encode(entry))
+}
+
 /// Returns an attempt's project, content key and cache entry, or `None` if it is not cacheable.
 fn entry_for_attempt(
     state: &State,
-    attempt: &AttemptKey,
+    finish: &FinishAttempt,
 ) -> Option<(ProjectName, Digest, StageCacheEntry)> {
-    let (task, ended_attempt) = state.attempt(attempt)?;
+    let (task, attempt) = state.attempt(&finish.attempt)?;
     let key = task.content_key?;
-    if task.state != TaskState::Succeeded || !may_cache(state, task) {
+    let is_live = attempt.outcome.is_none() && (attempt.may_start || attempt.predecessor.is_some());
+    if finish.outcome != Outcome::Succeeded || !is_live || !may_cache(state, task) {
         return None;
     }
     // A fork controls more than its content key covers, such as the files outside `code:`.
@@ -151,16 +190,20 @@ fn entry_for_attempt(
         return None;
     }
 
+    let mut result = finish.result.clone();
+    result.keep_registry_use_of(&task.result);
+    let is_recorded = state.version_records_mlflow_use()
+        && !result.registry_use().is_some_and(|registry| registry.began_unrecorded);
     let entry = StageCacheEntry {
-        version: 1,
-        attempt: attempt.to_string(),
-        at_ms: ended_attempt.ended_at.map_or(0, |at| at.0),
-        result: TaskResult::clone(&task.result),
+        version: if is_recorded { REGISTRY_USE_VERSION } else { 1 },
+        attempt: finish.attempt.to_string(),
+        at_ms: wall_ms(),
+        result,
         used_ms: None,
         trust: RunTrust::of(state, run),
         code: Some(ResultCode::of(run)),
     };
-    Some((attempt.task.project.clone(), key, entry))
+    Some((task.key.project.clone(), key, entry))
 }
 
 /// Returns whether the cache is consulted for a task.
@@ -184,10 +227,10 @@ fn may_cache(state: &State, task: &Task) -> bool {
 mod tests {
     use std::collections::BTreeMap;
 
-    use runyard_state::entity::OutputRoot;
-    use runyard_state::{Command, Resolution, ResolveTasks};
+    use runyard_state::entity::{DraftChange, OutputRoot};
+    use runyard_state::{Resolution, ResolveTasks, STATE_VERSION, SetVersion};
     use runyard_test_state::{StateFixture, task};
-    use runyard_types::Outcome;
+    use runyard_types::Cause;
 
     use super::*;
 
@@ -221,6 +264,68 @@ mod tests {
         assert!(last_used() > USE_PRECISION_MS);
     }
 
+    /// Starts the task `p-1/STAGE`, and returns the command with which it succeeds.
+    fn start(env: &mut StateFixture, stage: &str) -> FinishAttempt {
+        let name = format!("p-1/{stage}");
+        let queue = Resolution::Queue {
+            content_key: Some(Digest::of(b"key")),
+            inputs: Vec::new(),
+            env: BTreeMap::new(),
+            reason: String::new(),
+        };
+        env.ok(Command::ResolveTasks(ResolveTasks { items: vec![(task(&name), queue)] }));
+        FinishAttempt {
+            attempt: env.place(&name, &["n1"]),
+            outcome: Outcome::Succeeded,
+            exit: None,
+            decisive_rank: None,
+            result: TaskResult::default(),
+            log_ends: vec![0],
+            device_usage: Vec::new(),
+        }
+    }
+
+    fn two_stages(state_version: u32) -> StateFixture {
+        let mut env = StateFixture::new();
+        env.state.version = state_version;
+        env.node("n1", &[]);
+        let stage = "{ run: x, outputs: { out: out } }";
+        env.submit(&format!("version: 2\nname: p\nstages:\n  a: {stage}\n  b: {stage}\n"));
+        env
+    }
+
+    #[test]
+    fn attempt_that_spans_the_finalization_has_no_complete_record_of_the_registry() {
+        let mut env = two_stages(4);
+        let before = start(&mut env, "a");
+        env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
+        let after = start(&mut env, "b");
+
+        let versions = [before, after]
+            .map(|finish| entry_for_attempt(&env.state, &finish).expect("cacheable").2.version);
+        assert_eq!(versions, [1, REGISTRY_USE_VERSION]);
+    }
+
+    #[test]
+    fn entry_with_drafts_replaces_that_of_a_release_only_if_its_task_rejected_it() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let store = BlobStore::open(dir.path()).expect("a store");
+        let mut env = two_stages(STATE_VERSION);
+        let finish = start(&mut env, "a");
+        let (project, key, released) = entry_for_attempt(&env.state, &finish).expect("cacheable");
+        let mut drafted = released.clone();
+        let draft = DraftChange::Archive { number: 1, is_archived: true };
+        let registry = &mut drafted.result.mlflow.get_or_insert_default().registry;
+        registry.drafts.push(("churn".parse().expect("a name"), draft));
+
+        for (entry, rejected_until_ms, has_drafts) in
+            [(&released, 0, false), (&drafted, 0, false), (&drafted, u64::MAX, true)]
+        {
+            put_entry(&store, (&project, &key), entry, rejected_until_ms).expect("written");
+            assert_eq!(find(&store, &project, &key).expect("cached").has_drafts(), has_drafts);
+        }
+    }
+
     #[test]
     fn fork_reads_the_stage_cache_but_never_writes_it() {
         let mut env = StateFixture::new();
@@ -239,9 +344,21 @@ mod tests {
             };
             env.ok(Command::ResolveTasks(ResolveTasks { items: vec![(task(&name), queue)] }));
             let attempt = env.place(&name, &["n1"]);
-            env.finish(attempt.clone(), Outcome::Succeeded, 0, TaskResult::default());
+            let finish = FinishAttempt {
+                attempt: attempt.clone(),
+                outcome: Outcome::Succeeded,
+                exit: None,
+                decisive_rank: None,
+                result: TaskResult::default(),
+                log_ends: vec![0],
+                device_usage: Vec::new(),
+            };
             assert!(is_consulted(&env.state, &attempt.task));
-            assert_eq!(entry_for_attempt(&env.state, &attempt).is_none(), is_fork);
+            assert_eq!(entry_for_attempt(&env.state, &finish).is_none(), is_fork);
+
+            let failure = Outcome::Ended { cause: Cause::Error, reason: "lost".to_owned() };
+            env.finish(attempt, failure, 0, TaskResult::default());
+            assert!(entry_for_attempt(&env.state, &finish).is_none(), "the attempt has ended");
         }
     }
 }

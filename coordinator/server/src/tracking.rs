@@ -17,7 +17,9 @@ use runyard_requests::grpc_status;
 use runyard_state::{Command, SetTrackingRoot};
 use runyard_tracking::{AttemptEnd, TrackedRunStatus, TrackingError, TrackingHost, TrackingStore};
 use runyard_transport::task;
-use runyard_types::{AttemptKey, ByteSize, Cause, Digest, Outcome, ProjectName, RunName};
+use runyard_types::{
+    AttemptKey, ByteSize, Cause, Digest, Outcome, ProjectName, RunName, TimestampMs,
+};
 
 /// How long what a client has deleted can be restored.
 pub(crate) const DELETED_DATA_RETENTION: Duration = Duration::from_secs(7 * 86_400);
@@ -119,7 +121,11 @@ impl TrackingHost for ReplicatedHost {
         let view = self.replicated.local_view();
         let Some((_, attempt)) = view.state.attempt(key) else {
             // Its run has been archived or deleted.
-            return Some(AttemptEnd { status: TrackedRunStatus::Killed, at_ms: None });
+            return Some(AttemptEnd {
+                status: TrackedRunStatus::Killed,
+                at_ms: None,
+                exited_ms: None,
+            });
         };
 
         let status = match attempt.outcome.as_ref()? {
@@ -129,7 +135,12 @@ impl TrackingHost for ReplicatedHost {
                 TrackedRunStatus::Killed
             }
         };
-        Some(AttemptEnd { status, at_ms: attempt.ended_at.and_then(|at| i64::try_from(at.0).ok()) })
+        let signed_ms = |at: TimestampMs| i64::try_from(at.0).ok();
+        Some(AttemptEnd {
+            status,
+            at_ms: attempt.ended_at.and_then(signed_ms),
+            exited_ms: attempt.exit.as_ref().and_then(|exit| signed_ms(exit.ended_at)),
+        })
     }
 
     fn is_run_deleted(&self, project: &ProjectName, run: &RunName) -> bool {

@@ -11,8 +11,8 @@ pub use experiment::{Experiment, LifecycleView};
 pub use metric::{LoggedMetric, MetricPoint};
 pub use model::{LoggedModel, LoggedModelStatus, ModelMetric};
 pub use run::{
-    DatasetInput, ModelOutput, PARENT_RUN_TAG, RUN_NAME_TAG, StageOrigin, TrackedRun,
-    TrackedRunStatus,
+    DatasetInput, MODEL_HISTORY_TAG, ModelOutput, PARENT_RUN_TAG, RUN_NAME_TAG, StageOrigin,
+    TrackedRun, TrackedRunStatus,
 };
 
 /// Returns the current time.

@@ -12,6 +12,8 @@ pub struct AttemptEnd {
     pub status: TrackedRunStatus,
     /// Milliseconds since the Unix epoch, if still known.
     pub at_ms: Option<i64>,
+    /// When its processes exited, by the clock of their node, if known.
+    pub exited_ms: Option<i64>,
 }
 
 /// The replicated state, as the store sees it. Only [`Self::commit`] may wait.

@@ -24,8 +24,8 @@ pub use api::{
 };
 pub use entity::{
     DatasetInput, Experiment, LifecycleView, LoggedMetric, LoggedModel, LoggedModelStatus,
-    MetricPoint, ModelMetric, ModelOutput, PARENT_RUN_TAG, RUN_NAME_TAG, StageOrigin, TrackedRun,
-    TrackedRunStatus,
+    MODEL_HISTORY_TAG, MetricPoint, ModelMetric, ModelOutput, PARENT_RUN_TAG, RUN_NAME_TAG,
+    StageOrigin, TrackedRun, TrackedRunStatus,
 };
 pub use error::TrackingError;
 pub use host::{AttemptEnd, TrackingHost};

@@ -212,7 +212,11 @@ pub(crate) fn run_bytes(run: &TrackedRun) -> usize {
         let texts = texts.chain(&input.schema).chain(&input.profile);
         texts.map(String::len).sum::<usize>() + map_bytes(&input.tags)
     });
-    let link_count = run.dataset_inputs.len() + run.model_inputs.len() + run.model_outputs.len();
+    let link_count = run.dataset_inputs.len()
+        + run.model_inputs.len()
+        + run.model_outputs.len()
+        + run.continued_by.len()
+        + run.model_dirs.len();
     let params_and_tags_bytes = map_bytes(&run.params) + map_bytes(&run.tags);
     params_and_tags_bytes + dataset_bytes.sum::<usize>() + link_count * ENTRY_OVERHEAD_BYTES
 }

@@ -1,40 +1,26 @@
 //! Sends a stage's request through the `Track` RPC, and waits out a failover.
 
-use std::time::Duration;
-
 use axum::body::Body;
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
-use futures::{StreamExt as _, stream};
-use runyard_proto::MESSAGE_BYTES_MAX;
-use runyard_proto::agent::agent_client::AgentClient;
-use runyard_proto::agent::track_request::Part as RequestPart;
-use runyard_proto::agent::track_response::Part as ResponsePart;
-use runyard_proto::agent::{
-    TrackRequest, TrackRequestEnd, TrackRequestHead, TrackResponse, TrackResponseHead,
-};
-use runyard_transport::retry::{self, Backoff};
+use futures::stream;
+use runyard_proto::agent::{TrackRequest, TrackRequestHead, TrackResponse, TrackResponseHead};
+use runyard_transport::retry;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
-use tonic::{Status, Streaming};
+use tonic::Streaming;
 
 use super::MlflowContext;
 use super::error::EndpointError;
 use super::request_body::{RequestBody, STALL_TIMEOUT};
-
-/// Maximum size of the body in one message, and of an artifact that the agent can send again.
-const CHUNK_BYTES: usize = 256 << 10;
-/// Maximum size of any other request, which is held in memory.
-const CALL_BYTES_MAX: usize = 2 << 20;
-/// MLflow's client gives up on a request after 120 s, and then makes further tries of its own.
-const RETRY_BACKOFF: Backoff = Backoff {
-    base: Duration::from_millis(50),
-    max: Duration::from_secs(2),
-    budget: Duration::from_secs(100),
+use crate::track_rpc::{
+    CHUNK_BYTES, RETRY_BACKOFF, UncommittedPoints, body_messages, end_message, exchange,
+    next_chunk, open,
 };
+
+/// Maximum size of a request that is not an artifact transfer, which is held in memory.
+const CALL_BYTES_MAX: usize = 2 << 20;
 
 /// A request that is not an artifact transfer, and its answer.
 #[derive(Debug)]
@@ -48,6 +34,7 @@ pub(super) struct CompletedCall {
 /// executed, as it would be by MLflow's client.
 pub(super) async fn call(
     ctx: &MlflowContext,
+    uncommitted: &UncommittedPoints,
     head: &TrackRequestHead,
     body: &mut RequestBody,
 ) -> Result<CompletedCall, EndpointError> {
@@ -59,17 +46,10 @@ pub(super) async fn call(
         )));
     }
 
-    let result = retry::retry(RETRY_BACKOFF, || async {
-        let (head, mut rest) =
-            open(ctx.client.channels.mlflow_tracking(), head, &request, None).await?;
-        let mut response = Vec::new();
-        while let Some(chunk) = next_chunk(&mut rest).await? {
-            response.extend_from_slice(&chunk);
-        }
-        Ok((head, response))
-    });
+    let send = |head, body| exchange(&ctx.client, head, body);
+    let result = retry::retry(RETRY_BACKOFF, || uncommitted.call(head, &request, &send));
     let (head, response) = result.await?;
-    Ok(CompletedCall { request, head, response: response.into() })
+    Ok(CompletedCall { request, head, response })
 }
 
 /// Uploads, downloads or lists artifacts, streaming both bodies. Holds `request_permits` until the
@@ -112,35 +92,6 @@ pub(super) async fn transfer_artifact(
     Ok(http_response(&head, Body::from_stream(chunks)))
 }
 
-/// Starts the RPC with the `prefix` of the body, and returns the response's head. Without `rest`,
-/// that is the whole body.
-async fn open(
-    channel: Channel,
-    head: &TrackRequestHead,
-    prefix: &Bytes,
-    rest: Option<mpsc::Receiver<TrackRequest>>,
-) -> Result<(TrackResponseHead, Streaming<TrackResponse>), Status> {
-    let mut initial = vec![message(RequestPart::Head(head.clone()))];
-    initial.extend(body_messages(prefix));
-    let rest = rest.unwrap_or_else(|| {
-        initial.push(message(RequestPart::End(TrackRequestEnd {})));
-        let (_, closed_receiver) = mpsc::channel(1);
-        closed_receiver
-    });
-    let messages = stream::iter(initial).chain(ReceiverStream::new(rest));
-
-    let mut client = AgentClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let mut response = client.track(messages).await?.into_inner();
-    match response.message().await?.and_then(|message| message.part) {
-        Some(ResponsePart::Head(head)) if [429, 503].contains(&head.status) => {
-            let error_text = next_chunk(&mut response).await?.unwrap_or_default();
-            Err(Status::unavailable(String::from_utf8_lossy(&error_text)))
-        }
-        Some(ResponsePart::Head(head)) => Ok((head, response)),
-        _ => Err(Status::unavailable("the response has no head")),
-    }
-}
-
 async fn send_rest(
     body: &mut RequestBody,
     sender: mpsc::Sender<TrackRequest>,
@@ -153,17 +104,8 @@ async fn send_rest(
             }
         }
     }
-    let _ = sender.send(message(RequestPart::End(TrackRequestEnd {}))).await;
+    let _ = sender.send(end_message()).await;
     Ok(())
-}
-
-fn body_messages(bytes: &Bytes) -> Vec<TrackRequest> {
-    let chunks = bytes.chunks(CHUNK_BYTES);
-    chunks.map(|chunk| message(RequestPart::Body(bytes.slice_ref(chunk)))).collect()
-}
-
-fn message(part: RequestPart) -> TrackRequest {
-    TrackRequest { part: Some(part) }
 }
 
 /// Passes on a response's chunks, and then `None`. Gives up on a client that stops reading, since
@@ -178,13 +120,6 @@ async fn relay_response(
             return;
         }
     }
-}
-
-async fn next_chunk(response: &mut Streaming<TrackResponse>) -> Result<Option<Bytes>, Status> {
-    Ok(response.message().await?.map(|message| match message.part {
-        Some(ResponsePart::Body(bytes)) => bytes,
-        _ => Bytes::new(),
-    }))
 }
 
 /// Builds the HTTP response from the coordinator's head.

@@ -3,26 +3,27 @@
 use axum::extract::State;
 use runyard_requests::grpc_status::refusal_status;
 use runyard_requests::proposals::propose_idempotent;
-use runyard_state::entity::Role;
-use runyard_state::{Command, CommandReply, SetAlias};
-use runyard_types::{AliasName, ModelName};
-use serde_json::json;
+use runyard_state::entity::{DraftChange, Role};
+use runyard_state::{Command, CommandReply, RegistryAction, SetAlias};
+use runyard_support::wall_ms;
+use runyard_types::{AliasName, AttemptKey, ModelName};
 use tonic::{Code, Status};
 
 use super::catalog::{ARCHIVED, ModelCatalog, STAGE_ALIASES, parse_stage};
 use super::details::{self, VersionDetails};
-use super::{authorize_if_pipeline_stage, versions};
+use super::stage_use::{self, drafting_attempt, record_draft};
+use super::versions::reply_with_version;
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::{MlflowError, MlflowResult};
 use crate::request::MlflowRequest;
-use crate::response::{empty_reply, reply};
+use crate::response::empty_reply;
 
 /// MLflow resolves this alias to the newest version.
-const LATEST: &str = "latest";
+pub(super) const LATEST: &str = "latest";
 
 /// Aliases are lowercase, so `Champion` cannot stand beside a protected `champion`.
-fn alias_name(text: &str) -> Result<AliasName, MlflowError> {
+pub(super) fn alias_name(text: &str) -> Result<AliasName, MlflowError> {
     AliasName::new(&text.to_ascii_lowercase())
         .map_err(|error| MlflowError::invalid(error.to_string()))
 }
@@ -41,34 +42,32 @@ async fn move_aliases(
     model: &ModelName,
     moves: &[(&str, Option<u64>)],
 ) -> Result<bool, MlflowError> {
+    if let Some(attempt) = drafting_attempt(&catalog.state, caller) {
+        return draft_moves(ctx, caller, &catalog.state, attempt, model, moves).await;
+    }
+
     let mut commands = Vec::new();
     for &(alias, version) in moves {
         caller.audit.set_subject(format!("{model}@{alias}"));
-        let mut command = SetAlias {
-            project: caller.project.clone(),
-            model: model.clone(),
-            alias: alias_name(alias)?,
-            version,
-            principal: caller.user_name().to_owned(),
-            override_reason: None,
-            expected_revision: None,
-            task: None,
-        };
-        match caller.as_pipeline_stage() {
-            Some((attempt, _)) if catalog.state.version_has_release_policy() => {
-                command.task = Some(attempt.task.clone())
-            }
-            _ => authorize_if_pipeline_stage(&catalog.state, caller, Role::Operator)?,
+        let mut command = set_alias(caller, model, alias_name(alias)?, version);
+        if !catalog.state.version_has_release_policy() {
+            stage_use::authorize(&catalog.state, caller, Role::Operator)?;
+            command.task = None;
         }
 
         let command = Command::SetAlias(command);
-        catalog
-            .state
-            .dry_run(command.clone())
-            .map_err(|error| with_remedy(refusal_status(&error)))?;
+        if let Err(refusal) = catalog.state.dry_run(command.clone()) {
+            let status = refusal_status(&refusal);
+            let attempt = stage_use::recorded_attempt(&catalog.state, caller);
+            if let Some(attempt) = attempt.filter(|_| status.code() == Code::PermissionDenied) {
+                stage_use::record(ctx, attempt, RegistryAction::Refusal).await?;
+            }
+            return Err(with_remedy(status));
+        }
         commands.push(command);
     }
 
+    stage_use::record_change(ctx, &catalog.state, caller, model).await?;
     for command in commands {
         let idempotency_key = None;
         let reply = propose_idempotent(&ctx.replicated, idempotency_key, command)
@@ -82,31 +81,58 @@ async fn move_aliases(
     Ok(true)
 }
 
+/// Does what [`move_aliases`] does, for a run that may not promote.
+async fn draft_moves(
+    ctx: &MlflowContext,
+    caller: &MlflowCaller,
+    state: &runyard_state::State,
+    attempt: &AttemptKey,
+    model: &ModelName,
+    moves: &[(&str, Option<u64>)],
+) -> Result<bool, MlflowError> {
+    for &(alias, number) in moves {
+        let alias = alias_name(alias)?;
+        let stage = caller.as_pipeline_stage();
+        if !stage.is_some_and(|(_, run)| state.is_left_to_gate(run, model, &alias)) {
+            record_draft(ctx, attempt, model, DraftChange::Alias { alias, number }).await?;
+            continue;
+        }
+
+        // A release would skip this move too. The policy skips the command, and says so in the run.
+        if state.model(&caller.project, model).is_some() {
+            let any_version = None;
+            let command = Command::SetAlias(set_alias(caller, model, alias, any_version));
+            let idempotency_key = None;
+            propose_idempotent(&ctx.replicated, idempotency_key, command).await?;
+        }
+        return Ok(false);
+    }
+    Ok(true)
+}
+
+fn set_alias(
+    caller: &MlflowCaller,
+    model: &ModelName,
+    alias: AliasName,
+    version: Option<u64>,
+) -> SetAlias {
+    SetAlias {
+        project: caller.project.clone(),
+        model: model.clone(),
+        alias,
+        version,
+        principal: caller.user_name().to_owned(),
+        override_reason: None,
+        expected_revision: None,
+        task: caller.as_pipeline_stage().map(|(attempt, _)| attempt.task.clone()),
+    }
+}
+
 fn with_remedy(status: Status) -> MlflowError {
     if status.code() != Code::PermissionDenied {
         return status.into();
     }
     MlflowError::denied(format!("{} (see `runyard models alias --help`)", status.message()))
-}
-
-pub(super) async fn get(
-    State(ctx): State<MlflowContext>,
-    caller: MlflowCaller,
-    request: MlflowRequest,
-) -> MlflowResult {
-    let fields = request.fields();
-    let catalog = ModelCatalog::load(&ctx, &caller).await?;
-    let model = catalog.model(fields.text("name")?)?;
-    let alias = alias_name(fields.text("alias")?)?;
-
-    // A version is outdated if a newer run had already registered one.
-    let newest = || model.versions().find(|version| !version.stored.outdated);
-    let number = match model.alias(alias.as_str()) {
-        None if alias.as_str() == LATEST => newest().map(|version| version.stored.number),
-        number => number,
-    };
-    let missing = || MlflowError::invalid(format!("Registered model alias {alias} not found."));
-    reply(json!({ "model_version": model.version(number.ok_or_else(missing)?)?.to_json() }))
 }
 
 pub(super) async fn set(
@@ -174,16 +200,26 @@ pub(super) async fn transition_stage(
     }
 
     if !move_aliases(&ctx, &caller, &catalog, &model.id, &moves).await? {
-        return versions::get(State(ctx), caller, request).await;
+        return reply_with_version(&ctx, &caller, &request).await;
     }
 
-    authorize_if_pipeline_stage(&catalog.state, &caller, Role::Operator)?;
-    let tracking = ctx.tracking.project(&caller.project);
     for (number, is_archived) in archive_flags {
+        if let Some(attempt) = drafting_attempt(&catalog.state, &caller) {
+            record_draft(&ctx, attempt, &model.id, DraftChange::Archive { number, is_archived })
+                .await?;
+            continue;
+        }
+
+        stage_use::authorize(&catalog.state, &caller, Role::Operator)?;
         let set_flag = move |old: Option<VersionDetails>| {
-            Ok(Some(VersionDetails { is_archived, ..old.unwrap_or_default() }))
+            Ok(Some(VersionDetails {
+                is_archived,
+                staged_ms: wall_ms(),
+                ..old.unwrap_or_default()
+            }))
         };
+        let tracking = ctx.tracking.project(&caller.project);
         details::update(&tracking, &details::version_document(&model.id, number), set_flag).await?;
     }
-    versions::get(State(ctx), caller, request).await
+    reply_with_version(&ctx, &caller, &request).await
 }

@@ -1,13 +1,13 @@
 //! A project's registry as MLflow clients see it: lookups by their names, and their JSON form.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use runyard_requests::grpc_status::proposal_status;
 use runyard_state::State;
-use runyard_state::entity::{Model, ModelVersion};
+use runyard_state::entity::{DraftChange, Model, ModelVersion, Run};
 use runyard_tracking::TrackingSnapshot;
-use runyard_types::{ModelName, ProjectName, escape_invisible};
+use runyard_types::{ModelName, ProjectName, TaskKey, escape_invisible};
 use serde_json::{Value, json};
 
 use super::details::{self, ModelDetails, VersionDetails};
@@ -25,10 +25,31 @@ pub(super) const ARCHIVED: &str = "Archived";
 const NO_STAGE: &str = "None";
 
 /// A consistent view of a project's models.
+#[derive(Clone)]
 pub(super) struct ModelCatalog {
     pub(super) state: Arc<State>,
     pub(super) tracking: TrackingSnapshot,
     pub(super) project: ProjectName,
+    /// The changes that only the calling stage's run sees, by model and oldest first.
+    drafts: BTreeMap<ModelName, Vec<DraftChange>>,
+    /// When that run was submitted, which stands for the time of its drafts.
+    drafted_ms: u64,
+    /// The versions that lists and searches leave out.
+    pub(super) hidden: Option<OwnVersions>,
+}
+
+/// The versions that one task made, through MLflow or from its outputs.
+#[derive(Clone)]
+pub(super) struct OwnVersions {
+    pub(super) task: TaskKey,
+    pub(super) registered: BTreeSet<(ModelName, u64)>,
+}
+
+impl OwnVersions {
+    pub(super) fn contains(&self, model: &ModelName, version: &ModelVersion) -> bool {
+        version.task.as_ref() == Some(&self.task)
+            || self.registered.contains(&(model.clone(), version.number))
+    }
 }
 
 /// A model that has versions, details or both.
@@ -39,7 +60,10 @@ pub(super) struct RegisteredModel<'a> {
     pub(super) details: ModelDetails,
     /// Its entry in the replicated state, once it has a version.
     stored: Option<&'a Model>,
-    tracking: &'a TrackingSnapshot,
+    pub(super) aliases: BTreeMap<String, u64>,
+    /// The versions that drafts have added or changed.
+    pub(super) drafted: BTreeMap<u64, (ModelVersion, VersionDetails)>,
+    catalog: &'a ModelCatalog,
 }
 
 /// A version with its details.
@@ -74,6 +98,12 @@ pub(super) fn parse_stage(text: &str) -> Result<&'static str, MlflowError> {
     })
 }
 
+/// Returns the request's `version`. No version has the number 0.
+pub(super) fn requested_number(fields: RequestFields<'_>) -> Result<u64, MlflowError> {
+    let number = fields.integer("version")?.ok_or_else(|| missing_field_error("version"))?;
+    Ok(u64::try_from(number).unwrap_or(0))
+}
+
 impl ModelCatalog {
     pub(super) async fn load(
         ctx: &MlflowContext,
@@ -81,7 +111,36 @@ impl ModelCatalog {
     ) -> Result<Self, MlflowError> {
         let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let tracking = ctx.tracking.project(&caller.project).snapshot().await?;
-        Ok(Self { state: Arc::clone(&view.state), tracking, project: caller.project.clone() })
+        let run = caller.as_pipeline_stage().map(|(_, run)| run);
+        Ok(Self::new(Arc::clone(&view.state), tracking, &caller.project, run))
+    }
+
+    /// Returns the registry as a stage of `run` sees it, or as a user does.
+    pub(super) fn new(
+        state: Arc<State>,
+        tracking: TrackingSnapshot,
+        project: &ProjectName,
+        run: Option<&Run>,
+    ) -> Self {
+        let mut catalog = Self {
+            state: Arc::clone(&state),
+            tracking,
+            project: project.clone(),
+            drafts: BTreeMap::new(),
+            drafted_ms: run.map_or(0, |run| run.created_at.0),
+            hidden: None,
+        };
+        catalog.add_drafts(run.into_iter().flat_map(|run| state.registry_drafts(run)));
+        catalog
+    }
+
+    pub(super) fn add_drafts<'d>(
+        &mut self,
+        drafts: impl IntoIterator<Item = &'d (ModelName, DraftChange)>,
+    ) {
+        for (model, change) in drafts {
+            self.drafts.entry(model.clone()).or_default().push(change.clone());
+        }
     }
 
     pub(super) fn by_id(&self, id: ModelName) -> Option<RegisteredModel<'_>> {
@@ -91,7 +150,13 @@ impl ModelCatalog {
         let default_details =
             |created_ms| ModelDetails { name: id.to_string(), created_ms, ..Default::default() };
         let saved_details = details::read(&self.tracking, &details::model_document(&id));
-        let mut details = saved_details.or_else(|| first_version_ms.map(default_details))?;
+        let drafts = self.drafts.get(&id);
+        let mut details = match (saved_details, first_version_ms, drafts) {
+            (Some(details), _, _) => details,
+            (None, Some(created_ms), _) => default_details(created_ms),
+            (None, None, Some(_)) => default_details(self.drafted_ms),
+            (None, None, None) => return None,
+        };
 
         let aliases = stored.into_iter().flat_map(|model| model.aliases.values());
         let move_times_ms = aliases.filter_map(|alias| Some(alias.moves.last()?.at.0));
@@ -99,7 +164,13 @@ impl ModelCatalog {
             stored.and_then(|model| model.versions.last()).map(|version| version.created_at.0);
         details.updated_ms =
             move_times_ms.chain(newest_version_ms).fold(details.updated_ms, u64::max);
-        Some(RegisteredModel { id, details, stored, tracking: &self.tracking })
+
+        let aliases = stored.into_iter().flat_map(|model| &model.aliases);
+        let aliases = aliases.map(|(name, alias)| (name.to_string(), alias.version)).collect();
+        let drafted = BTreeMap::new();
+        let mut model = RegisteredModel { id, details, stored, aliases, drafted, catalog: self };
+        model.apply_drafts(drafts.map_or(&[][..], Vec::as_slice), self.drafted_ms);
+        Some(model)
     }
 
     /// Finds a model by the name that it was created with, or by its name in Runyard.
@@ -114,7 +185,7 @@ impl ModelCatalog {
     /// Returns all models, ordered by their names in Runyard.
     pub(super) fn models(&self) -> Vec<RegisteredModel<'_>> {
         let stored = self.state.models.keys().filter(|(project, _)| *project == self.project);
-        let stored = stored.map(|(_, name)| name.clone());
+        let stored = stored.map(|(_, name)| name).chain(self.drafts.keys()).cloned();
         let ids: BTreeSet<ModelName> = stored.chain(details::model_names(&self.tracking)).collect();
         ids.into_iter().filter_map(|id| self.by_id(id)).collect()
     }
@@ -125,30 +196,44 @@ impl<'a> RegisteredModel<'a> {
         self.details.name == name || self.id.as_str() == name
     }
 
-    fn with_details(&'a self, stored: &'a ModelVersion) -> RegisteredVersion<'a> {
-        let document = details::version_document(&self.id, stored.number);
-        let mut details: VersionDetails =
-            details::read(self.tracking, &document).unwrap_or_default();
-        if details.source.is_empty() {
-            details.source = version_uri(&self.id, stored.number);
+    /// Returns a version and its details, as the drafts leave them.
+    pub(super) fn find(&self, number: u64) -> Option<(&ModelVersion, VersionDetails)> {
+        if let Some((drafted, details)) = self.drafted.get(&number) {
+            return Some((drafted, details.clone()));
         }
-        RegisteredVersion { model: self, stored, details }
+
+        let stored = self.stored?.version(number)?;
+        let document = details::version_document(&self.id, number);
+        let mut details: VersionDetails =
+            details::read(&self.catalog.tracking, &document).unwrap_or_default();
+        if details.source.is_empty() {
+            details.source = version_uri(&self.id, number);
+        }
+        if details.run_id.is_empty() {
+            details.run_id.clone_from(&stored.mlflow_run);
+        }
+        Some((stored, details))
     }
 
     /// Returns the versions, newest first.
     pub(super) fn versions(&'a self) -> impl Iterator<Item = RegisteredVersion<'a>> {
-        let stored = self.stored.into_iter().flat_map(|model| model.versions.iter().rev());
-        stored.map(|version| self.with_details(version))
+        let stored_count = self.stored.map_or(0, |model| model.versions.len() as u64);
+        let added = self.drafted.range(stored_count + 1..).map(|(number, _)| *number);
+        let numbers = (1..=stored_count).chain(added).rev();
+
+        let hidden = self.catalog.hidden.as_ref();
+        let versions = numbers.filter_map(|number| self.version(number).ok());
+        versions.filter(move |version| !hidden.is_some_and(|own| version.is_in(own)))
     }
 
     pub(super) fn version(&'a self, number: u64) -> Result<RegisteredVersion<'a>, MlflowError> {
-        let stored = self.stored.and_then(|model| model.version(number));
-        stored.map(|stored| self.with_details(stored)).ok_or_else(|| {
+        let (stored, details) = self.find(number).ok_or_else(|| {
             let name = &self.details.name;
             MlflowError::not_found(format!(
                 "Model Version (name={name}, version={number}) not found"
             ))
-        })
+        })?;
+        Ok(RegisteredVersion { model: self, stored, details })
     }
 
     /// Returns the version that the request's `version` names.
@@ -156,18 +241,16 @@ impl<'a> RegisteredModel<'a> {
         &'a self,
         fields: RequestFields<'_>,
     ) -> Result<RegisteredVersion<'a>, MlflowError> {
-        let number = fields.integer("version")?.ok_or_else(|| missing_field_error("version"))?;
-        self.version(u64::try_from(number).unwrap_or(0))
+        self.version(requested_number(fields)?)
     }
 
     /// Returns the aliases with their versions.
-    pub(super) fn aliases(&self) -> impl Iterator<Item = (&'a str, u64)> + use<'a> {
-        let aliases = self.stored.into_iter().flat_map(|model| &model.aliases);
-        aliases.map(|(name, alias)| (name.as_str(), alias.version))
+    pub(super) fn aliases(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.aliases.iter().map(|(alias, number)| (alias.as_str(), *number))
     }
 
     pub(super) fn alias(&self, alias: &str) -> Option<u64> {
-        self.aliases().find(|(name, _)| *name == alias).map(|(_, number)| number)
+        self.aliases.get(alias).copied()
     }
 
     /// Returns the newest version in each MLflow stage, newest first. An outdated version, which was
@@ -197,6 +280,15 @@ impl<'a> RegisteredModel<'a> {
 }
 
 impl RegisteredVersion<'_> {
+    pub(super) fn is_in(&self, own: &OwnVersions) -> bool {
+        own.contains(&self.model.id, self.stored)
+    }
+
+    /// Returns when its description or its stage last changed, as in MLflow.
+    pub(super) fn updated_ms(&self) -> u64 {
+        self.stored.described_at.unwrap_or(self.stored.created_at).0.max(self.details.staged_ms)
+    }
+
     pub(super) fn stage(&self) -> &'static str {
         let mut stages = STAGE_ALIASES.into_iter();
         match stages.find(|(_, alias)| self.model.alias(alias) == Some(self.stored.number)) {
@@ -213,7 +305,7 @@ impl RegisteredVersion<'_> {
             "name": model.details.name,
             "version": stored.number.to_string(),
             "creation_timestamp": stored.created_at.0,
-            "last_updated_timestamp": stored.created_at.0,
+            "last_updated_timestamp": self.updated_ms(),
             "user_id": (!stored.principal.is_empty()).then_some(&stored.principal),
             "current_stage": self.stage(),
             "description": stored.description,

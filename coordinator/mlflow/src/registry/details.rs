@@ -30,6 +30,8 @@ pub(super) struct VersionDetails {
     pub(super) run_id: String,
     pub(super) run_link: String,
     pub(super) is_archived: bool,
+    /// When a client last set its stage, or 0.
+    pub(super) staged_ms: u64,
 }
 
 /// Returns the name of the document with a model's details.

@@ -1,23 +1,24 @@
 //! The calls on registered models.
 //!
 //! A model's *details* are its MLflow name, description, tags and times, which the tracking store
-//! keeps as a *document*. A version's *stage* is MLflow's, such as `Production`.
+//! keeps as a *document*.
 
 use axum::extract::State;
-use runyard_state::entity::Role;
+use runyard_state::entity::{DraftChange, ModelNotes};
 use runyard_support::wall_ms;
 use runyard_tracking::TrackingError;
 use runyard_types::escape_invisible;
-use serde_json::json;
 
-use super::authorize_if_pipeline_stage;
-use super::catalog::{ModelCatalog, RegisteredVersion, model_id, parse_stage};
+use super::catalog::{ModelCatalog, model_id};
 use super::details::{self, ModelDetails};
+use super::drafts::apply_notes;
+use super::query::{RegistryQuery, reply_after_change};
+use super::stage_use::{begin_change, drafting_attempt, record_draft};
 use crate::caller::MlflowCaller;
 use crate::context::MlflowContext;
 use crate::error::{MlflowError, MlflowResult};
 use crate::request::MlflowRequest;
-use crate::response::{empty_reply, reply};
+use crate::response::empty_reply;
 
 /// Limits the models that have no version yet. The state limits the others.
 const MODELS_MAX: usize = 2_000;
@@ -31,7 +32,6 @@ pub(super) async fn create(
 ) -> MlflowResult {
     let fields = request.fields();
     let catalog = ModelCatalog::load(&ctx, &caller).await?;
-    authorize_if_pipeline_stage(&catalog.state, &caller, Role::Submitter)?;
     let name = fields.text("name")?;
     let tags = fields.tags("tags")?;
     if tags.get(PROMPT_TAG).is_some_and(|value| value == "true") {
@@ -61,6 +61,16 @@ pub(super) async fn create(
     }
 
     let description = fields.non_empty_text("description")?.unwrap_or_default().to_owned();
+    let created = RegistryQuery::Model { name: name.to_owned() };
+    if let Some(attempt) = drafting_attempt(&catalog.state, &caller) {
+        let tags = tags.into_iter().map(|(key, value)| (key, Some(value))).collect();
+        let notes = ModelNotes { description: Some(description), tags };
+        record_draft(&ctx, attempt, &id, DraftChange::Model { name: name.to_owned(), notes })
+            .await?;
+        return reply_after_change(&ctx, &caller, created).await;
+    }
+
+    begin_change(&ctx, &catalog.state, &caller, &id).await?;
     let now = wall_ms();
     let new_details =
         ModelDetails { name: name.to_owned(), description, tags, created_ms: now, updated_ms: now };
@@ -72,52 +82,29 @@ pub(super) async fn create(
     })
     .await?;
 
-    get(State(ctx), caller, request).await
+    reply_after_change(&ctx, &caller, created).await
 }
 
-pub(super) async fn get(
-    State(ctx): State<MlflowContext>,
-    caller: MlflowCaller,
-    request: MlflowRequest,
-) -> MlflowResult {
-    let catalog = ModelCatalog::load(&ctx, &caller).await?;
-    reply(json!({ "registered_model": catalog.model(request.fields().text("name")?)?.to_json() }))
-}
-
-pub(super) async fn latest_versions(
-    State(ctx): State<MlflowContext>,
-    caller: MlflowCaller,
-    request: MlflowRequest,
-) -> MlflowResult {
-    let fields = request.fields();
-    let catalog = ModelCatalog::load(&ctx, &caller).await?;
-    let stages = fields.texts("stages")?.into_iter().map(parse_stage);
-    let stages = stages.collect::<Result<Vec<_>, _>>()?;
-
-    let model = catalog.model(fields.text("name")?)?;
-    let mut latest = model.latest_versions();
-    latest.retain(|version| stages.is_empty() || stages.contains(&version.stage()));
-    reply(
-        json!({ "model_versions": Vec::from_iter(latest.iter().map(RegisteredVersion::to_json)) }),
-    )
-}
-
-/// Changes the details of the model that the request names.
-async fn change(
+/// Changes the description or the tags of the model that the request names.
+async fn change_notes(
     ctx: &MlflowContext,
     caller: &MlflowCaller,
     request: &MlflowRequest,
-    edit: impl FnOnce(&mut ModelDetails) + Send + 'static,
+    notes: ModelNotes,
 ) -> Result<(), MlflowError> {
     let catalog = ModelCatalog::load(ctx, caller).await?;
-    authorize_if_pipeline_stage(&catalog.state, caller, Role::Submitter)?;
     let model = catalog.model(request.fields().text("name")?)?;
+    if let Some(attempt) = drafting_attempt(&catalog.state, caller) {
+        let change = DraftChange::Model { name: model.details.name.clone(), notes };
+        return record_draft(ctx, attempt, &model.id, change).await;
+    }
 
+    begin_change(ctx, &catalog.state, caller, &model.id).await?;
     let document = details::model_document(&model.id);
     let current = model.details;
     let change = move |old: Option<ModelDetails>| {
         let mut details = ModelDetails { updated_ms: wall_ms(), ..old.unwrap_or(current) };
-        edit(&mut details);
+        apply_notes(&notes, &mut details.description, &mut details.tags);
         Ok(Some(details))
     };
     Ok(details::update(&ctx.tracking.project(&caller.project), &document, change).await?)
@@ -128,9 +115,12 @@ pub(super) async fn update(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let text = request.fields().non_empty_text("description")?.unwrap_or_default().to_owned();
-    change(&ctx, &caller, &request, |details| details.description = text).await?;
-    get(State(ctx), caller, request).await
+    let fields = request.fields();
+    let description = Some(fields.optional_string("description")?.unwrap_or_default());
+    change_notes(&ctx, &caller, &request, ModelNotes { description, ..Default::default() }).await?;
+
+    let name = fields.text("name")?.to_owned();
+    reply_after_change(&ctx, &caller, RegistryQuery::Model { name }).await
 }
 
 pub(super) async fn set_tag(
@@ -139,7 +129,8 @@ pub(super) async fn set_tag(
     request: MlflowRequest,
 ) -> MlflowResult {
     let (key, value) = request.fields().key_value()?;
-    change(&ctx, &caller, &request, |details| drop(details.tags.insert(key, value))).await?;
+    let notes = ModelNotes { description: None, tags: [(key, Some(value))].into() };
+    change_notes(&ctx, &caller, &request, notes).await?;
     empty_reply()
 }
 
@@ -149,7 +140,8 @@ pub(super) async fn delete_tag(
     request: MlflowRequest,
 ) -> MlflowResult {
     let key = request.fields().text("key")?.to_owned();
-    change(&ctx, &caller, &request, move |details| drop(details.tags.remove(&key))).await?;
+    let notes = ModelNotes { description: None, tags: [(key, None)].into() };
+    change_notes(&ctx, &caller, &request, notes).await?;
     empty_reply()
 }
 

@@ -1,20 +1,15 @@
 //! The searches for registered models and model versions.
 
-use axum::extract::State;
-use runyard_requests::grpc_status::task_failed;
 use runyard_tracking::search::{
     FieldKind, FieldValue, PageRequest, SearchField, SearchQuery, SearchSchema,
 };
-use runyard_transport::task::blocking;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::catalog::{ModelCatalog, RegisteredModel, RegisteredVersion};
 use super::models::PROMPT_TAG;
-use crate::caller::MlflowCaller;
-use crate::context::MlflowContext;
-use crate::error::{MlflowError, MlflowResult};
-use crate::request::MlflowRequest;
-use crate::response::reply;
+use crate::error::MlflowError;
+use crate::request::RequestFields;
 
 const ASCENDING: bool = true;
 const DESCENDING: bool = false;
@@ -55,50 +50,47 @@ fn version_field<'a>(version: &'a RegisteredVersion<'_>, field: &SearchField) ->
         (_, "run_id") => FieldValue::Text(&version.details.run_id),
         (_, "source_path") => FieldValue::Text(&version.details.source),
         (_, "version_number") => FieldValue::Number(version.stored.number as f64),
-        _ => FieldValue::Number(version.stored.created_at.0 as f64),
+        (_, "creation_timestamp") => FieldValue::Number(version.stored.created_at.0 as f64),
+        _ => FieldValue::Number(version.updated_ms() as f64),
     }
 }
 
-/// Parses the request, and runs `search` on a blocking thread.
-async fn run(
-    catalog: ModelCatalog,
-    request: &MlflowRequest,
-    schema: &SearchSchema,
-    search: fn(&ModelCatalog, SearchQuery, &PageRequest) -> Result<Value, MlflowError>,
-) -> MlflowResult {
-    let fields = request.fields();
-    let order: Vec<String> = fields.texts("order_by")?.into_iter().map(str::to_owned).collect();
-    let query = SearchQuery::parse(fields.non_empty_text("filter")?.unwrap_or(""), &order, schema)?;
-    let token = fields.non_empty_text("page_token")?.unwrap_or_default().to_owned();
-    let page = PageRequest { max_results: fields.integer("max_results")?, token };
-
-    let result = blocking(move || search(&catalog, query, &page)).await;
-    reply(result.map_err(task_failed("search the model registry"))??)
+/// The fields of a search request.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct RegistrySearch {
+    filter: String,
+    order: Vec<String>,
+    max_results: Option<i64>,
+    page_token: String,
 }
 
-pub(super) async fn models(
-    State(ctx): State<MlflowContext>,
-    caller: MlflowCaller,
-    request: MlflowRequest,
-) -> MlflowResult {
-    let catalog = ModelCatalog::load(&ctx, &caller).await?;
-    run(catalog, &request, &MODEL_SCHEMA, |catalog, query, page| {
+impl RegistrySearch {
+    pub(super) fn parse(fields: RequestFields<'_>) -> Result<Self, MlflowError> {
+        Ok(Self {
+            filter: fields.optional_string("filter")?.unwrap_or_default(),
+            order: fields.strings("order_by")?,
+            max_results: fields.integer("max_results")?,
+            page_token: fields.optional_string("page_token")?.unwrap_or_default(),
+        })
+    }
+
+    fn page(&self) -> PageRequest {
+        PageRequest { max_results: self.max_results, token: self.page_token.clone() }
+    }
+
+    pub(super) fn models(&self, catalog: &ModelCatalog) -> Result<Value, MlflowError> {
+        let query = SearchQuery::parse(&self.filter, &self.order, &MODEL_SCHEMA)?;
         let mut models = catalog.models();
         models.retain(|model| query.matches(|field| model_field(model, field)));
-        let page = page.select(query.then_by("name", ASCENDING).sort(&models, model_field))?;
+
+        let page =
+            self.page().select(query.then_by("name", ASCENDING).sort(&models, model_field))?;
         let items = Vec::from_iter(page.items.into_iter().map(RegisteredModel::to_json));
         Ok(json!({ "registered_models": items, "next_page_token": page.next_token }))
-    })
-    .await
-}
+    }
 
-pub(super) async fn versions(
-    State(ctx): State<MlflowContext>,
-    caller: MlflowCaller,
-    request: MlflowRequest,
-) -> MlflowResult {
-    let catalog = ModelCatalog::load(&ctx, &caller).await?;
-    run(catalog, &request, &VERSION_SCHEMA, |catalog, mut query, page| {
+    pub(super) fn versions(&self, catalog: &ModelCatalog) -> Result<Value, MlflowError> {
+        let mut query = SearchQuery::parse(&self.filter, &self.order, &VERSION_SCHEMA)?;
         if query.order.is_empty() {
             query = query.then_by("last_updated_timestamp", DESCENDING);
         }
@@ -108,9 +100,10 @@ pub(super) async fn versions(
         let matching = Vec::from_iter(
             versions.filter(|version| query.matches(|field| version_field(version, field))),
         );
-        let page = page.select(query.then_by("name", ASCENDING).sort(&matching, version_field))?;
+
+        let sorted = query.then_by("name", ASCENDING).sort(&matching, version_field);
+        let page = self.page().select(sorted)?;
         let items = Vec::from_iter(page.items.into_iter().map(RegisteredVersion::to_json));
         Ok(json!({ "model_versions": items, "next_page_token": page.next_token }))
-    })
-    .await
+    }
 }

@@ -1,22 +1,35 @@
 //! Finds the files that the `source` of a new model version names.
 
-use runyard_tracking::{ArtifactOwner, ProjectTracking};
+use runyard_tracking::ArtifactOwner;
 use runyard_types::{Digest, escape_invisible};
 
 use super::catalog::ModelCatalog;
 use crate::artifact_path::ArtifactLocation;
+use crate::caller::MlflowCaller;
+use crate::context::MlflowContext;
 use crate::error::MlflowError;
+use crate::ownership::visible_run_id;
 
-/// Returns the tree at `uri`, and the MLflow run that logged it.
+/// Returns the tree at `uri`, and the MLflow run that logged it. The caller holds a collection guard.
 pub(super) async fn resolve(
-    tracking: &ProjectTracking,
+    ctx: &MlflowContext,
+    caller: &MlflowCaller,
     catalog: &ModelCatalog,
     uri: &str,
 ) -> Result<(Digest, Option<String>), MlflowError> {
-    let ArtifactLocation { owner, path } = locate(catalog, uri)?;
-    let root = tracking.artifact_root(&owner, &path).await?.ok_or_else(|| {
+    let ArtifactLocation { mut owner, path } = locate(caller, catalog, uri)?;
+    if let ArtifactOwner::Run(id) = &mut owner {
+        *id = visible_run_id(caller, &catalog.tracking, id);
+    }
+
+    let tracking = ctx.tracking.project(&caller.project);
+    let root = match tracking.artifact_root(&owner, &path).await? {
+        Some(directory) => Some(directory),
+        None => tracking.single_file_root(&owner, &path).await?,
+    };
+    let root = root.ok_or_else(|| {
         MlflowError::invalid(format!(
-            "the source '{}' is not a directory with files; log the model before you register it",
+            "the source '{}' has no files; log the model before you register it",
             escape_invisible(uri, 250)
         ))
     })?;
@@ -29,13 +42,15 @@ pub(super) async fn resolve(
     Ok((root, run))
 }
 
-fn locate(catalog: &ModelCatalog, uri: &str) -> Result<ArtifactLocation, MlflowError> {
+fn locate(
+    caller: &MlflowCaller,
+    catalog: &ModelCatalog,
+    uri: &str,
+) -> Result<ArtifactLocation, MlflowError> {
     let top_directory = |owner| Ok(ArtifactLocation { owner, path: String::new() });
     let (scheme, rest) = uri.trim_end_matches('/').split_once(":/").unwrap_or_default();
     match (scheme, rest.split_once('/')) {
-        ("mlflow-artifacts", _) => {
-            ArtifactLocation::from_uri(&catalog.state, &catalog.project, uri)
-        }
+        ("mlflow-artifacts", _) => ArtifactLocation::from_uri(&catalog.state, caller, uri),
         ("models", None) => top_directory(ArtifactOwner::Model(rest.to_owned())),
         ("models", Some((name, version))) => {
             let model = catalog.model(name)?;
@@ -46,6 +61,7 @@ fn locate(catalog: &ModelCatalog, uri: &str) -> Result<ArtifactLocation, MlflowE
         ("runs", None) => top_directory(ArtifactOwner::Run(rest.to_owned())),
         ("runs", Some((run, path))) => {
             // MLflow 3 stores a run's model outside the run, but still accepts this form.
+            let run = &visible_run_id(caller, &catalog.tracking, run);
             let outputs = catalog.tracking.run(run)?.model_outputs.iter().rev();
             let mut logged =
                 outputs.filter_map(|output| catalog.tracking.active_model(&output.model_id).ok());

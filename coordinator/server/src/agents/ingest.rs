@@ -2,6 +2,8 @@
 //!
 //! A worker is *released* once its agent has cleaned it up completely.
 
+mod logged_models;
+
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -9,7 +11,7 @@ use runyard_leader::drain;
 use runyard_leader::reports::ingest::{
     IngestedReports, gang_release_commands, ingest_reports, record_revision_reports,
 };
-use runyard_leader::reports::{convert, orphans};
+use runyard_leader::reports::{convert, orphans, rejected_outputs};
 use runyard_proto::agent::{NodeHealth, Phase, Report, WorkerReport};
 use runyard_proto::v1::Device;
 use runyard_requests::grpc_status;
@@ -206,12 +208,17 @@ pub(crate) async fn ingest_workers(
     // Garbage collection must spare outputs and checkpoints from their check until their commit.
     let _guard = ctx.store.guard_against_collection();
     // The liveness monitor applies a report again if the store could not answer at once.
-    let IngestedReports { commands, finished: finished_attempts, reusable: cacheable_attempts } =
-        ctx.store
-            .without_waiting(|| ingest_reports(ctx, &ctx.replicated.local_view(), node, reports));
-    if commands.is_empty() {
+    let IngestedReports { mut commands, finished: finished_attempts, reusable: cacheable_attempts } =
+        ingest_with_logged_models(ctx, node, reports).await;
+    let kept = ctx.store.without_waiting(|| {
+        rejected_outputs::keep_as_partial(ctx, &ctx.replicated.local_view().state, &mut commands)
+    });
+    if kept.is_err() || commands.is_empty() {
         return Ok(());
     }
+
+    // A run that waits for this one starts with the commit, and must find the results.
+    stage_cache::store_results(&ctx.replicated, &ctx.store, &commands, &cacheable_attempts).await;
 
     let responses =
         ctx.replicated.propose_all(commands).await.map_err(grpc_status::proposal_status)?;
@@ -221,7 +228,6 @@ pub(crate) async fn ingest_workers(
         }
     }
 
-    stage_cache::store_results(&ctx.replicated, &ctx.store, &cacheable_attempts).await;
     for attempt in finished_attempts {
         let commands =
             gang_release_commands(&ctx.soft_state, &ctx.replicated.local_view().state, &attempt);
@@ -230,6 +236,30 @@ pub(crate) async fn ingest_workers(
         }
     }
     Ok(())
+}
+
+/// Returns the commands for `reports`, apart from those of attempts whose logged models cannot be
+/// read yet.
+async fn ingest_with_logged_models(
+    ctx: &ReportContext,
+    node: &NodeName,
+    mut reports: Vec<WorkerReport>,
+) -> IngestedReports {
+    loop {
+        let mut ingested = ctx.store.without_waiting(|| {
+            ingest_reports(ctx, &ctx.replicated.local_view(), node, reports.clone())
+        });
+        let delayed = logged_models::add_to_results(ctx, &mut ingested.commands).await;
+        if delayed.is_empty() {
+            return ingested;
+        }
+
+        // Other commands may depend on a delayed attempt's, so they are derived again without it.
+        reports.retain(|report| {
+            let key = convert::worker_key(&report.project, &report.key);
+            key.is_ok_and(|key| !delayed.contains(&key.attempt))
+        });
+    }
 }
 
 #[cfg(test)]
@@ -259,6 +289,7 @@ mod tests {
             saved_at: TimestampMs(one.saved_ms),
             root: Digest::parse(&one.root).expect("a digest"),
             bytes: 1,
+            metrics: None,
         }));
     }
 
@@ -383,6 +414,35 @@ mod tests {
             saved.map(|checkpoint| checkpoint.step.as_str()).collect::<Vec<_>>(),
             ["step-1"]
         );
+    }
+
+    #[tokio::test]
+    async fn unreadable_tracking_data_delays_only_the_attempt_that_needs_it() {
+        let mut env = StateFixture::finalized();
+        env.node("n1", &[]);
+        env.submit("version: 2\nname: g\nstages: { a: { run: x }, b: { run: x } }\n");
+        let [succeeded, failed] = ["g-1/a", "g-1/b"].map(|key| {
+            env.queue(key, Vec::new());
+            WorkerKey { attempt: env.place(key, &["n1"]), rank: 0 }
+        });
+        let server =
+            TestServer::start_with_state(env.state, tempfile::tempdir().expect("a folder")).await;
+
+        let (project, root) = (ProjectName::default_project(), store_tree(&server.ctx));
+        let (place, _) = server.ctx.store.locate_chunk_file(&project, &root).expect("it is there");
+        fs_err::remove_file(&place).expect("removed");
+        fs_err::os::unix::fs::symlink(&place, &place).expect("linked");
+        let set_root = runyard_state::SetTrackingRoot { project, from: None, to: root };
+        server.propose(Command::SetTrackingRoot(set_root)).await;
+
+        let result = Some(Ended { succeeded: true, ..Default::default() });
+        let reports = vec![WorkerReport { result, ..gone(&succeeded) }, gone(&failed)];
+        ingest_workers(&server.ctx.report_context(), &n1(), reports).await.expect("it is heard");
+        let view = server.ctx.replicated.local_view();
+        let has_ended = [succeeded, failed].map(|worker| {
+            view.state.attempt(&worker.attempt).expect("it was placed").1.outcome.is_some()
+        });
+        assert_eq!(has_ended, [false, true]);
     }
 
     #[tokio::test]

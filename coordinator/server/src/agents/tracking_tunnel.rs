@@ -11,7 +11,7 @@ use axum::response::IntoResponse as _;
 use futures::stream::{self, Stream, StreamExt as _};
 use runyard_leader::reports::convert;
 use runyard_mlflow::error::MlflowError;
-use runyard_mlflow::{LoggedTaskMetrics, TunnelOrigin};
+use runyard_mlflow::{KeptPoints, LoggedTaskMetrics, PointReceipt, TunnelOrigin};
 use runyard_proto::agent::{
     TrackRequest, TrackResponse, TrackResponseHead, track_request, track_response,
 };
@@ -41,6 +41,7 @@ pub(crate) async fn serve(
     let mut request = Request::builder()
         .method(head.method.as_str())
         .uri(head.path_and_query)
+        .extension(KeptPoints { buffer_id: head.buffer_id, wants_commit: head.commits_points })
         .extension(TunnelOrigin { node, worker });
     if let Some(connection) = connection {
         request = request.extension(connection);
@@ -74,12 +75,16 @@ fn request_body(
 fn response_messages(response: Response<Body>) -> TrackResponses {
     let (parts, body) = response.into_parts();
     let header = |name| parts.headers.get(name).and_then(|value| value.to_str().ok());
+    let receipt = parts.extensions.get::<PointReceipt>().copied().unwrap_or_default();
     let head = TrackResponseHead {
         status: parts.status.as_u16().into(),
         content_type: header(CONTENT_TYPE).unwrap_or_default().to_owned(),
         // Whether the request logged metrics that also belong in the task's own series.
         is_task_metrics: parts.extensions.get::<LoggedTaskMetrics>().is_some(),
         content_length: header(CONTENT_LENGTH).and_then(|length| length.parse().ok()),
+        buffer_id: receipt.buffer_id,
+        awaited_commit: receipt.awaited_commit,
+        last_commit: receipt.last_commit,
     };
 
     let pieces = body.into_data_stream().flat_map(|data| {

@@ -2,6 +2,9 @@
 
 mod access;
 mod artifacts;
+mod cache;
+mod continuation;
+mod logged_models;
 mod registry;
 mod runs;
 mod stages;
@@ -217,6 +220,25 @@ impl MlflowFixture {
     pub(super) async fn create_run(&self, client: TestClient<'_>, tags: Value) -> String {
         let made = self.call(client, "POST runs/create", json!({ "tags": tags })).await.ok();
         made["run"]["info"]["run_id"].as_str().expect("an ID").to_owned()
+    }
+
+    /// Logs a model with one file, and returns the request that registers it as `name`.
+    pub(super) async fn logged(&self, client: TestClient<'_>, name: &str, text: &str) -> Value {
+        let run = self.create_run(client, json!([])).await;
+        self.send(client, "PUT", &artifact(&run, "model/MLmodel"), text).await.ok();
+        json!({ "name": name, "source": format!("runs:/{run}/model") })
+    }
+
+    /// Registers a model as MLflow's client does, and returns the version's number.
+    pub(super) async fn register(&self, client: TestClient<'_>, name: &str, text: &str) -> String {
+        self.call(client, "POST registered-models/create", json!({ "name": name })).await;
+        let request = self.logged(client, name, text).await;
+        let made = self.call(client, "POST model-versions/create", request).await.ok();
+        made["model_version"]["version"].as_str().expect("a number").to_owned()
+    }
+
+    pub(super) async fn get(&self, client: TestClient<'_>, call: &str) -> MlflowAnswer {
+        self.call(client, &format!("GET {call}"), Value::Null).await
     }
 
     pub(super) async fn run(&self, id: &str) -> Value {

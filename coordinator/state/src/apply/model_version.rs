@@ -6,6 +6,7 @@ use runyard_pipeline::RegisterAs;
 use runyard_types::{ModelName, ProjectName};
 
 use super::dataset::{LOCATION_BYTES_MAX, VERSIONS_MAX, check_length};
+use super::version_tags::{check_description, check_tag, check_tag_totals, tag_bytes};
 use crate::command::{AddModelVersion, ModelNotes, SetAlias, UpdateModelVersion};
 use crate::entity::{Model, ModelVersion};
 use crate::error::CommandError;
@@ -14,10 +15,6 @@ use crate::state::{ApplyContext, CommandReply, State};
 
 /// The number of models in a project at which only a gate can create another.
 const MODELS_MAX: usize = 1_000;
-const DESCRIPTION_BYTES_MAX: usize = 4 << 10;
-const TAGS_MAX: usize = 32;
-const TAG_KEY_BYTES_MAX: usize = 63;
-const TAG_VALUE_BYTES_MAX: usize = 255;
 
 impl State {
     pub(crate) fn add_model_version(
@@ -142,7 +139,17 @@ impl State {
         command: UpdateModelVersion,
     ) -> Result<CommandReply, CommandError> {
         let UpdateModelVersion { project, model, version, notes, principal } = command;
-        self.change_notes(&(project.clone(), model.clone()), version, notes)?;
+        let key = (project.clone(), model.clone());
+        let is_described = notes.description.is_some() && self.version_records_mlflow_use();
+        self.change_notes(&key, version, notes)?;
+
+        let now = self.clock.wall;
+        if is_described
+            && let Some(stored) = self.models.get_mut(&key).map(Arc::make_mut)
+            && let Some(stored) = stored.version_mut(version)
+        {
+            stored.described_at = Some(now);
+        }
         self.emit(
             ctx,
             Some(&project),
@@ -160,36 +167,25 @@ impl State {
         let mut model = self.model_or_new(key);
         let missing = || CommandError::not_found("model version", format!("{name}@{number}"));
         let version = model.version_mut(number).ok_or_else(missing)?;
+        let has_mlflow_limits = self.version_records_mlflow_use();
+        let old_tag_bytes = tag_bytes(version);
 
         if let Some(description) = notes.description {
-            check_length("the description", &description, DESCRIPTION_BYTES_MAX)?;
+            check_description(&description)?;
             version.description = description;
         }
 
         for (tag, value) in notes.tags {
-            check_tag(&tag, value.as_deref().unwrap_or(""))?;
+            check_tag(&tag, value.as_deref().unwrap_or(""), has_mlflow_limits)?;
             match value {
                 Some(value) => drop(version.tags.insert(tag, value)),
                 None if version.tags.remove(&tag).is_some() => {}
                 None => return Err(CommandError::not_found("tag", tag)),
             }
         }
-        if version.tags.len() > TAGS_MAX {
-            let message = format!("a model version can have at most {TAGS_MAX} tags; remove some");
-            return Err(CommandError::Invalid { what: message });
-        }
+        check_tag_totals(&model, number, old_tag_bytes, has_mlflow_limits)?;
 
         self.models.insert_mut(key.clone(), Arc::new(model));
         Ok(())
     }
-}
-
-fn check_tag(key: &str, value: &str) -> Result<(), CommandError> {
-    check_length("a tag's key", key, TAG_KEY_BYTES_MAX)?;
-    if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c)) {
-        let message =
-            format!("invalid tag {key:?}; use ASCII letters, digits, `-`, `_`, `.` and `/`");
-        return Err(CommandError::Invalid { what: message });
-    }
-    check_length(&format!("the value of tag `{key}`"), value, TAG_VALUE_BYTES_MAX)
 }

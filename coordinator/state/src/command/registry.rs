@@ -7,6 +7,7 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use crate::entity::ModelNotes;
 use crate::entity::{
     DataTriggerKey, OutputRoot, RepositoryRef, SubmittedFile, TriggerDeclaration, TriggerOwner,
 };
@@ -73,15 +74,6 @@ pub struct AddModelVersion {
     /// The running task that registers the version through MLflow. Its run must be allowed to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskKey>,
-}
-
-/// Changes to a model version's description and tags.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ModelNotes {
-    /// `None` keeps the description.
-    pub description: Option<String>,
-    /// The new value of each tag, or `None` to remove it.
-    pub tags: BTreeMap<String, Option<String>>,
 }
 
 /// Changes a model version's description and tags.

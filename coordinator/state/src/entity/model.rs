@@ -88,6 +88,13 @@ pub struct ModelVersion {
     /// Whether a newer run had already registered a version. This one then does not become the latest.
     #[serde(default, skip_serializing_if = "is_default")]
     pub outdated: bool,
+    /// The MLflow run in which the task made the artifact, or empty. Like the field below, it is not
+    /// recorded before state version 5.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub mlflow_run: String,
+    /// When the description was last set, after the version was added.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub described_at: Option<TimestampMs>,
 }
 
 impl ModelVersion {
@@ -112,8 +119,19 @@ impl ModelVersion {
             files: 0,
             made_from: Vec::new(),
             outdated: false,
+            mlflow_run: String::new(),
+            described_at: None,
         }
     }
+}
+
+/// Changes to a model version's description and tags.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ModelNotes {
+    /// `None` keeps the description.
+    pub description: Option<String>,
+    /// The new value of each tag, or `None` to remove it.
+    pub tags: BTreeMap<String, Option<String>>,
 }
 
 /// The deployment status of a model version.

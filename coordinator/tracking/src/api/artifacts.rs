@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::Stream;
 use runyard_blobs::RelPath;
-use runyard_blobs::tree::{ContentReader, TreeBrowser, TreeItem};
+use runyard_blobs::tree::{
+    ContentReader, DirEntry, DirEntryKind, TreeBrowser, TreeItem, encode_dir,
+};
 use runyard_transport::task::blocking;
 use runyard_types::Digest;
 
@@ -168,6 +170,28 @@ impl ProjectTracking {
         self.read_entry(owner, path, |_, _, item| match item {
             Some(TreeItem::Dir(node)) => Ok(Some(node)),
             _ => Ok(None),
+        })
+        .await
+    }
+
+    /// Stores a tree that holds only the file at `path`, and returns it, or `None` if that is no file.
+    /// The caller must hold a collection guard until it has stored a reference to the tree.
+    pub async fn single_file_root(
+        &self,
+        owner: &ArtifactOwner,
+        path: &str,
+    ) -> Result<Option<Digest>, TrackingError> {
+        let name = limits::parse_artifact_path(path)?.components().last().map(str::to_owned);
+        self.read_entry(owner, path, move |blobs, _, item| {
+            let (Some(name), Some(TreeItem::File(content))) = (name.clone(), item) else {
+                return Ok(None);
+            };
+
+            let entry = DirEntry { name, kind: DirEntryKind::File { executable: false, content } };
+            let mut chunks = Vec::new();
+            let root = encode_dir(&[entry], &mut chunks)?;
+            blobs.put(chunks)?;
+            Ok(Some(root))
         })
         .await
     }

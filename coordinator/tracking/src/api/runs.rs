@@ -6,13 +6,11 @@ use std::sync::Arc;
 use super::ProjectTracking;
 use crate::commit::CommitDraft;
 use crate::entity::{
-    DatasetInput, ModelOutput, RUN_NAME_TAG, TrackedRun, TrackedRunStatus, now_ms,
+    DatasetInput, MODEL_HISTORY_TAG, ModelOutput, RUN_NAME_TAG, TrackedRun, TrackedRunStatus,
+    now_ms,
 };
 use crate::error::{TrackingError, escape_for_message};
 use crate::limits;
-
-/// The tag in which MLflow 2 lists a run's models.
-const MODEL_HISTORY_TAG: &str = "mlflow.log-model.history";
 
 /// The arguments of [`ProjectTracking::create_run`].
 #[derive(Debug, Clone, Default)]
@@ -69,6 +67,8 @@ impl ProjectTracking {
                 name,
                 user,
                 running_in: origin.as_ref().map(|origin| origin.attempt.clone()),
+                continued_by: Vec::new(),
+                model_dirs: BTreeMap::new(),
                 origin,
                 status: TrackedRunStatus::Running,
                 start_ms: start_ms.unwrap_or_else(now_ms),
@@ -83,7 +83,50 @@ impl ProjectTracking {
             };
 
             limits::check_run(&run)?;
+            if let Some(attempt) = &run.running_in {
+                draft.data.confirm_finished_runs(attempt);
+            }
             Ok(draft.data.put_run(run))
+        })
+        .await
+    }
+
+    /// Creates the run `copy_id` with the values, points and artifacts of the run `id`, unless it
+    /// exists. The copy belongs to this writer and to `user`, and `retag` changes its tags. No file
+    /// is stored twice.
+    pub async fn copy_run(
+        &self,
+        id: &str,
+        copy_id: &str,
+        user: &str,
+        retag: impl FnOnce(&mut BTreeMap<String, String>) + Send + 'static,
+    ) -> Result<(), TrackingError> {
+        let (id, copy_id, user) = (id.to_owned(), copy_id.to_owned(), user.to_owned());
+        let origin = self.origin.clone();
+        self.commit_within_quota(move |draft| {
+            if draft.data.run(&copy_id).is_ok() {
+                return Ok(());
+            }
+
+            let original = draft.data.active_run(&id)?;
+            let mut copy = TrackedRun {
+                artifact_uri: draft
+                    .data
+                    .experiment(&original.experiment_id)?
+                    .artifact_uri(&copy_id),
+                id: copy_id.clone(),
+                user,
+                origin,
+                running_in: None,
+                continued_by: Vec::new(),
+                model_dirs: BTreeMap::new(),
+                ..TrackedRun::clone(original)
+            };
+            retag(&mut copy.tags);
+            draft.data.put_run(copy);
+
+            let (from, to) = (draft.data.run_dir(&id)?, draft.data.run_dir(&copy_id)?);
+            draft.tree.copy_directory(draft.data.root(), &from, &to)
         })
         .await
     }
@@ -101,12 +144,19 @@ impl ProjectTracking {
         self.commit_without_quota(move |draft| {
             let mut run = TrackedRun::clone(draft.data.active_run(&id)?);
             if let Some(status) = update.status {
-                if status != TrackedRunStatus::Running {
-                    run.running_in = None;
-                } else if attempt.is_some() {
-                    // A user's update must not clear this: MLflow's client sends the status even
-                    // if it only renames the run.
-                    run.running_in = attempt;
+                match (status, attempt) {
+                    (TrackedRunStatus::Running, Some(attempt)) => {
+                        draft.data.confirm_finished_runs(&attempt);
+                        run.record_continuation(&attempt);
+                        run.running_in = Some(attempt);
+                    }
+                    // MLflow's client sends the status even if a user only renames the run.
+                    (TrackedRunStatus::Running, None) => {}
+                    // The client may have sent this on its way out of a crash.
+                    (TrackedRunStatus::Finished, Some(attempt)) if run.running_in.is_some() => {
+                        run.running_in = Some(attempt);
+                    }
+                    _ => run.running_in = None,
                 }
                 run.status = status;
             }
@@ -213,8 +263,13 @@ impl ProjectTracking {
         model: serde_json::Value,
     ) -> Result<(), TrackingError> {
         let id = id.to_owned();
+        let dir = model["artifact_path"].as_str().map(|path| path.trim_matches('/').to_owned());
+        let dir = dir.filter(|dir| limits::parse_artifact_path(dir).is_ok());
+        let attempt = self.origin.clone().map(|origin| origin.attempt);
         self.commit_within_quota(move |draft| {
             extend_run(draft, &id, |run| {
+                run.model_dirs.extend(dir.zip(attempt));
+
                 let history_json = run.tags.get(MODEL_HISTORY_TAG).map_or("[]", String::as_str);
                 let mut history: Vec<serde_json::Value> = serde_json::from_str(history_json)
                     .map_err(|_| {

@@ -17,6 +17,7 @@ use crate::storage::{ChunkCache, ProjectBlobs};
 /// The tracking data of all projects, for one term of a leader. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct TrackingStore {
+    buffer_id: u64,
     blobs: Arc<BlobStore>,
     host: Arc<dyn TrackingHost>,
     cache: Arc<ChunkCache>,
@@ -29,12 +30,18 @@ impl TrackingStore {
     /// Creates a store that loads each project on first use.
     pub fn new(blobs: Arc<BlobStore>, host: Arc<dyn TrackingHost>) -> Self {
         Self {
+            buffer_id: rand::random::<u64>().max(1),
             blobs,
             host,
             cache: Arc::default(),
             buffering: Arc::default(),
             cells: Arc::default(),
         }
+    }
+
+    /// Returns a number other than 0 that tells this store's buffered points from another leader's.
+    pub fn buffer_id(&self) -> u64 {
+        self.buffer_id
     }
 
     /// Returns a handle that writes as a user. See [`ProjectTracking::written_by`].
@@ -96,6 +103,22 @@ impl ProjectTracking {
     /// the project is loaded. Drop it before a write, which otherwise copies the run.
     pub async fn snapshot(&self) -> Result<TrackingSnapshot, TrackingError> {
         self.cell.snapshot().await
+    }
+
+    /// Returns the number of the next commit. The points that are buffered now are durable once
+    /// [`Self::last_commit`] has reached it.
+    pub fn next_commit(&self) -> u64 {
+        self.cell.commit_numbers().0
+    }
+
+    /// Returns the number of this store's last successful commit, or 0.
+    pub fn last_commit(&self) -> u64 {
+        self.cell.commit_numbers().1
+    }
+
+    /// Commits the buffered points now.
+    pub async fn commit_points(&self) -> Result<(), TrackingError> {
+        self.cell.write(|_| Ok(())).await
     }
 
     /// Checks that this writer may add data.

@@ -41,6 +41,10 @@ pub(super) struct CellState {
     pub(super) pending_points: PointBuffer,
     /// The points of the commit in progress.
     pub(super) flushing_points: Arc<PointBuffer>,
+    /// The number of commits that have begun, each of which took the pending points.
+    pub(super) commits_begun: u64,
+    /// The number of the last commit that succeeded. It also has the points of failed ones.
+    pub(super) last_commit: u64,
     pub(super) queue: Vec<QueuedWrite>,
     /// Whether the host's root may be ahead of `visible`, by a commit that is not acknowledged yet.
     pub(super) is_proposing: bool,
@@ -84,6 +88,12 @@ impl ProjectCell {
 
     pub(crate) fn check_may_write(&self, enforces_quota: bool) -> Result<(), TrackingError> {
         self.host.admit(&self.blobs.project, enforces_quota)
+    }
+
+    /// Returns the number of the commit that will have all points so far, and of the last successful one.
+    pub(crate) fn commit_numbers(&self) -> (u64, u64) {
+        let state = self.state();
+        (state.commits_begun + 1, state.last_commit)
     }
 
     pub(crate) fn upload_permit(&self) -> Result<OwnedSemaphorePermit, TrackingError> {

@@ -15,7 +15,8 @@ use super::{CommitDraft, PointBuffer};
 use crate::error::TrackingError;
 use crate::snapshot::TrackingSnapshot;
 
-/// How long points stay in memory if nothing else is written. A crash loses them.
+/// How long points stay in memory if nothing else is written. A crash loses them, and only
+/// agents send theirs again.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(3);
 
 type DraftChange = Box<dyn FnOnce(&mut CommitDraft) + Send>;
@@ -77,6 +78,7 @@ impl ProjectCell {
         let base = self.load_if_outdated(committed).await?;
         let points = {
             let mut state = self.state();
+            state.commits_begun += 1;
             state.flushing_points = Arc::new(std::mem::take(&mut state.pending_points));
             Arc::clone(&state.flushing_points)
         };
@@ -87,6 +89,7 @@ impl ProjectCell {
         let points = std::mem::take(&mut state.flushing_points);
         match result {
             Ok(data) => {
+                state.last_commit = state.commits_begun;
                 self.publish(&mut state, data.clone());
                 *committed = Some(data);
                 Ok(())

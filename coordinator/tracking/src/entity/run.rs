@@ -11,6 +11,10 @@ use super::MetricPoint;
 pub const RUN_NAME_TAG: &str = "mlflow.runName";
 /// The tag with the ID of a nested run's parent.
 pub const PARENT_RUN_TAG: &str = "mlflow.parentRunId";
+/// The tag in which MLflow 2 lists a run's models.
+pub const MODEL_HISTORY_TAG: &str = "mlflow.log-model.history";
+/// The most attempts that a run remembers as having resumed it.
+const CONTINUATIONS_MAX: usize = 256;
 
 /// The attempt of a stage that writes, or that created an entity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,8 +34,15 @@ pub struct TrackedRun {
     pub user: String,
     /// The attempt that created it, or `None` if a user did.
     pub origin: Option<StageOrigin>,
-    /// The attempt that started or resumed it, while it runs. The run ends with that attempt.
+    /// The attempt that started or resumed it, while that attempt's end can change its status. That
+    /// is while it runs, and after the attempt has finished it, until the attempt starts another.
     pub running_in: Option<AttemptKey>,
+    /// The newest attempts that resumed it, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub continued_by: Vec<AttemptKey>,
+    /// The artifact directories in which stages logged MLflow 2's models, each with its attempt.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub model_dirs: BTreeMap<String, AttemptKey>,
     pub status: TrackedRunStatus,
     pub start_ms: i64,
     pub end_ms: Option<i64>,
@@ -67,6 +78,16 @@ impl TrackedRun {
         self.attempt().map(|attempt| &attempt.task)
     }
 
+    /// Returns the attempt that created it, and those that resumed it.
+    pub fn attempts(&self) -> impl Iterator<Item = &AttemptKey> {
+        self.attempt().into_iter().chain(&self.continued_by)
+    }
+
+    /// Returns whether an attempt of `task` created or resumed it.
+    pub fn is_used_by(&self, task: &TaskKey) -> bool {
+        self.attempts().any(|attempt| attempt.task == *task)
+    }
+
     /// Returns the pipeline run that created it.
     pub fn pipeline_run(&self) -> Option<&RunName> {
         self.task()?.run()
@@ -81,6 +102,16 @@ impl TrackedRun {
             self.name.clone_from(&value);
         }
         self.tags.insert(key, value);
+    }
+
+    pub(crate) fn record_continuation(&mut self, attempt: &AttemptKey) {
+        if self.attempts().any(|known| known == attempt) {
+            return;
+        }
+        if self.continued_by.len() >= CONTINUATIONS_MAX {
+            self.continued_by.remove(0);
+        }
+        self.continued_by.push(attempt.clone());
     }
 
     pub(crate) fn record_point(&mut self, key: &str, point: MetricPoint) {

@@ -3,10 +3,18 @@
 
 use std::sync::Arc;
 
+use runyard_types::AttemptKey;
+
 use super::TrackingSnapshot;
 use super::records::{METRIC_BYTES, NamedDocument};
-use crate::entity::{Experiment, LoggedModel, MetricPoint, ModelMetric, TrackedRun};
-use crate::host::TrackingHost;
+use crate::entity::{
+    Experiment, LoggedModel, MetricPoint, ModelMetric, TrackedRun, TrackedRunStatus,
+};
+use crate::host::{AttemptEnd, TrackingHost};
+
+/// MLflow's client reports its open run as finished when the interpreter exits, even after an
+/// exception. A run that finished longer than this before the exit was ended by the script itself.
+const EXIT_HOOK_MS_MAX: i64 = 60_000;
 
 impl TrackingSnapshot {
     pub(crate) fn next_experiment_id(&mut self) -> String {
@@ -106,20 +114,26 @@ impl TrackingSnapshot {
         !self.runs_in_attempts.is_empty()
     }
 
+    /// Makes the runs that `attempt` has finished stay so, because it goes on to another.
+    pub(crate) fn confirm_finished_runs(&mut self, attempt: &AttemptKey) {
+        let runs = self.runs_in_attempts.iter().filter_map(|id| self.runs.get(id));
+        let finished_runs = runs.filter(|run| {
+            run.status == TrackedRunStatus::Finished && run.running_in.as_ref() == Some(attempt)
+        });
+        let finished_runs: Vec<TrackedRun> = finished_runs
+            .map(|run| TrackedRun { running_in: None, ..TrackedRun::clone(run) })
+            .collect();
+
+        for run in finished_runs {
+            self.put_run(run);
+        }
+    }
+
     /// Ends the runs whose attempts have ended, and returns whether there were any.
     pub(crate) fn end_abandoned_runs(&mut self, host: &dyn TrackingHost) -> bool {
         let running_runs = self.runs_in_attempts.iter().filter_map(|id| self.runs.get(id));
-        let ended_runs = running_runs.filter_map(|run| {
-            let end = host.attempt_end(run.running_in.as_ref()?)?;
-            let last_point_ms = || run.metrics.values().map(|point| point.timestamp_ms).max();
-            let end_ms = end.at_ms.or_else(last_point_ms).max(Some(run.start_ms));
-            Some(TrackedRun {
-                status: end.status,
-                end_ms,
-                running_in: None,
-                ..TrackedRun::clone(run)
-            })
-        });
+        let ended_runs = running_runs
+            .filter_map(|run| Some(ended_with(run, host.attempt_end(run.running_in.as_ref()?)?)));
         let ended_runs: Vec<TrackedRun> = ended_runs.collect();
 
         let has_ended_runs = !ended_runs.is_empty();
@@ -128,4 +142,18 @@ impl TrackingSnapshot {
         }
         has_ended_runs
     }
+}
+
+/// Returns `run` as it is after the `end` of the attempt that it was running in.
+fn ended_with(run: &TrackedRun, end: AttemptEnd) -> TrackedRun {
+    let (status, end_ms) = if run.status == TrackedRunStatus::Finished {
+        let is_ended_at_exit = end.exited_ms.is_some_and(|exited_ms| {
+            run.end_ms.is_none_or(|end_ms| exited_ms.saturating_sub(end_ms) <= EXIT_HOOK_MS_MAX)
+        });
+        (if is_ended_at_exit { end.status } else { run.status }, run.end_ms)
+    } else {
+        let last_point_ms = || run.metrics.values().map(|point| point.timestamp_ms).max();
+        (end.status, end.at_ms.or_else(last_point_ms).max(Some(run.start_ms)))
+    };
+    TrackedRun { status, end_ms, running_in: None, ..run.clone() }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use runyard_blobs::chunk::split_into_chunks;
-use runyard_blobs::tree::{ContentRef, DirEntry, DirEntryKind, encode_dir};
+use runyard_blobs::tree::{ContentRef, DirEntry, DirEntryKind, TreeItem, encode_dir};
 use runyard_blobs::{Chunk, ChunkRef};
 use runyard_types::Digest;
 
@@ -68,6 +68,20 @@ impl TreeEditor {
         let chunks = split_into_chunks(data.into());
         let parts: Vec<ChunkRef> = chunks.iter().map(Chunk::reference).collect();
         self.put_file(path, &parts, chunks)
+    }
+
+    /// Puts the directory at `from` in the stored tree `root` at `to` as well, if it exists.
+    pub(crate) fn copy_directory(
+        &mut self,
+        root: Option<Digest>,
+        from: &TreePath,
+        to: &TreePath,
+    ) -> Result<(), TrackingError> {
+        let Some(TreeItem::Dir(node)) = self.blobs.find(root, from)? else { return Ok(()) };
+        let (name, parent) = to.0.split_last().ok_or_else(|| path_conflict(""))?;
+        let parent = self.open(parent)?.ok_or_else(|| path_conflict(name))?;
+        parent.insert(name.clone(), EditedEntry::Stored(DirEntryKind::Dir(node)));
+        Ok(())
     }
 
     /// Removes files and directories, if they exist.

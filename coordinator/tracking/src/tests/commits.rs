@@ -163,3 +163,20 @@ async fn flood_of_runs_stops_at_the_memory_limit_and_running_ones_go_on() {
     test.user.purge(std::time::Duration::ZERO).await.expect("purged");
     new_run(&stage).await;
 }
+
+#[tokio::test]
+async fn commit_numbers_tell_when_buffered_points_are_durable() {
+    let test = TestProject::new();
+    let id = new_run(&test.user).await;
+    test.user.log_batch(&id, metrics(vec![metric("loss", 0, 0.5)])).await.expect("buffered");
+    let awaited = test.user.next_commit();
+
+    test.host.state().fault = ProposalFault::Rejected;
+    test.user.commit_points().await.expect_err("no leader");
+    assert!(test.user.last_commit() < awaited);
+
+    test.host.state().fault = ProposalFault::None;
+    test.user.commit_points().await.expect("committed");
+    assert!(test.user.last_commit() >= awaited);
+    assert_eq!(values(&test.successor(), &id, "loss").await, [0.5]);
+}

@@ -83,7 +83,8 @@ async fn invalid_batch_changes_nothing() {
 async fn run_ends_with_the_attempt_that_started_or_resumed_it() {
     let test = TestProject::new();
     let end = |key: &str, status| {
-        test.host.state().ended.insert(attempt(key), AttemptEnd { status, at_ms: Some(i64::MAX) });
+        let end = AttemptEnd { status, at_ms: Some(i64::MAX), exited_ms: None };
+        test.host.state().ended.insert(attempt(key), end);
     };
     let status = |status| RunUpdate { status: Some(status), ..RunUpdate::default() };
     let first = test.stage("digits-1/train.1");
@@ -152,4 +153,30 @@ async fn purge_frees_the_runs_and_models_of_a_deleted_pipeline_run() {
     assert!(test.stored_bytes() < 5_000, "{} bytes", test.stored_bytes());
     let loaded = test.successor().snapshot().await.expect("loaded");
     assert_eq!(Vec::from_iter(loaded.runs().map(|run| &run.id)), [&kept]);
+}
+
+#[tokio::test]
+async fn run_that_finished_as_its_attempt_crashed_has_failed_but_earlier_ones_have_not() {
+    use TrackedRunStatus::{Failed, Finished};
+
+    let test = TestProject::new();
+    let finished_run = async |key: &str, end_ms| {
+        let stage = test.stage(key);
+        let id = new_run(&stage).await;
+        let update = RunUpdate { status: Some(Finished), end_ms: Some(end_ms), name: None };
+        stage.update_run(&id, update).await.expect("ended");
+        id
+    };
+    let earlier_fold = finished_run("p-1/a.1", 999_000).await;
+    let ended_at_exit = finished_run("p-1/a.1", 999_900).await;
+    let long_before = finished_run("p-1/b.1", 1_000).await;
+
+    for key in ["p-1/a.1", "p-1/b.1"] {
+        let end = AttemptEnd { status: Failed, at_ms: Some(2_000_000), exited_ms: Some(1_000_000) };
+        test.host.state().ended.insert(attempt(key), end);
+    }
+    for (id, status) in [(earlier_fold, Finished), (ended_at_exit, Failed), (long_before, Finished)]
+    {
+        assert_eq!(get_run(&test.successor(), &id).await.status, status);
+    }
 }

@@ -91,7 +91,7 @@ async fn changes_and_refusals_are_audited_but_values_are_not() {
     let run = world.create_run(Stage(TRAIN), json!([])).await;
     let tag = json!({ "run_id": run, "key": "a", "value": "b" });
     world.call(Admin, "POST runs/set-tag", tag.clone()).await.ok();
-    world.call(Stage(EVAL), "POST runs/set-tag", tag).await.is_denied();
+    world.call(Stage(FORK), "POST runs/set-tag", tag).await.is_denied();
     world.call(Admin, "POST runs/delete", json!({ "run_id": run })).await.ok();
     let read = async {
         loop {
@@ -110,7 +110,7 @@ async fn changes_and_refusals_are_audited_but_values_are_not() {
     let records = tokio::time::timeout(std::time::Duration::from_secs(60), read).await;
     let expected = [
         format!("stage digits-1/train.1: POST mlflow/runs/create {run}: ok"),
-        format!("stage digits-1/eval.1: POST mlflow/runs/set-tag {run}: refused"),
+        format!("stage digits-2/train.1: POST mlflow/runs/set-tag {run}: refused"),
         format!("ada: POST mlflow/runs/delete {run}: ok"),
     ];
     assert_eq!(records.expect("they are written"), expected);

@@ -8,13 +8,6 @@ use runyard_types::ProjectName;
 use super::TestClient::{Admin, Stage, Token};
 use super::*;
 
-/// Logs a model with one file, and returns the request that registers it as `name`.
-async fn logged(world: &MlflowFixture, client: TestClient<'_>, name: &str, text: &str) -> Value {
-    let run = world.create_run(client, json!([])).await;
-    world.send(client, "PUT", &artifact(&run, "model/MLmodel"), text).await.ok();
-    json!({ "name": name, "source": format!("runs:/{run}/model") })
-}
-
 fn stored(world: &MlflowFixture, name: &str) -> Option<Arc<Model>> {
     let state = &world.server.ctx.replicated.local_view().state;
     state.model(&ProjectName::default_project(), &name.parse().expect("a name")).cloned()
@@ -32,7 +25,7 @@ async fn model_is_registered_once_and_loaded_by_its_alias() {
     create("Iris Forest").await.fails(400, "RESOURCE_ALREADY_EXISTS");
     assert!(create("iris forest").await.is_invalid().contains("'Iris Forest'"));
 
-    let request = logged(&world, Stage(TRAIN), "Iris Forest", "first").await;
+    let request = world.logged(Stage(TRAIN), "Iris Forest", "first").await;
     for _retry in 0..2 {
         let made =
             world.call(Stage(TRAIN), "POST model-versions/create", request.clone()).await.ok();
@@ -86,7 +79,7 @@ async fn protected_alias_stays_and_a_run_that_may_not_promote_registers_nothing(
         env.state.models.insert_mut(key, Arc::new(model));
     })
     .await;
-    let request = logged(&world, Admin, "digits", "second").await;
+    let request = world.logged(Admin, "digits", "second").await;
     world.call(Admin, "POST model-versions/create", request).await.ok();
     let before = stored(&world, "digits");
 
@@ -100,19 +93,8 @@ async fn protected_alias_stays_and_a_run_that_may_not_promote_registers_nothing(
             world.call(Admin, call, change("Champion")).await.is_denied().contains("protected")
         );
     }
-    for call in [
-        "POST registered-models/create",
-        "POST registered-models/alias",
-        "POST registered-models/set-tag",
-        "POST model-versions/set-tag",
-    ] {
-        assert!(
-            world
-                .call(Stage(FORK), call, change("free"))
-                .await
-                .is_denied()
-                .contains("pull request")
-        );
+    for call in ["POST registered-models/alias", "POST model-versions/set-tag"] {
+        world.call(Stage(FORK), call, change("free")).await.ok();
     }
     // A stage's move of a gate's alias is skipped, so that its script goes on.
     world.call(Stage(FORK), "POST model-versions/transition-stage", change("free")).await.ok();
@@ -121,8 +103,8 @@ async fn protected_alias_stays_and_a_run_that_may_not_promote_registers_nothing(
     // Leaving the protected stage fails too, without entering the other one.
     let demote = json!({ "name": "digits", "version": "1", "stage": "Staging" });
     world.call(Admin, "POST model-versions/transition-stage", demote).await.is_denied();
-    let request = logged(&world, Stage(FORK), "digits", "third").await;
-    world.call(Stage(FORK), "POST model-versions/create", request).await.is_denied();
+    let request = world.logged(Stage(FORK), "digits", "third").await;
+    world.call(Stage(FORK), "POST model-versions/create", request).await.ok();
     let submitter = world.user("sam", Role::Submitter, "default").await;
     for client in [Token(&submitter), Stage(TRAIN)] {
         world.call(client, "POST registered-models/alias", change("free")).await.is_denied();
@@ -136,7 +118,7 @@ async fn stages_are_aliases() {
     world.call(Admin, "POST registered-models/create", json!({ "name": "m" })).await.ok();
     for text in ["first", "second"] {
         world
-            .call(Admin, "POST model-versions/create", logged(&world, Admin, "m", text).await)
+            .call(Admin, "POST model-versions/create", world.logged(Admin, "m", text).await)
             .await
             .ok();
     }
@@ -149,4 +131,58 @@ async fn stages_are_aliases() {
     let stage = |at: usize| &model["latest_versions"][at]["current_stage"];
     assert_eq!([stage(0), stage(1)], ["Production", "Archived"]);
     world.call(Admin, "DELETE registered-models/delete", json!({ "name": "m" })).await.is_invalid();
+}
+
+#[tokio::test]
+async fn only_the_run_that_may_not_promote_sees_what_it_registers() {
+    let world = MlflowFixture::new().await;
+    let first = world.register(Stage(FORK), "Iris Forest", "first").await;
+    let second = world.register(Stage(FORK), "Iris Forest", "second").await;
+    assert!(second.parse::<u64>().ok() > first.parse().ok());
+    assert_eq!(world.register(Stage(FORK), "Iris Forest", "second").await, second);
+
+    let change = json!({
+        "name": "Iris Forest", "version": second, "alias": "best", "key": "Trained by",
+        "value": "ci", "description": "new", "stage": "Staging",
+    });
+    for call in [
+        "POST model-versions/set-tag",
+        "PATCH model-versions/update",
+        "POST registered-models/set-tag",
+        "POST registered-models/alias",
+        "POST model-versions/transition-stage",
+    ] {
+        world.call(Stage(FORK), call, change.clone()).await.ok();
+    }
+
+    let by_alias = "registered-models/alias?name=Iris+Forest&alias=best";
+    let version = world.get(Stage(FORK), by_alias).await.ok()["model_version"].take();
+    assert_eq!(value_of(&version["tags"], "Trained by"), "ci");
+    assert_eq!([&version["description"], &version["current_stage"]], ["new", "Staging"]);
+    let file = format!(
+        "/api/2.0/mlflow-artifacts/artifacts/registered-models/iris-forest/{second}/MLmodel"
+    );
+    assert_eq!(world.send(Stage(FORK), "GET", &file, "").await.text, "second");
+
+    assert_eq!(stored(&world, "iris-forest"), None);
+    for client in [Admin, Stage(TRAIN)] {
+        assert_eq!(world.get(client, "registered-models/search").await.ok(), json!({}));
+        assert_eq!(world.send(client, "GET", &file, "").await.status, 404);
+    }
+}
+
+#[tokio::test]
+async fn single_file_is_a_source_and_equal_content_keeps_its_first_tags() {
+    let world = MlflowFixture::new().await;
+    world.call(Admin, "POST registered-models/create", json!({ "name": "m" })).await.ok();
+    let mut request = world.logged(Admin, "m", "weights").await;
+    request["source"] = format!("{}/MLmodel", request["source"].as_str().expect("a URI")).into();
+    for value in ["first", "second"] {
+        request["tags"] = json!([{ "key": "by", "value": value }]);
+        let made = world.call(Admin, "POST model-versions/create", request.clone()).await.ok();
+        assert_eq!(value_of(&made["model_version"]["tags"], "by"), "first");
+    }
+
+    let file = "/api/2.0/mlflow-artifacts/artifacts/registered-models/m/1/MLmodel";
+    assert_eq!(world.send(Admin, "GET", file, "").await.text, "weights");
 }

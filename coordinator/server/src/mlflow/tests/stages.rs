@@ -36,9 +36,9 @@ async fn stage_run_gets_origin_tags_that_no_client_can_forge() {
 }
 
 #[tokio::test]
-async fn stage_changes_only_the_runs_of_its_own_task() {
+async fn stage_changes_no_run_of_a_user_or_of_an_unrelated_pipeline_run() {
     let world = MlflowFixture::new().await;
-    for creator in [Admin, Stage(EVAL), Stage(FORK)] {
+    for creator in [Admin, Stage(FORK)] {
         let run = world.create_run(creator, json!([])).await;
         let model = json!({ "run_id": 1, "artifact_path": 1, "utc_time_created": 1, "flavors": 1 });
         let mut body = point(&run);
@@ -85,7 +85,8 @@ async fn later_stage_annotates_a_logged_model_but_cannot_change_its_files() {
             .call(Stage(worker), &format!("DELETE logged-models/{id}"), Value::Null)
             .await
             .is_denied();
-        for key in ["a", "mlflow.modelVersions"] {
+        // A fork's list of versions has only drafts, and is dropped.
+        for (key, status) in [("a", status), ("mlflow.modelVersions", 200)] {
             let (call, tags) = (format!("PATCH logged-models/{id}/tags"), json!([{ "key": key }]));
             assert_eq!(
                 world.call(Stage(worker), &call, json!({ "tags": tags })).await.status,
@@ -164,4 +165,16 @@ async fn later_attempt_continues_the_run_of_an_earlier_one() {
     let resume = json!({ "run_id": id, "status": "RUNNING" });
     world.call(Stage(TRAIN), "POST runs/update", resume).await.ok();
     assert!(world.call(Stage(TRAIN), "POST runs/log-metric", point(&id)).await.is_task_metrics);
+}
+
+#[tokio::test]
+async fn stages_may_all_create_an_experiment_that_is_newer_than_their_run() {
+    let world = MlflowFixture::new().await;
+    let create = |client| world.call(client, "POST experiments/create", json!({ "name": "logs" }));
+    let first = create(Stage(TRAIN)).await.ok();
+    assert_eq!(create(Stage(EVAL)).await.ok(), first);
+    create(Admin).await.fails(400, "RESOURCE_ALREADY_EXISTS");
+
+    let older = world.call(Stage(EVAL), "POST experiments/create", json!({ "name": "Default" }));
+    older.await.fails(400, "RESOURCE_ALREADY_EXISTS");
 }
