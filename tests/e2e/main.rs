@@ -35,6 +35,7 @@ mod gpus;
 mod hangs;
 mod http_api;
 mod install;
+mod kept_files;
 mod launchers;
 mod lineage;
 mod linearizable;

@@ -132,6 +132,7 @@ async fn save_entries(
     for checkpoint in completed.into_iter().skip(skipped) {
         match publish(ctx, &dir, &checkpoint).await {
             Ok(saved) => {
+                ctx.report_metrics().await;
                 dir.record_saved_checkpoint(&checkpoint, saved, keep);
                 dir.persist_index(&ctx.worker_dir);
                 let saved_checkpoints = dir.saved_checkpoints();

@@ -51,6 +51,7 @@ mod stage_users;
 mod state_dir;
 mod stores;
 mod tasks;
+mod track_rpc;
 mod upgrade;
 mod worker;
 mod worker_blobs;

@@ -275,6 +275,7 @@ fn start_session(
         health::watch_gpus(devices.clone(), agent.registry.clone(), outbox.clone(), gpus_tx);
     tasks.spawn("telemetry", gpu_monitor);
     tasks.spawn("gpu-shares", worker::watch_gpu_shares(agent.worker_context(), gpus_rx.clone()));
+    tasks.spawn("shell-gpus", worker::watch_shell_gpus(agent.worker_context()));
     tasks.spawn("uses", agent.device_usage_recorder().run());
 
     let (pressure_tx, pressure) = watch::channel(NodePressure::default());
@@ -363,7 +364,7 @@ async fn expire(cache: Arc<CacheContext>, outbox: Arc<ReportOutbox>, inbox: Reco
             tracing::error!(%error, "failed to enforce cache limits");
         }
 
-        for (key, unique_name) in cache.registry.released(&outbox) {
+        for (key, unique_name) in cache.registry.expirable(&outbox) {
             let paths = cache.paths.clone();
             if blocking(move || worker::is_expired(&paths, &unique_name)).await.unwrap_or(false) {
                 inbox.send_input(CoreInput::Expired { key }).await;

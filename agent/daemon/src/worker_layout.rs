@@ -3,6 +3,7 @@
 //! * `worker`: the desired spec.
 //! * `report`: the collected result, if collecting it again would be costly.
 //! * `uses`: the device usage.
+//! * `baseline`: the files that the stage started with, where they could be taken for its own.
 //! * `space/`: the workspace.
 //! * `mlflow-points`, `merged-points`, `merged-progress`, `series-positions`: the metrics that are
 //!   not from `$RUNYARD_METRICS`, and how far they are merged and sealed.

@@ -26,7 +26,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{Pid, Uid, fchown, getppid, setsid};
 
 use crate::cgroup::WorkerCgroups;
-use crate::processes::{self, ProcessHandle, WORKER_MARKER};
+use crate::processes::{self, EXEC_MARKER, ProcessHandle, WORKER_MARKER};
 use crate::shim::{StageCommand, stage_variables};
 use crate::spec::WorkerSpec;
 use crate::sys::{self, SingleThreaded, exit_now};
@@ -244,6 +244,7 @@ fn merged_variables(spec: &WorkerSpec, main_pid: i32) -> Vec<CString> {
         }
     }
     variables.insert(WORKER_MARKER.into(), spec.uid.clone().into());
+    variables.insert(EXEC_MARKER.into(), format!("/{}", spec.uid).into());
 
     let to_entry =
         |(name, value): (Vec<u8>, Vec<u8>)| CString::new([&name[..], b"=", &value].concat());

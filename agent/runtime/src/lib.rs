@@ -16,6 +16,7 @@ mod exec_helper;
 pub mod git_refs;
 mod isolation;
 mod launcher;
+pub mod listeners;
 pub mod notify;
 mod process_owner;
 mod processes;
@@ -36,7 +37,8 @@ pub use isolation::{Isolation, PIDS_BY_NAMESPACE_MIN, ProbeError};
 pub use launcher::{LaunchError, Launcher};
 pub use process_owner::{ProcessOwner, process_owner};
 pub use processes::{
-    LeftoverProcess, RANK_LAUNCHER_MARK, StageProcess, WORKER_MARKER, kill_marked_processes,
+    LeftoverProcess, RANK_LAUNCHER_MARK, StageProcess, WORKER_MARKER, cpu_ticks, exec_session_pids,
+    kill_marked_processes,
 };
 pub use shim::with_read_only_paths;
 pub use spec::{CgroupLimits, IsolationMode, SpecError, SpoolLimits, UnixUser, WorkerSpec};

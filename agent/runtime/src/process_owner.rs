@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use crate::processes::{self, WORKER_MARKER};
+use crate::processes::{self, EXEC_MARKER, WORKER_MARKER, is_exec_marker_of};
 use crate::worker::WorkerDir;
 
 /// Maximum number of ancestors to follow. It guards against a cycle from PID reuse.
@@ -26,15 +26,14 @@ pub enum ProcessOwner {
 /// in the kernel.
 ///
 /// Ancestry decides first, because a process can overwrite its environment, as `setproctitle`
-/// does. Processes in a container do not descend from their shim, and are recognized by the marker
-/// variable of their outermost ancestor that has one.
+/// does. Processes in a container or of an exec session do not descend from their shim, and are
+/// recognized by the marker variable of their outermost ancestor that has one.
 pub fn process_owner(pid: u32, workers: &[WorkerDir]) -> ProcessOwner {
     let Some(pid) = i32::try_from(pid).ok().filter(|pid| processes::parent(*pid).is_some()) else {
         return ProcessOwner::Invisible;
     };
 
-    let parent = |pid: &i32| processes::parent(*pid).filter(|parent| *parent > 0);
-    let ancestry: Vec<i32> = std::iter::successors(Some(pid), parent).take(ANCESTORS_MAX).collect();
+    let ancestry = ancestry(pid);
     let is_ancestor = |worker: &WorkerDir| {
         worker.verified_shim_pid().ok().flatten().is_some_and(|shim| ancestry.contains(&shim))
     };
@@ -42,13 +41,13 @@ pub fn process_owner(pid: u32, workers: &[WorkerDir]) -> ProcessOwner {
         return ProcessOwner::Worker(index);
     }
 
-    let environment = |pid: i32| std::fs::read(format!("/proc/{pid}/environ"));
     let markers: Vec<String> =
         workers.iter().map(|worker| format!("{WORKER_MARKER}={}", worker.uid())).collect();
     let marked_worker = ancestry.iter().rev().find_map(|pid| {
         let variables = environment(*pid).ok()?;
-        markers.iter().position(|marker| {
-            variables.split(|byte| *byte == 0).any(|pair| pair == marker.as_bytes())
+        markers.iter().zip(workers).position(|(marker, worker)| {
+            let mut pairs = variables.split(|byte| *byte == 0);
+            pairs.any(|pair| pair == marker.as_bytes() || is_exec_marker_of(pair, worker.uid()))
         })
     });
     if let Some(index) = marked_worker {
@@ -60,6 +59,24 @@ pub fn process_owner(pid: u32, workers: &[WorkerDir]) -> ProcessOwner {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => ProcessOwner::OtherUser,
         Err(_) => ProcessOwner::Invisible,
     }
+}
+
+/// Returns whether the process or one of its ancestors is marked as a worker's, of any agent.
+pub(crate) fn belongs_to_any_worker(pid: i32) -> bool {
+    let prefixes = [WORKER_MARKER, EXEC_MARKER].map(|name| format!("{name}="));
+    let is_marker = |pair: &[u8]| prefixes.iter().any(|prefix| pair.starts_with(prefix.as_bytes()));
+    let mut environments = ancestry(pid).into_iter().filter_map(|pid| environment(pid).ok());
+    environments.any(|variables| variables.split(|byte| *byte == 0).any(is_marker))
+}
+
+/// Returns the process and its ancestors, the nearest first.
+fn ancestry(pid: i32) -> Vec<i32> {
+    let parent = |pid: &i32| processes::parent(*pid).filter(|parent| *parent > 0);
+    std::iter::successors(Some(pid), parent).take(ANCESTORS_MAX).collect()
+}
+
+fn environment(pid: i32) -> std::io::Result<Vec<u8>> {
+    std::fs::read(format!("/proc/{pid}/environ"))
 }
 
 #[cfg(test)]

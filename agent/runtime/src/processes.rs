@@ -1,9 +1,12 @@
 //! Finds and signals processes through `/proc`, by ancestry or by a marker variable in their
 //! environment.
 
+mod activity;
 mod exit_trap;
 mod snapshot;
 
+pub(crate) use activity::is_exec_marker_of;
+pub use activity::{cpu_ticks, exec_session_pids};
 pub use snapshot::StageProcess;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,8 +55,9 @@ pub const WORKER_MARKER: &str = "RUNYARD_WORKER";
 /// no checkpoint signal, because it would end the ranks or forward it to shells that die of it.
 pub const RANK_LAUNCHER_MARK: &str = "RUNYARD_LAUNCHER=1";
 
-/// The marker variable of processes that users start in a worker's container, set instead of
-/// [`WORKER_MARKER`]. Its value names the exec session.
+/// The marker variable of processes that users start in a worker. Its value ends with `/` and the
+/// worker's unique ID. In a container it replaces [`WORKER_MARKER`], and starts with the name of the
+/// exec session.
 pub(crate) const EXEC_MARKER: &str = "RUNYARD_VISIT";
 
 /// A living process of a worker. It is a leftover once the worker has ended.
@@ -151,6 +155,11 @@ pub(crate) fn start_ticks(pid: i32) -> Option<u64> {
 /// `None` if there is no such process.
 pub(crate) fn parent(pid: i32) -> Option<i32> {
     read_proc_stat(pid).map(|stat| stat.parent)
+}
+
+/// Returns a process's effective user ID, or `None` if there is no such process.
+pub(crate) fn user_id(pid: i32) -> Option<u32> {
+    status_field(&read_proc_status(pid), "Uid:")?.split('\t').nth(1)?.parse().ok()
 }
 
 /// Returns the oldest child of a process, if that child is still alive.
@@ -255,7 +264,7 @@ pub(crate) fn is_init(pid: Pid) -> bool {
         .is_some_and(|numbers| numbers.ends_with("\t1"))
 }
 
-fn pids() -> Vec<i32> {
+pub(crate) fn pids() -> Vec<i32> {
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
     entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }

@@ -204,6 +204,7 @@ impl StageProgressBars {
         self.warn_of_running_tasks(run);
         self.note_awaited_approvals(run);
         self.note_failed_trials(run);
+        self.warn_of_sweeps(run);
 
         match self.progress.choice {
             ProgressChoice::Tty => {
@@ -245,6 +246,18 @@ impl StageProgressBars {
             {
                 let line = format!("{} {}", glyph("waiting"), escape_controls(&text));
                 self.progress.bars.suspend(|| self.progress.printer.warn(&line));
+            }
+        }
+    }
+
+    /// Prints the warnings of each sweep that has succeeded. Until then, they may come and go.
+    fn warn_of_sweeps(&mut self, run: &v1::Run) {
+        for stage in run.stages.iter().filter(|stage| stage.state == "succeeded") {
+            for warning in stage.sweep.iter().flat_map(|sweep| &sweep.warnings) {
+                if self.shown_warnings.insert((stage.name.clone(), warning.clone())) {
+                    let line = escape_controls(&format!("warning: {}: {warning}", stage.name));
+                    self.progress.bars.suspend(|| self.progress.printer.warn(&line));
+                }
             }
         }
     }

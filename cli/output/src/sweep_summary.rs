@@ -32,8 +32,8 @@ pub fn describe_sweep_progress(sweep: &v1::SweepProgress) -> String {
     summary
 }
 
-/// Returns the labelled facts about a sweep's best trial: its score, its values and the confirmed
-/// score. Empty until a trial is complete.
+/// Returns the labelled facts about a sweep's best trial: its score, its values, the confirmed
+/// score and any warnings. Empty until a trial is complete.
 pub fn best_trial_facts(sweep: &v1::SweepProgress) -> Vec<(&'static str, String)> {
     let Some(value) = sweep.best_value else { return Vec::new() };
     let mut facts = vec![
@@ -47,11 +47,15 @@ pub fn best_trial_facts(sweep: &v1::SweepProgress) -> Vec<(&'static str, String)
         None if sweep.confirming => {
             facts.push(("confirmed", format!("not yet: {finished}/{planned} runs have finished")));
         }
+        None if finished > 0 && sweep.is_tied => {
+            facts.push(("confirmed", "no: every trial has the same score".to_owned()));
+        }
         None if finished > 0 => {
-            facts.push(("confirmed", "no: the runs with fresh seeds gave no score".to_owned()));
+            facts.push(("confirmed", "no: most runs with fresh seeds gave no score".to_owned()));
         }
         None => {}
     }
+    facts.extend(sweep.warnings.iter().map(|warning| ("warning", warning.clone())));
     facts
 }
 
@@ -126,7 +130,7 @@ mod tests {
     fn confirmation_runs_without_a_score_are_not_hidden() {
         let score = v1::ConfirmedScore { value: 0.4, low: Some(0.3), high: Some(0.5), runs: 2 };
         let mut sweep = v1::SweepProgress { confirmations_finished: 3, ..sweep() };
-        assert_eq!(best_trial_facts(&sweep)[2].1, "no: the runs with fresh seeds gave no score");
+        assert_eq!(best_trial_facts(&sweep)[2].1, "no: most runs with fresh seeds gave no score");
         sweep.confirmed = Some(score);
         assert_eq!(
             best_trial_facts(&sweep)[2].1,

@@ -140,8 +140,11 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
         energy_joules: None,
         cost_micros: BTreeMap::new(),
         code_root: run.code_root.map(|root| root.to_string()).unwrap_or_default(),
+        code_expired: None,
         reason: run.cancelled.clone().unwrap_or_else(|| describe_failure(run)),
         again: run.resubmits.as_ref().map(ToString::to_string).unwrap_or_default(),
+        resumed_from: run.policy.resumes.as_ref().map(|it| it.run.to_string()).unwrap_or_default(),
+        resume_command: String::new(),
         trigger: trigger_view(run),
         pinned: run.pinned.iter().map(|(source, pin)| (source.clone(), pin.number)).collect(),
         // What became of each output that has `register:`.

@@ -125,19 +125,15 @@ fn best_trial<'a>(run: &Run, stage: &StageName, tasks: &[&'a Task]) -> Option<&'
     let losses = tasks.iter().filter_map(|task| {
         // A trial that `confirms` another only reruns it with a fresh seed.
         let is_complete = task.state == TaskState::Succeeded && task.trial()?.confirms.is_none();
-        let value = task.result.metrics.get(&metric.name).filter(|value| value.is_finite())?;
-        is_complete.then_some((metric.loss(*value), *task))
+        let value = task.trial_score(metric).filter(|value| value.is_finite())?;
+        is_complete.then_some((metric.loss(value), *task))
     });
     losses.min_by(|(a_loss, _), (b_loss, _)| a_loss.total_cmp(b_loss)).map(|(_, task)| task)
 }
 
 /// Returns the attempt that produced a cached task's result: the last word of its `cache_reason`.
 pub fn producing_attempt(task: &Task) -> Option<AttemptKey> {
-    if !task.cached {
-        return None;
-    }
-    let (_, attempt) = task.cache_reason.rsplit_once(' ')?;
-    AttemptKey::parse(&task.key.project, attempt).ok()
+    task.producing_attempt()
 }
 
 /// The parameters and last metric values of a run, or of a part of one.

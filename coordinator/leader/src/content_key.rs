@@ -262,6 +262,11 @@ pub fn components(
     for (name, value) in stage_spec::trial_variables(run, task) {
         components.insert(format!("variable {name}"), value);
     }
+    // The result of any other trial may lack this metric's summary, or have rungs in another unit.
+    if let Some(tune) = stage.tune.as_ref().filter(|tune| tune.needs_whole_curve()) {
+        let unit = if tune.counts_reports() { " by reports" } else { "" };
+        components.insert("the sweep's metric".to_owned(), format!("{:?}{unit}", tune.metric.name));
+    }
     for (axis, value) in stage_spec::matrix_values(task) {
         components.insert(format!("matrix axis {axis}"), value.to_owned());
     }

@@ -16,7 +16,10 @@ pub(crate) fn cache_scope(run: &Run) -> String {
         Some(trigger) if run.policy.is_fork() => {
             format!("{}/{}@{}", run.project, run.name, trigger.commit)
         }
-        _ => String::new(),
+        // A shell for a fork's task shares that task's scope.
+        _ => {
+            run.policy.shell.as_ref().and_then(|it| it.fork_cache_scope.clone()).unwrap_or_default()
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 //!
 //! | Subject | Modules |
 //! |---|---|
-//! | Starting a run | [`triggers`], [`run_policy`], [`reproduction`] |
+//! | Starting a run | [`triggers`], [`run_policy`], [`reproduction`], [`resume`], [`shell`] |
 //! | Whether a task runs, and with which inputs | [`resolve`], [`preparation`], [`content_key`], [`cache_trust`], [`sweep`] |
 //! | Where it runs | [`scheduling`] |
 //! | What agents receive | [`push`], [`secrets`], [`routes`] |
@@ -30,6 +30,7 @@ mod launcher;
 pub mod liveness;
 pub mod logs;
 pub mod membership;
+mod metric_summary;
 pub mod node_timeouts;
 pub mod old_agents;
 pub mod permissions;
@@ -41,6 +42,7 @@ pub mod reports;
 pub mod reproduction;
 pub mod requeue;
 pub mod resolve;
+pub mod resume;
 pub mod retention;
 pub mod routes;
 pub mod run_policy;
@@ -48,6 +50,7 @@ pub mod scheduling;
 pub mod secrets;
 mod serving_memory;
 pub mod session;
+pub mod shell;
 pub mod soft_state;
 pub mod stage_spec;
 pub mod sweep;

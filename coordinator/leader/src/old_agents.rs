@@ -1,12 +1,13 @@
 //! Keeps work away from agents that are too old to run it as specified.
 
-use runyard_pipeline::Python;
+use runyard_pipeline::{Python, output_path};
 use runyard_proto::agent as wire;
 use runyard_scheduler::ClusterSnapshot;
 use runyard_state::State;
-use runyard_state::entity::{Node, RevisionSpec};
+use runyard_state::entity::{Node, RevisionSpec, Run, Task};
 use runyard_types::{Parent, TaskKey};
 
+use crate::shell;
 use crate::soft_state::{AgentCapabilities, LeaderSoftState};
 
 /// Runs in place of a fork's stage on an agent that would ignore its cache scope.
@@ -33,10 +34,28 @@ pub(crate) fn has_agent_before_0_3(node: &Node) -> bool {
 
 /// Returns whether the task uses features that an agent of release 0.2.0 lacks.
 pub(crate) fn needs_agent_0_3(state: &State, task: &TaskKey) -> bool {
-    let Parent::Revision { deployment, revision } = &task.parent else { return false };
-    let deployment = state.deployment(&task.project, deployment);
-    let revision = deployment.and_then(|deployment| deployment.revision(*revision));
-    revision.is_some_and(|revision| has_model_environment(&revision.spec))
+    match &task.parent {
+        Parent::Stage { run, .. } => {
+            let found = state.run(&task.project, run).zip(state.tasks.get(task));
+            found.is_some_and(|(run, task)| stage_task_needs_agent_0_3(state, run, task))
+        }
+        Parent::Revision { deployment, revision } => state
+            .deployment(&task.project, deployment)
+            .and_then(|deployment| deployment.revision(*revision))
+            .is_some_and(|revision| has_model_environment(&revision.spec)),
+    }
+}
+
+fn stage_task_needs_agent_0_3(state: &State, run: &Run, task: &Task) -> bool {
+    let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
+    let Some(stage) = stage else { return false };
+
+    stage.tune.as_ref().is_some_and(|tune| tune.needs_whole_curve())
+        // Until the upgrade is finalized, the path may be a literal one that such an agent ran.
+        || state.version_requires_output_patterns()
+            && stage.outputs.values().any(|output| output_path::is_pattern(&output.path))
+        || run.policy.shell.is_some()
+            && (!shell::shell_files(run, task).is_empty() || shell::replaces_command(run, task))
 }
 
 /// Returns whether a revision's Python environment is built from a file of its model.
@@ -102,5 +121,21 @@ pub(crate) fn allow_symlinks(state: &State, set: &mut wire::DesiredSet) {
     let has_old_agent = state.nodes.values().any(|node| node.version.starts_with("0.1."));
     for spec in set.workers.iter_mut().filter_map(|worker| worker.spec.as_mut()) {
         spec.keep_links = spec.pipeline_version >= 2 || !has_old_agent;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_test_state::{StateFixture, task};
+
+    use super::*;
+
+    #[test]
+    fn output_path_with_brackets_needs_a_new_agent_only_after_finalizing() {
+        let mut env = StateFixture::finalized();
+        env.submit("version: 1\nname: t\nstages: { a: { run: x, outputs: { m: 'runs/[v2]' } } }\n");
+        assert!(needs_agent_0_3(&env.state, &task("t-1/a")));
+        env.state.version = 4;
+        assert!(!needs_agent_0_3(&env.state, &task("t-1/a")));
     }
 }

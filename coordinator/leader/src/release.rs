@@ -2,9 +2,11 @@
 
 mod named_files;
 mod promotion;
+mod registry_mentions;
 mod snapshots;
 mod sources;
 
 pub use promotion::gate_promotion;
+pub use registry_mentions::mentions_registry;
 pub use snapshots::{CodeSnapshots, NoSnapshots, SnapshotReader};
 pub use sources::{changed_servers, deploy_sources, gate_sources};

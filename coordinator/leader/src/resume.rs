@@ -4,6 +4,7 @@ mod differences;
 mod points;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 use std::collections::BTreeMap;
 
@@ -48,6 +49,10 @@ pub fn plan_resume(
     for stage in &new.pipeline.stages {
         let stage_points = source.points_for(stage)?;
         if !stage_points.is_empty() {
+            let distrust = trust::check(state, earlier, new, stage, &stage_points);
+            let distrust = distrust.map_err(|reason| source.refusal(&reason))?;
+            source.warnings.extend(distrust.map(|text| (stage.name.clone(), text)));
+
             let warnings = differences::submission_warnings(new, stage, &stage_points);
             source.warnings.extend(warnings.into_iter().map(|text| (stage.name.clone(), text)));
             points.insert(stage.name.clone(), stage_points);

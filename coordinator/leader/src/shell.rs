@@ -14,7 +14,7 @@ use runyard_state::entity::{
     Attempt, KeptFiles, KeptKind, RecordedTask, ResumePoint, Resumption, Run, RunPolicy,
     ShellOverlay, ShellSetup, Task,
 };
-use runyard_types::{Launch, StageName};
+use runyard_types::{DurationMs, Launch, StageName};
 use tonic::Status;
 
 use crate::resolve::task_variables;
@@ -111,10 +111,20 @@ fn make_host(stage: &mut Stage, host: ShellHost, script: &str) {
     stage.cache = false;
     stage.retry.max = 0;
     stage.hang = None;
+    stage.idle = None;
     stage.lease = None;
     stage.evaluates.clear();
     stage.outputs.retain(|_, output| output.logged_model.is_none());
     stage.outputs.values_mut().for_each(|output| output.register = None);
+}
+
+/// Gives the stage that hosts a shell a timeout, unless `timeout_ms` is 0. A node with a time limit
+/// accepts no stage without one.
+pub fn limit_time(pipeline: &mut Pipeline, timeout_ms: u64) {
+    let hosts = pipeline.stages.iter_mut().filter(|stage| stage.shell_host.is_some());
+    for stage in hosts.filter(|_| timeout_ms > 0) {
+        stage.timeout = Some(DurationMs(timeout_ms));
+    }
 }
 
 /// Returns the one-stage run of a shell with the set-up and the files of the ended `task`, and warnings.
@@ -238,17 +248,21 @@ fn kept_by(attempt: &Attempt, kind: KeptKind) -> impl Iterator<Item = &KeptFiles
 
 /// Returns a task's outputs, or else the partial ones of the last attempt that left any.
 fn output_overlays(stage: &Stage, task: &Task) -> Vec<ShellOverlay> {
-    let mut trees: Vec<_> = task.result.outputs.iter().collect();
+    let outputs = task.result.outputs.iter();
+    let mut trees: Vec<_> = outputs.map(|(name, tree)| (name, tree, false)).collect();
     for attempt in task.attempts.iter().rev() {
         if trees.is_empty() {
             let partial = kept_by(attempt, KeptKind::Partial);
-            trees.extend(partial.filter_map(|kept| Some((&kept.name, kept.tree.as_ref()?))));
+            trees.extend(
+                partial
+                    .filter_map(|kept| Some((&kept.name, kept.tree.as_ref()?, kept.is_directory))),
+            );
         }
     }
 
-    let overlays = trees.into_iter().filter_map(|(name, tree)| {
+    let overlays = trees.into_iter().filter_map(|(name, tree, is_directory)| {
         let output = stage.outputs.get(name.as_str()).filter(|it| it.logged_model.is_none())?;
-        Some(ShellOverlay { root: tree.root, path: output.path.clone() })
+        Some(ShellOverlay { root: tree.root, path: output.path.clone(), is_directory })
     });
     overlays.collect()
 }
@@ -260,13 +274,29 @@ pub fn shell_files(run: &Run, task: &Task) -> Vec<ShellOverlay> {
     let is_host = stage.is_some_and(|stage| stage.shell_host.is_some());
     let Some(setup) = run.policy.shell.as_ref().filter(|_| is_host) else { return Vec::new() };
 
-    let changes = task.attempts.iter().flat_map(|attempt| kept_by(attempt, KeptKind::Changes));
-    let changes = changes.filter_map(|kept| kept.tree.as_ref());
-    let changes: Vec<_> =
-        changes.map(|tree| ShellOverlay { root: tree.root, path: String::new() }).collect();
-    // A shell's changes include those that it was started with.
-    let initial = setup.overlays.iter().filter(|it| changes.is_empty() || !it.path.is_empty());
-    initial.chain(&changes).cloned().collect()
+    // An attempt's changes include those that it was started with, unless it deleted them. But it
+    // started without those of an attempt whose node was lost, which has no exit status.
+    let has_changes = |attempt: &&Attempt| kept_by(attempt, KeptKind::Changes).next().is_some();
+    let newest = task.attempts.iter().rfind(has_changes).map(|attempt| attempt.number);
+    let attempts = task.attempts.iter().filter(|it| Some(it.number) == newest || it.exit.is_none());
+    let trees = attempts.flat_map(|attempt| kept_by(attempt, KeptKind::Changes));
+    let trees = trees.filter_map(|kept| kept.tree.as_ref()).filter(|tree| tree.files > 0);
+    let changes = trees.map(|tree| ShellOverlay {
+        root: tree.root,
+        path: String::new(),
+        is_directory: false,
+    });
+
+    let initial = setup.overlays.iter().filter(|it| newest.is_none() || !it.path.is_empty());
+    initial.cloned().chain(changes).collect()
+}
+
+/// Returns whether the task hosts a shell, and its next attempt must wait for the changed files of
+/// an earlier one.
+pub fn awaits_changes(state: &State, task: &Task) -> bool {
+    let run = || state.run(&task.key.project, task.key.run()?);
+    task.attempts.iter().any(|attempt| state.is_uploading_kept(&task.key, attempt))
+        && run().and_then(|run| run.stage_of(&task.key)).is_some_and(|it| it.shell_host.is_some())
 }
 
 /// Returns whether the task hosts a shell in place of a command, which it then gets as a variable.
@@ -289,8 +319,12 @@ pub(crate) fn configure_worker(run: &Run, stage: &Stage, task: &Task, spec: &mut
 
     spec.shell_host = Some(wire::ShellHost { changes_bytes_max: host.changes_bytes_max });
     let overlays = shell_files(run, task).into_iter();
-    spec.overlays =
-        overlays.map(|it| wire::Overlay { root: it.root.to_string(), path: it.path }).collect();
+    let to_wire = |ShellOverlay { root, path, is_directory }: ShellOverlay| wire::Overlay {
+        root: root.to_string(),
+        path,
+        is_directory,
+    };
+    spec.overlays = overlays.map(to_wire).collect();
     spec.outputs.clear();
     spec.results.clear();
     spec.collect_results = false;

@@ -73,7 +73,7 @@ pub(crate) fn trial_variables(run: &Run, task: &Task) -> Vec<(String, String)> {
     variables.map(|(name, value)| (name.to_owned(), value.to_string())).into()
 }
 
-/// Returns what a worker must report for its trial to be stopped early, or `None` if it never is.
+/// Returns what a worker must report for its trial to be stopped at a step, or `None` if it never is.
 /// A *rung* is a step at which trials are compared.
 pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option<RungRule> {
     // A trial that reruns the best one to confirm its score always runs to the end.
@@ -81,7 +81,7 @@ pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option
         return None;
     }
 
-    let tune = stage.tune.as_ref()?;
+    let tune = stage.tune.as_ref().filter(|tune| !tune.counts_reports())?;
     let steps = runyard_tuning::rungs(tune.early_stop.as_ref()?);
     let is_resumed =
         attempt.checkpoints.as_ref().is_some_and(|progress| progress.resumed_from.is_some());
@@ -89,11 +89,13 @@ pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option
 }
 
 /// Selects where a stage's worker gets metrics from, in addition to `$RUNYARD_METRICS`.
-pub(crate) fn set_metric_sources(state: &State, spec: &mut WorkerSpec) {
+pub(crate) fn set_metric_sources(state: &State, stage: &Stage, spec: &mut WorkerSpec) {
     const URI: &str = "MLFLOW_TRACKING_URI";
     spec.merges_metrics = state.version_supports_merged_metrics() && spec.preparation.is_empty();
     let has_own_server = spec.env.contains_key(URI) || spec.secrets.iter().any(|name| name == URI);
-    spec.serves_mlflow = spec.merges_metrics && spec.pipeline_version >= 2 && !has_own_server;
+    spec.serves_mlflow = spec.merges_metrics
+        && (spec.pipeline_version >= 2 || stage.tracks_mlflow)
+        && !has_own_server;
 }
 
 /// Returns whether the stage's definition in the pipeline file references the parameter.

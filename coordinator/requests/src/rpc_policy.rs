@@ -601,6 +601,8 @@ pub static RPCS: &[RpcPolicy] = &[
     RpcPolicy::new("/runyard.agent.v1.Agent/Session", CallerKind::Agents).traffic(Control),
     RpcPolicy::new("/runyard.agent.v1.Agent/Heartbeat", CallerKind::Agents).traffic(Control),
     RpcPolicy::new("/runyard.agent.v1.Agent/Seal", CallerKind::Agents),
+    RpcPolicy::new("/runyard.agent.v1.Agent/PlanKeptFiles", CallerKind::Agents),
+    RpcPolicy::new("/runyard.agent.v1.Agent/KeepFiles", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/Tail", CallerKind::Agents).traffic(Stream),
     // Reports host diagnostics.
     RpcPolicy::new("/runyard.agent.v1.Agent/Checked", CallerKind::Agents),
@@ -663,6 +665,7 @@ pub static ROUTES: &[RpcPolicy] = &[
     users("/api/v1/log-file/{*target}", Viewer, RoleScope::Project).traffic(Stream),
     users("/api/v1/files", Viewer, RoleScope::Project),
     users("/api/v1/file", Viewer, RoleScope::Project).traffic(Download),
+    users("/api/v1/logged-models/{run}", Viewer, RoleScope::Project),
     users("/api/v1/table", Viewer, RoleScope::Project).traffic(Stream),
     users("/api/v1/gate-diff/{*gate}", Viewer, RoleScope::Project).traffic(Stream),
 ];

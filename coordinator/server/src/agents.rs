@@ -11,6 +11,7 @@ mod gateway_certificate;
 pub(crate) mod hangs;
 pub(crate) mod ingest;
 pub(crate) mod input_lookup;
+mod kept_files;
 mod log_sealing;
 pub(crate) mod logs;
 pub(crate) mod lost_logs;

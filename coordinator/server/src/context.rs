@@ -108,6 +108,7 @@ impl ServerContext {
     #[cfg(test)]
     pub(crate) fn report_context(&self) -> crate::agents::context::ReportContext {
         crate::agents::context::ReportContext {
+            tracking: self.tracking.clone(),
             replicated: self.replicated.clone(),
             soft_state: Arc::clone(&self.soft_state),
             store: Arc::clone(&self.store),
@@ -128,6 +129,7 @@ impl ServerContext {
     /// Returns the subset of handles that makes up a [`SessionContext`].
     pub(crate) fn session_context(&self) -> SessionContext {
         SessionContext {
+            tracking: self.tracking.clone(),
             replicated: self.replicated.clone(),
             soft_state: Arc::clone(&self.soft_state),
             store: Arc::clone(&self.store),

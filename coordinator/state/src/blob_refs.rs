@@ -150,7 +150,9 @@ fn visit_ancestors<'a>(
             Ancestor::File { path, root } => (BlobPart::File(path), *root),
             Ancestor::Remote { source, root: Some(root), .. } => (BlobPart::Input(source), *root),
             // The run that made the version has pinned the versions that it read.
-            Ancestor::Remote { root: None, .. }
+            // An inherited checkpoint is an input of its task.
+            Ancestor::Checkpoint { .. }
+            | Ancestor::Remote { root: None, .. }
             | Ancestor::Dataset { .. }
             | Ancestor::Model { .. } => {
                 continue;
@@ -184,8 +186,25 @@ impl RetentionRules {
             visit(BlobRef { part, ..blob.with_lifetime(lifetime) });
         }
 
+        let run_blob =
+            |kind, root| BlobRef::new(self.project(), BlobOwner::Run(&run.name), kind, root);
+        // Inherited checkpoints stay for as long as the run can be retried.
+        for checkpoint in run.pinned_checkpoints().map(|point| &point.checkpoint) {
+            for part in checkpoint.parts.values() {
+                let blob = run_blob(StorageKind::Checkpoints, part.root)
+                    .with_lifetime(retention.lifetime_by_retention(RetainedData::Outputs));
+                visit(BlobRef { part: BlobPart::Checkpoint(&checkpoint.step), ..blob });
+            }
+        }
+        let open_shell = run.policy.shell.iter().filter(|_| !run.state.is_final());
+        for (name, root) in open_shell.flat_map(|shell| shell.trees()) {
+            let blob = run_blob(StorageKind::Outputs, root).with_lifetime(BlobLifetime::Unfinished);
+            visit(BlobRef { part: BlobPart::Input(name), ..blob });
+        }
+
         for task in tasks {
             visit_task(&retention, task, visit);
+            visit_kept_files(&retention, task, visit);
             self.visit_logs(Some(run), task, visit);
         }
     }
@@ -246,6 +265,11 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
             .with_lifetime(retention.output_lifetime(task));
         visit(BlobRef { part: BlobPart::Output(name), ..blob });
     }
+    for (name, tree) in task.result.mlflow.iter().flat_map(|mlflow| mlflow.trees()) {
+        let blob = task_blob(StorageKind::Outputs, tree.root)
+            .with_lifetime(retention.output_lifetime(task));
+        visit(BlobRef { part: BlobPart::LoggedModel(name), ..blob });
+    }
 
     // The evaluation results that a gate's record names need no reference here. They are outputs of
     // this run, or of the run that made the model which the gate compared with.
@@ -260,6 +284,31 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
         for part in checkpoint.parts.values() {
             let blob = task_blob(StorageKind::Checkpoints, part.root).with_lifetime(lifetime);
             visit(BlobRef { part: BlobPart::Checkpoint(&checkpoint.step), ..blob });
+        }
+    }
+}
+
+fn visit_kept_files(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(BlobRef<'_>)) {
+    for attempt in &task.attempts {
+        for (worker, rank) in attempt.workers.iter().zip(0..) {
+            for kept in &worker.kept {
+                let Some(tree) = &kept.tree else { continue };
+                let data = kept.kind.retained_as();
+                let is_partial = data == RetainedData::Partial;
+                let kind = if is_partial { StorageKind::Partial } else { StorageKind::Outputs };
+                let blob =
+                    BlobRef::new(&task.key.project, BlobOwner::Task(&task.key), kind, tree.root);
+                let part = BlobPart::Kept {
+                    kind: kept.kind,
+                    name: &kept.name,
+                    attempt: attempt.number,
+                    rank,
+                };
+                visit(BlobRef {
+                    part,
+                    ..blob.with_lifetime(retention.lifetime_by_retention(data))
+                });
+            }
         }
     }
 }

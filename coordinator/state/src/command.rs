@@ -6,6 +6,7 @@ mod attempt;
 mod cluster;
 mod collection;
 mod idempotency;
+mod kept_files;
 mod model;
 mod node;
 mod registry;
@@ -31,6 +32,7 @@ pub use attempt::*;
 pub use cluster::*;
 pub use collection::*;
 pub use idempotency::*;
+pub use kept_files::*;
 pub use model::*;
 pub use node::*;
 pub use registry::*;
@@ -208,4 +210,6 @@ commands! {
     RecordHang(Box<RecordHang>) since V4, reserve(true) => state.record_hang(ctx, *command);
     ClearHang(AttemptKey) since V4, reserve(true) => state.clear_hang(ctx, &command);
     ControlDeployment(ControlDeployment) since V5, reserve(false) => state.control_deployment(ctx, &command);
+    RecordRegistryUse(Box<RecordRegistryUse>) since V5, reserve(true) => state.record_registry_use(*command);
+    KeepFiles(KeepFiles) since V5, reserve(true) => state.keep_files(command);
 }

@@ -13,7 +13,9 @@ mod dataset;
 mod deployment;
 mod diagnosis;
 mod gate;
+mod kept_files;
 mod maintenance;
+mod metric_summary;
 mod model;
 mod model_rollback;
 mod node;
@@ -28,6 +30,7 @@ mod replica_set;
 mod repository;
 mod reproduction;
 mod reservation;
+mod resume;
 mod retention;
 mod rollout;
 mod run;
@@ -35,10 +38,12 @@ mod run_env;
 mod run_origin;
 mod secret;
 mod settings;
+mod shell;
 mod stage_approval;
 mod sweep;
 mod task;
 mod task_input;
+mod task_mlflow;
 mod token;
 mod trigger;
 mod trigger_kind;
@@ -63,8 +68,10 @@ pub use deployment::{
 };
 pub use diagnosis::{HangDiagnosis, HangRecord, HangStatus, RankError, StackGroup};
 pub use gate::{GateDecision, GateOutcome, GateVerdict};
+pub use kept_files::{KeptFiles, KeptKind};
 pub use maintenance::{Maintenance, NodeSelector};
-pub use model::{Alias, AliasMove, Model, ModelVersion, VersionStatus};
+pub use metric_summary::{MetricSummary, ObjectiveRun, ObjectiveSummary};
+pub use model::{Alias, AliasMove, Model, ModelNotes, ModelVersion, VersionStatus};
 pub use model_rollback::{ModelRollback, RevisionRef};
 pub use node::{AllocatedResources, Eligibility, Liveness, Node, NodeDevice, NodeReachability};
 pub use outbox::{OutboxItem, OutboxKey, OutboxMessage};
@@ -88,6 +95,7 @@ pub use repository::{
 };
 pub use reproduction::{OriginalTrial, Reproduction};
 pub use reservation::PreemptionReservation;
+pub use resume::{ResumePoint, ResumedTrial, Resumption};
 pub(crate) use retention::ExpiryClock;
 pub use retention::{ClusterRetention, ExpiryMark, RetainedData, RetentionPeriod};
 pub use rollout::{Alarm, FULL_WEIGHT, MissingEvidence, RevisionProgress};
@@ -98,6 +106,7 @@ pub use secret::{Ciphertext, EncryptionKeyChain, Secret};
 pub use settings::{
     BackupSchedule, BackupStatus, BlobMoveStatus, ClusterSettings, CompletedBackup,
 };
+pub use shell::{RecordedTask, ShellOverlay, ShellSetup};
 pub use stage_approval::{ApprovalDecision, StageApproval};
 pub use sweep::{
     BestTrial, EarlierTrial, MetricRungs, RungValues, Sweep, SweepOrigin, SweepRole, SweepStop,
@@ -105,6 +114,7 @@ pub use sweep::{
 };
 pub use task::{ArchivedAttempts, OutputRoot, Task, TaskResult, TaskState};
 pub use task_input::{ResolvedInput, ResolvedSource};
+pub use task_mlflow::{DraftChange, LoggedModelFiles, RegistryRead, RegistryUse, TaskMlflow};
 pub use token::{Token, TokenKind};
 pub use trigger::{
     Approval, ConcurrencyGroup, GroupName, PullRequestOrigin, ReleaseLine, RunPolicy, RunTrigger,

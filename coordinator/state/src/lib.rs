@@ -29,6 +29,7 @@ mod version;
 mod version_gates;
 mod wording;
 
+pub use apply::REGISTRY_READS_MAX;
 pub use apply::{PREFETCH_CHAIN_MAX, ReleaseStatus, SECRETS_MAX, StageModel};
 pub use blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
 pub use blob_ref::{BlobOwner, BlobPart, BlobRef, BlobShape, StorageKind};

@@ -1,7 +1,7 @@
 //! Detects the pipeline features that release 0.1.0 would ignore or misread. Work that uses them
 //! needs state version 4 and a newer agent. Those that 0.2.0 lacks need state version 5.
 
-use runyard_pipeline::{Input, Pipeline, PythonSource, Source, Stage, StageKind};
+use runyard_pipeline::{Deploy, Input, Pipeline, PythonSource, Source, Stage, StageKind};
 use runyard_types::{Launch, Parent, Protocol};
 
 use crate::entity::{RevisionSpec, Task};
@@ -39,12 +39,17 @@ pub fn stage_uses_v4_features(pipeline: &Pipeline, stage: &Stage) -> bool {
 
 /// Returns whether a stage has a key that a coordinator of release 0.2.0 would drop.
 pub(crate) fn stage_uses_v5_features(stage: &Stage) -> bool {
-    let StageKind::Deploy(deploy) = &stage.kind else { return false };
-    let options = &deploy.options;
-    !stage.inputs.is_empty()
-        || options.min_requests.is_some()
-        || options.traffic.retry_post
-        || options.watch.warm_up.is_some()
+    let has_new_deploy_keys = |deploy: &Deploy| {
+        !stage.inputs.is_empty()
+            || deploy.options.min_requests.is_some()
+            || deploy.options.traffic.retry_post
+            || deploy.options.watch.warm_up.is_some()
+    };
+
+    !stage.if_false.is_empty()
+        || stage.tune.as_ref().is_some_and(|tune| tune.needs_whole_curve())
+        || stage.outputs.values().any(|output| output.logged_model.is_some())
+        || matches!(&stage.kind, StageKind::Deploy(deploy) if has_new_deploy_keys(deploy))
 }
 
 /// Returns whether a task, of a stage or of a revision, uses features that release 0.1.0 lacks.

@@ -95,6 +95,17 @@ pub(crate) const V4: u32 = 4;
 /// * A replica's restart delay resets after a healthy period. A canary survives one crash, and fails
 ///   without a rollback when its nodes are lost.
 /// * Revisions have inputs, and a deployment whose name another project has needs its project in URLs.
+/// * Workers keep partial outputs, which have a retention of their own, the changes made in a shell
+///   and W&B's offline runs. A cancelled attempt can record its last checkpoint after its end.
+/// * A run can start from the checkpoints of an earlier one, which its versions then name as ancestors.
+/// * A stage can host a shell, with the set-up and files of an ended task, and can get a tracking URI in a
+///   version 1 file.
+/// * Tasks record their logged models, which can be outputs, and what they read from the registry and
+///   change in it through MLflow. Versions record their MLflow run and when they were described, and
+///   their tags have MLflow's limits.
+/// * Checkpoints record the task's metrics, which a resumed attempt inherits. A trial's result summarizes
+///   its curve, and a sweep can score by it, count reports, and record that a user continued it.
+/// * Stages have `args.if-false`.
 /// * Plain wording of the reasons, events and errors that `wording.rs` lists. Texts that are already
 ///   stored stay as they are.
 pub(crate) const V5: u32 = 5;

@@ -4,7 +4,7 @@ use runyard_pipeline::{Pipeline, StageKind};
 use runyard_types::{DurationMs, Launch};
 
 use crate::command::{Command, RevisionUpdate, SubmitRun, WorkerStep};
-use crate::entity::RunPolicy;
+use crate::entity::{RetainedData, RunPolicy};
 use crate::error::CommandError;
 use crate::new_features::{stage_uses_v4_features, stage_uses_v5_features};
 use crate::state::State;
@@ -21,10 +21,19 @@ impl Command {
     /// Returns the state version that the command's fields need. Fields that came later than their variant are listed here.
     fn fields_version(&self) -> u32 {
         match self {
+            Self::SetRetention(set) if set.periods.contains_key(&RetainedData::Partial) => V5,
             Self::DecideGate(gate) if gate.sources.is_some() => V5,
             Self::Deploy(deploy) if deploy.sources.is_some() => V5,
             Self::ControlRollout(control) if control.expected_version.is_some() => V5,
             Self::SetAlias(set) if set.task.is_some() => V5,
+            Self::SaveCheckpoint(save) if save.metrics.is_some() => V5,
+            Self::FinishAttempt(finish) if finish.result.objective.is_some() => V5,
+            Self::SubmitRun(run) if run.policy.resumes.is_some() || run.policy.shell.is_some() => {
+                V5
+            }
+            Self::SubmitRun(run) if run.pipeline.stages.iter().any(|stage| stage.tracks_mlflow) => {
+                V5
+            }
             Self::UpdateRevision(command) => match command.update {
                 RevisionUpdate::FinishStep { .. }
                 | RevisionUpdate::Scale { .. }
@@ -91,6 +100,7 @@ impl Command {
                 });
                 stage_versions.max().unwrap_or(V1)
             }
+            Self::FinishAttempt(finish) if finish.result.mlflow.is_some() => V5,
             Self::FinishAttempt(finish) if finish.result.rank_error.is_some() => V4,
             Self::FinishAttempt(finish) if !finish.device_usage.is_empty() => V3,
             Self::DecideGate(gate)
@@ -364,6 +374,27 @@ impl State {
         self.version >= V5
     }
 
+    /// Returns whether workers keep partial outputs, the changes made in a shell and W&B's runs.
+    pub fn version_keeps_files(&self) -> bool {
+        self.version >= V5
+    }
+
+    /// Returns whether an output path that can be a pattern needs an agent that reads it so.
+    pub fn version_requires_output_patterns(&self) -> bool {
+        self.version >= V5
+    }
+
+    /// Returns whether runs can resume from earlier ones, and host shells.
+    pub fn version_resumes_runs(&self) -> bool {
+        self.version >= V5
+    }
+
+    /// Returns whether checkpoints and trials summarize their metrics, and sweeps record that a user
+    /// continued them.
+    pub fn version_summarizes_metrics(&self) -> bool {
+        self.version >= V5
+    }
+
     /// Returns whether rollouts wait for evidence, and revisions start as unproven.
     pub fn version_requires_evidence(&self) -> bool {
         self.version >= V5
@@ -377,6 +408,12 @@ impl State {
     /// Returns whether versions record what they were made from, and data triggers exist.
     pub(crate) fn version_has_provenance_and_data_triggers(&self) -> bool {
         self.version >= V4
+    }
+
+    /// Returns whether tasks record their logged models and their use of the registry, and the tags of
+    /// model versions have MLflow's limits.
+    pub fn version_records_mlflow_use(&self) -> bool {
+        self.version >= V5
     }
 
     /// Returns whether aliases retain their full history of moves.

@@ -63,7 +63,7 @@ fn sweep(method: TuneMethod, parameters: Vec<TuneParameter>, seed: u64) -> Tune 
         method,
         parameters,
         seed,
-        metric: TuneMetric { name: "loss".into(), goal: Goal::Min },
+        metric: TuneMetric::new("loss", Goal::Min),
         trials: Tune::TRIALS_MAX,
         parallel: 1,
         early_stop: None,

@@ -23,9 +23,10 @@ pub use link_target::resolve_link;
 pub use root_dir::RootDir;
 pub use scan::{
     ExcludedEntries, FileListing, ScanLimits, ScannedFile, SkippedEntry, SymlinkCopy, scan_dir,
-    scan_dir_with, scan_paths, scan_paths_with, scan_user_path, scan_user_path_excluding,
+    scan_dir_with, scan_paths, scan_paths_below, scan_paths_with, scan_user_path,
+    scan_user_path_excluding,
 };
-pub use scan_options::{LinkPolicy, ScanOptions};
+pub use scan_options::{ExcludeFilter, LinkPolicy, ScanOptions};
 pub use stat_cache::{FileStat, StatCache};
 
 pub(crate) use syscalls::{reflink_file, start_writeback};

@@ -108,7 +108,8 @@ codes! {
          the name of a secret. Store the value with `runyard secrets set SLACK_URL` and write `url: \
          SLACK_URL`. If the value was already committed, replace the webhook or key.";
     NeedsNewerVersion = "RY0120", "key requires a newer file version",
-        "`shell:` requires `version: 2`, because version 1 runs every command with `/bin/sh -c`. `runyard \
+        "`shell:` and `if-false:` require `version: 2`, because version 1 runs every command with \
+         `/bin/sh -c`, and passes a boolean with its value. `runyard \
          validate --upgrade` rewrites the file and lists what else changes.";
     ArgsMisplaced = "RY0121", "`args` may not reach the program",
         "`args:` appends the parameters to the end of `run:`, so `run:` must end in its only program. \

@@ -21,8 +21,10 @@ mod lookalikes;
 mod matrix;
 mod model;
 mod number;
+pub mod output_path;
 mod params;
 mod parse;
+mod path_warnings;
 mod patterns;
 mod preparation;
 mod read;
@@ -32,6 +34,7 @@ mod script;
 mod select;
 mod snapshot_paths;
 mod snapshot_warnings;
+mod switches;
 mod trigger_filters;
 mod upgrade;
 mod wandb;
@@ -46,13 +49,14 @@ pub use env::{
 pub use include::{IncludeFilter, include_matches};
 pub use matrix::{MatrixError, Point, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix};
 pub use model::{
-    Against, Anchor, Args, Canary, Check, Checkpoint, Collect, Concurrency, Correction, Deploy,
-    Distribution, EarlyStop, EarlyStopKind, ErrorRows, Forks, Gate, Goal, Idle, IfNone, IfRunning,
-    Inconclusive, Input, Matrix, Missed, Missing, ModelAt, ModelRef, Notice, Notify, NotifyFormat,
-    NotifyOn, OnFail, Output, Param, ParamType, ParamValue, Pipeline, Priority, Promote, Protocol,
-    PullRequestTrigger, PushTrigger, Python, PythonSource, Ready, Results, Retry, RetryOn,
-    Schedule, SearchPoint, SecretName, SecretNameError, Source, Stage, StageKind, Start, StartWith,
-    Triggers, Tune, TuneMethod, TuneMetric, TuneParameter, WhenIdle,
+    Against, Anchor, Args, Canary, Check, Checkpoint, Collect, Concurrency, Correction, CurveScore,
+    Deploy, Distribution, EarlyStop, EarlyStopKind, ErrorRows, Forks, Gate, Goal, Idle, IfNone,
+    IfRunning, Inconclusive, Input, Matrix, Missed, Missing, ModelAt, ModelRef, Notice, Notify,
+    NotifyFormat, NotifyOn, OnFail, Output, Param, ParamType, ParamValue, Pipeline, Priority,
+    Promote, Protocol, PullRequestTrigger, PushTrigger, Python, PythonSource, Ready, Results,
+    Retry, RetryOn, RungUnit, RunsScore, Schedule, SearchPoint, SecretName, SecretNameError,
+    ShellHost, Source, Stage, StageKind, Start, StartWith, Triggers, Tune, TuneMethod, TuneMetric,
+    TuneParameter, WhenIdle,
 };
 pub use model::{ApproverRole, Autoscale, Hang, ReadyCheck, RolloutStep, ServingOptions, WhenHung};
 pub use model::{
@@ -65,9 +69,11 @@ pub use parse::{Parsed, missing_secrets, parse};
 pub use patterns::{PathPatterns, PatternDialect, PatternError};
 pub use read::METHODS;
 pub use schema::schema;
+pub use script::{InvokedFile, InvokedKind};
 pub use select::{SelectError, Selection};
-pub use snapshot_paths::{fresh_paths, unmatched_code_patterns};
+pub use snapshot_paths::{fresh_paths, invoked_files, unmatched_code_patterns};
 pub use snapshot_warnings::snapshot_warnings;
+pub use switches::OmittedSwitch;
 pub use trigger_filters::{any_path_matches, check_pattern, matches_patterns, skips_ci};
 pub use upgrade::{ChangeTopic, StageChange, UpgradedFile, upgrade, version_1_warnings};
 pub use wandb::{WandbSweep, convert_wandb_sweep};

@@ -44,10 +44,13 @@ pub use search_space::{Distribution, SearchPoint, TuneParameter};
 pub use secret::{SecretName, SecretNameError};
 pub use stage::{
     Args, ErrorRows, Matrix, Missing, Priority, Python, PythonSource, Results, Retry, RetryOn,
-    Stage, StageKind,
+    ShellHost, Stage, StageKind,
 };
 pub use triggers::{
     Concurrency, Forks, IfRunning, Missed, PullRequestTrigger, PushTrigger, Schedule, Start,
     Triggers,
 };
-pub use tune::{EarlyStop, EarlyStopKind, StartWith, Tune, TuneMethod, TuneMetric};
+pub use tune::{
+    CurveScore, EarlyStop, EarlyStopKind, RungUnit, RunsScore, StartWith, Tune, TuneMethod,
+    TuneMetric,
+};

@@ -15,6 +15,12 @@ pub fn is_pattern(path: &str) -> bool {
     path.contains(PATTERN_CHARS) && check_glob_syntax(path).is_ok()
 }
 
+/// Returns whether a stage starts without the snapshot's files that match `path`. Before the stage
+/// has run, a path without `*`, such as `v[1]`, may well be literal.
+pub fn clears_matches(path: &str) -> bool {
+    path.contains('*') && is_pattern(path)
+}
+
 /// Returns the directories of a pattern before its first component with a special character:
 /// `out/ckpt` for `out/ckpt/*/model.pt`, and the empty string for `*.pt`. The output's files are
 /// stored relative to it. A literal path is returned unchanged.
@@ -39,6 +45,11 @@ impl<'a> OutputMatcher<'a> {
     pub fn new(path: &'a str) -> Self {
         let compile = || PathPatterns::lenient(PatternDialect::Plain, &[path]);
         Self { path, pattern: is_pattern(path).then(compile) }
+    }
+
+    /// Compiles `path` to select the snapshot's files that a stage starts without.
+    pub(crate) fn for_snapshot(path: &'a str) -> Self {
+        if clears_matches(path) { Self::new(path) } else { Self { path, pattern: None } }
     }
 
     /// Returns whether `candidate`, or a directory above it, is the path or matches it.

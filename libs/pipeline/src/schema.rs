@@ -152,6 +152,8 @@ schema_alternatives! {
     enum IdleOr { Then(WhenIdle), Idle(Idle), }
     /// A requirements file, lock file, pyproject.toml or conda environment file, or a map.
     enum PythonOr { File(String), Python(Python), }
+    /// A style, or a map.
+    enum ArgsOr { Style(Args), Settings(ArgsSettings), }
     /// A duration, or a map.
     enum HangOr { After(Duration), Hang(Hang), }
     /// The outcomes to retry: `error`, `failure` or a list of them.
@@ -187,6 +189,13 @@ schema_keywords! {
 }
 
 schema_maps! {
+    struct ArgsSettings {
+        /// How parameters are appended to the command.
+        style: Args,
+        /// With `flags`, the argument to pass for each named boolean when it is false, such as
+        /// `{ anneal: --no-anneal }`. Requires version 2. Default: nothing is passed.
+        if_false: Option<BTreeMap<String, String>>,
+    }
     /// A Runyard pipeline.
     struct File {
         /// The version of the file format: 2, or 1 to keep the behaviour of older files.
@@ -319,7 +328,7 @@ schema_maps! {
         shell: Option<String>,
         /// How parameters are appended to the commands of stages that do not set `args`. Default:
         /// `none`.
-        args: Option<Args>,
+        args: Option<ArgsOr>,
         /// How long to wait for an unreachable node before replacing its attempt. Does not apply to
         /// exclusive stages.
         lost_after: Option<Duration>,
@@ -413,7 +422,7 @@ schema_maps! {
         /// How parameters are appended to the command: `flags` as `--name VALUE`, `hydra` as
         /// `name=VALUE`. In version 2, `flags` passes a boolean as `--name` or not at all, and `run`
         /// must end in its only program. Default: `none`.
-        args: Option<Args>,
+        args: Option<ArgsOr>,
         /// Makes the stage an evaluation and locates its per-example results. Default with
         /// `evaluates`: the files in `$RUNYARD_RESULTS`.
         results: Option<ResultsOr>,

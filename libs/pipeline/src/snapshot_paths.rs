@@ -43,7 +43,7 @@ impl<'a> FreshPathMatcher<'a> {
             outputs: stage
                 .outputs
                 .values()
-                .map(|output| OutputMatcher::new(&output.path))
+                .map(|output| OutputMatcher::for_snapshot(&output.path))
                 .collect(),
             results: PathPatterns::lenient(PatternDialect::Plain, results),
             checkpoint: stage.checkpoint.as_ref().map(|checkpoint| checkpoint.path.as_str()),

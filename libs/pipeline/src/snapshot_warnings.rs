@@ -4,6 +4,7 @@ use std::path::Path;
 
 use crate::diagnostic::excerpt;
 use crate::model::{Pipeline, Python, Stage, StageKind};
+use crate::output_path::{self, OutputMatcher};
 use crate::path_warnings::path_warnings;
 use crate::script::InvokedKind;
 use crate::snapshot_paths::{FreshPathMatcher, invoked_files, unmatched_code_patterns};
@@ -34,7 +35,11 @@ pub fn snapshot_warnings(
             )
         }));
 
-        let problems = [unusable_script(pipeline, stage, paths), missing_file(stage, paths)];
+        let problems = [
+            unusable_script(pipeline, stage, paths),
+            missing_file(stage, paths),
+            uncleared_match(stage, paths),
+        ];
         let problems = problems.into_iter().flatten().chain(path_warnings(stage));
         warnings.extend(problems.map(|problem| format!("stage {name}: {problem}")));
 
@@ -97,6 +102,27 @@ fn missing_file(stage: &Stage, paths: &[&str]) -> Option<String> {
             "it needs `{}` for its {purpose}, which is not in the code snapshot; correct the path \
              or the ignore rules",
             excerpt(path)
+        ))
+    })
+}
+
+/// Describes a file of the snapshot that the stage starts with, although an output's pattern matches it.
+fn uncleared_match(stage: &Stage, paths: &[&str]) -> Option<String> {
+    let patterns = stage.outputs.values().map(|output| output.path.as_str());
+    let mut patterns = patterns.filter(|path| {
+        output_path::is_pattern(path)
+            && !output_path::clears_matches(path)
+            && !contains(paths, path)
+    });
+
+    patterns.find_map(|pattern| {
+        let matcher = OutputMatcher::new(pattern);
+        let file = paths.iter().find(|file| matcher.covers(file))?;
+        Some(format!(
+            "the code snapshot has `{}`, which can pass for its output if `{}` is a pattern; add that \
+             file to .runyardignore, or use a pattern with `*`",
+            excerpt(file),
+            excerpt(pattern)
         ))
     })
 }

@@ -1,9 +1,11 @@
 //! Tests `exec` and SSH into a stage's container.
 
+use std::io::{BufRead as _, BufReader};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use runyard_harness::skip;
+use runyard_harness::{http_request, skip};
 
 use super::podman::found;
 use super::*;
@@ -31,8 +33,31 @@ fn exec_runs_in_the_container_not_on_the_host() {
     assert!(lines[3].trim().parse::<u32>().is_ok_and(|count| count < 12), "{said}");
     let powers = lines[4].rsplit('\t').next().and_then(|hex| u64::from_str_radix(hex, 16).ok());
     assert_eq!(powers.map(|set| set >> 8), Some(0x400), "it may do more than its stage: {said}");
+    forwards_to_a_server_of_an_exec_session(&cluster, &name);
     cluster.hold().release();
     assert_eq!(cluster.wait_over(&name, OVER)["state"], "succeeded");
+}
+
+/// Checks that `port-forward` takes a server that an exec session runs for the container's own.
+pub(super) fn forwards_to_a_server_of_an_exec_session(cluster: &Cluster, run: &str) {
+    let free = TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
+    let address = free.expect("a port");
+    let serve = ["exec", run, "--", "httpd", "-f", "-h", "/", "-p", &address.to_string()];
+    let _server = cluster.cli_begun(cluster.root(), &serve);
+
+    let ports = format!("0:{}", address.port());
+    let mut forward = cluster.cli_begun(cluster.root(), &["port-forward", run, &ports]);
+    let mut line = String::new();
+    BufReader::new(forward.stdout.take().expect("piped")).read_line(&mut line).expect("a line");
+    let local = line.split(' ').next().and_then(|text| text.parse().ok()).expect("an address");
+    wait_for("the forwarded port", OVER, || match http_request(local, "/which") {
+        Ok((200, body)) if body == "first" => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+
+    forward.kill().expect("it runs");
+    let warnings = String::from_utf8_lossy(&forward.wait_with_output().stderr).into_owned();
+    assert!(!warnings.contains("service of the host"), "{warnings}");
 }
 
 /// A script that adds the host's `sshd` and its libraries to the first image's root file system.
@@ -77,13 +102,19 @@ fn ssh_gets_into_a_container() {
     let entry = cluster.cli(&desk, &["ssh-config", &name]).exits(0).stdout;
     write_files(&desk, &[("config", &entry)]);
     let mut ssh = Command::new("ssh");
-    ssh.args(["-F", "config", "called-1-one-1-0", "cat /which; exit 9"]).current_dir(&desk);
+    ssh.args([
+        "-F",
+        "config",
+        "called-1-one-1-0",
+        "cat /which; echo \" $RUNYARD_STAGE ${PWD##*/}\"; exit 9",
+    ])
+    .current_dir(&desk);
     for (name, value) in cluster.command(&desk, &[]).get_envs() {
         value.map(|value| ssh.env(name, value));
     }
     let said = ssh.stdin(Stdio::null()).output().expect("it starts");
     let shown = String::from_utf8_lossy(&said.stdout);
-    assert_eq!((said.status.code(), &*shown), (Some(9), "first"), "{said:?}");
+    assert_eq!((said.status.code(), &*shown), (Some(9), "first one work\n"), "{said:?}");
     cluster.hold().release();
     assert_eq!(cluster.wait_over(&name, OVER)["state"], "succeeded");
 }

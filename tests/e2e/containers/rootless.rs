@@ -105,6 +105,7 @@ fn stage_runs_in_a_rootless_container() {
     wait_said(&cluster, &run, "as 0");
     let inside = cluster.cli(cluster.root(), &["exec", &run, "--", "cat", "out/which"]).exits(0);
     assert_eq!(inside.stdout, "first", "{inside}");
+    super::exec::forwards_to_a_server_of_an_exec_session(&cluster, &run);
     let waits = "  one: { run: \"trap 'echo heard; exit 0' TERM; echo up; while :; do sleep 0.1; done\", image: IMAGE }\n";
     let stopped = submit(&cluster, "stopped", waits);
     wait_said(&cluster, &stopped, "up");

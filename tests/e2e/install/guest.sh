@@ -113,7 +113,7 @@ ssh_leads_into_the_stage_and_nowhere_else() {
   runyard ssh-config long-1 >way || return
   host=$(sed -n 's/^Host //p' way) key=$(sed -n 's/^ *IdentityFile "\(.*\)"/\1/p' way)
   into() { ssh -F way "$@"; }
-  is 'runyard-stage in /var/lib/runyard/agent/home' into "$host" 'touch ~/mine && echo "$(id -un) in $PWD"' || return
+  is 'runyard-stage in work of /var/lib/runyard/agent/home' into "$host" 'touch ~/mine && echo "$(id -un) in ${PWD##*/} of $HOME"' || return
   is 42 sh -c 'echo "echo \$((6 * 7))" | ssh -F way "$1" bash' - "$host" || return
   into -tt "$host" tty </dev/null | grep '^/dev/pts/' || return
   scp -F way way "$host:letter" && into "$host" cat letter | cmp - way || return
@@ -121,7 +121,7 @@ ssh_leads_into_the_stage_and_nowhere_else() {
   ! into -W 127.0.0.1:1 "$host" </dev/null || return
 
   # A key opens this host to root, and not to the user of the stages.
-  into "$host" 'mkdir -m 700 .ssh && cat >.ssh/authorized_keys' <"$key.pub" || return
+  into "$host" 'cd && mkdir -m 700 .ssh && cat >.ssh/authorized_keys' <"$key.pub" || return
   mkdir -p -m 700 .ssh && cp "$key.pub" .ssh/authorized_keys || return
   onto() { ssh -i "$key" -o BatchMode=yes -o StrictHostKeyChecking=no "$1@127.0.0.1" true; }
   onto root && ! onto runyard-stage

@@ -4,14 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_state::entity::{
-    JoinBinding, RetainedData, RetentionPeriod, Role, SubmittedFile, TokenKind, TriggerDeclaration,
+    JoinBinding, KeptFiles, KeptKind, OutputRoot, RetentionPeriod, Role, SubmittedFile, TokenKind,
+    TriggerDeclaration,
 };
 use runyard_state::{
     ApiKeyChange, BindToken, ChangeApiKeys, Command, CreateToken, DataTriggerChange, DeleteRun,
-    ExpireData, Grant, IssueToken, LabelNode, ModelNotes, PackList, RaiseTokenAlarm, RecordBackup,
-    RecordBlobMove, RecordStorageUsage, RemoveDataTrigger, RemoveDataset, RemoveUser, RevokeToken,
-    RewriteArchive, SetDatasetAlias, SetDevices, SetHealth, SetRetention, SetSettings,
-    SetTrackingRoot, SetUnreachableNodes, SetUser, State, UpdateModelVersion,
+    ExpireData, Grant, IssueToken, KeepFiles, KeepStep, LabelNode, ModelNotes, PackList,
+    RaiseTokenAlarm, RecordBackup, RecordBlobMove, RecordStorageUsage, RemoveDataTrigger,
+    RemoveDataset, RemoveUser, RevokeToken, RewriteArchive, SetDatasetAlias, SetDevices, SetHealth,
+    SetRetention, SetSettings, SetTrackingRoot, SetUnreachableNodes, SetUser, State,
+    UpdateModelVersion,
 };
 use runyard_types::{ByteSize, Digest, DurationMs, ProjectName};
 
@@ -37,10 +39,11 @@ pub(crate) fn collect(
     random: &mut SimRng,
 ) -> Option<Command> {
     let (project, principal) = (ProjectName::default_project(), ADMIN.to_owned());
-    Some(match random.below(7) {
+    Some(match random.below(9) {
+        7 | 8 if state.version_keeps_files() => keep_files(state, random)?,
         0 => {
             let period = Some(RetentionPeriod::For(DurationMs(random.between(1, 60) * 1_000)));
-            let periods = RetainedData::ALL.map(|data| (data, period)).into();
+            let periods = state.retained_data().map(|data| (data, period)).collect();
             Command::SetRetention(SetRetention { project: Some(project), periods, principal })
         }
         1 | 2 => Command::ExpireData(ExpireData { project }),
@@ -67,6 +70,28 @@ pub(crate) fn collect(
             Command::RewriteArchive(RewriteArchive { project, from, to, deleted })
         }
     })
+}
+
+/// Ends an upload of kept files, or announces one if there is none.
+fn keep_files(state: &State, random: &mut SimRng) -> Option<Command> {
+    let mut nodes = state.nodes.values();
+    if let Some((node, worker)) = nodes.find_map(|it| Some((&it.name, it.uploading_kept.first()?)))
+    {
+        let root = Digest::of(worker.to_string().as_bytes());
+        let tree = Some(OutputRoot { root, kind: String::new(), bytes: 1, files: 1 });
+        let (kind, name, note) = (KeptKind::Partial, "model".to_owned(), String::new());
+        let step = KeepStep::Stored(vec![KeptFiles { kind, name, tree, is_directory: true, note }]);
+        return Some(Command::KeepFiles(KeepFiles {
+            node: node.clone(),
+            worker: worker.clone(),
+            step,
+        }));
+    }
+
+    let workers = state.nodes.values().flat_map(|it| it.workers.iter().map(|key| (&it.name, key)));
+    let (node, worker) = *random.pick(&Vec::from_iter(workers))?;
+    let step = KeepStep::Announced;
+    Some(Command::KeepFiles(KeepFiles { node: node.clone(), worker: worker.clone(), step }))
 }
 
 /// Builds a random administrative command.
@@ -122,7 +147,8 @@ fn change_access(now: u64, random: &mut SimRng) -> Command {
 
 fn change_registry(state: &State, now: u64, random: &mut SimRng) -> Option<Command> {
     let (project, principal) = (ProjectName::default_project(), ADMIN.to_owned());
-    Some(match random.below(7) {
+    Some(match random.below(9) {
+        7 | 8 => use_registry(state, random)?,
         0 => add_data("scratch", now),
         1 => {
             let dataset = name("scratch");
@@ -160,6 +186,22 @@ fn change_registry(state: &State, now: u64, random: &mut SimRng) -> Option<Comma
             Command::SetTrackingRoot(SetTrackingRoot { project, from, to })
         }
     })
+}
+
+/// Records that a live attempt has read or changed the registry through MLflow.
+fn use_registry(state: &State, random: &mut SimRng) -> Option<Command> {
+    use runyard_state::entity::DraftChange;
+    use runyard_state::{RecordRegistryUse, RegistryAction};
+
+    let attempts = state.unsettled_attempts.iter().filter(|attempt| attempt.task.run().is_some());
+    let attempt = (*random.pick(&Vec::from_iter(attempts))?).clone();
+    let draft = DraftChange::Alias { alias: name("challenger"), number: None };
+    let action = match random.below(3) {
+        0 => RegistryAction::UnrecordedRead,
+        1 => RegistryAction::Change(name(MODEL), None),
+        _ => RegistryAction::Draft(name(MODEL), draft),
+    };
+    Some(Command::RecordRegistryUse(Box::new(RecordRegistryUse { attempt, action })))
 }
 
 /// Only `n5` gets a health problem. It has no GPU, so every run can finish without it.

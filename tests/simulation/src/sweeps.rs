@@ -150,7 +150,10 @@ fn check_winner(state: &State, task: &Task, counts: &mut ResearchCounts) -> Resu
     let searching = || trials(state, key).filter(|trial| !is_confirmation(trial));
     let least = searching().filter_map(loss).min_by(f64::total_cmp);
     let Some(best) = sweep.best else {
+        let is_refuted =
+            trials(state, key).any(|run| is_confirmation(run) && run.state == TaskState::Failed);
         return match (task.state, least) {
+            (TaskState::Failed, _) if is_refuted => Ok(()),
             (TaskState::Failed, Some(_)) | (TaskState::Succeeded, _) => Err(format!(
                 "sweep {key} has no winner, though a loss is {least:?}: {}",
                 task.reason

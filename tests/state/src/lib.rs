@@ -195,6 +195,19 @@ impl StateFixture {
         }
     }
 
+    /// Records that a live attempt loaded a version of `model` through MLflow.
+    pub fn read_version(&mut self, attempt: &AttemptKey, model: &str, number: u64) {
+        let read = runyard_state::entity::RegistryRead {
+            query: format!(r#"{{"Files":{{"name":"{model}","number":{number}}}}}"#),
+            found: vec![format!("{model}@{number}")],
+            answer_hash: String::new(),
+            version: Some((model.parse().expect("a name"), number)),
+        };
+        let action = runyard_state::RegistryAction::Read(read);
+        let command = runyard_state::RecordRegistryUse { attempt: attempt.clone(), action };
+        self.ok(Command::RecordRegistryUse(Box::new(command)));
+    }
+
     /// Queues, places and successfully finishes a task that produces `output`.
     pub fn work(&mut self, key: &str, node: &str, output: &str) {
         self.queue(key, Vec::new());

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use runyard_runtime::{ExitStatus, WorkerDir, WorkerError};
+use runyard_transport::task::blocking;
 use runyard_types::WorkerKey;
 use tokio::sync::{Mutex, watch};
 
@@ -26,6 +27,9 @@ pub(crate) trait CheckpointedWorker: Debug + Send + Sync {
 
     /// Returns the exit status, once the shim has recorded one.
     fn exit_status(&self, paths: &AgentPaths) -> Result<Option<ExitStatus>, WorkerError>;
+
+    /// Brings the metrics in the worker's report up to date. Blocks.
+    fn report_metrics(&self, paths: &AgentPaths, outbox: &ReportOutbox);
 
     /// Returns whether the shim died without recording a status.
     fn is_shim_lost(&self) -> bool;
@@ -51,6 +55,14 @@ pub(crate) struct CheckpointContext {
 impl CheckpointContext {
     pub(super) fn spec(&self) -> SharedWorkerSpec {
         self.worker.current_spec()
+    }
+
+    /// Reports the current metrics, which the leader stores with the checkpoint that is reported next.
+    pub(super) async fn report_metrics(&self) {
+        let (worker, paths, outbox) =
+            (self.worker.clone(), self.paths.clone(), self.outbox.clone());
+        // A checkpoint with older metrics is better than none.
+        let _ = blocking(move || worker.report_metrics(&paths, &outbox)).await;
     }
 
     pub(super) fn is_finished(&self) -> bool {

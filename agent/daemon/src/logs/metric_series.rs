@@ -97,7 +97,7 @@ impl MetricsShipper {
         Self {
             ctx: ctx.clone(),
             job: job.clone(),
-            metrics: MetricsTracker::new(job.spec().rung_rule.as_ref()),
+            metrics: MetricsTracker::new(&job.spec()),
             read_to: 0,
             merged: MergedSummary::default(),
             gpus: GpuSampler::default(),
@@ -148,7 +148,9 @@ impl MetricsShipper {
         };
         let Some(merged) = self.ok_or_log(merged) else { return false };
 
-        let has_metrics = merged.metric_bytes > self.merged.metric_bytes;
+        // A duplicate point adds no bytes, but may count for a trial.
+        let has_metrics = merged.metric_bytes > self.merged.metric_bytes
+            || merged.objective != self.merged.objective;
         self.merged = merged;
         has_metrics
     }
@@ -156,7 +158,8 @@ impl MetricsShipper {
     fn report(&mut self) {
         let mut latest = WorkerReport {
             metrics: self.metrics.latest_values().clone(),
-            rungs: self.metrics.rungs().cloned(),
+            rungs: self.metrics.rungs(),
+            objective: self.metrics.objective(),
             ..WorkerReport::default()
         };
         let was_killed = false;
@@ -170,6 +173,7 @@ impl MetricsShipper {
             if report.exit.is_none() {
                 report.metrics = latest.metrics;
                 report.rungs = latest.rungs;
+                report.objective = latest.objective;
                 report.metrics_end = end;
             }
         };

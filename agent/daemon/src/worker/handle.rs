@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use runyard_agent_core::WorkerStatus;
@@ -45,6 +45,8 @@ pub(crate) struct WorkerHandle {
     finished: watch::Sender<bool>,
     /// Whether the worker's result is in the outbox.
     has_result: watch::Sender<bool>,
+    /// Whether the upload of the worker's kept files has ended, or was not needed.
+    has_kept_files: AtomicBool,
     /// The lease deadline of an exclusive worker, on the boot-time clock. 0 until a lease is
     /// granted.
     lease_deadline_ms: watch::Sender<u64>,
@@ -132,6 +134,7 @@ impl WorkerHandle {
             skip_optional_steps: CancellationToken::new(),
             finished: watch::Sender::new(false),
             has_result: watch::Sender::new(false),
+            has_kept_files: AtomicBool::new(false),
             lease_deadline_ms: watch::Sender::new(0),
             checkpoint_watcher: tokio::sync::Mutex::default(),
             merged_metrics: MergedMetrics::default(),
@@ -312,6 +315,19 @@ impl WorkerHandle {
         let _ = self.has_result.subscribe().wait_for(|has_result| *has_result).await;
     }
 
+    /// Records that no kept files remain to be uploaded.
+    pub(super) fn set_has_kept_files(&self) {
+        self.has_kept_files.store(true, Ordering::Release);
+    }
+
+    /// Returns whether the worker is released, and its directory has no files left to upload. An
+    /// earlier agent process may have announced those of an adopted worker.
+    pub(super) fn may_expire(&self, report: &wire::WorkerReport) -> bool {
+        let may_have_files = report.has_files_to_keep || self.is_adopted();
+        report.phase == wire::Phase::Released as i32
+            && (!may_have_files || self.has_kept_files.load(Ordering::Acquire))
+    }
+
     /// Returns the exit status that the shim recorded, or `None` if the worker has not ended or the
     /// shim recorded none.
     pub(crate) fn read_exit_status(
@@ -449,5 +465,22 @@ mod tests {
         let long = format!("{}-1/{}.1:0", "p".repeat(63), "s".repeat(63));
         let long = WorkerKey::parse(&project, &long).expect("a key");
         assert!(unique_worker_name("a", &long).len() <= 128);
+    }
+
+    #[test]
+    fn released_worker_expires_only_after_its_files_are_kept() {
+        let key = WorkerKey::parse(&ProjectName::default_project(), "a-1/b.1:0").expect("a key");
+        let events =
+            Arc::new(WorkerEvents { output: watch::Sender::new(0), state: watch::Sender::new(0) });
+        let worker =
+            WorkerHandle::new(key, "b".into(), Arc::default(), events, CancellationToken::new());
+        let mut report =
+            wire::WorkerReport { phase: wire::Phase::Released as i32, ..Default::default() };
+        assert!(worker.may_expire(&report));
+
+        report.has_files_to_keep = true;
+        assert!(!worker.may_expire(&report));
+        worker.set_has_kept_files();
+        assert!(worker.may_expire(&report));
     }
 }

@@ -121,6 +121,7 @@ pub(crate) async fn keep_files(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHand
         // Boxed, because most workers never get here.
         Box::pin(upload_planned(ctx, worker)).await;
     }
+    worker.set_has_kept_files();
 }
 
 async fn upload_planned(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHandle>) {
@@ -182,13 +183,14 @@ async fn store(
     limit: ByteLimit,
 ) -> StoredFiles {
     let (kind, name) = (source.kind.as_str().to_owned(), source.name.clone());
+    let is_directory = source.is_directory;
     // `wandb sync` needs no links, and some of W&B's lead to other runs.
     let keeps_links = worker.spec().keep_links && source.kind != SourceKind::Wandb;
     let selected = blocking(move || selection::select(source, &limit, keeps_links)).await;
     let Selection { listing, mut notes } = selected
         .unwrap_or_else(|error| Selection { listing: None, notes: vec![error.to_string()] });
 
-    let mut stored = StoredFiles { kind, name, ..StoredFiles::default() };
+    let mut stored = StoredFiles { kind, name, is_directory, ..StoredFiles::default() };
     if let Some(listing) = listing.map(Arc::new) {
         let publish = async move |uploader: Uploader| uploader.publish(listing).await;
         match ctx.blobs(worker).retry_until_stored("the files", publish).await {

@@ -28,7 +28,7 @@ pub(super) async fn place(
     let listed = downloader.tree(parse_root_digest(LABEL, &overlay.root)?).await;
     let mut tree = listed.map_err(|error| fetch_failure(LABEL, &error))?;
     let path = RelPath::parse(&overlay.path).map_err(|error| fetch_failure(LABEL, &error))?;
-    let folder = destination(&tree, &path);
+    let folder = destination(&tree, &path, overlay.is_directory);
 
     let (work_dir, base) = (work.to_owned(), folder.clone());
     let clear = move || clear_paths(&work_dir, &base, &mut tree).map(|blocked| (tree, blocked));
@@ -55,7 +55,11 @@ pub(super) async fn place(
 }
 
 /// Returns the directory from which `tree` was stored for an output at `path`.
-fn destination(tree: &Tree, path: &RelPath) -> RelPath {
+fn destination(tree: &Tree, path: &RelPath, is_directory: bool) -> RelPath {
+    if is_directory {
+        return path.clone();
+    }
+
     if output_path::is_pattern(path.as_str())
         && let Ok(dir) = RelPath::parse(output_path::literal_dir(path.as_str()))
     {
@@ -142,8 +146,13 @@ mod tests {
             ("v[1]", &["x"], "v[1]"),
             ("", &["train.py"], ""),
         ] {
-            assert_eq!(destination(&tree(files), &path(output)).as_str(), folder, "{output}");
+            assert_eq!(
+                destination(&tree(files), &path(output), false).as_str(),
+                folder,
+                "{output}"
+            );
         }
+        assert_eq!(destination(&tree(&["model"]), &path("model"), true).as_str(), "model");
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::net::TcpListener;
 use std::path::PathBuf;
 
+use runyard_blobs::RelPath;
 use runyard_runtime::container::ImageEntrypoint;
 use runyard_runtime::environment::BuiltEnvironment;
 
@@ -12,6 +13,8 @@ use super::snapshot::SnapshotChanges;
 #[derive(Debug, Default)]
 pub(crate) struct PreparedWorker {
     pub(super) snapshot_changes: SnapshotChanges,
+    /// The files in the working directory that an earlier shell had changed.
+    pub(super) earlier_changes: Vec<RelPath>,
     /// Each input's name and absolute path.
     pub(super) inputs: Vec<(String, PathBuf)>,
     /// Read-only host mounts, as (host path, path that the stage sees).

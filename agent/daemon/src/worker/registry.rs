@@ -136,17 +136,13 @@ impl WorkerRegistry {
             .collect()
     }
 
-    /// Returns the key and unique name of each released worker.
-    pub(crate) fn released(&self, outbox: &ReportOutbox) -> Vec<(WorkerKey, String)> {
-        let released = wire::Phase::Released as i32;
-        let handles = self.lock();
-        let workers = handles.iter().map(|(key, worker)| (key.clone(), worker.unique_name.clone()));
-        let workers: Vec<_> = workers.collect();
-        drop(handles);
-
-        let is_released =
-            |key: &WorkerKey| outbox.get(key).is_some_and(|report| report.phase == released);
-        workers.into_iter().filter(|(key, _)| is_released(key)).collect()
+    /// Returns the key and unique name of each released worker that has no files left to upload.
+    pub(crate) fn expirable(&self, outbox: &ReportOutbox) -> Vec<(WorkerKey, String)> {
+        let mut workers: Vec<_> = self.lock().values().cloned().collect();
+        workers.retain(|worker| {
+            outbox.get(&worker.key).is_some_and(|report| worker.may_expire(&report))
+        });
+        workers.iter().map(|worker| (worker.key.clone(), worker.unique_name.clone())).collect()
     }
 
     /// Unregisters a worker.

@@ -194,7 +194,7 @@ fn is_output_pattern(path: &str, snapshot: &Tree, spec: &WorkerSpec) -> bool {
             .as_ref()
             .is_some_and(|rule| RelPath::parse(&rule.path).as_ref() == Ok(path))
     };
-    output_path::is_pattern(path)
+    output_path::clears_matches(path)
         && RelPath::parse(path)
             .is_ok_and(|path| !is_checkpoint(&path) && snapshot.files_below(&path).next().is_none())
 }

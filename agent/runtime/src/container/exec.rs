@@ -94,7 +94,7 @@ impl ContainerEngine {
         // session.
         command
             .arg(format!("--env={WORKER_MARKER}="))
-            .arg(format!("--env={EXEC_MARKER}={}", session_processes.0));
+            .arg(format!("--env={EXEC_MARKER}={}{}", session_processes.0, exec.worker_uid));
         command.arg("--workdir").arg(exec.cwd).arg(Self::container_name(exec.worker_uid));
         command.args(["/bin/sh", "-c", ENTRY_SCRIPT, "sh"]).arg(fifo).args(exec.argv);
         Ok((command, session_processes))

@@ -246,7 +246,10 @@ fn cluster_options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> 
     }
 
     Ok(ClusterOptions {
-        coordinator_env: Default::default(),
+        // A debug build serves the web UI from this directory.
+        coordinator_env: std::env::var("RUNYARD_UI_DIR")
+            .map(|dir| [("RUNYARD_UI_DIR".to_owned(), dir)].into())
+            .unwrap_or_default(),
         coordinator_flags: Vec::new(),
         binary,
         dir: args.dir.clone(),

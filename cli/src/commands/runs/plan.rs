@@ -36,7 +36,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.warn(&format!("warning: {}", escape_controls(warning)));
     }
     env.printer.show(&PlanView { response: plan, estimate })?;
-    env.printer.suggest_command(&file.command_line("run"));
+    let verb = match request.resume_from.as_str() {
+        "" => "run".to_owned(),
+        earlier => format!("run --resume-from {earlier}"),
+    };
+    env.printer.suggest_command(&file.command_line(&verb));
     Ok(ExitOutcome::OK)
 }
 

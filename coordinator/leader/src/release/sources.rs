@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_pipeline::{Deploy, ModelRef, Pipeline, Source, Stage, StageKind, param_variable};
 use runyard_state::entity::SourceKind::{Data, Declared, Resolved, Uncached, Unlisted};
 use runyard_state::entity::{
-    Fingerprint, ModelRollback, ReleaseSources, ResolvedSource, RevisionRef, Run, ServerSources,
-    SourceSet, Task, promoted_alias,
+    Ancestor, Fingerprint, ModelRollback, ReleaseSources, ResolvedSource, RevisionRef, Run,
+    ServerSources, SourceSet, Task, promoted_alias,
 };
 use runyard_state::{StageModel, State};
 use runyard_types::{Digest, StageName, TrafficSettings};
@@ -178,6 +178,10 @@ impl SourceReader<'_> {
                 sources.add(Declared, format!("parameter {name}"), &value);
             }
 
+            for task in state.stage_tasks(&run.project, &run.name, &stage.name) {
+                self.add_models_read(&mut sources, task);
+            }
+
             if !stage.cache {
                 let tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
                 let outputs = Vec::from_iter(tasks.map(|task| &task.result.outputs));
@@ -185,6 +189,30 @@ impl SourceReader<'_> {
             }
         }
         Some(sources)
+    }
+
+    /// Adds the versions that `task` read through MLflow, also before the checkpoint that it inherited.
+    fn add_models_read(self, sources: &mut SourceSet, task: &Task) {
+        let Self { state, run, .. } = self;
+        let is_declared = |ancestor: &Ancestor| {
+            let Ancestor::Model { name, .. } = ancestor else { return false };
+            let mut inputs = run.pipeline.stages.iter().flat_map(|stage| stage.inputs.values());
+            inputs.any(|input| matches!(&input.source, Source::Model(model) if model.name == *name))
+        };
+        let inherited = run.inherited_checkpoint(task).into_iter().flat_map(|it| &it.trained_on);
+        let inherited = inherited.filter(|ancestor| !is_declared(ancestor)).cloned();
+
+        for ancestor in task.versions_read().chain(inherited) {
+            let Ancestor::Model { name, version } = ancestor else { continue };
+            // A task that adds to a model finds another version in every run, which would lift any rollback.
+            if task.result.registry_use().is_some_and(|it| it.changed_models.contains(&name)) {
+                continue;
+            }
+            if let Some(read) = state.model(&run.project, &name).and_then(|it| it.version(version))
+            {
+                sources.add(Data, format!("model {name}"), &read.root);
+            }
+        }
     }
 
     /// Returns what determines how a replica runs. Neither their number nor the pace of the rollout
@@ -233,6 +261,9 @@ impl SourceReader<'_> {
     fn add_common(self, sources: &mut SourceSet, stage: &Stage) {
         let command = (stage.command(), &stage.shell, &stage.args, self.run.pipeline.version);
         sources.add(Declared, "the command", &command);
+        if !stage.if_false.is_empty() {
+            sources.add(Declared, "`if-false`", &stage.if_false);
+        }
         sources.add(Declared, "`image`", &stage.image);
         sources.add(Declared, "`python`", &stage.python);
         sources.add(Declared, "`resources`", &stage.resources);
@@ -291,7 +322,7 @@ fn add_inputs(sources: &mut SourceSet, run: &Run, stage: &Stage, task: &Task) {
 
 /// The digests of a stage's files, by path.
 #[derive(Debug, Default)]
-struct StageFiles {
+pub(super) struct StageFiles {
     /// The files that its command names or imports.
     named: BTreeMap<String, String>,
     /// The files that its `code:` matches.
@@ -304,7 +335,7 @@ struct StageFiles {
 
 impl StageFiles {
     /// Returns `None` if the snapshot cannot be read.
-    fn read(
+    pub(super) fn read(
         snapshots: &dyn CodeSnapshots,
         run: &Run,
         root: Option<Digest>,
@@ -352,6 +383,11 @@ impl StageFiles {
         Some(Self { named: digests(&named, &[]), matched, variables, whole_snapshot })
     }
 
+    /// Returns the paths of the named files, and then those of the matched ones.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &str> {
+        self.named.keys().chain(self.matched.keys()).map(String::as_str)
+    }
+
     fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&BTreeMap::from_iter(self.named.iter().chain(&self.matched)))
     }
@@ -366,5 +402,29 @@ impl StageFiles {
                 sources.add(Declared, format!("file {path}"), digest);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_test_state::StateFixture;
+
+    use super::super::snapshots::NoSnapshots;
+    use super::*;
+
+    #[test]
+    fn version_that_was_read_through_mlflow_is_a_source() {
+        let mut env = StateFixture::finalized();
+        env.node("n1", &[]);
+        env.model();
+        env.submit("version: 2\nname: t\nstages:\n  train: { run: x }\n");
+        env.queue("t-1/train", Vec::new());
+        let attempt = env.place("t-1/train", &["n1"]);
+        env.read_version(&attempt, "digits", 1);
+
+        let run = env.state.runs.values().next().expect("a run");
+        let reader = SourceReader { snapshots: &NoSnapshots, state: &env.state, run };
+        let sources = reader.model(&"train".parse().expect("a name")).expect("it has no code");
+        assert!(sources.0.iter().any(|it| it.name == "model digits" && it.kind == Data));
     }
 }

@@ -12,6 +12,7 @@ use runyard_types::{AttemptKey, Cause, Digest, TimestampMs, WorkerKey};
 
 use super::{gang_parts, size_limits};
 use crate::context::LeaderContext;
+use crate::metric_summary::checkpoint_summary;
 
 /// Appends the checkpoint commands that follow from a report on a worker of an active attempt.
 /// Returns `false` if a transient store error may have left some out; the liveness monitor then
@@ -98,12 +99,16 @@ fn record_new_checkpoints(
 ) -> bool {
     for saved in checkpoints.iter().filter(|saved| is_unrecorded(state, key, attempt, saved)) {
         let Ok(root) = Digest::parse(&saved.root) else { continue };
+        // One summary per report keeps the log entry small.
+        let has_summary = key.rank == 0 && checkpoints.last() == Some(saved);
+        let summary = || checkpoint_summary(ctx.soft_state(), state, &key.attempt, attempt);
         let command = Command::SaveCheckpoint(SaveCheckpoint {
             worker: key.clone(),
             step: saved.step.clone(),
             saved_at: TimestampMs(saved.saved_ms),
             root,
             bytes: saved.bytes,
+            metrics: has_summary.then(summary).flatten(),
         });
         // The reports of several workers of a gang can complete the same checkpoint.
         if commands.contains(&command) {
@@ -180,7 +185,8 @@ fn has_resume_checkpoint(
     key: &AttemptKey,
 ) -> Result<bool, StoreError> {
     let checkpoint = state.attempt(key).and_then(|(task, attempt)| {
-        task.checkpoint(attempt.checkpoints.as_ref()?.resumed_from.as_ref()?)
+        let run = state.run(&key.task.project, key.task.run()?)?;
+        run.referenced_checkpoint(task, attempt.checkpoints.as_ref()?.resumed_from.as_ref()?)
     });
     let Some(checkpoint) = checkpoint else { return Ok(false) };
 
@@ -332,6 +338,7 @@ mod tests {
             saved_at: TimestampMs(one.saved_ms),
             root: Digest::parse(&one.root).expect("a digest"),
             bytes: 1,
+            metrics: None,
         }));
     }
 

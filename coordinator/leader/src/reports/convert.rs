@@ -202,6 +202,8 @@ pub(crate) fn task_result(report: &wire::WorkerReport) -> Result<TaskResult, Sta
         summary: report.summary.clone(),
         warning: size_limits::truncate_reason(&report.warning),
         rank_error: None,
+        objective: None,
+        mlflow: None,
         unverified_mounts: report.mounts_unsure.iter().cloned().collect(),
         rungs: report.rungs.as_ref().map(|rungs| {
             let values = rungs.values.iter().take(RUNGS_MAX).map(|(step, value)| (*step, *value));

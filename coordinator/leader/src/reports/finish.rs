@@ -12,6 +12,7 @@ use super::first_failure::{FailureKind, first_failure, rank_error};
 use super::outputs::{CollectOutputsError, WorkerOutputs, collect_outputs};
 use super::{checkpoints, convert, devices, size_limits};
 use crate::context::LeaderContext;
+use crate::metric_summary::complete_result;
 
 /// The action to take when a worker ends.
 pub(super) enum FinishAction {
@@ -80,6 +81,7 @@ pub(super) fn finish(
         outcome = Outcome::Ended { cause: Cause::Failure, reason };
         Default::default()
     });
+    complete_result(state, &key.attempt, attempt, &final_reports, &mut result);
     if outcome == Outcome::Succeeded {
         match collect_outputs(ctx, state, &key.attempt.task, outputs_by_rank) {
             Ok(outputs) => result.outputs = outputs,

@@ -16,7 +16,7 @@ use runyard_types::{AttemptKey, Cause, NodeName, Outcome, WorkerKey};
 
 use super::finish::{FinishAction, finish, is_cancelled, mounts_matched};
 use super::pending_reads::PendingReads;
-use super::{checkpoints, convert, idle, size_limits};
+use super::{checkpoints, convert, idle, kept_files, size_limits};
 use crate::context::LeaderContext;
 use crate::session;
 use crate::soft_state::LeaderSoftState;
@@ -153,7 +153,21 @@ fn ingest_results(
     let reads = PendingReads::new(ctx);
     let is_worker_recorded =
         checkpoints::ingest_checkpoints(&reads, state, key, attempt, report, commands);
-    if report.phase < Phase::Finished as i32 || attempt.outcome.is_some() {
+    if report.phase < Phase::Finished as i32 {
+        return true;
+    }
+    if attempt.outcome.is_some() {
+        // The attempt was abandoned while its node was silent.
+        if worker.phase < WorkerPhase::Finished {
+            let only_rank = Some(key.rank);
+            commands.extend(kept_files::announcements(
+                ctx.soft_state(),
+                state,
+                key,
+                attempt,
+                only_rank,
+            ));
+        }
         return true;
     }
 
@@ -182,6 +196,14 @@ fn ingest_results(
                 reusable.push(finish.attempt.clone());
             }
             finished.push(finish.attempt.clone());
+            let only_rank = None;
+            commands.extend(kept_files::announcements(
+                ctx.soft_state(),
+                state,
+                key,
+                attempt,
+                only_rank,
+            ));
             // The result must precede the release, in the same log entry.
             commands.push(Command::FinishAttempt(finish));
         }
@@ -461,5 +483,41 @@ mod tests {
             }
             other => panic!("{other:?}"),
         }
+    }
+
+    #[test]
+    fn uploaded_outputs_are_kept_as_partial_if_the_leader_fails_the_attempt() {
+        let mut env = StateFixture::finalized();
+        env.node("n1", &[]);
+        env.submit("version: 1\nname: p\nstages: { a: { run: x, outputs: { weights: out } } }\n");
+        env.queue("p-1/a", Vec::new());
+        let worker = WorkerKey { attempt: env.place("p-1/a", &["n1"]), rank: 0 };
+
+        let root = Digest::of(b"weights");
+        let output = Output { name: "weights".into(), root: root.to_string(), ..Output::default() };
+        let report = WorkerReport {
+            project: worker.attempt.task.project.to_string(),
+            key: worker.to_string(),
+            phase: Phase::Finished as i32,
+            outputs: vec![output],
+            // The leader fails an attempt whose result is too large.
+            summary: "x".repeat(1 << 20),
+            ..ended("", "", 1)
+        };
+        let leader = FakeLeader(LeaderSoftState::new());
+        let view = StateView { index: 1, state: Arc::new(env.state.clone()) };
+        let node = "n1".parse().expect("a name");
+        let mut commands = ingest_reports(&leader, &view, &node, vec![report]).commands;
+        crate::reports::rejected_outputs::keep_as_partial(&leader, &view.state, &mut commands)
+            .expect("the store answers");
+        for command in commands {
+            env.apply(command);
+        }
+
+        let (task, attempt) = env.state.attempt(&worker.attempt).expect("it was placed");
+        assert!(matches!(attempt.outcome, Some(Outcome::Ended { cause: Cause::Failure, .. })));
+        let [kept] = attempt.workers[0].kept.as_slice() else { panic!("{attempt:?}") };
+        assert_eq!(kept.tree.as_ref().map(|tree| tree.root), Some(root));
+        assert!(task.result.outputs.is_empty() && !env.state.is_uploading_kept(&task.key, attempt));
     }
 }

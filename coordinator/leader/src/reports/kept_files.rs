@@ -1,8 +1,10 @@
 //! Decides which files an ended worker keeps for its user, and checks what its node has stored.
 
+use std::collections::BTreeSet;
+
 use runyard_blobs::StoreError;
 use runyard_proto::agent::{KeepFilesRequest, KeepPlan, Phase, StoredFiles};
-use runyard_state::entity::{Attempt, KeptFiles, KeptKind, OutputRoot, WorkerPhase};
+use runyard_state::entity::{Attempt, KeptFiles, KeptKind, Liveness, OutputRoot, WorkerPhase};
 use runyard_state::{Command, KeepFiles, KeepStep, SaveCheckpoint, State};
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{ByteSize, Digest, NodeName, Outcome, TimestampMs, WorkerKey};
@@ -12,7 +14,7 @@ use crate::forks;
 use crate::soft_state::LeaderSoftState;
 
 /// The most that one worker of a fork's run keeps.
-const FORK_BYTES_MAX: u64 = 1_000_000_000;
+pub(super) const FORK_BYTES_MAX: u64 = 1_000_000_000;
 /// What a shell keeps even if the storage quota is used up, so that its edits are not lost.
 const SHELL_BYTES_MIN: u64 = 16_000_000;
 
@@ -79,12 +81,34 @@ fn byte_limit(state: &State, key: &WorkerKey, stored_bytes: u64) -> (u64, String
     let task = &key.attempt.task;
     let quota = state.quotas.get(&task.project).and_then(|quota| quota.stored).map(|limit| {
         let name = format!("the storage quota of project {} ({limit})", task.project);
-        (limit.0.saturating_sub(stored_bytes), name)
+        let bytes_left = limit.0.saturating_sub(stored_bytes);
+        match quota_sharers(state, key) {
+            0 | 1 => (bytes_left, name),
+            sharers => (bytes_left / sharers, format!("{name}, shared by {sharers} workers,")),
+        }
     });
     let fork = forks::is_fork_task(state, task).then(|| {
         (FORK_BYTES_MAX, format!("the limit for a fork's run ({})", ByteSize(FORK_BYTES_MAX)))
     });
     quota.into_iter().chain(fork).min().unwrap_or((u64::MAX, String::new()))
+}
+
+/// Counts the project's workers that may upload at the same time as `key`, and whose files the store
+/// does not count yet: those that upload now, those that are being stopped, and those of its run.
+fn quota_sharers(state: &State, key: &WorkerKey) -> u64 {
+    let task = &key.attempt.task;
+    let may_end_soon = |worker: &&WorkerKey| {
+        state.attempt(&worker.attempt).is_some_and(|(other, attempt)| {
+            !attempt.is_prefetched() && (attempt.stop.is_some() || other.key.run() == task.run())
+        })
+    };
+
+    let mut sharers = BTreeSet::from([key]);
+    for node in state.nodes.values().filter(|node| node.liveness != Liveness::Lost) {
+        let workers = node.workers.iter().filter(may_end_soon).chain(&node.uploading_kept);
+        sharers.extend(workers.filter(|worker| worker.attempt.task.project == task.project));
+    }
+    sharers.len() as u64
 }
 
 /// Returns the commands that record what `node` has stored. A tree that is not complete in the store
@@ -132,7 +156,7 @@ pub fn record(
 }
 
 /// Converts a reported tree, whose verified root is `root`. Returns `None` for an unknown kind.
-fn kept_files(stored: StoredFiles, root: Option<Digest>) -> Option<KeptFiles> {
+pub(super) fn kept_files(stored: StoredFiles, root: Option<Digest>) -> Option<KeptFiles> {
     let kinds = [KeptKind::Partial, KeptKind::Changes, KeptKind::Wandb];
     let kind = kinds.into_iter().find(|kind| kind.as_str() == stored.kind)?;
     let note = if root.is_none() && !stored.root.is_empty() {
@@ -148,6 +172,7 @@ fn kept_files(stored: StoredFiles, root: Option<Digest>) -> Option<KeptFiles> {
         kind,
         name: shorten(&stored.name, KeptFiles::NAME_BYTES_MAX),
         tree: root.map(|root| OutputRoot { root, kind: String::new(), bytes, files }),
+        is_directory: stored.is_directory,
         note: shorten(note, KeptFiles::NOTE_BYTES_MAX),
     })
 }
@@ -210,6 +235,28 @@ mod tests {
         let limited = plan(&env.state, &n1(), &worker, 900);
         assert_eq!((limited.bytes_max, limited.shell_bytes_max), (100, SHELL_BYTES_MIN));
         assert!(limited.limit_name.contains("storage quota"), "{limited:?}");
+    }
+
+    #[test]
+    fn workers_that_may_end_together_share_the_remaining_quota() {
+        let mut env = StateFixture::finalized();
+        env.node("n1", &[]);
+        env.submit("version: 1\nname: p\nstages: { a: { run: x }, b: { run: x } }\n");
+        let quota =
+            runyard_state::entity::Quota { stored: Some(ByteSize(1_000)), ..Default::default() };
+        let project = ProjectName::default_project();
+        env.ok(Command::SetQuota(SetQuota { project, quota, principal: "ada".into() }));
+        let workers = ["p-1/a", "p-1/b"].map(|task| {
+            env.queue(task, Vec::new());
+            WorkerKey { attempt: env.place(task, &["n1"]), rank: 0 }
+        });
+
+        for worker in &workers {
+            let step = KeepStep::Announced;
+            env.ok(Command::KeepFiles(KeepFiles { node: n1(), worker: worker.clone(), step }));
+            end(&mut env, worker, Cause::Failure);
+            assert_eq!(plan(&env.state, &n1(), worker, 200).bytes_max, 400);
+        }
     }
 
     #[test]

@@ -119,7 +119,7 @@ impl EarlierRun<'_> {
     pub(crate) fn points_of(
         &mut self,
         task: &Task,
-        stage_data: &mut Option<BTreeSet<Ancestor>>,
+        stage_data: &mut Option<StageData>,
     ) -> Result<Vec<ResumePoint>, Status> {
         let mut points = Vec::new();
         let own_point = self.own_point(task, stage_data)?;
@@ -145,7 +145,7 @@ impl EarlierRun<'_> {
     fn own_point(
         &mut self,
         task: &Task,
-        stage_data: &mut Option<BTreeSet<Ancestor>>,
+        stage_data: &mut Option<StageData>,
     ) -> Result<Option<ResumePoint>, Status> {
         let (state, run) = (self.state, self.run);
         let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
@@ -173,7 +173,10 @@ impl EarlierRun<'_> {
             self.warnings.push((stage.name.clone(), warning));
         }
 
-        let mut trained_on = stage_data.get_or_insert_with(|| data_read(state, run, task)).clone();
+        let versions_read: BTreeSet<_> = task.versions_read().collect();
+        stage_data.take_if(|known| known.versions_read != versions_read);
+        let read_data = || StageData { versions_read, data: data_read(state, run, task) };
+        let mut trained_on = stage_data.get_or_insert_with(read_data).data.clone();
         trained_on.extend(
             run.inherited_checkpoint(task).into_iter().flat_map(|it| it.trained_on.clone()),
         );
@@ -203,6 +206,13 @@ impl EarlierRun<'_> {
         }
         Err(self.refusal(&format!("{}, which it inherited, is no longer stored", point.label())))
     }
+}
+
+/// The data that went into a stage's task. It holds for the others that read the same versions
+/// through MLflow.
+pub(crate) struct StageData {
+    versions_read: BTreeSet<Ancestor>,
+    data: BTreeSet<Ancestor>,
 }
 
 /// Returns the data that went into `task`, with that of inherited checkpoints in their place.

@@ -216,3 +216,43 @@ fn result_of_a_resumed_task_records_its_checkpoint_for_lineage_reproduction_and_
     let later = plan(&env, "t-2", FILE, &[]).expect("it has checkpoints");
     assert_eq!(labels(&later), ["checkpoint b of t-1/train.1", "checkpoint c of t-2/train.1"]);
 }
+
+#[test]
+fn checkpoint_of_a_pull_request_gets_a_warning_and_no_withheld_secret() {
+    let mut env = crashed();
+    env.mark_as_fork("t-1");
+    let mut earlier = run(&env, "t-1");
+    let pull = runyard_state::entity::PullRequestOrigin::default();
+    earlier.policy.trigger.as_mut().expect("it has one").event =
+        runyard_state::entity::TriggerEvent::PullRequest(pull);
+    env.state.runs.insert_mut((earlier.project.clone(), earlier.name.clone()), Arc::new(earlier));
+
+    let warnings = plan(&env, "t-1", FILE, &[]).expect("it has no secrets").warnings;
+    assert!(warnings.iter().any(|(_, text)| text.contains("unreleased code")), "{warnings:?}");
+
+    let file = FILE.replace("stages:", "secrets: [TOKEN]\nstages:");
+    let refused = plan(&env, "t-1", &file.replace("run: x,", "run: x, secrets: [TOKEN],"), &[]);
+    assert!(refused.is_err_and(|text| text.contains("without secret TOKEN")));
+}
+
+#[test]
+fn checkpoint_records_the_versions_that_its_own_task_read_through_mlflow() {
+    let file = FILE.replace("run: x,", "run: x, matrix: { axes: { base: [1, 2] } },");
+    let mut env = StateFixture::finalized();
+    env.node("n1", &[]);
+    env.submit(&file);
+    let attempts = ["t-1/train[0]", "t-1/train[1]"].map(|key| start(&mut env, key));
+    for (attempt, number) in attempts.iter().zip(1..) {
+        env.read_version(attempt, "base", number);
+        save(&mut env, attempt, "a");
+    }
+    for attempt in attempts {
+        let failure = Outcome::Ended { cause: Cause::Failure, reason: "a bug".into() };
+        env.finish(attempt, failure, 0, TaskResult::default());
+    }
+
+    let plan = plan(&env, "t-1", &file, &[]).expect("it has checkpoints");
+    let points = plan.resumption.points.values().flatten();
+    let trained_on = points.flat_map(|point| &point.trained_on).map(ToString::to_string);
+    assert_eq!(Vec::from_iter(trained_on), ["model://base@1", "model://base@2"]);
+}

@@ -17,6 +17,7 @@ use super::failed_placements::{failed_placements, hung_nodes};
 use crate::forks::is_fork_task;
 use crate::old_agents::needs_agent_0_3;
 use crate::permissions::check_owner_may_submit;
+use crate::shell::awaits_changes;
 
 /// Maximum number of tasks considered in one pass. Considering more would only delay the result.
 const DEMANDS_MAX: usize = 4_096;
@@ -28,6 +29,8 @@ const DEMANDS_MAX: usize = 4_096;
 const ASSUMED_DURATION_MS: u64 = 3_600_000;
 /// Number of a pipeline's recent runs that are used to estimate a stage's duration.
 const RUNS_MAX: usize = 8;
+/// How often a shell that waits for its changed files is considered again.
+const CHANGES_POLL_MS: u64 = 1_000;
 
 /// The tasks that may be placed now.
 #[derive(Debug, Default)]
@@ -109,6 +112,10 @@ fn collect_demands(
                 continue;
             }
             if !task.attempts.is_empty() && !state.has_no_blocking_attempt(task) {
+                continue;
+            }
+            if awaits_changes(state, task) {
+                next_ready_ms = Some(next_ready_ms.unwrap_or(u64::MAX).min(CHANGES_POLL_MS));
                 continue;
             }
 

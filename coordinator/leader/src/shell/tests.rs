@@ -110,15 +110,82 @@ fn shell_for_a_task_of_a_fork_has_its_inputs_files_and_limits() {
     let mut failed = Task::clone(&env.state.tasks[&attempt.task]);
     let tree = OutputRoot { root: Digest::of(b"part"), kind: "files".into(), bytes: 1, files: 1 };
     let (kind, name, note) = (KeptKind::Partial, "model".into(), String::new());
-    failed.attempts[0].workers[0].kept.push(KeptFiles { kind, name, tree: Some(tree), note });
+    let kept = KeptFiles { kind, name, tree: Some(tree), is_directory: true, note };
+    failed.attempts[0].workers[0].kept.push(kept);
     let (shell, _) = shell_for(&env.state, &failed).expect("it has ended");
 
     let run = submit(&mut env, &shell.pipeline, &shell.policy);
     let spec = start(&mut env, "t-2/train");
     assert_eq!(spec.inputs[0].root, Digest::of(b"rows").to_string());
     assert_eq!(spec.env["RUNYARD_MATRIX_SEED"], "5");
-    let overlay = wire::Overlay { root: Digest::of(b"part").to_string(), path: "out".into() };
+    let overlay = wire::Overlay {
+        root: Digest::of(b"part").to_string(),
+        path: "out".into(),
+        is_directory: true,
+    };
     assert_eq!(spec.overlays, [overlay]);
     assert_eq!((spec.cache_scope.as_str(), spec.secrets.len()), ("default/t-1@c0ffee", 0));
     assert!(run.policy.is_fork() && needs_agent_0_3(&env.state, &task("t-2/train")));
+}
+
+/// Returns the pipeline of a shell for its only stage, which has an `idle` rule.
+fn idle_stage_as_host() -> Pipeline {
+    let file = "version: 2\nname: t\nstages:\n  train: { run: x, resources: { gpu: 1 }, \
+                idle: { then: stop } }\n";
+    let mut pipeline = runyard_pipeline::parse("runyard.yaml", file).expect("valid").pipeline;
+    host_in_stage(&mut pipeline, "train", HOST, "wait").expect("it runs a command");
+    pipeline
+}
+
+#[test]
+fn shell_has_its_own_timeout_and_not_the_idle_rule_of_its_stage() {
+    let mut pipeline = idle_stage_as_host();
+    limit_time(&mut pipeline, 5);
+    limit_time(&mut pipeline, 0);
+    assert!(pipeline.stages[0].idle.is_none());
+    assert_eq!(pipeline.stages[0].timeout, Some(DurationMs(5)));
+}
+
+#[test]
+fn evicted_shell_waits_for_its_changes_which_replace_those_that_it_started_with() {
+    use runyard_state::{Command, EvictAttempt, KeepFiles, KeepStep};
+
+    let mut env = StateFixture::finalized();
+    env.node("n1", &[]);
+    let mut pipeline = idle_stage_as_host();
+    pipeline.stages[0].resources = Default::default();
+    let earlier =
+        ShellOverlay { root: Digest::of(b"env"), path: String::new(), is_directory: false };
+    let setup = ShellSetup { script: "wait".into(), overlays: vec![earlier], ..Default::default() };
+    let run = submit(&mut env, &pipeline, &shell_policy(setup));
+    env.queue("t-1/train", Vec::new());
+    let attempt = env.place("t-1/train", &["n1"]);
+
+    let keep = |step| {
+        let worker = runyard_types::WorkerKey { attempt: attempt.clone(), rank: 0 };
+        Command::KeepFiles(KeepFiles { node: "n1".parse().expect("a name"), worker, step })
+    };
+    let ready_count = |state: &State| {
+        crate::scheduling::demands::ready_demands(state, state.clock.elapsed, 1).demands.len()
+    };
+    let reason = "drained".to_owned();
+    env.ok(Command::EvictAttempt(EvictAttempt {
+        attempt: attempt.clone(),
+        reason: reason.clone(),
+    }));
+    env.ok(keep(KeepStep::Announced));
+    env.finish(
+        attempt.clone(),
+        Outcome::Ended { cause: Cause::Error, reason },
+        0,
+        Default::default(),
+    );
+    assert_eq!(ready_count(&env.state), 0);
+
+    // The shell has deleted the files that it started with.
+    let tree = Some(OutputRoot { root: Digest::of(b""), kind: String::new(), bytes: 0, files: 0 });
+    let (kind, name, note) = (KeptKind::Changes, "changes".into(), String::new());
+    env.ok(keep(KeepStep::Stored(vec![KeptFiles { kind, name, tree, is_directory: false, note }])));
+    assert_eq!(ready_count(&env.state), 1);
+    assert!(shell_files(&run, &env.state.tasks[&attempt.task]).is_empty());
 }

@@ -14,6 +14,7 @@ use runyard_proto::v1::LogPart;
 use runyard_replication::ReplicatedState;
 use runyard_requests::audit::AuditLog;
 use runyard_requests::auth::failure_limiter::AuthFailureLimiter;
+use runyard_tracking::TrackingStore;
 use runyard_types::{Digest, ProjectName};
 
 use super::callbacks::PendingCallbacks;
@@ -25,6 +26,8 @@ use crate::metrics::counters::EventCounters;
 /// The handles that are needed to apply what agents report.
 #[derive(Debug, Clone)]
 pub(crate) struct ReportContext {
+    /// What MLflow clients have logged.
+    pub(crate) tracking: TrackingStore,
     pub(crate) replicated: ReplicatedState,
     pub(crate) soft_state: Arc<LeaderSoftState>,
     pub(crate) store: Arc<BlobStore>,
@@ -86,6 +89,8 @@ pub(crate) struct LogReaderContext {
 /// The handles that agent enrolment and sessions use.
 #[derive(Debug, Clone)]
 pub(crate) struct SessionContext {
+    /// What MLflow clients have logged.
+    pub(crate) tracking: TrackingStore,
     pub(crate) replicated: ReplicatedState,
     pub(crate) soft_state: Arc<LeaderSoftState>,
     pub(crate) store: Arc<BlobStore>,
@@ -112,6 +117,7 @@ impl SessionContext {
     /// Returns the subset of handles that makes up a [`ReportContext`].
     pub(crate) fn report_context(&self) -> ReportContext {
         ReportContext {
+            tracking: self.tracking.clone(),
             replicated: self.replicated.clone(),
             soft_state: Arc::clone(&self.soft_state),
             store: Arc::clone(&self.store),

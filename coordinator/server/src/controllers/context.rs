@@ -53,6 +53,7 @@ impl ControllerContext {
     /// Returns the subset of handles that makes up a [`ReportContext`].
     pub(crate) fn report_context(&self) -> ReportContext {
         ReportContext {
+            tracking: self.tracking.clone(),
             replicated: self.replicated.clone(),
             soft_state: Arc::clone(&self.soft_state),
             store: Arc::clone(&self.store),

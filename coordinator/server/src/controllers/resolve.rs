@@ -8,12 +8,14 @@ mod mounts;
 mod previous_inputs;
 mod selected_files;
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_blobs::store::unless_unavailable;
 use runyard_leader::cache_trust::{CacheAccess, cache_access};
 use runyard_leader::content_key::{self, CacheKeyInputs};
+use runyard_leader::release::mentions_registry;
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, task_variables};
 use runyard_leader::stage_spec;
@@ -114,10 +116,12 @@ pub(crate) fn dry_run(
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
         let mut code = Some(content_key::code_files_in_listing(files, stage, run.pipeline.version));
+        let registry_mention = OnceCell::new();
         let waiting = state.stage_tasks(project, name, stage_name);
         for task in waiting.filter(|task| task.state == TaskState::Waiting) {
             let resolvers = ResolveContext {
                 code: &mut code,
+                registry_mention: &registry_mention,
                 history: &mut history,
                 git: &mut git,
                 built_in: &mut built_in,
@@ -169,6 +173,7 @@ fn resolutions(
         }
 
         let mut code = None;
+        let registry_mention = OnceCell::new();
         for task in state
             .stage_tasks(project, name, stage_name)
             .filter(|task| task.state == TaskState::Waiting)
@@ -181,6 +186,7 @@ fn resolutions(
 
             let resolvers = ResolveContext {
                 code: &mut code,
+                registry_mention: &registry_mention,
                 history,
                 git: &mut git,
                 built_in: &mut built_in,
@@ -231,6 +237,8 @@ type WaitingTask<'a> = (&'a State, &'a Run, &'a Stage, &'a Task);
 /// The inputs to a resolution that are not in the replicated state.
 struct ResolveContext<'a, 'f> {
     code: &'a mut CodeDigests,
+    /// Whether the stage's text mentions the model registry, once a task has searched it.
+    registry_mention: &'a OnceCell<bool>,
     history: &'a mut CacheKeyHistory,
     git: &'a mut GitResolver<'f>,
     built_in: &'a mut BuiltInResolver,
@@ -279,6 +287,7 @@ fn decide_from(
     resolvers: &mut ResolveContext<'_, '_>,
 ) -> Result<ResolveDecision, ResolveFailure> {
     let mounts = resolvers.mounts;
+    let registry_mention = resolvers.registry_mention;
     let ResolveContext { code, history, git, built_in, selected, .. } = resolvers;
     if let Some(preparation) = &stage.preparation {
         let resolution =
@@ -345,7 +354,10 @@ fn decide_from(
         soft_state: &ctx.soft_state,
         is_plan: matches!(mounts, MountPolicy::AssumeUnchanged),
     };
-    let (cached, registry_miss) = match cached.as_ref().map(|it| registry.verdict(state, run, it)) {
+    let is_mentioned =
+        || *registry_mention.get_or_init(|| mentions_registry(&*ctx.store, run, stage));
+    let verdict = cached.as_ref().map(|entry| registry.verdict(state, run, entry, &is_mentioned));
+    let (cached, registry_miss) = match verdict {
         Some(RegistryVerdict::Later) => return Ok(ResolveDecision::Later),
         Some(RegistryVerdict::Run(reason)) => (None, Some(reason)),
         Some(RegistryVerdict::Restore) | None => (cached, None),

@@ -106,7 +106,7 @@ impl<'a> RootSources<'a> {
                 continue;
             }
 
-            for output in entry.result.outputs.values() {
+            for output in entry.result.trees() {
                 visit(StorageRoot {
                     digest: output.root,
                     shape: BlobShape::Tree,

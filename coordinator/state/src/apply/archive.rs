@@ -124,6 +124,7 @@ impl State {
             |sealed: &SealProgress| sealed.complete || has_timed_out || is_unwritten(sealed);
         attempt.outcome.is_some()
             && attempt.is_released()
+            && !self.is_uploading_kept(&task.key, attempt)
             && attempt
                 .workers
                 .iter()

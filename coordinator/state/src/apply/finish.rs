@@ -32,9 +32,10 @@ impl State {
     pub(crate) fn finish_attempt(
         &mut self,
         ctx: &mut ApplyContext,
-        command: FinishAttempt,
+        mut command: FinishAttempt,
     ) -> Result<CommandReply, CommandError> {
         self.check_current_attempt(&command.attempt)?;
+        command.result.keep_registry_use_of(&self.task_mut(&command.attempt.task)?.result);
         let key = command.attempt;
         let ranks = self.attempt(&key).map_or(0, |(_, attempt)| attempt.workers.len());
         if command.log_ends.len() > ranks {
@@ -88,6 +89,10 @@ impl State {
             let task = self.task_mut(&key.task)?;
             task.result =
                 crate::entity::TaskResult { outputs: Default::default(), ..command.result }.into();
+        }
+
+        if command.outcome != Outcome::Succeeded && self.version_summarizes_metrics() {
+            self.task_mut(&key.task)?.add_result_to_newest_checkpoint();
         }
 
         self.end_attempt(ctx, &key, command.outcome, command.exit)?;

@@ -77,6 +77,7 @@ impl State {
             prefetch_successors: Default::default(),
             used: AllocatedResources::default(),
             orphans: Default::default(),
+            uploading_kept: Default::default(),
             forgotten_attempts: Default::default(),
         };
 
@@ -127,6 +128,7 @@ impl State {
         node.agent_taints = command.taints;
         node.supports_prefetch = command.supports_prefetch;
         node.forgotten_attempts = forgotten;
+        node.uploading_kept.retain(|worker| command.workers.contains(worker));
         node.apply_join_binding();
 
         if has_reconnected {

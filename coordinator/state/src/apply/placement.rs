@@ -47,14 +47,20 @@ impl State {
             queued_task.ok_or_else(|| CommandError::not_found("task", &placement.task))?;
         let key = self.next_attempt_key(queued_task);
         let checkpoint = newest_checkpoint(queued_task);
+        let inherited = self.inherited_point(queued_task).filter(|_| checkpoint.is_none());
+        let checkpoint = checkpoint.or(inherited.map(|point| point.reference()));
         let resume_step =
             checkpoint.as_ref().map(|checkpoint| checkpoint.step.clone()).unwrap_or_default();
         let shares: Vec<_> =
             placement.workers.iter().map(|worker| self.share_of(queued_task, worker)).collect();
         let hour_costs = self.hour_costs(&placement.workers, &shares);
+        let own_checkpoint = checkpoint.as_ref().and_then(|newest| queued_task.checkpoint(newest));
+        let resumed = inherited.map(|point| &point.checkpoint).or(own_checkpoint);
+        let inherited_metrics = resumed.and_then(|checkpoint| checkpoint.metrics.clone());
         let resuming_from = |checkpoint| {
             Box::new(CheckpointProgress {
                 resumed_from: Some(checkpoint),
+                inherited_metrics,
                 ..CheckpointProgress::default()
             })
         };
@@ -77,6 +83,7 @@ impl State {
                     idle: None,
                     log: SealProgress::default(),
                     metrics: SealProgress::default(),
+                    kept: Vec::new(),
                 })
                 .collect(),
             placed_at: wall,

@@ -80,6 +80,7 @@ impl State {
 
         if to == TaskState::Succeeded && !from.is_final() {
             self.register_outputs(ctx, key);
+            self.report_registry_drafts(ctx, key);
         }
         if let Parent::Stage { run, stage } = &key.parent {
             self.count_task_transition(ctx, (&key.project, run, stage), from, to, is_trial);

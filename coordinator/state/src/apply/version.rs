@@ -41,6 +41,7 @@ impl State {
 
         let had_rollback_records = self.version_blocks_rolled_back_models();
         let had_policy = self.version_has_release_policy();
+        let had_registry_records = self.version_records_mlflow_use();
         let from = std::mem::replace(&mut self.version, version);
 
         if !had_rollback_records && self.version_blocks_rolled_back_models() {
@@ -48,6 +49,9 @@ impl State {
         }
         if !had_policy && self.version_has_release_policy() {
             self.start_release_policy(ctx);
+        }
+        if !had_registry_records && self.version_records_mlflow_use() {
+            self.mark_unrecorded_registry_use();
         }
         if self.version_records_usage() {
             self.usage.since.get_or_insert(self.clock.wall);

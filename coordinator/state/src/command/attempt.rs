@@ -1,13 +1,14 @@
 //! Commands that place, advance, stop and finish attempts.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use runyard_types::{
     AttemptKey, Cause, Digest, ExitReport, NodeName, Outcome, TaskKey, TimestampMs, WorkerKey,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::entity::{DeviceUse, HangDiagnosis, TaskResult};
+use crate::entity::{DeviceUse, HangDiagnosis, MetricSummary, TaskResult};
 
 /// The nodes and devices for a task's next attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,6 +145,9 @@ pub struct SaveCheckpoint {
     /// be in the blob store.
     pub root: Digest,
     pub bytes: u64,
+    /// What the task has reported so far. It comes with the first worker's newest checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<Arc<MetricSummary>>,
 }
 
 /// Reports that the checkpoint that an attempt was to resume from is unavailable. The next attempt

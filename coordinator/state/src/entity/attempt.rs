@@ -7,7 +7,7 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{CheckpointProgress, HangDiagnosis, HangRecord, HangStatus, ResourceUsage};
+use super::{CheckpointProgress, HangDiagnosis, HangRecord, HangStatus, KeptFiles, ResourceUsage};
 use crate::clock::StateClock;
 
 /// One try of a task.
@@ -194,6 +194,9 @@ pub struct Worker {
     pub idle: Option<String>,
     pub log: SealProgress,
     pub metrics: SealProgress,
+    /// The files that the worker left for its user.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub kept: Vec<KeptFiles>,
 }
 
 impl Worker {

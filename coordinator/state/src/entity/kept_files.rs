@@ -12,6 +12,9 @@ pub struct KeptFiles {
     pub name: String,
     /// `None` if nothing could be stored.
     pub tree: Option<OutputRoot>,
+    /// Whether the path of the output is known to have been a directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_directory: bool,
     /// What was left out, and why. Usually empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub note: String,

@@ -106,6 +106,9 @@ pub struct Node {
     /// Workers on the node that the state does not know, each with its stop request, if any. They
     /// run until an operator stops them.
     pub orphans: BTreeMap<WorkerKey, Option<StopRequest>>,
+    /// Ended workers whose [kept files](super::KeptFiles) the node has yet to upload.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub uploading_kept: BTreeSet<WorkerKey>,
     /// Attempts that the agent listed in its last hello but that the state lost in a re-bootstrap.
     /// Their numbers are not reused.
     #[serde(rename = "forgotten", default, skip_serializing_if = "BTreeSet::is_empty")]

@@ -84,7 +84,8 @@ pub struct Run {
     /// The approvals that stages have asked for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub approvals: BTreeMap<StageName, StageApproval>,
-    /// What became of the aliases that stages asked to move, by `MODEL@ALIAS`.
+    /// What became of the aliases that stages asked to move, by `MODEL@ALIAS`. An entry `model://MODEL`
+    /// says that their changes to a model were only drafts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub alias_moves: BTreeMap<String, StageAliasMove>,
 }

@@ -36,6 +36,9 @@ pub struct ShellOverlay {
     pub root: Digest,
     /// The `path` of the output that the tree was stored for. Empty for the changes of a shell.
     pub path: String,
+    /// Whether `path` is known to have been a directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_directory: bool,
 }
 
 impl ShellSetup {

@@ -8,7 +8,8 @@ use runyard_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attempt, GateOutcome, MetricRungs, RankError, ResolvedInput, ResolvedSource, SweepRole,
+    Attempt, GateOutcome, MetricRungs, ObjectiveSummary, RankError, ResolvedInput, ResolvedSource,
+    SweepRole,
 };
 use crate::compact_types::{BoxedDefault, CompactMap, DefaultRef, is_default};
 
@@ -115,6 +116,12 @@ impl Task {
         self.attempts.get(self.position(number)?)
     }
 
+    /// Returns the attempt that produced a cached task's result: the last word of its `cache_reason`.
+    pub fn producing_attempt(&self) -> Option<runyard_types::AttemptKey> {
+        let (_, attempt) = self.cache_reason.rsplit_once(' ').filter(|_| self.cached)?;
+        runyard_types::AttemptKey::parse(&self.key.project, attempt).ok()
+    }
+
     /// Returns the task's container image, pinned by digest, or `None` if the task runs as a host
     /// process.
     pub fn image(&self) -> Option<&ImageRef> {
@@ -170,9 +177,16 @@ pub struct TaskResult {
     /// trials are compared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rungs: Option<Box<MetricRungs>>,
+    /// For a trial, the summary of the metric by which its sweep ranks it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub objective: Option<Box<ObjectiveSummary>>,
     /// For a distributed task that failed, the error of the rank that failed first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rank_error: Option<Box<RankError>>,
+    /// What the task logged through MLflow, and did with the registry. Its use of the registry is
+    /// recorded while it runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mlflow: Option<Box<super::TaskMlflow>>,
 }
 
 impl DefaultRef for TaskResult {
@@ -185,7 +199,9 @@ impl DefaultRef for TaskResult {
             warning: String::new(),
             unverified_mounts: BTreeSet::new(),
             rungs: None,
+            objective: None,
             rank_error: None,
+            mlflow: None,
         };
         &EMPTY
     }

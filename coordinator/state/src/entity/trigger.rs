@@ -4,13 +4,14 @@
 //! A *firing* is one occurrence of a trigger: a schedule's due time, or a change of watched data.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use runyard_pipeline::{IfRunning, ModelRef, Pipeline, SecretName};
 use runyard_types::{Digest, Name, StageName, TimestampMs, encode};
 use serde::{Deserialize, Serialize};
 
 use super::TriggerKind;
-use super::{DataFiring, Reproduction, promoted_alias};
+use super::{DataFiring, Reproduction, Resumption, ShellSetup, promoted_alias};
 use crate::compact_types::is_default;
 
 /// The rules for a run that do not come from its stages. The default is a run started by hand.
@@ -40,6 +41,12 @@ pub struct RunPolicy {
     /// Whether a newer release has cancelled the run while it waited for a person.
     #[serde(default, skip_serializing_if = "is_default")]
     pub was_superseded: bool,
+    /// The checkpoints of an earlier run from which the tasks start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resumes: Option<Arc<Resumption>>,
+    /// Set for a run that `runyard shell` started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shell: Option<Arc<ShellSetup>>,
 }
 
 impl RunPolicy {
@@ -55,6 +62,7 @@ impl RunPolicy {
     /// Returns whether the run executes code from a fork.
     pub fn is_fork(&self) -> bool {
         self.pull_request().is_some_and(|pull| pull.fork)
+            || self.shell.as_ref().is_some_and(|shell| shell.fork_cache_scope.is_some())
     }
 
     /// Returns the pull request that started the run, if one did.

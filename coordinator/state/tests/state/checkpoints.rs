@@ -50,6 +50,7 @@ fn save(env: &TestEnv, by: &str, step: &str) -> Command {
         saved_at: TimestampMs(env.wall),
         root: Digest::of(format!("{by} {step} {}", env.wall).as_bytes()),
         bytes: 1,
+        metrics: None,
     })
 }
 

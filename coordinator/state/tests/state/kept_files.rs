@@ -22,7 +22,7 @@ fn stored(worker_key: &str) -> Command {
     let kept = |kind: KeptKind, name: &str| {
         let root = Digest::of(format!("{worker_key} {name}").as_bytes());
         let tree = Some(OutputRoot { root, kind: String::new(), bytes: 1, files: 1 });
-        KeptFiles { kind, name: name.into(), tree, note: String::new() }
+        KeptFiles { kind, name: name.into(), tree, is_directory: false, note: String::new() }
     };
     let files = vec![kept(KeptKind::Partial, "model"), kept(KeptKind::Wandb, "wandb")];
     step(worker_key, KeepStep::Stored(files))

@@ -18,6 +18,7 @@ mod gates;
 mod gpu_shares;
 mod idempotency;
 mod invariants;
+mod kept_files;
 mod lost_nodes;
 mod nodes;
 mod peers;

@@ -201,6 +201,7 @@ fn checkpoint(attempt: AttemptKey, b: u16) -> Command {
             saved_at: TimestampMs(u64::from(b)),
             root: Digest::of(&b.to_le_bytes()),
             bytes: 1,
+            metrics: None,
         }),
     }
 }

@@ -64,6 +64,7 @@ fn failed_with_checkpoint() -> TestEnv {
         saved_at: TimestampMs(env.wall),
         root: Digest::of(b"7"),
         bytes: 1,
+        metrics: None,
     }));
     env.cancel("long-1");
     env.finish("long-1/train.1", failure());
@@ -84,7 +85,7 @@ fn only_a_new_cluster_has_default_periods() {
     let mut upgraded = TestEnv::with_nodes(1, 0);
     assert!(upgraded.refused(setting(RetainedData::Logs, "1d")).contains("cluster finalize"));
     upgraded.finalize();
-    for data in RetainedData::ALL {
+    for data in RetainedData::ALL.into_iter().filter(|data| *data != RetainedData::Partial) {
         assert_eq!(upgraded.state.retention.period(&project(), data), RetentionPeriod::Never);
     }
     assert!(upgraded.refused(setting(RetainedData::Logs, "0s")).contains("`never`"));

@@ -31,7 +31,7 @@ pub(crate) fn tune(method: TuneMethod, parameters: &[(&str, Distribution)]) -> T
         method,
         parameters: parameters.iter().map(parameter).collect(),
         seed: 1,
-        metric: TuneMetric { name: "loss".into(), goal: Goal::Min },
+        metric: TuneMetric::new("loss", Goal::Min),
         trials: Tune::TRIALS_MAX,
         parallel: 1,
         early_stop: None,

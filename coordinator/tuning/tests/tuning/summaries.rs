@@ -2,13 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{EarlyStop, EarlyStopKind, TuneMethod};
+use runyard_pipeline::{EarlyStop, EarlyStopKind, RungUnit, TuneMethod};
 use runyard_tuning::{confirmed_score, importance, rungs, should_stop, trial_seed};
 
 use crate::common::{name, number, sweep, tune, uniform, values};
 
-const ASHA: EarlyStop =
-    EarlyStop { kind: EarlyStopKind::Asha, min_step: 1, max_step: Some(27), eta: 3 };
+const ASHA: EarlyStop = EarlyStop {
+    kind: EarlyStopKind::Asha,
+    min_step: 1,
+    max_step: Some(27),
+    eta: 3,
+    by: RungUnit::Steps,
+};
 
 #[test]
 fn rungs_grow_by_eta_and_end_before_the_last_step() {

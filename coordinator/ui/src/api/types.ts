@@ -1842,6 +1842,7 @@ export interface ShellRequest {
   task: string;
   script: string;
   changes_bytes_max: number;
+  timeout_ms: number;
 }
 
 export interface StackGroup {

@@ -286,7 +286,20 @@ pub fn scan_paths_with(
     limits: ScanLimits,
     options: &ScanOptions,
 ) -> Result<FileListing, FileError> {
+    scan_paths_below(root, &RelPath::default(), paths, limits, options)
+}
+
+/// Like [`scan_paths_with`], but the tree's paths are relative to `base`, which contains all `paths`.
+/// Links may lead anywhere below `root`.
+pub fn scan_paths_below(
+    root: RootDir,
+    base: &RelPath,
+    paths: &[RelPath],
+    limits: ScanLimits,
+    options: &ScanOptions,
+) -> Result<FileListing, FileError> {
     let mut scanner = FileScanner::new(root, limits, options)?;
+    scanner.listing.stripped_prefix = base.clone();
     for path in paths {
         let stat = scanner.listing.root.stat(path)?;
         if file_kind(&stat) == SFlag::S_IFDIR {

@@ -44,6 +44,25 @@ pub struct ScanOptions {
     pub root_aliases: Vec<PathBuf>,
 }
 
+/// Compiled [`ScanOptions::exclude`] patterns, for a caller that lists files itself.
+#[derive(Debug)]
+pub struct ExcludeFilter(Gitignore);
+
+impl ExcludeFilter {
+    /// # Errors
+    /// Fails if a pattern is not valid.
+    pub fn new(patterns: &[String]) -> Result<Self, FileError> {
+        ScanOptions { exclude: patterns.to_vec(), ..ScanOptions::default() }
+            .exclude_matcher()
+            .map(Self)
+    }
+
+    /// Returns whether the entry at `path` in the tree is left out. Its parents are not checked.
+    pub fn excludes(&self, path: &str, is_dir: bool) -> bool {
+        self.0.matched(path, is_dir).is_ignore()
+    }
+}
+
 const UNLISTED_DIRECTORY: &str = "a directory that is not stored with it; write a copy instead, \
                                   for example with `cp -rL`";
 const UNSUPPORTED_DIRECTORY: &str = "a directory, and such links are stored only once the whole \

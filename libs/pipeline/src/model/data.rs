@@ -154,4 +154,8 @@ pub struct Output {
     /// The dataset or model of which the output becomes the next version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub register: Option<RegisterAs>,
+    /// The name under which the stage logs the output with MLflow's `log_model`. `path` is then
+    /// `logged-model:NAME`, which only identifies the output.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logged_model: Option<String>,
 }

@@ -106,6 +106,9 @@ pub struct Stage {
     /// How parameters are appended to the command, if at all.
     #[serde(default)]
     pub args: Option<Args>,
+    /// The words that `args: flags` passes for a boolean that is false, by its name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub if_false: BTreeMap<Name, String>,
     #[serde(default)]
     pub results: Option<Results>,
     /// How long an unreachable node keeps the attempt before the task may be rescheduled.
@@ -133,6 +136,19 @@ pub struct Stage {
     /// Set for a built-in stage, which prepares an input and has no command of its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preparation: Option<Box<Preparation>>,
+    /// Set for a stage that hosts `runyard shell`. A pipeline file cannot set it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shell_host: Option<ShellHost>,
+    /// Whether the stage gets a tracking URI although its file has version 1. Set for ad hoc commands.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tracks_mlflow: bool,
+}
+
+/// The settings of a stage that hosts a shell.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShellHost {
+    /// The limit on the changed files that are kept when the shell ends.
+    pub changes_bytes_max: u64,
 }
 
 /// A grid of tasks.

@@ -275,6 +275,7 @@ fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option
             from: Collect::First,
             exclude: Vec::new(),
             register: None,
+            logged_model: None,
         });
     }
 
@@ -284,6 +285,7 @@ fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option
     let exclude = fields.get("exclude").map(|node| read_exclude(cx, node)).unwrap_or_default();
     let kind = match fields.get("type") {
         Some(node) => cx.name(node, "`type`", Name::new)?.as_str().to_owned(),
+        None if fields.get("logged-model").is_some() => "model".to_owned(),
         None => kind,
     };
 
@@ -295,8 +297,36 @@ fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option
             cx.name(node, "`register`", DatasetName::new).map(RegisterAs::Dataset)
         }
     });
-    let path = fields.require(cx, "path").and_then(|node| cx.workspace_path(node, "`path`"))?;
-    Some(Output { path, kind, from: from.unwrap_or_default(), exclude, register })
+    let (path, logged_model) = match fields.get("logged-model") {
+        Some(node) => {
+            let name = read_logged_model(cx, node, fields)?;
+            (format!("logged-model:{name}"), Some(name))
+        }
+        None => {
+            (fields.require(cx, "path").and_then(|node| cx.workspace_path(node, "`path`"))?, None)
+        }
+    };
+    Some(Output { path, kind, from: from.unwrap_or_default(), exclude, register, logged_model })
+}
+
+/// Parses the `logged-model:` of an output with `fields`. In MLflow 2, a model's name is a path.
+fn read_logged_model(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    fields: MapFields<'_>,
+) -> Option<String> {
+    if cx.file_version < 2 {
+        cx.error(Code::KeyOutOfPlace, &node.span, "`logged-model` needs `version: 2`");
+        cx.help("only the stages of a version 2 file log to Runyard's MLflow server");
+    }
+    for key in ["path", "from", "exclude"] {
+        if let Some(entry) = fields.entry(key) {
+            let message = format!("`{key}` is not allowed with `logged-model`");
+            cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+            cx.help(format!("remove `{key}`; the output is the model that `log_model` stores"));
+        }
+    }
+    cx.workspace_path(node, "`logged-model`")
 }
 
 /// Parses `env:`. Expressions in the values are checked in the second pass.

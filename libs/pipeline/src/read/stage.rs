@@ -8,7 +8,8 @@ use runyard_types::{DurationMs, ImageRef, Launch, Name, Resources, StageName, Ta
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
-use crate::model::{Args, Idle, Priority, Python, Retry, RetryOn, Stage, StageKind};
+use crate::model::{Idle, Priority, Python, Retry, RetryOn, Stage, StageKind};
+use crate::read::args::{DeclaredArgs, read_args};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::resources::DeclaredResources;
@@ -73,8 +74,7 @@ struct CommonSettings {
     image: Option<ImageRef>,
     env: BTreeMap<String, String>,
     shell: Option<String>,
-    /// `Some(None)` for `args: none`.
-    args: Option<Option<Args>>,
+    args: Option<DeclaredArgs>,
     lost_after: Option<DurationMs>,
     idle: Option<Idle>,
     priority: Option<Priority>,
@@ -115,11 +115,7 @@ fn read_common_settings(
         image: fields.get("image").and_then(|node| image::read_image(cx, node)),
         env,
         shell: shell::read_shell(cx, fields),
-        args: fields.get("args").and_then(|node| {
-            const STYLES: &[(&str, Option<Args>)] =
-                &[("flags", Some(Args::Flags)), ("hydra", Some(Args::Hydra)), ("none", None)];
-            cx.choice(node, "`args`", STYLES)
-        }),
+        args: fields.get("args").and_then(|node| read_args(cx, node, spans)),
         lost_after: fields
             .get("lost-after")
             .and_then(|node| cx.nonzero_duration(node, "`lost-after`")),
@@ -204,7 +200,8 @@ pub(crate) fn read_stage(
         stage.retry = explicit.retry.or_else(|| inherited.retry.clone()).unwrap_or_default();
         stage.timeout = explicit.timeout.or(inherited.timeout);
         stage.cache = explicit.cache.or(inherited.cache).unwrap_or(true);
-        stage.args = explicit.args.or(inherited.args).flatten();
+        let args = explicit.args.or_else(|| inherited.args.clone()).unwrap_or_default();
+        (stage.args, stage.if_false) = (args.style, args.if_false);
         stage.lost_after = explicit.lost_after.or(inherited.lost_after);
 
         let has_devices = stage.resources.gpu.count > 0;
@@ -226,6 +223,8 @@ pub(crate) fn read_stage(
 fn empty_stage(name: StageName) -> Stage {
     Stage {
         preparation: None,
+        shell_host: None,
+        tracks_mlflow: false,
         name,
         kind: StageKind::Task,
         needs: Vec::new(),
@@ -250,6 +249,7 @@ fn empty_stage(name: StageName) -> Stage {
         env: BTreeMap::new(),
         secrets: BTreeSet::new(),
         args: None,
+        if_false: BTreeMap::new(),
         results: None,
         lost_after: None,
         lease: None,

@@ -28,6 +28,7 @@ fn failures_that_the_file_and_the_snapshot_determine_are_named() {
         ),
         ("run: python train.py, outputs: { m: 'train*' }", "starts without `train.py`"),
         ("run: x, outputs: { m: 'out/${{ git.commit }}' }", "has a variable"),
+        ("run: python train.py, outputs: { m: 'train.p[y]' }", "can pass for its output"),
         ("run: x, results: $OUT/rows.csv", "has a variable"),
         ("run: x, outputs: { m: 'out/[*.pt' }", "not a valid pattern"),
         ("run: x, checkpoint: 'out/checkpoint-*'", "is not a pattern"),

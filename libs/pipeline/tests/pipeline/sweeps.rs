@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::{
-    EarlyStop, EarlyStopKind, Goal, Pipeline, SearchPoint, StartWith, Tune, TuneMethod,
+    EarlyStop, EarlyStopKind, Goal, Pipeline, RungUnit, SearchPoint, StartWith, Tune, TuneMethod,
     command_line,
 };
 use runyard_types::DurationMs;
@@ -32,14 +32,20 @@ fn point(values: &[(&str, &str)]) -> SearchPoint {
 fn settings_are_read_and_survive_json() {
     let keys = format!(
         "method: random, trials: 60, parallel: 8, seed: 7, confirm: 3, budget: {{ gpu-hours: 1.5 }}, \
-         early-stop: {{ type: median, min-step: 2, max-step: 27, eta: 4 }}, {SPACE}"
+         early-stop: {{ type: median, min-step: 2, max-step: 27, eta: 4, by: reports }}, {SPACE}"
     );
     let pipeline = clean(&(sweep_file(&keys) + "    resources: { gpu: 1 }\n"));
     let tune = pipeline.stages[0].tune.as_ref().expect("a sweep");
     assert_eq!((tune.method, tune.metric.goal), (TuneMethod::Random, Goal::Min));
     assert_eq!((tune.trials, tune.parallel, tune.seed, tune.confirm), (60, 8, 7, 3));
     assert_eq!(tune.gpu_time_budget, Some(DurationMs(5_400_000)));
-    let rule = EarlyStop { kind: EarlyStopKind::Median, min_step: 2, max_step: Some(27), eta: 4 };
+    let rule = EarlyStop {
+        kind: EarlyStopKind::Median,
+        min_step: 2,
+        max_step: Some(27),
+        eta: 4,
+        by: RungUnit::Reports,
+    };
     assert_eq!(tune.early_stop, Some(rule));
     assert_eq!(serde_json::from_str::<Pipeline>(&pipeline.to_canonical_json()).unwrap(), pipeline);
     assert!(!clean(&with_stages("  a: { run: x }\n")).to_canonical_json().contains("tune"));
@@ -49,7 +55,13 @@ fn settings_are_read_and_survive_json() {
 fn omitted_settings_have_defaults() {
     let tune = tune(&format!("trials: 9, early-stop: asha, {SPACE}"));
     assert_eq!((tune.method, tune.parallel, tune.seed, tune.confirm), (TuneMethod::Tpe, 4, 0, 0));
-    let rule = EarlyStop { kind: EarlyStopKind::Asha, min_step: 1, max_step: None, eta: 3 };
+    let rule = EarlyStop {
+        kind: EarlyStopKind::Asha,
+        min_step: 1,
+        max_step: None,
+        eta: 3,
+        by: RungUnit::Steps,
+    };
     assert_eq!(tune.early_stop, Some(rule));
 }
 

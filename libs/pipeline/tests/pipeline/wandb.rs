@@ -1,6 +1,8 @@
 //! The conversion of W&B sweep files.
 
-use runyard_pipeline::{Args, Distribution, Tune, WandbSweep, convert_wandb_sweep};
+use runyard_pipeline::{
+    Args, CurveScore, Distribution, RungUnit, Tune, WandbSweep, convert_wandb_sweep,
+};
 
 use crate::common::{accepted, rendered, version_2, with_stages};
 
@@ -98,6 +100,18 @@ fn hyperband_becomes_asha_with_the_same_steps() {
         let source = format!("{BASE}{PARAMETERS}early_terminate: {{ type: hyperband, {keys} }}\n");
         let rule = converted(&source).1.early_stop.expect("a rule");
         assert_eq!((rule.min_step, rule.max_step, rule.eta), expected, "{keys}");
+        assert_eq!(rule.by, RungUnit::Reports);
+    }
+}
+
+#[test]
+fn summarized_metric_becomes_the_best_value_of_its_curve() {
+    for (written, name, summary) in [
+        ("val/acc.max", "val/acc", CurveScore::Best),
+        ("val/acc.min", "val/acc.min", CurveScore::Last),
+    ] {
+        let (_, tune) = converted(&format!("{}{PARAMETERS}", BASE.replace("val/acc", written)));
+        assert_eq!((tune.metric.name.as_str(), tune.metric.summary), (name, summary));
     }
 }
 

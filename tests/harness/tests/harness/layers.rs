@@ -44,7 +44,7 @@ const ALLOWED: &[(&str, &str)] = &[
         "runyard-server",
         "backup blobs ci consensus datadir encryption evaluation forge git history leader \
          mlflow pipeline pki proto replication requests scheduler state support telemetry \
-         tracking transport types web",
+         text tracking transport types web",
     ),
     ("runyard-git", "text transport"),
     ("runyard-forge", ""),

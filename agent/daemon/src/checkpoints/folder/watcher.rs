@@ -244,6 +244,7 @@ impl FolderWatcher {
 
         let (bytes, sent) = (tree.bytes, tree.uploaded_bytes);
         tracing::info!(worker = %ctx.key, step, bytes, sent, "checkpoint saved");
+        ctx.report_metrics().await;
         self.tracker.commit(captured.manifest.clone());
 
         // The clock may step backwards, but later checkpoints must count as newer.

@@ -22,8 +22,8 @@ const BASELINE_FILE: &str = "baseline";
 
 type Baseline = BTreeMap<String, FileVersion>;
 
-/// Records the baseline of a prepared worker. `earlier_changes`, which another shell made, are left
-/// out of it, so that this shell keeps them too.
+/// Records the baseline of a prepared worker. `earlier_changes`, which another shell made, count
+/// as changed from the start, so that this shell keeps them too.
 pub(in crate::worker) async fn record_baseline(
     paths: &AgentPaths,
     worker: &Arc<WorkerHandle>,
@@ -50,7 +50,9 @@ pub(super) fn save(
     let files = sources::list(spec, workspace).into_iter().flat_map(|source| source.files);
     let mut baseline: Baseline = files.map(|(path, version)| (path.to_string(), version)).collect();
     for path in earlier_changes {
-        baseline.remove(path.as_str());
+        if let Some(version) = baseline.get_mut(path.as_str()) {
+            *version = FileVersion::EARLIER_CHANGE;
+        }
     }
 
     if baseline.is_empty() {
@@ -70,7 +72,14 @@ pub(super) fn remove_unchanged(folder: &Path, sources: &mut [FileSource]) {
             let is_deleted = |path: &&String| {
                 source.files.binary_search_by(|(file, _)| file.as_str().cmp(path.as_str())).is_err()
             };
-            let deleted: Vec<&String> = baseline.keys().filter(is_deleted).collect();
+            let (dropped, deleted): (Vec<&String>, Vec<&String>) = (baseline.keys())
+                .filter(is_deleted)
+                .partition(|path| baseline.get(*path) == Some(&FileVersion::EARLIER_CHANGE));
+            if !dropped.is_empty() {
+                source.drops_earlier_changes = true;
+                let files = list_files(&dropped);
+                source.notes.push(format!("dropped the earlier changes to the deleted {files}"));
+            }
             if !deleted.is_empty() {
                 source.notes.push(format!("the deletion of {} is not kept", list_files(&deleted)));
             }

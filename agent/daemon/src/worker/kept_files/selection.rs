@@ -72,7 +72,8 @@ fn list_within_limit(
     keeps_links: bool,
     notes: &mut Vec<String>,
 ) -> Result<Option<FileListing>, FileError> {
-    if source.files.is_empty() && source.unreadable.is_empty() {
+    let is_empty = source.files.is_empty() && source.unreadable.is_empty();
+    if is_empty && !source.drops_earlier_changes {
         return Ok(None);
     }
     let root = RootDir::open(&source.root)?;
@@ -107,7 +108,7 @@ fn list_within_limit(
             list_files(&unstorable)
         ));
     }
-    if paths.is_empty() {
+    if paths.is_empty() && !is_empty {
         return Ok(None);
     }
 

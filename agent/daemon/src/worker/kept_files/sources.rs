@@ -54,6 +54,9 @@ impl SourceKind {
 pub(super) struct FileVersion(u64, u64, i64, i64, u32);
 
 impl FileVersion {
+    /// Stands for a file that an earlier shell changed. No file has this version.
+    pub(super) const EARLIER_CHANGE: Self = Self(0, 0, 0, 0, 0);
+
     fn of(file: &Metadata) -> Self {
         Self(file.ino(), file.len(), file.mtime(), file.mtime_nsec(), file.mode())
     }
@@ -74,6 +77,10 @@ pub(super) struct FileSource {
     pub(super) unreadable: Vec<String>,
     /// Whether `files` lacks entries because there were too many.
     pub(super) is_truncated: bool,
+    /// Whether `base` is the very path of an output.
+    pub(super) is_directory: bool,
+    /// Whether files of an earlier shell were deleted, so that even an empty tree must replace its tree.
+    pub(super) drops_earlier_changes: bool,
     /// Other facts for the user.
     pub(super) notes: Vec<String>,
 }
@@ -88,6 +95,8 @@ impl FileSource {
             files: Vec::new(),
             unreadable: Vec::new(),
             is_truncated: false,
+            is_directory: false,
+            drops_earlier_changes: false,
             notes: Vec::new(),
         }
     }
@@ -185,6 +194,7 @@ fn list_output(
                 let name = path_below(&found.base, &entry.path).unwrap_or_default();
                 mounts.contains(&entry.path) || filter.excludes(name, entry.is_dir)
             });
+            source.is_directory = found.entries.first() == Some(&found.base);
             source.base = found.base;
         }
         Err(reason) => source.notes.push(reason),

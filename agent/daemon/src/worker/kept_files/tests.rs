@@ -154,3 +154,26 @@ fn new_offline_runs_are_kept_with_copies_of_their_saved_files_unless_an_output_h
     let expected = files.map(|file| format!("offline-run-1-a/{file}")).to_vec();
     assert_eq!(selected(source, u64::MAX, false), (expected, String::new()));
 }
+
+#[test]
+fn shell_that_deletes_all_earlier_changes_says_so_and_stores_an_empty_tree() {
+    let scene = Scene::start(shell(), &[".env", "train.py"], &[".env"]);
+    fs_err::remove_file(scene.at(".env")).expect("removed");
+
+    let mut sources = sources::list(&scene.spec, &scene.workspace);
+    baseline::remove_unchanged(scene.dir.path(), &mut sources);
+    let limit = ByteLimit { bytes: 1, name: String::new() };
+    let Selection { listing, notes } = selection::select(sources.remove(0), &limit, true);
+    assert!(listing.is_some_and(|listing| listing.files.is_empty()));
+    assert_eq!(notes, ["dropped the earlier changes to the deleted `.env`"]);
+}
+
+#[test]
+fn partial_output_records_whether_its_path_is_a_directory() {
+    for (path, is_directory) in [("model", true), ("model/model", false), ("model/*", false)] {
+        let scene = Scene::start(stage(path), &[], &[]);
+        scene.write("model/model", "new");
+        let sources = sources::list(&scene.spec, &scene.workspace);
+        assert_eq!(sources[0].is_directory, is_directory, "{path}");
+    }
+}

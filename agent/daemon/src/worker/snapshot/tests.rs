@@ -127,3 +127,10 @@ fn stage_starts_without_the_matches_of_an_output_pattern_unless_it_is_a_literal_
     let files: Vec<&str> = snapshot.files.iter().map(|file| file.path.as_str()).collect();
     assert_eq!(files, ["runs/old/notes", "v1/a"]);
 }
+
+#[test]
+fn output_path_that_may_be_literal_removes_no_other_file() {
+    let mut snapshot = tree("a/x v1/x whats");
+    select(&mut snapshot, &stage(&["v[1]", "{a,b}", "what?"], &[]), &[]);
+    assert_eq!(snapshot.files.len(), 3);
+}

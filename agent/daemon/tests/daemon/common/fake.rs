@@ -12,10 +12,11 @@ use runyard_proto::agent::enrol_server::Enrol;
 use runyard_proto::agent::{
     CacheDone, CacheReport, CertifyGatewayRequest, CertifyGatewayResponse, Channel, CheckDone,
     CheckReport, CheckRequest, DesiredSet, EnterOutput, FromAgent, HeartbeatRequest,
-    HeartbeatResponse, Hello, JoinRequest, JoinResponse, MeasureRequest, MeasureResponse,
-    RenewRequest, Report, SealRequest, SealResponse, SecretsRequest, SecretsResponse, SurveyDone,
-    SurveyReport, SurveyRequest, TailChunk, TailDone, TailRequest, ToAgent, TrackRequest,
-    TrackResponse, Welcome, WorkerReport, from_agent, to_agent,
+    HeartbeatResponse, Hello, JoinRequest, JoinResponse, KeepFilesRequest, KeepFilesResponse,
+    KeepPlan, KeepPlanRequest, MeasureRequest, MeasureResponse, RenewRequest, Report, SealRequest,
+    SealResponse, SecretsRequest, SecretsResponse, SurveyDone, SurveyReport, SurveyRequest,
+    TailChunk, TailDone, TailRequest, ToAgent, TrackRequest, TrackResponse, Welcome, WorkerReport,
+    from_agent, to_agent,
 };
 use runyard_proto::v1::WorkerInput;
 use runyard_transport::ca::{AGENT_LIFETIME, Ca};
@@ -380,6 +381,20 @@ impl Agent for Fake {
         // The fake coordinator's clock is an hour behind.
         let now_ms = runyard_support::wall_ms() - 3_600_000;
         Ok(Response::new(HeartbeatResponse { sent_boottime_ms, known: true, now_ms }))
+    }
+
+    async fn plan_kept_files(
+        &self,
+        _request: Request<KeepPlanRequest>,
+    ) -> Result<Response<KeepPlan>, Status> {
+        Err(Status::unimplemented("as in release 0.2.0"))
+    }
+
+    async fn keep_files(
+        &self,
+        _request: Request<KeepFilesRequest>,
+    ) -> Result<Response<KeepFilesResponse>, Status> {
+        Err(Status::unimplemented("as in release 0.2.0"))
     }
 
     async fn seal(&self, request: Request<SealRequest>) -> Result<Response<SealResponse>, Status> {

@@ -52,11 +52,17 @@ impl PipelineComposer<'_> {
 
         let script_contains =
             |word: &str| script.is_some_and(|script| script.source_contains(word));
-        if !script_contains("RUNYARD_METRICS") {
+        if script.is_none() || script_contains("wandb") || script_contains("Wandb") {
             self.add_todo(
                 KEY_INDENT,
-                "`wandb.log` does not reach Runyard: also append the metric to the file `$RUNYARD_METRICS` as \
-                 JSON lines, such as {\"loss\": 0.1, \"step\": 3}",
+                "Runyard reads what `wandb.log` writes to W&B's local files: unless the nodes can log in to W&B, \
+                 add `env: { WANDB_MODE: offline }`",
+            );
+        } else if !script_contains("RUNYARD_METRICS") {
+            self.add_todo(
+                KEY_INDENT,
+                "check that the program reports the metric: with `wandb.log`, TensorBoard or MLflow, or as JSON \
+                 lines in the file `$RUNYARD_METRICS`",
             );
         }
         if script.is_none() || script_contains("wandb.config") || script_contains("run.config") {

@@ -110,10 +110,12 @@ impl RunView {
             ("by", run.principal.clone()),
             // The archived run that this one repeats.
             ("again", run.again.clone()),
+            ("resumes", run.resumed_from.clone()),
             ("commit", git_line(&git)),
             ("params", params.join(" ")),
             ("cost", cost.join(", ")),
             ("uid", run.uid.clone()),
+            ("resume", run.resume_command.clone()),
         ]);
         format_fields(&pairs)
     }
@@ -203,6 +205,7 @@ impl RunView {
             ("  metrics", format_pairs(metrics)),
             ("  values", format_pairs(values)),
             ("  outputs", outputs.join(", ")),
+            ("  kept", crate::commands::runs::artifacts::describe_kept_files(task)),
             ("  cache", task.cache_reason.clone()),
             ("  content key", abbreviate(&task.content_key)),
             // How far the logs are stored: `none`, `sealing` or `sealed`.

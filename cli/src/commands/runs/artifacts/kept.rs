@@ -106,10 +106,11 @@ pub(super) fn tasks<'a>(
 /// Returns the kept files of the tasks, or of the attempt, that `target` selects.
 pub(super) fn list(run: &v1::Run, target: &RunTarget) -> Vec<KeptEntry> {
     let entries = tasks(run, target).flat_map(|task| {
+        // A cached task has the logged models of another run's attempt.
         let selected = task
             .kept
             .iter()
-            .filter(|it| it.attempt.is_empty() || target.overlaps_task(&it.attempt));
+            .filter(|it| !it.attempt.starts_with(&task.key) || target.overlaps_task(&it.attempt));
         selected.map(move |files| KeptEntry {
             task: task.key.clone(),
             label: task.label.clone(),
@@ -233,6 +234,14 @@ mod tests {
         Ok(chosen
             .map(|(entry, directory)| format!("{} {directory}", entry.files.attempt))
             .collect())
+    }
+
+    #[test]
+    fn cached_task_lists_the_models_that_another_run_logged() {
+        let kept = vec![v1::KeptFiles { attempt: "d-0/t.1".into(), ..Default::default() }];
+        let task = v1::Task { key: "d-1/t".into(), kept, ..Default::default() };
+        let stages = vec![v1::Stage { tasks: vec![task], ..Default::default() }];
+        assert_eq!(list(&v1::Run { stages, ..Default::default() }, &target("t")).len(), 1);
     }
 
     #[test]

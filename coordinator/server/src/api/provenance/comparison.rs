@@ -91,7 +91,7 @@ fn original_key(reproduction: &Reproduction, task: &Task) -> Option<TaskKey> {
     Some(TaskKey { project: task.key.project.clone(), parent, index })
 }
 
-/// Adds a task's outputs, metrics and mounts to the report. `version_root` is the version's tree, if
+/// Adds a task's outputs, metrics and changed inputs to the report. `version_root` is the version's tree, if
 /// `original` made it.
 fn compare_task(
     report: &mut ReproductionReport,
@@ -120,6 +120,11 @@ fn compare_task(
             is_version: version_root == Some(original_output.root),
             ..Default::default()
         });
+    }
+    for change in changed_registry_reads(original, task) {
+        if !report.changed_inputs.contains(&change) {
+            report.changed_inputs.push(change);
+        }
     }
     if !succeeded {
         return;
@@ -154,6 +159,24 @@ fn compare_task(
             report.changed_inputs.push(change);
         }
     }
+}
+
+/// Describes the model versions that only one of the two tasks read through MLflow.
+fn changed_registry_reads(original: &Task, task: &Task) -> Vec<String> {
+    let (used_then, used_now): (BTreeSet<_>, BTreeSet<_>) =
+        (original.versions_read().collect(), task.versions_read().collect());
+    // The original may be from before reads were recorded, and `task` may be yet to read.
+    if used_then.is_empty() || !task.state.is_final() {
+        return Vec::new();
+    }
+
+    let added = used_now
+        .difference(&used_then)
+        .map(|version| format!("{version} was read through MLflow, but not by the original run"));
+    let missing = used_then
+        .difference(&used_now)
+        .map(|version| format!("{version} was read through MLflow only by the original run"));
+    added.chain(missing).collect()
 }
 
 /// Returns the fingerprint of each of a task's mounts, where it is certain.
@@ -194,4 +217,35 @@ fn changed_files<'a>(original: &'a Tree, reproduced: &'a Tree) -> BTreeSet<&'a s
 
     changed.extend(unmatched.into_keys());
     changed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comparison_names_the_version_that_a_moved_alias_gave() {
+        let mut env = runyard_test_state::StateFixture::finalized();
+        env.node("n1", &[]);
+        let [original, again] = [1, 2].map(|number| {
+            env.submit("version: 2\nname: t\nstages:\n  train: { run: x }\n");
+            let name = format!("t-{number}/train");
+            env.queue(&name, Vec::new());
+            let attempt = env.place(&name, &["n1"]);
+            env.read_version(&attempt, "base", number);
+            env.finish(
+                attempt.clone(),
+                runyard_types::Outcome::Succeeded,
+                0,
+                TaskResult::default(),
+            );
+            Task::clone(&env.state.tasks[&attempt.task])
+        });
+
+        let mut report = ReproductionReport::default();
+        compare_task(&mut report, &original, &original, None);
+        assert!(report.changed_inputs.is_empty());
+        compare_task(&mut report, &original, &again, None);
+        assert!(report.changed_inputs[0].starts_with("model://base@2 was read through MLflow"));
+    }
 }

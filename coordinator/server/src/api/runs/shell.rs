@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use runyard_leader::content_key::list_snapshot_files;
-use runyard_leader::shell::{run_for_task, shell_files};
+use runyard_leader::shell::{limit_time, run_for_task, shell_files};
 use runyard_pipeline::{Pipeline, ShellHost};
 use runyard_proto::v1::{CodeFile, ShellRequest, SubmitRequest};
 use runyard_requests::grpc_status;
@@ -23,6 +23,8 @@ use crate::context::ServerContext;
 const CHANGES_BYTES_DEFAULT: u64 = 1 << 30;
 /// Size limit of the script that keeps a shell's stage running.
 const SCRIPT_BYTES_MAX: usize = 64 << 10;
+/// The longest timeout of a shell: 365 days.
+const TIMEOUT_MS_MAX: u64 = 365 * 86_400_000;
 /// Maximum number of files or tasks that a message names.
 const LISTED_MAX: usize = 5;
 
@@ -32,6 +34,10 @@ pub(super) fn shell_host(shell: &ShellRequest) -> Result<ShellHost, Status> {
         let message = format!("shell.script must be 1 to {SCRIPT_BYTES_MAX} bytes long");
         return Err(Status::invalid_argument(message));
     }
+    if shell.timeout_ms > TIMEOUT_MS_MAX {
+        return Err(Status::invalid_argument("a shell's timeout must be at most 365 days"));
+    }
+
     let limit = Some(shell.changes_bytes_max).filter(|bytes| *bytes > 0);
     Ok(ShellHost { changes_bytes_max: limit.unwrap_or(CHANGES_BYTES_DEFAULT) })
 }
@@ -85,7 +91,8 @@ pub(super) fn submission_for_task(
 
     let has_tree = |root| ctx.store.has_tree(project, root).map_err(grpc_status::store_status);
     let host = (shell_host(shell)?, shell.script.as_str());
-    let (shell_run, warnings) = run_for_task(state, run, task, host, &has_tree)?;
+    let (mut shell_run, warnings) = run_for_task(state, run, task, host, &has_tree)?;
+    limit_time(Arc::make_mut(&mut shell_run.pipeline), shell.timeout_ms);
     check_still_stored(ctx, &shell_run)?;
     Ok(ValidatedSubmission { warnings, git: Some(run.git.clone()), ..full_submission(&shell_run) })
 }

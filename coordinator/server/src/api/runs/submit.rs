@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_leader::deploy::warnings::deploy_stage_warnings;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster_snapshot;
-use runyard_leader::shell::{host_in_stage, shell_policy};
+use runyard_leader::shell::{host_in_stage, limit_time, shell_policy};
 use runyard_leader::{content_key, git_requirements, stage_spec};
 use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
@@ -24,6 +24,7 @@ use tonic::Status;
 
 use super::earlier_run::{self, EarlierRuns};
 use super::late_failures::late_failure_warnings;
+use super::mlflow_tracking::track_on_request;
 use super::omitted_deploys::omitted_deploy_warnings;
 use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
@@ -267,8 +268,8 @@ pub(crate) fn validate_except_secrets(
 
     let view = ctx.replicated.local_view();
     let shell = shell::supported_shell(&view.state, request, &pipeline, &mut warnings)?;
-    if request.tracks_mlflow && view.state.version_resumes_runs() {
-        pipeline.stages.iter_mut().for_each(|stage| stage.tracks_mlflow = true);
+    if request.tracks_mlflow {
+        warnings.extend(track_on_request(&view.state, &mut pipeline));
     }
 
     let full_pipeline = pipeline.clone();
@@ -277,6 +278,7 @@ pub(crate) fn validate_except_secrets(
             let host = shell::shell_host(shell)?;
             let hosted = host_in_stage(&mut pipeline, &shell.stage, host, &shell.script);
             warnings.extend(hosted.map_err(Status::invalid_argument)?);
+            limit_time(&mut pipeline, shell.timeout_ms);
             (pipeline, BTreeSet::new())
         }
         (None, []) => (pipeline, BTreeSet::new()),

@@ -78,6 +78,7 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
     }
 
     add_usage_and_cost(&mut view, state, run);
+    super::resume::add_to_view(&mut view, state, run);
     expiry::mark_expired_outputs(&mut view, state, run);
     view
 }
@@ -167,6 +168,8 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
         attempts,
         trial: String::new(),
         first_failure: diagnosis::first_failure(task),
+        kept: super::kept_files::kept_files(state, task),
+        is_uploading_kept: super::kept_files::is_uploading(state, task),
     }
 }
 

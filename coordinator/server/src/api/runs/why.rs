@@ -18,6 +18,7 @@ use runyard_leader::scheduling::demands::queue_including_task;
 use runyard_leader::scheduling::placement::{cluster_snapshot, devices};
 use runyard_leader::scheduling::queue_report::queue_report;
 use runyard_leader::scheduling::sharing::add_sharing_snapshot;
+use runyard_leader::shell::awaits_changes;
 use runyard_leader::{LeaderSoftState, git_requirements};
 use runyard_pipeline::Source;
 use runyard_proto::v1::{Reason, WhyRequest, WhyResponse};
@@ -218,6 +219,8 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
         response.sentence = if task.not_before > now {
             let wait = DurationMs(task.not_before.0 - now.0);
             format!("it will be retried in {wait}: {}", task.reason)
+        } else if awaits_changes(state, task) {
+            "it waits until the changed files of its previous attempt are stored".to_owned()
         } else if let Some(blocker) = exclusive::describe_blocking_attempt(state, task) {
             blocker
         } else {

@@ -24,6 +24,7 @@ const ROOTS: &[&str] = &[
     "RunTemplate.code_root",
     "RunTemplate.files",
     "SealProgress.manifest",
+    "ShellOverlay.root",
     "State.tracking_roots",
     "Task.variant",
 ];

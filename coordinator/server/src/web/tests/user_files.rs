@@ -105,6 +105,21 @@ async fn listings_are_paged_and_files_are_sent_whole_or_in_part() {
 }
 
 #[tokio::test]
+async fn tree_is_served_by_its_digest_only_in_its_own_project() {
+    let server = server_with(&[file("a", "kept")]).await;
+    let run = server.get("/api/v1/runs/one-1").await.json();
+    let root = run["stages"][0]["tasks"][0]["outputs"][0]["root"].as_str().expect("a digest");
+
+    let path = format!("/api/v1/file?source=tree:{root}&path=a");
+    assert_eq!(server.get(&path).await.text, "kept");
+    assert_eq!(server.get(&format!("{path}&project=other")).await.status, 404);
+
+    let file_data = runyard_types::Digest::of(b"kept");
+    let answer = server.get(&format!("/api/v1/files?source=tree:{file_data}")).await;
+    assert!((400..500).contains(&answer.status), "{answer:?}");
+}
+
+#[tokio::test]
 async fn downloaded_log_says_that_its_node_is_not_connected() {
     let mut env = StateFixture::finalized();
     env.node("n1", &[]);
@@ -130,6 +145,9 @@ async fn wrong_names_and_limits_are_refused_with_their_cause() {
         ("files?source=model:m@1".to_owned(), 404, "model `m` not found"),
         ("files?source=dataset:d@1".to_owned(), 404, "dataset `d` not found"),
         ("files?source=mlflow:0123".to_owned(), 404, "0123"),
+        ("files?source=logged-model:m-0123".to_owned(), 404, "m-0123"),
+        ("logged-models/0123".to_owned(), 404, "0123"),
+        ("files?source=tree:0123".to_owned(), 400, "`source` must be"),
         ("files?source=one-1".to_owned(), 400, "`source` must be"),
         ("gate-diff/one-1".to_owned(), 404, "has no gate"),
         ("log-lines/one-1".to_owned(), 400, "several tasks"),

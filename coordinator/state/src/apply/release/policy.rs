@@ -83,6 +83,20 @@ impl Ruling {
 }
 
 impl State {
+    /// Returns whether only a gate moves the alias, so that a move by a stage of `run` is skipped.
+    pub fn is_left_to_gate(
+        &self,
+        run: &Run,
+        model: &runyard_types::ModelName,
+        alias: &runyard_types::AliasName,
+    ) -> bool {
+        let name = AliasChange { project: &run.project, model, alias, root: None }.model_ref();
+        let mut gated_aliases = run.pipeline.stages.iter().filter_map(promoted_alias);
+        self.alias(&run.project, model, alias).is_some_and(|alias| alias.protected)
+            || gated_aliases.any(|gated_alias| gated_alias == name)
+            || run.policy.omitted_promotions.contains(&name)
+    }
+
     /// Decides whether `cause` may move an alias.
     pub(super) fn may_move_alias(&self, change: AliasChange<'_>, cause: AliasCause<'_>) -> Ruling {
         let project = change.project;
@@ -108,11 +122,7 @@ impl State {
                 None => Ruling::Allow,
             },
             AliasCause::Stage(run) => {
-                let mut gated_aliases = run.pipeline.stages.iter().filter_map(promoted_alias);
-                if is_protected
-                    || gated_aliases.any(|gated_alias| gated_alias == name)
-                    || run.policy.omitted_promotions.contains(&name)
-                {
+                if self.is_left_to_gate(run, change.model, change.alias) {
                     return Ruling::Skip("only a gate moves this alias".to_owned());
                 }
                 if let Err(reason) = self.check_may_change_registry(run, Role::Operator) {
@@ -158,6 +168,21 @@ impl State {
                 Ruling::from_objections(objections)
             }
         }
+    }
+
+    /// Returns the alias that a gate of `pipeline` promotes to, and its owner, if that is another
+    /// pipeline and no verdict of the gate can spare the promotion an approval.
+    pub fn uncompared_foreign_alias(
+        &self,
+        project: &ProjectName,
+        pipeline: &runyard_types::PipelineName,
+        gate: &Gate,
+    ) -> Option<(ModelRef, &runyard_types::PipelineName)> {
+        let promote = gate.promote.as_ref()?;
+        let owner = self.alias(project, &promote.model, &promote.alias)?.owner.as_ref()?;
+        let alias =
+            ModelRef { name: promote.model.clone(), at: ModelAt::Alias(promote.alias.clone()) };
+        (owner != pipeline && !compares_with(gate, &alias)).then_some((alias, owner))
     }
 
     /// Decides whether `cause` may make the deployment `name` serve `spec`.

@@ -53,10 +53,34 @@ fn tags_are_set_and_removed_together_or_not_at_all() {
     let mut env = finalized();
     env.ok(add_model("digits", "old", None));
     env.ok(update(&[("arch", Some("cnn")), ("reviewed", Some(""))]));
-    assert!(env.refused(update(&[("arch", None), ("b c", Some(""))])).contains("invalid tag"));
+    assert!(env.refused(update(&[("arch", None), ("b*c", Some(""))])).contains("invalid tag"));
     assert_eq!(env.refused(update(&[("size", None)])), "tag `size` not found");
     env.ok(update(&[("reviewed", None)]));
     let version = &model(&env).versions[0];
     assert_eq!(version.description, "baseline");
     assert_eq!(version.tags, [("arch".to_owned(), "cnn".to_owned())].into());
+}
+
+#[test]
+fn tags_have_mlflows_limits_from_version_5_and_a_total_size() {
+    let set = |key: &str, value_chars: usize| {
+        let tags = [(key.to_owned(), Some("v".repeat(value_chars)))].into();
+        Command::UpdateModelVersion(UpdateModelVersion {
+            project: project(),
+            model: "digits".parse().expect("a name"),
+            version: 1,
+            notes: ModelNotes { description: None, tags },
+            principal: "ann".into(),
+        })
+    };
+    let mut env = finalized();
+    env.ok(add_model("digits", "old", None));
+    env.state.version = 4;
+    assert!(env.refused(set("Trained by", 1)).contains("invalid tag"));
+
+    env.state.version = 5;
+    env.ok(set("Trained by: größe", 100_000));
+    assert!(env.refused(set("a", 100_001)).contains("100000 characters"));
+    assert!(env.refused(set("b", 100_000)).contains("128 KiB"));
+    assert!(env.refused(set("a\u{202e}", 1)).contains("invalid tag"));
 }

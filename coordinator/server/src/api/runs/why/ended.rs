@@ -91,12 +91,22 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
     let replicas = state.replicas_of(task);
     let logging_task = match decisive_task(state, &replicas) {
         Some(&replica) if task.attempts.is_empty() => replica,
-        _ => task,
+        _ => failed_trial(state, task).unwrap_or(task),
     };
     if let Some(attempt) = logging_task.attempts.last() {
         response.log = decisive_worker(logging_task, attempt).to_string();
         response.next = format!("runyard logs {}", task.key);
     }
+}
+
+/// Returns the trial whose log shows why a sweep failed: a confirmation run, or else the first to fail.
+fn failed_trial<'a>(state: &'a State, sweep: &Task) -> Option<&'a Task> {
+    sweep.sweep()?;
+    let tasks = state.stage_tasks(&sweep.key.project, sweep.key.run()?, sweep.stage.as_ref()?);
+    let failed = tasks.filter(|task| task.trial().is_some() && task.state == TaskState::Failed);
+    let trial =
+        failed.min_by_key(|task| task.trial().is_some_and(|trial| trial.confirms.is_none()));
+    trial.map(|task| &**task)
 }
 
 /// Returns why a gate that passed did not move its alias.
