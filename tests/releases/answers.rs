@@ -70,6 +70,12 @@ impl RecordedAnswer {
         {
             items.truncate(self.json["items"].as_array().map_or(0, Vec::len));
         }
+        // An added variant: partial outputs have a retention of their own.
+        if self.command.starts_with("storage retention")
+            && let Some(rules) = current.get_mut("rules").and_then(Value::as_array_mut)
+        {
+            rules.retain(|rule| rule["kind"] != "partial");
+        }
         // A corrected result: if projects shared a name, 0.2.0 showed a URL that answered 300.
         let project_suffix = format!("@{}/", current["project"].as_str().unwrap_or_default());
         if self.command.starts_with("deploy get")

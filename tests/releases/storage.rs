@@ -23,7 +23,9 @@ fn upgraded_cluster_expires_nothing_until_a_retention_is_set() {
     cluster.cli("cluster finalize --yes").exits(0);
     let retention = cluster.json("storage retention");
     let rules = retention["rules"].as_array().expect("rules");
-    assert!(rules.len() == 4 && rules.iter().all(|rule| rule["keep_ms"].is_null()), "{retention}");
+    // No release before 0.3.0 stored partial outputs.
+    let expiring = rules.iter().filter(|rule| !rule["keep_ms"].is_null()).map(|rule| &rule["kind"]);
+    assert!(rules.len() == 5 && expiring.eq(["partial"]), "{retention}");
     cluster.cli("storage gc --grace 0").exits(0);
     cluster.cli("storage check").exits(0);
     // After the restart, nothing can come from memory.

@@ -130,7 +130,7 @@ fn a41_no_flag_takes_a_token() {
             let takes_file = name.ends_with("-file");
             assert!(!name.contains("token") || takes_file, "{} --{name}", command.get_name());
             // These take the name of a stored secret, never its value.
-            let takes_name = matches!(name, "webhook-secret" | "branch-secret");
+            let takes_name = matches!(name, "secret" | "webhook-secret" | "branch-secret");
             assert!(!name.contains("password"), "--{name}");
             assert!(!name.contains("secret") || takes_name, "--{name}");
         }
@@ -187,6 +187,8 @@ fn the_manual_lists_the_variables_that_the_code_reads_and_no_others() {
     code.remove("RUNYARD_NOW_MS");
     // Read only at build time.
     code.remove("RUNYARD_COMMIT");
+    // Read only by debug builds, for work on the web UI.
+    code.remove("RUNYARD_UI_DIR");
     code.retain(|name| !of_stages.contains(name));
     let table = read("reference/cli-conventions.md");
     let table = table.split("## Environment").nth(1).expect("the heading");

@@ -321,11 +321,16 @@ pub fn model_version<'a>(
     let number = match &reference.at {
         ModelAt::Version(number) => *number,
         ModelAt::Alias(alias) => {
-            model
-                .aliases
-                .get(alias)
-                .ok_or_else(|| failure(format!("alias `{reference}` not found")))?
-                .version
+            let not_found = || {
+                let remedy = match alias.as_str() {
+                    "latest" => {
+                        "; `latest` is only for datasets, so name a version by its number or an alias"
+                    }
+                    _ => "",
+                };
+                failure(format!("alias `{reference}` not found{remedy}"))
+            };
+            model.aliases.get(alias).ok_or_else(not_found)?.version
         }
     };
     model
@@ -372,5 +377,15 @@ mod tests {
             [pair("data", "data/seed=0"), pair("data", "data/seed=1")]
         );
         assert_eq!(places(None, "one"), [pair("", "")], "a single one is where it always is");
+    }
+
+    #[test]
+    fn latest_of_a_model_gets_a_remedy() {
+        let mut env = StateFixture::new();
+        env.model();
+        let at = ModelAt::Alias("latest".parse().expect("a name"));
+        let reference = ModelRef { name: "digits".parse().expect("a name"), at };
+        let found = model_version(&env.state, &ProjectName::default_project(), &reference);
+        assert!(found.is_err_and(|(_, reason)| reason.contains("only for datasets")));
     }
 }

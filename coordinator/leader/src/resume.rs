@@ -5,6 +5,7 @@ mod points;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod written_files;
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,8 @@ use tonic::Status;
 pub use self::differences::changed_inputs_warning;
 pub(crate) use self::points::EarlierRun;
 pub use self::points::HasTree;
-use self::points::{is_unfinished, search_point};
+use self::points::{describe_fallback, is_unfinished, search_point};
+pub use self::written_files::{ListFiles, missing_files_warning, record_written_files};
 
 /// The checkpoints that a new run inherits.
 #[derive(Debug)]
@@ -45,6 +47,7 @@ pub fn plan_resume(
         return Err(source.refusal("it ran code from a fork, whose checkpoints no other run gets"));
     }
 
+    source.warnings.extend(shell_warning(earlier));
     let mut points = BTreeMap::new();
     for stage in &new.pipeline.stages {
         let stage_points = source.points_for(stage)?;
@@ -71,6 +74,19 @@ pub fn plan_resume(
     }
     let resumption = Resumption { run: earlier.name.clone(), points };
     Ok(ResumePlan { resumption, warnings: source.warnings })
+}
+
+/// Returns a warning if `run` hosted a shell in a stage with checkpoints, where nothing saves them.
+fn shell_warning(run: &Run) -> Option<(StageName, String)> {
+    let mut stages = run.pipeline.stages.iter();
+    let host = stages.find(|stage| stage.shell_host.is_some() && stage.checkpoint.is_some())?;
+    let warning = format!(
+        "what was saved in the shell {0} is no checkpoint, and is not used; continue with it in \
+         `runyard shell {0}`, or download it with `runyard artifacts get {0}` and pass it as a \
+         `file:` input whose `at:` is in the checkpoint directory",
+        run.name
+    );
+    Some((host.name.clone(), warning))
 }
 
 /// Makes each resumed sweep begin with the trials of `earlier`, in their order. A sampler's choices
@@ -122,4 +138,27 @@ pub fn is_worth_resuming(state: &State, run: &Run) -> bool {
     } else {
         run.policy.resumes.is_some() && !state.is_past_retention(run, RetainedData::Outputs)
     }
+}
+
+/// Returns warnings for a retry of `run` whose tasks cannot resume from their own checkpoints.
+pub fn retry_warnings(state: &State, run: &Run) -> Vec<String> {
+    let keys = state.tasks_with_expired_checkpoints(run);
+    let tasks = keys.iter().filter_map(|key| state.tasks.get(key));
+    let (falling_back, restarting): (Vec<_>, Vec<_>) =
+        tasks.partition(|task| !run.resume_points(task).is_empty());
+
+    let reason = state.retention.describe_expiry(&run.project, RetainedData::Checkpoints);
+    let warnings = [falling_back, restarting].into_iter().filter_map(|tasks| {
+        let first = tasks.first()?;
+        let others = match tasks.len() {
+            1 => String::new(),
+            count => format!(" and {} other tasks", count - 1),
+        };
+        let start = match run.resume_points(first).last() {
+            Some(older) => describe_fallback(older),
+            None => "the work starts from the beginning".to_owned(),
+        };
+        Some(format!("the checkpoints of {}{others} have {reason}, so {start}", first.key))
+    });
+    warnings.collect()
 }

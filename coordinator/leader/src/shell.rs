@@ -11,8 +11,8 @@ use runyard_pipeline::{Pipeline, ShellHost, Stage, StageKind, expand_matrix, var
 use runyard_proto::agent as wire;
 use runyard_state::State;
 use runyard_state::entity::{
-    Attempt, KeptFiles, KeptKind, RecordedTask, ResumePoint, Resumption, Run, RunPolicy,
-    ShellOverlay, ShellSetup, Task,
+    Attempt, KeptFiles, KeptKind, RecordedTask, ResumePoint, Resumption, RetainedData, Run,
+    RunPolicy, ShellOverlay, ShellSetup, Task,
 };
 use runyard_types::{DurationMs, Launch, StageName};
 use tonic::Status;
@@ -155,13 +155,21 @@ pub fn run_for_task(
     let point = point.map(|point| ResumePoint { values: Default::default(), trial: None, ..point });
     recorded.inputs.extend(point.iter().flat_map(ResumePoint::inputs));
 
+    // Expired files may still be stored, but `artifacts get` refuses them too.
+    let has_expired = |data| state.is_past_retention(run, data);
+    let is_partial_expired = task.result.outputs.is_empty() && has_expired(RetainedData::Partial);
+    let outputs = output_overlays(stage, task).into_iter().map(|it| (it, is_partial_expired));
+    let changes = shell_files(run, task).into_iter();
+    let changes = changes.map(|it| (it, has_expired(RetainedData::Outputs)));
+
     let mut overlays = Vec::new();
-    for overlay in output_overlays(stage, task).into_iter().chain(shell_files(run, task)) {
-        if has_tree(overlay.root)? {
+    for (overlay, is_expired) in outputs.chain(changes) {
+        if !is_expired && has_tree(overlay.root)? {
             overlays.push(overlay);
         } else {
             let place = if overlay.path.is_empty() { "." } else { &overlay.path };
-            warnings.push(format!("what {} left at {place} is no longer stored", task.key));
+            let fate = if is_expired { "has expired" } else { "is no longer stored" };
+            warnings.push(format!("what {} left at {place} {fate}", task.key));
         }
     }
 

@@ -54,6 +54,23 @@ pub(super) fn find(
     Ok(OutputEntries { base, entries: vec![file] })
 }
 
+/// Says why the pattern of `output` has no entries.
+pub(super) fn explain_lack_of_matches(
+    work: &Path,
+    output: &OutputSpec,
+    inputs: &[Input],
+) -> String {
+    let path = &output.path;
+    let unfiltered = OutputSpec { exclude: Vec::new(), ..output.clone() };
+    if !output.exclude.is_empty()
+        && find(work, &unfiltered, inputs).is_ok_and(|found| !found.entries.is_empty())
+    {
+        format!("its `exclude` patterns leave out everything that matches `{path}`")
+    } else {
+        format!("nothing in the stage's working directory matches `{path}`")
+    }
+}
+
 fn find_matches(
     root: &RootDir,
     pattern: &RelPath,
@@ -139,5 +156,17 @@ mod tests {
         assert_eq!(found("v[1]", &[]), ("v[1]".into(), vec!["v[1]".into()]));
         assert_eq!(found("v[12]", &[]), (".".into(), vec!["v1".into()]));
         assert_eq!(found("link/a/last.pt", &[]), ("runs/a".into(), vec!["runs/a/last.pt".into()]));
+    }
+
+    #[test]
+    fn excluded_matches_are_told_from_none() {
+        let work = tempfile::tempdir().expect("a folder");
+        fs_err::write(work.path().join("x.pt"), "x").expect("written");
+        let explain = |path: &str| {
+            let exclude = vec!["*.pt".to_owned()];
+            let output = OutputSpec { path: path.into(), exclude, ..OutputSpec::default() };
+            explain_lack_of_matches(work.path(), &output, &[])
+        };
+        assert!(explain("*.pt").contains("`exclude`") && explain("*.bin").starts_with("nothing"));
     }
 }

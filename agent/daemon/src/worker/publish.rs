@@ -479,12 +479,16 @@ async fn upload_output(
     }
 
     let (work_dir, output) = (work.clone(), output.clone());
-    let found = blocking(move || output_files::find(&work_dir, &output, &spec.inputs)).await?;
+    let search = blocking(move || {
+        let found = output_files::find(&work_dir, &output, &spec.inputs);
+        let is_empty = found.as_ref().is_ok_and(|found| found.entries.is_empty());
+        let explain = || output_files::explain_lack_of_matches(&work_dir, &output, &spec.inputs);
+        (found, is_empty.then(explain))
+    });
+    let (found, lack_of_matches) = search.await?;
     let found = Arc::new(found.map_err(invalid)?);
-    if found.entries.is_empty() {
-        return Err(WorkerFailure::user_failure(format!(
-            "{label} is missing: nothing in the stage's working directory matches `{path}`"
-        )));
+    if let Some(reason) = lack_of_matches {
+        return Err(WorkerFailure::user_failure(format!("{label} is missing: {reason}")));
     }
 
     let publish = async move |uploader: Uploader| {

@@ -139,7 +139,11 @@ async fn choose(
     // A shell's run may also have the outputs of the stages that it needs.
     let has_changes = kept.iter().any(|entry| entry.is(KeptKind::Changes));
     let Some(kind) = kind.or((has_changes && names.is_empty()).then_some(KeptKind::Changes)) else {
-        return select_outputs(outputs, target, names, kept::hint(&kept, target, names));
+        let selected = select_outputs(outputs, target, names, kept::hint(&kept, target, names))?;
+        if let Some(hint) = kept::unsuccessful_hint(&run, target).filter(|_| names.is_empty()) {
+            env.printer.note(&escape_controls(&hint));
+        }
+        return Ok(selected);
     };
 
     let selected = kept::select(kept, kind, target, names)?;

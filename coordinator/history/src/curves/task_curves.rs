@@ -10,7 +10,7 @@ use runyard_blobs::BlobStore;
 use runyard_blobs::manifest_chain::segments_from;
 use runyard_evaluation::metrics::gpu_curve_name;
 use runyard_state::State;
-use runyard_state::entity::{Attempt, Task};
+use runyard_state::entity::{Attempt, ResumePoint, Task};
 use runyard_types::{AttemptKey, RunName, WorkerKey};
 
 use super::cache::SummaryCache;
@@ -200,12 +200,12 @@ impl TaskCurves {
     }
 }
 
-/// Returns the attempt of an earlier run whose work the selected attempts of `task` continue.
-fn inherited_attempt<'a>(
+/// Returns the checkpoint of an earlier run that the selected attempts of `task` continue.
+fn inherited_point<'a>(
     state: &'a State,
     task: &Task,
     selection: AttemptSelection,
-) -> Option<&'a AttemptKey> {
+) -> Option<&'a ResumePoint> {
     if matches!(selection, AttemptSelection::Only(_) | AttemptSelection::Worker(..)) {
         return None;
     }
@@ -213,10 +213,10 @@ fn inherited_attempt<'a>(
     let oldest = attempts_newest_first(task, selection).last()?;
     oldest.checkpoints.as_ref()?.resumed_from.as_ref().filter(|from| from.is_inherited())?;
     let run = state.run(&task.key.project, task.key.run()?)?;
-    Some(&run.inherited_checkpoint(task)?.attempt)
+    run.inherited_checkpoint(task)
 }
 
-/// Returns the attempts that make up a curve, newest first, and the earlier one that is missing.
+/// Returns the attempts that make up a curve, newest first, and the newest one that is missing.
 fn attempts_across_runs<'a>(
     mut state: &'a State,
     mut task: &'a Task,
@@ -224,15 +224,25 @@ fn attempts_across_runs<'a>(
     state_with: &dyn Fn(&RunName) -> Option<&'a State>,
 ) -> (Vec<(&'a State, &'a Task, &'a Attempt)>, Option<&'a AttemptKey>) {
     let mut chain = Vec::new();
+    let mut missing = None;
     for _ in 0..RUNS_MAX {
         chain.extend(attempts_newest_first(task, selection).map(|attempt| (state, task, attempt)));
-        let Some(key) = inherited_attempt(state, task, selection) else { break };
+        let Some(point) = inherited_point(state, task, selection) else { break };
 
-        state = key.task.run().and_then(state_with).unwrap_or(state);
-        let Some((earlier, _)) = state.attempt(key) else { return (chain, Some(key)) };
-        (task, selection) = (earlier, AttemptSelection::EndingWith(key.number));
+        let find = move |key: &AttemptKey| {
+            let state = key.task.run().and_then(state_with).unwrap_or(state);
+            state.attempt(key).map(|(task, attempt)| (state, task, attempt))
+        };
+        // If the run that saved the checkpoint was deleted, the runs before it may still exist.
+        let found = find(&point.attempt).or_else(|| {
+            missing = missing.or(Some(&point.attempt));
+            point.saving_attempts().filter_map(find).max_by_key(|(_, _, it)| it.placed_at)
+        });
+        let Some((earlier_state, earlier, attempt)) = found else { break };
+        (state, task) = (earlier_state, earlier);
+        selection = AttemptSelection::EndingWith(attempt.number);
     }
-    (chain, None)
+    (chain, missing)
 }
 
 /// Follows each attempt to the one that saved its checkpoint. An attempt that started from the

@@ -281,3 +281,49 @@ fn many_series_share_the_size_of_a_summary() {
     assert!(points <= POINTS_MAX, "{points}");
     assert_eq!(StreamSummary::from_bytes(&summary.to_bytes()), Some(summary));
 }
+
+#[test]
+fn curve_keeps_the_runs_before_a_deleted_one() {
+    use runyard_state::entity::{Ancestor, Checkpoint, CheckpointPart, ResumePoint, Resumption};
+
+    let mut fixture = CurveFixture::new();
+    fixture.seal(0, 10, &stepped(1..=2, 1.0));
+    fixture.state.tasks.insert_mut(fixture.task.key.clone(), fixture.task.clone().into());
+
+    let attempt = |key| runyard_types::AttemptKey { task: task(key), number: 1 };
+    let first = Ancestor::Checkpoint {
+        attempt: attempt("t-1/a"),
+        step: "b".into(),
+        pin: String::new(),
+        trained_on: Vec::new(),
+    };
+    let point = ResumePoint {
+        values: Default::default(),
+        trial: None,
+        attempt: attempt("t-2/a"),
+        checkpoint: Checkpoint {
+            step: "c".into(),
+            saved_at: TimestampMs(20),
+            parts: [(0, CheckpointPart { root: Digest::of(b"c"), bytes: 1 })].into(),
+            is_complete: true,
+            metrics: None,
+        },
+        settings: Default::default(),
+        input_hashes: Default::default(),
+        trained_on: vec![first],
+        written_files: Default::default(),
+    };
+    fixture.task.key = task("t-3/a");
+    fixture.task.inputs = Vec::from_iter(point.inputs());
+    let mut run = Run::clone(fixture.state.runs.values().next().expect("a run"));
+    run.name = "t-3".parse().expect("a name");
+    let points = [("a".parse().expect("a name"), vec![point])].into();
+    run.policy.resumes = Some(Resumption { run: "t-2".parse().expect("a name"), points }.into());
+    fixture.state.runs.insert_mut((run.project.clone(), run.name.clone()), run.into());
+
+    fixture.retry(Some((CheckpointRef::INHERITED, 20)));
+    fixture.seal(0, 30, &stepped(5..=5, 3.0));
+    assert_eq!(fixture.loss(), [(1, 1.0), (2, 1.0), (5, 3.0)]);
+    let reason = fixture.read(AttemptSelection::Latest).expiry_reason;
+    assert_eq!(reason.as_deref(), Some("been lost with t-2/a"));
+}

@@ -51,7 +51,7 @@ pub(super) fn submission_warnings(new: &Run, stage: &Stage, points: &[ResumePoin
 
     let mut changes = BTreeSet::new();
     let mut new_data = BTreeSet::new();
-    for point in points {
+    for point in ResumePoint::newest_of_each_task(points) {
         for name in point.settings.keys().chain(current.keys()) {
             let values = [&point.settings, &current].map(|settings| settings.get(name));
             let [before, now] = values.map(|value| value.map_or("not set", String::as_str));

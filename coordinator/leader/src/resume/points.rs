@@ -24,6 +24,11 @@ pub(super) fn search_point(values: &CompactMap) -> SearchPoint {
     values.iter().filter_map(|(name, value)| Some((Name::new(name).ok()?, value.into()))).collect()
 }
 
+/// Says what a task does whose own checkpoints are gone, but which has inherited `older`.
+pub(super) fn describe_fallback(older: &ResumePoint) -> String {
+    format!("the work goes back to the older {}", older.label())
+}
+
 /// The run that is resumed.
 pub(crate) struct EarlierRun<'a> {
     pub(crate) state: &'a State,
@@ -137,6 +142,19 @@ impl EarlierRun<'_> {
                 points.push(inherited.clone());
             }
         }
+
+        if own_point.is_none() && task.resumable_checkpoints().next().is_some() {
+            let fate = self.expiry().unwrap_or_else(|| "been lost from the blob store".to_owned());
+            let loss = format!("the checkpoints of {} have {fate}", task.key);
+            match points.last().zip(task.stage.clone()) {
+                Some((older, stage)) => {
+                    let warning = format!("{loss}, so {}", describe_fallback(older));
+                    self.warnings.push((stage, warning));
+                }
+                None if is_unfinished(task) => return Err(self.refusal(&loss)),
+                None => {}
+            }
+        }
         points.extend(own_point);
         Ok(points)
     }
@@ -160,11 +178,7 @@ impl EarlierRun<'_> {
                 stored = Some((number, checkpoint));
             }
         }
-        let Some((number, checkpoint)) = stored else {
-            let fate = expiry.unwrap_or_else(|| "been lost from the blob store".to_owned());
-            let refusal = self.refusal(&format!("the checkpoints of {} have {fate}", task.key));
-            return if is_unfinished(task) { Err(refusal) } else { Ok(None) };
-        };
+        let Some((number, checkpoint)) = stored else { return Ok(None) };
         if checkpoint != newest {
             let warning = format!(
                 "the newest checkpoint of {}, {}, is lost from the blob store; an older one is used",
@@ -177,9 +191,8 @@ impl EarlierRun<'_> {
         stage_data.take_if(|known| known.versions_read != versions_read);
         let read_data = || StageData { versions_read, data: data_read(state, run, task) };
         let mut trained_on = stage_data.get_or_insert_with(read_data).data.clone();
-        trained_on.extend(
-            run.inherited_checkpoint(task).into_iter().flat_map(|it| it.trained_on.clone()),
-        );
+        trained_on
+            .extend(run.inherited_checkpoint(task).into_iter().flat_map(ResumePoint::history));
         Ok(Some(ResumePoint {
             values: task.param_values.clone(),
             trial: task.trial().map(|trial| ResumedTrial {
@@ -192,6 +205,7 @@ impl EarlierRun<'_> {
             settings: differences::settings(run, stage),
             input_hashes: differences::input_hashes(&task.inputs),
             trained_on: trained_on.into_iter().collect(),
+            written_files: BTreeSet::new(),
         }))
     }
 
@@ -221,5 +235,5 @@ fn data_read(state: &State, run: &Run, task: &Task) -> BTreeSet<Ancestor> {
         Ancestor::Checkpoint { trained_on, .. } => trained_on,
         data => vec![data],
     });
-    data.collect()
+    data.filter(|ancestor| !matches!(ancestor, Ancestor::Checkpoint { .. })).collect()
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_state::entity::{Ancestor, ResumePoint, TaskResult};
+use runyard_state::entity::{Ancestor, KeptFiles, KeptKind, OutputRoot, ResumePoint, TaskResult};
 use runyard_state::{Command, LoseCheckpoint, SaveCheckpoint};
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{AttemptKey, Cause, Digest, Outcome, TimestampMs, WorkerKey};
@@ -255,4 +255,126 @@ fn checkpoint_records_the_versions_that_its_own_task_read_through_mlflow() {
     let points = plan.resumption.points.values().flatten();
     let trained_on = points.flat_map(|point| &point.trained_on).map(ToString::to_string);
     assert_eq!(Vec::from_iter(trained_on), ["model://base@1", "model://base@2"]);
+}
+
+fn expire_checkpoints(env: &mut StateFixture) {
+    let project = run(env, "t-1").project;
+    let periods = [(RetainedData::Checkpoints, "1s".parse().ok())].into();
+    let retention = runyard_state::SetRetention { project: None, periods, principal: "ada".into() };
+    env.ok(Command::SetRetention(retention));
+    env.wall_step_ms = 60_000;
+    env.ok(Command::ExpireData(runyard_state::ExpireData { project }));
+}
+
+/// Returns a cluster in which `t-2/train` has resumed from `b` with another `lr`, and saved `c`.
+fn resumed(has_succeeded: bool) -> StateFixture {
+    let mut env = crashed();
+    let resumption = plan(&env, "t-1", FILE, &[]).expect("it has checkpoints").resumption;
+    env.submit_with(FILE, |run| {
+        run.params = [("lr".into(), "0.2".into())].into();
+        run.policy.resumes = Some(Arc::new(resumption));
+    });
+
+    if has_succeeded {
+        let attempt = start(&mut env, "t-2/train");
+        save(&mut env, &attempt, "c");
+        env.finish(attempt, Outcome::Succeeded, 0, TaskResult::default());
+    } else {
+        crash(&mut env, "t-2/train", &["c"]);
+    }
+    env
+}
+
+#[test]
+fn expired_checkpoints_fall_back_to_the_inherited_one_with_a_warning() {
+    let fallback = "goes back to the older checkpoint b of t-1/train.1";
+    for has_succeeded in [true, false] {
+        let mut env = resumed(has_succeeded);
+        expire_checkpoints(&mut env);
+        let plan = plan(&env, "t-2", FILE, &[]).expect("it has inherited one");
+        assert_eq!(labels(&plan), ["checkpoint b of t-1/train.1"]);
+        assert!(plan.warnings.iter().any(|(_, text)| text.ends_with(fallback)), "{plan:?}");
+
+        let at_retry = |name| retry_warnings(&env.state, &run(&env, name)).concat();
+        assert!(at_retry("t-1").ends_with("starts from the beginning"));
+        assert_eq!(at_retry("t-2").ends_with(fallback), !has_succeeded);
+    }
+}
+
+#[test]
+fn settings_are_compared_only_with_the_checkpoint_that_is_used() {
+    let plan = plan(&resumed(true), "t-2", &FILE.replace("lr: 0.1", "lr: 0.2"), &[]);
+    let warnings = plan.expect("it has checkpoints").warnings;
+    assert!(warnings.is_empty(), "{warnings:?}");
+}
+
+#[test]
+fn checkpoint_records_those_that_it_continues() {
+    let plan = plan(&resumed(false), "t-2", FILE, &[]).expect("it has checkpoints");
+    let point = plan.resumption.points.values().flatten().next().expect("a point");
+    let attempts = Vec::from_iter(point.saving_attempts().map(ToString::to_string));
+    assert_eq!(attempts, ["t-1/train.1", "t-2/train.1"]);
+}
+
+#[test]
+fn saves_of_a_shell_get_a_warning() {
+    let mut env = crashed();
+    let mut shell = run(&env, "t-1");
+    Arc::make_mut(&mut shell.pipeline).stages[0].shell_host =
+        Some(runyard_pipeline::ShellHost { changes_bytes_max: 1 });
+    env.state.runs.insert_mut((shell.project.clone(), shell.name.clone()), Arc::new(shell));
+
+    let remedy = "`runyard shell t-1`";
+    let warnings = plan(&env, "t-1", FILE, &[]).expect("it has checkpoints").warnings;
+    assert!(warnings.iter().any(|(_, text)| text.contains(remedy)), "{warnings:?}");
+    let refused = plan(&env, "t-1", &FILE.replace("train:", "fit:"), &[]);
+    assert!(refused.is_err_and(|text| text.contains(remedy)));
+}
+
+#[test]
+fn output_that_lacks_files_of_the_interrupted_work_gets_a_warning() {
+    let tree = |name: &str| {
+        let root = Digest::of(name.as_bytes());
+        OutputRoot { root, kind: String::new(), bytes: 1, files: 1 }
+    };
+    let list_files = |root: Digest| {
+        let is_partial = root == tree("partial").root;
+        let files = if is_partial { "best.pt ckpt/a log" } else { "final.pt log" };
+        Some(Vec::from_iter(files.split(' ').map(str::to_owned)))
+    };
+    let outputs = [("model".to_owned(), tree("whole"))].into();
+    let result = TaskResult { outputs, ..TaskResult::default() };
+    let file = FILE.replace("checkpoint: ckpt", "checkpoint: out/ckpt");
+    let mut env = StateFixture::finalized();
+    env.node("n1", &[]);
+    env.submit(&file);
+    crash(&mut env, "t-1/train", &["a"]);
+
+    let mut failed = runyard_state::entity::Task::clone(&env.state.tasks[&task("t-1/train")]);
+    failed.attempts[0].workers[0].kept.push(KeptFiles {
+        kind: KeptKind::Partial,
+        name: "model".into(),
+        tree: Some(tree("partial")),
+        is_directory: true,
+        note: String::new(),
+    });
+    let mut retry = failed.attempts[0].clone();
+    retry.number = 2;
+    let progress = retry.checkpoints.as_mut().expect("it has saved one");
+    progress.resumed_from = progress.newest_complete.clone();
+    failed.attempts.push(retry);
+    env.state.tasks.insert_mut(failed.key.clone(), Arc::new(failed));
+
+    let mut resumption = plan(&env, "t-1", &file, &[]).expect("it has checkpoints").resumption;
+    record_written_files(&env.state, &run(&env, "t-1"), &mut resumption, &list_files);
+    env.submit_with(&file, |run| run.policy.resumes = Some(Arc::new(resumption)));
+    let in_new_run = start(&mut env, "t-2/train");
+
+    let warning = |key: &AttemptKey| missing_files_warning(&env.state, key, &result, &list_files);
+    let [first, second] = [1, 2].map(|number| AttemptKey { task: task("t-1/train"), number });
+    assert_eq!(warning(&first), None);
+    for key in [second, in_new_run] {
+        let text = warning(&key).expect("a warning");
+        assert!(text.contains(": model/best.pt;") && text.ends_with("`out/ckpt`"), "{text}");
+    }
 }

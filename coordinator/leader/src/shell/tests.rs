@@ -189,3 +189,32 @@ fn evicted_shell_waits_for_its_changes_which_replace_those_that_it_started_with(
     assert_eq!(ready_count(&env.state), 1);
     assert!(shell_files(&run, &env.state.tasks[&attempt.task]).is_empty());
 }
+
+#[test]
+fn expired_files_of_a_shell_are_left_out_although_they_are_stored() {
+    use runyard_state::{Command, ExpireData, SetRetention};
+
+    let mut pipeline = runyard_pipeline::parse("runyard.yaml", FILE).expect("valid").pipeline;
+    host_in_stage(&mut pipeline, "train", HOST, "wait").expect("it runs a command");
+    let changes = ShellOverlay { root: Digest::of(b"x"), path: String::new(), is_directory: false };
+    let setup = ShellSetup { script: "wait".into(), overlays: vec![changes], ..Default::default() };
+    let mut env = StateFixture::finalized();
+    env.node("n1", &[]);
+    let project = submit(&mut env, &pipeline, &shell_policy(setup)).project;
+    env.work("t-1/data", "n1", "rows");
+    start(&mut env, "t-1/train[0]");
+    let key = task("t-1/train[0]");
+    let attempt = runyard_types::AttemptKey { task: key.clone(), number: 1 };
+    env.finish(attempt, Outcome::Succeeded, 0, TaskResult::default());
+
+    let periods = [(RetainedData::Outputs, "1s".parse().ok())].into();
+    env.ok(Command::SetRetention(SetRetention { project: None, periods, principal: "ada".into() }));
+    env.wall_step_ms = 60_000;
+    env.ok(Command::ExpireData(ExpireData { project }));
+
+    let (run, ended) = (env.state.runs.values().next().expect("a run"), &env.state.tasks[&key]);
+    let (shell, warnings) =
+        run_for_task(&env.state, run, ended, (HOST, "wait"), &|_| Ok(true)).expect("it has ended");
+    assert!(shell.policy.shell.expect("a shell").overlays.is_empty());
+    assert!(warnings.concat().contains("has expired"), "{warnings:?}");
+}

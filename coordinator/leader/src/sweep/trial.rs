@@ -125,10 +125,12 @@ impl<'a> TrialSummary<'a> {
         }
     }
 
-    /// Says which runs count, if several MLflow or W&B runs reported the metric. Otherwise empty.
+    /// Says which runs count, if several MLflow or W&B runs reported the metric or should have.
+    /// Otherwise empty.
     pub fn score_note(&self, tune: &Tune) -> String {
         let runs = self.task.objective(&tune.metric).map_or(0, |objective| objective.runs.len());
         match tune.metric.runs {
+            RunsScore::Mean if runs == 1 => "only 1 run".to_owned(),
             _ if runs < 2 => String::new(),
             RunsScore::Last => format!("last of {runs} runs"),
             RunsScore::Mean => format!("mean of {runs} runs"),

@@ -8,8 +8,12 @@ use super::trial::{TrialStatus, TrialSummary};
 impl SweepSummary<'_> {
     /// Returns the warnings about the result, each with its remedy.
     pub fn warnings(&self) -> Vec<String> {
-        let warnings =
-            [self.ignored_runs_warning(), self.tie_warning(), self.confirmation_warning()];
+        let warnings = [
+            self.ignored_runs_warning(),
+            self.missing_runs_warning(),
+            self.tie_warning(),
+            self.confirmation_warning(),
+        ];
         warnings.into_iter().flatten().collect()
     }
 
@@ -55,6 +59,34 @@ impl SweepSummary<'_> {
                 metric.name
             )
         })
+    }
+
+    /// A run that failed without a value is not in its trial's summary, so the other trials tell how
+    /// many there should be.
+    fn missing_runs_warning(&self) -> Option<String> {
+        let metric = &self.tune.metric;
+        let best = self.best.as_ref().filter(|_| metric.runs == RunsScore::Mean)?;
+        let count_runs = |trial: &TrialSummary<'_>| {
+            let runs = &trial.task.objective(metric)?.runs;
+            Some((runs.len(), runs.iter().filter(|run| run.is_finished).count()))
+        };
+        let (scored, finished) = count_runs(&best.trial)?;
+        let complete = self.trials.iter().filter(|trial| trial.score().is_some());
+        let counts: Vec<_> = complete.filter_map(count_runs).collect();
+        let most_scored = counts.iter().map(|(scored, _)| *scored).max()?;
+
+        let fault = if scored < most_scored {
+            format!("has `{}` from only {scored} of {most_scored} runs", metric.name)
+        } else if scored > 1 && counts.iter().any(|(_, others)| *others > finished) {
+            format!("finished only {finished} of its {scored} runs")
+        } else {
+            return None;
+        };
+        Some(format!(
+            "the best trial {fault}, so its mean is not comparable with the others'; see `runyard \
+             logs '{}'`, and let the script fail when a fold does",
+            best.trial.task.key
+        ))
     }
 
     fn confirmation_warning(&self) -> Option<String> {

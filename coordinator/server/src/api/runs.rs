@@ -198,7 +198,7 @@ impl Runs for RunsService {
                     .map_err(|error| Status::invalid_argument(error.to_string()))?,
             ),
         };
-        let warnings = expiry::retry_warnings(&view.state, run);
+        let warnings = runyard_leader::resume::retry_warnings(&view.state, run);
 
         let is_archived = self.ctx.replicated.local_view().state.is_archived(&project, &run_name);
         if is_archived && let Some(archived_run) = view.state.run(&project, &run_name) {

@@ -3,7 +3,7 @@
 //! They are pinned at submission. A task that starts from one has it among its inputs, so that its
 //! cache key and its lineage record it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{AttemptKey, RunName, StageName};
 use serde::{Deserialize, Serialize};
@@ -37,8 +37,13 @@ pub struct ResumePoint {
     pub settings: BTreeMap<String, String>,
     /// A short hash of each input's content at the time, by the input's name.
     pub input_hashes: BTreeMap<String, String>,
-    /// The data that went into the checkpoint, in any run.
+    /// The data that went into the checkpoint, in any run, and the checkpoints of other runs that it
+    /// continues. These have no `trained_on` of their own, so that nothing nests.
     pub trained_on: Vec<Ancestor>,
+    /// Some of the files that its task had written outside the checkpoint directory, each as the name
+    /// of an output and a path in it.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub written_files: BTreeSet<(String, String)>,
 }
 
 /// The trial that saved an inherited checkpoint.
@@ -87,6 +92,32 @@ impl ResumePoint {
             pin: first_part.map(|part| part.root.short()).unwrap_or_default(),
             trained_on: self.trained_on.clone(),
         }
+    }
+
+    /// Returns what a checkpoint that continues this one takes over into its `trained_on`.
+    pub fn history(&self) -> Vec<Ancestor> {
+        let mut itself = self.ancestor();
+        let mut history = Vec::new();
+        if let Ancestor::Checkpoint { trained_on, .. } = &mut itself {
+            history.append(trained_on);
+        }
+        history.push(itself);
+        history
+    }
+
+    /// Returns the attempts that saved this checkpoint and those that it continues, in no order.
+    pub fn saving_attempts(&self) -> impl Iterator<Item = &AttemptKey> {
+        let earlier = self.trained_on.iter().filter_map(|ancestor| match ancestor {
+            Ancestor::Checkpoint { attempt, .. } => Some(attempt),
+            _ => None,
+        });
+        earlier.chain([&self.attempt])
+    }
+
+    /// Returns those of a stage's points that its tasks start from, unless they are restored.
+    pub fn newest_of_each_task(points: &[Self]) -> impl Iterator<Item = &Self> {
+        let tasks = points.chunk_by(|a, b| a.values == b.values && a.seed() == b.seed());
+        tasks.filter_map(<[_]>::last)
     }
 
     fn seed(&self) -> Option<u32> {

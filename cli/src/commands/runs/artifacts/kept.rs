@@ -136,6 +136,19 @@ pub(super) fn hint(entries: &[KeptEntry], target: &RunTarget, names: &[String]) 
         .then(|| format!("{} has other files: download {}", target.key(), hints.join(", and ")))
 }
 
+/// Says how to download the kept files of the unsuccessful tasks that `target` selects. Failed and
+/// stopped trials are part of any sweep, and do not count.
+pub(super) fn unsuccessful_hint(run: &v1::Run, target: &RunTarget) -> Option<String> {
+    let unsuccessful = tasks(run, target).filter(|task| {
+        task.trial.is_empty() && matches!(task.state.as_str(), "failed" | "error" | "cancelled")
+    });
+    let keys: Vec<&String> = unsuccessful.map(|task| &task.key).collect();
+
+    let mut entries = list(run, target);
+    entries.retain(|entry| keys.contains(&&entry.task));
+    hint(&entries, target, &[])
+}
+
 /// Selects the entries of `kind` that have one of `names`, or any if it is empty, each with the name
 /// of its directory. Of partial outputs and checkpoints, only each task's newest count.
 ///
@@ -261,5 +274,19 @@ mod tests {
     fn missing_kind_or_name_is_not_found() {
         assert!(selected("t", KeptKind::LoggedModel, &[]).is_err());
         assert!(selected("t", KeptKind::Partial, &["model", "other"]).is_err());
+    }
+
+    #[test]
+    fn files_of_an_unsuccessful_task_get_a_hint() {
+        let hint_for = |state: &str| {
+            let (kind, root) = ("checkpoint".into(), "root".into());
+            let kept = vec![v1::KeptFiles { kind, root, ..Default::default() }];
+            let task =
+                v1::Task { key: "d-1/t".into(), state: state.into(), kept, ..Default::default() };
+            let stages = vec![v1::Stage { tasks: vec![task], ..Default::default() }];
+            unsuccessful_hint(&v1::Run { stages, ..Default::default() }, &target(""))
+        };
+        assert!(hint_for("failed").is_some_and(|text| text.contains("`--checkpoint`")));
+        assert_eq!(hint_for("succeeded"), None);
     }
 }

@@ -67,13 +67,19 @@ pub(crate) fn describe_first_rank_error(
     })
 }
 
-/// Returns the tasks that made a stage fail. For a failed sweep, returns only its first failed trial.
+/// Returns the tasks that made a stage fail. For a failed sweep, returns only the trial or confirmation
+/// run that its reason names, or else its first failed trial.
 pub(super) fn failed_tasks(stage: &v1::Stage) -> impl Iterator<Item = &v1::Task> {
     // `task.trial` is the task's state as a trial of the sweep.
-    let failed = stage.tasks.iter().filter(move |task| match stage.sweep {
+    let has_failed = move |task: &&v1::Task| match stage.sweep {
         Some(_) => is_failed_sweep(stage) && (task.trial == "failed" || task.state == "error"),
         None => matches!(task.state.as_str(), "failed" | "error"),
-    });
+    };
+    let is_named =
+        |task: &&v1::Task| stage.sweep.is_some() && stage.reason.contains(task.key.as_str());
+    let named = stage.tasks.iter().filter(has_failed).find(is_named);
+
+    let failed = named.into_iter().chain(stage.tasks.iter().filter(has_failed));
     failed.take(if stage.sweep.is_some() { 1 } else { usize::MAX })
 }
 
@@ -199,5 +205,20 @@ mod tests {
     fn overlong_failure_log_line_keeps_its_end() {
         let text = truncate_start(&"ü".repeat(BYTES_MAX)).expect("not empty");
         assert!(text.starts_with("… ü") && text.len() <= BYTES_MAX + "… ".len());
+    }
+
+    #[test]
+    fn refuted_sweep_shows_its_confirmation_run_and_not_an_earlier_trial() {
+        let task =
+            |key: &str| v1::Task { key: key.into(), trial: "failed".into(), ..Default::default() };
+        let stage = v1::Stage {
+            state: "failed".into(),
+            reason: "so it is not passed on; see `runyard logs 'd-1/s[12]'`".into(),
+            sweep: Some(Default::default()),
+            tasks: vec![task("d-1/s[1]"), task("d-1/s[12]")],
+            ..Default::default()
+        };
+        let shown = Vec::from_iter(failed_tasks(&stage).map(|task| task.key.as_str()));
+        assert_eq!(shown, ["d-1/s[12]"]);
     }
 }

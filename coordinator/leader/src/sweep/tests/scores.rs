@@ -155,3 +155,22 @@ fn new_settings_avoid_old_agents_and_results_without_their_summary() {
     let encoded = serde_json::to_string(&(&tune.metric, tune.early_stop)).expect("JSON");
     assert!(!["summary", "runs", "by"].iter().any(|key| encoded.contains(key)), "{encoded}");
 }
+
+#[test]
+fn winner_with_missing_or_unfinished_folds_gets_a_warning() {
+    for (folds, note, expected) in
+        [(1, "only 1 run", "from only 1 of 3 runs"), (3, "mean of 3 runs", "only 0 of its 3 runs")]
+    {
+        let mut it = SweepCluster::new(&scored_file(", runs: mean", ""));
+        let [broken, whole] = [0, 1].map(|number| it.start(number));
+        it.succeed_with(broken, report(&[(0.5, 0.5); 3][..folds]));
+        let mut finished = report(&[(2.0, 2.0); 3]);
+        let runs = &mut finished.objective.as_mut().expect("a summary").runs;
+        runs.iter_mut().for_each(|run| run.is_finished = true);
+        it.succeed_with(whole, finished);
+
+        let summary = it.summary();
+        assert_eq!(summary.trials[0].score_note(summary.tune), note);
+        assert!(summary.warnings().concat().contains(expected), "{:?}", summary.warnings());
+    }
+}

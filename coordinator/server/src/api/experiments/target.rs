@@ -121,7 +121,8 @@ impl CurveTarget {
 /// Returns the runs that saved the checkpoints which `run` inherits.
 fn resumed_runs(state: &State, project: &ProjectName, run: &RunName) -> Vec<RunName> {
     let points = state.run(project, run).into_iter().flat_map(|run| run.pinned_checkpoints());
-    points.filter_map(|point| point.attempt.task.run().cloned()).collect()
+    let attempts = points.flat_map(|point| point.saving_attempts());
+    attempts.filter_map(|attempt| attempt.task.run().cloned()).collect()
 }
 
 /// Returns the attempts whose series a target means.

@@ -28,6 +28,8 @@ pub(super) fn mark_expired_outputs(view: &mut v1::Run, state: &State, run: &Run)
             task_view.outputs.iter_mut().for_each(|output| output.expired = Some(reason.clone()));
             let kept = task_view.kept.iter_mut();
             let logged_models = kept.filter(|kept| kept.kind == super::kept_files::LOGGED_MODEL);
+            let reason =
+                format!("{reason}; MLflow still has the model, unless it was deleted there");
             logged_models.for_each(|model| model.expired = Some(reason.clone()));
         }
     }
@@ -48,21 +50,6 @@ pub(super) fn check_code_retained(state: &State, run: &Run) -> Result<(), Status
     )))
 }
 
-/// Returns warnings for a retry of `run` whose tasks cannot resume from their checkpoints.
-pub(super) fn retry_warnings(state: &State, run: &Run) -> Vec<String> {
-    let tasks = state.tasks_with_expired_checkpoints(run);
-    let Some(first) = tasks.first() else { return Vec::new() };
-
-    let others = match tasks.len() {
-        1 => String::new(),
-        count => format!(" and {} other tasks", count - 1),
-    };
-    let reason = state.retention.describe_expiry(&run.project, RetainedData::Checkpoints);
-    vec![format!(
-        "the checkpoints of {first}{others} have {reason}, so the work starts from the beginning"
-    )]
-}
-
 /// Returns a clause for the error about a result that is not cached, if retention may be the cause.
 pub(super) fn cache_miss_note(state: &State, project: &ProjectName) -> String {
     let has_expired = |data| state.retention.expiry_mark(project, data).is_some();
@@ -77,4 +64,34 @@ pub(super) fn cache_miss_note(state: &State, project: &ProjectName) -> String {
         period(RetainedData::Outputs),
         period(RetainedData::Cache)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::{Command, ExpireData, SetRetention};
+    use runyard_test_state::StateFixture;
+
+    use super::*;
+    use crate::api::runs::kept_files::LOGGED_MODEL;
+
+    #[test]
+    fn expired_logged_model_is_said_to_remain_in_mlflow() {
+        let mut env = StateFixture::finalized();
+        env.node("n1", &[]);
+        env.submit("version: 2\nname: t\nstages: { a: { run: x, outputs: { rows: out } } }\n");
+        env.work("t-1/a", "n1", "rows");
+        let periods = [(RetainedData::Outputs, "1s".parse().ok())].into();
+        let retention = SetRetention { project: None, periods, principal: "ada".into() };
+        env.ok(Command::SetRetention(retention));
+        env.wall_step_ms = 60_000;
+        env.ok(Command::ExpireData(ExpireData { project: ProjectName::default_project() }));
+
+        let kept = vec![v1::KeptFiles { kind: LOGGED_MODEL.into(), ..Default::default() }];
+        let tasks = vec![v1::Task { key: "t-1/a".into(), kept, ..Default::default() }];
+        let stages = vec![v1::Stage { tasks, ..Default::default() }];
+        let mut view = v1::Run { stages, ..Default::default() };
+        mark_expired_outputs(&mut view, &env.state, env.state.runs.values().next().expect("a run"));
+        let reason = view.stages[0].tasks[0].kept[0].expired.as_ref().expect("it has expired");
+        assert!(reason.contains("MLflow still has"), "{reason}");
+    }
 }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use runyard_leader::resume::{
-    ResumePlan, changed_inputs_warning, is_worth_resuming, plan_resume, repeat_trials,
+    ResumePlan, changed_inputs_warning, is_worth_resuming, plan_resume, record_written_files,
+    repeat_trials,
 };
 use runyard_pipeline::{Stage, StageKind, expand_matrix};
 use runyard_proto::v1::{self, SubmitRequest};
@@ -38,8 +39,13 @@ pub(super) fn pin_checkpoints(
     };
     let has_tree =
         |root| ctx.store.has_tree(&earlier.project, root).map_err(grpc_status::store_status);
-    let ResumePlan { resumption, warnings } = plan_resume(state, earlier, &new_run, &has_tree)?;
+    let ResumePlan { mut resumption, warnings } = plan_resume(state, earlier, &new_run, &has_tree)?;
 
+    let list_files = |root| {
+        let tree = ctx.store.tree(&earlier.project, root).ok()?;
+        Some(Vec::from_iter(tree.files.iter().map(|file| file.path.to_string())))
+    };
+    record_written_files(state, earlier, &mut resumption, &list_files);
     repeat_trials(state, earlier, &resumption, &mut submission.pipeline);
     submission.policy.resumes = Some(Arc::new(resumption));
     Ok(warnings)
@@ -82,11 +88,7 @@ pub(super) fn resume_from(
 }
 
 fn describe_start(stage: &Stage, points: &[ResumePoint]) -> String {
-    let is_same_task = |a: &ResumePoint, b: &ResumePoint| {
-        let seeds = [a, b].map(|point| point.trial.as_ref().map(|trial| trial.seed));
-        a.values == b.values && seeds[0] == seeds[1]
-    };
-    let newest: Vec<_> = points.chunk_by(is_same_task).filter_map(<[_]>::last).collect();
+    let newest: Vec<_> = ResumePoint::newest_of_each_task(points).collect();
     let first = newest.first().map(|point| point.label()).unwrap_or_default();
 
     let tasks = match (&stage.tune, &stage.matrix) {

@@ -10,7 +10,7 @@ use runyard_proto::v1::{CodeFile, ShellRequest, SubmitRequest};
 use runyard_requests::grpc_status;
 use runyard_requests::names::{self, ResolvedTarget};
 use runyard_state::State;
-use runyard_state::entity::{Run, ShellOverlay, Task, TaskState};
+use runyard_state::entity::{RetainedData, Run, ShellOverlay, Task, TaskState};
 use runyard_types::ProjectName;
 use tonic::Status;
 
@@ -158,6 +158,10 @@ pub(super) fn resume_changes(
         return Err(refuse(&format!(
             "it kept no changed files; see `runyard artifacts ls {name}`"
         )));
+    }
+    if state.is_past_retention(earlier, RetainedData::Outputs) {
+        let expiry = state.retention.describe_expiry(&earlier.project, RetainedData::Outputs);
+        return Err(refuse(&format!("they have {expiry}")));
     }
     for overlay in &overlays {
         if !ctx.store.has_tree(&earlier.project, overlay.root).map_err(grpc_status::store_status)? {
