@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use runyard_harness::{Cluster, FaultProxy, S3Server, write_files};
+use runyard_harness::{Cluster, FaultProxy, S3Server, skip, write_files};
 use runyard_types::Digest;
 use serde_json::{Value, json};
 
@@ -136,6 +136,16 @@ fn versions_are_added_compared_pulled_and_removed() {
     assert_eq!(user.json("datasets add raw copy")["existed"], true);
     assert_eq!(user.json("datasets pull raw@1 --into part --include *.csv")["files"], 1);
     user.says("datasets pull raw@1 --into none --include *.png", 5, &["selects no file"]);
+    user.says(
+        "datasets pull raw@1 --into part --include *.csv --include tset/",
+        0,
+        &["`tset/` matches no"],
+    );
+    user.says(
+        "datasets diff raw@1 --include *.bin --include tset/",
+        0,
+        &["pattern `tset/` matches"],
+    );
 
     user.says("datasets alias raw@train 1", 0, &[]);
     user.says("describe raw@train", 0, &["raw@1", "first"]);
@@ -155,6 +165,7 @@ fn versions_are_added_compared_pulled_and_removed() {
         &["shared@1"],
     );
     user.says("datasets pull shared --into shared", 0, &[]);
+    user.says("datasets add shared data --append", 6, &["in place at mount:", "--in-place"]);
     assert_eq!(user.read("shared/rows.csv"), Some(rows.into()));
     write_files(&data, &[("t/rows.csv", "id\n1\n")]);
     user.says("datasets pull shared --into changed", 6, &["rows.csv has changed"]);
@@ -169,6 +180,8 @@ fn versions_are_added_compared_pulled_and_removed() {
         format!("hf://org/name@{COMMIT}")
     );
     user.says("models add base hf://org/escape@v1", 3, &["`../x`"]);
+    user.says("models add tuned data/big.bin", 0, &[]);
+    user.says("models add tuned data/t", 0, &["since tuned@1: 1 file added, 0 changed, 1 dropped"]);
     user.says("models update base@champion -m better --tag audited --remove-tag size", 0, &[]);
     assert!(!user.says("describe base@1", 0, &["better", "audited", "champion"]).contains("small"));
     user.says("models pull base@2 --into model", 0, &[]);
@@ -222,4 +235,116 @@ fn data_that_changes_or_does_not_fit_leaves_no_version() {
     write_noise(&data, "more.bin", 6 * MIB);
     user.says("datasets add raw data", 1, &["no version was added", "full"]);
     assert_eq!(user.json("datasets get raw")["latest"], 1);
+}
+
+#[test]
+fn appends_keep_each_others_files_and_dropped_files_are_counted() {
+    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let user = DataUser { cluster: &cluster, variables: Vec::new() };
+    write_files(&cluster.folder("all"), &[("cats/1", "a"), ("cats/2", "b"), ("dogs/1", "c")]);
+    assert_eq!(user.json("datasets add pets all --append")["added_files"], 3);
+
+    let appends = ["2", "3", "4", "5"].map(|name| {
+        write_files(&cluster.folder(name), &[(format!("dogs/{name}").as_str(), name)]);
+        let mut command = user.command(&format!("datasets add pets {name} --append"));
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts")
+    });
+    for append in appends {
+        let output = append.wait_with_output().expect("it ends");
+        expect(&output, 0, &["1 file added, 0 changed, 0 dropped"]);
+    }
+    assert_eq!(user.json("datasets add pets 2 --append")["existed"], true);
+
+    let words = ["pets@6: 5 files", "2 dropped", "pattern `brids/` matches no file of pets@5"];
+    user.says("datasets add pets --remove cats/ --remove brids/", 0, &words);
+    user.says("datasets pull pets --into back", 0, &[]);
+    assert_eq!((user.read("back/dogs/5"), user.read("back/cats/1")), (Some("5".into()), None));
+    user.says("datasets add pets --remove *", 3, &["every file"]);
+    user.says("datasets add pets all --remove dogs/", 3, &["--append"]);
+    user.says("datasets add nothing --remove dogs/", 5, &["not found"]);
+
+    write_files(&cluster.folder("page"), &[("rows.csv", "<!DOCTYPE html><title>Sign in</title>")]);
+    let objection = "`rows.csv` is an error or login page";
+    user.says("datasets add pets page --append", 3, &[objection, "no version was added"]);
+    user.says("datasets add pets page", 0, &[objection, "warning: pets@7 drops 5 files of pets@6"]);
+}
+
+const MISSPELT_PATTERNS: &str = r#"version: 2
+name: fit
+stages:
+  train:
+    run: "true"
+    inputs:
+      rows:
+        from: dataset://texts
+        include: [english/, deutsch/]
+        checks: [{ files: [english/, tset/], min-rows: 1 }]
+      base: { from: "hf://org/name@v1", include: ["*.json", "!*.onxx"] }
+    env: { HF_HUB_OFFLINE: "1" }
+"#;
+
+#[test]
+fn patterns_that_match_nothing_are_reported_also_on_a_cache_hit() {
+    let hub = MockHub::start();
+    let cluster = Cluster::builder(BINARY).agents(1).env("HF_ENDPOINT", hub.endpoint()).start();
+    let user = DataUser { cluster: &cluster, variables: Vec::new() };
+    write_files(
+        &cluster.folder("rows"),
+        &[("english/a.csv", "n\n1\n"), ("german/a.csv", "n\n2\n")],
+    );
+    user.says("datasets add texts rows", 0, &[]);
+    let repository = cluster.folder("repository");
+    write_files(&repository, &[("runyard.yaml", MISSPELT_PATTERNS)]);
+    cluster.set_secret("HF_TOKEN", TOKEN);
+
+    let warnings = [
+        "pattern `deutsch/` matches no file of input `rows`",
+        "pattern `tset/` matches no table",
+        "pattern `!*.onxx` matches no file of hf://org/name@v1",
+    ];
+    for run in ["fit-1", "fit-2"] {
+        expect(&cluster.command(&repository, &["run"]).output().expect("it starts"), 0, &warnings);
+        user.says(&format!("describe {run}"), 0, &warnings);
+    }
+    user.says("describe fit-2", 0, &["no dependency has changed"]);
+}
+
+const DATASET_CARD: &str = "---\nconfigs:\n- config_name: default\n  data_files:\n  - split: train\n    path: train-*\n---\n";
+const LOADING_SCRIPT: &str = r#"import os, pathlib, datasets, torch
+folder = pathlib.Path(os.environ["RUNYARD_INPUT_DATA"])
+rows = datasets.load_dataset(str(folder), split="train")
+weights = torch.hub.load_state_dict_from_url((folder / "model.pth").as_uri())
+print("read", *rows["text"], "and", weights["month"])
+"#;
+
+#[test]
+#[ignore = "long: needs the real datasets and torch libraries"]
+fn real_libraries_read_the_pinned_version_of_an_input() {
+    let Ok(python) = std::env::var("RUNYARD_TEST_MLFLOW3_PYTHON") else {
+        return skip("RUNYARD_TEST_MLFLOW3_PYTHON does not name a Python with datasets and torch");
+    };
+    let cluster = Cluster::builder(BINARY).agents(1).env("HF_HOME", "").start();
+    let user = DataUser { cluster: &cluster, variables: Vec::new() };
+    let (rows, repository) = (cluster.folder("rows"), cluster.folder("repository"));
+    let pipeline = format!(
+        "version: 2\nname: fit\nstages:\n  train:\n    run: {python} train.py\n    \
+         env: {{ HF_HUB_OFFLINE: '1', HF_HUB_DISABLE_TELEMETRY: '1' }}\n    \
+         inputs: {{ data: 'dataset://reviews' }}\n"
+    );
+    write_files(&repository, &[("runyard.yaml", pipeline.as_str()), ("train.py", LOADING_SCRIPT)]);
+
+    for (run, month) in [("fit-1", "march"), ("fit-2", "april")] {
+        let row = json!({ "text": month }).to_string();
+        write_files(&rows, &[("README.md", DATASET_CARD), ("train-0.jsonl", row.as_str())]);
+        let save = format!("import torch; torch.save({{'month': '{month}'}}, 'model.pth')");
+        let saved = Command::new(&python).args(["-c", &save]).current_dir(&rows).output();
+        expect(&saved.expect("it starts"), 0, &[]);
+
+        user.says("datasets add reviews rows", 0, &[]);
+        expect(&cluster.command(&repository, &["run"]).output().expect("it starts"), 0, &[]);
+        user.says(&format!("logs {run} --no-follow"), 0, &[&format!("read {month} and {month}")]);
+    }
+
+    expect(&cluster.command(&repository, &["run"]).output().expect("it starts"), 0, &[]);
+    user.says("describe fit-3", 0, &["no dependency has changed"]);
 }

@@ -64,6 +64,11 @@ pub(crate) async fn pull(
             return Err(CliError::not_found(format!("--include selects no file of {reference}"))
                 .help("patterns follow gitignore: `*.csv` matches at any depth, and `train/` a directory"));
         }
+        if let Some(warning) =
+            filter.unmatched_warning("--include", &format!("file of {reference}"))
+        {
+            env.printer.warn(&format!("warning: {warning}"));
+        }
     }
 
     let destination = escape_controls(&args.into.to_string_lossy());

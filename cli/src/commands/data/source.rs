@@ -1,18 +1,22 @@
 //! The data of a new version: where it comes from, and its upload.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use runyard_blobs::files::{
-    ExcludedEntries, RootDir, STAGING_DIR, ScanLimits, scan_paths, scan_user_path_excluding,
+    ExcludedEntries, FileListing, RootDir, STAGING_DIR, ScanLimits, scan_paths,
+    scan_user_path_excluding,
 };
 use runyard_blobs::{PublishedTree, RelPath};
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_output::{Progress, bytes, count, escape_controls};
-use runyard_pipeline::RemoteSource;
+use runyard_pipeline::{IncludeFilter, RemoteSource};
 use runyard_remote::{RemoteManifest, pin_directory};
 use runyard_types::Digest;
 
+use super::placeholders::describe_placeholders;
 use super::remote::{fetch_remote_files, remote_client, remote_error, temporary_dir};
 
 /// The state of other tools, which is not data and may hold credentials.
@@ -30,6 +34,12 @@ pub(crate) struct SelectionArgs {
     /// Take only the matching files of a bucket or a hub repository; repeatable
     #[arg(long, value_name = "GLOB")]
     include: Vec<String>,
+}
+
+impl SelectionArgs {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.exclude.is_empty() && self.include.is_empty()
+    }
 }
 
 /// The place that a new version comes from.
@@ -53,6 +63,8 @@ pub(crate) enum DataSource {
 pub(crate) struct PreparedData {
     /// Where the data came from. A hub repository is named with its commit.
     pub(crate) origin: String,
+    /// Whether a file that only stands in for data is an error, and not a warning.
+    pub(crate) refuses_placeholders: bool,
     path: PathBuf,
     files: PreparedFiles,
 }
@@ -65,6 +77,8 @@ enum PreparedFiles {
     Downloaded(Vec<RelPath>),
     Manifest {
         _dir: tempfile::TempDir,
+        /// Describes the files of the location that only stand in for data.
+        placeholders: Vec<String>,
     },
 }
 
@@ -120,20 +134,30 @@ impl DataSource {
         match self {
             Self::Local { path, exclude } => prepare_local(path, exclude),
             Self::Remote { source, include } => {
-                let pinned = remote_client().pin(&source, &include).await;
+                let filter = IncludeFilter::new(&include).map_err(CliError::usage)?;
+                let pinned = remote_client(progress).pin_selected(&source, &filter).await;
                 let manifest = pinned.map_err(|error| remote_error(&error))?;
+                let candidate = format!("file of {}", origin_of(&manifest));
+                if let Some(warning) =
+                    filter.unmatched_warning("--include or --exclude", &candidate)
+                {
+                    env.printer.warn(&format!("warning: {}", escape_controls(&warning)));
+                }
                 prepare_download(manifest, &env.paths.cache.join("downloads"), progress).await
             }
             Self::InPlaceBucket(source) => {
                 progress.print_line(&format!("● listing {}", escape_controls(&source.to_string())));
-                let pinned = remote_client().pin(&source, /* include */ &[]).await;
-                prepare_in_place(pinned.map_err(|error| remote_error(&error))?)
+                let pinned = remote_client(progress).pin(&source, /* include */ &[]).await;
+                prepare_in_place(
+                    pinned.map_err(|error| remote_error(&error))?,
+                    /* mount */ None,
+                )
             }
             Self::InPlaceMount(path) => {
                 progress
                     .print_line(&format!("● hashing {}", escape_controls(&path.to_string_lossy())));
                 let pinned = tokio::task::block_in_place(|| pin_directory(&path));
-                prepare_in_place(pinned.map_err(|error| remote_error(&error))?)
+                prepare_in_place(pinned.map_err(|error| remote_error(&error))?, Some(&path))
             }
         }
     }
@@ -153,6 +177,7 @@ fn prepare_local(path: PathBuf, exclude: Vec<String>) -> Result<PreparedData> {
 
     Ok(PreparedData {
         origin: canonical_path.display().to_string(),
+        refuses_placeholders: false,
         path,
         files: PreparedFiles::Local { exclude },
     })
@@ -180,7 +205,8 @@ async fn prepare_download(
         path.display()
     )));
     fetch_remote_files(&manifest, &path, progress).await?;
-    Ok(PreparedData { origin, path, files: PreparedFiles::Downloaded(files) })
+    let files = PreparedFiles::Downloaded(files);
+    Ok(PreparedData { origin, refuses_placeholders: false, path, files })
 }
 
 fn origin_of(manifest: &RemoteManifest) -> String {
@@ -193,12 +219,19 @@ fn origin_of(manifest: &RemoteManifest) -> String {
     }
 }
 
-fn prepare_in_place(manifest: RemoteManifest) -> Result<PreparedData> {
+fn prepare_in_place(manifest: RemoteManifest, mount: Option<&Path>) -> Result<PreparedData> {
+    let sizes: Vec<_> = manifest.files.iter().map(|file| (file.path.as_str(), file.size)).collect();
+    let open = |path: &str| {
+        File::open(if manifest.is_file { mount?.to_owned() } else { mount?.join(path) }).ok()
+    };
+    let placeholders = tokio::task::block_in_place(|| describe_placeholders(&sizes, &open));
+
     let dir = temporary_dir()?;
     let path = dir.path().join(RemoteManifest::FILE_NAME);
     fs_err::write(&path, manifest.to_bytes())
         .context(CliErrorKind::Failed, || "failed to write the manifest".into())?;
-    Ok(PreparedData { origin: manifest.source, path, files: PreparedFiles::Manifest { _dir: dir } })
+    let files = PreparedFiles::Manifest { _dir: dir, placeholders };
+    Ok(PreparedData { origin: manifest.source, refuses_placeholders: false, path, files })
 }
 
 impl PreparedData {
@@ -212,10 +245,16 @@ impl PreparedData {
     ) -> Result<(T, PublishedTree)> {
         let path = &self.path;
         let limits = ScanLimits::default();
-        let scan = || match &self.files {
+        let list = || match &self.files {
             PreparedFiles::Local { exclude } => scan_user_path_excluding(path, limits, exclude),
             PreparedFiles::Downloaded(files) => scan_paths(RootDir::open(path)?, files, limits),
             PreparedFiles::Manifest { .. } => scan_user_path_excluding(path, limits, &[]),
+        };
+        let placeholders = OnceLock::new();
+        let scan = || {
+            list().inspect(|listing| {
+                placeholders.get_or_init(|| self.placeholders_in(listing));
+            })
         };
         let canonical_path =
             matches!(self.files, PreparedFiles::Local { .. }).then(|| Path::new(&self.origin));
@@ -230,6 +269,9 @@ impl PreparedData {
             uploaded_bytes += tree.uploaded_bytes;
             if uploads == 1 && excluded.count > 0 {
                 env.printer.note(&escape_controls(&describe_excluded(&excluded)));
+            }
+            if let (1, Some(placeholders)) = (uploads, placeholders.get()) {
+                self.object_to(placeholders, env)?;
             }
 
             match register(tree.root.to_string()).await {
@@ -252,6 +294,32 @@ impl PreparedData {
                 }
             }
         }
+    }
+
+    /// Describes the files that only stand in for data. Blocks.
+    fn placeholders_in(&self, listing: &FileListing) -> Vec<String> {
+        if let PreparedFiles::Manifest { placeholders, .. } = &self.files {
+            return placeholders.clone();
+        }
+
+        let files = listing.files.iter();
+        let sizes: Vec<_> = files.map(|file| (file.path.as_str(), file.stat.size)).collect();
+        let open = |path: &str| listing.root.open_file(&RelPath::parse(path).ok()?).ok();
+        describe_placeholders(&sizes, &open)
+    }
+
+    fn object_to(&self, placeholders: &[String], env: &CommandContext) -> Result<()> {
+        if self.refuses_placeholders && !placeholders.is_empty() {
+            let error = format!("no version was added: {}", placeholders.join(". "));
+            return Err(
+                CliError::usage(error).help("fetch the data, or leave it out with --exclude")
+            );
+        }
+
+        for message in placeholders {
+            env.printer.warn(&format!("warning: {message}, and add the version again"));
+        }
+        Ok(())
     }
 }
 

@@ -1,12 +1,15 @@
 //! `runyard datasets add`: makes the next version of a dataset.
 
-use runyard_client::CommandContext;
-use runyard_errors::Result;
-use runyard_output::{Progress, escape_controls, json_of};
+use runyard_blobs::PublishedTree;
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, CliErrorKind, Result};
+use runyard_output::{Progress, count, escape_controls, json_of};
+use runyard_pipeline::IncludeFilter;
 use runyard_proto::v1;
 use serde_json::json;
 
-use crate::commands::data::added::AddedVersion;
+use super::append::VersionEdit;
+use crate::commands::data::added::{AddedVersion, ChangeCounts, StoredVersion};
 use crate::commands::data::source::{DataSource, SelectionArgs};
 
 /// Arguments of `runyard datasets add`.
@@ -15,22 +18,59 @@ pub(super) struct AddArgs {
     /// Dataset name
     name: String,
     /// A directory or file, s3://BUCKET/PREFIX, https://… or hf://datasets/ORG/NAME@REVISION
-    path: String,
+    #[arg(required_unless_present = "remove")]
+    path: Option<String>,
     /// What the version contains, or what has changed
     #[arg(short, long, default_value = "", hide_default_value = true)]
     message: String,
     /// Store only a manifest, and leave the data at s3://BUCKET/PREFIX or mount:/PATH
     #[arg(long)]
     in_place: bool,
+    /// Keep the latest version's files, except those that PATH has too
+    #[arg(long)]
+    append: bool,
+    /// Keep the latest version's files, except the matching ones; repeatable
+    #[arg(long, value_name = "GLOB")]
+    remove: Vec<String>,
     #[command(flatten)]
     selection: SelectionArgs,
 }
 
+impl AddArgs {
+    /// Returns whether the version is made from the latest one.
+    fn is_edit(&self) -> bool {
+        self.append || !self.remove.is_empty()
+    }
+
+    fn check_combination(&self) -> Result<()> {
+        IncludeFilter::new(&self.remove).map_err(CliError::usage)?;
+        let (error, help) = if self.in_place && self.is_edit() {
+            (
+                "--append and --remove do not apply to data that stays in place",
+                "change the files there, and add that location again with --in-place alone",
+            )
+        } else if self.path.is_some() && self.is_edit() && !self.append {
+            (
+                "--remove applies to the latest version, which PATH would replace",
+                "add --append to keep that version's other files, or use --exclude for files of PATH",
+            )
+        } else if self.path.is_none() && (self.append || !self.selection.is_empty()) {
+            ("--append, --include and --exclude need a PATH", "name the files to add")
+        } else {
+            return Ok(());
+        };
+        Err(CliError::usage(error).help(help))
+    }
+}
+
 pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
-    let AddArgs { name, path, message, in_place, selection } = args;
-    let source = DataSource::parse(&path, in_place, selection)?;
+    args.check_combination()?;
+    let is_edit = args.is_edit();
+    let AddArgs { name, path, message, in_place, remove, selection, .. } = args;
+    let source = path.as_deref().map(|path| DataSource::parse(path, in_place, selection));
+    let source = source.transpose()?;
     let client = env.client().await?;
-    let send = async |root: String, location: &str, check_only: bool| {
+    let send = async |root: String, location: &str, base_version: Option<u64>| {
         let response = client.write_slow(|client| {
             let mut datasets = client.datasets();
             let request = v1::AddDatasetRequest {
@@ -39,7 +79,8 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
                 root: root.clone(),
                 in_place: if in_place { location.to_owned() } else { String::new() },
                 message: message.clone(),
-                check_only,
+                check_only: root.is_empty(),
+                base_version,
             };
             async move { datasets.add(request).await }
         });
@@ -47,29 +88,122 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
     };
 
     // Let the coordinator refuse the request before anything is uploaded.
-    send(/* root */ String::new(), &path, /* check_only */ true).await?;
+    let location = path.unwrap_or_default();
+    let checked = send(/* root */ String::new(), &location, /* base_version */ None).await?;
+    let edit = VersionEdit { client: &client, name: &name, remove: &remove };
+    if is_edit {
+        require_base_version_check(&checked)?;
+        edit.base().await?;
+    }
 
-    let progress = Progress::new(&env.printer);
-    let data = source.prepare(env, &progress).await?;
-    let register = async |root| send(root, &data.origin, /* check_only */ false).await;
-    let (response, upload) = data.upload_and_register(&client, env, &progress, register).await?;
+    let send_edit = async |root: String, base: u64| send(root, /* location */ "", Some(base)).await;
+    let (response, upload) = match source {
+        None => (edit.apply(env, /* appended_root */ None, &send_edit).await?, None),
+        Some(source) => {
+            let progress = Progress::new(&env.printer);
+            let mut data = source.prepare(env, &progress).await?;
+            // Without --append, released scripts may rely on such files being accepted.
+            data.refuses_placeholders = is_edit;
+            let register = async |root: String| {
+                if is_edit {
+                    edit.apply(env, Some(&root), &send_edit).await
+                } else {
+                    send(root, &data.origin, /* base_version */ None).await
+                }
+            };
+            let (response, upload) =
+                data.upload_and_register(&client, env, &progress, register).await?;
+            (response, Some(upload))
+        }
+    };
+    report(&client, env, &name, response, upload.as_ref(), is_edit).await
+}
 
+/// Fails if the coordinator would ignore the base version, and so lose a concurrent change.
+fn require_base_version_check(checked: &v1::AddDatasetResponse) -> Result<()> {
+    if checked.checks_base_version {
+        return Ok(());
+    }
+    Err(CliError::new(
+        CliErrorKind::Conflict,
+        "--append and --remove need a cluster of 0.3.0 or later",
+    )
+    .help(
+        "upgrade the coordinators and run `runyard cluster finalize`, or add the whole directory",
+    ))
+}
+
+async fn report(
+    client: &Client,
+    env: &CommandContext,
+    name: &str,
+    response: v1::AddDatasetResponse,
+    upload: Option<&PublishedTree>,
+    is_edit: bool,
+) -> Result<()> {
     let version = response.version.unwrap_or_default();
+    let changes = if response.existed {
+        Ok(ChangeCounts::default())
+    } else {
+        count_changes(client, name, &version).await
+    };
+
     let mut document = json_of("DatasetVersion", &version)?;
     document["triggered"] = json!(response.triggered);
     let added = AddedVersion {
-        name: &name,
+        name,
         number: version.version,
         existed: response.existed,
         files: version.files,
         bytes: version.bytes,
         in_place_location: &version.in_place,
-        upload: &upload,
+        upload,
+        changes: &changes,
     };
     added.print(env, document)?;
+
+    if let Ok(ChangeCounts { previous: Some(previous), dropped, first_dropped: Some(path), .. }) =
+        &changes
+        && !is_edit
+    {
+        let hint = if version.in_place.is_empty() { "; --append keeps such files" } else { "" };
+        env.printer.warn(&format!(
+            "warning: {name}@{} drops {} of {name}@{previous}, such as `{}`{hint}",
+            version.version,
+            count(*dropped, "file"),
+            escape_controls(path)
+        ));
+    }
     if !response.triggered.is_empty() {
         env.printer.note(&format!("it starts {}", escape_controls(&response.triggered.join(", "))));
         env.printer.suggest_command("runyard triggers ls");
     }
     Ok(())
+}
+
+/// Compares `version` with the one that was the latest before it.
+async fn count_changes(
+    client: &Client,
+    name: &str,
+    version: &v1::DatasetVersion,
+) -> Result<ChangeCounts> {
+    fn stored(version: &v1::DatasetVersion) -> StoredVersion<'_> {
+        let v1::DatasetVersion { version, root, in_place, .. } = version;
+        StoredVersion { number: *version, root, in_place_location: in_place }
+    }
+
+    let older = super::fetch_page(client, name, /* selector */ "", version.version).await?.versions;
+    let previous = older.iter().rfind(|older| !older.outdated).or(older.last());
+    ChangeCounts::between(client, previous.map(stored), stored(version), version.files).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn coordinator_that_would_ignore_the_base_version_is_refused() {
+        let error = require_base_version_check(&v1::AddDatasetResponse::default()).unwrap_err();
+        assert!(error.render().contains("cluster finalize"));
+    }
 }

@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 
 use runyard_blobs::{Tree, TreeFile, TreeLink};
+use runyard_client::Client;
+use runyard_errors::Result;
 use runyard_remote::{RemoteFile, RemoteManifest};
 use runyard_tables::TableSummary;
 
+use crate::commands::data::remote::read_manifest;
+
 /// The files of a version.
-pub(super) enum VersionListing {
+pub(in crate::commands::data) enum VersionListing {
     Stored(Tree),
     /// The data stays in its bucket or mount, and only this manifest is stored.
     InPlace(RemoteManifest),
@@ -21,7 +25,7 @@ pub(super) enum ListedFile<'l> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ChangeKind {
+pub(in crate::commands::data) enum ChangeKind {
     Added,
     Removed,
     Modified,
@@ -31,9 +35,9 @@ pub(super) enum ChangeKind {
 
 /// A file that differs.
 #[derive(Debug)]
-pub(super) struct FileChange<'l> {
-    pub(super) path: &'l str,
-    pub(super) kind: ChangeKind,
+pub(in crate::commands::data) struct FileChange<'l> {
+    pub(in crate::commands::data) path: &'l str,
+    pub(in crate::commands::data) kind: ChangeKind,
     /// The file in the old and in the new version.
     pub(super) files: [Option<ListedFile<'l>>; 2],
     /// For a table that was read: its old and new summary.
@@ -91,6 +95,23 @@ impl<'l> ListedFile<'l> {
 }
 
 impl VersionListing {
+    /// Fetches the listing of the tree `root`. `in_place_location` is the bucket or mount that holds
+    /// the data, or empty if the blob store does.
+    pub(in crate::commands::data) async fn fetch(
+        client: &Client,
+        root: &str,
+        in_place_location: &str,
+    ) -> Result<Self> {
+        Ok(match in_place_location {
+            "" => Self::Stored(client.tree_listing(root).await?),
+            location => Self::InPlace(read_manifest(client, root, location).await?),
+        })
+    }
+
+    pub(super) fn paths(&self) -> impl Iterator<Item = &str> {
+        self.sorted_files().into_iter().map(ListedFile::path)
+    }
+
     fn sorted_files(&self) -> Vec<ListedFile<'_>> {
         let mut files: Vec<_> = match self {
             Self::Stored(tree) => tree
@@ -107,7 +128,10 @@ impl VersionListing {
 }
 
 /// Returns the changes from `old` to `new`, sorted by path.
-pub(super) fn changes<'l>(old: &'l VersionListing, new: &'l VersionListing) -> Vec<FileChange<'l>> {
+pub(in crate::commands::data) fn changes<'l>(
+    old: &'l VersionListing,
+    new: &'l VersionListing,
+) -> Vec<FileChange<'l>> {
     let mut sides = [old, new].map(|listing| listing.sorted_files().into_iter().peekable());
     let mut changes = Vec::new();
     while let Some(path) = sides.iter_mut().filter_map(|side| Some(side.peek()?.path())).min() {

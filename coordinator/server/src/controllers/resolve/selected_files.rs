@@ -1,18 +1,28 @@
-//! Applies `include:` to the cache key, so that a change to other files of an input keeps it.
+//! Applies `include:` to the cache key, so that a change to other files of an input keeps it, and
+//! finds the patterns that match nothing.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use runyard_blobs::{BlobStore, Tree};
 use runyard_leader::resolve::ResolveFailure;
 use runyard_leader::stage_spec::include_patterns;
-use runyard_pipeline::{IncludeFilter, Stage};
-use runyard_state::entity::{ResolvedInput, ResolvedSource};
+use runyard_pipeline::{IncludeFilter, PreparationStep, Stage};
+use runyard_state::entity::{ResolvedInput, ResolvedSource, Run};
 use runyard_types::{Cause, Digest, ProjectName, encode};
 
-/// The digests of the selections that one pass has computed, by tree and patterns.
+/// The selections that one pass has computed, by tree and patterns.
 #[derive(Debug, Default)]
-pub(super) struct SelectedFiles(BTreeMap<(Digest, Vec<String>), Digest>);
+pub(super) struct SelectedFiles(BTreeMap<(Digest, Vec<String>), Selection>);
+
+#[derive(Debug)]
+struct Selection {
+    /// The digest of the selected files, or `None` if there are none.
+    digest: Option<Digest>,
+    /// The patterns, after they have seen every file of the tree.
+    filter: IncludeFilter,
+}
 
 impl SelectedFiles {
     /// Returns `inputs` as they count in the cache key: with a digest of the selected files in
@@ -29,46 +39,78 @@ impl SelectedFiles {
     ) -> Result<Cow<'a, [ResolvedInput]>, ResolveFailure> {
         let mut key_inputs = Cow::Borrowed(inputs);
         for (position, input) in inputs.iter().enumerate() {
-            let ResolvedSource::Tree(root) = &input.source else { continue };
-            let include = include_patterns(stage, &input.name);
-            if include.is_empty() {
-                continue;
-            }
-
-            let selection = (*root, include.to_vec());
-            let digest = match self.0.get(&selection) {
-                Some(digest) => *digest,
-                None => {
-                    let tree = store.tree(project, *root).map_err(|error| {
-                        (Cause::Error, format!("failed to list input `{}`: {error}", input.name))
-                    })?;
-                    selection_digest(tree, include).map_err(|reason| {
-                        (
-                            Cause::Failure,
-                            format!("input `{}` ({}): {reason}", input.name, input.declared_source),
-                        )
-                    })?
-                }
-            };
-            self.0.insert(selection, digest);
+            let Some(selection) = self.selection(store, project, stage, input)? else { continue };
+            let digest = selection.digest.ok_or_else(|| {
+                input_failure(input, "`include` selects none of its files; check the patterns")
+            })?;
             key_inputs.to_mut()[position].source = ResolvedSource::Tree(digest);
         }
 
         Ok(key_inputs)
     }
-}
 
-fn selection_digest(mut tree: Tree, include: &[String]) -> Result<Digest, String> {
-    let filter = IncludeFilter::new(include)?;
-    tree.retain_files(|path| filter.matches(path));
-    if tree.files.is_empty() {
-        return Err("`include` selects none of its files; check the patterns".to_owned());
+    /// Records with each input which of its patterns match no file.
+    pub(super) fn warn_of_unmatched_patterns(
+        &mut self,
+        store: &BlobStore,
+        (run, stage): (&Run, &Stage),
+        inputs: &mut [ResolvedInput],
+    ) -> Result<(), ResolveFailure> {
+        for input in inputs {
+            // A fetched tree has only the selected files. The built-in stages have seen the others.
+            let declared = stage.inputs.get(input.name.as_str());
+            let fetch =
+                |declared| run.pipeline.preparing_need(stage, declared, PreparationStep::Fetch);
+            if declared.and_then(fetch).is_some() {
+                continue;
+            }
+
+            if let Some(selection) = self.selection(store, &run.project, stage, input)? {
+                let candidate = format!("file of input `{}`", input.name);
+                input.warning = selection.filter.unmatched_warning("`include`", &candidate);
+            }
+        }
+        Ok(())
     }
 
+    /// Returns `None` unless the input is a tree with `include:`.
+    fn selection(
+        &mut self,
+        store: &BlobStore,
+        project: &ProjectName,
+        stage: &Stage,
+        input: &ResolvedInput,
+    ) -> Result<Option<&Selection>, ResolveFailure> {
+        let ResolvedSource::Tree(root) = &input.source else { return Ok(None) };
+        let include = include_patterns(stage, &input.name);
+        if include.is_empty() {
+            return Ok(None);
+        }
+
+        let slot = match self.0.entry((*root, include.to_vec())) {
+            Entry::Occupied(known) => return Ok(Some(known.into_mut())),
+            Entry::Vacant(slot) => slot,
+        };
+        let mut tree = store.tree(project, *root).map_err(|error| {
+            (Cause::Error, format!("failed to list input `{}`: {error}", input.name))
+        })?;
+        let filter = IncludeFilter::new(include).map_err(|reason| input_failure(input, &reason))?;
+        tree.retain_files(|path| filter.matches(path));
+
+        let digest = (!tree.files.is_empty()).then(|| listing_digest(&tree));
+        Ok(Some(slot.insert(Selection { digest, filter })))
+    }
+}
+
+fn input_failure(input: &ResolvedInput, reason: &str) -> ResolveFailure {
+    (Cause::Failure, format!("input `{}` ({}): {reason}", input.name, input.declared_source))
+}
+
+fn listing_digest(tree: &Tree) -> Digest {
     let links: Vec<_> =
         tree.links.iter().map(|link| (link.path.as_str(), link.target.as_str())).collect();
-    Ok(tree.files.iter().fold(Digest::of(&encode(&links)), |digest, file| {
+    tree.files.iter().fold(Digest::of(&encode(&links)), |digest, file| {
         let chunks: Vec<_> = file.chunks.iter().map(|chunk| chunk.id).collect();
         Digest::of(&encode(&(digest, file.path.as_str(), file.executable, chunks)))
-    }))
+    })
 }
