@@ -1,8 +1,10 @@
 //! Tests retention and the `storage` verbs on a real cluster.
 
+use std::path::Path;
 use std::time::Duration;
 
 use runyard_harness::{Cluster, wait_for, write_files};
+use runyard_types::Digest;
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -101,4 +103,111 @@ fn retention_frees_outputs_but_keeps_versions_and_check_names_damage() {
     fs_err::remove_file(&largest).expect("removed");
     let missing = cli("storage check").exits(1).stdout;
     assert!(missing.contains("missing") && missing.contains("affects dataset rows@1"), "{missing}");
+}
+
+const FIT: &str = r#"version: 2
+name: fit
+defaults: { resources: { cpu: 0.1 } }
+stages:
+  train:
+    inputs: { data: "dataset://people@latest" }
+    run: mkdir out; cat "$RUNYARD_INPUT_DATA"/* | cksum > out/weights
+    outputs: { model: { path: out, type: model } }
+  eval:
+    evaluates: { model: train.model }
+    inputs: { data: "dataset://holdout@latest" }
+    run: (echo id,correct; seq -f '%g,1' 400) > rows.csv
+    results: rows.csv
+  gate:
+    gate:
+      results: eval
+      against: { model: fitted@champion, if-none: absolute }
+      checks: { accuracy: { metric: correct, min: 0.9, margin: 2pt } }
+      promote: { model: train.model, to: fitted@champion }
+"#;
+
+/// Returns bytes that compression leaves as they are, so that a search finds them in a pack.
+fn incompressible(seed: u8) -> Vec<u8> {
+    (0..=u8::MAX).flat_map(|block| *Digest::of(&[seed, block]).as_bytes()).collect()
+}
+
+fn holds(path: &Path, seed: u8) -> bool {
+    let needle = &incompressible(seed)[1_000..1_064];
+    match fs_err::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| holds(&entry.path(), seed)),
+        Err(_) => {
+            path.is_file()
+                && fs_err::read(path).is_ok_and(|bytes| bytes.windows(64).any(|it| it == needle))
+        }
+    }
+}
+
+#[test]
+fn erased_bytes_leave_the_store_and_the_nodes_unless_their_keeper_is_named() {
+    let (person, shared, test_set, weights) = (1, 2, 3, 4);
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let folder = cluster.folder("fit");
+    write_files(&folder, &[("runyard.yaml", FIT)]);
+    let cli = |line: &str| cluster.cli(&folder, &line.split(' ').collect::<Vec<_>>());
+    let json = |line: &str| cli(&format!("{line} -o json")).exits(0).json();
+    let refuses = |line: &str, code: i32, words: &str| {
+        let stderr = cli(line).exits(code).stderr.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(stderr.contains(words), "{line}: {stderr}");
+    };
+    let add = |kind: &str, name: &str, seeds: &[u8]| {
+        let source = cluster.folder(&format!("{name}-{}", seeds[0]));
+        for seed in seeds {
+            fs_err::write(source.join(format!("{seed}.bin")), incompressible(*seed))
+                .expect("written");
+        }
+        cluster.cli(&source, &[kind, "add", name, "."]).exits(0);
+    };
+    let store = cluster.coordinator_dir().join("blobs");
+    let node = cluster.agent_dir(cli("nodes ls -q").exits(0).stdout.trim());
+
+    cli("backup schedule --off").exits(0);
+    add("datasets", "people", &[person, shared]);
+    add("datasets", "holdout", &[test_set]);
+    add("models", "oops", &[weights]);
+    cli("run --wait").exits(0);
+    add("datasets", "people", &[shared]);
+    assert!(
+        [person, shared, test_set].iter().all(|seed| holds(&store, *seed) && holds(&node, *seed))
+    );
+    assert_eq!(json("lineage holdout@1")["judged"][0]["id"], "model://fitted@1");
+    let lineage = cli("lineage fitted@1").exits(0).stdout;
+    assert!(lineage.contains("Judged on\n└─ dataset://holdout@1"), "{lineage}");
+
+    refuses("datasets rm people@1 --yes", 6, "`--force`");
+    refuses("models rm fitted@1 --yes", 6, "the alias `champion` points to it");
+    let report = json("datasets rm people@1 --force --yes")["report"].take();
+    let derived = report["derived"].to_string();
+    for name in ["model://fitted@1", "output model of task fit-1/train", "result of fit-1/train.1"]
+    {
+        assert!(derived.contains(name), "{name}: {report}");
+    }
+    assert_eq!(report["remaining"].as_array().map(Vec::len), Some(1), "{report}");
+    assert_eq!(report["remaining"][0]["keeper"]["name"], "dataset people@2");
+    // An ordinary removal leaves a test set in the store, for as long as its model.
+    cli("datasets rm holdout@1 --yes").exits(0);
+    let text = cli("datasets rm holdout@1 --force --yes").exits(0).stdout;
+    assert!(text.contains("judged model") && text.contains("of 1 node"), "{text}");
+    cli("models rm oops@1 --yes").exits(0);
+
+    wait_for("the erased bytes to be gone", Duration::from_secs(60), || {
+        cli("storage gc --grace 0").exits(0);
+        let mut erased = [person, test_set, weights].into_iter();
+        let left = erased.find(|seed| holds(&store, *seed) || holds(&node, *seed));
+        left.map_or(Ok(()), |seed| Err(format!("file {seed} is left")))
+    });
+    assert!(holds(&store, shared) && holds(&node, shared));
+    cli("storage check").exits(0);
+    refuses("models pull oops@1 --into back", 5, "was removed by");
+    refuses("reproduce fitted@1", 6, "dataset://people@1, which was erased by");
+    assert_eq!(json("lineage fitted@1")["upstream"][0]["removal"]["erased"], true);
+
+    // The next gate evaluates the champion on the new test set.
+    add("datasets", "holdout", &[5]);
+    cli("run --wait").exits(0);
+    assert_eq!(json("lineage fitted@champion")["judged_on"][0]["id"], "dataset://holdout@2");
 }

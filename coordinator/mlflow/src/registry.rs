@@ -27,7 +27,7 @@ pub(crate) fn routes() -> Vec<MlflowRoute> {
         route("POST mlflow/registered-models/set-tag", models::set_tag),
         route("DELETE mlflow/registered-models/delete-tag", models::delete_tag),
         route("DELETE mlflow/registered-models/delete", models::delete),
-        route("POST mlflow/registered-models/rename", models::refuse_permanent_change),
+        route("POST mlflow/registered-models/rename", models::refuse_rename),
         route("POST mlflow/registered-models/alias", aliases::set),
         route("DELETE mlflow/registered-models/alias", aliases::delete),
         route("POST mlflow/model-versions/transition-stage", aliases::transition_stage),
@@ -35,7 +35,7 @@ pub(crate) fn routes() -> Vec<MlflowRoute> {
         route("PATCH mlflow/model-versions/update", versions::update),
         route("POST mlflow/model-versions/set-tag", versions::set_tag),
         route("DELETE mlflow/model-versions/delete-tag", versions::delete_tag),
-        route("DELETE mlflow/model-versions/delete", models::refuse_permanent_change),
+        route("DELETE mlflow/model-versions/delete", versions::delete),
     ];
     routes.extend(query::routes());
     routes

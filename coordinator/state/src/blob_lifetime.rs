@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_types::{Parent, ProjectName, RunName, StageName, TaskKey, TimestampMs};
 
 use crate::entity::{Attempt, ClusterRetention, RetainedData, Run, Task};
+use crate::released_content::ReleasedContent;
 use crate::state::State;
 
 /// How long a reference keeps its blob in the store.
@@ -36,6 +37,7 @@ pub struct RetentionRules {
     project: ProjectName,
     retention: ClusterRetention,
     versions_by_run: BTreeMap<RunName, Vec<ProducedVersion>>,
+    pub(crate) released: ReleasedContent,
 }
 
 impl RetentionRules {
@@ -63,7 +65,12 @@ impl RetentionRules {
             }
         }
 
-        Self { project: project.clone(), retention: state.retention.clone(), versions_by_run }
+        Self {
+            project: project.clone(),
+            retention: state.retention.clone(),
+            versions_by_run,
+            released: ReleasedContent::new(state, project),
+        }
     }
 
     pub fn project(&self) -> &ProjectName {

@@ -8,11 +8,12 @@
 
 use std::collections::BTreeSet;
 
+use runyard_pipeline::Preparation;
 use runyard_types::{Digest, ProjectName};
 
 use crate::blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
 use crate::blob_ref::{BlobOwner, BlobPart, BlobRef, BlobShape, StorageKind};
-use crate::entity::{Ancestor, ResolvedSource, RetainedData, Run, Task};
+use crate::entity::{Ancestor, ResolvedSource, RetainedData, Run, Task, TaskState};
 use crate::state::State;
 
 impl State {
@@ -51,7 +52,7 @@ impl State {
     ) {
         let project = rules.project();
         self.visit_versions(project, visit);
-        self.visit_deployments_and_triggers(project, visit);
+        self.visit_deployments_and_triggers(rules, visit);
 
         for run in self.runs.values().filter(|run| run.project == *project) {
             rules.visit_run(run, self.tasks_of(run).map(|task| &**task), visit);
@@ -100,9 +101,10 @@ impl State {
 
     fn visit_deployments_and_triggers(
         &self,
-        project: &ProjectName,
+        rules: &RetentionRules,
         visit: &mut dyn FnMut(BlobRef<'_>),
     ) {
+        let project = rules.project();
         // The revisions of a removed deployment count too: the server of a rolled-back model is
         // compared with their code.
         for deployment in
@@ -116,12 +118,21 @@ impl State {
                     StorageKind::Deployments,
                     revision.spec.model_root,
                 );
-                visit(blob);
+                let keeps = |root| {
+                    deployment.can_serve(revision)
+                        || !rules.released.includes(root, revision.created_at)
+                };
+
+                if keeps(blob.digest) {
+                    visit(blob);
+                }
                 if let Some(digest) = revision.spec.code_root {
                     visit(BlobRef { digest, part: BlobPart::Code, ..blob });
                 }
                 for input in revision.spec.inputs.iter().map(|input| &input.resolved) {
-                    if let ResolvedSource::Tree(digest) = input.source {
+                    if let ResolvedSource::Tree(digest) = input.source
+                        && keeps(digest)
+                    {
                         visit(BlobRef { digest, part: BlobPart::Input(&input.name), ..blob });
                     }
                 }
@@ -170,6 +181,13 @@ impl RetentionRules {
         tasks: impl IntoIterator<Item = &'a Task>,
         visit: &mut dyn FnMut(BlobRef<'_>),
     ) {
+        let tasks: Vec<&Task> = tasks.into_iter().collect();
+        let released = self.released.for_run(run, &tasks);
+        let is_released = |blob: &BlobRef<'_>| match blob.part {
+            BlobPart::Input(_) => released.includes_input(blob.digest),
+            BlobPart::Output(_) => released.includes_output(blob.digest),
+            _ => false,
+        };
         let retention = self.for_run(run);
         let lifetime = retention.code_lifetime();
         let code = run.code_root.map(|root| (BlobPart::Code, root));
@@ -183,7 +201,10 @@ impl RetentionRules {
         for (part, digest) in code.into_iter().chain(files).chain(pins) {
             let blob =
                 BlobRef::new(self.project(), BlobOwner::Run(&run.name), StorageKind::Code, digest);
-            visit(BlobRef { part, ..blob.with_lifetime(lifetime) });
+            let blob = BlobRef { part, ..blob.with_lifetime(lifetime) };
+            if !is_released(&blob) {
+                visit(blob);
+            }
         }
 
         let run_blob =
@@ -203,7 +224,11 @@ impl RetentionRules {
         }
 
         for task in tasks {
-            visit_task(&retention, task, visit);
+            visit_task(&retention, task, &mut |blob| {
+                if !is_released(&blob) {
+                    visit(blob);
+                }
+            });
             visit_kept_files(&retention, task, visit);
             self.visit_logs(Some(run), task, visit);
         }
@@ -251,6 +276,12 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
         ResolvedSource::Mount { .. } | ResolvedSource::Image(_) | ResolvedSource::Git { .. } => {
             None
         }
+    });
+    // The task's result does not depend on an earlier fetch, whose files may since have been erased
+    // from their source. A retry is resolved again.
+    let is_running = matches!(task.state, TaskState::Queued | TaskState::Active);
+    let trees = trees.filter(|(name, _)| {
+        is_running || !task.stage.iter().any(|stage| Preparation::is_previous_fetch(stage, name))
     });
     // A gate's evaluation of a baseline has that model in place of one input.
     let substituted_model = task.variant.as_deref().map(|(name, root)| (name, *root));

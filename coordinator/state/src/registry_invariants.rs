@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use runyard_pipeline::Source;
+use runyard_types::ProjectName;
 
-use crate::entity::{Ancestor, TriggerOwner};
+use crate::entity::{Ancestor, Model, TriggerOwner};
 use crate::state::State;
 
 pub(crate) fn check_registry(state: &State, mut violation: impl FnMut(String)) {
@@ -13,36 +14,71 @@ pub(crate) fn check_registry(state: &State, mut violation: impl FnMut(String)) {
     check_triggers(state, &mut violation);
 }
 
-/// Checks that versions are numbered by position, and that nothing needs a removed version.
+/// Checks that version numbers rise, and that nothing needs a removed version. Only an erased
+/// dataset version may be gone while another version that was made from it remains.
 fn check_versions(state: &State, violation: &mut impl FnMut(String)) {
+    let is_lost = |project: &ProjectName, ancestor: &Ancestor| {
+        state.is_removed_dataset_version(project, ancestor)
+            && !state.removal_of(project, ancestor).is_some_and(|removal| removal.erased)
+    };
+
     for ((project, name), dataset) in state.datasets.iter() {
-        if dataset.versions.iter().zip(1..).any(|(version, number)| version.number != number) {
+        if !are_rising(dataset.versions.iter().map(|version| version.number)) {
             violation(format!("the versions of dataset {name} are not numbered in order"));
         }
 
         let aliased = dataset
             .aliases
             .values()
-            .map(|alias| Ancestor::Dataset { name: name.clone(), version: alias.version });
+            .map(|alias| Ancestor::Dataset { name: name.clone(), version: alias.version })
+            .filter(|version| state.is_removed_dataset_version(project, version));
         let sources = dataset.live_versions().flat_map(|version| version.made_from.iter().cloned());
-        for needed in aliased
-            .chain(sources)
-            .filter(|ancestor| state.is_removed_dataset_version(project, ancestor))
-        {
+        for needed in aliased.chain(sources.filter(|ancestor| is_lost(project, ancestor))) {
             violation(format!("dataset {name} needs {needed}, which is removed"));
         }
     }
 
     for ((project, name), model) in state.models.iter() {
-        if model.versions.iter().zip(1..).any(|(version, number)| version.number != number) {
+        if !are_rising(model.versions.iter().map(|version| version.number))
+            || model.removed.keys().any(|number| model.version(*number).is_some())
+        {
             violation(format!("the versions of model {name} are not numbered in order"));
         }
 
         let sources = model.versions.iter().flat_map(|version| &version.made_from);
-        for needed in sources.filter(|ancestor| state.is_removed_dataset_version(project, ancestor))
-        {
+        for needed in sources.filter(|ancestor| is_lost(project, ancestor)) {
             violation(format!("model {name} needs {needed}, which is removed"));
         }
+        for removed in model.removed.values() {
+            let number = removed.version.number;
+            if let Some(reason) = state.describe_release_of_removed(model, number) {
+                violation(format!("{name}@{number} is removed, but {reason}"));
+            }
+        }
+    }
+}
+
+fn are_rising(mut numbers: impl Iterator<Item = u64>) -> bool {
+    numbers.try_fold(0, |previous, number| (previous < number).then_some(number)).is_some()
+}
+
+impl State {
+    /// Names an alias or a revision that can still come to the removed version `number`.
+    fn describe_release_of_removed(&self, model: &Model, number: u64) -> Option<String> {
+        let alias = model.aliases.iter().find(|(_, alias)| {
+            let targets = alias.targets();
+            targets.settled.iter().chain(&targets.pending).any(|target| target.version == number)
+        });
+        let deployment = self.deployments_in(&model.project).find(|deployment| {
+            deployment.revisions.iter().any(|revision| {
+                revision.spec.model == model.name
+                    && revision.spec.model_version == number
+                    && deployment.can_serve(revision)
+            })
+        });
+
+        let alias = alias.map(|(alias, _)| format!("the alias `{alias}` has it"));
+        alias.or(deployment.map(|deployment| format!("{} can serve it", deployment.name)))
     }
 }
 

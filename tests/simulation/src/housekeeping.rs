@@ -11,9 +11,9 @@ use runyard_state::{
     ApiKeyChange, BindToken, ChangeApiKeys, Command, CreateToken, DataTriggerChange, DeleteRun,
     ExpireData, Grant, IssueToken, KeepFiles, KeepStep, LabelNode, ModelNotes, PackList,
     RaiseTokenAlarm, RecordBackup, RecordBlobMove, RecordStorageUsage, RemoveDataTrigger,
-    RemoveDataset, RemoveUser, RevokeToken, RewriteArchive, SetDatasetAlias, SetDevices, SetHealth,
-    SetRetention, SetSettings, SetTrackingRoot, SetUnreachableNodes, SetUser, State,
-    UpdateModelVersion,
+    RemoveDataset, RemoveModelVersion, RemoveUser, RevokeToken, RewriteArchive, SetDatasetAlias,
+    SetDevices, SetHealth, SetRetention, SetSettings, SetTrackingRoot, SetUnreachableNodes,
+    SetUser, State, UpdateModelVersion,
 };
 use runyard_types::{ByteSize, Digest, DurationMs, ProjectName};
 
@@ -147,7 +147,9 @@ fn change_access(now: u64, random: &mut SimRng) -> Command {
 
 fn change_registry(state: &State, now: u64, random: &mut SimRng) -> Option<Command> {
     let (project, principal) = (ProjectName::default_project(), ADMIN.to_owned());
-    Some(match random.below(9) {
+    Some(match random.below(12) {
+        9 | 10 => remove_model_version(state, random)?,
+        11 => erase_data(state, random)?,
         7 | 8 => use_registry(state, random)?,
         0 => add_data("scratch", now),
         1 => {
@@ -186,6 +188,29 @@ fn change_registry(state: &State, now: u64, random: &mut SimRng) -> Option<Comma
             Command::SetTrackingRoot(SetTrackingRoot { project, from, to })
         }
     })
+}
+
+/// Tries to remove any version but the newest, whether or not it is in use.
+fn remove_model_version(state: &State, random: &mut SimRng) -> Option<Command> {
+    let (project, principal) = (ProjectName::default_project(), ADMIN.to_owned());
+    let model = state.model(&project, &name(MODEL))?;
+    let older = Vec::from_iter(model.versions.iter().rev().skip(1));
+    let (model, version) = (model.name.clone(), random.pick(&older)?.number);
+    Some(Command::RemoveModelVersion(RemoveModelVersion { project, model, version, principal }))
+}
+
+/// Erases the scratch data, or an old version of the training data that no trigger waits for.
+fn erase_data(state: &State, random: &mut SimRng) -> Option<Command> {
+    let (project, principal) = (ProjectName::default_project(), ADMIN.to_owned());
+    let is_firing =
+        state.data_triggers_of(&project).any(|(_, trigger)| !trigger.pending.is_empty());
+    let (dataset, version) = if is_firing || random.chance(300) {
+        (name("scratch"), None)
+    } else {
+        let versions = state.dataset(&project, &name(DATASET))?.live_versions();
+        (name(DATASET), Some(random.pick(&Vec::from_iter(versions.rev().skip(1)))?.number))
+    };
+    Some(Command::EraseDataset(RemoveDataset { project, dataset, version, principal }))
 }
 
 /// Records that a live attempt has read or changed the registry through MLflow.

@@ -1,9 +1,11 @@
 //! `runyard datasets`: adds, lists, downloads, compares and removes dataset versions.
 
 mod add;
-mod changes;
+mod append;
+pub(super) mod changes;
 mod diff;
 mod diff_view;
+mod edited_tree;
 mod view;
 
 pub(crate) use view::DatasetView;
@@ -16,6 +18,7 @@ use runyard_proto::v1;
 use serde_json::json;
 
 use super::pull::{PullArgs, PulledVersion, pull};
+use crate::commands::admin::storage::removal::{Removal, clean_up};
 use crate::commands::list::IndexedList;
 
 /// Arguments of `runyard datasets`.
@@ -66,6 +69,10 @@ enum DatasetsCommand {
         /// Remove all versions
         #[arg(long)]
         all: bool,
+        /// Erase it even if models or datasets were made from it or judged on it, remove the copies on
+        /// nodes, and show what remains; needs the admin role
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -103,7 +110,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         DatasetsCommand::Diff(args) => diff::run(args, env).await?,
         DatasetsCommand::Alias { name, version, .. } => set_alias(env, &name, version).await?,
-        DatasetsCommand::Rm { name, all } => remove(env, &name, all).await?,
+        DatasetsCommand::Rm { name, all, force } => remove(env, &name, all, force).await?,
     }
     Ok(ExitOutcome::OK)
 }
@@ -200,7 +207,7 @@ async fn set_alias(env: &CommandContext, text: &str, target: Option<String>) -> 
     Ok(())
 }
 
-async fn remove(env: &CommandContext, text: &str, all: bool) -> Result<()> {
+async fn remove(env: &CommandContext, text: &str, all: bool, force: bool) -> Result<()> {
     let DatasetRef { name, at } = parse(text)?;
     let (version, description) = match at {
         DatasetAt::Version(number) if !all => (Some(number), format!("{name}@{number}")),
@@ -213,20 +220,30 @@ async fn remove(env: &CommandContext, text: &str, all: bool) -> Result<()> {
         }
     };
 
-    env.confirm(&format!("permanently remove {description}?"))?;
+    env.confirm(&if force {
+        format!("permanently erase {description}? What was made from it cannot be reproduced then.")
+    } else {
+        format!("permanently remove {description}?")
+    })?;
     let client = env.client().await?;
     let removed = client.write(|client| {
         let mut datasets = client.datasets();
-        let request =
-            v1::RemoveDatasetRequest { project: client.project, name: name.to_string(), version };
+        let (project, name) = (client.project, name.to_string());
+        let request = v1::RemoveDatasetRequest { project, name, version, force };
         async move { datasets.remove(request).await }
     });
     let removed = removed.await?.removed;
 
+    let verb = if force { "erased" } else { "removed" };
     env.printer.note(&match version {
-        Some(_) => format!("removed {description}"),
-        None => format!("removed {} of {name}", count(removed, "version")),
+        Some(_) if removed == 0 => format!("{description} was already {verb}"),
+        Some(_) => format!("{verb} {description}"),
+        None => format!("{verb} {} of {name}", count(removed, "version")),
     });
+    if force {
+        let removal = Removal { scheme: "dataset", name: name.as_str(), version, removed };
+        return clean_up(&client, env, removal).await;
+    }
     env.printer.show_if_structured(
         &json!({ "name": name.as_str(), "version": version, "removed": removed }),
     )

@@ -1,4 +1,5 @@
-//! `runyard lineage`: shows what a version or a deployment was made from, and what used it.
+//! `runyard lineage`: shows what a version or a deployment was made from and judged on, and what
+//! used it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -7,6 +8,8 @@ use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, escape_controls, json_of};
 use runyard_proto::v1::{self, LineageNode};
+use runyard_support::format_utc_minute;
+use runyard_types::TimestampMs;
 use serde_json::Value;
 
 /// The depth at which a branch continues as a new tree, so that long chains fit the terminal.
@@ -18,7 +21,7 @@ pub(crate) struct Args {
     /// NAME@VERSION or NAME@ALIAS of a dataset or model, or the name of a deployment
     #[arg(value_name = "REF")]
     reference: String,
-    /// Show only what it was made from
+    /// Show only what it was made from and judged on
     #[arg(long, conflicts_with = "downstream")]
     upstream: bool,
     /// Show only the datasets, models and deployments that used it
@@ -52,6 +55,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             view.graph.unrecorded_versions
         ));
     }
+    if view.graph.unrecorded_judgements > 0 {
+        env.printer.warn(&format!(
+            "the test data of {} model versions was not recorded, because they are from before `runyard \
+             cluster finalize`; `runyard describe RUN` shows what their runs read",
+            view.graph.unrecorded_judgements
+        ));
+    }
     Ok(ExitOutcome::OK)
 }
 
@@ -71,10 +81,14 @@ impl Printable for LineageView {
     fn table(&self, _options: &RenderOptions) -> Table {
         let columns = ["DIRECTION", "ID", "ALIASES", "STATE", "RUN", "COMMIT", "MADE FROM"];
         let mut table = Table::new(columns.map(Column::new), "");
-        let v1::LineageGraph { subject, upstream, downstream, .. } = &self.graph;
-        for (direction, nodes) in
-            [("subject", subject.as_slice()), ("upstream", upstream), ("downstream", downstream)]
-        {
+        let v1::LineageGraph { subject, upstream, downstream, judged_on, judged, .. } = &self.graph;
+        for (direction, nodes) in [
+            ("subject", subject.as_slice()),
+            ("upstream", upstream),
+            ("downstream", downstream),
+            ("judged_on", judged_on),
+            ("judged", judged),
+        ] {
             for node in nodes {
                 let (aliases, made_from) = (node.aliases.join(" "), node.made_from.join(", "));
                 let cells: [&str; 7] = [
@@ -102,36 +116,54 @@ impl Printable for LineageView {
     }
 
     fn text(&self, _options: &RenderOptions) -> Option<String> {
-        let v1::LineageGraph { subject, upstream, downstream, .. } = &self.graph;
+        let v1::LineageGraph { subject, upstream, downstream, judged_on, judged, .. } = &self.graph;
         let subject = subject.as_ref()?;
         let mut text = format!("{}\n", label(subject));
 
-        if !self.request.skip_upstream && !upstream.is_empty() {
-            let by_id: BTreeMap<_, _> = upstream.iter().map(|node| (&node.id, node)).collect();
-            let branches = upstream.iter().chain([subject]).map(|node| {
-                (
-                    node.id.as_str(),
-                    node.made_from.iter().filter_map(|id| by_id.get(id).copied()).collect(),
-                )
-            });
-            text.push_str("\nMade from\n");
-            draw(&mut text, subject, &branches.collect());
+        for (title, nodes, nearest) in [
+            ("Made from", upstream, &subject.made_from),
+            ("Judged on", judged_on, &subject.judged_on),
+        ] {
+            if !nodes.is_empty() {
+                let _ = writeln!(text, "\n{title}");
+                draw(&mut text, subject, &input_branches(subject, nearest, nodes));
+            }
         }
 
-        if !self.request.skip_downstream && subject.kind != "deployment" {
+        if self.request.skip_downstream || subject.kind == "deployment" {
+            return Some(text);
+        }
+        if !downstream.is_empty() {
             let mut branches = Branches::new();
             for node in downstream {
                 node.made_from.iter().for_each(|id| branches.entry(id).or_default().push(node));
             }
-            text.push_str(if downstream.is_empty() {
-                "\nUsed by no version or deployment\n"
-            } else {
-                "\nUsed by\n"
-            });
+            text.push_str("\nUsed by\n");
             draw(&mut text, subject, &branches);
+        }
+        if !judged.is_empty() {
+            text.push_str("\nUsed to judge\n");
+            draw(&mut text, subject, &[(subject.id.as_str(), judged.iter().collect())].into());
+        } else if downstream.is_empty() {
+            text.push_str("\nUsed by no version or deployment\n");
         }
         Some(text)
     }
+}
+
+/// Returns the tree that has the ids `nearest` below `subject`, and below each of `nodes` its inputs.
+fn input_branches<'a>(
+    subject: &'a LineageNode,
+    nearest: &[String],
+    nodes: &'a [LineageNode],
+) -> Branches<'a> {
+    let by_id: BTreeMap<_, _> = nodes.iter().map(|node| (node.id.as_str(), node)).collect();
+    let find = |ids: &[String]| -> Vec<&'a LineageNode> {
+        ids.iter().filter_map(|id| by_id.get(id.as_str()).copied()).collect()
+    };
+
+    let branches = nodes.iter().map(|node| (node.id.as_str(), find(&node.made_from)));
+    branches.chain([(subject.id.as_str(), find(nearest))]).collect()
 }
 
 /// Draws the tree below `root`. A node's branches are drawn only where it first appears.
@@ -171,7 +203,13 @@ fn draw<'a>(text: &mut String, root: &'a LineageNode, branches: &Branches<'a>) {
 fn label(node: &LineageNode) -> String {
     let mut facts: Vec<String> = node.aliases.iter().map(|alias| format!("@{alias}")).collect();
     let commit: String = node.commit.chars().take(8).collect();
-    let state = if node.state == "registered" { "" } else { &node.state };
+    let removal = node.removal.as_ref().map(|removal| {
+        let verb = if removal.erased { "erased" } else { "removed" };
+        let time = format_utc_minute(TimestampMs(removal.at_ms));
+        format!("{verb} by {} at {time}", removal.principal)
+    });
+    let state =
+        removal.as_deref().unwrap_or(if node.state == "registered" { "" } else { &node.state });
     let added_by = if node.run.is_empty() { &node.principal } else { "" };
     let source_prefix = if node.kind == "dataset" { "in place at " } else { "from " };
 

@@ -1,5 +1,6 @@
-//! `runyard models`: adds, shows and downloads registered models, and manages their aliases.
+//! `runyard models`: adds, shows, downloads and removes registered models, and manages their aliases.
 
+mod remove;
 mod versions;
 
 use runyard_client::{Client, CommandContext};
@@ -59,6 +60,14 @@ enum ModelsCommand {
         #[arg(long, value_name = "REVISION")]
         if_revision: Option<u64>,
     },
+    /// Permanently remove a version that no alias names and no deployment can serve
+    ///
+    /// Also removes its copies on nodes, and shows what was derived from it and which of its bytes
+    /// remain.
+    Rm {
+        /// NAME@VERSION
+        name: ModelRef,
+    },
 }
 
 /// Runs a `runyard models` subcommand.
@@ -78,6 +87,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             pull(&client, env, version, flags).await?;
         }
         ModelsCommand::Update(args) => versions::update(args, env).await?,
+        ModelsCommand::Rm { name } => remove::run(&name, env).await?,
         ModelsCommand::Alias { name, version, remove, override_reason, if_revision } => {
             let client = env.client().await?;
             let (model, alias) = name.split_once('@').ok_or_else(|| {
@@ -239,7 +249,8 @@ impl ListItem for v1::Model {
         );
         for model in items {
             // A version is outdated if a newer run had already registered one.
-            let latest = model.versions.iter().rfind(|version| !version.outdated);
+            let current = model.versions.iter().rfind(|version| !version.outdated);
+            let latest = current.or(model.versions.last());
             let aliases: Vec<String> = model
                 .aliases
                 .iter()

@@ -217,12 +217,12 @@ impl<'a> RegisteredModel<'a> {
 
     /// Returns the versions, newest first.
     pub(super) fn versions(&'a self) -> impl Iterator<Item = RegisteredVersion<'a>> {
-        let stored_count = self.stored.map_or(0, |model| model.versions.len() as u64);
-        let added = self.drafted.range(stored_count + 1..).map(|(number, _)| *number);
-        let numbers = (1..=stored_count).chain(added).rev();
+        let stored = self.stored.into_iter().flat_map(|model| &model.versions);
+        let numbers: BTreeSet<u64> =
+            stored.map(|version| version.number).chain(self.drafted.keys().copied()).collect();
 
         let hidden = self.catalog.hidden.as_ref();
-        let versions = numbers.filter_map(|number| self.version(number).ok());
+        let versions = numbers.into_iter().rev().filter_map(|number| self.version(number).ok());
         versions.filter(move |version| !hidden.is_some_and(|own| version.is_in(own)))
     }
 

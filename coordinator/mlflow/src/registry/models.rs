@@ -154,7 +154,10 @@ pub(super) async fn delete(
     let catalog = ModelCatalog::load(&ctx, &caller).await?;
     let model = catalog.model(request.fields().text("name")?)?;
     if model.versions().next().is_some() {
-        return refuse_permanent_change().await;
+        return Err(MlflowError::invalid(format!(
+            "the model '{}' still has versions; delete each of them first",
+            model.id
+        )));
     }
 
     let tracking = ctx.tracking.project(&caller.project);
@@ -164,9 +167,9 @@ pub(super) async fn delete(
     empty_reply()
 }
 
-pub(super) async fn refuse_permanent_change() -> MlflowResult {
+pub(super) async fn refuse_rename() -> MlflowResult {
     Err(MlflowError::invalid(
-        "Runyard never renames or deletes a model's versions, because gates, deployments and \
-         lineage refer to them; archive the version, or register it under another name",
+        "Runyard never renames a model, because gates, deployments and lineage refer to it; register \
+         its versions under another name",
     ))
 }

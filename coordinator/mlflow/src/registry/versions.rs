@@ -5,8 +5,8 @@ use runyard_requests::new_version::NewVersion;
 use runyard_requests::proposals::propose_idempotent;
 use runyard_state::entity::{DraftChange, OutputRoot};
 use runyard_state::{
-    AddModelVersion, Command, ModelNotes, RecordRegistryUse, RegistryAction, UpdateModelVersion,
-    VersionContent,
+    AddModelVersion, Command, ModelNotes, RecordRegistryUse, RegistryAction, RemoveModelVersion,
+    UpdateModelVersion, VersionContent,
 };
 use runyard_types::{AttemptKey, Digest, ModelName, ProjectName};
 
@@ -228,5 +228,28 @@ pub(super) async fn delete_tag(
     let key = request.fields().text("key")?.to_owned();
     let notes = ModelNotes { description: None, tags: [(key, None)].into() };
     change_notes(&ctx, &caller, &request, notes).await?;
+    empty_reply()
+}
+
+/// Removes a version, under the rules of `runyard models rm`.
+pub(super) async fn delete(
+    State(ctx): State<MlflowContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
+    let model = catalog.model(fields.text("name")?)?;
+    let number = model.requested_version(fields)?.stored.number;
+    caller.audit.set_subject(format!("{}@{number}", model.id));
+
+    let command = Command::RemoveModelVersion(RemoveModelVersion {
+        project: caller.project.clone(),
+        model: model.id.clone(),
+        version: number,
+        principal: caller.user_name().to_owned(),
+    });
+    let idempotency_key = None;
+    propose_idempotent(&ctx.replicated, idempotency_key, command).await?;
     empty_reply()
 }

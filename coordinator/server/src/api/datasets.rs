@@ -82,13 +82,14 @@ impl Datasets for DatasetsService {
         request: Request<AddDatasetRequest>,
     ) -> Result<Response<AddDatasetResponse>, Status> {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let AddDatasetRequest { project, name, root, in_place, message, check_only } =
+        let AddDatasetRequest { project, name, root, in_place, message, check_only, base_version } =
             request.into_inner();
         let (project, name) = parse_names(&project, &name)?;
         let in_place = parse_in_place(in_place)?;
 
         let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         authorization::authorize_dataset_version(&view.state, &principal, &project, &name)?;
+        let checks_base_version = view.state.version_checks_dataset_base();
         drop(view);
 
         let new_version = NewVersion {
@@ -104,6 +105,7 @@ impl Datasets for DatasetsService {
                 dataset: name.clone(),
                 content,
                 in_place,
+                base: base_version,
                 message,
                 principal: principal.name.clone(),
             }))
@@ -112,7 +114,8 @@ impl Datasets for DatasetsService {
             new_version.add(&self.ctx.replicated, &self.ctx.store, Box::new(command)).await?
         else {
             // With `check_only`, nothing is added.
-            return Ok(Response::new(AddDatasetResponse::default()));
+            let response = AddDatasetResponse { checks_base_version, ..Default::default() };
+            return Ok(Response::new(response));
         };
         principal.audit_details.set_subject(format!("{name}@{number}"));
 
@@ -128,6 +131,7 @@ impl Datasets for DatasetsService {
             version: version.map(view::version),
             existed,
             triggered,
+            checks_base_version,
         }))
     }
 
@@ -188,17 +192,13 @@ impl Datasets for DatasetsService {
         request: Request<RemoveDatasetRequest>,
     ) -> Result<Response<RemoveDatasetResponse>, Status> {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
-        let RemoveDatasetRequest { project, name, version } = request.into_inner();
+        let RemoveDatasetRequest { project, name, version, force } = request.into_inner();
         let (project, dataset) = parse_names(&project, &name)?;
-        let command = RemoveDataset { project, dataset, version, principal: principal.name };
+        let removal = RemoveDataset { project, dataset, version, principal: principal.name };
+        let command =
+            if force { Command::EraseDataset(removal) } else { Command::RemoveDataset(removal) };
 
-        match propose_idempotent(
-            &self.ctx.replicated,
-            principal.idempotency_key,
-            Command::RemoveDataset(command),
-        )
-        .await?
-        {
+        match propose_idempotent(&self.ctx.replicated, principal.idempotency_key, command).await? {
             CommandReply::Version(removed_count) => {
                 Ok(Response::new(RemoveDatasetResponse { removed: removed_count }))
             }

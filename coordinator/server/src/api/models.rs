@@ -23,8 +23,8 @@ use runyard_proto::v1::{
     GetDeploymentRequest, GetGateRequest, GetModelRequest, ListDeploymentsRequest,
     ListDeploymentsResponse, ListModelsRequest, ListModelsResponse, ListReleasesRequest,
     ListReleasesResponse, Model, ModelVersion, RemoveApiKeyRequest, RemoveDeploymentRequest,
-    RemoveDeploymentResponse, RestartDeploymentRequest, RollbackRequest, ScaleDeploymentRequest,
-    SetAliasRequest, UpdateModelRequest,
+    RemoveDeploymentResponse, RemoveModelRequest, RemoveModelResponse, RestartDeploymentRequest,
+    RollbackRequest, ScaleDeploymentRequest, SetAliasRequest, UpdateModelRequest,
 };
 use runyard_requests::auth::authentication;
 use runyard_requests::grpc_status::proposal_status;
@@ -128,6 +128,14 @@ impl Models for ModelsService {
     ) -> Result<Response<ModelVersion>, Status> {
         let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
         versions::update(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn remove_model(
+        &self,
+        request: Request<RemoveModelRequest>,
+    ) -> Result<Response<RemoveModelResponse>, Status> {
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+        versions::remove(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
     async fn set_alias(

@@ -16,6 +16,7 @@ use runyard_transport::task::blocking;
 use tonic::{Request, Response, Status};
 
 use self::graph::LineageItem;
+pub(super) use self::graph::trace_dependants;
 use super::runs::reproduce::reproduce;
 use crate::context::ServerContext;
 
@@ -66,6 +67,7 @@ impl Provenance for ProvenanceService {
         };
 
         let (task, _) = reference::producer_and_root(&view.state, &project, &version)?;
+        reference::check_inputs_remain(&view.state, &project, &version)?;
         drop(view);
         reproduce(&self.ctx, principal, &task, version).await.map(Response::new)
     }

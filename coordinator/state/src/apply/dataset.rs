@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use runyard_pipeline::{DatasetAt, DatasetRef};
-use runyard_types::{DatasetName, PipelineName, ProjectName};
+use runyard_types::{DatasetName, PipelineName, ProjectName, RunName};
 
 use crate::command::{AddDatasetVersion, RemoveDataset, SetDatasetAlias};
 use crate::entity::{Ancestor, Dataset, DatasetAlias, DatasetVersion, VersionRemoval, WatchedData};
@@ -38,9 +38,18 @@ impl State {
         ctx: &mut ApplyContext,
         command: AddDatasetVersion,
     ) -> Result<CommandReply, CommandError> {
-        let AddDatasetVersion { project, dataset, content, in_place, message, principal } = command;
+        let AddDatasetVersion { project, dataset, content, in_place, base, message, principal } =
+            command;
         check_length("the message", &message, MESSAGE_BYTES_MAX)?;
         check_length("the location", in_place.as_deref().unwrap_or(""), LOCATION_BYTES_MAX)?;
+
+        let latest = self.dataset(&project, &dataset).and_then(Dataset::latest);
+        if base.is_some_and(|base| base != latest.map_or(0, |latest| latest.number)) {
+            return Err(CommandError::conflict(format!(
+                "the latest version of dataset `{dataset}` changed while the new one was made from \
+                 it; repeat the command"
+            )));
+        }
 
         let version = DatasetVersion {
             in_place,
@@ -94,7 +103,7 @@ impl State {
             return Err(CommandError::Exhausted { what: message });
         }
 
-        let number = dataset.versions.len() as u64 + 1;
+        let number = self.skip_lost_versions(dataset.next_version_number());
         let kind = EventKind::DatasetVersionAdded {
             dataset: name.clone(),
             version: number,
@@ -203,7 +212,10 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let RemoveDataset { project, dataset: name, version, principal } = command;
         let mut dataset = self.dataset_to_change(&project, &name, version)?;
-        if let Some((number, reason)) = self.find_needed_version(&dataset, version) {
+        let needed = self
+            .find_source_of_other_version(&dataset, version)
+            .or_else(|| self.find_version_in_use(&dataset, version));
+        if let Some((number, reason)) = needed {
             let message = format!("cannot remove dataset version {name}@{number}: {reason}");
             return Err(CommandError::precondition(message));
         }
@@ -212,7 +224,8 @@ impl State {
             Some(number) => vec![number],
             None => dataset.live_versions().map(|version| version.number).collect(),
         };
-        let removal = VersionRemoval { at: self.clock.wall, principal: principal.clone() };
+        let removal =
+            VersionRemoval { at: self.clock.wall, principal: principal.clone(), erased: false };
         for number in &numbers {
             if let Some(version) = dataset.version_mut(*number) {
                 version.removed = Some(removal.clone());
@@ -228,74 +241,90 @@ impl State {
         Ok(CommandReply::Version(numbers.len() as u64))
     }
 
-    /// Returns a version that must stay, with the reason and the remedy. It looks at the version
-    /// `selected`, or else at all versions, ignoring those that only the same dataset was made from.
-    fn find_needed_version(
+    /// Returns a version that another was made from, with the reason and the remedy. It looks at the
+    /// version `selected`, or else at all versions, ignoring those that only the same dataset was
+    /// made from.
+    fn find_source_of_other_version(
         &self,
         dataset: &Dataset,
         selected: Option<u64>,
     ) -> Option<(u64, String)> {
         let Dataset { project, name, .. } = dataset;
-        let is_selected = |number: &u64| selected.is_none_or(|selected| selected == *number);
-        let source_of = |made_from: &[Ancestor]| {
-            made_from.iter().find_map(|ancestor| match ancestor {
-                Ancestor::Dataset { name: source, version }
-                    if source == name && is_selected(version) =>
-                {
-                    Some(*version)
-                }
-                _ => None,
-            })
-        };
+        let source_of = |made_from: &[Ancestor]| find_selected(dataset, selected, made_from);
 
-        // Models come first: their versions are never removed, so users would clear the other
-        // obstacles in vain.
         for model in self.models.values().filter(|model| model.project == *project) {
             let mut versions = model.versions.iter();
             if let Some((needed, derived_number)) =
                 versions.find_map(|derived| Some((source_of(&derived.made_from)?, derived.number)))
             {
-                let model = &model.name;
-                let reason = format!(
-                    "model {model}@{derived_number} was made from it, and must stay reproducible"
-                );
+                let derived = format!("{}@{derived_number}", model.name);
+                // The refusals of released state versions keep their text.
+                let remedy = if self.version_removes_used_versions() {
+                    format!(
+                        "; remove that first with `runyard models rm {derived}`, or have an admin \
+                         erase the data with `--force`"
+                    )
+                } else {
+                    String::new()
+                };
+                let reason =
+                    format!("model {derived} was made from it, and must stay reproducible{remedy}");
                 return Some((needed, reason));
             }
         }
 
         let datasets = self.datasets.values().filter(|dependant| dependant.project == *project);
-        for dependant in datasets.filter(|dependant| selected.is_some() || dependant.name != *name)
-        {
-            let mut versions = dependant.live_versions();
-            if let Some((needed, derived_number)) =
-                versions.find_map(|derived| Some((source_of(&derived.made_from)?, derived.number)))
-            {
-                let dependant = &dependant.name;
-                return Some((
-                    needed,
-                    format!(
-                        "dataset {dependant}@{derived_number} was made from it; remove that first"
-                    ),
-                ));
+        let mut dependants =
+            datasets.filter(|dependant| selected.is_some() || dependant.name != *name);
+        dependants.find_map(|dependant| {
+            let (needed, derived_number) = dependant
+                .live_versions()
+                .find_map(|derived| Some((source_of(&derived.made_from)?, derived.number)))?;
+            let derived = format!("{}@{derived_number}", dependant.name);
+            Some((needed, format!("dataset {derived} was made from it; remove that first")))
+        })
+    }
+
+    /// Returns a version that an unfinished run or an alias has, with the reason and the remedy. It
+    /// looks at the version `selected`, or else at all versions.
+    pub(super) fn find_version_in_use(
+        &self,
+        dataset: &Dataset,
+        selected: Option<u64>,
+    ) -> Option<(u64, String)> {
+        let runs = self.runs.values().filter(|run| run.project == dataset.project);
+        for run in runs.filter(|run| !run.state.is_final()) {
+            if let Some(needed) = find_selected(dataset, selected, &run.dataset_versions()) {
+                return Some((needed, describe_use_by_run(&run.name)));
             }
         }
 
-        let runs =
-            self.runs.values().filter(|run| run.project == *project && !run.state.is_final());
-        for run in runs {
-            if let Some(needed) = source_of(&run.dataset_versions()) {
-                let run = &run.name;
-                let reason =
-                    format!("run {run} uses it; wait for the run, or use `runyard cancel {run}`");
-                return Some((needed, reason));
-            }
-        }
-
+        let mut aliases = dataset.aliases.iter();
         let (alias, target) =
-            dataset.aliases.iter().find(|(_, target)| is_selected(&target.version))?;
+            aliases.find(|(_, target)| selected.is_none_or(|number| number == target.version))?;
         let reason = format!(
             "the alias `{alias}` points to it; move or remove it with `runyard datasets alias`"
         );
         Some((target.version, reason))
     }
+}
+
+/// Says why an unfinished run prevents the removal of a version, with the remedy.
+pub(super) fn describe_use_by_run(run: &RunName) -> String {
+    format!("run {run} uses it; wait for the run, or use `runyard cancel {run}`")
+}
+
+/// Returns a version of `dataset` among `ancestors` that is `selected`, or any if that is `None`.
+/// Erased versions do not count: nothing can need them.
+fn find_selected(dataset: &Dataset, selected: Option<u64>, ancestors: &[Ancestor]) -> Option<u64> {
+    let is_selected = |number: u64| {
+        selected.is_none_or(|selected| selected == number)
+            && !dataset.version(number).is_some_and(DatasetVersion::is_erased)
+    };
+    ancestors.iter().find_map(|ancestor| match ancestor {
+        Ancestor::Dataset { name, version } if *name == dataset.name && is_selected(*version) => {
+            Some(*version)
+        }
+        _ => None,
+    })
 }

@@ -45,6 +45,11 @@ impl State {
         {
             let remedy = match version.strip_prefix("dataset ") {
                 Some(version) => format!("remove the version first with `runyard datasets rm {version}`"),
+                None if self.version_removes_used_versions() => format!(
+                    "remove the version first with `runyard models rm {}`, or let the run's logs, \
+                     checkpoints and other outputs expire under `runyard storage retention`",
+                    version.trim_start_matches("model ")
+                ),
                 None => "its logs, checkpoints and other outputs expire under `runyard storage retention`"
                     .to_owned(),
             };

@@ -87,7 +87,10 @@ impl State {
     ) -> Result<(u64, bool), CommandError> {
         let (project, name) = key.clone();
         let mut model = self.model_or_new(&key);
-        let model_count = || self.models.keys().filter(|(owner, _)| *owner == project).count();
+        let model_count = || {
+            let models = self.models.values().filter(|model| model.project == project);
+            models.filter(|model| !model.versions.is_empty()).count()
+        };
 
         // An outdated version, which comes from an older run, never becomes the latest. So compare
         // it with the last one, or a client's retry would add it again.
@@ -95,7 +98,7 @@ impl State {
             model.versions.last().filter(|last| version.outdated && last.root == version.root);
         let limit_error = match repeated.or(model.latest()) {
             Some(latest) if latest.root == version.root => return Ok((latest.number, true)),
-            Some(_) => (model.versions.len() >= VERSIONS_MAX).then(|| {
+            Some(_) => (model.versions.len() + model.removed.size() >= VERSIONS_MAX).then(|| {
                 format!(
                     "model `{name}` has reached the limit of {VERSIONS_MAX} versions; continue under \
                      another name"
@@ -112,7 +115,7 @@ impl State {
             return Err(CommandError::Exhausted { what: message });
         }
 
-        let number = model.versions.len() as u64 + 1;
+        let number = self.skip_lost_versions(model.next_version_number());
         let kind = EventKind::ModelVersionAdded {
             model: name,
             version: number,
@@ -128,8 +131,7 @@ impl State {
     /// Returns a copy of the model, which shares its versions, or a model without versions.
     pub(super) fn model_or_new(&self, key: &(ProjectName, ModelName)) -> Model {
         let (project, name) = key.clone();
-        let empty =
-            || Model { project, name, versions: Default::default(), aliases: Default::default() };
+        let empty = || Model::new(project, name);
         self.models.get(key).map_or_else(empty, |model| Model::clone(model))
     }
 

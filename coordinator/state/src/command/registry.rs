@@ -34,6 +34,9 @@ pub struct AddDatasetVersion {
     pub content: VersionContent,
     /// Where the data lies if it is not copied into the blob store: `s3://…` or `mount:/…`.
     pub in_place: Option<String>,
+    /// The version that the content was made from, which must still be the latest. 0 stands for none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base: Option<u64>,
     pub message: String,
     pub principal: String,
 }
@@ -49,7 +52,8 @@ pub struct SetDatasetAlias {
     pub principal: String,
 }
 
-/// Removes one version of a dataset, or all of them.
+/// Removes one version of a dataset, or all of them. As `EraseDataset`, it also removes versions that
+/// others were made from, and no run keeps their files afterwards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveDataset {
     pub project: ProjectName,
@@ -121,5 +125,14 @@ pub struct RefuseFiring {
 pub struct RemoveDataTrigger {
     pub project: ProjectName,
     pub pipeline: PipelineName,
+    pub principal: String,
+}
+
+/// Removes a model version that nothing can use any more. Its lineage remains.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoveModelVersion {
+    pub project: ProjectName,
+    pub model: ModelName,
+    pub version: u64,
     pub principal: String,
 }

@@ -3,12 +3,14 @@
 //! The data of an *in-place* version stays in its bucket or mount. Only a manifest is stored.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use rpds::VectorSync;
 use runyard_types::{AliasName, DatasetName, Digest, ProjectName, TaskKey, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use super::Ancestor;
+use super::version_numbers::position_of;
 use crate::compact_types::is_default;
 
 /// A named sequence of versions. It stays in the state after its last version is removed, so that
@@ -17,7 +19,7 @@ use crate::compact_types::is_default;
 pub struct Dataset {
     pub project: ProjectName,
     pub name: DatasetName,
-    /// The versions, with version n at index n - 1, including the removed ones.
+    /// The versions, sorted by number, including the removed ones. The numbers can have gaps.
     pub versions: VectorSync<DatasetVersion>,
     pub aliases: BTreeMap<AliasName, DatasetAlias>,
 }
@@ -25,11 +27,17 @@ pub struct Dataset {
 impl Dataset {
     /// Returns the version with this number, even if it was removed.
     pub fn version(&self, number: u64) -> Option<&DatasetVersion> {
-        self.versions.get(usize::try_from(number.checked_sub(1)?).ok()?)
+        self.versions.get(position_of(&self.versions, number, |version| version.number)?)
+    }
+
+    /// Returns the number that the next version gets.
+    pub fn next_version_number(&self) -> u64 {
+        self.versions.last().map_or(0, |version| version.number) + 1
     }
 
     pub(crate) fn version_mut(&mut self, number: u64) -> Option<&mut DatasetVersion> {
-        self.versions.get_mut(usize::try_from(number.checked_sub(1)?).ok()?)
+        let position = position_of(&self.versions, number, |version| version.number)?;
+        self.versions.get_mut(position)
     }
 
     /// Returns the versions that have not been removed, oldest first.
@@ -70,6 +78,11 @@ pub struct DatasetVersion {
 }
 
 impl DatasetVersion {
+    /// Returns whether an admin has erased the version.
+    pub fn is_erased(&self) -> bool {
+        self.removed.as_ref().is_some_and(|removal| removal.erased)
+    }
+
     /// Returns a version of stored data that has no number yet.
     pub(crate) fn new(
         root: Digest,
@@ -100,6 +113,16 @@ impl DatasetVersion {
 pub struct VersionRemoval {
     pub at: TimestampMs,
     pub principal: String,
+    /// Whether an admin erased the dataset version, so that no run keeps it for what was made from it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub erased: bool,
+}
+
+/// Formats as `removed by ann` or `erased by ann`.
+impl fmt::Display for VersionRemoval {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} by {}", if self.erased { "erased" } else { "removed" }, self.principal)
+    }
 }
 
 /// A movable name for a dataset version.

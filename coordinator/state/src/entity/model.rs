@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use rpds::VectorSync;
+use rpds::{RedBlackTreeMapSync, VectorSync};
 use runyard_pipeline::ModelAt;
 use runyard_types::{
     AliasName, Digest, ModelName, PipelineName, ProjectName, TaskKey, TimestampMs,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{AliasTarget, AliasTargets, Ancestor};
+use super::version_numbers::position_of;
+use super::{AliasTarget, AliasTargets, Ancestor, VersionRemoval};
 use crate::compact_types::is_default;
 
 /// A registered model.
@@ -17,24 +18,75 @@ use crate::compact_types::is_default;
 pub struct Model {
     pub project: ProjectName,
     pub name: ModelName,
-    /// The versions, with version n at index n - 1. Versions are never removed.
+    /// The versions that have not been removed, sorted by number. The numbers can have gaps.
     pub versions: VectorSync<ModelVersion>,
     pub aliases: BTreeMap<AliasName, Alias>,
+    /// The removed versions by number, which only the lineage shows. Empty before state version 5.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub removed: RedBlackTreeMapSync<u64, RemovedModelVersion>,
 }
 
 impl Model {
-    /// Returns the version with this number.
-    pub fn version(&self, number: u64) -> Option<&ModelVersion> {
-        self.versions.get(usize::try_from(number.checked_sub(1)?).ok()?)
+    /// Returns a model without versions.
+    pub fn new(project: ProjectName, name: ModelName) -> Self {
+        Self {
+            project,
+            name,
+            versions: Default::default(),
+            aliases: Default::default(),
+            removed: Default::default(),
+        }
     }
 
-    /// Returns the newest version that is not outdated.
+    /// Returns the version with this number, unless it was removed.
+    pub fn version(&self, number: u64) -> Option<&ModelVersion> {
+        self.versions.get(position_of(&self.versions, number, |version| version.number)?)
+    }
+
+    /// Returns the record of the version with this number, even if it was removed.
+    pub fn recorded_version(&self, number: u64) -> Option<&ModelVersion> {
+        self.version(number).or_else(|| Some(&self.removed.get(&number)?.version))
+    }
+
+    /// Returns the highest number that a version has had, or 0.
+    pub fn highest_version_number(&self) -> u64 {
+        let highest_removed = self.removed.last().map_or(0, |(number, _)| *number);
+        self.versions.last().map_or(0, |version| version.number).max(highest_removed)
+    }
+
+    /// Returns the number that the next version gets.
+    pub fn next_version_number(&self) -> u64 {
+        self.highest_version_number() + 1
+    }
+
+    /// Returns the newest version that is not outdated, and an outdated one only if no other is left.
     pub fn latest(&self) -> Option<&ModelVersion> {
-        self.versions.iter().rev().find(|version| !version.outdated)
+        let current = self.versions.iter().rev().find(|version| !version.outdated);
+        current.or_else(|| self.versions.last().filter(|_| !self.removed.is_empty()))
     }
 
     pub(crate) fn version_mut(&mut self, number: u64) -> Option<&mut ModelVersion> {
-        self.versions.get_mut(usize::try_from(number.checked_sub(1)?).ok()?)
+        let position = position_of(&self.versions, number, |version| version.number)?;
+        self.versions.get_mut(position)
+    }
+
+    /// Explains why `at` selects no version, with a remedy.
+    pub fn describe_missing(&self, at: &ModelAt) -> String {
+        let name = &self.name;
+        let removed = match at {
+            ModelAt::Version(number) => self.removed.get(number),
+            ModelAt::Alias(_) => None,
+        };
+
+        match removed {
+            Some(removed) => format!(
+                "model version {name}@{at} was {}; `runyard models get {name}` lists the others",
+                removed.removal
+            ),
+            None => format!(
+                "model `{name}` has no version or alias `{at}`; `runyard models get {name}` lists them"
+            ),
+        }
     }
 
     /// Returns the version that a number or an alias selects.
@@ -44,6 +96,13 @@ impl Model {
             ModelAt::Alias(alias) => self.version(self.aliases.get(alias)?.version),
         }
     }
+}
+
+/// What remains of a removed model version. The store may have deleted its content.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemovedModelVersion {
+    pub version: ModelVersion,
+    pub removal: VersionRemoval,
 }
 
 /// A numbered model artifact with its lineage.
@@ -95,6 +154,10 @@ pub struct ModelVersion {
     /// When the description was last set, after the version was added.
     #[serde(default, skip_serializing_if = "is_default")]
     pub described_at: Option<TimestampMs>,
+    /// The data on which gates judged the version, oldest first. `None` until a gate has done so in
+    /// state version 5. It identifies the data, and does not keep it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub judged_on: Option<Vec<Ancestor>>,
 }
 
 impl ModelVersion {
@@ -121,6 +184,7 @@ impl ModelVersion {
             outdated: false,
             mlflow_run: String::new(),
             described_at: None,
+            judged_on: None,
         }
     }
 }

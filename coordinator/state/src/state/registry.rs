@@ -4,7 +4,7 @@ use runyard_pipeline::{DatasetAt, DatasetRef, ModelRef};
 use runyard_types::{AliasName, DatasetName, Digest, ModelName, ProjectName};
 
 use super::State;
-use crate::entity::{Alias, Dataset, DatasetVersion, ModelVersion};
+use crate::entity::{Alias, Ancestor, Dataset, DatasetVersion, ModelVersion, VersionRemoval};
 use crate::error::CommandError;
 
 impl State {
@@ -52,10 +52,22 @@ impl State {
             version.ok_or_else(|| unusable(format!("dataset `{name}` has no version {number}")))?;
         match &version.removed {
             None => Ok(version),
-            Some(removal) => Err(unusable(format!(
-                "dataset version {name}@{number} was removed by {}",
-                removal.principal
-            ))),
+            Some(removal) => {
+                Err(unusable(format!("dataset version {name}@{number} was {removal}")))
+            }
+        }
+    }
+
+    /// Returns who removed a dataset or model version, and when. `None` for any other ancestor.
+    pub fn removal_of(&self, project: &ProjectName, version: &Ancestor) -> Option<&VersionRemoval> {
+        match version {
+            Ancestor::Dataset { name, version } => {
+                self.dataset(project, name)?.version(*version)?.removed.as_ref()
+            }
+            Ancestor::Model { name, version } => {
+                Some(&self.model(project, name)?.removed.get(version)?.removal)
+            }
+            Ancestor::Remote { .. } | Ancestor::File { .. } | Ancestor::Checkpoint { .. } => None,
         }
     }
 

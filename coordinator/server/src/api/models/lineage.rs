@@ -39,9 +39,14 @@ pub(crate) fn lineage(
             model.aliases.get(&alias).ok_or_else(missing)?.version
         }
     };
-    let version = model
-        .version(number)
-        .ok_or_else(|| Status::not_found(format!("model `{name}` has no version {number}")))?;
+    let version = model.version(number).ok_or_else(|| match model.removed.get(&number) {
+        Some(removed) => Status::not_found(format!(
+            "model version {name}@{number} was {}; `runyard lineage model://{name}@{number}` shows \
+             its links",
+            removed.removal
+        )),
+        None => Status::not_found(format!("model `{name}` has no version {number}")),
+    })?;
 
     let mut response = LineageResponse {
         model: name.to_string(),
@@ -255,6 +260,7 @@ mod tests {
             },
             workspace_path: None,
             matrix_dir: None,
+            warning: None,
             arch: None,
         };
         env.queue("digits-1/train", vec![mount("rows"), mount("words")]);

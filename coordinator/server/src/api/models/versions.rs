@@ -1,12 +1,17 @@
-//! Adds models that no run produced, and changes descriptions and tags.
+//! Adds models that no run produced, changes descriptions and tags, and removes versions.
 
-use runyard_proto::v1::{self, AddModelRequest, AddModelResponse, UpdateModelRequest};
+use runyard_proto::v1::{
+    self, AddModelRequest, AddModelResponse, RemoveModelRequest, RemoveModelResponse,
+    UpdateModelRequest,
+};
 use runyard_requests::auth::authentication::Principal;
-use runyard_requests::grpc_status::proposal_status;
+use runyard_requests::grpc_status::{proposal_status, unexpected_reply};
 use runyard_requests::names;
 use runyard_requests::new_version::NewVersion;
 use runyard_requests::proposals::propose_idempotent;
-use runyard_state::{AddModelVersion, Command, ModelNotes, UpdateModelVersion};
+use runyard_state::{
+    AddModelVersion, Command, CommandReply, ModelNotes, RemoveModelVersion, UpdateModelVersion,
+};
 use runyard_types::{AliasName, ModelName, ProjectName};
 use tonic::Status;
 
@@ -93,4 +98,22 @@ pub(super) async fn update(
     });
     propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await?;
     version_response(ctx, &project, &name, version)
+}
+
+pub(super) async fn remove(
+    ctx: &ServerContext,
+    principal: Principal,
+    request: RemoveModelRequest,
+) -> Result<RemoveModelResponse, Status> {
+    let command = Command::RemoveModelVersion(RemoveModelVersion {
+        project: names::parse_project(&request.project)?,
+        model: names::parse_model(&request.name)?,
+        version: request.version,
+        principal: principal.name,
+    });
+
+    match propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await? {
+        CommandReply::Version(removed) => Ok(RemoveModelResponse { removed }),
+        reply => Err(unexpected_reply("remove the model version", &reply)),
+    }
 }

@@ -55,7 +55,10 @@ pub(crate) fn model(state: &State, model: &Model) -> v1::Model {
 /// Converts a project's models. Versions are left out only if they do not all fit in a response,
 /// because the CLI of release 0.1.0 counts those that it gets.
 pub(super) fn list_items(state: &State, project: &ProjectName) -> Vec<v1::Model> {
-    let models = || state.models.values().filter(|model| model.project == *project);
+    let models = || {
+        let models = state.models.values().filter(|model| model.project == *project);
+        models.filter(|model| !model.versions.is_empty())
+    };
     let mut sizes = models().flat_map(|model| {
         model.versions.iter().map(|entry| version(state, model, entry).encoded_len())
     });

@@ -1,10 +1,11 @@
-//! Follows the `made_from` links of versions and revisions, in both directions.
+//! Follows the `made_from` links of versions and revisions, and the `judged_on` links of model
+//! versions, in both directions.
 //!
 //! A node's `pin` identifies its content: a tree's digest, or what a remote source resolved to.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_proto::v1::{LineageGraph, LineageNode, TraceRequest};
+use runyard_proto::v1::{LineageGraph, LineageNode, LineageRemoval, TraceRequest};
 use runyard_state::State;
 use runyard_state::entity::{Ancestor, ModelVersion, Revision};
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
@@ -19,7 +20,7 @@ pub(super) enum LineageItem {
     Revision(DeploymentName, u32),
 }
 
-/// Returns what `subject` was made from, and what was made from it.
+/// Returns what `subject` was made from and judged on, and what was made from it and judged on it.
 pub(super) fn trace(
     state: &State,
     project: &ProjectName,
@@ -29,21 +30,77 @@ pub(super) fn trace(
     let records = ProjectRecords { state, project };
     let mut graph = LineageGraph { subject: Some(records.node(&subject)), ..Default::default() };
 
+    let start = [subject.clone()];
     if !request.skip_upstream {
-        graph.upstream = records.reachable_nodes(&subject, |item| records.inputs(item));
+        let upstream = reachable(&start, |item| records.inputs(item));
+        graph.upstream = records.nodes(&upstream);
+
+        let test_data = records.test_data(&subject);
+        graph.unrecorded_judgements = u64::from(test_data.is_none());
+        let mut test_data = test_data.unwrap_or_default();
+        test_data.extend(reachable(&test_data, |item| records.inputs(item)));
+        graph.judged_on = records.nodes(&test_data);
     }
     if !request.skip_downstream {
-        let consumers = records.consumers();
-        graph.downstream = records
-            .reachable_nodes(&subject, |item| consumers.get(item).cloned().unwrap_or_default());
+        (graph.downstream, graph.judged) = records.dependants(&start);
         graph.unrecorded_versions = records.count_newer_without_lineage(&subject);
+        graph.unrecorded_judgements += records.count_newer_without_test_data(&subject);
     }
 
-    for nodes in [&mut graph.upstream, &mut graph.downstream] {
-        graph.truncated |= nodes.len() > NODES_MAX;
+    let LineageGraph { upstream, downstream, judged_on, judged, truncated, .. } = &mut graph;
+    for nodes in [upstream, downstream, judged_on, judged] {
+        *truncated |= nodes.len() > NODES_MAX;
         nodes.truncate(NODES_MAX);
     }
     graph
+}
+
+/// Returns what was made from any of `versions`, and the models that were judged on any of both.
+pub(in crate::api) fn trace_dependants(
+    state: &State,
+    project: &ProjectName,
+    versions: &[Ancestor],
+) -> (Vec<LineageNode>, Vec<LineageNode>) {
+    let start: Vec<_> = versions.iter().cloned().map(LineageItem::Data).collect();
+    ProjectRecords { state, project }.dependants(&start)
+}
+
+/// Returns the direct inputs of a version, even of a removed one, or of a checkpoint.
+pub(super) fn made_from<'a>(
+    state: &'a State,
+    project: &ProjectName,
+    data: &'a Ancestor,
+) -> &'a [Ancestor] {
+    let inputs = match data {
+        Ancestor::Dataset { name, version } => state
+            .dataset(project, name)
+            .and_then(|dataset| Some(&dataset.version(*version)?.made_from)),
+        Ancestor::Model { name, version } => state
+            .model(project, name)
+            .and_then(|model| Some(&model.recorded_version(*version)?.made_from)),
+        Ancestor::Checkpoint { trained_on, .. } => Some(trained_on),
+        Ancestor::Remote { .. } | Ancestor::File { .. } => None,
+    };
+    inputs.map_or(&[][..], Vec::as_slice)
+}
+
+/// Searches breadth first, and stops once it has found more than `NODES_MAX` items beside `start`.
+fn reachable(
+    start: &[LineageItem],
+    neighbours_of: impl Fn(&LineageItem) -> Vec<LineageItem>,
+) -> Vec<LineageItem> {
+    let mut seen: BTreeSet<_> = start.iter().cloned().collect();
+    let mut queue = start.to_vec();
+    let mut next_index = 0;
+    while queue.len() <= NODES_MAX + start.len()
+        && let Some(item) = queue.get(next_index)
+    {
+        let neighbours = neighbours_of(item);
+        queue.extend(neighbours.into_iter().filter(|item| seen.insert(item.clone())));
+        next_index += 1;
+    }
+
+    queue.split_off(start.len())
 }
 
 /// The versions and revisions of one project.
@@ -53,29 +110,51 @@ struct ProjectRecords<'a> {
 }
 
 impl ProjectRecords<'_> {
-    /// Searches breadth first, and stops once it has more than `NODES_MAX` nodes.
-    fn reachable_nodes(
-        &self,
-        start: &LineageItem,
-        neighbours_of: impl Fn(&LineageItem) -> Vec<LineageItem>,
-    ) -> Vec<LineageNode> {
-        let mut seen = BTreeSet::from([start.clone()]);
-        let mut queue = vec![start.clone()];
-        let mut next_index = 0;
-        while queue.len() <= NODES_MAX + 1
-            && let Some(item) = queue.get(next_index)
-        {
-            let neighbours = neighbours_of(item);
-            queue.extend(neighbours.into_iter().filter(|item| seen.insert(item.clone())));
-            next_index += 1;
-        }
-
-        queue.iter().skip(1).map(|item| self.node(item)).collect()
+    fn nodes(&self, items: &[LineageItem]) -> Vec<LineageNode> {
+        items.iter().map(|item| self.node(item)).collect()
     }
 
     fn model_version(&self, item: &LineageItem) -> Option<&ModelVersion> {
         let LineageItem::Data(Ancestor::Model { name, version }) = item else { return None };
-        self.state.model(self.project, name)?.version(*version)
+        self.state.model(self.project, name)?.recorded_version(*version)
+    }
+
+    /// Returns the project's model versions, including the removed ones.
+    fn model_versions(&self) -> Vec<LineageItem> {
+        let mut items = Vec::new();
+        for model in self.state.models.values().filter(|model| model.project == *self.project) {
+            let live = model.versions.iter().map(|version| version.number);
+            let numbers: BTreeSet<u64> = live.chain(model.removed.keys().copied()).collect();
+            items.extend(numbers.into_iter().map(|version| {
+                LineageItem::Data(Ancestor::Model { name: model.name.clone(), version })
+            }));
+        }
+        items
+    }
+
+    /// Returns the data on which a model version, or a revision's model, was judged. `None` if that
+    /// was not recorded.
+    fn test_data(&self, item: &LineageItem) -> Option<Vec<LineageItem>> {
+        let version = match item {
+            LineageItem::Revision(..) => {
+                self.inputs(item).first().and_then(|model| self.model_version(model))
+            }
+            LineageItem::Data(_) => self.model_version(item),
+        };
+        let data = version.map_or(Some(Vec::new()), |version| self.state.judged_on(version))?;
+        Some(data.into_iter().map(LineageItem::Data).collect())
+    }
+
+    /// Returns what was made from `start`, and the models that were judged on any of both.
+    fn dependants(&self, start: &[LineageItem]) -> (Vec<LineageNode>, Vec<LineageNode>) {
+        let consumers = self.consumers();
+        let derived = reachable(start, |item| consumers.get(item).cloned().unwrap_or_default());
+
+        let data: BTreeSet<_> = start.iter().chain(&derived).collect();
+        let mut judged = self.model_versions();
+        judged
+            .retain(|model| self.test_data(model).iter().flatten().any(|item| data.contains(item)));
+        (self.nodes(&derived), self.nodes(&judged))
     }
 
     fn revision(&self, name: &DeploymentName, number: u32) -> Option<&Revision> {
@@ -83,25 +162,16 @@ impl ProjectRecords<'_> {
     }
 
     fn inputs(&self, item: &LineageItem) -> Vec<LineageItem> {
-        let made_from = match item {
-            LineageItem::Data(Ancestor::Dataset { name, version }) => {
-                let dataset = self.state.dataset(self.project, name);
-                dataset
-                    .and_then(|dataset| dataset.version(*version))
-                    .map(|version| version.made_from.clone())
-            }
-            LineageItem::Data(Ancestor::Checkpoint { trained_on, .. }) => Some(trained_on.clone()),
-            LineageItem::Data(_) => {
-                self.model_version(item).map(|version| version.made_from.clone())
-            }
-            LineageItem::Revision(name, number) => self.revision(name, *number).map(|revision| {
-                vec![Ancestor::Model {
+        let inputs = match item {
+            LineageItem::Data(data) => made_from(self.state, self.project, data).to_vec(),
+            LineageItem::Revision(name, number) => {
+                Vec::from_iter(self.revision(name, *number).map(|revision| Ancestor::Model {
                     name: revision.spec.model.clone(),
                     version: revision.spec.model_version,
-                }]
-            }),
+                }))
+            }
         };
-        made_from.into_iter().flatten().map(LineageItem::Data).collect()
+        inputs.into_iter().map(LineageItem::Data).collect()
     }
 
     /// Returns for each item the items that were made directly from it.
@@ -124,11 +194,7 @@ impl ProjectRecords<'_> {
             };
             items.extend(dataset.versions.iter().map(|version| item(version.number)));
         }
-        for model in self.state.models.values().filter(|model| model.project == *self.project) {
-            let item =
-                |version| LineageItem::Data(Ancestor::Model { name: model.name.clone(), version });
-            items.extend(model.versions.iter().map(|version| item(version.number)));
-        }
+        items.extend(self.model_versions());
 
         let inputs = items.iter().flat_map(|item| self.inputs(item));
         let checkpoints: BTreeSet<_> = inputs
@@ -155,9 +221,23 @@ impl ProjectRecords<'_> {
             .count() as u64
     }
 
+    /// Counts the model versions that are newer than the dataset version `subject`, and whose test data
+    /// is unknown.
+    fn count_newer_without_test_data(&self, subject: &LineageItem) -> u64 {
+        let LineageItem::Data(Ancestor::Dataset { name, version }) = subject else { return 0 };
+        let dataset = self.state.dataset(self.project, name);
+        let Some(subject) = dataset.and_then(|dataset| dataset.version(*version)) else { return 0 };
+
+        let models = self.state.models.values().filter(|model| model.project == *self.project);
+        let versions = models.flat_map(|model| model.versions.iter());
+        let newer = versions.filter(|version| version.created_at >= subject.created_at);
+        newer.filter(|version| self.state.judged_on(version).is_none()).count() as u64
+    }
+
     fn node(&self, item: &LineageItem) -> LineageNode {
         let made_from = self.inputs(item).iter().map(id).collect();
-        let mut node = LineageNode { id: id(item), made_from, ..Default::default() };
+        let judged_on = self.test_data(item).iter().flatten().map(id).collect();
+        let mut node = LineageNode { id: id(item), made_from, judged_on, ..Default::default() };
 
         let kind = match item {
             LineageItem::Data(Ancestor::Dataset { name, version: number }) => {
@@ -169,7 +249,6 @@ impl ProjectRecords<'_> {
                     let aliases =
                         dataset.aliases.iter().filter(|(_, alias)| alias.version == *number);
                     node.aliases = aliases.map(|(name, _)| name.to_string()).collect();
-                    node.state = if version.removed.is_some() { "removed" } else { "" }.to_owned();
                     node.source = version.in_place.clone().unwrap_or_default();
                     node.run = run_of(version.task.as_ref());
                     node.principal = version.principal.clone();
@@ -181,7 +260,7 @@ impl ProjectRecords<'_> {
                 node.name = name.to_string();
                 node.version = *number;
                 if let Some(model) = self.state.model(self.project, name)
-                    && let Some(version) = model.version(*number)
+                    && let Some(version) = model.recorded_version(*number)
                 {
                     let aliases =
                         model.aliases.iter().filter(|(_, alias)| alias.version == *number);
@@ -222,6 +301,17 @@ impl ProjectRecords<'_> {
                 "deployment"
             }
         };
+
+        if let LineageItem::Data(data) = item
+            && let Some(removal) = self.state.removal_of(self.project, data)
+        {
+            node.state = "removed".to_owned();
+            node.removal = Some(LineageRemoval {
+                principal: removal.principal.clone(),
+                at_ms: removal.at.0,
+                erased: removal.erased,
+            });
+        }
         LineageNode { kind: kind.to_owned(), ..node }
     }
 }
@@ -270,7 +360,7 @@ mod tests {
             ..ModelVersion::new(number, Digest::of(&number.to_le_bytes()), TimestampMs(0))
         });
         let (project, name) = (ProjectName::default_project(), "tuned".parse().expect("a name"));
-        let tuned = Model { project, name, versions: versions.collect(), aliases: BTreeMap::new() };
+        let tuned = Model { versions: versions.collect(), ..Model::new(project, name) };
         env.state.models.insert_mut((tuned.project.clone(), tuned.name.clone()), Arc::new(tuned));
         env
     }

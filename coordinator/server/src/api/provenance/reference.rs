@@ -1,6 +1,6 @@
 //! Resolves the text that names a dataset version, a model version or a deployment.
 
-use runyard_pipeline::{DatasetAt, DatasetRef, ModelRef};
+use runyard_pipeline::{DatasetAt, DatasetRef, ModelAt, ModelRef};
 use runyard_state::State;
 use runyard_state::entity::Ancestor;
 use runyard_types::{DatasetName, DeploymentName, Digest, ModelName, ProjectName, TaskKey};
@@ -58,7 +58,11 @@ fn dataset(state: &State, project: &ProjectName, text: &str) -> Result<LineageIt
 
 fn model(state: &State, project: &ProjectName, text: &str) -> Result<LineageItem, Status> {
     let ModelRef { name, at } = text.parse().map_err(invalid)?;
-    let version = state.model(project, &name).and_then(|model| model.version_at(&at));
+    let version = state.model(project, &name).and_then(|model| match at {
+        // A removed version still has a lineage.
+        ModelAt::Version(number) => model.recorded_version(number),
+        ModelAt::Alias(_) => model.version_at(&at),
+    });
     let version = version.ok_or_else(|| {
         Status::not_found(format!(
             "model `{name}` has no version or alias `{at}`; `runyard models get {name}` lists them"
@@ -127,5 +131,22 @@ pub(super) fn producer_and_root(
         None => Err(Status::failed_precondition(format!(
             "{subject} has been removed, and its inputs are no longer kept"
         ))),
+    }
+}
+
+/// Checks that none of the versions that `subject` was made from has been removed.
+pub(super) fn check_inputs_remain(
+    state: &State,
+    project: &ProjectName,
+    subject: &Ancestor,
+) -> Result<(), Status> {
+    let inputs = super::graph::made_from(state, project, subject).iter();
+    let mut removed = inputs.filter_map(|input| Some((input, state.removal_of(project, input)?)));
+    match removed.next() {
+        Some((input, removal)) => Err(Status::failed_precondition(format!(
+            "cannot reproduce {subject}: it was made from {input}, which was {removal}; start a new \
+             run on the current data"
+        ))),
+        None => Ok(()),
     }
 }

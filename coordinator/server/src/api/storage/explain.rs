@@ -92,8 +92,10 @@ fn version_items(state: &State, project: &ProjectName, target: &str) -> Vec<(Dig
     let model = || {
         let model = state.model(project, &name.parse().ok()?)?;
         let alias = || Some(model.aliases.get(&AliasName::new(selector).ok()?)?.version);
-        let version = model.version(selector.parse().ok().or_else(alias)?)?;
-        Some(item(format!("model {name}@{}", version.number), version.root, String::new()))
+        let number = selector.parse().ok().or_else(alias)?;
+        let root = model.recorded_version(number)?.root;
+        let removed = model.removed.get(&number).map(|removed| removed.removal.to_string());
+        Some(item(format!("model {name}@{number}"), root, removed.unwrap_or_default()))
     };
     let dataset = || {
         let dataset = state.dataset(project, &name.parse().ok()?)?;
@@ -102,8 +104,7 @@ fn version_items(state: &State, project: &ProjectName, target: &str) -> Vec<(Dig
             DatasetAt::Version(number) => dataset.version(number),
             DatasetAt::Alias(alias) => dataset.version(dataset.aliases.get(&alias)?.version),
         }?;
-        let removed =
-            version.removed.as_ref().map(|removal| format!("removed by {}", removal.principal));
+        let removed = version.removed.as_ref().map(ToString::to_string);
         Some(item(
             format!("dataset {name}@{}", version.number),
             version.root,
@@ -182,10 +183,11 @@ impl KeeperList {
 }
 
 /// Describes what keeps `root`, with a rank that is higher the longer it lasts.
-fn ranked_keeper(root: &StorageRoot<'_>) -> (u64, StorageKeeper) {
+pub(super) fn ranked_keeper(root: &StorageRoot<'_>) -> (u64, StorageKeeper) {
     let rank_and_end = |lifetime: BlobLifetime<'_>, owner: Option<BlobOwner<'_>>| match lifetime {
         BlobLifetime::WithOwner => match owner {
             Some(BlobOwner::Dataset(..)) => (u64::MAX, "`runyard datasets rm`".to_owned(), None),
+            Some(BlobOwner::Model(..)) => (u64::MAX, "`runyard models rm`".to_owned(), None),
             Some(BlobOwner::Run(_) | BlobOwner::Task(_)) => {
                 (u64::MAX, "`runyard rm`".to_owned(), None)
             }

@@ -1,0 +1,206 @@
+//! Follows up the removal of a model version or the erasure of dataset versions: removes the copies on
+//! nodes, and reports what was derived from the data and which of its bytes remain in the store.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+use futures::future::join_all;
+use runyard_blobs::BlobStore;
+use runyard_blobs::store::ChunkWalk;
+use runyard_pipeline::{DatasetAt, DatasetRef, ModelAt, ModelRef};
+use runyard_proto::v1::{RemainingData, RemovalReport};
+use runyard_state::entity::Ancestor;
+use runyard_state::{BlobShape, State, StorageKind};
+use runyard_types::{Digest, ProjectName};
+use tokio::sync::Semaphore;
+use tonic::Status;
+
+use super::derived::{DerivedData, LISTED_MAX};
+use super::explain::ranked_keeper;
+use super::job::{StorageJob, UNKNOWN_SIZE};
+use super::walk::{RootKey, roots_containing, roots_error_to_status, visit_chunks};
+use crate::api::nodes::cache::erase_copies;
+use crate::context::ServerContext;
+use crate::controllers::collect::DEFAULT_GRACE;
+use crate::storage_roots::{RootSources, StorageRoot};
+
+/// The versions that a request is about.
+#[derive(Debug, Default)]
+pub(super) struct RemovedVersions {
+    versions: Vec<Ancestor>,
+    roots: BTreeSet<Digest>,
+    /// The buckets and mounts that hold the data of in-place versions.
+    locations: BTreeSet<String>,
+}
+
+/// Resolves `model://NAME@NUMBER`, `dataset://NAME@NUMBER`, or `dataset://NAME` for all its erased
+/// versions. A version that still exists is refused, so that its copies stay.
+pub(super) fn resolve(
+    state: &State,
+    project: &ProjectName,
+    target: &str,
+) -> Result<RemovedVersions, Status> {
+    let mut removed = RemovedVersions::default();
+    if let Some(text) = target.strip_prefix("model://")
+        && let Ok(ModelRef { name, at: ModelAt::Version(number) }) = text.parse::<ModelRef>()
+        && let Some(model) = state.model(project, &name)
+        && let Some(record) = model.removed.get(&number)
+    {
+        removed.roots.insert(record.version.root);
+        removed.versions.push(Ancestor::Model { name, version: number });
+    } else if let Some(text) = target.strip_prefix("dataset://")
+        && let Ok(DatasetRef { name, at }) = text.parse::<DatasetRef>()
+        && let Some(dataset) = state.dataset(project, &name)
+    {
+        for version in dataset.versions.iter().filter(|version| version.is_erased()) {
+            if !text.contains('@') || at == DatasetAt::Version(version.number) {
+                removed.roots.insert(version.root);
+                removed.locations.extend(version.in_place.clone());
+                let (name, version) = (name.clone(), version.number);
+                removed.versions.push(Ancestor::Dataset { name, version });
+            }
+        }
+    }
+
+    if removed.versions.is_empty() {
+        return Err(Status::failed_precondition(format!(
+            "`{}` is neither a removed model version nor an erased dataset version; use `runyard models \
+             rm` or `runyard datasets rm --force` first",
+            target.escape_debug()
+        )));
+    }
+    Ok(removed)
+}
+
+/// Surveys the store, and then asks every node to remove its copies.
+pub(super) async fn clean_up(
+    job: StorageJob,
+    ctx: ServerContext,
+    scan_permits: Arc<Semaphore>,
+    state: Arc<State>,
+    project: ProjectName,
+    removed: RemovedVersions,
+) -> Result<RemovalReport, Status> {
+    let scan = job.clone().scan(scan_permits, {
+        let (state, store) = (Arc::clone(&state), Arc::clone(&ctx.store));
+        move |job| survey(job, &state, &store, &project, &removed)
+    });
+    let (mut report, own_chunks) = scan.await?;
+
+    if !own_chunks.is_empty() {
+        job.begin_step("removing the copies on nodes".to_owned(), UNKNOWN_SIZE)?;
+        let requests: Vec<_> =
+            state.nodes.keys().map(|node| erase_copies(&ctx, node, &own_chunks)).collect();
+        report.nodes = join_all(requests).await;
+    }
+    Ok(report)
+}
+
+/// Returns the report without its nodes, and the chunks that no remaining version shares.
+fn survey(
+    job: &StorageJob,
+    state: &State,
+    store: &BlobStore,
+    project: &ProjectName,
+    removed: &RemovedVersions,
+) -> Result<(RemovalReport, Vec<Digest>), Status> {
+    let sources = RootSources::load(state, store).map_err(|error| roots_error_to_status(&error))?;
+    let visit_roots = |visit: &mut dyn FnMut(StorageRoot<'_>)| {
+        sources.visit_roots(project, visit).map_err(|error| roots_error_to_status(&error))
+    };
+
+    job.begin_step("listing what was derived from it".to_owned(), UNKNOWN_SIZE)?;
+    let mut derived = DerivedData::find(state, store, project, &removed.versions, &removed.roots)?;
+    let (mut root_keys, mut version_roots) = (BTreeSet::new(), BTreeSet::new());
+    visit_roots(&mut |root| {
+        derived.add_if_derived(project, &root);
+        root_keys.insert((root.digest, root.shape));
+        if matches!(root.kind, StorageKind::Models | StorageKind::Datasets) {
+            version_roots.insert((root.digest, root.shape));
+        }
+    })?;
+
+    job.begin_step("looking for data that shares its bytes".to_owned(), UNKNOWN_SIZE)?;
+    let mut sizes: HashMap<Digest, u64> = HashMap::new();
+    let mut walk = ChunkWalk::new(store, project);
+    let copies = derived.fetched_copies.iter();
+    let copies = copies.filter(|(version, _)| removed.versions.contains(version));
+    for root in removed.roots.iter().chain(copies.map(|(_, root)| root)) {
+        visit_chunks(&mut walk, (*root, BlobShape::Tree), |chunk, stored_size| {
+            sizes.insert(chunk, u64::from(stored_size.unwrap_or(0)));
+        })?;
+    }
+    let shared = SharedChunks::find(job, store, project, &sizes, &root_keys, &version_roots)?;
+
+    // By name, because a keeper such as a backup can have several roots.
+    let mut keepers: BTreeMap<String, (u64, RemainingData)> = BTreeMap::new();
+    visit_roots(&mut |root| {
+        let Some(bytes) = shared.bytes_by_root.get(&(root.digest, root.shape)) else { return };
+        let (rank, keeper) = ranked_keeper(&root);
+        let (_, remaining) = keepers
+            .entry(keeper.name.clone())
+            .or_insert((rank, RemainingData { keeper: Some(keeper), bytes: 0 }));
+        remaining.bytes = remaining.bytes.max(*bytes);
+    })?;
+    let mut keepers: Vec<_> = keepers.into_values().collect();
+    keepers.sort_by_key(|(rank, remaining)| Reverse((remaining.bytes, *rank)));
+
+    let (derived, derived_omitted) = derived.into_list();
+    let report = RemovalReport {
+        derived,
+        derived_omitted,
+        stored_bytes: sizes.values().sum(),
+        kept_bytes: shared.kept.iter().filter_map(|chunk| sizes.get(chunk)).sum(),
+        remaining_omitted: keepers.len().saturating_sub(LISTED_MAX) as u64,
+        remaining: keepers.into_iter().take(LISTED_MAX).map(|(_, remaining)| remaining).collect(),
+        grace_ms: DEFAULT_GRACE.as_secs() * 1_000,
+        in_place: removed.locations.iter().cloned().collect(),
+        files_unknown: !walk.unreadable_nodes().is_empty(),
+        nodes: Vec::new(),
+    };
+    let own_chunks = sizes.into_keys().filter(|chunk| !shared.in_versions.contains(chunk));
+    Ok((report, own_chunks.collect()))
+}
+
+/// The chunks of the removed data that roots still reach.
+#[derive(Default)]
+struct SharedChunks {
+    kept: HashSet<Digest>,
+    /// Those that a remaining model or dataset version has.
+    in_versions: HashSet<Digest>,
+    bytes_by_root: HashMap<RootKey, u64>,
+}
+
+impl SharedChunks {
+    /// `sizes` has the stored size of each chunk of the removed data.
+    fn find(
+        job: &StorageJob,
+        store: &BlobStore,
+        project: &ProjectName,
+        sizes: &HashMap<Digest, u64>,
+        roots: &BTreeSet<RootKey>,
+        version_roots: &BTreeSet<RootKey>,
+    ) -> Result<Self, Status> {
+        let sharing_roots = roots_containing(job, store, project, roots, |chunk, stored_size| {
+            stored_size.and(sizes.get(&chunk)).map(|_| ())
+        })?;
+
+        let mut shared = Self::default();
+        for root in sharing_roots.into_keys() {
+            job.record_progress(0)?;
+            let mut chunks = HashSet::new();
+            visit_chunks(&mut ChunkWalk::new(store, project), root, |chunk, _| {
+                chunks.extend(sizes.contains_key(&chunk).then_some(chunk));
+            })?;
+
+            let bytes = chunks.iter().filter_map(|chunk| sizes.get(chunk)).sum();
+            shared.bytes_by_root.insert(root, bytes);
+            if version_roots.contains(&root) {
+                shared.in_versions.extend(&chunks);
+            }
+            shared.kept.extend(chunks);
+        }
+        Ok(shared)
+    }
+}

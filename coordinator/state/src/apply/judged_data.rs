@@ -1,0 +1,98 @@
+//! Records the data on which gates judge model versions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_pipeline::{Source, StageKind};
+use runyard_types::TaskKey;
+
+use crate::entity::{Ancestor, ModelVersion, Run};
+use crate::state::State;
+
+/// Number of test sets that a version records. Beyond it, the oldest are dropped.
+const JUDGED_ON_MAX: usize = 1_000;
+
+/// The inputs of a gate's evaluation stage.
+#[derive(Default)]
+struct Evaluation {
+    /// The models under test that are registered versions.
+    models: Vec<Ancestor>,
+    data: BTreeSet<Ancestor>,
+}
+
+impl State {
+    /// Returns the data on which gates judged the version. `None` if that is unknown, because a gate
+    /// promoted it before state version 5 and its run has been archived or deleted.
+    pub fn judged_on(&self, version: &ModelVersion) -> Option<Vec<Ancestor>> {
+        match (&version.judged_on, &version.gate) {
+            (Some(recorded), _) => Some(recorded.clone()),
+            (None, None) => Some(Vec::new()),
+            (None, Some(gate)) => {
+                let run = self.run(&gate.project, gate.run()?)?;
+                Some(self.evaluation_of(run, gate)?.data.into_iter().collect())
+            }
+        }
+    }
+
+    /// Adds the data of the gate's evaluation to the version that it has `promoted`, and to the
+    /// versions under test, whatever its verdict.
+    pub(super) fn record_judged_data(
+        &mut self,
+        run: &Run,
+        gate: &TaskKey,
+        promoted: Option<Ancestor>,
+    ) {
+        if !self.version_removes_used_versions() || run.policy.no_promote.is_some() {
+            return;
+        }
+        let Some(Evaluation { models, data }) = self.evaluation_of(run, gate) else { return };
+
+        for judged in models.into_iter().chain(promoted) {
+            let Ancestor::Model { name, version: number } = judged else { continue };
+            let version = self.model(&run.project, &name).and_then(|model| model.version(number));
+            let mut judged_on =
+                version.and_then(|version| self.judged_on(version)).unwrap_or_default();
+            judged_on.retain(|earlier| !data.contains(earlier));
+            judged_on.extend(data.iter().cloned());
+            judged_on.drain(..judged_on.len().saturating_sub(JUDGED_ON_MAX));
+
+            let model = self.models.get_mut(&(run.project.clone(), name)).map(Arc::make_mut);
+            if let Some(version) = model.and_then(|model| model.version_mut(number)) {
+                version.judged_on = Some(judged_on);
+            }
+        }
+    }
+
+    fn evaluation_of(&self, run: &Run, gate: &TaskKey) -> Option<Evaluation> {
+        let StageKind::Gate(gate) = self.stage_kind_of(gate)? else { return None };
+        let stage = run.pipeline.stage(gate.results.as_str())?;
+        let promoted_stage = gate.promote.as_ref().map(|promote| &promote.stage);
+        // Without `evaluates:`, the model under test is the output that the gate promotes.
+        let (models, others): (Vec<_>, Vec<_>) = stage.inputs.iter().partition(|(name, input)| {
+            stage.evaluates.contains(*name)
+                || stage.evaluates.is_empty()
+                    && promoted_stage.is_some()
+                    && input.source.stage() == promoted_stage
+        });
+
+        let mut evaluation = Evaluation::default();
+        let origins = models.iter().filter_map(|(name, _)| self.input_origin(run, stage, name));
+        evaluation.models.extend(origins);
+
+        let is_from_model_stage = |source: &Source| {
+            models.iter().any(|(_, model)| model.source.stage() == source.stage())
+        };
+        for (name, input) in others {
+            if let Some(origin) = self.input_origin(run, stage, name) {
+                evaluation.data.insert(origin);
+            } else if let Some(producer) = input.source.stage()
+                // Another output of the training, such as a tokenizer, would lead to the training data.
+                && !is_from_model_stage(&input.source)
+                && let Some(task) = self.result_task(run, producer)
+            {
+                evaluation.data.extend(self.made_from(run, &task.key));
+            }
+        }
+        Some(evaluation)
+    }
+}

@@ -1,0 +1,55 @@
+//! Removes the cached copies of data that was erased from the cluster.
+
+use std::collections::HashSet;
+
+use runyard_types::Digest;
+
+use super::{BlobCache, unlink};
+
+impl BlobCache {
+    /// Removes every object that has one of `chunks`, unless it is pinned. Returns the bytes that were
+    /// removed, and the bytes of such objects that are pinned.
+    pub fn erase(&self, chunks: &HashSet<Digest>) -> (u64, u64) {
+        let mut state = self.lock();
+        let (pinned, unpinned) = state.objects_with(chunks);
+        let (removed_bytes, pinned_bytes) = (state.bytes_of(&unpinned), state.bytes_of(&pinned));
+
+        unpinned.iter().for_each(|id| state.forget(id));
+        let evicted_files = self.move_evicted_to_temp(&state, unpinned);
+        drop(state);
+        unlink(evicted_files);
+        (removed_bytes, pinned_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::chunk::Chunk;
+    use crate::testing::noise;
+
+    #[test]
+    fn erasure_removes_every_unpinned_file_that_has_the_chunk() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let cache = BlobCache::open(dir.path(), 1_000_000).expect("opens");
+        let [secret, left, right] = [1, 2, 3].map(|seed| Chunk::new(noise(seed, 1_000).into()));
+        let store = |chunks: &[&Chunk]| {
+            let size = 1_000 * chunks.len() as u64;
+            let mut writer = cache.writer(size).expect("writes").expect("room");
+            chunks.iter().for_each(|chunk| writer.write(&chunk.data).expect("writes"));
+            let references: Vec<_> = chunks.iter().map(|chunk| chunk.reference()).collect();
+            writer.commit(&references).expect("commits");
+            references
+        };
+        store(&[&secret]);
+        store(&[&left, &secret]);
+        let in_use = cache.pin(&store(&[&secret, &right]));
+        let unrelated = store(&[&left, &right]);
+
+        let erased = HashSet::from([secret.id]);
+        assert_eq!(cache.erase(&erased), (3_000, 2_000));
+        drop(in_use);
+        assert_eq!(cache.erase(&erased), (2_000, 0));
+        assert!(cache.pin(&unrelated).is_some() && cache.bytes() == 2_000);
+    }
+}
