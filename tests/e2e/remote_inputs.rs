@@ -41,8 +41,12 @@ fn pipeline(cluster: &Cluster, name: &str, stages: &str) -> PathBuf {
 }
 
 fn set_s3_secrets(cluster: &Cluster, proxy: &FaultProxy) {
+    set_prefixed_s3_secrets(cluster, "", proxy);
+}
+
+fn set_prefixed_s3_secrets(cluster: &Cluster, prefix: &str, proxy: &FaultProxy) {
     for (name, value) in proxy.variables().iter().filter(|(name, _)| *name != "AWS_ALLOW_HTTP") {
-        cluster.set_secret(name, value);
+        cluster.set_secret(&format!("{prefix}{name}"), value);
     }
 }
 
@@ -258,4 +262,69 @@ fn in_place_version_whose_data_has_changed_is_an_error_that_names_the_object() {
     write_files(disk.path(), &[("a.csv", "n\n1\n")]);
     s3.put("rows/a.csv", "n\n2\n");
     assert_stops(&cluster, &code, "p-4", "s3://runyard/rows/a.csv has changed");
+}
+
+#[test]
+fn two_stores_are_read_with_their_own_secrets_and_only_new_objects_are_downloaded() {
+    let (Some(usual), Some(lab)) = (S3Server::minio(), S3Server::minio()) else { return };
+    let (usual_proxy, lab_proxy) = (FaultProxy::start(&usual, 1), FaultProxy::start(&lab, 1));
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    set_s3_secrets(&cluster, &usual_proxy);
+    usual.put("rows/a.csv", "usual");
+    for (key, content) in [("rows/a.csv", "a"), ("rows/b.csv", "b"), ("rows/c.csv", "c")] {
+        lab.put(key, content);
+    }
+    let stages = r#"
+  train:
+    resources: { cpu: 0.1 }
+    inputs: { usual: "s3://runyard/rows/", lab: { from: "s3://runyard/rows/", connection: LAB } }
+    run: echo "seen=$(cat "$RUNYARD_INPUT_USUAL"/* "$RUNYARD_INPUT_LAB"/*)" >> "$RUNYARD_OUTPUT"
+"#;
+    let code = pipeline(&cluster, "p", stages);
+    let seen =
+        |run: &str| task(&ended(&cluster, run, "succeeded"), "train")["values"]["seen"].clone();
+
+    assert_stops(&cluster, &code, "p-1", "the connection LAB has no secrets");
+    set_prefixed_s3_secrets(&cluster, "LAB_", &lab_proxy);
+    cluster.cli(&code, &["retry", "p-1"]).exits(0);
+    assert_eq!(seen("p-1"), "usualabc");
+
+    lab.put("rows/b.csv", "B");
+    lab.delete("rows/c.csv");
+    lab.put("rows/d.csv", "d");
+    cluster.cli(&code, &["run", "--wait"]).exits(0);
+    assert_eq!(seen("p-2"), "usualaBd");
+    assert_eq!(lab_proxy.requests().iter().filter(|request| is_download(request)).count(), 1);
+}
+
+#[test]
+fn retry_of_a_fetch_keeps_the_files_that_had_arrived() {
+    let hub = MockHub::start();
+    let cluster = Cluster::builder(BINARY).agents(1).env("HF_ENDPOINT", hub.endpoint()).start();
+    cluster.set_secret("HF_TOKEN", TOKEN);
+    let code = pipeline(&cluster, "p", &reading("hf://org/limited@v1"));
+
+    cluster.cli(&code, &["run", "--wait"]).exits(0);
+    let logs = cluster.cli(&code, &["logs", "p-1/data.fetch", "--no-follow"]);
+    assert!(logs.stdout.contains("1 file was downloaded before"), "{logs}");
+}
+
+#[test]
+fn cli_reads_a_bucket_with_a_saved_profile() {
+    let Some(s3) = S3Server::minio() else { return };
+    let cluster = Cluster::builder(BINARY).agents(0).start();
+    s3.put("rows/a.csv", "n\n1\n");
+    let settings = s3.variables().into_iter().map(|(name, value)| {
+        let name = name.to_lowercase().replace("aws_region", "region");
+        format!("{} = {value}\n", name.replace("aws_endpoint_url", "endpoint_url"))
+    });
+    let home = cluster.folder("home");
+    write_files(&home, &[("config", &format!("[profile lab]\n{}", settings.collect::<String>()))]);
+
+    let mut add = cluster.command(&home, &["datasets", "add", "rows", &s3.url("rows/")]);
+    for name in runyard_s3::S3Settings::VARIABLES {
+        add.env_remove(name);
+    }
+    let added = add.env("AWS_CONFIG_FILE", "config").env("AWS_PROFILE", "lab").output();
+    assert!(added.as_ref().is_ok_and(|added| added.status.success()), "{added:?}");
 }

@@ -5,15 +5,21 @@
 //!
 //! To *pin* a remote input is to write a manifest that identifies its current content.
 
+mod staging;
+
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use runyard_pipeline::{Preparation, PreparationStep, Source, variable_suffix};
-use runyard_remote::{RemoteClient, RemoteError, RemoteErrorKind, RemoteManifest};
+use runyard_pipeline::{
+    IncludeFilter, Input, Preparation, PreparationStep, Source, variable_suffix,
+};
+use runyard_remote::{LocalCopies, RemoteClient, RemoteError, RemoteErrorKind, RemoteManifest};
 use runyard_text::{escape_controls, shorten};
 use runyard_types::{ByteSize, Cause};
 
+pub(crate) use self::staging::STAGING_VARIABLE;
+use self::staging::StagingDir;
 use crate::fault::WorkerFailure;
 
 /// The argument that makes the binary run a built-in stage. The next one is the path of its
@@ -25,6 +31,8 @@ pub(crate) const TRANSIENT_EXIT: u8 = 75;
 pub(crate) const ERROR_VALUE: &str = "error";
 /// Maximum length of that reason, in characters. The log has all of it.
 const ERROR_CHARS_MAX: usize = 1_000;
+/// The value in `$RUNYARD_OUTPUT` that becomes the task's warning.
+pub(crate) const WARNING_VALUE: &str = "warning";
 /// Bytes between progress lines.
 const PROGRESS_INTERVAL_BYTES: u64 = 256 << 20;
 
@@ -48,16 +56,22 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
     })?;
 
     let (source, include) = (&preparation.input.source, &preparation.input.include);
-    let client = RemoteClient::new(|name| std::env::var(name).ok());
+    let client = remote_client(&preparation.input);
+    let remote_error = |error| remote_error(&error, &preparation.input);
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(host_error)?;
+
+    let filter = IncludeFilter::new(include).map_err(WorkerFailure::user_failure)?;
+    let unmatched_patterns = || filter.unmatched_warning("`include`", &format!("file of {source}"));
 
     let summary = match preparation.step {
         PreparationStep::Pin => {
             let Source::Remote(remote) = source else {
                 return Err(WorkerFailure::system_error(format!("{source} cannot be pinned")));
             };
-            let manifest = runtime.block_on(client.pin(remote, include)).map_err(remote_error)?;
+            let manifest = runtime.block_on(client.pin_selected(remote, &filter));
+            let manifest = manifest.map_err(remote_error)?;
+            warn(unmatched_patterns())?;
 
             let folder = Path::new(Preparation::MANIFEST);
             fs_err::create_dir(folder).map_err(host_error)?;
@@ -67,24 +81,14 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
             format!("pinned at {}", manifest.content_id())
         }
         PreparationStep::Verify => {
-            runtime.block_on(client.verify(&read_manifest()?, include)).map_err(remote_error)?;
+            let manifest = read_manifest()?;
+            runtime.block_on(client.verify(&manifest, include)).map_err(remote_error)?;
+            manifest.files.iter().for_each(|file| _ = filter.matches(&file.path));
+            warn(unmatched_patterns())?;
             format!("{source} is unchanged")
         }
         PreparationStep::Fetch => {
-            let manifest = read_manifest()?;
-            let received = AtomicU64::new(0);
-            let progress = |bytes| {
-                let previous_total = received.fetch_add(bytes, Ordering::Relaxed);
-                if previous_total / PROGRESS_INTERVAL_BYTES
-                    != (previous_total + bytes) / PROGRESS_INTERVAL_BYTES
-                {
-                    log(&format!("{} so far", ByteSize(previous_total + bytes)));
-                }
-            };
-
-            let fetch = client.fetch(&manifest, include, Path::new(Preparation::FILES), progress);
-            runtime.block_on(fetch).map_err(remote_error)?;
-            format!("fetched {}", ByteSize(received.load(Ordering::Relaxed)))
+            runtime.block_on(fetch(&client, &read_manifest()?, include)).map_err(remote_error)?
         }
         PreparationStep::Check => return check(&preparation),
     };
@@ -93,11 +97,65 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
     Ok(())
 }
 
+/// Returns a client that sees only the secrets of the input's connection, if it has one.
+fn remote_client(input: &Input) -> RemoteClient {
+    let input = input.clone();
+    let variable = move |name: &str| match std::env::var(input.secret_for(name)) {
+        // The stage has no secret of this name then, so this is the node's mirror.
+        Err(_) if name == "HF_ENDPOINT" => std::env::var(name).ok(),
+        value => value.ok(),
+    };
+    RemoteClient::new(variable).with_notices(log)
+}
+
+/// Fetches the files of `manifest` that the node lacks, and returns a summary.
+async fn fetch(
+    client: &RemoteClient,
+    manifest: &RemoteManifest,
+    include: &[String],
+) -> Result<String, RemoteError> {
+    let received = AtomicU64::new(0);
+    let progress = |bytes| {
+        let previous_total = received.fetch_add(bytes, Ordering::Relaxed);
+        if previous_total / PROGRESS_INTERVAL_BYTES
+            != (previous_total + bytes) / PROGRESS_INTERVAL_BYTES
+        {
+            log(&format!("{} so far", ByteSize(previous_total + bytes)));
+        }
+    };
+
+    let staging = StagingDir::open(manifest);
+    let copies = LocalCopies {
+        previous: previous_fetch(),
+        staging: staging.as_ref().map(|staging| staging.path().to_owned()),
+    };
+    let output = Path::new(Preparation::FILES);
+    let reused = client.fetch_missing(manifest, include, output, copies, progress).await?;
+    if let Some(staging) = staging {
+        staging.remove();
+    }
+
+    let fetched = format!("fetched {}", ByteSize(received.load(Ordering::Relaxed)));
+    Ok(match reused {
+        0 => fetched,
+        1 => format!("{fetched}; 1 file was downloaded before"),
+        _ => format!("{fetched}; {reused} files were downloaded before"),
+    })
+}
+
+/// Returns the manifest and the files of the last fetch from this source, if the leader passed them.
+fn previous_fetch() -> Option<(RemoteManifest, PathBuf)> {
+    let manifest = input_path(Preparation::PREVIOUS_MANIFEST)?.join(RemoteManifest::FILE_NAME);
+    let manifest = RemoteManifest::from_bytes(&fs_err::read(manifest).ok()?).ok()?;
+    Some((manifest, input_path(Preparation::PREVIOUS_FILES)?))
+}
+
 fn check(preparation: &Preparation) -> Result<(), WorkerFailure> {
     let files = input_path(Preparation::FILES)
         .ok_or_else(|| WorkerFailure::system_error("no files to check"))?;
     let report = runyard_tables::run_checks(&files, &preparation.input.checks);
     report.passed.iter().for_each(|line| log(&format!("passed: {line}")));
+    warn((!report.warnings.is_empty()).then(|| report.warnings.join("; ")))?;
 
     if report.failures.is_empty() {
         Ok(())
@@ -112,7 +170,8 @@ fn read_manifest() -> Result<RemoteManifest, WorkerFailure> {
     let folder = input_path(Preparation::MANIFEST)
         .ok_or_else(|| WorkerFailure::system_error("no manifest"))?;
     let bytes = fs_err::read(folder.join(RemoteManifest::FILE_NAME)).map_err(host_error)?;
-    let mut manifest = RemoteManifest::from_bytes(&bytes).map_err(remote_error)?;
+    let mut manifest = RemoteManifest::from_bytes(&bytes)
+        .map_err(|error| WorkerFailure::user_failure(error.to_string()))?;
 
     match input_path(Preparation::FILES) {
         Some(mount) => manifest.source = format!("mount:{}", mount.display()),
@@ -130,9 +189,18 @@ fn input_path(name: &str) -> Option<PathBuf> {
     std::env::var_os(format!("RUNYARD_INPUT_{}", variable_suffix(name))).map(PathBuf::from)
 }
 
+/// Logs a warning, and records it with the task's result, which the stage cache keeps.
+fn warn(warning: Option<String>) -> Result<(), WorkerFailure> {
+    let Some(warning) = warning else { return Ok(()) };
+    log(&format!("warning: {warning}"));
+    write_output_value(WARNING_VALUE, &shorten(&warning, ERROR_CHARS_MAX))
+}
+
 fn write_output_value(name: &str, value: &str) -> Result<(), WorkerFailure> {
     let path = std::env::var_os("RUNYARD_OUTPUT").unwrap_or_default();
-    fs_err::write(path, format!("{name}={}\n", escape_controls(value))).map_err(host_error)
+    let file = fs_err::OpenOptions::new().create(true).append(true).open(path);
+    file.and_then(|mut file| writeln!(file, "{name}={}", escape_controls(value)))
+        .map_err(host_error)
 }
 
 fn log(line: &str) {
@@ -146,10 +214,11 @@ fn host_error(error: std::io::Error) -> WorkerFailure {
 
 /// Classifies an error. A server may recover and another node may have disk space, so those are
 /// retried.
-fn remote_error(error: RemoteError) -> WorkerFailure {
+fn remote_error(error: &RemoteError, input: &Input) -> WorkerFailure {
+    let secret = input.secret_for("NAME");
     match error.kind() {
         RemoteErrorKind::Denied => WorkerFailure::user_failure(format!(
-            "{error}. A run's credentials are the project's secrets: `runyard secrets set NAME`"
+            "{error}. A run's credentials are the project's secrets: `runyard secrets set {secret}`"
         )),
         RemoteErrorKind::Disk => WorkerFailure::system_error(error.to_string()),
         // Unlike the coordinator and the CLI, a stage does not get AWS_CA_BUNDLE.

@@ -15,7 +15,8 @@ const RETRY_BACKOFF: DurationMs = DurationMs(2_000);
 
 impl Pipeline {
     /// Adds the built-in stages, each before the first stage that needs it. Inputs with the same
-    /// source and `include` share them. `in_place_location` returns where the data of a dataset
+    /// source, `include` and `connection` share them.
+    /// `in_place_location` returns where the data of a dataset
     /// input lies, if its version was registered in place, without a copy in the blob store.
     ///
     /// A pipeline that already has built-in stages is left as it is.

@@ -1,6 +1,6 @@
 //! One object, or all objects below a prefix, in an S3 bucket.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use reqwest::header::{HeaderMap, HeaderValue, IF_MATCH};
@@ -27,7 +27,15 @@ impl BucketSource {
         env_variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, RemoteError> {
         let location = S3Location { bucket: bucket.to_owned(), prefix: String::new() };
-        let mut client = connect(&location, &S3Settings::from_variables(env_variable)?)?;
+        let settings = S3Settings::from_variables(env_variable)?;
+        if settings.express_zone(bucket).is_some() {
+            return Err(RemoteError::new(
+                RemoteErrorKind::Invalid,
+                format!("s3://{bucket} is a directory bucket, which can only hold the blob store"),
+                "copy the data to a general purpose bucket",
+            ));
+        }
+        let mut client = connect(&location, &settings)?;
 
         // AWS names a bucket's region in every answer, so the buckets of one project need not share
         // AWS_REGION. If this request fails, the next one reports why.
@@ -71,6 +79,7 @@ impl BucketSource {
             }
             files.extend(page.into_iter().filter(|file| filter.matches(&file.path)));
         }
+        drop_folder_markers(&mut files);
         refusal.map_or_else(|| RemoteManifest::for_folder(source, files), Err)
     }
 
@@ -208,4 +217,13 @@ impl BucketSource {
             .try_for_each_concurrent(CONCURRENT_REQUESTS_MAX, check)
             .await
     }
+}
+
+/// Drops the empty objects that have the name of a folder, with which some tools mark one.
+fn drop_folder_markers(files: &mut Vec<RemoteFile>) {
+    let folders = files
+        .iter()
+        .flat_map(|file| file.path.match_indices('/').map(|(end, _)| file.path[..end].to_owned()));
+    let folders: BTreeSet<_> = folders.collect();
+    files.retain(|file| file.size > 0 || !folders.contains(&file.path));
 }

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
-use runyard_pipeline::RemoteSource;
-use runyard_s3::HttpClients;
+use runyard_pipeline::{IncludeFilter, RemoteSource};
 use runyard_transport::task::blocking;
 use tokio::sync::Semaphore;
 
@@ -16,9 +15,13 @@ use crate::download::{CONCURRENT_REQUESTS_MAX, FetchContext};
 use crate::error::{RemoteError, RemoteErrorKind};
 use crate::https::{TOKEN_VARIABLE_PREFIX, UrlSource, token_variable};
 use crate::hub::{HUB_VARIABLES, HubSource};
+use crate::local_copies::{LocalCopies, staged_name};
 use crate::manifest::{RemoteFile, RemoteManifest, include_filter};
+use crate::notices::Notices;
+use crate::saved_logins::{SavedVariables, saved_variables};
+use crate::web::WebClient;
 
-const S3_VARIABLES: [&str; 7] = [
+const S3_VARIABLES: [&str; 9] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
     "AWS_SESSION_TOKEN",
@@ -26,12 +29,18 @@ const S3_VARIABLES: [&str; 7] = [
     "AWS_DEFAULT_REGION",
     "AWS_ENDPOINT_URL",
     "AWS_ENDPOINT_URL_S3",
+    "AWS_REQUEST_PAYER",
+    "AWS_SSE_CUSTOMER_KEY_BASE64",
 ];
 
-/// Returns whether [`variables_for`] can return `name` for some source.
+/// Returns whether [`variables_for`] can return `name` for some source, with or without the prefix of
+/// a connection.
 pub fn is_source_variable(name: &str) -> bool {
-    S3_VARIABLES.contains(&name)
-        || HUB_VARIABLES.contains(&name)
+    let is_named = |variable: &&str| {
+        name.strip_suffix(*variable)
+            .is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('_'))
+    };
+    S3_VARIABLES.iter().chain(&HUB_VARIABLES).any(is_named)
         || name.starts_with(TOKEN_VARIABLE_PREFIX)
 }
 
@@ -53,7 +62,8 @@ type VariableLookup = dyn Fn(&str) -> Option<String> + Send + Sync;
 #[derive(Clone)]
 pub struct RemoteClient {
     variables: Arc<VariableLookup>,
-    http: HttpClients,
+    reads_saved_logins: bool,
+    web: WebClient,
 }
 
 impl std::fmt::Debug for RemoteClient {
@@ -74,7 +84,23 @@ impl RemoteClient {
         let variables = move |name: &str| {
             Some(variables(name)?.trim().to_owned()).filter(|value| !value.is_empty())
         };
-        Self { variables: Arc::new(variables), http: HttpClients::default() }
+        Self {
+            variables: Arc::new(variables),
+            reads_saved_logins: false,
+            web: WebClient::default(),
+        }
+    }
+
+    /// Also uses the Hugging Face login and the AWS profile in the files that the variables lead to.
+    /// Only a user's own command may do so.
+    pub fn with_saved_logins(self) -> Self {
+        Self { reads_saved_logins: true, ..self }
+    }
+
+    /// Passes lines for the user to `show`, such as that a rate limit is being waited out.
+    pub fn with_notices(mut self, show: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.web.notices = Notices::new(show);
+        self
     }
 
     /// Records what `source` has now. Fails if `include` selects nothing, or selects a name that
@@ -84,25 +110,33 @@ impl RemoteClient {
         source: &RemoteSource,
         include: &[String],
     ) -> Result<RemoteManifest, RemoteError> {
-        let filter = include_filter(include)?;
+        self.pin_selected(source, &include_filter(include)?).await
+    }
+
+    /// Like [`Self::pin`]. Afterwards, `filter` knows which of its patterns match no file.
+    pub async fn pin_selected(
+        &self,
+        source: &RemoteSource,
+        filter: &IncludeFilter,
+    ) -> Result<RemoteManifest, RemoteError> {
         let name = source.to_string();
-        let variables = &*self.variables;
+        let variables = self.variables_of(source)?;
 
         let pinning: BoxFuture<'_, Result<RemoteManifest, RemoteError>> = Box::pin(async move {
             let manifest = match source {
                 RemoteSource::S3 { bucket, key } => {
-                    BucketSource::new(bucket, key, variables).await?.pin(name, &filter).await?
+                    BucketSource::new(bucket, key, variables).await?.pin(name, filter).await?
                 }
                 RemoteSource::Https { url, sha256 } => {
-                    let source = UrlSource::new(&self.http, url, variables)?;
+                    let source = UrlSource::new(&self.web, url, variables)?;
                     RemoteManifest::for_file(name, source.pin(sha256.as_deref()).await?)?
                 }
                 RemoteSource::HuggingFace { kind, repo, revision } => {
-                    let source = HubSource::new(&self.http, *kind, repo, variables)?;
-                    source.pin(name, revision, &filter).await?
+                    let source = HubSource::new(&self.web, *kind, repo, variables)?;
+                    source.pin(name, revision, filter).await?
                 }
             };
-            selected_files(&manifest, include)?;
+            files_matching(&manifest, filter)?;
             Ok(manifest)
         });
         pinning.await
@@ -118,34 +152,92 @@ impl RemoteClient {
         dir: &Path,
         progress: impl Fn(u64) + Send + Sync,
     ) -> Result<(), RemoteError> {
-        let requests = Semaphore::new(CONCURRENT_REQUESTS_MAX);
-        let context = &FetchContext { root: dir, request_permits: requests, progress: &progress };
-        let fetching: BoxFuture<'_, Result<(), RemoteError>> = Box::pin(async move {
-            let files = &selected_files(manifest, include)?;
+        self.fetch_missing(manifest, include, dir, LocalCopies::default(), progress).await.map(drop)
+    }
+
+    /// Like [`Self::fetch`], but downloads only what `copies` lacks. Returns the number of files that
+    /// were taken from there.
+    pub async fn fetch_missing(
+        &self,
+        manifest: &RemoteManifest,
+        include: &[String],
+        dir: &Path,
+        copies: LocalCopies,
+        progress: impl Fn(u64) + Send + Sync,
+    ) -> Result<usize, RemoteError> {
+        let fetching: BoxFuture<'_, Result<usize, RemoteError>> = Box::pin(async move {
+            let files: Vec<_> = selected_files(manifest, include)?.into_iter().cloned().collect();
+            let file_count = files.len();
             let created = tokio::fs::create_dir_all(dir).await;
             created.map_err(|error| RemoteError::disk("create", dir, &error))?;
 
-            let indexes = stream::iter(0..files.len()).map(Ok);
-            if let Some(mount) = manifest.source.strip_prefix(MOUNT_SCHEME) {
-                let copy = |index: usize| {
-                    copy_from_mount(manifest, Path::new(mount), files[index], context)
-                };
-                return indexes.try_for_each_concurrent(CONCURRENT_REQUESTS_MAX, copy).await;
-            }
+            let source = RemoteManifest {
+                source: manifest.source.clone(),
+                revision: manifest.revision.clone(),
+                is_file: manifest.is_file,
+                files: Vec::new(),
+            };
+            let local = Arc::new((copies, source, dir.to_owned()));
+            let shared = local.clone();
+            let reusing = blocking(move || {
+                let (copies, source, dir) = &*shared;
+                let changed = copies.take_unchanged(source, files, dir)?;
+                let missing = copies.unstaged(source, &changed);
+                Ok::<_, RemoteError>((changed, missing))
+            });
+            let (changed, missing) = reusing.propagate_panic().await?;
 
-            let source = &self.open(manifest).await?;
-            let save = |index: usize| async move {
-                let file = files[index];
+            let staging = local.0.staging.clone();
+            let context = FetchContext {
+                root: staging.as_deref().unwrap_or(dir),
+                request_permits: Semaphore::new(CONCURRENT_REQUESTS_MAX),
+                progress: &progress,
+            };
+            self.download(manifest, &missing, &context, staging.is_some()).await?;
+
+            let moving = blocking(move || {
+                let (copies, source, dir) = &*local;
+                copies.take_staged(source, &changed, dir)
+            });
+            moving.propagate_panic().await?;
+            Ok(file_count - missing.len())
+        });
+        fetching.await
+    }
+
+    async fn download(
+        &self,
+        manifest: &RemoteManifest,
+        files: &[RemoteFile],
+        context: &FetchContext<'_>,
+        is_staged: bool,
+    ) -> Result<(), RemoteError> {
+        let path_of_copy = |file: &RemoteFile| {
+            if is_staged { staged_name(manifest, file) } else { file.path.clone() }
+        };
+        let indexes = stream::iter(0..files.len()).map(Ok);
+        if let Some(mount) = manifest.source.strip_prefix(MOUNT_SCHEME) {
+            let copy = |index: usize| {
+                let file = &files[index];
+                copy_from_mount(manifest, Path::new(mount), file, path_of_copy(file), context)
+            };
+            return indexes.try_for_each_concurrent(CONCURRENT_REQUESTS_MAX, copy).await;
+        }
+
+        let source = &self.open(manifest).await?;
+        let save = |index: usize| {
+            let file = &files[index];
+            let path = path_of_copy(file);
+            async move {
                 let download = match source {
                     SourceClient::Bucket(source) => source.prepare_download(manifest, file),
                     SourceClient::Url(source) => source.prepare_download(file),
                     SourceClient::Hub(source) => source.prepare_download(manifest, file),
                 };
-                download.save(&file.path, context).await
-            };
-            indexes.try_for_each_concurrent(CONCURRENT_REQUESTS_MAX, save).await
-        });
-        fetching.await
+                download.save(&path, context).await
+            }
+        };
+        indexes.try_for_each_concurrent(CONCURRENT_REQUESTS_MAX, save).await
     }
 
     /// Checks that a dataset version whose data was not copied to the blob store is unchanged: in a
@@ -171,6 +263,17 @@ impl RemoteClient {
         verifying.await
     }
 
+    /// Returns the variables for `source`, in which a saved login fills the gaps.
+    fn variables_of(&self, source: &RemoteSource) -> Result<Box<VariableLookup>, RemoteError> {
+        let variables = self.variables.clone();
+        let saved = if self.reads_saved_logins {
+            saved_variables(source, &*variables, &self.web.notices)?
+        } else {
+            SavedVariables::new()
+        };
+        Ok(Box::new(move |name: &str| variables(name).or_else(|| saved.get(name).cloned())))
+    }
+
     async fn open(&self, manifest: &RemoteManifest) -> Result<SourceClient, RemoteError> {
         let sha256 = manifest.files.first().and_then(|file| file.sha256.as_deref());
         let sha256 = if manifest.source.starts_with("http") { sha256 } else { None };
@@ -183,16 +286,16 @@ impl RemoteClient {
                 )
             })?;
 
-        let variables = &*self.variables;
+        let variables = self.variables_of(&source)?;
         Ok(match source {
             RemoteSource::S3 { bucket, key } => {
                 SourceClient::Bucket(BucketSource::new(&bucket, &key, variables).await?)
             }
             RemoteSource::Https { url, .. } => {
-                SourceClient::Url(UrlSource::new(&self.http, &url, variables)?)
+                SourceClient::Url(UrlSource::new(&self.web, &url, variables)?)
             }
             RemoteSource::HuggingFace { kind, repo, .. } => {
-                SourceClient::Hub(HubSource::new(&self.http, kind, &repo, variables)?)
+                SourceClient::Hub(HubSource::new(&self.web, kind, &repo, variables)?)
             }
         })
     }
@@ -204,8 +307,14 @@ fn selected_files<'a>(
     manifest: &'a RemoteManifest,
     include: &[String],
 ) -> Result<Vec<&'a RemoteFile>, RemoteError> {
+    files_matching(manifest, &include_filter(include)?)
+}
+
+fn files_matching<'a>(
+    manifest: &'a RemoteManifest,
+    filter: &IncludeFilter,
+) -> Result<Vec<&'a RemoteFile>, RemoteError> {
     manifest.check_paths()?;
-    let filter = include_filter(include)?;
     let files: Vec<_> = manifest.files.iter().filter(|file| filter.matches(&file.path)).collect();
     if files.is_empty() && !manifest.files.is_empty() {
         let cause = format!("`include` selects no file of {}", manifest.display_source());
@@ -218,11 +327,13 @@ async fn copy_from_mount(
     manifest: &RemoteManifest,
     mount: &Path,
     file: &RemoteFile,
+    path_of_copy: String,
     context: &FetchContext<'_>,
 ) -> Result<(), RemoteError> {
     let from = path_of(mount, manifest.is_file, file);
     let name = manifest.display_name_of(&file.path);
-    let (pinned, root) = (file.clone(), context.root.to_owned());
+    let pinned = RemoteFile { path: path_of_copy, ..file.clone() };
+    let root = context.root.to_owned();
     blocking(move || copy_pinned(&from, &name, &pinned, &root)).propagate_panic().await?;
     (context.progress)(file.size);
     Ok(())

@@ -21,6 +21,9 @@ use crate::partial_file::PartialFile;
 pub(crate) const CONCURRENT_REQUESTS_MAX: usize = 16;
 /// The size of the ranges in which a large object is fetched.
 const PART_BYTES: u64 = if cfg!(test) { 1 << 20 } else { 32 << 20 };
+/// The size of the ranges of a file that is hashed, and so fetched in order. The Hugging Face Hub
+/// refuses to send a very large file whole, but counts each range against its rate limit.
+const ORDERED_PART_BYTES: u64 = if cfg!(test) { 1 << 20 } else { 1 << 30 };
 /// Bytes that are collected for one write.
 const WRITE_BYTES: usize = 1 << 20;
 /// A JSON or XML page of 1,000 entries is far smaller.
@@ -43,7 +46,7 @@ pub(crate) struct FileDownload<'a> {
     pub(crate) name: String,
     pub(crate) size: Option<u64>,
     pub(crate) check: ContentCheck,
-    /// Whether the server is known to serve ranges, so that parts can be fetched in parallel.
+    /// Whether the server is known to serve ranges, so that a large file is fetched in parts.
     pub(crate) supports_range_requests: bool,
     pub(crate) send: SendRequest<'a>,
 }
@@ -121,17 +124,20 @@ impl FileDownload<'_> {
         let mut budget = RetryBudget::default();
         loop {
             let offset_before = range.offset;
-            let Err(error) = self.attempt(&mut range, file, context).await else {
-                return Ok(range.hasher);
-            };
+            let attempt = self.attempt(&mut range, file, context).await;
             // A long download may be interrupted any number of times if it advances.
             if range.offset > offset_before {
                 budget = RetryBudget::default();
             }
-            budget.back_off_or_fail(error).await?;
+            match attempt {
+                Ok(()) if range.end.is_some_and(|end| range.offset < end) => {}
+                Ok(()) => return Ok(range.hasher),
+                Err(error) => budget.back_off_or_fail(error).await?,
+            }
         }
     }
 
+    /// Sends one request, for all of `range` or for its next part.
     async fn attempt(
         &self,
         range: &mut PendingRange,
@@ -139,8 +145,10 @@ impl FileDownload<'_> {
         context: &FetchContext<'_>,
     ) -> Result<(), RemoteError> {
         let mut headers = HeaderMap::new();
-        if range.offset > 0 || range.end != self.size {
-            let last_byte = range.end.map(|end| (end - 1).to_string()).unwrap_or_default();
+        let part_bytes = if self.supports_range_requests { ORDERED_PART_BYTES } else { u64::MAX };
+        let request_end = range.end.map(|end| end.min(range.offset.saturating_add(part_bytes)));
+        if range.offset > 0 || request_end != self.size {
+            let last_byte = request_end.map(|end| (end - 1).to_string()).unwrap_or_default();
             let value = HeaderValue::try_from(format!("bytes={}-{last_byte}", range.offset));
             headers.insert(RANGE, value.expect("digits are valid in a header"));
         }
@@ -175,6 +183,7 @@ impl FileDownload<'_> {
                     return Ok(());
                 }
                 Ok(Some(_)) => continue,
+                Ok(None) if request_end == Some(received) => return Ok(()),
                 Ok(None) if range.end.is_none() && bytes_to_skip == 0 => return Ok(()),
                 Ok(None) => "the response ended early".to_owned(),
                 Err(error) => describe_http_error(&error),

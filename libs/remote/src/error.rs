@@ -32,12 +32,24 @@ pub struct RemoteError {
     kind: RemoteErrorKind,
     cause: String,
     remedy: String,
+    /// How long a server with a rate limit has asked to wait.
+    requested_wait: Option<Duration>,
 }
 
 impl RemoteError {
     pub(crate) fn new(kind: RemoteErrorKind, cause: impl AsRef<str>, remedy: &str) -> Self {
         let cause = cause.as_ref().replace(char::is_control, "\u{fffd}");
-        Self { kind, cause, remedy: remedy.to_owned() }
+        Self { kind, cause, remedy: remedy.to_owned(), requested_wait: None }
+    }
+
+    pub(crate) fn rate_limited(name: &str, wait: Duration) -> Self {
+        let seconds = wait.as_secs();
+        let cause = format!("cannot get {name}: the server's rate limit ends in {seconds} s");
+        let remedy = "try again later, or use a token with a higher limit";
+        Self {
+            requested_wait: Some(wait),
+            ..Self::new(RemoteErrorKind::Unavailable, cause, remedy)
+        }
     }
 
     pub(crate) fn changed(name: &str, change: &str) -> Self {
@@ -107,19 +119,32 @@ impl From<S3Error> for RemoteError {
     }
 }
 
-/// Bounds the retries of one request: eight attempts, with 25 s of waiting in all.
+/// Bounds the retries of one request: eight attempts, with 25 s of waiting in all. Waiting
+/// for a rate limit has a bound of its own.
 #[derive(Debug, Default)]
 pub(crate) struct RetryBudget {
     failures: u32,
+    rate_limit_wait: Duration,
 }
 
 impl RetryBudget {
+    /// Three of the Hugging Face Hub's windows.
+    pub(crate) const RATE_LIMIT_WAIT_MAX: Duration = Duration::from_secs(15 * 60);
     const RETRIES_MAX: u32 = 7;
     const FIRST_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 200 });
     const BACKOFF: Backoff = Backoff::new(Self::FIRST_DELAY, Duration::MAX);
 
     /// Waits before the next attempt, or returns `error` if it is final.
     pub(crate) async fn back_off_or_fail(&mut self, error: RemoteError) -> Result<(), RemoteError> {
+        if let Some(wait) = error.requested_wait {
+            self.rate_limit_wait = self.rate_limit_wait.saturating_add(wait);
+            if self.rate_limit_wait > Self::RATE_LIMIT_WAIT_MAX {
+                return Err(error);
+            }
+            tokio::time::sleep(wait).await;
+            return Ok(());
+        }
+
         if !error.is_transient() || self.failures == Self::RETRIES_MAX {
             return Err(error);
         }

@@ -3,13 +3,13 @@
 use percent_encoding::percent_decode_str;
 use reqwest::header::HeaderMap;
 use ring::digest::{Context, SHA256};
-use runyard_s3::{HttpClients, describe_http_error, is_loopback};
+use runyard_s3::{describe_http_error, is_loopback};
 use url::Url;
 
 use crate::download::{ContentCheck, FileDownload, strong_etag};
 use crate::error::{RemoteError, RemoteErrorKind, retrying};
 use crate::manifest::{RemoteFile, path_fault};
-use crate::web::WebServer;
+use crate::web::{WebClient, WebServer};
 
 pub(crate) const TOKEN_VARIABLE_PREFIX: &str = "HTTPS_TOKEN_";
 
@@ -40,7 +40,7 @@ pub(crate) fn token_variable(url: &Url) -> Option<String> {
 
 impl UrlSource {
     pub(crate) fn new(
-        http: &HttpClients,
+        web: &WebClient,
         url: &str,
         read_variable: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, RemoteError> {
@@ -58,7 +58,7 @@ impl UrlSource {
             None => "check the URL".to_owned(),
         };
         let server =
-            WebServer::new(http, &url, token_name.and_then(|name| read_variable(&name)), remedy)?;
+            WebServer::new(web, &url, token_name.and_then(|name| read_variable(&name)), remedy)?;
         Ok(Self { server, url, name })
     }
 

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use reqwest::header::HeaderMap;
 use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY, SHA256};
 use runyard_pipeline::{HubRepoKind, IncludeFilter};
-use runyard_s3::HttpClients;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use url::Url;
@@ -15,7 +14,7 @@ use url::Url;
 use crate::download::{ContentCheck, FileDownload, header, read_document};
 use crate::error::{RemoteError, RemoteErrorKind, retrying};
 use crate::manifest::{RemoteFile, RemoteManifest, is_hex};
-use crate::web::{WebServer, resolve_server_link};
+use crate::web::{WebClient, WebServer, resolve_server_link};
 
 pub(crate) const HUB_VARIABLES: [&str; 2] = ["HF_TOKEN", "HF_ENDPOINT"];
 const DEFAULT_ENDPOINT: &str = "https://huggingface.co";
@@ -56,7 +55,7 @@ struct LfsObject {
 
 impl HubSource {
     pub(crate) fn new(
-        http: &HttpClients,
+        web: &WebClient,
         kind: HubRepoKind,
         repo: &str,
         variable: impl Fn(&str) -> Option<String>,
@@ -69,7 +68,7 @@ impl HubSource {
             RemoteError::new(RemoteErrorKind::Invalid, cause, "write it as https://HOST")
         })?;
 
-        let server = WebServer::new(http, &endpoint, token, ACCESS_REMEDY.to_owned())?;
+        let server = WebServer::new(web, &endpoint, token, ACCESS_REMEDY.to_owned())?;
         Ok(Self { server, endpoint, kind, repo: repo.to_owned() })
     }
 
@@ -149,7 +148,7 @@ impl HubSource {
             name: name.clone(),
             size: Some(file.size),
             check,
-            supports_range_requests: false,
+            supports_range_requests: true,
             send: Box::new(move |headers| {
                 let (url, name) = (url.clone(), name.clone());
                 Box::pin(async move { self.server.get(url, &name, headers).await })

@@ -11,8 +11,12 @@ mod download;
 mod error;
 mod https;
 mod hub;
+mod local_copies;
 mod manifest;
+mod notices;
 mod partial_file;
+mod rate_limit;
+mod saved_logins;
 #[cfg(test)]
 mod tests;
 mod web;
@@ -20,4 +24,5 @@ mod web;
 pub use client::{RemoteClient, is_source_variable, variables_for};
 pub use directory::{pin_directory, verify_directory, verify_directory_at};
 pub use error::{RemoteError, RemoteErrorKind};
+pub use local_copies::LocalCopies;
 pub use manifest::{RemoteFile, RemoteManifest};

@@ -103,6 +103,14 @@ impl RemoteManifest {
         })
     }
 
+    /// Returns the source without the revision of a Hugging Face repository.
+    pub(crate) fn location(&self) -> &str {
+        match self.source.split_once('@') {
+            Some((repository, _)) if self.revision.is_some() => repository,
+            _ => &self.source,
+        }
+    }
+
     /// Returns the source for messages. A URL's query can hold a signature.
     pub(crate) fn display_source(&self) -> &str {
         match self.source.split_once('?') {

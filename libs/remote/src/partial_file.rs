@@ -51,6 +51,20 @@ impl PartialFile {
         written.map_err(|error| RemoteError::disk("write", &self.destination, &error))
     }
 
+    /// Finishes with the content of the file `from`, which is removed if it can be.
+    pub(crate) fn finish_from(&self, from: &Path) -> Result<(), RemoteError> {
+        if fs::rename(from, &self.destination).is_ok() {
+            return Ok(());
+        }
+
+        // It is on another mount, or in a read-only directory.
+        let copied =
+            File::open(from).and_then(|mut file| std::io::copy(&mut file, &mut &self.file));
+        copied.map_err(|error| RemoteError::disk("write", &self.destination, &error))?;
+        let _ = fs::remove_file(from);
+        self.finish()
+    }
+
     pub(crate) fn finish(&self) -> Result<(), RemoteError> {
         fs::rename(&self.temporary, &self.destination)
             .map_err(|error| RemoteError::disk("create", &self.destination, &error))

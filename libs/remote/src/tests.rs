@@ -1,6 +1,7 @@
 //! Tests against a scripted server and real S3 servers, all on loopback.
 
 mod bucket;
+mod local_copies;
 mod web;
 
 use std::collections::BTreeMap;

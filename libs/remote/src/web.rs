@@ -1,18 +1,48 @@
 //! GET requests that follow redirects and keep a token to one origin.
 
-use reqwest::Response;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
 use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderMap, HeaderValue};
+use reqwest::{Response, StatusCode};
 use runyard_s3::{HttpClients, describe_http_error};
 use url::{Origin, Url};
 
 use crate::download::header;
-use crate::error::{RemoteError, RemoteErrorKind};
+use crate::error::{RemoteError, RemoteErrorKind, RetryBudget};
+use crate::notices::Notices;
+use crate::rate_limit::requested_wait;
 
 const REDIRECTS_MAX: usize = 10;
 
+/// What the requests to all web servers share.
+#[derive(Clone, Default)]
+pub(crate) struct WebClient {
+    http: HttpClients,
+    pub(crate) notices: Notices,
+    /// When the last wait that was announced ends.
+    wait_end: Arc<Mutex<Option<Instant>>>,
+}
+
+impl WebClient {
+    /// Announces a wait once, although many requests meet the same rate limit.
+    fn announce_wait(&self, url: &Url, wait: Duration) {
+        let mut wait_end = self.wait_end.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        if wait > RetryBudget::RATE_LIMIT_WAIT_MAX || wait_end.is_some_and(|end| end > now) {
+            return;
+        }
+        *wait_end = Some(now + wait);
+        drop(wait_end);
+
+        let (host, seconds) = (url.host_str().unwrap_or_default(), wait.as_secs());
+        self.notices.show(&format!("reached the rate limit of {host}; waiting {seconds} s"));
+    }
+}
+
 /// A web server, with the bearer token for it.
 pub(crate) struct WebServer {
-    http: HttpClients,
+    client: WebClient,
     origin: Origin,
     authorization: Option<HeaderValue>,
     /// The remedy for status 401 and 403.
@@ -21,7 +51,7 @@ pub(crate) struct WebServer {
 
 impl WebServer {
     pub(crate) fn new(
-        http: &HttpClients,
+        client: &WebClient,
         url: &Url,
         token: Option<String>,
         access_remedy: String,
@@ -32,7 +62,7 @@ impl WebServer {
             RemoteError::new(RemoteErrorKind::Invalid, cause, &access_remedy)
         })?;
         authorization.iter_mut().for_each(|value| value.set_sensitive(true));
-        Ok(Self { http: http.clone(), origin: url.origin(), authorization, access_remedy })
+        Ok(Self { client: client.clone(), origin: url.origin(), authorization, access_remedy })
     }
 
     /// Returns a successful response, without retrying. `name` stands for the URL in errors.
@@ -65,7 +95,7 @@ impl WebServer {
                 )
             };
             let body_bytes = 0;
-            let client = self.http.client(&url, body_bytes).map_err(unreachable)?;
+            let client = self.client.http.client(&url, body_bytes).map_err(unreachable)?;
             let response =
                 client.get(url.clone()).headers(headers).send().await.map_err(unreachable)?;
 
@@ -82,6 +112,13 @@ impl WebServer {
 
     fn status_error(&self, response: &Response, name: &str) -> RemoteError {
         use RemoteErrorKind::*;
+        if response.status() == StatusCode::TOO_MANY_REQUESTS
+            && let Some(wait) = requested_wait(response.headers())
+        {
+            self.client.announce_wait(response.url(), wait);
+            return RemoteError::rate_limited(name, wait);
+        }
+
         let (kind, remedy) = match response.status().as_u16() {
             401 | 403 => (Denied, self.access_remedy.as_str()),
             404 | 410 => (NotFound, "check the name"),

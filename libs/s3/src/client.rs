@@ -65,6 +65,7 @@ pub fn connect(location: &S3Location, settings: &S3Settings) -> Result<S3Client,
         // In this style the endpoint is used as it is, and it already names the bucket.
         .with_virtual_hosted_style_request(true)
         .with_endpoint(&bucket_url)
+        .with_s3_express(settings.express_zone(&location.bucket).is_some())
         // TLS protects the body, so hashing it for the signature would only cost time.
         .with_unsigned_payload(url.scheme() == "https")
         // A bulk delete is a POST, which is not retried after a connection reset.
@@ -79,6 +80,7 @@ pub fn connect(location: &S3Location, settings: &S3Settings) -> Result<S3Client,
             max_retries: settings.retries,
             retry_timeout: Duration::from_secs(45),
         });
+    let builder = settings.options.configure(builder);
     let store = settings.authenticate(builder).build().map_err(|error| {
         invalid(
             format!("cannot set up a client of {location}: {error}"),
@@ -113,6 +115,13 @@ impl S3Client {
     /// Returns whether the server's address means a different host on each machine.
     pub fn is_on_loopback(&self) -> bool {
         self.shared.is_on_loopback
+    }
+
+    /// Returns whether a client with nothing but a presigned URL can read and write the bucket. The
+    /// session of a directory bucket ends before such a URL does.
+    pub fn accepts_presigned_urls(&self) -> bool {
+        let is_directory_bucket = self.settings().express_zone(&self.location().bucket).is_some();
+        self.settings().options.allow_presigned_urls() && !is_directory_bucket
     }
 
     /// Returns the path of `name` below the location's prefix.
@@ -168,11 +177,15 @@ impl S3Client {
             .body(HttpRequestBody::empty())
             .map_err(|error| fail(S3ErrorKind::Other, error.to_string()))?;
         *request.headers_mut() = headers;
+        if !key.is_empty() {
+            self.settings().options.add_customer_key(request.headers_mut());
+        }
         if !self.settings().is_anonymous() {
             let credential = self.store.credentials().get_credential().await;
             let credential =
                 credential.map_err(|error| self.explain_error(operation, key, &error))?;
             AwsAuthorizer::new(&credential, "s3", &self.settings().region)
+                .with_request_payer(self.settings().options.requester_pays)
                 .try_authorize(&mut request, None)
                 .map_err(|error| self.explain_error(operation, key, &error))?;
         }

@@ -47,6 +47,10 @@ impl S3Error {
         Self { kind, cause: cause.as_ref().replace(char::is_control, " "), remedy: remedy.into() }
     }
 
+    pub(crate) fn invalid_variable(variable: &str, fault: &str, remedy: &str) -> Self {
+        Self::new(S3ErrorKind::InvalidSettings, format!("{variable} {fault}"), remedy)
+    }
+
     pub fn kind(&self) -> S3ErrorKind {
         self.kind
     }

@@ -3,6 +3,7 @@
 //! No error, and no `Debug` output, contains a credential or a signature. The cloud's metadata
 //! service is asked for credentials only if [`METADATA_SERVICE_VAR`] is set.
 
+mod bucket_options;
 mod client;
 mod error;
 mod http_clients;

@@ -5,6 +5,7 @@ use std::fmt;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use url::Url;
 
+use crate::bucket_options::BucketOptions;
 use crate::error::{S3Error, S3ErrorKind};
 
 /// Set this variable to `1` to take credentials from the EC2, ECS or EKS metadata service when no
@@ -35,6 +36,7 @@ pub struct S3Settings {
     is_virtual_hosted: Option<bool>,
     pub(crate) ca_bundle: Option<String>,
     pub(crate) retries: usize,
+    pub(crate) options: BucketOptions,
 }
 
 impl S3Settings {
@@ -55,6 +57,11 @@ impl S3Settings {
         "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
         "AWS_CONTAINER_CREDENTIALS_FULL_URI",
         "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+        "AWS_CHECKSUM_ALGORITHM",
+        "AWS_REQUEST_PAYER",
+        "AWS_SERVER_SIDE_ENCRYPTION",
+        "AWS_SSE_KMS_KEY_ID",
+        "AWS_SSE_CUSTOMER_KEY_BASE64",
         ADDRESSING_VAR,
         METADATA_SERVICE_VAR,
     ];
@@ -76,7 +83,11 @@ impl S3Settings {
         let region = match first_set(["AWS_REGION", "AWS_DEFAULT_REGION"]) {
             Some((_, region)) if is_region(&region) => region,
             Some((name, _)) => {
-                return Err(invalid(name, "is not a region", "write it as eu-west-1"));
+                return Err(S3Error::invalid_variable(
+                    name,
+                    "is not a region",
+                    "write it as eu-west-1",
+                ));
             }
             None => "us-east-1".to_owned(),
         };
@@ -91,11 +102,16 @@ impl S3Settings {
                 Some("virtual") => Some(true),
                 Some("path") => Some(false),
                 Some(_) => {
-                    return Err(invalid(ADDRESSING_VAR, "is invalid", "use path or virtual"));
+                    return Err(S3Error::invalid_variable(
+                        ADDRESSING_VAR,
+                        "is invalid",
+                        "use path or virtual",
+                    ));
                 }
             },
             ca_bundle: get("AWS_CA_BUNDLE"),
             retries: 6,
+            options: BucketOptions::from_variables(&get)?,
         })
     }
 
@@ -129,8 +145,19 @@ impl S3Settings {
         self.credentials == CredentialSource::Anonymous
     }
 
+    /// Returns the zone of a directory bucket of S3 Express One Zone, which AWS names
+    /// `NAME--ZONE--x-s3`.
+    pub fn express_zone<'a>(&self, bucket: &'a str) -> Option<&'a str> {
+        let (_, zone) = bucket.strip_suffix("--x-s3")?.rsplit_once("--")?;
+        self.endpoint.is_none().then_some(zone)
+    }
+
     /// Returns the URL to which `/KEY` is appended.
     pub(crate) fn bucket_url(&self, bucket: &str) -> String {
+        if let Some(zone) = self.express_zone(bucket) {
+            return format!("https://{bucket}.s3express-{zone}.{}.amazonaws.com", self.region);
+        }
+
         let aws_endpoint = || {
             let country = if self.region.starts_with("cn-") { ".cn" } else { "" };
             format!("https://s3.{}.amazonaws.com{country}", self.region)
@@ -168,6 +195,9 @@ impl S3Settings {
 
     /// Removes the credentials from a server's message. Garage, for one, repeats an unknown key id.
     pub(crate) fn redact(&self, mut text: String) -> String {
+        if let Some(key) = &self.options.customer_key {
+            text = text.replace(key, "[redacted]");
+        }
         if let CredentialSource::Static { key_id, secret, token } = &self.credentials {
             // A very short value would match ordinary words.
             for value in token.iter().chain([secret, key_id]).filter(|value| value.len() >= 8) {
@@ -195,7 +225,11 @@ fn credential_source(get: &impl Fn(&str) -> Option<String>) -> Result<Credential
     // The signer panics on a value that cannot be a header.
     for name in [KEY_ID, TOKEN] {
         if get(name).is_some_and(|value| !value.bytes().all(|byte| byte.is_ascii_graphic())) {
-            return Err(invalid(name, "has a space or an unusual character", "copy it again"));
+            return Err(S3Error::invalid_variable(
+                name,
+                "has a space or an unusual character",
+                "copy it again",
+            ));
         }
     }
 
@@ -206,7 +240,11 @@ fn credential_source(get: &impl Fn(&str) -> Option<String>) -> Result<Credential
         (None, None, None) => {}
         (key_id, _, _) => {
             let missing = if key_id.is_none() { KEY_ID } else { SECRET };
-            return Err(invalid(missing, "is not set", &format!("set both {KEY_ID} and {SECRET}")));
+            return Err(S3Error::invalid_variable(
+                missing,
+                "is not set",
+                &format!("set both {KEY_ID} and {SECRET}"),
+            ));
         }
     }
 
@@ -217,7 +255,11 @@ fn credential_source(get: &impl Fn(&str) -> Option<String>) -> Result<Credential
     if get("AWS_WEB_IDENTITY_TOKEN_FILE").is_some() {
         // Without a role, `object_store` would go on to the metadata service.
         if get("AWS_ROLE_ARN").is_none() {
-            return Err(invalid("AWS_ROLE_ARN", "is not set", "a web identity token needs it"));
+            return Err(S3Error::invalid_variable(
+                "AWS_ROLE_ARN",
+                "is not set",
+                "a web identity token needs it",
+            ));
         }
         if let Some(text) = get("AWS_ENDPOINT_URL_STS") {
             parse_endpoint("AWS_ENDPOINT_URL_STS", &text)?;
@@ -237,7 +279,9 @@ fn credential_source(get: &impl Fn(&str) -> Option<String>) -> Result<Credential
             (Key::ContainerCredentialsFullUri, "AWS_CONTAINER_CREDENTIALS_FULL_URI"),
             (Key::ContainerAuthorizationTokenFile, "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
         ]),
-        Some(_) => Err(invalid(METADATA_SERVICE_VAR, "is invalid", "set it to 1 or 0")),
+        Some(_) => {
+            Err(S3Error::invalid_variable(METADATA_SERVICE_VAR, "is invalid", "set it to 1 or 0"))
+        }
     }
 }
 
@@ -249,7 +293,7 @@ fn parse_endpoint(name: &str, text: &str) -> Result<Url, S3Error> {
             && url.as_str().parse::<http::Uri>().is_ok()
     };
     Url::parse(text).ok().filter(is_plain).ok_or_else(|| {
-        invalid(
+        S3Error::invalid_variable(
             name,
             "is not a plain HTTP URL",
             "write it as https://HOST:PORT, without a password",
@@ -260,8 +304,4 @@ fn parse_endpoint(name: &str, text: &str) -> Result<Url, S3Error> {
 fn is_region(text: &str) -> bool {
     !text.is_empty()
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
-}
-
-fn invalid(variable: &str, fault: &str, remedy: &str) -> S3Error {
-    S3Error::new(S3ErrorKind::InvalidSettings, format!("{variable} {fault}"), remedy)
 }

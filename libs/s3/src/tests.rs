@@ -39,6 +39,11 @@ fn invalid_variables_are_named() {
         ("AWS_ENDPOINT_URL", "localhost:9000"),
         ("AWS_ENDPOINT_URL_S3", "http://me:hunter2@localhost"),
         ("RUNYARD_S3_ADDRESSING", "both"),
+        ("AWS_CHECKSUM_ALGORITHM", "md5"),
+        ("AWS_REQUEST_PAYER", "owner"),
+        ("AWS_SERVER_SIDE_ENCRYPTION", "sse-c"),
+        ("AWS_SSE_KMS_KEY_ID", "two words"),
+        ("AWS_SSE_CUSTOMER_KEY_BASE64", "hunter2="),
     ] {
         let error = settings(&[(name, value)]).unwrap_err();
         assert!(error.cause().starts_with(name) && !error.cause().contains("hunter2"), "{error}");
@@ -119,4 +124,84 @@ async fn responses_are_classified_and_never_repeat_credentials() {
         assert!([KEY_ID, SECRET, "5ec7e7", "\x1b"].iter().all(|bad| !text.contains(bad)), "{text}");
     }
     assert_eq!(read_error(String::new()).await.kind(), Unreachable);
+}
+
+/// Returns the heads of a write, a read and a listing with one more variable, in lower case.
+async fn requests_with(variable: (&str, &str)) -> (S3Client, [String; 3]) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let settings = settings(&[("AWS_ENDPOINT_URL", &endpoint), variable]).unwrap();
+    let client = connect(&"s3://b/p".parse().unwrap(), &settings).unwrap();
+
+    let serve = async {
+        let mut heads = [const { String::new() }; 3];
+        for head in &mut heads {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            while !head.ends_with("\r\n\r\n") {
+                head.push(char::from(socket.read_u8().await.unwrap().to_ascii_lowercase()));
+            }
+            let response = "HTTP/1.1 200 OK\r\netag: 1\r\nconnection: close\r\n\r\n";
+            socket.write_all(response.as_bytes()).await.unwrap();
+        }
+        heads
+    };
+    let send = async {
+        client.put(&client.path("x"), object_store::PutPayload::new()).await.unwrap();
+        for key in ["p/x", ""] {
+            client.send(http::Method::GET, key, &[], http::HeaderMap::new()).await.unwrap();
+        }
+    };
+    let (heads, ()) = tokio::join!(serve, send);
+    (client, heads)
+}
+
+#[tokio::test]
+async fn options_reach_the_requests_that_need_them_or_turn_presigned_urls_off() {
+    let zeros = format!("{}=", "A".repeat(43));
+    for (variable, header, expected, accepts_presigned_urls) in [
+        (
+            ("AWS_CHECKSUM_ALGORITHM", "SHA256"),
+            "x-amz-checksum-sha256: ",
+            [true, false, false],
+            false,
+        ),
+        (
+            ("AWS_CHECKSUM_ALGORITHM", "CRC64NVME"),
+            "checksum-crc64nvme: ",
+            [true, false, false],
+            false,
+        ),
+        (("AWS_REQUEST_PAYER", "requester"), "x-amz-request-payer: requester", [true; 3], false),
+        (
+            ("AWS_SERVER_SIDE_ENCRYPTION", "AES256"),
+            "encryption: aes256",
+            [true, false, false],
+            true,
+        ),
+        (("AWS_SSE_KMS_KEY_ID", "alias/k"), "kms-key-id: alias/k", [true, false, false], true),
+        (
+            ("AWS_SSE_CUSTOMER_KEY_BASE64", zeros.as_str()),
+            "customer-key-md5: clyps3koasfgi/jorb3ouq==",
+            [true, true, false],
+            false,
+        ),
+    ] {
+        let (client, heads) = requests_with(variable).await;
+        assert_eq!(heads.each_ref().map(|head| head.contains(header)), expected, "{heads:?}");
+        assert_eq!(client.accepts_presigned_urls(), accepts_presigned_urls, "{header}");
+    }
+}
+
+/// Nothing is sent.
+#[test]
+fn directory_bucket_has_a_zonal_address_and_no_presigned_urls() {
+    let bucket = "b--use1-az4--x-s3";
+    let aws = settings(&[]).unwrap();
+    let expected = format!("https://{bucket}.s3express-use1-az4.us-east-1.amazonaws.com");
+    assert_eq!(aws.bucket_url(bucket), expected);
+    let client = connect(&format!("s3://{bucket}").parse().unwrap(), &aws).unwrap();
+    assert!(!client.accepts_presigned_urls());
+
+    let other_server = settings(&[("AWS_ENDPOINT_URL", "http://localhost:9000")]).unwrap();
+    assert_eq!(other_server.express_zone(bucket), None);
 }

@@ -1,8 +1,10 @@
-//! A loopback server that answers like the Hugging Face Hub. Each repository has one file:
+//! A loopback server that answers like the Hugging Face Hub. Each repository has a `config.json`:
 //!
 //! * `org/name`, as a model and as a dataset. The server truncates its first download.
 //! * `org/short`, whose download is always truncated.
 //! * `org/escape`, whose file is named `../x`.
+//! * `org/limited`, which also has `late.json`. Its first download meets a short rate limit, and the
+//!   second one too long to wait for.
 //!
 //! `/hello.txt` has the same content, and needs no token.
 
@@ -33,7 +35,8 @@ impl MockHub {
         let (downloads, is_stopped) = (hub.downloads.clone(), hub.is_stopped.clone());
         std::thread::spawn(move || {
             let open = listener.incoming().take_while(|_| !is_stopped.load(Ordering::SeqCst));
-            open.flatten().for_each(|stream| answer(&stream, &downloads));
+            let mut waits = vec![9_999, 1];
+            open.flatten().for_each(|stream| answer(&stream, &downloads, &mut waits));
         });
         hub
     }
@@ -56,12 +59,21 @@ impl Drop for MockHub {
     }
 }
 
-fn answer(mut stream: &TcpStream, downloads: &AtomicUsize) {
+/// `waits` has the seconds of the coming rate limits, the next one last.
+fn answer(mut stream: &TcpStream, downloads: &AtomicUsize, waits: &mut Vec<u32>) {
     let lines = BufReader::new(stream).lines().map_while(Result::ok);
     let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
     let target = head.first().and_then(|line| line.split([' ', '?']).nth(1)).unwrap_or_default();
     let has_token = head.iter().any(|line| line.ends_with(&format!("Bearer {TOKEN}")));
     let path = target.strip_prefix("/datasets").unwrap_or(target);
+    if path.ends_with("/late.json")
+        && let Some(seconds) = waits.pop()
+    {
+        let head = format!("retry-after: {seconds}\r\ncontent-length: 0\r\nconnection: close");
+        let _ = write!(stream, "HTTP/1.1 429 Too Many Requests\r\n{head}\r\n\r\n");
+        return;
+    }
+
     let (status, body, is_truncated) = match path.split('/').skip(1).collect::<Vec<_>>()[..] {
         ["hello.txt"] => ("200 OK", CONTENT.to_owned(), false),
         _ if !has_token => ("401 Unauthorized", String::new(), false),
@@ -69,11 +81,17 @@ fn answer(mut stream: &TcpStream, downloads: &AtomicUsize) {
             ("200 OK", json!({ "sha": COMMIT }).to_string(), false)
         }
         ["api", _, "org", repo, "tree", COMMIT] => {
-            let path = if repo == "escape" { "../x" } else { "config.json" };
-            let file =
-                json!({ "type": "file", "path": path, "size": CONTENT.len(), "oid": BLOB_HASH });
-            ("200 OK", json!([file]).to_string(), false)
+            let paths: &[&str] = match repo {
+                "escape" => &["../x"],
+                "limited" => &["config.json", "late.json"],
+                _ => &["config.json"],
+            };
+            let files = paths.iter().map(|path| {
+                json!({ "type": "file", "path": path, "size": CONTENT.len(), "oid": BLOB_HASH })
+            });
+            ("200 OK", json!(files.collect::<Vec<_>>()).to_string(), false)
         }
+        ["org", "limited", "resolve", COMMIT, _] => ("200 OK", CONTENT.to_owned(), false),
         ["org", repo, "resolve", COMMIT, "config.json"] => {
             let is_truncated = repo == "short" || downloads.fetch_add(1, Ordering::SeqCst) == 0;
             ("200 OK", CONTENT.to_owned(), is_truncated)

@@ -1,18 +1,22 @@
-//! Access to buckets, model hubs and mounts, with credentials from the user's environment.
+//! Access to buckets, model hubs and mounts, with credentials from the user's environment and saved
+//! logins.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use runyard_client::Client;
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
-use runyard_output::Progress;
+use runyard_output::{Progress, escape_controls};
 use runyard_remote::{RemoteClient, RemoteError, RemoteErrorKind, RemoteManifest};
 
 /// The coordinator's limit on the size of a manifest.
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 
-pub(super) fn remote_client() -> RemoteClient {
+pub(super) fn remote_client(progress: &Progress) -> RemoteClient {
+    let progress = progress.clone();
     RemoteClient::new(|name| std::env::var(name).ok())
+        .with_saved_logins()
+        .with_notices(move |line| progress.print_line(&escape_controls(line)))
 }
 
 pub(super) fn remote_error(error: &RemoteError) -> CliError {
@@ -44,7 +48,7 @@ pub(super) async fn fetch_remote_files(
     let advance = |bytes_read| {
         bar.set(done_bytes.fetch_add(bytes_read, Ordering::Relaxed) + bytes_read, total)
     };
-    let fetched = remote_client().fetch(manifest, /* include */ &[], dir, advance).await;
+    let fetched = remote_client(progress).fetch(manifest, /* include */ &[], dir, advance).await;
     bar.finish();
     fetched.map_err(|error| remote_error(&error))
 }

@@ -14,32 +14,66 @@ pub(super) const CREDENTIALS_VARIABLE: &str = "RUNYARD_CREDENTIALS";
 
 /// Returns the `env` of a built-in task: the names of the secrets that its source can use, that the
 /// project has and that the run may get.
+///
+/// # Errors
+/// Fails unless the run gets all secrets of the input's connection. With some of them, it could send
+/// a key to another server than its own, or read a bucket of the same name there.
 pub(super) fn credentials_env(
     state: &State,
     run: &Run,
     preparation: &Preparation,
-) -> BTreeMap<String, String> {
-    let source = match &preparation.input.source {
-        _ if preparation.step == PreparationStep::Check || run.policy.is_fork() => None,
-        Source::Remote(source) => Some(source.clone()),
-        source => {
-            // A dataset version that was registered in place still lies at its original location.
-            let location =
-                run.pinned.get(&source.to_string()).and_then(|pin| pin.in_place.as_ref());
-            location.and_then(|location| location.parse::<RemoteSource>().ok())
-        }
+) -> Result<BTreeMap<String, String>, String> {
+    let source = remote_source(run, preparation);
+    let Some(source) = source.filter(|_| preparation.step != PreparationStep::Check) else {
+        return Ok(BTreeMap::new());
     };
 
-    let is_granted = |name: &String| {
-        SecretName::new(name).is_ok_and(|name| {
-            state.secrets.contains_key(&(run.project.clone(), name.clone()))
-                && check_secret_not_reserved(state, &run.project, &name).is_ok()
-                && may_get_secret(state, &run.project, &run.policy, &name)
-        })
-    };
-    let names = source.iter().flat_map(runyard_remote::variables_for).filter(is_granted);
-    let names = names.collect::<Vec<_>>().join(" ");
-    (!names.is_empty()).then(|| (CREDENTIALS_VARIABLE.to_owned(), names)).into_iter().collect()
+    let input = &preparation.input;
+    let variables = runyard_remote::variables_for(&source);
+    let candidates: Vec<_> = variables.iter().map(|name| input.secret_for(name)).collect();
+    let existing = candidates.iter().filter_map(|name| SecretName::new(name).ok());
+    let existing =
+        existing.filter(|name| state.secrets.contains_key(&(run.project.clone(), name.clone())));
+    let (granted, withheld): (Vec<_>, Vec<_>) = existing.partition(|name| {
+        !run.policy.is_fork()
+            && check_secret_not_reserved(state, &run.project, name).is_ok()
+            && may_get_secret(state, &run.project, &run.policy, name)
+    });
+
+    if let Some(connection) = &input.connection {
+        if run.policy.is_fork() {
+            return Err(format!(
+                "the connection {connection} consists of secrets, and a fork's run gets none; push the \
+                 commit to a branch of this repository to run it"
+            ));
+        }
+        if let Some(name) = withheld.first() {
+            check_secret_not_reserved(state, &run.project, name)?;
+            return Err(format!(
+                "this run may not get the secret {name} of the connection {connection}; allow each of \
+                 its secrets with `runyard repos set NAME --branch-secret SECRET`"
+            ));
+        }
+        if granted.is_empty() {
+            return Err(format!(
+                "the connection {connection} has no secrets; set those that it needs with `runyard \
+                 secrets set NAME`: {}",
+                candidates.join(", ")
+            ));
+        }
+    }
+
+    let names = granted.iter().map(SecretName::as_str).collect::<Vec<_>>().join(" ");
+    Ok((!names.is_empty()).then(|| (CREDENTIALS_VARIABLE.to_owned(), names)).into_iter().collect())
+}
+
+/// Returns where a built-in stage's input lies, if that is on a server outside the cluster.
+pub(super) fn remote_source(run: &Run, preparation: &Preparation) -> Option<RemoteSource> {
+    match &preparation.input.source {
+        Source::Remote(source) => Some(source.clone()),
+        // A dataset version that was registered in place still lies at its original location.
+        source => run.pinned.get(&source.to_string())?.in_place.as_ref()?.parse().ok(),
+    }
 }
 
 /// Returns the secrets that were chosen for a built-in task.

@@ -13,7 +13,7 @@ use runyard_state::{Resolution, State};
 use runyard_types::{Cause, Digest, StageName, encode};
 
 use super::consumers::{StageOutlook, StageOutlooks};
-use super::credentials::credentials_env;
+use super::credentials::{credentials_env, remote_source};
 use super::inputs::{
     only_task, output_root, prepared_source, step_task, unprepared_reason, verified_mount,
 };
@@ -44,6 +44,8 @@ pub struct PreparationWork {
     pub uses_cache: bool,
     /// The result in the run that is reproduced.
     pub recorded: Option<TaskResult>,
+    /// Equal for the fetches that may take unchanged files from each other.
+    pub series_key: Option<Digest>,
 }
 
 /// Decides what happens to the waiting task of a built-in stage.
@@ -75,7 +77,8 @@ pub fn preparation_readiness(
     }
 
     let inputs = resolve_inputs(state, run, stage, preparation)?;
-    let env = credentials_env(state, run, preparation);
+    let env =
+        credentials_env(state, run, preparation).map_err(|reason| (Cause::Failure, reason))?;
     let pinned = run.pinned.get(&preparation.input.source.to_string());
     let is_mounted =
         inputs.iter().any(|input| matches!(input.source, ResolvedSource::Mount { .. }));
@@ -100,7 +103,31 @@ pub fn preparation_readiness(
     // Verifying a mount has no output, and must be repeated to get the mount's fingerprint.
     let recorded =
         recorded_result(preparation).filter(|result| !is_mounted || !result.outputs.is_empty());
-    Ok(PreparationReadiness::Runs(PreparationWork { inputs, env, key, uses_cache, recorded }))
+    let series_key = series_key(run, preparation, &env);
+    let work = PreparationWork { inputs, env, key, uses_cache, recorded, series_key };
+    Ok(PreparationReadiness::Runs(work))
+}
+
+/// Identifies the fetches from one bucket prefix or repository with the same `include` and
+/// credentials. A fork's fetch has no part in them.
+fn series_key(
+    run: &Run,
+    preparation: &Preparation,
+    env: &BTreeMap<String, String>,
+) -> Option<Digest> {
+    if preparation.step != PreparationStep::Fetch || run.policy.is_fork() {
+        return None;
+    }
+
+    let location = match remote_source(run, preparation)? {
+        RemoteSource::Https { .. } => return None,
+        RemoteSource::HuggingFace { kind, repo, .. } => {
+            RemoteSource::HuggingFace { kind, repo, revision: String::new() }
+        }
+        bucket @ RemoteSource::S3 { .. } => bucket,
+    };
+    let key_inputs = (location, &preparation.input.include, env);
+    Some(Digest::of(&encode(&("series of fetches", KEY_VERSION, key_inputs))))
 }
 
 /// Returns whether a source names its content, by a digest or a commit.
@@ -161,6 +188,7 @@ fn resolve_inputs(
             source: source?,
             workspace_path: None,
             matrix_dir: None,
+            warning: None,
             arch: None,
         })
     });

@@ -1,5 +1,8 @@
-use runyard_pipeline::SecretName;
-use runyard_state::entity::{Ciphertext, OutputRoot, ResolvedSource, Run, TaskResult, TaskState};
+use runyard_pipeline::{Preparation, SecretName};
+use runyard_state::entity::{
+    Ciphertext, OutputRoot, PullRequestOrigin, ResolvedInput, ResolvedSource, Run, TaskResult,
+    TaskState, TriggerEvent,
+};
 use runyard_state::{Command, Resolution, ResolveTasks, RetryRun, STATE_VERSION, SetSecret};
 use runyard_test_state::{StateFixture, submission, task};
 use runyard_types::{Cause, Digest, Outcome, ProjectName, Uid};
@@ -212,4 +215,98 @@ fn fetch_does_not_wait_for_a_condition_that_waits_for_it() {
     submit(&mut env, "p", stages);
     pin(&mut env, "p-1/data.pin");
     work(&env, "p-1/data.fetch");
+}
+
+fn set_secrets(env: &mut StateFixture, names: &[&str]) {
+    for name in names {
+        env.ok(Command::SetSecret(SetSecret {
+            project: ProjectName::default_project(),
+            name: SecretName::new(name).expect("a name"),
+            ciphertext: Ciphertext(vec![0; 64]),
+            key_number: 0,
+            principal: "ann".to_owned(),
+        }));
+    }
+}
+
+const TWO_STORES: &str =
+    "  a: { run: x, inputs: { aws: SOURCE, lab: { from: SOURCE, connection: LAB } } }\n";
+
+#[test]
+fn connection_gets_only_its_own_secrets_and_results() {
+    let mut env = cluster();
+    set_secrets(&mut env, &["AWS_SECRET_ACCESS_KEY", "LAB_AWS_ENDPOINT_URL", "LAB_HF_TOKEN"]);
+    submit(&mut env, "p", TWO_STORES);
+    pin(&mut env, "p-1/aws.pin");
+    pin(&mut env, "p-1/lab.pin");
+
+    let (aws, lab) = (work(&env, "p-1/aws.fetch"), work(&env, "p-1/lab.fetch"));
+    assert_eq!(aws.env[CREDENTIALS_VARIABLE], "AWS_SECRET_ACCESS_KEY");
+    assert_eq!(lab.env[CREDENTIALS_VARIABLE], "LAB_AWS_ENDPOINT_URL");
+    assert!(aws.key != lab.key && aws.series_key != lab.series_key);
+
+    let needs_new_agent = |key: &str| crate::old_agents::needs_agent_0_3(&env.state, &task(key));
+    assert!(needs_new_agent("p-1/lab.fetch") && !needs_new_agent("p-1/aws.fetch"));
+}
+
+#[test]
+fn connection_is_an_error_unless_the_run_gets_all_of_it() {
+    let mut env = cluster();
+    submit(&mut env, "p", TWO_STORES);
+    let refusal = |env: &StateFixture, run: &Run| {
+        let stage = run.pipeline.stage("lab.pin").expect("it exists");
+        let preparation = stage.preparation.as_deref().expect("it is built in");
+        credentials::credentials_env(&env.state, run, preparation).expect_err("a refusal")
+    };
+    assert!(refusal(&env, run_of(&env, "p-1/a")).contains("LAB_AWS_ENDPOINT_URL"));
+
+    set_secrets(&mut env, &["LAB_AWS_ACCESS_KEY_ID"]);
+    env.mark_as_fork("p-1");
+    let mut run = run_of(&env, "p-1/a").clone();
+    assert!(refusal(&env, &run).contains("a fork's run gets none"));
+
+    let trigger = run.policy.trigger.as_mut().expect("a pull request started it");
+    trigger.event = TriggerEvent::PullRequest(PullRequestOrigin::default());
+    assert!(refusal(&env, &run).contains("may not get the secret LAB_AWS_ACCESS_KEY_ID"));
+}
+
+#[test]
+fn revisions_of_a_repository_are_one_series_except_for_a_fork() {
+    let mut env = cluster();
+    let sources = ["hf://o/n@v1", "hf://o/n@v2", "hf://datasets/o/n@v1", "hf://o/n@v1"];
+    for (number, source) in (1..).zip(sources) {
+        submit(&mut env, "p", &format!("  a: {{ run: x, inputs: {{ data: '{source}' }} }}\n"));
+        pin(&mut env, &format!("p-{number}/data.pin"));
+    }
+    env.mark_as_fork("p-4");
+
+    let [first, second, dataset, fork] =
+        [1, 2, 3, 4].map(|number| work(&env, &format!("p-{number}/data.fetch")).series_key);
+    assert!(first.is_some() && first == second && first != dataset && fork.is_none());
+}
+
+#[test]
+fn previous_fetch_is_kept_only_until_the_new_one_ends() {
+    let mut env = cluster();
+    submit(&mut env, "p", "  a: { run: x, inputs: { data: SOURCE } }\n");
+    pin(&mut env, "p-1/data.pin");
+    let PreparationWork { mut inputs, key, .. } = work(&env, "p-1/data.fetch");
+    let old_files = Digest::of(b"old files");
+    inputs.push(ResolvedInput {
+        name: Preparation::PREVIOUS_FILES.to_owned(),
+        source: ResolvedSource::Tree(old_files),
+        ..inputs[0].clone()
+    });
+    let (content_key, reason) = (Some(key), String::new());
+    let queued = Resolution::Queue { content_key, inputs, env: Default::default(), reason };
+    resolve(&mut env, "p-1/data.fetch", queued);
+
+    let is_kept = |env: &StateFixture| {
+        let mut is_visited = false;
+        env.state.for_each_blob_ref(|blob| is_visited |= blob.digest == old_files);
+        is_visited
+    };
+    assert!(is_kept(&env));
+    succeed(&mut env, "p-1/data.fetch", "files");
+    assert!(!is_kept(&env));
 }

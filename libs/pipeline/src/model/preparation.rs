@@ -72,6 +72,10 @@ impl Preparation {
     pub const MANIFEST: &str = "manifest";
     /// The name and path of a fetch stage's output, and of the input of a check stage.
     pub const FILES: &str = "files";
+    /// The input of a fetch stage that holds the manifest of the last fetch from the same source.
+    pub const PREVIOUS_MANIFEST: &str = "previous_manifest";
+    /// The input that holds the files of that fetch.
+    pub const PREVIOUS_FILES: &str = "previous_files";
     /// The key under which a pin stage reports what it found, such as a commit or an ETag.
     pub const PIN_VALUE: &str = "pin";
 
@@ -79,6 +83,12 @@ impl Preparation {
     /// a pipeline file contain no `.`.
     pub fn is_stage_name(name: &StageName) -> bool {
         name.as_str().contains('.')
+    }
+
+    /// Returns whether `input` of the stage `stage` holds a part of an earlier fetch.
+    pub fn is_previous_fetch(stage: &StageName, input: &str) -> bool {
+        Self::is_stage_name(stage)
+            && [Self::PREVIOUS_MANIFEST, Self::PREVIOUS_FILES].contains(&input)
     }
 
     /// Returns the name of the stage's output, if it has one.
@@ -94,6 +104,7 @@ impl Preparation {
     pub fn serves(&self, input: &Input) -> bool {
         self.input.source == input.source
             && self.input.include == input.include
+            && self.input.connection == input.connection
             && (self.step != PreparationStep::Check || self.input.checks == input.checks)
     }
 }

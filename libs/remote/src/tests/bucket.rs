@@ -125,3 +125,20 @@ async fn listings_of_several_pages_are_complete() {
         assert_eq!(client.verify(&manifest, &[]).await, Ok(()));
     }
 }
+
+#[tokio::test]
+async fn empty_object_with_the_name_of_a_folder_is_a_marker() {
+    let server = ScriptedServer::start(|_| {
+        let objects = [("a", 0), ("a/b", 1), ("empty", 0)].map(|(key, size)| {
+            format!("<Version><Key>p/{key}</Key><Size>{size}</Size><ETag>e</ETag></Version>")
+        });
+        response(
+            200,
+            &[],
+            &format!("<ListVersionsResult>{}</ListVersionsResult>", objects.concat()),
+        )
+    });
+    let manifest = pin(&client_with(&[("AWS_ENDPOINT_URL", &server.url)]), "s3://b/p/").await;
+    let paths: Vec<_> = manifest.unwrap().files.into_iter().map(|file| file.path).collect();
+    assert_eq!(paths, ["a/b", "empty"]);
+}

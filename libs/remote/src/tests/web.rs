@@ -128,3 +128,58 @@ async fn hub_revision_is_pinned_to_a_commit_and_its_files_are_verified() {
     }
     assert_fails(pin(&hub("../x", "hello").1, SOURCE).await, "`../x` in hf://");
 }
+
+#[tokio::test]
+async fn rate_limit_is_waited_out_unless_that_takes_too_long() {
+    let lines = Arc::<Mutex<Vec<String>>>::default();
+    let shown = lines.clone();
+    let client = client_with(&[]).with_notices(move |line| shown.lock().unwrap().push(line.into()));
+
+    let limited = response(429, &[r#"ratelimit: "resolvers";r=0;t=1"#], "");
+    let server = answering(vec![limited, hello("\"1\"")]);
+    let started = std::time::Instant::now();
+    pin(&client, &format!("{}/f", server.url)).await.unwrap();
+    assert!(started.elapsed().as_secs() >= 1);
+
+    let server = answering(vec![response(429, &[&format!("retry-after: {}", u64::MAX)], "")]);
+    assert_fails(pin(&client, &format!("{}/f", server.url)).await, "rate limit ends in");
+    assert_eq!(server.requests.lock().unwrap().len(), 1);
+    assert_eq!(*lines.lock().unwrap(), ["reached the rate limit of 127.0.0.1; waiting 1 s"]);
+}
+
+#[tokio::test]
+async fn large_hub_file_comes_in_ranges_and_only_once_if_the_server_ignores_them() {
+    let content: String = (0..400_000).map(|number| format!("{number}\n")).collect();
+    let sha256 = hex::encode(ring::digest::digest(&ring::digest::SHA256, content.as_bytes()));
+    let size = content.len() as u64;
+    let file =
+        crate::RemoteFile { path: "w".into(), size, sha256: Some(sha256), ..Default::default() };
+    let manifest = RemoteManifest {
+        source: "hf://o/n@main".into(),
+        revision: Some(COMMIT.into()),
+        is_file: false,
+        files: vec![file],
+    };
+
+    for (has_ranges, request_count) in [(true, 3), (false, 1)] {
+        let whole = content.clone();
+        let server = ScriptedServer::start(move |request| {
+            let range = request.lines().find_map(|line| line.strip_prefix("range: bytes="));
+            match range.and_then(|range| range.split_once('-')) {
+                None => response(400, &[], ""),
+                Some(_) if !has_ranges => response(200, &[], &whole),
+                Some((first, last)) => {
+                    let part = first.parse::<usize>().unwrap()..=last.parse().unwrap();
+                    response(
+                        206,
+                        &[&format!("content-range: bytes {first}-{last}/{size}")],
+                        &whole[part],
+                    )
+                }
+            }
+        });
+        let fetched = fetch(&client_with(&[("HF_ENDPOINT", &server.url)]), &manifest).await;
+        assert!(fetched.unwrap() == [content.as_str()]);
+        assert_eq!(server.requests.lock().unwrap().len(), request_count);
+    }
+}

@@ -4,8 +4,11 @@
 //! To *pin* a source is to record which content it has now. A *plan* is the dry run of `runyard
 //! plan`.
 
+mod previous_fetch;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_leader::old_agents::has_agent_before_0_3;
 use runyard_leader::preparation::{
     PreparationReadiness, PreparationWork, StageOutlooks, preparation_readiness,
     task_with_same_fetch,
@@ -16,6 +19,7 @@ use runyard_state::Resolution;
 use runyard_state::entity::{TaskResult, TaskState};
 use runyard_types::{Cause, Digest, ProjectName, RunName};
 
+use self::previous_fetch::FetchSeries;
 use super::WaitingTask;
 use super::mounts::{FingerprintStatus, MountPolicy};
 use super::previous_inputs::CacheKeyHistory;
@@ -45,7 +49,7 @@ impl BuiltInResolver {
         let outlooks = self.outlooks.entry((run.project.clone(), run.name.clone()));
         let outlooks = outlooks.or_insert_with(|| StageOutlooks::for_run(state, run));
         // `key` is the cache key, and `recorded` the result in the run that this one reproduces.
-        let PreparationWork { mut inputs, env, key, uses_cache, recorded } =
+        let PreparationWork { mut inputs, env, key, uses_cache, recorded, series_key } =
             match preparation_readiness(state, run, (stage, preparation), outlooks)? {
                 PreparationReadiness::Resolved(resolution) => return Ok(Some(resolution)),
                 PreparationReadiness::Undecided => return Ok(None),
@@ -104,6 +108,13 @@ impl BuiltInResolver {
                 == FingerprintStatus::InProgress
         {
             return Ok(None);
+        }
+
+        // An older agent would need disk space for the previous fetch, and still download everything.
+        let has_old_agent = || state.nodes.values().any(|node| has_agent_before_0_3(node));
+        if let Some(series_key) = series_key.filter(|_| !is_plan && !has_old_agent()) {
+            let series = FetchSeries { store: &ctx.store, project: &run.project, key: series_key };
+            series.add_previous_fetch(&preparation.input.source, key, &mut inputs);
         }
 
         let reason = match step {

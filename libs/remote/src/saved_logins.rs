@@ -1,0 +1,94 @@
+//! The logins that the Hugging Face and AWS tools save in a user's files. Each is read as values for
+//! variables that the environment lacks.
+
+mod aws_profile;
+mod ini;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::io::{ErrorKind, Read as _};
+use std::path::{Path, PathBuf};
+
+use runyard_pipeline::RemoteSource;
+
+use crate::error::{RemoteError, RemoteErrorKind};
+use crate::notices::Notices;
+
+const FILE_BYTES_MAX: u64 = 4 << 20;
+
+pub(crate) type SavedVariables = BTreeMap<&'static str, String>;
+type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// Reads the login for `source`, and no other.
+pub(crate) fn saved_variables(
+    source: &RemoteSource,
+    environment: Environment<'_>,
+    notices: &Notices,
+) -> Result<SavedVariables, RemoteError> {
+    // A public source stays readable beside a login that the user has not asked for.
+    let ignore = |error: RemoteError| {
+        notices.show(&format!("warning: ignoring a saved login: {error}"));
+        SavedVariables::new()
+    };
+
+    match source {
+        RemoteSource::S3 { .. } => match environment("AWS_PROFILE") {
+            Some(profile) => aws_profile::named_variables(&profile, environment),
+            None => Ok(aws_profile::default_variables(environment).unwrap_or_else(ignore)),
+        },
+        RemoteSource::HuggingFace { .. } => Ok(hub_login(environment).unwrap_or_else(ignore)),
+        RemoteSource::Https { .. } => Ok(SavedVariables::new()),
+    }
+}
+
+fn hub_login(environment: Environment<'_>) -> Result<SavedVariables, RemoteError> {
+    let is_true = |value: String| ["1", "on", "yes", "true"].contains(&&*value.to_lowercase());
+    if environment("HF_TOKEN").is_some()
+        || environment("HF_HUB_DISABLE_IMPLICIT_TOKEN").is_some_and(is_true)
+    {
+        return Ok(SavedVariables::new());
+    }
+
+    let path = |name: &str| path_in_variable(name, environment);
+    let token_file = path("HF_TOKEN_PATH")
+        .or_else(|| Some(path("HF_HOME")?.join("token")))
+        .or_else(|| Some(path("XDG_CACHE_HOME")?.join("huggingface/token")))
+        .or_else(|| Some(path("HOME")?.join(".cache/huggingface/token")));
+    let text = token_file.as_deref().map(read_text).transpose()?.unwrap_or_default();
+
+    let token = Some(text.trim().to_owned()).filter(|token| !token.is_empty());
+    Ok(token.map(|token| ("HF_TOKEN", token)).into_iter().collect())
+}
+
+fn path_in_variable(name: &str, environment: Environment<'_>) -> Option<PathBuf> {
+    let path = environment(name)?;
+    match path.strip_prefix("~/") {
+        Some(relative) => Some(Path::new(&environment("HOME")?).join(relative)),
+        None => Some(path.into()),
+    }
+}
+
+/// Reads a file of settings. A missing one counts as empty.
+fn read_text(path: &Path) -> Result<String, RemoteError> {
+    let mut bytes = Vec::new();
+    let file = std::fs::File::open(path);
+    match file.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            return Err(RemoteError::disk("read", path, &error));
+        }
+        _ => {}
+    }
+
+    let invalid = |fault: &str, remedy| {
+        RemoteError::new(RemoteErrorKind::Invalid, format!("{} {fault}", path.display()), remedy)
+    };
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(invalid("is larger than 4 MiB", "check that it is the right file"));
+    }
+    if bytes.contains(&0) {
+        return Err(invalid("is not UTF-8 text", "save it as UTF-8"));
+    }
+    // A comment may be in another encoding.
+    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())
+}
