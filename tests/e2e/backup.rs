@@ -1,6 +1,7 @@
 //! Tests restore and recovery after losing all or most coordinators: work on the nodes continues
 //! and its results arrive.
 
+mod live_cluster;
 mod scheduled;
 
 use std::path::{Path, PathBuf};

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::StoreError;
+use runyard_blobs::store::StoreUse;
 use runyard_consensus::StartError;
 use runyard_datadir::error::InitError;
 use runyard_transport::SecretFileError;
@@ -60,6 +61,12 @@ pub enum BackupError {
         "the coordinator in {} is the cluster's only member and needs no recovery; just start it", dir.display()
     )]
     SoleMember { dir: PathBuf },
+    #[error("the blob store {store} is still in use: {evidence}")]
+    StoreInUse { store: String, evidence: StoreUse },
+    #[error("the coordinator in {} has no shared blob store, or this host cannot see it", dir.display())]
+    NoSharedStore { dir: PathBuf },
+    #[error("the coordinator in {} is a rehearsal, which never writes to the blob store", dir.display())]
+    Rehearsal { dir: PathBuf },
 }
 
 impl BackupError {

@@ -10,6 +10,7 @@ mod location;
 mod restore;
 mod retention;
 mod schedule;
+mod shared_store;
 mod verify;
 mod write;
 
@@ -22,8 +23,10 @@ pub use header::{BackupSummary, StoreSummary};
 pub use location::{BackupDir, backup_size};
 pub use restore::{
     ClusterRecovery, RecoveryReport, RestoreCa, RestoreReport, prepare_recovery, restore,
+    restore_as,
 };
 pub use retention::{for_each_retained_state, prune_saved_backup_copies, retain_saved_backup};
 pub use schedule::{BackupAction, next_backup_action};
+pub use shared_store::{reclaim_store, restored_store_use};
 pub use verify::{BlobCheckReport, VerifiedBackup, inspect, verify};
 pub use write::write;

@@ -122,6 +122,7 @@ impl BackupDir {
         name: &str,
         write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
     ) -> io::Result<()> {
+        self.files.check_writable().map_err(io::Error::other)?;
         let Some(root) = self.files.location().folder() else {
             let mut data = Vec::new();
             write(&mut data)?;
@@ -142,6 +143,7 @@ impl BackupDir {
 
     /// Removes the files of interrupted writes, if `is_abandoned` accepts the backup's name.
     pub(crate) fn remove_unfinished(&self, is_abandoned: impl Fn(&str) -> bool) -> io::Result<()> {
+        self.files.check_writable().map_err(io::Error::other)?;
         if !self.is_local() || !self.path().is_dir() {
             return Ok(());
         }

@@ -23,6 +23,7 @@ use runyard_datadir::blob_dir::{parse_location, record_location};
 use runyard_datadir::directory;
 use runyard_datadir::error::InitError;
 use runyard_datadir::init::{self, ExternalCa, InitReport, clear_unfinished_init};
+use runyard_datadir::restored::{RestoreMode, RestoreRecord};
 use runyard_datadir::store_marker::is_owned_by;
 use runyard_encryption::{EncryptionKey, reencrypt_state};
 use runyard_replication::{PublishedState, RaftStateMachine, encode_state};
@@ -41,7 +42,7 @@ fn next_generation(highest_used: u64) -> u64 {
 
 /// Checks that this process runs as the owner of `dir`. The coordinator runs as that owner and must
 /// be able to read the new files, whereas root could create them regardless.
-fn check_owner(dir: &Path) -> Result<(), BackupError> {
+pub(crate) fn check_owner(dir: &Path) -> Result<(), BackupError> {
     let identity = directory::identity_path(dir);
     let owner = match fs_err::metadata(if identity.exists() { &identity } else { dir }) {
         Ok(metadata) => Uid::from_raw(metadata.uid()),
@@ -93,6 +94,9 @@ pub struct RestoreReport {
     pub summary: BackupSummary,
     /// The shared blob store that the coordinator will use; `None` if it keeps its own blobs.
     pub shared_blob_store: Option<String>,
+    /// Whether the numbers of dataset and model versions skip ahead. If not, they do so once the
+    /// upgrade is finalized.
+    pub skips_version_numbers: bool,
 }
 
 /// Restores the backup at `path` into `dir`, which becomes the data directory of the cluster's
@@ -104,6 +108,16 @@ pub fn restore(
     path: &Path,
     dir: &Path,
     ca_choice: RestoreCa<'_>,
+) -> Result<RestoreReport, BackupError> {
+    restore_as(path, dir, ca_choice, RestoreMode::Replace)
+}
+
+/// Like [`restore`], with a choice of what the restored cluster does about the blob store.
+pub fn restore_as(
+    path: &Path,
+    dir: &Path,
+    ca_choice: RestoreCa<'_>,
+    mode: RestoreMode,
 ) -> Result<RestoreReport, BackupError> {
     init::check_no_existing_cluster(dir)?;
     check_owner(dir)?;
@@ -150,6 +164,9 @@ pub fn restore(
         record_location(dir, blobs)?;
     }
 
+    RestoreRecord { mode, generation }.save(dir)?;
+
+    let skips_version_numbers = state.version_allows_version_gaps();
     let state = encode_state(state);
     let init_report = init::bootstrap_first_coordinator(
         dir,
@@ -159,8 +176,13 @@ pub fn restore(
         generation,
         Some(&state),
     )?;
-    let blobs = blobs.as_ref().map(ToString::to_string);
-    Ok(RestoreReport { init: init_report, generation, summary, shared_blob_store: blobs })
+    Ok(RestoreReport {
+        init: init_report,
+        generation,
+        summary,
+        shared_blob_store: blobs.as_ref().map(ToString::to_string),
+        skips_version_numbers,
+    })
 }
 
 /// Returns the shared store of the cluster that is restored from the backup at `path`.

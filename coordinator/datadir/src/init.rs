@@ -19,11 +19,13 @@ use crate::directory::{
     save_encryption_key, write_secret_file,
 };
 use crate::error::InitError;
+use crate::restored;
 
 /// Removes what an interrupted initialization left in a directory that has no cluster yet.
 pub fn clear_unfinished_init(dir: &Path) -> Result<(), InitError> {
     check_no_existing_cluster(dir)?;
     blob_dir::remove_setting(dir)?;
+    restored::remove_record(dir)?;
     discard_unstarted(&directory::raft_dir(dir), &OsDisk)
         .map_err(|source| InitError::Log { dir: dir.to_owned(), source })
 }

@@ -5,5 +5,6 @@ pub mod blob_dir;
 pub mod directory;
 pub mod error;
 pub mod init;
+pub mod restored;
 pub mod shared_blob_dir;
 pub mod store_marker;

@@ -4,11 +4,12 @@
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::StoreError;
-use runyard_blobs::store::{BlobLocation, StoreCopy, StoreFiles};
+use runyard_blobs::store::{BlobLocation, StoreCopy, StoreFiles, StoreUse};
 
 use crate::blob_dir::{is_same_location, record_location, recorded_location};
 use crate::directory::local_blob_dir;
 use crate::error::InitError;
+use crate::restored::{RestoreMode, RestoreRecord, find_store_use};
 use crate::store_marker::{
     INCOMING_DIR, StoreOwnership, foreign_entry, mark_incoming, mark_owned, ownership,
 };
@@ -32,6 +33,9 @@ pub enum SharedBlobDirError {
         entry.escape_debug()
     )]
     Occupied { dir: String, entry: String },
+    /// A restored cluster would lock out the cluster that it was copied from.
+    #[error("the blob store {dir} is in use by another cluster: {evidence}; it was not taken over")]
+    InUse { dir: String, evidence: StoreUse },
     /// The location is on a local disk, or on a different mount or server from the one that the
     /// other coordinators use.
     #[error("{dir} is not this cluster's blob store: {}", how_to_share(dir))]
@@ -222,6 +226,55 @@ impl SharedDirSetup<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Fails if this cluster was restored, has yet to take the store over, and would take it from a
+    /// running coordinator without having been told to. May take over a minute.
+    pub fn check_may_take_over(
+        &self,
+        location: &BlobLocation,
+        may_be_release_0_2: bool,
+    ) -> Result<(), SharedBlobDirError> {
+        let record = RestoreRecord::load(self.data_dir)?;
+        let Some(record) = record.filter(|_| self.is_sole_member) else { return Ok(()) };
+        if record.mode == RestoreMode::TakeOver {
+            return Ok(());
+        }
+
+        let find_use = |files: StoreFiles| {
+            if files.last_writer_term()? >= record.generation {
+                return Ok(None);
+            }
+            find_store_use(&files, may_be_release_0_2)
+        };
+        let evidence = StoreFiles::from_environment(location).and_then(find_use);
+        match evidence.map_err(access_error(location))? {
+            Some(evidence) => {
+                Err(SharedBlobDirError::InUse { dir: location.to_string(), evidence })
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Uses up the permission to take over a store that is in use. The other cluster may reclaim the
+    /// store, and must not lose it again at this one's next start.
+    pub fn spend_take_over(&self) -> Result<(), InitError> {
+        match RestoreRecord::load(self.data_dir)? {
+            Some(record) if record.mode == RestoreMode::TakeOver => {
+                RestoreRecord { mode: RestoreMode::Replace, ..record }.save(self.data_dir)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Self::adopt_store`] for a coordinator that only reads the store. Changes nothing in it.
+    pub fn adopt_for_reading(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
+        let location = files.location();
+        self.ownership(files)?;
+        if self.state_references_blobs && !files.has_blobs().map_err(access_error(location))? {
+            return Err(SharedBlobDirError::Empty { dir: location.to_string(), previous: None });
+        }
+        Ok(record_location(self.data_dir, location)?)
     }
 
     /// Checks that the coordinator can use its local blob directory `local`: it must contain blobs if

@@ -10,7 +10,7 @@
 use std::path::Path;
 
 use runyard_blobs::StoreError;
-use runyard_blobs::store::StoreFiles;
+use runyard_blobs::store::{ROLL_CALL_FILES, StoreFiles};
 
 const OWNER: &str = "group";
 pub(crate) const INCOMING_DIR: &str = "coming";
@@ -60,7 +60,8 @@ pub(crate) fn ownership(
 /// Returns a name in the top directory that is no part of a blob store, if there is one.
 pub(crate) fn foreign_entry(files: &StoreFiles) -> Result<Option<String>, StoreError> {
     let names = files.list("")?.into_iter().map(|file| file.name);
-    Ok(names.chain(files.list_dirs("")?).find(|name| !STORE_ENTRIES.contains(&name.as_str())))
+    let is_known = |name: &str| STORE_ENTRIES.contains(&name) || ROLL_CALL_FILES.contains(&name);
+    Ok(names.chain(files.list_dirs("")?).find(|name| !is_known(name)))
 }
 
 /// Marks the store as the target of a copy.

@@ -3,3 +3,4 @@
 mod bucket_health;
 pub(crate) mod disks;
 pub(crate) mod readiness;
+pub(crate) mod store_ownership;

@@ -8,6 +8,7 @@ mod leader_tasks;
 mod leadership;
 mod peer_listener;
 mod recovery;
+mod rehearsal;
 pub(crate) mod routes;
 mod running_server;
 

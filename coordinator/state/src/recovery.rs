@@ -12,7 +12,7 @@ use crate::state::State;
 
 /// How many run numbers to skip for each pipeline. Runs submitted after the state was saved may
 /// still be running on some node, which would mistake a new run's worker for the old one if the
-/// name were reused.
+/// name were reused. The numbers of dataset and model versions skip as many.
 const RUNS_LOST_MAX: u64 = 10_000;
 /// How many revision numbers to skip. Gateways track rollbacks and revision status by number, so
 /// lost numbers must not be reused.
@@ -45,6 +45,10 @@ impl State {
             .collect();
         for id in unused_join_tokens {
             self.invalidate_token(&id, |token| token.revoked = true);
+        }
+
+        if self.version_allows_version_gaps() {
+            self.raise_versions_floor();
         }
 
         let numbers: Vec<_> =
@@ -113,6 +117,28 @@ impl State {
     pub(crate) fn next_revision_number(&self, deployment: &Deployment) -> u32 {
         let floor = if self.version_skips_forgotten_numbers() { self.revisions_floor } else { 0 };
         deployment.newest_revision_number().max(floor) + 1
+    }
+
+    /// Returns the number for a new version of a dataset or model whose own next number is `next`,
+    /// skipping any that may have been lost in a re-bootstrap. Pipeline files name versions by number.
+    pub(crate) fn skip_lost_versions(&self, next: u64) -> u64 {
+        if !self.version_allows_version_gaps() {
+            return next;
+        }
+
+        // A re-bootstrap under an older state version has raised only the floor of run numbers.
+        next.max(self.versions_floor.max(self.run_numbers_floor).saturating_add(1))
+    }
+
+    /// Raises the floor of version numbers well above every number that has been given out.
+    fn raise_versions_floor(&mut self) {
+        let datasets = self.datasets.values().map(|dataset| dataset.next_version_number());
+        let models = self.models.values().map(|model| model.next_version_number());
+        let next = self.skip_lost_versions(datasets.chain(models).max().unwrap_or(1));
+
+        // Round up, so that the first new number is easy to recognize.
+        let highest_lost = (next - 1).saturating_add(RUNS_LOST_MAX);
+        self.versions_floor = highest_lost.div_ceil(1_000).saturating_mul(1_000);
     }
 
     /// Returns the key of the task's next attempt. Skips the numbers of forgotten attempts that a

@@ -48,6 +48,7 @@ mod presigned_reads;
 mod project;
 mod read_windows;
 mod reads;
+mod roll_call;
 mod stage_cache;
 #[cfg(test)]
 mod test_bucket;
@@ -56,13 +57,13 @@ mod tests;
 mod upload;
 
 pub use availability::unless_unavailable;
-pub use backend::StoredFile;
+pub use backend::{StoredFile, WriteBan};
 pub use collect::{
     ChunkSet, ChunkWalk, CollectError, CollectReport, Collection, CollectionGuard, CollectionMode,
     CollectionPause, CollectionPermit, GracePeriod, PackAudit, PackProblem, RootShape, WalkError,
 };
 pub use direct::{DIRECT_URL_TTL, DirectUpload};
-pub use fence::last_writer_term;
+pub use fence::{last_writer_term, reset_fence};
 pub use files::StoreFiles;
 pub use format::store_exists;
 pub use import::ImportError;
@@ -72,6 +73,7 @@ pub use location_copy::{CopyProgress, StoreCopy};
 pub use locator::{ChunkLocator, LocatedChunk};
 pub use pack_name::{PackFile, PackName};
 pub use reads::StoreSource;
+pub use roll_call::{ROLL_CALL_FILES, ROLL_CALL_INTERVAL, RollCall, RollCallResponder, StoreUse};
 pub use upload::{PackStatus, PackUpload};
 
 pub(crate) use partial_uploads::partial_upload_path;
@@ -133,6 +135,10 @@ pub enum StoreError {
         describe_writer(*term)
     )]
     Fenced { dir: PathBuf, term: u64 },
+    /// Writes are [banned](StoreFiles::ban_writes). The text gives the cause and the remedy. The error
+    /// is transient, so that finished work waits for the remedy instead of failing.
+    #[error("{0}")]
+    ReadOnly(String),
     /// The directory is not a blob store, or has a newer format.
     #[error(
         "{0} is not a blob store, or its format is not supported by this version of runyard: `{1}`"
@@ -224,6 +230,7 @@ impl StoreError {
     /// caller should retry later.
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Io { .. } | Self::Bucket(_) | Self::Fenced { .. } | Self::Overloaded)
+            || matches!(self, Self::ReadOnly(_))
             || self.is_pending()
     }
 

@@ -4,7 +4,7 @@ mod invite;
 mod move_blobs;
 mod peers;
 
-pub(crate) use peers::{cluster_problems, describe_expiry};
+pub(crate) use peers::{REHEARSAL_NOTICE, cluster_problems, describe_expiry};
 
 use std::time::{Duration, Instant};
 

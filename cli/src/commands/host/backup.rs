@@ -95,6 +95,16 @@ pub(super) fn backup_error(error: BackupError) -> CliError {
         BackupError::SoleMember { dir } => {
             (CliErrorKind::Conflict, format!("runyard server --dir {}", dir.display()))
         }
+        BackupError::StoreInUse { .. } => (
+            CliErrorKind::Conflict,
+            "stop all coordinators of this cluster and of its copy first; nothing was changed".into(),
+        ),
+        BackupError::NoSharedStore { .. } | BackupError::Rehearsal { .. } => (
+            CliErrorKind::Conflict,
+            "run this for a coordinator of the cluster that lost the store, with the store mounted \
+             or the AWS_* variables set"
+                .into(),
+        ),
         BackupError::Directory { .. } => {
             (CliErrorKind::Conflict, "stop the coordinator first; nothing was changed".into())
         }

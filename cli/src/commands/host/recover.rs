@@ -1,6 +1,8 @@
-//! `runyard cluster recover`: makes one stopped coordinator the cluster's only member.
+//! `runyard cluster recover`: makes one stopped coordinator the cluster's only member, or gets
+//! back a blob store that another cluster took over.
 
 use std::io::IsTerminal as _;
+use std::path::Path;
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
@@ -15,11 +17,19 @@ use super::server::ServerDirArgs;
 pub(crate) struct Args {
     #[command(flatten)]
     dir: ServerDirArgs,
+    /// Instead, get back the blob store that a restored copy took over. The coordinators of both
+    /// clusters must be stopped; none is removed
+    #[arg(long)]
+    reclaim_blobs: bool,
 }
 
 /// Runs `runyard cluster recover`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let dir = args.dir.resolve()?;
+    if args.reclaim_blobs {
+        return reclaim_blobs(&dir, env);
+    }
+
     let recovery = runyard_server::prepare_recovery(&dir).map_err(backup_error)?;
     env.printer.warn(&data_loss_warning(&recovery.report, env.printer.render_options().now_ms));
 
@@ -50,6 +60,19 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let (cluster, peer) = (&recovered.cluster_id, &recovered.peer);
     env.printer.note(&format!("coordinator {peer} is now the only member of cluster {cluster}"));
     env.printer.suggest_command(&format!("runyard server --dir {}", dir.display()));
+    Ok(ExitOutcome::OK)
+}
+
+fn reclaim_blobs(dir: &Path, env: &CommandContext) -> Result<ExitOutcome> {
+    env.printer.note("checking that no coordinator uses the blob store; a bucket takes 75 s");
+    let store = runyard_server::reclaim_store(dir).map_err(backup_error)?;
+
+    env.printer.show_if_structured(&json!({ "dir": dir, "blobs": store }))?;
+    env.printer.note(&format!(
+        "this cluster can write to {store} again; start its coordinators, then look for data that \
+         the other cluster deleted"
+    ));
+    env.printer.suggest_command("runyard storage check");
     Ok(ExitOutcome::OK)
 }
 

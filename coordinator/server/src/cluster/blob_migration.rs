@@ -173,6 +173,9 @@ pub(crate) async fn migrate_with_progress(
 
 async fn start_or_poll(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Status> {
     let migration = &ctx.blob_migration;
+    let writable = ctx.store.raw_files().check_writable();
+    writable.map_err(|error| Status::failed_precondition(error.to_string()))?;
+
     let target = checks::parse_target(dir)?;
     let recorded = ctx.replicated.local_view().state.blob_move.clone();
     if recorded.number > migration.store_number {

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::context::ControllerContext;
-use grace::DEFAULT_GRACE;
+pub(crate) use grace::DEFAULT_GRACE;
 
 /// Delay of a leader's first collection, which lets interrupted uploads finish first.
 const FIRST_DELAY: Duration = Duration::from_secs(600);
@@ -88,6 +88,8 @@ async fn collect(
     mode: CollectionMode,
     grace: Duration,
 ) -> Result<CollectReport, Status> {
+    let writable = ctx.store.raw_files().check_writable();
+    writable.map_err(|error| Status::failed_precondition(error.to_string()))?;
     if !ctx.replicated.local_view().state.version_collects_blobs() {
         return Err(Status::failed_precondition(
             "collection starts only after the upgrade is finalized; when all coordinators are \

@@ -2,12 +2,14 @@
 
 use std::path::Path;
 
-use runyard_blobs::store::BlobLocation;
+use runyard_blobs::store::{BlobLocation, StoreFiles, WriteBan};
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_datadir::blob_dir::{
     parse_location, recorded_location, references_blobs, startup_location,
 };
 use runyard_datadir::directory::{self, ServerIdentity};
+use runyard_datadir::error::InitError;
+use runyard_datadir::restored::is_rehearsal;
 use runyard_datadir::shared_blob_dir::{SharedDirSetup, connect};
 use runyard_datadir::store_marker::read_migration_number;
 use runyard_state::State;
@@ -40,6 +42,10 @@ pub(super) fn open(
         state_references_blobs: references_blobs(state),
         migration_number: state.blob_move.number,
     };
+    if is_rehearsal(data_dir)? {
+        return Ok((open_for_rehearsal(&setup, shared)?, setup.migration_number));
+    }
+
     let Some(location) = shared else {
         let local_dir = directory::local_blob_dir(data_dir);
         setup.check_local_blob_dir(&local_dir)?;
@@ -59,12 +65,40 @@ pub(super) fn open(
         return Err(ServerError::BucketBeforeFinalize { location: location.to_string() });
     }
 
+    let may_be_release_0_2 = !state.version_answers_roll_calls();
+    setup.check_may_take_over(&location, may_be_release_0_2)?;
     let files = connect(&location)?;
     setup.adopt_store(&files)?;
+    setup.spend_take_over()?;
+
     let opened = read_migration_number(&files).and_then(|number| {
         Ok((BlobStore::open_at(files, identity.peer, &data_dir.join(SCRATCH_DIR))?, number))
     });
     opened.map_err(store_error(location.to_string().as_ref()))
+}
+
+/// Opens the shared store, or else the coordinator's own, so that nothing can write to it.
+fn open_for_rehearsal(
+    setup: &SharedDirSetup<'_>,
+    shared: Option<BlobLocation>,
+) -> Result<BlobStore, ServerError> {
+    let files = match &shared {
+        Some(location) => StoreFiles::from_environment(location)
+            .map_err(store_error(location.to_string().as_ref()))?,
+        None => {
+            let local_dir = directory::local_blob_dir(setup.data_dir);
+            setup.check_local_blob_dir(&local_dir)?;
+            fs_err::create_dir_all(&local_dir).map_err(InitError::io(&local_dir))?;
+            StoreFiles::folder(local_dir)
+        }
+    };
+
+    files.ban_writes(WriteBan::Rehearsal);
+    if shared.is_some() {
+        setup.adopt_for_reading(&files)?;
+    }
+    let location = files.location().to_string();
+    BlobStore::open_read_only_at(files).map_err(store_error(location.as_ref()))
 }
 
 fn store_error(dir: &Path) -> impl FnOnce(StoreError) -> ServerError + use<> {

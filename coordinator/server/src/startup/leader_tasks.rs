@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::base_context::BaseContext;
+use super::rehearsal;
 use super::routes::routes;
 use crate::cluster::versions;
 use crate::context::ServerContext;
@@ -32,8 +33,13 @@ pub(super) async fn start_leader_tasks(
         store_initial_admin_token(ctx, token).await;
     }
 
-    controllers::start(&ctx.controller_context(), tracker, term_stop);
-    runyard_ci::start(&ci::context(ctx), tracker, term_stop);
+    // A rehearsal only answers its users. It starts no work and sends nothing.
+    let is_rehearsal = rehearsal::is_rehearsal(&ctx.store);
+    if !is_rehearsal {
+        controllers::start(&ctx.controller_context(), tracker, term_stop);
+        runyard_ci::start(&ci::context(ctx), tracker, term_stop);
+    }
+
     let summaries = crate::api::experiments::summaries::run(ctx.clone(), term_stop.clone());
     drop(task::spawn("metric summaries", tracker.track_future(summaries)));
     let hold_tracking = hold_tracking_for_term(
@@ -52,7 +58,8 @@ pub(super) async fn start_leader_tasks(
     );
     drop(task::spawn("traffic history", tracker.track_future(store_traffic)));
 
-    routes(ctx, base)
+    let router = routes(ctx, base);
+    if is_rehearsal { rehearsal::without_agents(router) } else { router }
 }
 
 /// Keeps a leader's MLflow tracking store in `slot` until its term ends, then closes it. A

@@ -5,7 +5,7 @@
 //! store, which is a shared directory or an S3 bucket.
 
 use std::pin::pin;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -19,6 +19,7 @@ use crate::cluster::leader_eligibility::LeaderEligibility;
 use crate::cluster::router::{LeaderInfo, LeaderRouter, RequestRoute};
 use crate::cluster::{consistency_check, membership};
 use crate::context::ServerContext;
+use crate::health::store_ownership;
 
 /// Retry interval for taking over.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -74,6 +75,14 @@ async fn lead(
     eligibility: &LeaderEligibility,
     term_stop: &CancellationToken,
 ) {
+    // This starts before the takeover, which a lost store would otherwise refuse forever.
+    let watch_store =
+        store_ownership::watch_for_loss(Arc::clone(&base.store), base.replicated.clone(), term);
+    let watch_store = term_stop.clone().run_until_cancelled_owned(watch_store);
+    drop(runyard_transport::task::spawn("store-loss", async move {
+        watch_store.await;
+    }));
+
     let first_failure = OnceLock::new();
     let transport = eligibility.transport();
     // Only a failed takeover counts towards stepping down. A takeover that is slow because it has

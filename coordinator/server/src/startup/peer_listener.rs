@@ -27,6 +27,7 @@ use crate::cluster::router::{LeaderInfo, LeaderRouter, hand_over_leadership};
 use crate::cluster::service::PeerService;
 use crate::cluster::{blob_follower, blob_migration, client_drain};
 use crate::config::ServerConfig;
+use crate::health::store_ownership;
 
 /// Maximum number of concurrent forwarded requests on one peer connection.
 const FORWARDED_REQUESTS_MAX: u32 = 1 << 16;
@@ -165,6 +166,11 @@ impl PeerListener {
 
         let follow_blobs = blob_follower::follow(Arc::clone(&base.store), closing.clone());
         drop(task::spawn("follow-blobs", tracker.track_future(follow_blobs)));
+        let answer_calls = store_ownership::answer_roll_calls(Arc::clone(&base.store));
+        let answer_calls = closing.clone().run_until_cancelled_owned(answer_calls);
+        drop(task::spawn("roll-call", async move {
+            answer_calls.await;
+        }));
         let follow_moves = blob_migration::follow_blob_migrations(base.ctx().cluster_context());
         drop(task::spawn("follow-blob-moves", tracker.track_future(follow_moves)));
         let copy_location =

@@ -6,6 +6,7 @@ use runyard_blobs::BlobStore;
 use runyard_blobs::store::BlobLocation;
 use runyard_consensus::{PeerId, RaftStatus};
 use runyard_datadir::directory::{self, ServerIdentity};
+use runyard_datadir::restored::is_rehearsal;
 use runyard_history::read_model::store::ReadModel;
 use runyard_pki::authority::CaSet;
 use runyard_pki::keyring::EncryptionKeyStore;
@@ -62,8 +63,11 @@ pub(super) async fn recover(
     let published = PublishedState::new();
     let (leader_sender, leaders) = watch::channel(LeaderInfo::default());
     let mut peer_listener = match &shared_blob_location {
-        Some(_) => Some(PeerListener::open(config, &identity, &authorities).await?),
-        None => None,
+        // A rehearsal is standalone, so that no coordinator can join it.
+        Some(_) if !is_rehearsal(&config.dir)? => {
+            Some(PeerListener::open(config, &identity, &authorities).await?)
+        }
+        _ => None,
     };
     let mut settings = raft_config(&config.dir, &identity, counters, stop_reason, stop);
     if let Some(PeerListener { transport, .. }) = &peer_listener {

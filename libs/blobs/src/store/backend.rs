@@ -12,6 +12,7 @@ mod probe;
 mod range_signing;
 mod runtime;
 mod waiting_threads;
+mod write_ban;
 
 use std::fmt::Debug;
 use std::io::ErrorKind;
@@ -25,9 +26,12 @@ use super::{BlobLocation, StoreError};
 use crate::pack::{PackEntry, PackError, PackId};
 pub(super) use bucket::BucketBackend;
 pub(super) use folder::FolderBackend;
+pub(super) use probe::PROBE_DIR;
 #[cfg(test)]
 pub(super) use waiting_threads::WAITING_THREADS_MAX;
 pub(super) use waiting_threads::WaitPermit;
+pub(super) use write_ban::BannableBackend;
+pub use write_ban::WriteBan;
 
 /// A file of a store, as found by a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -18,7 +18,8 @@
 //!   read. It therefore finds the data at any point of the move.
 //! * A writer's directory is removed only by a higher term, or by a standalone coordinator that
 //!   holds the lock. The highest directory remains, so the fence is never lowered, even if a
-//!   process that was stopped during a takeover resumes years later.
+//!   process that was stopped during a takeover resumes years later. Only an operator can
+//!   [reset](reset_fence) it, while no coordinator uses the store.
 //!
 //! A stale writer that does not know it was fenced does no harm: chunks and packs are
 //! content-addressed, stage cache entries are only a cache, everything else it writes is in its own
@@ -37,7 +38,8 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use runyard_types::ProjectName;
 
-use super::durable::{create_dir_durably, create_dir_unsynced, list, remove_all, sync_dir};
+use super::durable::{create_dir_durably, create_dir_unsynced, list, remove_all, rename, sync_dir};
+use super::pack_name::random_number;
 use super::{PackName, StoreError, StoreFiles};
 use crate::pack::PackId;
 
@@ -81,7 +83,36 @@ fn owners(files: &StoreFiles) -> Result<Vec<FenceOwner>, StoreError> {
 
 /// Returns the current writer of a shared store: the one with the highest term.
 pub(super) fn highest_owner(files: &StoreFiles) -> Result<Option<FenceOwner>, StoreError> {
-    Ok(owners(files)?.into_iter().max())
+    let highest = owners(files)?.into_iter().max();
+    files.seen_term.fetch_max(highest.map_or(0, |owner| owner.term), Ordering::AcqRel);
+    Ok(highest)
+}
+
+/// Lowers the fence to term 0, so that a leader of any term can take the store over. No coordinator
+/// may be using the store. The writers' journals are kept for the next writer.
+///
+/// # Errors
+/// Fails if the store cannot be changed. The call may be repeated.
+pub fn reset_fence(files: &StoreFiles) -> Result<(), StoreError> {
+    files.check_writable()?;
+    let mut owners = owners(files)?;
+    owners.retain(|owner| owner.term > 0);
+    // The highest goes last, so that an interrupted reset lets no leader in.
+    owners.sort_unstable();
+
+    let Some(dir) = files.location().folder().map(writers_dir) else {
+        let delete = |owner: &FenceOwner| files.backend.delete(&format!("{WRITERS_DIR}/{owner}"));
+        return owners.iter().try_for_each(delete);
+    };
+    for owner in owners {
+        // A peer may have the directories of several terms, which need different names.
+        let lowered = FenceOwner { term: 0, peer: random_number() };
+        let old_path = dir.join(owner.to_string());
+        rename(&old_path, &dir.join(lowered.to_string()))
+            .map_err(StoreError::io("rename", old_path))?;
+        sync_dir(&dir)?;
+    }
+    Ok(())
 }
 
 /// Returns the term of the last cluster leader that wrote to the store in `dir`, or 0 if there was
@@ -95,7 +126,7 @@ pub fn last_writer_term(dir: &Path) -> Result<u64, StoreError> {
 
 /// Returns the error for a write that this process has no claim to make.
 pub(super) fn fenced_write_error(files: &StoreFiles) -> StoreError {
-    match files.last_writer_term() {
+    match files.check_writable().and_then(|()| files.last_writer_term()) {
         Ok(term) => StoreError::Fenced { dir: files.location().display_path(""), term },
         Err(error) => error,
     }
@@ -178,6 +209,7 @@ impl WriteClaim {
     /// Checks that this writer has not been fenced. Call after the data is durable and before
     /// acknowledging it.
     pub(super) fn check_not_fenced(&self) -> Result<(), StoreError> {
+        self.files.check_writable()?;
         let Some(owner) = self.owner else { return Ok(()) };
         let highest = highest_owner(&self.files)?;
         if self.has_resigned.load(Ordering::Acquire) || highest != Some(owner) {

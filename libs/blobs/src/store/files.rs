@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use fs_err::File;
@@ -10,7 +11,8 @@ use fs_err::os::unix::fs::OpenOptionsExt as _;
 use runyard_s3::S3Settings;
 
 use super::backend::{
-    BucketBackend, FolderBackend, PackReadError, StoreBackend, StoredFile, WaitPermit, WriteOptions,
+    BannableBackend, BucketBackend, FolderBackend, PackReadError, StoreBackend, StoredFile,
+    WaitPermit, WriteBan, WriteOptions,
 };
 use super::{BlobLocation, StoreError, fence, format};
 
@@ -22,9 +24,18 @@ use super::{BlobLocation, StoreError, fence, format};
 #[derive(Debug, Clone)]
 pub struct StoreFiles {
     pub(super) backend: Arc<dyn StoreBackend>,
+    /// The same object as `backend`.
+    bannable: Arc<BannableBackend>,
+    /// The highest writer's term that a listing has shown.
+    pub(super) seen_term: Arc<AtomicU64>,
 }
 
 impl StoreFiles {
+    pub(super) fn new(backend: impl StoreBackend + 'static) -> Self {
+        let bannable = Arc::new(BannableBackend::new(Arc::new(backend)));
+        Self { backend: bannable.clone(), bannable, seen_term: Arc::default() }
+    }
+
     /// Prepares access to `location`, without sending a request.
     pub fn connect(location: &BlobLocation, settings: &S3Settings) -> Result<Self, StoreError> {
         match location {
@@ -33,7 +44,7 @@ impl StoreFiles {
                 let client =
                     runyard_s3::connect(location, &settings.clone().require_credentials()?)?;
                 let server = Arc::new(client.store().clone());
-                Ok(Self { backend: Arc::new(BucketBackend::new(client, server)) })
+                Ok(Self::new(BucketBackend::new(client, server)))
             }
         }
     }
@@ -51,11 +62,26 @@ impl StoreFiles {
         // Use an absolute path: file paths are sent to local clients, which have a different
         // working directory. If there is none, every operation fails too.
         let dir = std::path::absolute(&dir).unwrap_or_else(|_| dir.as_ref().to_owned());
-        Self { backend: Arc::new(FolderBackend::new(dir)) }
+        Self::new(FolderBackend::new(dir))
     }
 
     pub fn location(&self) -> &BlobLocation {
         self.backend.location()
+    }
+
+    /// Makes this value, its clones and a store that was opened with them read-only for good.
+    pub fn ban_writes(&self, ban: WriteBan) {
+        self.bannable.ban.get_or_init(|| ban);
+    }
+
+    /// Returns why writes are banned, if they are.
+    pub fn write_ban(&self) -> Option<WriteBan> {
+        self.bannable.ban.get().copied()
+    }
+
+    /// Fails with [`StoreError::ReadOnly`] if writes are banned. Never waits for the store.
+    pub fn check_writable(&self) -> Result<(), StoreError> {
+        self.bannable.writable().map(drop)
     }
 
     pub(super) fn is_bucket(&self) -> bool {
@@ -70,9 +96,10 @@ impl StoreFiles {
     }
 
     /// Checks that a bucket can be written, read in ranges and listed, and that deletion works. Does
-    /// nothing for a directory.
+    /// nothing for a directory, or if writes are banned.
     pub fn probe(&self) -> Result<(), StoreError> {
-        self.backend.as_bucket().map_or(Ok(()), BucketBackend::probe)
+        let bucket = self.backend.as_bucket().filter(|_| self.write_ban().is_none());
+        bucket.map_or(Ok(()), BucketBackend::probe)
     }
 
     /// Returns the files in `dir`, sorted by name. A missing directory counts as empty.
@@ -147,6 +174,12 @@ impl StoreFiles {
     /// Returns the term of the last cluster leader that wrote here, or 0 if there was none.
     pub fn last_writer_term(&self) -> Result<u64, StoreError> {
         Ok(fence::highest_owner(self)?.map_or(0, |writer| writer.term))
+    }
+
+    /// Returns the highest writer's term that this process has come across. Never waits for the
+    /// store.
+    pub fn highest_seen_term(&self) -> u64 {
+        self.seen_term.load(Ordering::Acquire)
     }
 }
 

@@ -253,8 +253,12 @@ impl BlobStore {
     ///
     /// On return, every write ever acknowledged is available, and the previous writer can no longer
     /// acknowledge writes, even if it does not know that yet. May be retried after an error. Does
-    /// nothing for a standalone store.
+    /// nothing for a standalone store. If [writes are banned](StoreFiles::ban_writes), it only
+    /// brings the index up to date.
     pub fn take_over_writing(&self, term: u64) -> Result<(), StoreError> {
+        if self.files.write_ban().is_some() {
+            return self.index_new_packs();
+        }
         let Some(peer) = self.peer else { return Ok(()) };
         self.check_reachable()?;
 
@@ -355,11 +359,15 @@ impl BlobStore {
     }
 
     pub(super) fn write_claim(&self) -> Option<Arc<WriteClaim>> {
+        if self.files.write_ban().is_some() {
+            return None;
+        }
         self.claim_state.read().unwrap_or_else(PoisonError::into_inner).claim.clone()
     }
 
     /// Returns the claim for a new write.
     pub(super) fn require_write_claim(&self) -> Result<Arc<WriteClaim>, StoreError> {
+        self.files.check_writable()?;
         if self.is_catching_up() {
             return Err(StoreError::CatchingUp);
         }

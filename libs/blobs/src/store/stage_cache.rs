@@ -15,7 +15,9 @@ impl BlobStore {
     /// Returns the entry for `key`, if it is still cached. Never waits for a bucket.
     pub fn get_stage_cache_entry(&self, project: &ProjectName, key: &Digest) -> Option<Vec<u8>> {
         let project = self.existing_project(project)?;
-        let may_write = project.writer().is_some() && !self.is_catching_up();
+        let may_write = project.writer().is_some()
+            && !self.is_catching_up()
+            && self.raw_files().write_ban().is_none();
         run_blocking(|| {
             project.stage_cache.lock().unwrap_or_else(PoisonError::into_inner).get(key, may_write)
         })
@@ -71,7 +73,8 @@ impl BlobStore {
         &self,
         project: &ProjectName,
     ) -> Result<Vec<(Digest, Vec<u8>)>, StoreError> {
-        if self.raw_files().is_bucket() {
+        // A read-only store collects nothing, so an omitted entry does no harm.
+        if self.raw_files().is_bucket() && self.raw_files().write_ban().is_none() {
             self.require_write_claim()?;
         }
         let Some(project) = self.existing_project(project) else { return Ok(Vec::new()) };

@@ -77,7 +77,7 @@ impl TestBucket {
         let location = "s3://bucket/blobs".parse().expect("a location");
         let client =
             runyard_s3::connect(&location, &settings.expect("settings")).expect("a client");
-        StoreFiles { backend: Arc::new(BucketBackend::new(client, Arc::new(self.server.clone()))) }
+        StoreFiles::new(BucketBackend::new(client, Arc::new(self.server.clone())))
     }
 
     /// Opens the store on a new machine.

@@ -17,6 +17,10 @@ const CLOCK_SKEW_SHOWN_MIN_MS: u64 = 100;
 /// How long a rebuild of a coordinator's corrupt indexes is still reported: one day.
 const REBUILD_WARNING_MS: u64 = 86_400_000;
 
+/// Describes a cluster that was made by `backup restore --rehearse`.
+pub(crate) const REHEARSAL_NOTICE: &str = "this cluster is a rehearsal of a restore: it only reads the blob store, accepts no agents, and \
+     starts no runs, triggers, notifications or deployments";
+
 /// Prints the coordinators, followed by a summary and warnings about problems and pending changes.
 pub(super) fn show(env: &CommandContext, status: v1::StatusResponse) -> Result<()> {
     let ClusterSummary { summary, warnings } = summarize(&status);
@@ -48,11 +52,15 @@ fn summarize(status: &v1::StatusResponse) -> ClusterSummary {
     // A coordinator has a peer address only if other coordinators can reach it.
     if let [peer] = status.peers.as_slice()
         && peer.address.is_empty()
+        && !status.rehearsal
     {
         summary.push("run `runyard cluster move-blobs DIR` before adding coordinators".into());
     }
 
     let mut warnings = cluster_problems(status);
+    if status.rehearsal {
+        warnings.push(REHEARSAL_NOTICE.to_owned());
+    }
     match status.blobs_disk.as_ref().map(|disk| disk.state.as_str()) {
         _ if bucket.is_some() => {
             let failing = bucket.filter(|disk| disk.state != "ok");
@@ -155,6 +163,12 @@ impl Printable for PeerList {
         let expiring_certs = status.ending.iter().map(|cert| json_of("EndingCertificate", cert));
         value["ending"] = expiring_certs.collect::<Result<Vec<_>>>()?.into();
         value["trouble"] = status.trouble.as_str().into();
+        if status.rehearsal {
+            value["rehearsal"] = true.into();
+        }
+        if status.blobs_taken_over {
+            value["blobs_taken_over"] = true.into();
+        }
         value["awaited"] = invited_peers.collect::<Result<Vec<_>>>()?.into();
         Ok(value)
     }

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::time;
-use runyard_server::RestoreCa;
+use runyard_server::{RestoreCa, RestoreMode};
 use serde_json::json;
 
 use super::backup_error;
 use crate::commands::external_ca::ExternalCaArgs;
-use crate::commands::host::server::ServerDirArgs;
+use crate::commands::host::server::{STORE_IN_USE_HELP, ServerDirArgs};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -26,13 +26,26 @@ pub(crate) struct Args {
     /// secrets again
     #[arg(long)]
     new_authority: bool,
+    /// Make a read-only copy that is safe beside the live cluster: it writes nothing to the blob
+    /// store, accepts no agents, and starts no runs, triggers, notifications or deployments
+    #[arg(long, conflicts_with = "take_over")]
+    rehearse: bool,
+    /// Take the blob store over at the first start even if a cluster is using it, which can then
+    /// store nothing and loses the data that it added after the backup
+    #[arg(long)]
+    take_over: bool,
     #[command(flatten)]
     external_ca: ExternalCaArgs,
 }
 
 /// Runs `runyard backup restore`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let Args { file, dir, key, external_ca, new_authority } = args;
+    let Args { file, dir, key, external_ca, new_authority, rehearse, take_over } = args;
+    let mode = match (rehearse, take_over) {
+        (true, _) => RestoreMode::Rehearse,
+        (_, true) => RestoreMode::TakeOver,
+        _ => RestoreMode::Replace,
+    };
     let dir = dir.resolve()?;
     let external_ca = external_ca.into_external_ca();
     let authority = match key.as_deref() {
@@ -41,7 +54,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
     let keeps_ca = matches!(authority, RestoreCa::Original(_));
     let has_key = key.is_some();
-    let restored = runyard_server::restore(&file, &dir, authority).map_err(backup_error)?;
+    let restored =
+        runyard_server::restore_as(&file, &dir, authority, mode).map_err(backup_error)?;
+    let store_use =
+        (mode == RestoreMode::Replace).then(|| runyard_server::restored_store_use(&dir)).flatten();
     let (cluster, summary) = (&restored.init, &restored.summary);
     let dir_display = dir.display();
 
@@ -53,6 +69,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         "dir": dir,
         "ca_pem": cluster.ca_pem,
         "from": summary,
+        "rehearsal": rehearse,
+        "store_in_use": store_use.is_some(),
     });
     env.printer.show_if_structured(&value)?;
     let as_of = time(summary.saved_ms.saturating_sub(summary.staleness_ms));
@@ -69,13 +87,27 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.write_stdout(text.as_bytes())?;
     }
 
-    env.printer.warn(&reverted_changes_warning(&as_of));
+    if rehearse {
+        env.printer.note(REHEARSAL_NOTE);
+    } else {
+        env.printer.warn(&reverted_changes_warning(&as_of));
+    }
+    if !rehearse && !restored.skips_version_numbers {
+        env.printer.warn(
+            "The backup is from before an upgrade was finalized. Run `runyard cluster finalize` \
+             before any dataset or model gets a new version, or lost numbers are given out again.",
+        );
+    }
     if !keeps_ca {
         env.printer.warn(&new_ca_warning(&cluster.ca_pin, has_key));
     }
 
     let store = &summary.store;
     match &restored.shared_blob_store {
+        Some(blobs) if store_use.is_some() => env.printer.warn(&format!(
+            "The blob store {blobs} is in use by a running cluster, so this copy will refuse to \
+             start: {STORE_IN_USE_HELP}."
+        )),
         Some(blobs) => env
             .printer
             .suggest_command(&format!("runyard server --dir {dir_display} --blobs {blobs}")),
@@ -90,8 +122,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
+const REHEARSAL_NOTE: &str = "this is a rehearsal, and stays one: it only reads the blob store, and \
+     accepts no agents; start it at an address that the live cluster does not use";
+
 /// The kinds of change that a restore undoes, each with the commands that reapply it.
-const REVERTED_CHANGES: [(&str, &str); 7] = [
+const REVERTED_CHANGES: [(&str, &str); 9] = [
     ("revoked tokens are valid again", "runyard token revoke ID"),
     (
         "removed or disabled users are back, with their old roles",
@@ -102,6 +137,14 @@ const REVERTED_CHANGES: [(&str, &str); 7] = [
         "runyard secrets set NAME, runyard secrets rm NAME",
     ),
     ("quotas have their old values", "runyard quota set PROJECT"),
+    (
+        "retention has its old periods, under which data expires ten minutes after the start",
+        "runyard storage retention",
+    ),
+    (
+        "newer dataset versions are unknown, and removed or erased ones are listed again",
+        "runyard datasets ls, runyard datasets add NAME PATH, runyard datasets rm NAME@VERSION",
+    ),
     (
         "removed nodes are back, and newly joined nodes are unknown",
         "runyard nodes rm NODE, runyard token create agent",

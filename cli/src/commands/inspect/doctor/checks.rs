@@ -8,7 +8,7 @@ use runyard_errors::CliErrorKind;
 use runyard_output::{age, bytes, duration};
 use runyard_proto::v1::{self, HostCheck};
 
-use crate::commands::admin::cluster::{cluster_problems, describe_expiry};
+use crate::commands::admin::cluster::{REHEARSAL_NOTICE, cluster_problems, describe_expiry};
 use crate::commands::host;
 
 /// Clock offset in milliseconds above which displayed times become misleading.
@@ -77,7 +77,7 @@ async fn check_coordinator(env: &CommandContext, client: &Client, checks: &mut V
         }
     }
 
-    let status = match result {
+    let mut status = match result {
         Ok(status) => status,
         Err(error) if error.kind == CliErrorKind::Auth => {
             let remedy = "log in again: `runyard login HOST:PORT --pin SHA256`";
@@ -107,6 +107,7 @@ async fn check_coordinator(env: &CommandContext, client: &Client, checks: &mut V
     } else {
         HostCheck::ok("coordinator", finding)
     });
+    let read_only_store = check_read_only_store(&mut status);
     checks.push(check_members(&status));
 
     let client_version = runyard_support::VERSION;
@@ -142,10 +143,22 @@ async fn check_coordinator(env: &CommandContext, client: &Client, checks: &mut V
             "free up disk space in its data directory",
         ),
     });
-    checks.extend(status.blobs_disk.map(check_blob_store));
+    checks.extend(read_only_store.or_else(|| status.blobs_disk.map(check_blob_store)));
     checks.push(check_certificates(&status.ending, status.now_ms));
     checks.extend(status.backups.map(|backups| check_backups(&backups, now_ms)));
     check_nodes(client, checks).await;
+}
+
+/// Reports a blob store that this cluster may not write to. Takes the explanation out of `status`, so
+/// that it is shown once.
+fn check_read_only_store(status: &mut v1::StatusResponse) -> Option<HostCheck> {
+    if status.blobs_taken_over {
+        let finding = "this cluster has lost its blob store: new code and results are blocked";
+        return Some(HostCheck::fail("blob store", finding, std::mem::take(&mut status.trouble)));
+    }
+
+    let remedy = "for a real recovery, restore again without --rehearse";
+    status.rehearsal.then(|| HostCheck::warn("blob store", REHEARSAL_NOTICE, remedy))
 }
 
 /// Checks that the coordinator can write to its blob directory or bucket.

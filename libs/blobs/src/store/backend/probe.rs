@@ -8,7 +8,7 @@ use super::{BucketBackend, PackReadError, StoreBackend as _, WriteOptions};
 use crate::store::StoreError;
 use crate::store::pack_name::random_number;
 
-const PROBE_DIR: &str = "probe";
+pub(in crate::store) const PROBE_DIR: &str = "probe";
 
 impl BucketBackend {
     /// Writes, reads, lists and deletes a small object.

@@ -138,7 +138,7 @@ impl ProjectStore {
             mirror.is_upload_scheduled.store(false, Ordering::Release);
 
             match project.upload_stage_cache() {
-                Ok(()) | Err(StoreError::Fenced { .. }) => {}
+                Ok(()) | Err(StoreError::Fenced { .. } | StoreError::ReadOnly(_)) => {}
                 Err(error) => {
                     tracing::warn!(%error, "failed to upload the stage cache; will retry");
                     project.schedule_stage_cache_upload();
