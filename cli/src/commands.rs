@@ -36,6 +36,7 @@ mod data {
 
     pub(super) mod added;
     pub(super) mod datasets;
+    mod placeholders;
     pub(super) mod pull;
     mod remote;
     pub(super) mod source;

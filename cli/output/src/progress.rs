@@ -216,11 +216,12 @@ impl StageProgressBars {
         }
     }
 
-    /// Prints each urgent warning of a task once per stage, even if progress is not shown: the
+    /// Prints each warning of a task once per stage, even if progress is not shown: the
     /// user can still act on it, for example before work without checkpoints is lost.
     fn warn_of_tasks(&mut self, run: &v1::Run) {
         for stage in &run.stages {
-            for task in stage.tasks.iter().filter(|task| is_warning_urgent(stage, task)) {
+            // A short or cached task warns and ends between two updates.
+            for task in &stage.tasks {
                 if !task.warning.is_empty()
                     && self.shown_warnings.insert((stage.name.clone(), task.warning.clone()))
                 {
@@ -340,14 +341,6 @@ impl StageProgressBars {
     }
 }
 
-/// Returns whether a task's warning is shown without being asked for.
-fn is_warning_urgent(stage: &v1::Stage, task: &v1::Task) -> bool {
-    let has_resumed = task.attempts.last().is_some_and(|attempt| attempt.from.is_some());
-    // A short rollout can warn and end between two updates. Only the end of a resumed task shows
-    // whether its outputs lack files.
-    stage.kind == "deploy" || task.state == "running" || task.state == "succeeded" && has_resumed
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -384,15 +377,5 @@ mod tests {
         assert_eq!(Auto.resolve(true, false, ci), Plain);
         assert_eq!(Auto.resolve(true, true, none), P::None);
         assert_eq!(Tty.resolve(false, true, ci), Tty, "a choice is a choice");
-    }
-
-    #[test]
-    fn warning_of_a_succeeded_task_is_shown_if_it_has_resumed() {
-        let is_shown = |from| {
-            let attempts = vec![v1::Attempt { from, ..Default::default() }];
-            let task = v1::Task { state: "succeeded".into(), attempts, ..Default::default() };
-            is_warning_urgent(&v1::Stage::default(), &task)
-        };
-        assert!(is_shown(Some(Default::default())) && !is_shown(None));
     }
 }

@@ -163,6 +163,7 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("models add", vec!["models", "add", "added", "a.csv"], 0),
         ("models update", vec!["models", "update", "added@1", "--tag", "a=b"], 0),
         ("models pull", vec!["models", "pull", "added@1", "--into", "../pulled"], 0),
+        ("models rm", vec!["models", "rm", "added@1"], 0),
         ("datasets add", vec!["datasets", "add", "rows", "a.csv"], 0),
         ("datasets ls", vec!["datasets", "ls"], 0),
         ("datasets get", vec!["datasets", "get", "rows@1"], 0),

@@ -391,6 +391,7 @@ mod tests {
             source,
             workspace_path: Some(format!("data/n={at}")),
             matrix_dir: None,
+            warning: None,
             arch: None,
         };
         let inputs: Vec<_> = sources.into_iter().enumerate().map(input).collect();
@@ -430,6 +431,7 @@ mod tests {
             source: ResolvedSource::Mount { path: "/data".into(), digest, fingerprint: None },
             workspace_path: Some("data/n=0".into()),
             matrix_dir: None,
+            warning: None,
             arch: None,
         };
         assert_eq!(before.mount_fingerprint(&input(false)), Some(Digest::of(b"x")));

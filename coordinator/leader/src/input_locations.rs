@@ -111,6 +111,7 @@ mod tests {
                     source,
                     workspace_path: None,
                     matrix_dir: None,
+                    warning: None,
                     arch: None,
                 }],
             );

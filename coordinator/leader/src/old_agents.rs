@@ -28,7 +28,7 @@ pub fn mark_old_agents(soft_state: &LeaderSoftState, fleet: &mut ClusterSnapshot
 }
 
 /// Returns whether the node's agent is of release 0.1 or 0.2.
-pub(crate) fn has_agent_before_0_3(node: &Node) -> bool {
+pub fn has_agent_before_0_3(node: &Node) -> bool {
     ["0.1.", "0.2."].iter().any(|release| node.version.starts_with(release))
 }
 
@@ -51,6 +51,7 @@ fn stage_task_needs_agent_0_3(state: &State, run: &Run, task: &Task) -> bool {
     let Some(stage) = stage else { return false };
 
     stage.tune.as_ref().is_some_and(|tune| tune.needs_whole_curve())
+        || stage.preparation.as_ref().is_some_and(|built_in| built_in.input.connection.is_some())
         // Until the upgrade is finalized, the path may be a literal one that such an agent ran.
         || state.version_requires_output_patterns()
             && stage.outputs.values().any(|output| output_path::is_pattern(&output.path))

@@ -162,6 +162,7 @@ fn resolve_inputs(
                 source: ResolvedSource::Tree(*root),
                 workspace_path: input.at.clone(),
                 matrix_dir: None,
+                warning: None,
                 arch: None,
             });
             continue;
@@ -196,6 +197,7 @@ fn resolve_inputs(
                     source: ResolvedSource::Tree(root),
                     workspace_path: Some(format!("{folder}/{path}")),
                     matrix_dir: Some(folder.clone()),
+                    warning: None,
                     arch: None,
                 }));
                 continue;
@@ -246,6 +248,7 @@ fn resolve_inputs(
             source,
             workspace_path: input.at.clone(),
             matrix_dir: None,
+            warning: None,
             arch: None,
         });
     }
@@ -292,6 +295,7 @@ fn resolve_stage_output(
             source: ResolvedSource::Tree(produced.root),
             workspace_path: target_path,
             matrix_dir: folder,
+            warning: None,
             arch: None,
         });
     }

@@ -210,9 +210,6 @@ pub fn select_version<'a>(model: &'a Model, selector: &str) -> Result<&'a ModelV
     let name = &model.name;
     let reference = format!("{name}@{selector}").parse::<ModelRef>();
     let reference = reference.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    model.version_at(&reference.at).ok_or_else(|| {
-        Status::not_found(format!(
-            "model `{name}` has no version or alias `{selector}`; `runyard models get {name}` lists them"
-        ))
-    })
+    let at = &reference.at;
+    model.version_at(at).ok_or_else(|| Status::not_found(model.describe_missing(at)))
 }

@@ -41,6 +41,10 @@ impl NewVersion<'_> {
         store: &Arc<BlobStore>,
         command: Box<dyn FnOnce(VersionContent) -> Command + Send + '_>,
     ) -> Result<Option<(u64, bool)>, Status> {
+        // Even content that needs no upload is not safe in a store that another cluster collects.
+        let writable = store.raw_files().check_writable();
+        writable.map_err(|error| Status::failed_precondition(error.to_string()))?;
+
         if self.check_only {
             let view = replicated.linearizable_view().await.map_err(proposal_status)?;
             check_storage_quota(replicated, store, self.project)?;

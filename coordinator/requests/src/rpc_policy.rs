@@ -293,7 +293,8 @@ pub static RPCS: &[RpcPolicy] = &[
         .exempt_from_memory_limit()
         .subject_field(2)
         .audited()
-        .audit_fields(&[AuditField::Number(3, "version")]),
+        .role_if_set(95, "erasing (`force`)", Admin, RoleScope::Project)
+        .audit_fields(&[AuditField::Number(3, "version"), AuditField::Flag(95, "force")]),
     users("/runyard.v1.Datasets/ListTriggers", Viewer, RoleScope::Project).browser().stale_read(),
     users("/runyard.v1.Datasets/RemoveTrigger", Operator, RoleScope::Project)
         .exempt_from_memory_limit()
@@ -312,6 +313,11 @@ pub static RPCS: &[RpcPolicy] = &[
         .subject_field(2)
         .audited()
         .audit_fields(&[AuditField::Text(3, "selector")]),
+    users("/runyard.v1.Models/RemoveModel", Operator, RoleScope::Project)
+        .exempt_from_memory_limit()
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[AuditField::Number(3, "version")]),
     users("/runyard.v1.Provenance/Trace", Viewer, RoleScope::Project).browser().stale_read(),
     users("/runyard.v1.Provenance/Reproduce", Submitter, RoleScope::Project)
         .subject_field(2)
@@ -415,6 +421,10 @@ pub static RPCS: &[RpcPolicy] = &[
         ]),
     users("/runyard.v1.Storage/MeasureStorage", Viewer, RoleScope::ProjectOrAll(1)).traffic(Stream),
     users("/runyard.v1.Storage/ExplainStorage", Viewer, RoleScope::Project).traffic(Stream),
+    users("/runyard.v1.Storage/CleanUpRemoved", Operator, RoleScope::Project)
+        .traffic(Stream)
+        .subject_field(2)
+        .audited(),
     users("/runyard.v1.Storage/CollectStorage", Admin, RoleScope::ProjectOrAll(1))
         .traffic(Stream)
         .audited()

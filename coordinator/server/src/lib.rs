@@ -43,10 +43,12 @@ pub use controllers::gate::child_process::gate_child_main;
 pub use runyard_backup::{
     BackupDir, BackupError, BackupSummary, BlobCheckReport, ClusterRecovery, ListedBackup,
     RecoveryReport, RestoreCa, RestoreReport, StoreSummary, VerifiedBackup, backup_size, inspect,
-    list, prepare_recovery, resolve_backup_dir, restore, verify, verify_backup_file,
+    list, prepare_recovery, reclaim_store, resolve_backup_dir, restore, restore_as,
+    restored_store_use, verify, verify_backup_file,
 };
 pub use runyard_datadir::error::InitError;
 pub use runyard_datadir::init::{ExternalCa, InitReport, init, init_cluster_with_ca};
+pub use runyard_datadir::restored::RestoreMode;
 pub use runyard_datadir::shared_blob_dir::SharedBlobDirError;
 pub use runyard_leader::node_timeouts::{NodeTimeoutError, NodeTimeouts};
 pub use runyard_pki::error::CaSetError;

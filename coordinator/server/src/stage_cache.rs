@@ -1,5 +1,6 @@
 //! The stage cache: results of earlier tasks by content key, kept in the blob store.
 
+mod library_caches;
 mod registry_use;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use runyard_transport::task::blocking;
 use runyard_types::{AttemptKey, Digest, Outcome, ProjectName, TaskKey, decode, encode};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::library_caches::reason_to_distrust_data;
 pub(crate) use self::registry_use::{RegistryCheck, RegistryVerdict};
 
 /// The first version of entries that record what their task did with the model registry.
@@ -41,6 +43,9 @@ pub(crate) struct StageCacheEntry {
     /// Identifies the source code of that run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) code: Option<ResultCode>,
+    /// Whether the attempt's libraries could not find another version of an input in their caches.
+    #[serde(default)]
+    pub(crate) had_private_caches: bool,
 }
 
 impl StageCacheEntry {
@@ -202,6 +207,7 @@ fn entry_for_attempt(
         used_ms: None,
         trust: RunTrust::of(state, run),
         code: Some(ResultCode::of(run)),
+        had_private_caches: library_caches::had_private_caches(state, attempt),
     };
     Some((task.key.project.clone(), key, entry))
 }
@@ -254,6 +260,7 @@ mod tests {
             used_ms: None,
             trust: Default::default(),
             code: None,
+            had_private_caches: true,
         };
         store.put_stage_cache_entry(&project, &key, &encode(&entry)).expect("written");
         let last_used = || entries(&store, &project).expect("listed")[0].last_used_ms();

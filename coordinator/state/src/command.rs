@@ -212,4 +212,6 @@ commands! {
     ControlDeployment(ControlDeployment) since V5, reserve(false) => state.control_deployment(ctx, &command);
     RecordRegistryUse(Box<RecordRegistryUse>) since V5, reserve(true) => state.record_registry_use(*command);
     KeepFiles(KeepFiles) since V5, reserve(true) => state.keep_files(command);
+    RemoveModelVersion(RemoveModelVersion) since V5, reserve(true) => state.remove_model_version(ctx, command);
+    EraseDataset(RemoveDataset) since V5, reserve(true) => state.erase_dataset(ctx, command);
 }

@@ -50,6 +50,7 @@ mod trigger_kind;
 mod upgrade;
 mod usage;
 mod user;
+mod version_numbers;
 
 pub use api_key::{ApiKey, RateLimit};
 pub use archive::{Archive, DeletedRuns, PipelineArchive};
@@ -71,7 +72,9 @@ pub use gate::{GateDecision, GateOutcome, GateVerdict};
 pub use kept_files::{KeptFiles, KeptKind};
 pub use maintenance::{Maintenance, NodeSelector};
 pub use metric_summary::{MetricSummary, ObjectiveRun, ObjectiveSummary};
-pub use model::{Alias, AliasMove, Model, ModelNotes, ModelVersion, VersionStatus};
+pub use model::{
+    Alias, AliasMove, Model, ModelNotes, ModelVersion, RemovedModelVersion, VersionStatus,
+};
 pub use model_rollback::{ModelRollback, RevisionRef};
 pub use node::{AllocatedResources, Eligibility, Liveness, Node, NodeDevice, NodeReachability};
 pub use outbox::{OutboxItem, OutboxKey, OutboxMessage};

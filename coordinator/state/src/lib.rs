@@ -22,6 +22,7 @@ mod new_features;
 mod recovery;
 mod registry_invariants;
 mod release_version;
+mod released_content;
 mod state;
 mod sweep_invariants;
 mod sweeps;

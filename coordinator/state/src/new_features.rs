@@ -48,6 +48,7 @@ pub(crate) fn stage_uses_v5_features(stage: &Stage) -> bool {
 
     !stage.if_false.is_empty()
         || stage.tune.as_ref().is_some_and(|tune| tune.needs_whole_curve())
+        || stage.inputs.values().any(|input| input.connection.is_some())
         || stage.outputs.values().any(|output| output.logged_model.is_some())
         || matches!(&stage.kind, StageKind::Deploy(deploy) if has_new_deploy_keys(deploy))
 }

@@ -191,6 +191,10 @@ pub struct State {
     /// re-bootstrapped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) revisions_floor: u32,
+    /// New version numbers of all datasets and models start after this. 0 until the cluster is
+    /// re-bootstrapped under state version 5.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) versions_floor: u64,
     /// The submissions by principal and idempotency key.
     #[serde(rename = "remembered")]
     pub(crate) submissions: RedBlackTreeMapSync<(String, Uid), SubmissionRecord>,
@@ -272,6 +276,7 @@ impl Default for State {
             run_numbers: RedBlackTreeMapSync::new_sync(),
             run_numbers_floor: 0,
             revisions_floor: 0,
+            versions_floor: 0,
             submissions: RedBlackTreeMapSync::new_sync(),
             idempotency_keys_floor: TimestampMs(0),
             submission_expiries: RedBlackTreeSetSync::new_sync(),

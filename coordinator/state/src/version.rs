@@ -105,7 +105,13 @@ pub(crate) const V4: u32 = 4;
 ///   their tags have MLflow's limits.
 /// * Checkpoints record the task's metrics, which a resumed attempt inherits. A trial's result summarizes
 ///   its curve, and a sweep can score by it, count reports, and record that a user continued it.
+/// * Model versions can be removed, and dataset versions erased although others were made from them.
+///   Model versions record the data on which gates judged them.
+/// * After a re-bootstrap, the numbers of dataset and model versions skip ahead.
+/// * A task's inputs record their patterns that match nothing. A new dataset version can require that
+///   the one it was made from is still the latest.
 /// * Stages have `args.if-false`.
+/// * Inputs have a `connection`.
 /// * Plain wording of the reasons, events and errors that `wording.rs` lists. Texts that are already
 ///   stored stay as they are.
 pub(crate) const V5: u32 = 5;

@@ -22,6 +22,10 @@ impl Command {
     fn fields_version(&self) -> u32 {
         match self {
             Self::SetRetention(set) if set.periods.contains_key(&RetainedData::Partial) => V5,
+            Self::AddDatasetVersion(add) if add.base.is_some() => V5,
+            Self::ResolveTasks(resolve) if resolve.items.iter().any(|(_, it)| has_warning(it)) => {
+                V5
+            }
             Self::DecideGate(gate) if gate.sources.is_some() => V5,
             Self::Deploy(deploy) if deploy.sources.is_some() => V5,
             Self::ControlRollout(control) if control.expected_version.is_some() => V5,
@@ -161,6 +165,16 @@ fn uses_registry(run: &SubmitRun) -> bool {
         || outputs.any(|output| output.register.is_some())
 }
 
+fn has_warning(resolution: &crate::Resolution) -> bool {
+    use crate::Resolution::{Begin, Queue, Restore};
+
+    matches!(
+        resolution,
+        Queue { inputs, .. } | Restore { inputs, .. } | Begin { inputs }
+            if inputs.iter().any(|input| input.warning.is_some())
+    )
+}
+
 fn is_idle(step: &WorkerStep) -> bool {
     matches!(step, WorkerStep::Idle { .. })
 }
@@ -226,6 +240,16 @@ impl State {
     /// newest.
     pub fn version_supports_manifest_chains(&self) -> bool {
         self.version >= V3
+    }
+
+    /// Returns whether a task's inputs record their patterns that match nothing.
+    pub fn version_records_input_warnings(&self) -> bool {
+        self.version >= V5
+    }
+
+    /// Returns whether a new dataset version can name the version that it was made from.
+    pub fn version_checks_dataset_base(&self) -> bool {
+        self.version >= V5
     }
 
     /// Returns whether runs record who retried them.
@@ -379,6 +403,12 @@ impl State {
         self.version >= V5
     }
 
+    /// Returns whether model versions can be removed and dataset versions erased, and gates record
+    /// their test data.
+    pub fn version_removes_used_versions(&self) -> bool {
+        self.version >= V5
+    }
+
     /// Returns whether an output path that can be a pattern needs an agent that reads it so.
     pub fn version_requires_output_patterns(&self) -> bool {
         self.version >= V5
@@ -434,6 +464,16 @@ impl State {
     /// Returns whether all coordinators can read the lines that agents add to a metric series.
     pub fn version_supports_merged_metrics(&self) -> bool {
         self.version >= V4
+    }
+
+    /// Returns whether the numbers of dataset and model versions skip those lost in a re-bootstrap.
+    pub fn version_allows_version_gaps(&self) -> bool {
+        self.version >= V5
+    }
+
+    /// Returns whether all coordinators show through the blob store that they are using it.
+    pub fn version_answers_roll_calls(&self) -> bool {
+        self.version >= V5
     }
 
     /// Returns whether the usage of ended attempts is recorded for fair share and reports.

@@ -73,6 +73,11 @@ pub(crate) fn output_root(
     })?;
 
     if let Some(run) = task.key.run().and_then(|run| state.run(project, run))
+        && let Some(reason) = state.describe_erased_output(run, output.root)
+    {
+        return Err(Status::not_found(format!("{}:{name} has {reason}", task.key)));
+    }
+    if let Some(run) = task.key.run().and_then(|run| state.run(project, run))
         && state.is_past_retention(run, RetainedData::Outputs)
         && let BlobLifetime::Expired(_) =
             RetentionRules::new(state, project).for_run(run).output_lifetime(task)

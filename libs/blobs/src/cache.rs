@@ -8,6 +8,7 @@
 //!
 //! Nothing is fsynced: an object torn by a crash fails verification and is fetched again.
 
+mod erase;
 mod object;
 mod state;
 

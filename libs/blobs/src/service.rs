@@ -508,6 +508,7 @@ fn store_status(error: &StoreError) -> Status {
         }
         StoreError::TooManyUploads(_) => busy_status(text),
         StoreError::Fenced { .. }
+        | StoreError::ReadOnly(_)
         | StoreError::CatchingUp
         | StoreError::Pending
         | StoreError::Overloaded => Status::unavailable(text),

@@ -8,6 +8,7 @@ mod approval;
 mod args;
 mod checkpoint;
 mod concurrency;
+mod connection;
 mod context;
 mod data;
 mod data_checks;

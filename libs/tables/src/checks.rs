@@ -22,12 +22,16 @@ pub struct CheckReport {
     /// Empty if all checks passed.
     pub failures: Vec<String>,
     pub passed: Vec<String>,
+    /// Names the `files` patterns that match no table.
+    pub warnings: Vec<String>,
 }
 
 /// Runs `checks` on `input`, which is a directory or one file. Each file is read at most once.
 pub fn run_checks(input: &Path, checks: &[DataCheck]) -> CheckReport {
-    let mut report = check_files(input, checks)
-        .unwrap_or_else(|failure| CheckReport { failures: vec![failure], passed: Vec::new() });
+    let mut report = check_files(input, checks).unwrap_or_else(|failure| CheckReport {
+        failures: vec![failure],
+        ..CheckReport::default()
+    });
 
     let omitted = report.failures.len().saturating_sub(FAILURES_MAX);
     if omitted > 0 {
@@ -68,7 +72,8 @@ fn check_files(input: &Path, checks: &[DataCheck]) -> Result<CheckReport, String
         }
     }
 
-    for (tally, _) in tallies {
+    for (tally, filter) in tallies {
+        report.warnings.extend(filter.unmatched_warning("`files`", "table"));
         let (failures, passed) = tally.finish();
         report.failures.extend(failures);
         report.passed.extend(passed);

@@ -66,3 +66,12 @@ pub fn write_files(folder: &Path, files: &[(&str, &str)]) {
         fs_err::write(path, text).expect("a file");
     }
 }
+
+/// Keeps a command from reading the AWS profiles and the Hugging Face login of the user running the
+/// tests.
+pub(crate) fn hide_saved_logins(command: &mut std::process::Command) {
+    for name in ["AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE", "HF_TOKEN_PATH"] {
+        command.env(name, "/dev/null");
+    }
+    command.env_remove("AWS_PROFILE");
+}

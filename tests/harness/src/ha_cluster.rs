@@ -593,6 +593,7 @@ impl CliRunner {
         }
         command.args(args).current_dir(folder).stdin(Stdio::null()).env("NO_COLOR", "1");
         // Do not read or write the files of the user running the tests.
+        crate::cli::hide_saved_logins(&mut command);
         command.env("XDG_CONFIG_HOME", self.root.join("config"));
         command.env("XDG_CACHE_HOME", self.root.join("cache"));
         if let Some((addresses, token)) = &self.login {

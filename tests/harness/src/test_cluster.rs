@@ -168,6 +168,7 @@ impl Cluster {
         }
         command.args(args).current_dir(folder).stdin(Stdio::null()).envs(self.inner.client_env());
         // Do not read or write the files of the user running the tests.
+        crate::cli::hide_saved_logins(&mut command);
         command.env("XDG_CONFIG_HOME", self.root().join("config"));
         command.env("XDG_CACHE_HOME", self.root().join("cache"));
         command.env("NO_COLOR", "1");

@@ -342,6 +342,7 @@ impl StateFixture {
             project: project.clone(),
             name: name.clone(),
             versions: [version].into_iter().collect(),
+            removed: Default::default(),
             aliases: BTreeMap::new(),
         };
         self.state.models.insert_mut((project, name), Arc::new(model));

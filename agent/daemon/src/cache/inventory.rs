@@ -4,32 +4,41 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use runyard_proto::agent::agent_client::AgentClient;
-use runyard_proto::agent::{CacheReport, CacheRequest};
+use runyard_proto::agent::{CacheErasure, CacheReport, CacheRequest};
 use runyard_proto::v1::{CacheItem, CachePrune, NodeCacheResponse};
 use runyard_runtime::environment::CachedEnvironment;
 use runyard_support::error_chain;
 use runyard_transport::task::blocking;
-use runyard_types::{ByteSize, ImageRef};
+use runyard_types::{ByteSize, Digest, ImageRef};
 
 use super::{CacheContext, frameworks};
 use crate::client::AgentChannels;
 use crate::containers::ImageUsage;
 
-/// Lists the cache, prunes it if requested, and sends the report to the coordinator.
+/// Lists and prunes the cache or removes erased data from it, as requested, and sends the report to the coordinator.
 pub(crate) async fn handle_cache_request(
     ctx: &Arc<CacheContext>,
     channels: &AgentChannels,
     request: CacheRequest,
 ) {
     let ctx = ctx.clone();
-    let joined = blocking(move || list_and_prune(&ctx, request.prune)).await;
-    let (listing, error_message) = match joined {
-        Ok(listing) => (Some(listing), String::new()),
-        Err(error) => (None, error.to_string()),
-    };
+    let CacheRequest { ticket, prune, erased_chunks } = request;
+    let joined = blocking(move || {
+        if erased_chunks.is_empty() {
+            return CacheReport { found: Some(list_and_prune(&ctx, prune)), ..Default::default() };
+        }
+
+        let chunks = erased_chunks.iter().filter_map(|chunk| Digest::from_slice(chunk).ok());
+        let (removed_bytes, in_use_bytes) = ctx.stores.files.erase(&chunks.collect());
+        let erasure = Some(CacheErasure { removed_bytes, in_use_bytes });
+        CacheReport { erasure, ..Default::default() }
+    });
+    let report = joined
+        .await
+        .unwrap_or_else(|error| CacheReport { refused: error.to_string(), ..Default::default() });
 
     // The ticket tells the coordinator which waiting request the `Cached` RPC answers.
-    let report = CacheReport { ticket: request.ticket, found: listing, refused: error_message };
+    let report = CacheReport { ticket, ..report };
     let mut client = AgentClient::new(channels.unary());
     if let Err(status) = client.cached(report).await {
         tracing::debug!(%status, "failed to send cache report");

@@ -182,6 +182,11 @@ async fn collect_result(
     }
     stage_files_read?;
 
+    if !spec.preparation.is_empty()
+        && let Some(warning) = report.values.remove(crate::built_in_stage::WARNING_VALUE)
+    {
+        add_warning(report, warning);
+    }
     let root = worker.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
     if let Some(warning) = hub_cache::moved_ref_warning(&root, &spec.inputs) {
         add_warning(report, warning);

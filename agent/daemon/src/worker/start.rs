@@ -17,12 +17,14 @@ use runyard_transport::task::blocking;
 use super::command_line::{CommandLine, command_line, direct_argv};
 use super::container_defaults::with_container_defaults;
 use super::env_vars::{NodeEnvContext, variables};
+use super::fetch_staging::with_fetch_staging;
 use super::framework_caches::uses_framework_cache;
 use super::gpu_numbers::gpu_numbers;
 use super::library_setup::{LibraryHost, LibrarySetup, library_setup};
 use super::limits::{cgroup_limits, namespace_limits_pids, rlimits};
 use super::operator_settings::{operator_mlflow_uri, operator_settings};
 use super::prepared::PreparedWorker;
+use super::private_caches::{WorkerPaths, make_private};
 use super::secrets::{self, WorkerSecrets};
 use super::{
     FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, gateway_ca, hub_cache,
@@ -147,7 +149,8 @@ fn shim_spec(
         None => account,
     };
 
-    let libraries = set_up_libraries(ctx, worker, user)?;
+    let libraries = set_up_libraries(ctx, worker, prepared, user, home.as_deref())?;
+    let libraries = with_fetch_staging(libraries, ctx, worker, user);
     let gpus = if spec.devices.is_empty() {
         None
     } else {
@@ -278,7 +281,9 @@ fn command(paths: &AgentPaths, worker: &WorkerHandle) -> Result<Vec<OsString>, W
 fn set_up_libraries(
     ctx: &WorkerContext,
     worker: &WorkerHandle,
+    prepared: &PreparedWorker,
     user: Option<&Account>,
+    user_home: Option<&Path>,
 ) -> Result<LibrarySetup, WorkerFailure> {
     let spec = worker.spec();
     let stage_user = ctx.stage_user(worker);
@@ -297,7 +302,20 @@ fn set_up_libraries(
         project_cache,
         tmp: worker.workspace(&ctx.paths).tmp(),
     };
-    Ok(library_setup(&spec, &host))
+    let mut setup = library_setup(&spec, &host);
+
+    let inputs = prepared.inputs.iter().map(|(_, path)| path).chain(&prepared.model).cloned();
+    let home = user_home.map(Path::to_owned).or_else(|| std::env::var_os("HOME").map(Into::into));
+    let paths = WorkerPaths {
+        tmp: host.tmp,
+        data: inputs.chain([worker.workspace(&ctx.paths).work_dir()]).collect(),
+        home: home.filter(|_| spec.image.is_empty()),
+        user,
+    };
+    make_private(&mut setup, &spec, &paths).map_err(|error| {
+        WorkerFailure::system_error(format!("failed to create the worker's own caches: {error}"))
+    })?;
+    Ok(setup)
 }
 
 /// Builds the isolation settings and limits for a host process. `home` is the home of its user, if

@@ -59,6 +59,13 @@ impl Client {
         Ok((published, listing.excluded.clone()))
     }
 
+    /// Uploads the structure of a tree whose files the store already has.
+    pub async fn upload_tree_nodes(&self, tree: &runyard_blobs::tree::BuiltTree) -> Result<()> {
+        let uploader = runyard_blobs::Uploader::new(self.remote_store()?);
+        let uploaded = uploader.publish_nodes(tree).await;
+        uploaded.map_err(|error| data_transfer_error(error, "no version was added"))
+    }
+
     /// Fetches the listing of a tree.
     pub async fn tree_listing(&self, root: &str) -> Result<Tree> {
         let listing = Downloader::new(self.remote_store()?).tree(parse_root_digest(root)?).await;

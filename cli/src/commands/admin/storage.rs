@@ -4,6 +4,7 @@ mod check;
 mod collect;
 mod explain;
 mod long_request;
+pub(crate) mod removal;
 mod retention;
 mod usage;
 

@@ -16,6 +16,17 @@ const REGISTRY_WORDS: [&str; 6] =
 /// Returns whether the command, variables, parameters or files of `stage` mention MLflow's registry.
 /// It is also true if the code snapshot cannot be read.
 pub fn mentions_registry(snapshots: &dyn CodeSnapshots, run: &Run, stage: &Stage) -> bool {
+    any_stage_text(snapshots, run, stage, is_mention)
+}
+
+/// Returns whether the command, a variable, a parameter or a file of `stage` `is_mention`, or the code
+/// snapshot cannot be read.
+pub(super) fn any_stage_text(
+    snapshots: &dyn CodeSnapshots,
+    run: &Run,
+    stage: &Stage,
+    is_mention: fn(&str) -> bool,
+) -> bool {
     let params = visible_params(run, stage);
     let axes = stage.matrix.iter().flat_map(|matrix| matrix.axes.values().flatten());
     let values = stage.env.values().chain(params.values()).chain(axes).map(String::as_str);

@@ -52,6 +52,7 @@ fn task_with_mount_input_is_placed_only_on_nodes_offering_the_mount() {
         source,
         workspace_path: None,
         matrix_dir: None,
+        warning: None,
         arch: None,
     };
     env.queue("read-1/a", vec![input]);

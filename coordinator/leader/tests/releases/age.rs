@@ -14,6 +14,7 @@ fn with_two_dataset_versions() -> Cluster {
             dataset: name("rows"),
             content: VersionContent { root: Digest::of(rows.as_bytes()), bytes: 1, files: 1 },
             in_place: None,
+            base: None,
             message: String::new(),
             principal: "ann".into(),
         })));

@@ -56,6 +56,9 @@ pub fn check_blob_access(
     authenticate_metadata(&view.state, metadata)?;
     // The quota applies only to users: running work may always store its logs and results.
     if access == BlobAccess::Write {
+        // A user should not wait for a read-only store, whereas an agent retries to keep its results.
+        let writable = store.raw_files().check_writable();
+        writable.map_err(|error| Status::failed_precondition(error.to_string()))?;
         check_storage_quota(replicated, store, project)
     } else {
         Ok(())

@@ -1,6 +1,6 @@
 //! The node RPCs of the `Fleet` service.
 
-mod cache;
+pub(super) mod cache;
 mod diagnostics;
 pub(super) mod maintenance;
 pub(super) mod upgrades;

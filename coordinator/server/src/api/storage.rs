@@ -2,8 +2,10 @@
 
 mod check;
 mod collect;
+mod derived;
 mod explain;
 mod job;
+mod removal;
 mod retention;
 mod usage;
 mod walk;
@@ -13,9 +15,10 @@ use std::sync::Arc;
 
 use runyard_proto::v1::storage_server::Storage;
 use runyard_proto::v1::{
-    CheckStorageRequest, CheckStorageResponse, CollectStorageRequest, CollectStorageResponse,
-    ExplainStorageRequest, ExplainStorageResponse, GetRetentionRequest, MeasureStorageRequest,
-    MeasureStorageResponse, RetentionPolicy, SetRetentionRequest,
+    CheckStorageRequest, CheckStorageResponse, CleanUpRemovedRequest, CleanUpRemovedResponse,
+    CollectStorageRequest, CollectStorageResponse, ExplainStorageRequest, ExplainStorageResponse,
+    GetRetentionRequest, MeasureStorageRequest, MeasureStorageResponse, RetentionPolicy,
+    SetRetentionRequest,
 };
 use runyard_requests::auth::authentication;
 use runyard_requests::grpc_status::proposal_status;
@@ -79,6 +82,7 @@ impl StorageService {
 impl Storage for StorageService {
     type MeasureStorageStream = JobStream<MeasureStorageResponse>;
     type ExplainStorageStream = JobStream<ExplainStorageResponse>;
+    type CleanUpRemovedStream = JobStream<CleanUpRemovedResponse>;
     type CollectStorageStream = JobStream<CollectStorageResponse>;
     type CheckStorageStream = JobStream<CheckStorageResponse>;
 
@@ -130,6 +134,22 @@ impl Storage for StorageService {
         });
         Ok(job
             .respond(permit, work, |progress, result| ExplainStorageResponse { progress, result }))
+    }
+
+    async fn clean_up_removed(
+        &self,
+        request: Request<CleanUpRemovedRequest>,
+    ) -> Result<Response<Self::CleanUpRemovedStream>, Status> {
+        let (permit, state) = self.admit(&request).await?;
+        let CleanUpRemovedRequest { project, target } = request.into_inner();
+        let project = names::parse_project(&project)?;
+        let removed = removal::resolve(&state, &project, &target)?;
+
+        let job = StorageJob::default();
+        let (ctx, scan_permits) = (self.ctx.clone(), Arc::clone(&self.scan_permits));
+        let work = removal::clean_up(job.clone(), ctx, scan_permits, state, project, removed);
+        Ok(job
+            .respond(permit, work, |progress, result| CleanUpRemovedResponse { progress, result }))
     }
 
     async fn collect_storage(

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use runyard_blobs::store::unless_unavailable;
 use runyard_leader::cache_trust::{CacheAccess, cache_access};
 use runyard_leader::content_key::{self, CacheKeyInputs};
-use runyard_leader::release::mentions_registry;
+use runyard_leader::release::{mentions_datasets_library, mentions_registry};
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, task_variables};
 use runyard_leader::stage_spec;
@@ -116,12 +116,13 @@ pub(crate) fn dry_run(
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
         let mut code = Some(content_key::code_files_in_listing(files, stage, run.pipeline.version));
-        let registry_mention = OnceCell::new();
+        let (registry_mention, datasets_mention) = (OnceCell::new(), OnceCell::new());
         let waiting = state.stage_tasks(project, name, stage_name);
         for task in waiting.filter(|task| task.state == TaskState::Waiting) {
             let resolvers = ResolveContext {
                 code: &mut code,
                 registry_mention: &registry_mention,
+                datasets_mention: &datasets_mention,
                 history: &mut history,
                 git: &mut git,
                 built_in: &mut built_in,
@@ -173,7 +174,7 @@ fn resolutions(
         }
 
         let mut code = None;
-        let registry_mention = OnceCell::new();
+        let (registry_mention, datasets_mention) = (OnceCell::new(), OnceCell::new());
         for task in state
             .stage_tasks(project, name, stage_name)
             .filter(|task| task.state == TaskState::Waiting)
@@ -187,6 +188,7 @@ fn resolutions(
             let resolvers = ResolveContext {
                 code: &mut code,
                 registry_mention: &registry_mention,
+                datasets_mention: &datasets_mention,
                 history,
                 git: &mut git,
                 built_in: &mut built_in,
@@ -239,6 +241,8 @@ struct ResolveContext<'a, 'f> {
     code: &'a mut CodeDigests,
     /// Whether the stage's text mentions the model registry, once a task has searched it.
     registry_mention: &'a OnceCell<bool>,
+    /// Whether it mentions Hugging Face's `datasets` library.
+    datasets_mention: &'a OnceCell<bool>,
     history: &'a mut CacheKeyHistory,
     git: &'a mut GitResolver<'f>,
     built_in: &'a mut BuiltInResolver,
@@ -288,6 +292,7 @@ fn decide_from(
 ) -> Result<ResolveDecision, ResolveFailure> {
     let mounts = resolvers.mounts;
     let registry_mention = resolvers.registry_mention;
+    let datasets_mention = resolvers.datasets_mention;
     let ResolveContext { code, history, git, built_in, selected, .. } = resolvers;
     if let Some(preparation) = &stage.preparation {
         let resolution =
@@ -329,6 +334,9 @@ fn decide_from(
     if fingerprint_status == FingerprintStatus::InProgress {
         return Ok(ResolveDecision::Later);
     }
+    if state.version_records_input_warnings() {
+        selected.warn_of_unmatched_patterns(&ctx.store, (run, stage), &mut inputs)?;
+    }
     if stage_spec::runs_on_coordinator(stage) || task.sweep().is_some() {
         // The leader drives such a task itself, so it begins without being queued.
         return Ok(ResolveDecision::Resolved(Resolution::Begin { inputs }));
@@ -356,7 +364,14 @@ fn decide_from(
     };
     let is_mentioned =
         || *registry_mention.get_or_init(|| mentions_registry(&*ctx.store, run, stage));
-    let verdict = cached.as_ref().map(|entry| registry.verdict(state, run, entry, &is_mentioned));
+    let uses_datasets =
+        || *datasets_mention.get_or_init(|| mentions_datasets_library(&*ctx.store, run, stage));
+    let verdict = cached.as_ref().map(|entry| {
+        match stage_cache::reason_to_distrust_data(stage, entry, &uses_datasets) {
+            Some(reason) => RegistryVerdict::Run(reason),
+            None => registry.verdict(state, run, entry, &is_mentioned),
+        }
+    });
     let (cached, registry_miss) = match verdict {
         Some(RegistryVerdict::Later) => return Ok(ResolveDecision::Later),
         Some(RegistryVerdict::Run(reason)) => (None, Some(reason)),

@@ -120,6 +120,12 @@ fn reason_to_run(state: &State, run: &Run, registry_use: &RegistryUse) -> Option
     if !registry_use.drafts.is_empty() && run.policy.no_promote.is_none() {
         return Some("whose run could not change the model registry as it asked to".to_owned());
     }
+    let removed = registry_use.registered.iter().find(|(name, number)| {
+        state.model(&run.project, name).is_some_and(|model| model.removed.contains_key(number))
+    });
+    if let Some((name, number)) = removed {
+        return Some(format!("whose version {name}@{number} has been removed"));
+    }
     let may_move_aliases = || state.check_may_change_registry(run, Role::Operator).is_ok();
     (registry_use.was_refused && may_move_aliases())
         .then(|| "whose run lacked the role to move an alias".to_owned())

@@ -131,11 +131,7 @@ impl State {
                  {name} PATH`"
             ))
         })?;
-        model.version_at(at).ok_or_else(|| {
-            CommandError::precondition(format!(
-                "model `{name}` has no version or alias `{at}`; `runyard models get {name}` lists them"
-            ))
-        })
+        model.version_at(at).ok_or_else(|| CommandError::precondition(model.describe_missing(at)))
     }
 
     /// Returns the pin that makes a triggered run read the version that started it.
@@ -179,6 +175,7 @@ impl State {
 
     /// Checks that the dataset versions of a finished run still exist, before it is retried.
     pub(super) fn check_pins_remain(&self, run: &Run) -> Result<(), CommandError> {
+        self.check_nothing_erased(run)?;
         for version in run.dataset_versions() {
             if self.is_removed_dataset_version(&run.project, &version) {
                 return Err(CommandError::precondition(format!(

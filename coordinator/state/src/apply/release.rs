@@ -33,6 +33,7 @@ mod stage_model;
 mod stage_release;
 mod status;
 mod supersede;
+mod version_use;
 
 use runyard_types::{DeploymentName, ProjectName};
 

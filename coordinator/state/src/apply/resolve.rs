@@ -151,6 +151,7 @@ impl State {
 fn are_inputs_unchanged(old: &[ResolvedInput], new: &[ResolvedInput]) -> bool {
     let is_same = |(old, new): (&ResolvedInput, &ResolvedInput)| {
         let (mut old, mut new) = (old.clone(), new.clone());
+        (old.warning, new.warning) = (None, None);
         if let (
             ResolvedSource::Mount { fingerprint: old_fingerprint, .. },
             ResolvedSource::Mount { fingerprint: new_fingerprint, .. },
@@ -183,6 +184,7 @@ mod tests {
             },
             workspace_path: None,
             matrix_dir: None,
+            warning: None,
             arch: None,
         };
         let fingerprinted = [mount("/data", Some("a"))];

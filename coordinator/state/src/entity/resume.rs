@@ -73,6 +73,7 @@ impl ResumePoint {
             source: ResolvedSource::Tree(part.root),
             workspace_path: None,
             matrix_dir: None,
+            warning: None,
             arch: None,
         })
     }

@@ -23,6 +23,9 @@ pub struct ResolvedInput {
     /// support any other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arch: Option<Arch>,
+    /// Names the input's `include` patterns that match none of its files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 impl ResolvedInput {
@@ -36,6 +39,7 @@ impl ResolvedInput {
             source: ResolvedSource::Image(image),
             workspace_path: None,
             matrix_dir: None,
+            warning: None,
             arch: None,
         }
     }
@@ -48,6 +52,7 @@ impl ResolvedInput {
             source: ResolvedSource::Git { requirement, commit },
             workspace_path: None,
             matrix_dir: None,
+            warning: None,
             arch: None,
         }
     }

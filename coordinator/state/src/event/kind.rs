@@ -885,4 +885,15 @@ event_kinds! {
         subject: deployment.to_string(),
         message: format!("model version {version} approved by {principal}{}", reason_suffix(reason)),
     }
+    ModelVersionRemoved { model: ModelName, version: u64, principal: String } => {
+        name: "version.removed",
+        subject: format!("{model}@{version}"),
+        message: format!("removed by {principal}"),
+    }
+    /// `version` is `None` if all versions were erased.
+    DatasetErased { dataset: DatasetName, version: Option<u64>, principal: String } => {
+        name: "dataset.erased",
+        subject: format!("dataset://{dataset}{}", version.map(|number| format!("@{number}")).unwrap_or_default()),
+        message: format!("erased by {principal}"),
+    }
 }

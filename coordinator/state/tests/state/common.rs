@@ -280,6 +280,7 @@ impl TestEnv {
                 source: ResolvedSource::Tree(root),
                 workspace_path: None,
                 matrix_dir: None,
+                warning: None,
                 arch: None,
             })
         };

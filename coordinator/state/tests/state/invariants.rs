@@ -142,7 +142,12 @@ fn check_attempts(old: &Task, new: &Task) {
 fn check_models(before: &State, command: &Command, after: &State) {
     for (key, old) in before.models.iter() {
         let new = after.models.get(key).unwrap_or_else(|| panic!("{} is gone", key.1));
-        assert!(new.versions.len() >= old.versions.len(), "{} lost a version", key.1);
+        let recorded_count = new.versions.len() + new.removed.size();
+        assert!(
+            recorded_count >= old.versions.len() + old.removed.size(),
+            "{} lost a version",
+            key.1
+        );
         for (name, alias) in old.aliases.iter().filter(|(_, alias)| alias.protected) {
             let now = new.aliases.get(name);
             if now.is_some_and(|now| now.version == alias.version && now.protected) {

@@ -1,8 +1,10 @@
 //! Tests datasets, added models, registered outputs and data triggers.
 
 mod datasets;
+mod erasure;
 mod models;
 mod properties;
+mod restored;
 mod runs;
 mod triggers;
 
@@ -36,6 +38,7 @@ fn add(dataset: &str, text: &str) -> Command {
         dataset: dataset.parse().expect("a name"),
         content: content(text),
         in_place: None,
+        base: None,
         message: String::new(),
         principal: "ann".into(),
     }))
@@ -132,6 +135,7 @@ fn restored(read: &[(&str, &str)], text: &str) -> Resolution {
         source: ResolvedSource::Tree(content(text).root),
         workspace_path: None,
         matrix_dir: None,
+        warning: None,
         arch: None,
     };
     let output = OutputRoot { root: content(text).root, kind: String::new(), bytes: 10, files: 1 };
@@ -152,4 +156,25 @@ fn restore(env: &mut TestEnv, key: &str, text: &str) {
 fn events(env: &TestEnv, kind: &str) -> Vec<String> {
     let own = env.state.events.values().filter(|event| event.kind.name() == kind);
     own.map(|event| event.kind.message()).collect()
+}
+
+#[test]
+fn version_is_refused_if_its_base_is_no_longer_the_latest() {
+    let mut env = finalized();
+    let made_from = |base, text| {
+        let Command::AddDatasetVersion(mut command) = add("rows", text) else { unreachable!() };
+        command.base = Some(base);
+        Command::AddDatasetVersion(command)
+    };
+    assert_eq!(env.ok(made_from(0, "a")), registered(1, false));
+    assert_eq!(env.ok(made_from(1, "a b")), registered(2, false));
+    for stale in [0, 1] {
+        assert!(env.refused(made_from(stale, "a c")).contains("repeat the command"));
+    }
+
+    env.ok(remove("rows", Some(2)));
+    assert!(env.refused(made_from(2, "a b c")).contains("repeat the command"));
+    let mut unfinalized = env.state.clone();
+    unfinalized.version = 4;
+    assert!(unfinalized.check_version_allows(&made_from(1, "a c")).is_err());
 }

@@ -60,6 +60,7 @@ export const METHODS = {
   "Models/SetAlias": ["Model", true, false],
   "Models/AddModel": ["AddModelResponse", true, false],
   "Models/UpdateModel": ["ModelVersion", true, false],
+  "Models/RemoveModel": ["RemoveModelResponse", true, false],
   "Models/GetGate": ["GateView", true, false],
   "Models/DecideGate": ["GateView", true, false],
   "Models/ListDeployments": ["ListDeploymentsResponse", true, false],

@@ -59,6 +59,7 @@ export interface RpcMethods {
   "Models/SetAlias": { request: SetAliasRequest; response: Model };
   "Models/AddModel": { request: AddModelRequest; response: AddModelResponse };
   "Models/UpdateModel": { request: UpdateModelRequest; response: ModelVersion };
+  "Models/RemoveModel": { request: RemoveModelRequest; response: RemoveModelResponse };
   "Models/GetGate": { request: GetGateRequest; response: GateView };
   "Models/DecideGate": { request: DecideGateRequest; response: GateView };
   "Models/ListDeployments": { request: ListDeploymentsRequest; response: ListDeploymentsResponse };
@@ -119,12 +120,14 @@ export interface AddDatasetRequest {
   in_place: string;
   message: string;
   check_only: boolean;
+  base_version?: number;
 }
 
 export interface AddDatasetResponse {
   version?: DatasetVersion;
   existed: boolean;
   triggered: string[];
+  checks_base_version: boolean;
 }
 
 export interface AddModelRequest {
@@ -878,6 +881,9 @@ export interface LineageGraph {
   downstream: LineageNode[];
   truncated: boolean;
   unrecorded_versions: number;
+  judged_on: LineageNode[];
+  judged: LineageNode[];
+  unrecorded_judgements: number;
 }
 
 export interface LineageNode {
@@ -894,6 +900,14 @@ export interface LineageNode {
   pin: string;
   made_from: string[];
   unrecorded: boolean;
+  judged_on: string[];
+  removal?: LineageRemoval;
+}
+
+export interface LineageRemoval {
+  principal: string;
+  at_ms: number;
+  erased: boolean;
 }
 
 export interface LineageRequest {
@@ -1423,6 +1437,7 @@ export interface RemoveDatasetRequest {
   project: string;
   name: string;
   version?: number;
+  force: boolean;
 }
 
 export interface RemoveDatasetResponse {
@@ -1435,6 +1450,16 @@ export interface RemoveDeploymentRequest {
 }
 
 export interface RemoveDeploymentResponse {
+}
+
+export interface RemoveModelRequest {
+  project: string;
+  name: string;
+  version: number;
+}
+
+export interface RemoveModelResponse {
+  removed: number;
 }
 
 export interface RemoveNodeRequest {
@@ -1903,6 +1928,8 @@ export interface StatusResponse {
   oldest_agent: string;
   trouble: string;
   authorities_der: string[];
+  rehearsal: boolean;
+  blobs_taken_over: boolean;
 }
 
 export interface SteerUpgradeRequest {

@@ -2,7 +2,7 @@
 //!
 //! An *object* is one cached file: a single chunk, or the concatenation of several.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use runyard_support::wall_ms;
 use runyard_types::Digest;
@@ -184,6 +184,15 @@ impl BlobCacheState {
             is_evicted.then_some(*id)
         });
         (usage, evicted.collect())
+    }
+
+    /// Returns the pinned and the unpinned objects that have one of `chunks`.
+    pub(super) fn objects_with(&self, chunks: &HashSet<Digest>) -> (Vec<Digest>, Vec<Digest>) {
+        let matching = self.objects.iter().filter(|(id, object)| {
+            chunks.contains(*id) || object.chunks.iter().any(|chunk| chunks.contains(chunk))
+        });
+        let is_pinned = |id: &Digest| self.objects.get(id).is_some_and(|object| object.pins > 0);
+        matching.map(|(id, _)| *id).partition(is_pinned)
     }
 
     pub(super) fn bytes_of(&self, ids: &[Digest]) -> u64 {

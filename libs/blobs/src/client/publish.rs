@@ -5,6 +5,7 @@
 //! Bounded queues between the steps provide backpressure.
 
 mod measure;
+mod nodes;
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};

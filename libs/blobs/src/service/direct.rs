@@ -34,6 +34,7 @@ impl BlobService {
             connection.is_some_and(|info| !info.peer_addr.ip().to_canonical().is_loopback());
         self.is_direct_allowed
             && self.store.can_presign_urls()
+            && self.store.accepts_presigned_urls()
             && !(is_remote && self.store.is_bucket_on_loopback())
     }
 

@@ -17,6 +17,11 @@ use crate::pack::encode_index;
 const URLS_MAX: usize = 512;
 
 impl BlobStore {
+    /// Returns whether the store is in a bucket whose options let clients use presigned URLs.
+    pub(crate) fn accepts_presigned_urls(&self) -> bool {
+        self.raw_files().backend.as_bucket().is_some_and(|bucket| bucket.accepts_presigned_urls())
+    }
+
     /// Returns whether the store is in a bucket whose URLs name the loopback interface.
     pub(crate) fn is_bucket_on_loopback(&self) -> bool {
         self.raw_files().backend.as_bucket().is_some_and(|bucket| bucket.is_on_loopback())

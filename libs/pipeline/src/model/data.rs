@@ -118,12 +118,23 @@ pub struct Input {
     /// The conditions that the input's tables must meet before the stage starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<DataCheck>,
+    /// The prefix of the secrets with which a remote source is read, instead of the usual ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connection: Option<super::SecretName>,
 }
 
 impl Input {
     /// Creates an input that takes all of `source`, without checks, at the default path.
     pub fn new(source: Source) -> Self {
-        Self { source, at: None, include: Vec::new(), checks: Vec::new() }
+        Self { source, at: None, include: Vec::new(), checks: Vec::new(), connection: None }
+    }
+
+    /// Returns the name of the secret that holds a setting of the source, such as `HF_TOKEN`.
+    pub fn secret_for(&self, variable: &str) -> String {
+        match &self.connection {
+            Some(connection) => format!("{connection}_{variable}"),
+            None => variable.to_owned(),
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use crate::model::{
     Collect, Input, ModelAt, ModelRef, Output, RegisterAs, RemoteSource, RemoteSourceError, Source,
     VersionRefError,
 };
+use crate::read::connection::read_connection;
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::data_checks::{read_checks, read_file_patterns};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
@@ -94,6 +95,7 @@ fn read_input(
     }
 
     Some(Input {
+        connection: read_connection(cx, fields, &source),
         source,
         at: workspace_path,
         include: include.unwrap_or_default(),

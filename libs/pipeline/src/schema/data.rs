@@ -40,6 +40,10 @@ schema_maps! {
         checks: Option<DataChecks>,
         /// The SHA-256 digest that the file at a URL must have. Required with `http://`.
         sha256: Option<String>,
+        /// The prefix of the secrets that hold the endpoint and credentials of an `s3://` or `hf://`
+        /// source or an in-place dataset, such as `LAB` for `LAB_AWS_ENDPOINT_URL`. See
+        /// [Remote inputs](remote-inputs.md#several-servers-or-accounts). Default: no prefix.
+        connection: Option<String>,
     }
     /// Conditions on CSV, JSON Lines and Parquet files. See [Data checks](data-checks.md).
     struct DataCheck {

@@ -156,3 +156,11 @@ fn nested_columns_have_the_same_nulls_in_parquet_and_json() {
     let long = check_path(&fixture("pyarrow-long.parquet"), "{ max-nulls: { id: 0, steps: 0 } }");
     assert_eq!(long.passed, ["2 null limits: 2500 rows in 1 file"]);
 }
+
+#[test]
+fn files_pattern_that_matches_no_table_is_a_warning() {
+    let files: [(&str, &[u8]); 2] = [("train/a.csv", b"n\n1\n"), ("test/a.csv", b"n\n1\n")];
+    let report = check(&files, "{ files: [train/, tset/], min-rows: 1 }");
+    assert!(report.failures.is_empty(), "{report:?}");
+    assert_eq!(report.warnings, ["the `files` pattern `tset/` matches no table"]);
+}

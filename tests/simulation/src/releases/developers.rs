@@ -82,6 +82,7 @@ pub(crate) fn add_data(dataset: &str, now: u64) -> Command {
         dataset: name(dataset),
         content: upload(now),
         in_place: None,
+        base: None,
         message: String::new(),
         principal: ADMIN.to_owned(),
     }))

@@ -12,7 +12,7 @@ use runyard_types::ByteSize;
 
 use super::changes::{FileChange, ListedFile, VersionListing, changes};
 use super::diff_view::DiffView;
-use crate::commands::data::remote::{fetch_remote_files, read_manifest, temporary_dir};
+use crate::commands::data::remote::{fetch_remote_files, temporary_dir};
 
 /// Arguments of `runyard datasets diff`.
 #[derive(Debug, clap::Args)]
@@ -35,6 +35,11 @@ pub(super) async fn run(args: DiffArgs, env: &CommandContext) -> Result<()> {
     let latest = DatasetRef { name: args.old.name.clone(), at: DatasetAt::Latest };
     let (old_name, old) = fetch_listing(&client, &args.old).await?;
     let (new_name, new) = fetch_listing(&client, &args.new.unwrap_or(latest)).await?;
+    old.paths().chain(new.paths()).for_each(|path| _ = filter.matches(path));
+    if let Some(warning) = filter.unmatched_warning("--include", "file of either version") {
+        env.printer.warn(&format!("warning: {warning}"));
+    }
+
     let mut changes = changes(&old, &new);
     changes.retain(|change| filter.matches(change.path));
 
@@ -88,11 +93,7 @@ async fn fetch_listing(
     reference: &DatasetRef,
 ) -> Result<(String, VersionListing)> {
     let version = super::resolve_version(client, reference).await?;
-    // `in_place` is the bucket or mount that holds the data, or empty if the blob store does.
-    let listing = match version.in_place.as_str() {
-        "" => VersionListing::Stored(client.tree_listing(&version.root).await?),
-        location => VersionListing::InPlace(read_manifest(client, &version.root, location).await?),
-    };
+    let listing = VersionListing::fetch(client, &version.root, &version.in_place).await?;
     Ok((format!("{}@{}", reference.name, version.version), listing))
 }
 

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use runyard_client::CommandContext;
+use runyard_client::{Client, CommandContext};
 use runyard_errors::Result;
 use runyard_output::{Progress, json_of};
 use runyard_pipeline::ModelRef;
 use runyard_proto::v1;
 use serde_json::json;
 
-use crate::commands::data::added::AddedVersion;
+use crate::commands::data::added::{AddedVersion, ChangeCounts, StoredVersion};
 use crate::commands::data::source::{DataSource, SelectionArgs};
 
 /// Arguments of `runyard models add`.
@@ -89,6 +89,11 @@ pub(super) async fn add(args: AddArgs, env: &CommandContext) -> Result<()> {
     let (response, upload) = data.upload_and_register(&client, env, &progress, register).await?;
 
     let version = response.version.unwrap_or_default();
+    let changes = if response.existed {
+        Ok(ChangeCounts::default())
+    } else {
+        count_changes(&client, &name, &version, upload.files).await
+    };
     let added = AddedVersion {
         name: &name,
         number: version.version,
@@ -96,13 +101,30 @@ pub(super) async fn add(args: AddArgs, env: &CommandContext) -> Result<()> {
         files: upload.files,
         bytes: upload.bytes,
         in_place_location: "",
-        upload: &upload,
+        upload: Some(&upload),
+        changes: &changes,
     };
     added.print(env, json_of("ModelVersion", &version)?)?;
     if let Some(alias) = alias {
         env.printer.note(&format!("{name}@{alias} now points to version {}", version.version));
     }
     Ok(())
+}
+
+/// Compares `version`, which has `files` files, with the one that was the latest before it.
+async fn count_changes(
+    client: &Client,
+    name: &str,
+    version: &v1::ModelVersion,
+    files: u64,
+) -> Result<ChangeCounts> {
+    fn stored(version: &v1::ModelVersion) -> StoredVersion<'_> {
+        StoredVersion { number: version.version, root: &version.root, in_place_location: "" }
+    }
+
+    let older = super::fetch_page(client, name, /* selector */ "", version.version).await?.versions;
+    let previous = older.iter().rfind(|older| !older.outdated).or(older.last());
+    ChangeCounts::between(client, previous.map(stored), stored(version), files).await
 }
 
 pub(super) async fn update(args: UpdateArgs, env: &CommandContext) -> Result<()> {

@@ -43,6 +43,7 @@ impl DeployFixture {
             project: project.clone(),
             name: name.clone(),
             versions: (1..=VERSIONS).map(version).collect(),
+            removed: Default::default(),
             aliases: BTreeMap::new(),
         };
         state.models.insert_mut((project, name), Arc::new(model));

@@ -1,5 +1,6 @@
 //! Cluster status, removing a coordinator, transferring leadership and finalizing an upgrade.
 
+use runyard_blobs::store::WriteBan;
 use runyard_proto::v1::{
     FinalizeRequest, RemovePeerRequest, StatusRequest, StatusResponse, TransferLeaderRequest,
 };
@@ -23,6 +24,8 @@ pub(crate) async fn cluster_status(
     let view = ctx.replicated.local_view();
     let cluster = &ctx.identity;
     let (version_supported_by_all, _) = versions::supported_state_versions(&view.state);
+    let write_ban = ctx.store.raw_files().write_ban();
+    let store_loss = write_ban.filter(|ban| *ban == WriteBan::TakenOver);
 
     Ok(StatusResponse {
         version: VERSION.to_owned(),
@@ -62,7 +65,12 @@ pub(crate) async fn cluster_status(
             wall_ms(),
         ),
         backups: Some(backups::schedule_message(&view.state)),
-        trouble: admin::quorum_loss_message(&ctx.replicated).unwrap_or_default(),
+        trouble: store_loss
+            .map(|ban| ban.explain(ctx.store.location()))
+            .or_else(|| admin::quorum_loss_message(&ctx.replicated))
+            .unwrap_or_default(),
+        rehearsal: write_ban == Some(WriteBan::Rehearsal),
+        blobs_taken_over: store_loss.is_some(),
         authorities_der: cluster
             .authorities()
             .certificates()

@@ -43,6 +43,7 @@ mod tests {
             declared_source: String::new(),
             workspace_path: None,
             matrix_dir: None,
+            warning: None,
             arch: None,
         };
         WorkerInput { resolved, include: Vec::new(), hub: None }

@@ -3,11 +3,18 @@
 use runyard_proto::v1;
 use runyard_state::entity::{RetainedData, Run};
 use runyard_state::{BlobLifetime, RetentionRules, State};
-use runyard_types::{ProjectName, TaskKey};
+use runyard_types::{Digest, ProjectName, TaskKey};
 use tonic::Status;
 
 /// Marks the outputs and the code in `view` that are no longer kept.
 pub(super) fn mark_expired_outputs(view: &mut v1::Run, state: &State, run: &Run) {
+    if !run.registered.is_empty() {
+        let tasks = view.stages.iter_mut().flat_map(|stage| &mut stage.tasks);
+        for output in tasks.flat_map(|task| &mut task.outputs) {
+            let root = Digest::parse(&output.root).ok();
+            output.expired = root.and_then(|root| state.describe_erased_output(run, root));
+        }
+    }
     if !state.is_past_retention(run, RetainedData::Outputs) {
         return;
     }
@@ -37,6 +44,10 @@ pub(super) fn mark_expired_outputs(view: &mut v1::Run, state: &State, run: &Run)
 
 /// Checks that an archived run still has the code and inputs with which it is submitted again.
 pub(super) fn check_code_retained(state: &State, run: &Run) -> Result<(), Status> {
+    state
+        .check_nothing_erased(run)
+        .map_err(|error| Status::failed_precondition(error.to_string()))?;
+
     let is_retained = !state.is_past_retention(run, RetainedData::Outputs)
         || RetentionRules::new(state, &run.project).version_made_by(&run.name).is_some();
     if is_retained {

@@ -155,7 +155,7 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
                 checkpoint_warning(state, soft_state, task, last_attempt?)
                     .or_else(|| describe_idle_devices(last_attempt?))
             })
-            .unwrap_or_else(|| task.result.warning.clone()),
+            .unwrap_or_else(|| recorded_warnings(task)),
         logs: match last_attempt {
             None => "none",
             Some(last_attempt) if last_attempt.workers.iter().all(|worker| worker.log.complete) => {
@@ -171,6 +171,16 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
         kept: super::kept_files::kept_files(state, task),
         is_uploading_kept: super::kept_files::is_uploading(state, task),
     }
+}
+
+/// Joins the warnings about a task's inputs and its result.
+fn recorded_warnings(task: &Task) -> String {
+    let mut warnings: Vec<_> = task.inputs.iter().filter_map(|it| it.warning.as_deref()).collect();
+    // The outputs of a matrix are parts of one input.
+    warnings.sort_unstable();
+    warnings.dedup();
+    warnings.extend(Some(task.result.warning.as_str()).filter(|warning| !warning.is_empty()));
+    warnings.join("; ")
 }
 
 /// Returns a warning about a running attempt's checkpoints, so that the user learns of the problem

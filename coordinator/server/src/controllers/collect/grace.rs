@@ -14,7 +14,7 @@ use runyard_types::{AttemptKey, ProjectName, WorkerKey};
 use crate::controllers::context::ControllerContext;
 
 /// The grace period of scheduled collections, and the limit of the extension.
-pub(super) const DEFAULT_GRACE: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const DEFAULT_GRACE: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the `requested` grace period, extended to the placement of the project's oldest
 /// unfinished attempt.

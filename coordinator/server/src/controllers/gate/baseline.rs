@@ -157,6 +157,7 @@ impl<'a> Evaluation<'a> {
             let mut inputs = task.inputs.clone();
             inputs.retain(|input| Some(input.name.as_str()) != self.model_input_name());
             for input in &mut inputs {
+                input.warning = None;
                 // Ignore mount fingerprints, which may be unknown for one side. The rows show
                 // whether the examples are the same.
                 if let ResolvedSource::Mount { fingerprint, .. } = &mut input.source {

@@ -21,6 +21,7 @@ fn entry(world: &MlflowFixture, worker: &str) -> StageCacheEntry {
         used_ms: None,
         trust: RunTrust::Unreviewed,
         code: None,
+        had_private_caches: true,
     }
 }
 

@@ -186,3 +186,31 @@ async fn single_file_is_a_source_and_equal_content_keeps_its_first_tags() {
     let file = "/api/2.0/mlflow-artifacts/artifacts/registered-models/m/1/MLmodel";
     assert_eq!(world.send(Admin, "GET", file, "").await.text, "weights");
 }
+
+#[tokio::test]
+async fn deleted_version_is_gone_and_one_with_an_alias_stays() {
+    let world = MlflowFixture::new().await;
+    world.call(Admin, "POST registered-models/create", json!({ "name": "m" })).await.ok();
+    for content in ["first", "second", "third"] {
+        let request = world.logged(Admin, "m", content).await;
+        world.call(Admin, "POST model-versions/create", request).await.ok();
+    }
+    let alias = json!({ "name": "m", "alias": "best", "version": "3" });
+    world.call(Admin, "POST registered-models/alias", alias).await.ok();
+
+    let delete = |version: &str| {
+        world.call(
+            Admin,
+            "DELETE model-versions/delete",
+            json!({ "name": "m", "version": version }),
+        )
+    };
+    assert!(delete("3").await.text.contains("the alias `best` points to it"));
+    delete("1").await.ok();
+    delete("1").await.fails(404, "RESOURCE_DOES_NOT_EXIST");
+
+    let found = get(&world, "model-versions/search").await["model_versions"].take();
+    assert_eq!(found.as_array().map(Vec::len), Some(2), "{found}");
+    let path = "/api/2.0/mlflow-artifacts/artifacts/registered-models/m/1/MLmodel";
+    assert_eq!(world.send(Admin, "GET", path, "").await.status, 404);
+}

@@ -306,6 +306,9 @@ impl State {
                 && release.model == bad.spec.model_ref()
                 && release.root != bad.spec.model_root
                 && release.rollbacks.is_empty()
+                && release.version.is_none_or(|number| {
+                    self.model_root(project, &bad.spec.model, number).is_some()
+                })
                 && self.blocking_rollbacks(project, release.root).next().is_none()
         })?;
         Some(AliasTarget {

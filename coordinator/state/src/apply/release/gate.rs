@@ -68,6 +68,8 @@ impl State {
             objections,
             not_promoted: None,
         }));
+        let promoted = None;
+        self.record_judged_data(&run, &key, promoted);
 
         let event = EventKind::GateDecided {
             task: key.clone(),

@@ -48,6 +48,7 @@ impl State {
             .or_else(version_of_earlier_try)
             .unwrap_or_else(|| self.register_promoted_version(ctx, run, gate, promotion));
         self.record_registering_run(run, &RegisterAs::Model(model.clone()));
+        self.record_judged_data(run, gate, Some(Ancestor::Model { name: model.clone(), version }));
 
         if let Some(release) = release.and_then(|key| self.release_mut(key)) {
             release.version = Some(version);
@@ -103,7 +104,7 @@ impl State {
         let outdated =
             self.newer_registering_run(run, &RegisterAs::Model(model.name.clone())).is_some();
         let number = self.registered_by_own_run(&model, promotion).unwrap_or_else(|| {
-            let number = model.versions.len() as u64 + 1;
+            let number = self.skip_lost_versions(model.next_version_number());
             let version = self.unnumbered_model_version(&promotion.from, promotion.root);
             model.versions.push_back_mut(ModelVersion { number, outdated, ..version });
             number

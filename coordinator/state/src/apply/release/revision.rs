@@ -478,9 +478,7 @@ impl State {
 
         if let Some(model) =
             self.models.get_mut(&(project.clone(), model)).map(std::sync::Arc::make_mut)
-            && let Some(version) = usize::try_from(version)
-                .ok()
-                .and_then(|number| model.versions.get_mut(number.wrapping_sub(1)))
+            && let Some(version) = model.version_mut(version)
         {
             version.status = status;
         }

@@ -9,6 +9,10 @@ use super::BucketBackend;
 use crate::store::StoreError;
 
 impl BucketBackend {
+    pub(in crate::store) fn accepts_presigned_urls(&self) -> bool {
+        self.client.accepts_presigned_urls()
+    }
+
     pub(in crate::store) fn is_on_loopback(&self) -> bool {
         self.client.is_on_loopback()
     }

@@ -60,6 +60,7 @@ async fn runs_are_compared_with_the_first_also_if_it_is_archived_or_their_code_i
         source,
         workspace_path: None,
         matrix_dir: None,
+        warning: None,
         arch: None,
     };
     env.queue("t-4/train", vec![unverified_mount]);
