@@ -113,12 +113,17 @@ fn exec_command_ends_with_its_stage_or_its_client() {
     assert!(said.status.code() == Some(69) && told.contains("node-1"), "{told}");
     wait_sleeps("4712", 0);
     cluster.start("node-1");
-    wait_for("the agent to be back", OVER, || {
-        let said = cluster.cli(&root, &["exec", &run, "true"]);
-        if said.code == Some(0) { Ok(()) } else { Err(said.to_string()) }
-    });
 
-    let stays = begin(&cluster, "4716");
+    // A restarted agent reconnects once it has found its container engine, which can fail a request.
+    let start_sleep = || cluster.cli_begun(&root, &["exec", &run, "sleep", "4716"]);
+    let mut stays = start_sleep();
+    wait_for("the agent to be back", OVER, || {
+        if stays.try_wait().expect("it was started").is_some() {
+            stays = start_sleep();
+            return Err("`exec` has failed".to_owned());
+        }
+        if sleeps("4716") == 1 { Ok(()) } else { Err("no process yet".to_owned()) }
+    });
     cluster.hold().release();
     let ended = stays.wait_with_output();
     let said = String::from_utf8_lossy(&ended.stderr).into_owned();
