@@ -51,11 +51,7 @@ fn rejected_model_does_not_supersede_a_waiting_one() {
 
 fn with_staging() -> Cluster {
     let mut cluster = Cluster::live();
-    cluster.edit_pipeline(
-        "  smoke: { run: 'true', needs: gate }",
-        "  staging: { needs: gate, deploy: { name: staging, model: m@champion, run: serve } }
-  smoke: { run: 'true', needs: staging }",
-    );
+    cluster.add_staging();
     cluster
 }
 
@@ -171,6 +167,27 @@ fn rolled_back_release_that_is_still_on_staging_blocks_no_older_commit() {
     cluster.train("b").train("branch").roll_back().has_live(2);
 
     cluster.run_commit(1, |_| {}).has_live(4);
+}
+
+#[test]
+fn release_that_is_approved_after_a_rollback_keeps_older_runs_off_staging() {
+    let mut cluster = with_staging();
+    cluster.train("b").stall("m-3/train").train("c").train("b").roll_back();
+
+    cluster.push().approve("m-5/gate").resume("m-3/train");
+
+    cluster.says("m-3/staging", "superseded");
+}
+
+#[test]
+fn run_that_found_staging_unchanged_keeps_older_runs_off_it_after_the_first_has_stopped() {
+    let mut cluster = with_staging();
+    cluster.stall("m-2/train").train("b").stall("m-3/smoke").train("c");
+
+    cluster.stall("m-4/smoke").push_readme().fail("m-3/smoke").resume("m-3/smoke");
+    cluster.resume("m-2/train");
+
+    cluster.says("m-2/staging", "superseded");
 }
 
 #[test]

@@ -62,6 +62,14 @@ impl Cluster {
         self.edit("runyard.yaml", &text.replacen(from, to, 1))
     }
 
+    pub(crate) fn add_staging(&mut self) -> &mut Self {
+        self.edit_pipeline(
+            "  smoke: { run: 'true', needs: gate }",
+            "  staging: { needs: gate, deploy: { name: staging, model: m@champion, run: serve } }
+  smoke: { run: 'true', needs: staging }",
+        )
+    }
+
     pub(crate) fn require_approval(&mut self) -> &mut Self {
         self.edit_pipeline("needs: smoke", "needs: smoke\n    approval: operator")
     }

@@ -3,6 +3,7 @@
 use runyard_state::{Command, STATE_VERSION, SetVersion};
 
 use crate::cluster::Cluster;
+use crate::team::{name, project};
 
 impl Cluster {
     fn live_at_version_4() -> Self {
@@ -67,4 +68,23 @@ fn rollback_before_the_finalize_lets_only_a_changed_server_bring_the_weights_bac
 
     cluster.push_readme().ship("m@2").says("ship-1/serve", "rolled back").serves(1);
     cluster.edit("codec.py", "fixed").ship("m@2").serves(2);
+}
+
+#[test]
+fn release_that_failed_on_staging_is_not_taken_for_released() {
+    let mut cluster = Cluster::live_at_version_4();
+
+    cluster.add_staging().fail("staging@1").train("b").finalize();
+
+    cluster.has_history("live stopped");
+}
+
+#[test]
+fn revision_that_followed_an_alias_on_staging_is_a_staging_revision() {
+    let mut cluster = Cluster::live_at_version_4();
+    cluster.add_staging().train("b").override_champion(1).finalize();
+
+    let staging = cluster.env.state.deployment(&project(), &name("staging")).expect("deployed");
+    let records = staging.revisions.iter().filter_map(|revision| revision.release.as_ref());
+    assert_eq!(Vec::from_iter(records.map(|record| record.is_staging)), [true, true]);
 }

@@ -10,7 +10,7 @@ use runyard_pipeline::RegisterAs;
 use runyard_planted::{Bug, planted};
 use runyard_types::{DatasetName, ProjectName};
 
-use crate::entity::{Ancestor, Deployment, Run, RunOrigin};
+use crate::entity::{Ancestor, Deployment, Release, ReleaseOutcome, Revision, Run, RunOrigin};
 use crate::state::State;
 
 impl State {
@@ -63,16 +63,34 @@ impl State {
         deployment: &'a Deployment,
     ) -> impl Iterator<Item = &'a RunOrigin> {
         let serving = deployment.serving_or_stopped_for_capacity().filter(|serving| {
-            let release = self.release_of(&deployment.project, serving);
-            let has_stopped = serving.is_staging()
-                && release.is_some_and(|release| {
-                    release.has_ended_unreleased() || !release.rollbacks.is_empty()
-                });
+            let has_stopped =
+                serving.is_staging() && self.have_releases_stopped(&deployment.project, serving);
             deployment.rolling_back_from != Some(serving.number) && !has_stopped
         });
 
         let revisions = serving.into_iter().chain(deployment.rolling_revision());
         revisions.filter_map(|revision| revision.release.as_ref()?.origin.as_deref())
+    }
+
+    /// Returns whether the revision's release has ended short of production or was rolled back, and so
+    /// has that of its origin, which may be a later run that found the revision unchanged.
+    fn have_releases_stopped(&self, project: &ProjectName, revision: &Revision) -> bool {
+        let has_stopped =
+            |release: &Release| release.has_ended_unreleased() || !release.rollbacks.is_empty();
+        if !self.release_of(project, revision).is_some_and(has_stopped) {
+            return false;
+        }
+
+        let root = revision.spec.model_root;
+        let origin = revision.release.as_ref().and_then(|release| release.origin.as_deref());
+        let is_blocked = self.blocking_rollbacks(project, root).next().is_some();
+        self.releases_of(project, &revision.spec.model)
+            .filter(|release| {
+                release.root == root && release.run.as_ref() == origin.map(|origin| &origin.run)
+            })
+            .all(|release| {
+                has_stopped(release) || is_blocked && release.outcome == ReleaseOutcome::Released
+            })
     }
 
     /// Describes the newer run because of which a version from `run` may not become the latest.

@@ -5,6 +5,7 @@
 //! A run's *origin* is what orders its release among others, such as its commit and submission.
 //! An alias's *settled* target is its last move that became final.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_pipeline::{ModelAt, ModelRef, Stage, StageKind};
@@ -14,7 +15,7 @@ use super::alias_targets::AliasWrite;
 use super::rolled_back_model::last_served_before;
 use crate::entity::{
     AliasTarget, Deployment, Model, ModelRollback, Objection, ObjectionKind, Release,
-    ReleaseOutcome, Revision, RevisionRelease, RevisionState, Run, RunOrigin, TaskState,
+    ReleaseOutcome, Revision, RevisionRelease, RevisionState, Run, RunOrigin, RunState, TaskState,
     promoted_alias,
 };
 use crate::state::{ApplyContext, State};
@@ -52,6 +53,7 @@ impl State {
                 self.migrate_waiting_gate(run, stage);
             }
         }
+        self.mark_stopped_releases();
     }
 
     /// Returns the origin of a run that may have been archived.
@@ -123,9 +125,12 @@ impl State {
             number: release.number,
             origin: self.origin_of_release(&release),
             server_code: None,
-            is_staging: stage.is_some_and(|(run, stage)| {
-                !run.release_deploy_stages(&release.model, Some(stage)).is_empty()
-            }),
+            is_staging: match stage {
+                Some((run, stage)) => {
+                    !run.release_deploy_stages(&release.model, Some(stage)).is_empty()
+                }
+                None => revision.task.is_none() && self.follows_staging(deployment, revision),
+            },
         };
 
         self.store_release(release);
@@ -137,6 +142,41 @@ impl State {
             self.record_required_approval(run, stage, &deployment.name).ok()?;
         }
         Some(())
+    }
+
+    /// Returns whether the revision before `revision`, which is already migrated, is a staging one.
+    fn follows_staging(&self, deployment: &Deployment, revision: &Revision) -> bool {
+        let migrated = self.deployment(&deployment.project, &deployment.name);
+        let previous = migrated.and_then(|deployment| {
+            deployment.revisions.iter().rfind(|earlier| earlier.number < revision.number)
+        });
+        previous.is_some_and(Revision::is_staging)
+    }
+
+    /// Ends the releases of unsuccessful runs whose revisions have failed to start or were only on
+    /// staging, so that no rollback returns an alias to them.
+    fn mark_stopped_releases(&mut self) {
+        let (mut deployed, mut in_production) = (BTreeSet::new(), BTreeSet::new());
+        for deployment in self.deployments.values() {
+            for revision in &deployment.revisions {
+                let key = revision.release_key(&deployment.project);
+                if !revision.is_staging() && revision.state != RevisionState::Failed {
+                    in_production.extend(key.clone());
+                }
+                deployed.extend(key);
+            }
+        }
+
+        for key in deployed.difference(&in_production) {
+            let run = self.release(key).and_then(|release| self.run_of_release(release));
+            let has_succeeded = run.is_some_and(|run| run.state == RunState::Succeeded);
+            if let Some(release) = self.release_mut(key)
+                && release.outcome == ReleaseOutcome::Released
+                && !has_succeeded
+            {
+                release.outcome = ReleaseOutcome::Stopped("it did not reach production".to_owned());
+            }
+        }
     }
 
     /// Marks the rolled-back releases, and adds a rollback hold, which blocks their sources, for
