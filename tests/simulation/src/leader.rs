@@ -131,8 +131,7 @@ impl SimServer {
                 {
                     self.note(turn, from, report)?;
                 }
-                // The node's hello is proposed but not yet applied.
-                _ if leader.greeted.get(from) == Some(&number) => {}
+                _ if self.is_opening_session(from, number) => {}
                 _ => turn.out.agents.push((from.clone(), ToAgent::Reconnect)),
             },
             ToServer::Beat { session, sent } => {

@@ -386,6 +386,14 @@ impl SimServer {
         self.after.values().any(|after| matches!(after, ProposalContinuation::Poll))
     }
 
+    /// Returns whether the hello of this session is proposed and has no reply yet.
+    pub(crate) fn is_opening_session(&self, node: &NodeName, session: u64) -> bool {
+        self.after.values().any(|after| {
+            matches!(after, ProposalContinuation::Hello { node: sender, hello }
+                if sender == node && hello.session_counter == session)
+        })
+    }
+
     /// Requests a membership change. The outcome is visible only in the log.
     pub(crate) fn change(
         &mut self,

@@ -227,6 +227,16 @@ impl HoldCheck {
         {
             self.holds.clear();
         }
+
+        // A release that was already rolling out at such a rollback counts as the next one.
+        if seen.starts_rules() {
+            for deployment in seen.before.deployments.values() {
+                let Some(rolling) = deployment.rolling_revision() else { continue };
+                self.holds.retain(|(name, number), _| {
+                    *name != deployment.name || rolling.task.is_none() || rolling.number < *number
+                });
+            }
+        }
     }
 
     /// Returns a rollback for which the run's gate waits, although the run changes the only part,
