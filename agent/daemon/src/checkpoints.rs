@@ -15,6 +15,7 @@ mod save_request;
 mod status;
 
 pub(crate) use context::{CheckpointContext, CheckpointedWorker};
+pub(crate) use folder::lost_outputs_warning;
 pub(crate) use restore::restore;
 pub(crate) use save_request::{
     SaveReason, checkpoint_before_time_limit, record_termination, request_save_and_exit,
@@ -54,6 +55,11 @@ fn saves_folder(spec: &WorkerSpec) -> bool {
 
 /// Saves each of a worker's checkpoints as soon as it is complete, until the worker ends.
 pub(crate) async fn watch_checkpoints(ctx: &Arc<CheckpointContext>) {
+    // An adopted worker has no watch for renames yet, and timestamps cannot show a quick one.
+    if ctx.worker.watcher().lock().await.is_none() {
+        save_checkpoints(ctx).await;
+    }
+
     loop {
         let scan_interval = match &*ctx.worker.watcher().lock().await {
             Some(CheckpointWatcher::Folder(folder)) => folder.scan_interval(),
