@@ -164,6 +164,41 @@ fn preempted_training_resumes_from_its_checkpoint() {
     assert!(events.contains(&format!("preempted by {urgent}/now")), "{events}");
 }
 
+const WRITES_OUTSIDE_CHECKPOINT: &str = r#"version: 2
+name: fit
+stages:
+  train:
+    resources: { gpu: 2, cpu: 0.5 }
+    checkpoint: ckpt
+    outputs: { model: out }
+    run: |
+      mkdir -p out
+      echo settings > out/config
+      [ ! -e ckpt/step-1 ] || exit 0
+      echo best > out/best.bin
+      mkdir ckpt/.new && echo state > ckpt/.new/state.bin && mv ckpt/.new ckpt/step-1
+      sleep 600
+"#;
+
+#[test]
+fn preempted_stage_is_told_which_output_files_it_has_lost() {
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let (folder, urgent) = (cluster.folder("fit"), cluster.folder("urgent"));
+    write_files(&folder, &[("runyard.yaml", WRITES_OUTSIDE_CHECKPOINT)]);
+    let run = begin(&cluster, &folder);
+    wait_saved(&cluster, &run, 1, "step-1");
+
+    let text = "version: 1\nname: urgent\nstages:\n  now: { run: 'true', priority: high, resources: { gpu: 1, cpu: 0.5 } }\n";
+    write_files(&urgent, &[("runyard.yaml", text)]);
+    begin(&cluster, &urgent);
+    let over = cluster.wait_over(&run, OVER);
+    let warning = over["stages"][0]["tasks"][0]["warning"].as_str().unwrap_or_default();
+    assert!(warning.contains("before it resumed: out/best.bin; only"), "{over}");
+
+    let log = log(&cluster, &format!("{run}/train.2"));
+    assert!(log.contains("written earlier: out/best.bin, out/config; only"), "{log}");
+}
+
 #[test]
 fn training_checkpoints_before_timeout_and_resumes_on_retry() {
     let cluster = Cluster::builder(BINARY).agents(1).start();

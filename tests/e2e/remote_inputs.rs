@@ -310,6 +310,38 @@ fn retry_of_a_fetch_keeps_the_files_that_had_arrived() {
 }
 
 #[test]
+fn cli_adds_a_changed_prefix_without_downloading_its_unchanged_objects() {
+    let Some(s3) = S3Server::minio() else { return };
+    let proxy = FaultProxy::start(&s3, 1);
+    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let add = |source: &str| {
+        let mut add = cluster.command(cluster.root(), &["datasets", "add", "rows", source]);
+        let added = add.envs(proxy.variables()).output().expect("it starts");
+        assert!(added.status.success(), "{added:?}");
+        String::from_utf8_lossy(&added.stdout).trim().to_owned()
+    };
+    for (key, content) in [("rows/a.csv", "a"), ("rows/b.csv", "b"), ("rows/old/c.csv", "c")] {
+        s3.put(key, content);
+    }
+    assert_eq!([add(&s3.url("rows/")), add(&s3.url("rows/"))], ["rows@1", "rows@1"]);
+
+    s3.put("rows/b.csv", "B");
+    s3.delete("rows/old/c.csv");
+    s3.put("rows/new/d.csv", "d");
+    assert_eq!(add(&s3.url("rows/")), "rows@2");
+    assert_eq!(proxy.requests().iter().filter(|request| is_download(request)).count(), 1);
+
+    write_files(&cluster.folder("same"), &[("a.csv", "a"), ("b.csv", "B"), ("new/d.csv", "d")]);
+    assert_eq!(add("same"), "rows@2", "the version has exactly these files");
+
+    s3.put("rows/page.csv", "<!DOCTYPE html><title>Sign in</title>");
+    assert_eq!(add(&s3.url("rows/")), "rows@3");
+    let args = ["datasets", "add", "other", &s3.url("rows/"), "--append"];
+    let refused = cluster.command(cluster.root(), &args).envs(proxy.variables()).output();
+    assert_eq!(refused.expect("it starts").status.code(), Some(3), "the page is found again");
+}
+
+#[test]
 fn cli_reads_a_bucket_with_a_saved_profile() {
     let Some(s3) = S3Server::minio() else { return };
     let cluster = Cluster::builder(BINARY).agents(0).start();

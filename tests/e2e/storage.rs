@@ -182,6 +182,7 @@ fn erased_bytes_leave_the_store_and_the_nodes_unless_their_keeper_is_named() {
     refuses("models rm fitted@1 --yes", 6, "the alias `champion` points to it");
     let report = json("datasets rm people@1 --force --yes")["report"].take();
     let derived = report["derived"].to_string();
+    assert!(derived.contains("dataset://people@2"), "it shares a file: {report}");
     for name in ["model://fitted@1", "output model of task fit-1/train", "result of fit-1/train.1"]
     {
         assert!(derived.contains(name), "{name}: {report}");

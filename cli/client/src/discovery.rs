@@ -28,9 +28,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const UNADVERTISED_MAX: usize = 4;
 
 /// Handle to the background discovery task. Lets a command wait for the first result to be saved
-/// before it exits.
+/// before it exits. That result is whether the cluster is a rehearsal of a restore.
 #[derive(Debug, Default)]
-pub(super) struct EndpointDiscovery(Mutex<Option<oneshot::Receiver<()>>>);
+pub(super) struct EndpointDiscovery(Mutex<Option<oneshot::Receiver<bool>>>);
 
 impl EndpointDiscovery {
     /// Starts refreshing the endpoints for as long as the command runs, so that `client` can fail
@@ -42,33 +42,32 @@ impl EndpointDiscovery {
         context: Option<(ContextStore, Name)>,
     ) {
         let (first_refresh_sender, first_refresh) = oneshot::channel();
-        if context.is_some() {
-            *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(first_refresh);
-        }
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(first_refresh);
 
         let client = client.clone();
         drop(task::spawn("learning", async move {
             let mut first_refresh_sender = Some(first_refresh_sender);
             loop {
-                let is_refreshed = refresh(&client, &mut ca, context.as_ref()).await;
-                // Dropping the sender wakes `finish`.
-                drop(first_refresh_sender.take());
-                sleep(if is_refreshed { REFRESH_INTERVAL } else { RETRY_INTERVAL }).await;
+                let status = refresh(&client, &mut ca, context.as_ref()).await;
+                if let Some(sender) = first_refresh_sender.take() {
+                    let _ = sender.send(status.as_ref().is_some_and(|status| status.rehearsal));
+                }
+                sleep(if status.is_some() { REFRESH_INTERVAL } else { RETRY_INTERVAL }).await;
             }
         }));
     }
 
-    /// Waits up to `FINISH_TIMEOUT` for the first result to be saved to the context.
-    pub(super) async fn finish(&self) {
+    /// Waits up to `FINISH_TIMEOUT` for the first result to be saved to the context. Returns whether
+    /// the cluster is known to be a rehearsal.
+    pub(super) async fn finish(&self) -> bool {
         let first_refresh = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(first_refresh) = first_refresh {
-            // After a timeout or failure, the next command repeats the discovery.
-            let _ = tokio::time::timeout(FINISH_TIMEOUT, first_refresh).await;
-        }
+        let Some(first_refresh) = first_refresh else { return false };
+        // After a timeout or failure, the next command repeats the discovery.
+        matches!(tokio::time::timeout(FINISH_TIMEOUT, first_refresh).await, Ok(Ok(true)))
     }
 }
 
-/// Fetches the cluster's endpoints and CAs once, and returns whether the cluster responded. Errors
+/// Fetches the cluster's endpoints and CAs once, and returns its status if it responded. Errors
 /// never fail the command.
 ///
 /// `ca` holds the CAs that the client currently trusts and is updated in place, because the initial
@@ -77,15 +76,13 @@ async fn refresh(
     client: &Client,
     ca: &mut Vec<CertificateDer<'static>>,
     context: Option<&(ContextStore, Name)>,
-) -> bool {
-    let Ok(status) = request_once(client.fleet().status(v1::StatusRequest {})).await else {
-        return false;
-    };
+) -> Option<v1::StatusResponse> {
+    let status = request_once(client.fleet().status(v1::StatusRequest {})).await.ok()?;
     let endpoints = updated_addresses(&client.addresses(), &status.peers);
     *ca = updated_authorities(ca, &status.authorities_der);
     client.update_endpoints(&endpoints, ca.clone());
 
-    let Some((contexts, name)) = context else { return true };
+    let Some((contexts, name)) = context else { return Some(status) };
     let save_result = contexts.change(name, |saved| {
         let addresses = updated_addresses(&saved.addresses, &status.peers);
         let ca = updated_authorities(&saved.ca, &status.authorities_der);
@@ -96,7 +93,7 @@ async fn refresh(
     if let Err(error) = save_result {
         tracing::info!(%error, "failed to save coordinator addresses");
     }
-    true
+    Some(status)
 }
 
 /// Returns the CAs to trust from now on, given those `reported` by an authenticated coordinator.

@@ -150,9 +150,14 @@ impl CommandContext {
         Ok(client)
     }
 
-    /// Called after a successful command. Waits briefly for discovered endpoints to be saved.
+    /// Called after a successful command. Waits briefly for discovered endpoints to be saved, and warns if
+    /// the command went to a rehearsal.
     pub async fn finish_discovery(&self) {
-        self.discovery.finish().await;
+        if self.discovery.finish().await {
+            self.printer.warn(
+                "warning: this command went to a rehearsal of a restore, not to the live cluster",
+            );
+        }
     }
 
     /// Connects for a read-only command. Unless `--stale=never` is given, the client falls back to

@@ -25,7 +25,10 @@ pub use restore::{
     ClusterRecovery, RecoveryReport, RestoreCa, RestoreReport, prepare_recovery, restore,
     restore_as,
 };
-pub use retention::{for_each_retained_state, prune_saved_backup_copies, retain_saved_backup};
+pub use retention::{
+    describe_saved_backup_end, for_each_retained_state, prune_saved_backup_copies,
+    retain_saved_backup,
+};
 pub use schedule::{BackupAction, next_backup_action};
 pub use shared_store::{reclaim_store, restored_store_use};
 pub use verify::{BlobCheckReport, VerifiedBackup, inspect, verify};

@@ -27,6 +27,8 @@ use runyard_datadir::restored::{RestoreMode, RestoreRecord};
 use runyard_datadir::store_marker::is_owned_by;
 use runyard_encryption::{EncryptionKey, reencrypt_state};
 use runyard_replication::{PublishedState, RaftStateMachine, encode_state};
+use runyard_support::wall_ms;
+use runyard_types::TimestampMs;
 
 use crate::error::BackupError;
 use crate::header::BackupSummary;
@@ -146,6 +148,7 @@ pub fn restore_as(
     let mut state = reencrypt_state(&key, &summary.cluster_id, loaded.state);
     let surviving_peer = None;
     state.rebootstrap(surviving_peer);
+    state.skip_versions_by_age(TimestampMs(wall_ms()));
     // Forget the last blob store migration: the operator chooses the store, and the migration's
     // target may be what was lost. Keep it only if the backup's coordinator still used the old store,
     // and so has yet to switch.
@@ -164,7 +167,7 @@ pub fn restore_as(
         record_location(dir, blobs)?;
     }
 
-    RestoreRecord { mode, generation }.save(dir)?;
+    RestoreRecord { mode, generation, refused_store: None }.save(dir)?;
 
     let skips_version_numbers = state.version_allows_version_gaps();
     let state = encode_state(state);
@@ -281,7 +284,9 @@ impl ClusterRecovery {
     /// Fails on a disk error, in which case nothing has changed.
     pub fn commit(mut self) -> Result<RecoveryReport, BackupError> {
         let peer_id = self.survivor.identity.peer.0;
-        self.survivor.machine.state_mut().rebootstrap(Some(peer_id));
+        let state = self.survivor.machine.state_mut();
+        state.rebootstrap(Some(peer_id));
+        state.skip_versions_by_age(TimestampMs(wall_ms()));
 
         let highest_used =
             self.report.generation.max(self.survivor.term).max(self.report.last_index);

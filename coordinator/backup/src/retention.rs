@@ -35,6 +35,13 @@ fn is_expired(name: &str, now: TimestampMs) -> bool {
     name.starts_with(PREFIX) && name < name_prefix(now).as_str()
 }
 
+/// Says until when the backup `name` is kept and how to end that, if it is the copy of a saved one.
+pub fn describe_saved_backup_end(name: &str) -> Option<String> {
+    let date = name.strip_prefix(PREFIX)?;
+    let (year, month, day) = (date.get(..4)?, date.get(4..6)?, date.get(6..8)?);
+    Some(format!("{year}-{month}-{day}, or you delete it from {FOLDER}/ in the blob store"))
+}
+
 /// Stores a backup of `view`, so that its blobs are kept. Returns until when they are.
 pub fn retain_saved_backup(
     store: &BlobStore,
@@ -103,5 +110,18 @@ fn read_state(dir: &BackupDir, name: &str) -> Result<Option<State>, BackupError>
         }
         Err(error) if dir.names_and_sizes()?.iter().any(|(listed, _)| listed == name) => Err(error),
         Err(_) => Ok(None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_copy_of_a_saved_backup_has_a_date_and_a_remedy() {
+        let end =
+            describe_saved_backup_end(&name_prefix(TimestampMs(RETENTION_MS))).expect("saved");
+        assert!(end.starts_with("1970-01-08, ") && end.contains("saved-backups/"), "{end}");
+        assert_eq!(describe_saved_backup_end("19700108T000000Z.backup"), None);
     }
 }

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use runyard_blobs::store::{RollCall, StoreFiles, StoreUse, reset_fence};
-use runyard_datadir::blob_dir::recorded_location;
+use runyard_datadir::blob_dir::{parse_location, recorded_location};
 use runyard_datadir::directory;
-use runyard_datadir::restored::{find_store_use, is_rehearsal};
+use runyard_datadir::restored::{RestoreRecord, find_store_use, is_rehearsal};
 use runyard_datadir::store_marker::is_owned_by;
 
 use crate::error::BackupError;
@@ -24,7 +24,7 @@ pub fn restored_store_use(dir: &Path) -> Option<StoreUse> {
 }
 
 /// Lets the cluster of the coordinator in `dir` write to its shared store again, after another
-/// cluster took it over. Returns the store's location. Blocks.
+/// cluster took it over or a start found it in use. Returns the store's location. Blocks.
 ///
 /// # Errors
 /// Fails if any coordinator is using the store.
@@ -36,7 +36,12 @@ pub fn reclaim_store(dir: &Path) -> Result<String, BackupError> {
     }
 
     let no_store = || BackupError::NoSharedStore { dir: dir.to_owned() };
-    let location = recorded_location(dir)?.ok_or_else(no_store)?;
+    let record = RestoreRecord::load(dir)?;
+    // A refused start has not recorded the location that `--blobs` gave it.
+    let location = match record.as_ref().and_then(|record| record.refused_store.as_ref()) {
+        Some(refused) => parse_location(Path::new(refused))?,
+        None => recorded_location(dir)?.ok_or_else(no_store)?,
+    };
     let files = StoreFiles::from_environment(&location)?;
     if !is_owned_by(&files, &identity.cluster_id)? {
         return Err(no_store());
@@ -49,5 +54,8 @@ pub fn reclaim_store(dir: &Path) -> Result<String, BackupError> {
     }
 
     reset_fence(&files)?;
+    if let Some(record) = record {
+        RestoreRecord { refused_store: None, ..record }.save(dir)?;
+    }
     Ok(location.to_string())
 }

@@ -25,18 +25,22 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(75);
 pub enum RestoreMode {
     /// Takes the store over, unless it is in use.
     Replace,
-    /// Takes the store over at the next start, even if it is in use.
+    /// Takes the store over once, even if it is in use.
     TakeOver,
     /// Only reads the store, and acts on nothing outside its own directory.
     Rehearse,
 }
 
 /// The contents of `restored.json`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreRecord {
     pub mode: RestoreMode,
     /// The generation that the restore began. The cluster's Raft terms are at least this high.
     pub generation: u64,
+    /// The store that a start found in use. Later starts do not look again, because a supervisor
+    /// would repeat them until one falls into a restart of the other cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refused_store: Option<String>,
 }
 
 fn path(data_dir: &Path) -> PathBuf {
@@ -68,6 +72,17 @@ impl RestoreRecord {
 /// Returns whether the directory holds a rehearsal.
 pub fn is_rehearsal(data_dir: &Path) -> Result<bool, InitError> {
     Ok(RestoreRecord::load(data_dir)?.is_some_and(|record| record.mode == RestoreMode::Rehearse))
+}
+
+/// Uses up the permission to take over a store that is in use, once the cluster has become its writer.
+/// The other cluster may reclaim the store, and must not lose it again at this one's next start.
+pub fn spend_take_over(data_dir: &Path) -> Result<(), InitError> {
+    match RestoreRecord::load(data_dir)? {
+        Some(record) if record.mode == RestoreMode::TakeOver => {
+            RestoreRecord { mode: RestoreMode::Replace, ..record }.save(data_dir)
+        }
+        _ => Ok(()),
+    }
 }
 
 pub(crate) fn remove_record(data_dir: &Path) -> Result<(), InitError> {

@@ -36,6 +36,10 @@ pub enum SharedBlobDirError {
     /// A restored cluster would lock out the cluster that it was copied from.
     #[error("the blob store {dir} is in use by another cluster: {evidence}; it was not taken over")]
     InUse { dir: String, evidence: StoreUse },
+    #[error(
+        "the blob store {dir} was in use by another cluster at an earlier start; it was not taken over"
+    )]
+    WasInUse { dir: String },
     /// The location is on a local disk, or on a different mount or server from the one that the
     /// other coordinators use.
     #[error("{dir} is not this cluster's blob store: {}", how_to_share(dir))]
@@ -229,7 +233,8 @@ impl SharedDirSetup<'_> {
     }
 
     /// Fails if this cluster was restored, has yet to take the store over, and would take it from a
-    /// running coordinator without having been told to. May take over a minute.
+    /// running coordinator without having been told to. The refusal is recorded, and holds until the
+    /// store is reclaimed. May take over a minute.
     pub fn check_may_take_over(
         &self,
         location: &BlobLocation,
@@ -241,6 +246,11 @@ impl SharedDirSetup<'_> {
             return Ok(());
         }
 
+        let dir = location.to_string();
+        if record.refused_store.as_ref() == Some(&dir) {
+            return Err(SharedBlobDirError::WasInUse { dir });
+        }
+
         let find_use = |files: StoreFiles| {
             if files.last_writer_term()? >= record.generation {
                 return Ok(None);
@@ -250,20 +260,10 @@ impl SharedDirSetup<'_> {
         let evidence = StoreFiles::from_environment(location).and_then(find_use);
         match evidence.map_err(access_error(location))? {
             Some(evidence) => {
-                Err(SharedBlobDirError::InUse { dir: location.to_string(), evidence })
+                RestoreRecord { refused_store: Some(dir.clone()), ..record }.save(self.data_dir)?;
+                Err(SharedBlobDirError::InUse { dir, evidence })
             }
             None => Ok(()),
-        }
-    }
-
-    /// Uses up the permission to take over a store that is in use. The other cluster may reclaim the
-    /// store, and must not lose it again at this one's next start.
-    pub fn spend_take_over(&self) -> Result<(), InitError> {
-        match RestoreRecord::load(self.data_dir)? {
-            Some(record) if record.mode == RestoreMode::TakeOver => {
-                RestoreRecord { mode: RestoreMode::Replace, ..record }.save(self.data_dir)
-            }
-            _ => Ok(()),
         }
     }
 

@@ -116,6 +116,7 @@ async fn try_start(
     let read_model = read_model.map_err(ServerError::task_failed("opening the read model"))?;
     let peer_transport = recovered.peer_listener.as_ref().map(|peers| &peers.transport);
     let base = BaseContext {
+        data_dir: config.dir.clone(),
         replicated: ReplicatedState::new(recovered.consensus, recovered.published),
         identity: Arc::clone(&cluster),
         store: Arc::new(recovered.store),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_types::{AttemptKey, NodeName, WorkerKey};
+use runyard_types::{AttemptKey, NodeName, TimestampMs, WorkerKey};
 
 use crate::entity::{BackupStatus, Deployment, Liveness, Peer, Task, TokenKind};
 use crate::state::State;
@@ -14,6 +14,9 @@ use crate::state::State;
 /// still be running on some node, which would mistake a new run's worker for the old one if the
 /// name were reused. The numbers of dataset and model versions skip as many.
 const RUNS_LOST_MAX: u64 = 10_000;
+/// How many more version numbers to skip for each second of a saved state's age. It exceeds the rate
+/// at which one dataset or model gets versions over any length of time.
+const VERSIONS_PER_SECOND: u64 = 10;
 /// How many revision numbers to skip. Gateways track rollbacks and revision status by number, so
 /// lost numbers must not be reused.
 const REVISIONS_LOST_MAX: u32 = 10_000;
@@ -79,6 +82,16 @@ impl State {
         self.upgrade = None;
     }
 
+    /// After a re-bootstrap at the time `now`, also skips the version numbers that an earlier
+    /// re-bootstrap from the same saved state may have given out. That one left no trace in the state.
+    pub fn skip_versions_by_age(&mut self, now: TimestampMs) {
+        if self.version_allows_version_gaps() {
+            let age_ms = now.0.saturating_sub(self.clock.unadjusted_wall.0);
+            let skipped = age_ms.saturating_mul(VERSIONS_PER_SECOND) / 1_000;
+            self.versions_floor = self.versions_floor.saturating_add(skipped);
+        }
+    }
+
     /// Marks all ready nodes as unreachable, so that nothing is placed on a node until it has
     /// reported its workers.
     fn mark_ready_nodes_unreachable(&mut self) {
@@ -135,10 +148,7 @@ impl State {
         let datasets = self.datasets.values().map(|dataset| dataset.next_version_number());
         let models = self.models.values().map(|model| model.next_version_number());
         let next = self.skip_lost_versions(datasets.chain(models).max().unwrap_or(1));
-
-        // Round up, so that the first new number is easy to recognize.
-        let highest_lost = (next - 1).saturating_add(RUNS_LOST_MAX);
-        self.versions_floor = highest_lost.div_ceil(1_000).saturating_mul(1_000);
+        self.versions_floor = (next - 1).saturating_add(RUNS_LOST_MAX);
     }
 
     /// Returns the key of the task's next attempt. Skips the numbers of forgotten attempts that a

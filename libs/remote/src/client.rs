@@ -18,7 +18,7 @@ use crate::hub::{HUB_VARIABLES, HubSource};
 use crate::local_copies::{LocalCopies, staged_name};
 use crate::manifest::{RemoteFile, RemoteManifest, include_filter};
 use crate::notices::Notices;
-use crate::saved_logins::{SavedVariables, saved_variables};
+use crate::saved_logins::{CREDENTIAL_VARIABLES, SavedVariables, describe_login, saved_variables};
 use crate::web::WebClient;
 
 const S3_VARIABLES: [&str; 9] = [
@@ -63,6 +63,8 @@ type VariableLookup = dyn Fn(&str) -> Option<String> + Send + Sync;
 pub struct RemoteClient {
     variables: Arc<VariableLookup>,
     reads_saved_logins: bool,
+    /// Whether the server has refused the saved login's credentials, so that only its settings apply.
+    is_login_refused: bool,
     web: WebClient,
 }
 
@@ -87,6 +89,7 @@ impl RemoteClient {
         Self {
             variables: Arc::new(variables),
             reads_saved_logins: false,
+            is_login_refused: false,
             web: WebClient::default(),
         }
     }
@@ -119,25 +122,25 @@ impl RemoteClient {
         source: &RemoteSource,
         filter: &IncludeFilter,
     ) -> Result<RemoteManifest, RemoteError> {
-        let name = source.to_string();
-        let variables = self.variables_of(source)?;
-
-        let pinning: BoxFuture<'_, Result<RemoteManifest, RemoteError>> = Box::pin(async move {
-            let manifest = match source {
-                RemoteSource::S3 { bucket, key } => {
-                    BucketSource::new(bucket, key, variables).await?.pin(name, filter).await?
-                }
-                RemoteSource::Https { url, sha256 } => {
-                    let source = UrlSource::new(&self.web, url, variables)?;
-                    RemoteManifest::for_file(name, source.pin(sha256.as_deref()).await?)?
-                }
-                RemoteSource::HuggingFace { kind, repo, revision } => {
-                    let source = HubSource::new(&self.web, *kind, repo, variables)?;
-                    source.pin(name, revision, filter).await?
-                }
-            };
-            files_matching(&manifest, filter)?;
-            Ok(manifest)
+        let pinning = self.with_anonymous_fallback(Some(source), |client| {
+            Box::pin(async move {
+                let (name, variables) = (source.to_string(), client.variables_of(source));
+                let manifest = match source {
+                    RemoteSource::S3 { bucket, key } => {
+                        BucketSource::new(bucket, key, variables).await?.pin(name, filter).await?
+                    }
+                    RemoteSource::Https { url, sha256 } => {
+                        let source = UrlSource::new(&client.web, url, variables)?;
+                        RemoteManifest::for_file(name, source.pin(sha256.as_deref()).await?)?
+                    }
+                    RemoteSource::HuggingFace { kind, repo, revision } => {
+                        let source = HubSource::new(&client.web, *kind, repo, variables)?;
+                        source.pin(name, revision, filter).await?
+                    }
+                };
+                files_matching(&manifest, filter)?;
+                Ok(manifest)
+            })
         });
         pinning.await
     }
@@ -193,7 +196,12 @@ impl RemoteClient {
                 request_permits: Semaphore::new(CONCURRENT_REQUESTS_MAX),
                 progress: &progress,
             };
-            self.download(manifest, &missing, &context, staging.is_some()).await?;
+            let (files, context, is_staged) = (&missing, &context, staging.is_some());
+            let remote = manifest.source.parse().ok();
+            let downloading = self.with_anonymous_fallback(remote.as_ref(), |client| {
+                Box::pin(async move { client.download(manifest, files, context, is_staged).await })
+            });
+            downloading.await?;
 
             let moving = blocking(move || {
                 let (copies, source, dir) = &*local;
@@ -263,15 +271,53 @@ impl RemoteClient {
         verifying.await
     }
 
-    /// Returns the variables for `source`, in which a saved login fills the gaps.
-    fn variables_of(&self, source: &RemoteSource) -> Result<Box<VariableLookup>, RemoteError> {
-        let variables = self.variables.clone();
-        let saved = if self.reads_saved_logins {
-            saved_variables(source, &*variables, &self.web.notices)?
-        } else {
-            SavedVariables::new()
+    /// Runs `operation` with this client. If the server refuses a saved login, runs it again without
+    /// one, because an expired login must not make a public source unreadable.
+    async fn with_anonymous_fallback<'a, T>(
+        &self,
+        source: Option<&RemoteSource>,
+        operation: impl Fn(Self) -> BoxFuture<'a, Result<T, RemoteError>>,
+    ) -> Result<T, RemoteError> {
+        let refusal = match operation(self.clone()).await {
+            Err(error) if error.kind() == RemoteErrorKind::Denied => error,
+            result => return result,
         };
-        Ok(Box::new(move |name: &str| variables(name).or_else(|| saved.get(name).cloned())))
+        let has_credentials = |source: &&RemoteSource| {
+            let saved = self.saved_variables(source, &Notices::default());
+            CREDENTIAL_VARIABLES.iter().any(|name| saved.contains_key(name))
+        };
+        let Some(source) = source.filter(has_credentials) else { return Err(refusal) };
+
+        let login = describe_login(source, &*self.variables);
+        match operation(Self { is_login_refused: true, ..self.clone() }).await {
+            Ok(value) => {
+                let warning = format!("warning: the server refused {login}, and needed no login");
+                self.web.notices.show(&warning);
+                Ok(value)
+            }
+            Err(error) if error.kind() == RemoteErrorKind::Disk => Err(error),
+            Err(_) => {
+                let cause = format!("with {login}: {}", refusal.cause());
+                Err(RemoteError::new(refusal.kind(), cause, refusal.remedy()))
+            }
+        }
+    }
+
+    fn saved_variables(&self, source: &RemoteSource, notices: &Notices) -> SavedVariables {
+        if !self.reads_saved_logins {
+            return SavedVariables::new();
+        }
+
+        let mut saved = saved_variables(source, &*self.variables, notices);
+        saved.retain(|name, _| !(self.is_login_refused && CREDENTIAL_VARIABLES.contains(name)));
+        saved
+    }
+
+    /// Returns the variables for `source`, in which a saved login fills the gaps.
+    fn variables_of(&self, source: &RemoteSource) -> Box<VariableLookup> {
+        let variables = self.variables.clone();
+        let saved = self.saved_variables(source, &self.web.notices);
+        Box::new(move |name: &str| variables(name).or_else(|| saved.get(name).cloned()))
     }
 
     async fn open(&self, manifest: &RemoteManifest) -> Result<SourceClient, RemoteError> {
@@ -286,7 +332,7 @@ impl RemoteClient {
                 )
             })?;
 
-        let variables = self.variables_of(&source)?;
+        let variables = self.variables_of(&source);
         Ok(match source {
             RemoteSource::S3 { bucket, key } => {
                 SourceClient::Bucket(BucketSource::new(&bucket, &key, variables).await?)

@@ -104,7 +104,7 @@ impl RemoteManifest {
     }
 
     /// Returns the source without the revision of a Hugging Face repository.
-    pub(crate) fn location(&self) -> &str {
+    pub fn location(&self) -> &str {
         match self.source.split_once('@') {
             Some((repository, _)) if self.revision.is_some() => repository,
             _ => &self.source,

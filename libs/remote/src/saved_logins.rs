@@ -20,25 +20,37 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 pub(crate) type SavedVariables = BTreeMap<&'static str, String>;
 type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// Reads the login for `source`, and no other.
+/// The saved variables that identify the user, as opposed to the server.
+pub(crate) const CREDENTIAL_VARIABLES: [&str; 4] =
+    ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "HF_TOKEN"];
+
+/// Reads the login for `source`, and no other. One that cannot be used is left out with a warning, so
+/// that a public source stays readable.
 pub(crate) fn saved_variables(
     source: &RemoteSource,
     environment: Environment<'_>,
     notices: &Notices,
-) -> Result<SavedVariables, RemoteError> {
-    // A public source stays readable beside a login that the user has not asked for.
+) -> SavedVariables {
     let ignore = |error: RemoteError| {
         notices.show(&format!("warning: ignoring a saved login: {error}"));
         SavedVariables::new()
     };
 
-    match source {
-        RemoteSource::S3 { .. } => match environment("AWS_PROFILE") {
-            Some(profile) => aws_profile::named_variables(&profile, environment),
-            None => Ok(aws_profile::default_variables(environment).unwrap_or_else(ignore)),
-        },
-        RemoteSource::HuggingFace { .. } => Ok(hub_login(environment).unwrap_or_else(ignore)),
+    let saved = match source {
+        RemoteSource::S3 { .. } => aws_profile::profile_variables(environment, &ignore),
+        RemoteSource::HuggingFace { .. } => hub_login(environment),
         RemoteSource::Https { .. } => Ok(SavedVariables::new()),
+    };
+    saved.unwrap_or_else(ignore)
+}
+
+/// Names the login for `source`, for messages.
+pub(crate) fn describe_login(source: &RemoteSource, environment: Environment<'_>) -> String {
+    match source {
+        RemoteSource::S3 { .. } => {
+            format!("the AWS profile `{}`", aws_profile::profile_name(environment))
+        }
+        _ => "the saved Hugging Face token".to_owned(),
     }
 }
 

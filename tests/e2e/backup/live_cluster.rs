@@ -18,6 +18,12 @@ fn add_version(group: &HaCluster, name: &str, text: &str) -> CliOutput {
     group.cli_at(name, &["datasets", "add", "reviews", &folder])
 }
 
+#[track_caller]
+fn added_number(added: &CliOutput) -> u64 {
+    let number = added.stdout.trim().strip_prefix("reviews@").and_then(|text| text.parse().ok());
+    number.unwrap_or_else(|| panic!("{added}"))
+}
+
 /// Starts a cluster that has `reviews@1` in the backup `copy`.
 fn backed_up_cluster(agents: u32) -> HaCluster {
     let group = HaCluster::start(BINARY, 1, agents);
@@ -37,10 +43,11 @@ fn log(group: &HaCluster, name: &str) -> String {
 }
 
 #[track_caller]
-fn assert_refuses_to_start(group: &mut HaCluster, name: &str) {
+fn assert_refuses_to_start(group: &mut HaCluster, name: &str, reason: &str) {
     group.launch(name);
-    group.wait_end(name, OVER);
-    assert!(log(group, name).contains("is in use by another cluster"), "{}", log(group, name));
+    let status = group.wait_end(name, OVER);
+    assert!(log(group, name).contains(reason), "{}", log(group, name));
+    assert!(status.ends_with(" 3"), "systemd would restart it after {status}");
 }
 
 fn files_below(dir: &Path) -> BTreeSet<(PathBuf, Vec<u8>)> {
@@ -55,7 +62,8 @@ fn files_below(dir: &Path) -> BTreeSet<(PathBuf, Vec<u8>)> {
 #[test]
 fn rehearsal_reads_the_store_but_changes_nothing_and_accepts_no_agent() {
     let mut group = backed_up_cluster(1);
-    restore(&group, "drill", &["--rehearse"]);
+    let restored = restore(&group, "drill", &["--rehearse"]);
+    assert!(restored.stderr.contains("--listen"), "{restored}");
     group.kill("c1");
     let store = group.root().join("blobs");
     let files_before = files_below(&store);
@@ -69,6 +77,8 @@ fn rehearsal_reads_the_store_but_changes_nothing_and_accepts_no_agent() {
     assert_eq!(fs_err::read_to_string(group.root().join("back/rows")).expect("pulled"), "january");
     at(&group, "drill", "storage check").exits(0);
     at(&group, "drill", "backup save second");
+    let aliased = at(&group, "drill", "datasets alias reviews@old 1").exits(0);
+    assert!(aliased.stderr.contains("went to a rehearsal"), "{aliased}");
 
     let moved = format!("cluster move-blobs {}", shown(&group.root().join("moved")));
     for refused in [
@@ -110,13 +120,18 @@ fn copy_takes_a_live_store_only_when_told_to_and_the_cluster_can_reclaim_it() {
     let mut group = backed_up_cluster(0);
     let restored = restore(&group, "careless", &[]);
     assert!(restored.stderr.contains("is in use by a running cluster"), "{restored}");
-    assert_refuses_to_start(&mut group, "careless");
+    assert_refuses_to_start(&mut group, "careless", "is in use by another cluster");
     assert!(add_version(&group, "c1", "february").exits(0).stdout.contains("reviews@2"));
 
     restore(&group, "forced", &["--take-over"]);
+    // This start opens the store, finds its port in use, and keeps the permission.
+    let (dir, busy) = (shown(&group.home("forced")), group.address("c1").to_owned());
+    let start = ["server", "--dir", &dir, "--listen", &busy, "--peer-listen", "127.0.0.1:0"];
+    let failed = group.cli(group.root(), &start).exits(6);
+    assert!(failed.stderr.contains("--listen"), "{failed}");
     group.begin("forced");
-    let added = add_version(&group, "forced", "other data").exits(0);
-    assert!(added.stdout.contains("reviews@11001"), "{added}");
+    let forced_number = added_number(&add_version(&group, "forced", "other data"));
+    assert!(forced_number > 10_000, "{forced_number}");
 
     let remedy = "cluster recover --reclaim-blobs";
     let assert_reports_loss = |group: &HaCluster| {
@@ -150,5 +165,27 @@ fn copy_takes_a_live_store_only_when_told_to_and_the_cluster_can_reclaim_it() {
     group.begin("c1");
     assert!(add_version(&group, "c1", "march").exits(0).stdout.contains("reviews@3"));
     at(&group, "c1", "storage check").exits(0);
-    assert_refuses_to_start(&mut group, "forced");
+    assert_refuses_to_start(&mut group, "forced", "is in use by another cluster");
+
+    // A supervisor restarts the refused copy while the live cluster is down.
+    group.kill("c1");
+    assert_refuses_to_start(&mut group, "careless", "at an earlier start");
+}
+
+#[test]
+#[ignore = "long: waits for three roll calls"]
+fn refused_copy_starts_after_a_reclaim_and_two_restores_give_different_numbers() {
+    let mut group = backed_up_cluster(0);
+    group.kill("c1");
+    restore(&group, "first", &["--take-over"]);
+    group.begin("first");
+    let first_number = added_number(&add_version(&group, "first", "february"));
+
+    restore(&group, "second", &[]);
+    assert_refuses_to_start(&mut group, "second", "--reclaim-blobs");
+    group.kill("first");
+    let dir = shown(&group.home("second"));
+    group.cli(group.root(), &["cluster", "recover", "--reclaim-blobs", "--dir", &dir]).exits(0);
+    group.begin("second");
+    assert!(added_number(&add_version(&group, "second", "march")) > first_number);
 }

@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use runyard_blobs::RelPath;
 use runyard_runtime::{ExitStatus, WorkerDir, WorkerError};
 use runyard_transport::task::blocking;
 use runyard_types::WorkerKey;
@@ -30,6 +31,9 @@ pub(crate) trait CheckpointedWorker: Debug + Send + Sync {
 
     /// Brings the metrics in the worker's report up to date. Blocks.
     fn report_metrics(&self, paths: &AgentPaths, outbox: &ReportOutbox);
+
+    /// Lists the files of the outputs that are outside the checkpoint directory. Blocks.
+    fn unsaved_outputs(&self, paths: &AgentPaths) -> Vec<RelPath>;
 
     /// Returns whether the shim died without recording a status.
     fn is_shim_lost(&self) -> bool;

@@ -5,6 +5,7 @@ mod capture;
 mod contents;
 mod cycle;
 mod integrity;
+mod lost_outputs;
 mod manifest;
 mod names;
 mod open_files;
@@ -16,6 +17,8 @@ mod upload;
 mod verdict;
 mod watcher;
 
+pub(crate) use lost_outputs::lost_outputs_warning;
+pub(super) use lost_outputs::record_lost_outputs;
 pub(crate) use watcher::FolderWatcher;
 
 use std::path::Path;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use runyard_blobs::tree::Tree;
 use runyard_blobs::{RelPath, TransferError};
@@ -18,11 +19,12 @@ use crate::fault::WorkerFailure;
 use crate::stage_files::reject_symlink_in_path;
 use crate::worker_blobs::{fetch_failure, parse_root_digest};
 
-/// Creates the checkpoint directory and downloads the checkpoint to resume from, if any.
+/// Creates the checkpoint directory and downloads the checkpoint to resume from, if any. Returns a
+/// line for the worker's log if the outputs lack files of the earlier work.
 pub(crate) async fn restore(
-    ctx: &CheckpointContext,
+    ctx: &Arc<CheckpointContext>,
     checkpoints: &Checkpoints,
-) -> Result<(), WorkerFailure> {
+) -> Result<Option<String>, WorkerFailure> {
     let invalid = |error: &dyn std::fmt::Display| {
         WorkerFailure::user_failure(format!("`checkpoint`: {error}"))
     };
@@ -53,6 +55,11 @@ pub(crate) async fn restore(
         WorkerFailure::system_error(format!("failed to prepare the checkpoint directory: {error}"))
     };
     blocking(move || fs_err::create_dir_all(&folder).map_err(prepare_error)).await??;
+
+    let recording = ctx.clone();
+    let record = move || (folder::record_lost_outputs(&recording, &restored), restored);
+    let (notice, restored) = blocking(record).await?;
+
     let watcher = if saves_folder(&ctx.spec()) {
         CheckpointWatcher::Folder(Box::new(FolderWatcher::begin(ctx, path, restored)))
     } else {
@@ -61,7 +68,7 @@ pub(crate) async fn restore(
         CheckpointWatcher::Entries(Box::new(dir.await??))
     };
     *ctx.worker.watcher().lock().await = Some(watcher);
-    Ok(())
+    Ok(notice)
 }
 
 struct RestoreFailure {

@@ -56,7 +56,7 @@ pub(super) struct WorkerPaths<'a> {
 }
 
 /// Points the variables in `setup` at private caches, and links the shared downloads into them. A
-/// cache that the stage's `env` or its image chooses stays as it is. Blocks.
+/// cache that the stage's `env` names itself, or that its image has, stays as it is. Blocks.
 pub(super) fn make_private(
     setup: &mut LibrarySetup,
     spec: &WorkerSpec,
@@ -68,11 +68,11 @@ pub(super) fn make_private(
         return Ok(());
     }
 
-    let chooses_home = spec.env.contains_key(HF_HOME) && !spec.env.contains_key(HF_DATASETS_CACHE);
-    if chooses_home && !spec.inputs.is_empty() {
+    let chosen_cache = spec.env.get(HF_DATASETS_CACHE);
+    if chosen_cache.is_some_and(|dir| outlives_worker(spec, dir)) && !spec.inputs.is_empty() {
         setup.notices.push(format!(
-            "warning: the stage sets {HF_HOME}, where `datasets.load_dataset` can find an earlier \
-             version of an input; also set {HF_DATASETS_CACHE} to a relative path"
+            "warning: the stage sets {HF_DATASETS_CACHE}, where `datasets.load_dataset` can find an \
+             earlier version of an input; remove the variable, or make it a relative path"
         ));
     }
 
@@ -93,13 +93,26 @@ fn redirect_hugging_face(
     spec: &WorkerSpec,
     paths: &WorkerPaths<'_>,
 ) -> Vec<Link> {
-    let Some(variables) = library_variables(setup, spec, HF_HOME) else { return Vec::new() };
-    let shared = value_of(variables, HF_DATASETS_CACHE)
-        .or_else(|| Some(value_of(variables, HF_HOME)?.join("datasets")))
-        .or_else(|| Some(paths.home.as_ref()?.join(".cache/huggingface/datasets")));
-    let shared_modules = value_of(variables, HF_MODULES_CACHE)
-        .or_else(|| Some(value_of(variables, HF_HOME)?.join("modules")))
-        .or_else(|| Some(paths.home.as_ref()?.join(".cache/huggingface/modules")));
+    let chosen_home = spec.env.get(HF_HOME).filter(|dir| outlives_worker(spec, dir));
+    let variables = match chosen_home {
+        Some(_) => Some(&mut setup.variables),
+        None => library_variables(setup, spec, HF_HOME),
+    };
+    let Some(variables) = variables else { return Vec::new() };
+
+    let hf_home = match chosen_home {
+        Some(dir) => match dir.strip_prefix("~/") {
+            Some(relative) => paths.home.as_ref().map(|home| home.join(relative)),
+            None => Some(dir.into()),
+        },
+        None => value_of(variables, HF_HOME)
+            .or_else(|| Some(paths.home.as_ref()?.join(".cache/huggingface"))),
+    };
+    let shared_dir = |variable, name| {
+        value_of(variables, variable).or_else(|| Some(hf_home.as_ref()?.join(name)))
+    };
+    let shared = shared_dir(HF_DATASETS_CACHE, "datasets");
+    let shared_modules = shared_dir(HF_MODULES_CACHE, "modules");
     for (name, dir) in HF_CACHES {
         set(variables, name, &paths.tmp.join(dir));
     }
@@ -126,6 +139,12 @@ fn redirect_hugging_face(
         links.extend(files.map(|file| (Path::new(DATASETS_DIR).join(&file), shared.join(file))));
     }
     links
+}
+
+/// Returns whether another worker may see the directory `dir` of a stage's `env`. A relative path is in
+/// the working directory, and a container cannot write to its mounts.
+fn outlives_worker(spec: &WorkerSpec, dir: &str) -> bool {
+    spec.image.is_empty() && dir.starts_with(['/', '~'])
 }
 
 /// Links the downloaded scripts, which a stage that is offline cannot get again.

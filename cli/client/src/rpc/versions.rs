@@ -1,5 +1,6 @@
 //! Uploads and downloads the files of dataset and model versions.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,6 +9,7 @@ use runyard_blobs::files::{Checkout, ExcludedEntries, FileError, FileListing};
 use runyard_blobs::{Downloader, PublishedTree, RelPath, TransferError, Tree, TreeFile};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{Progress, bytes, count};
+use runyard_types::Digest;
 
 use super::Client;
 use super::upload::{bar_updater, parse_root_digest, stat_cache_file, transfer_error};
@@ -72,6 +74,16 @@ impl Client {
         listing.map_err(|error| data_transfer_error(error, "failed to list the version's files"))
     }
 
+    /// Returns the chunks of `files` that the store lacks.
+    pub async fn missing_chunks(&self, files: &[TreeFile]) -> Result<BTreeSet<Digest>> {
+        let ids: Vec<_> =
+            files.iter().flat_map(|file| &file.chunks).map(|chunk| chunk.id).collect();
+        let missing = self.remote_store()?.find_missing(&ids).await;
+        missing
+            .map(BTreeSet::from_iter)
+            .map_err(|error| data_transfer_error(error, "failed to look up the version's files"))
+    }
+
     /// Writes `files` below the empty directory `dest`.
     pub async fn fetch_files(
         &self,
@@ -79,7 +91,7 @@ impl Client {
         dest: &Path,
         progress: &Progress,
     ) -> Result<()> {
-        let mut dirs = std::collections::BTreeSet::<RelPath>::new();
+        let mut dirs = BTreeSet::<RelPath>::new();
         for file in files {
             let parent = |path: &RelPath| path.parent_and_name().map(|(parent, _)| parent);
             dirs.extend(std::iter::successors(parent(&file.path), parent));

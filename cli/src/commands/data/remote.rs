@@ -1,7 +1,9 @@
 //! Access to buckets, model hubs and mounts, with credentials from the user's environment and saved
 //! logins.
 
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use runyard_client::Client;
@@ -13,10 +15,18 @@ use runyard_remote::{RemoteClient, RemoteError, RemoteErrorKind, RemoteManifest}
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 
 pub(super) fn remote_client(progress: &Progress) -> RemoteClient {
+    // A command has several clients, and each of them finds the same fault in a login.
+    static WARNINGS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
     let progress = progress.clone();
-    RemoteClient::new(|name| std::env::var(name).ok())
-        .with_saved_logins()
-        .with_notices(move |line| progress.print_line(&escape_controls(line)))
+    let show = move |line: &str| {
+        let is_repeated = line.starts_with("warning:")
+            && WARNINGS.lock().is_ok_and(|mut shown| !shown.insert(line.to_owned()));
+        if !is_repeated {
+            progress.print_line(&escape_controls(line));
+        }
+    };
+    RemoteClient::new(|name| std::env::var(name).ok()).with_saved_logins().with_notices(show)
 }
 
 pub(super) fn remote_error(error: &RemoteError) -> CliError {

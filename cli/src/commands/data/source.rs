@@ -17,6 +17,7 @@ use runyard_remote::{RemoteManifest, pin_directory};
 use runyard_types::Digest;
 
 use super::placeholders::describe_placeholders;
+use super::previous_download::IncrementalDownload;
 use super::remote::{fetch_remote_files, remote_client, remote_error, temporary_dir};
 
 /// The state of other tools, which is not data and may hold credentials.
@@ -74,7 +75,10 @@ enum PreparedFiles {
         exclude: Vec<String>,
     },
     /// A download, which is kept until the version has been added so that a retry can reuse it.
-    Downloaded(Vec<RelPath>),
+    Downloaded {
+        files: Vec<RelPath>,
+        download: Box<IncrementalDownload>,
+    },
     Manifest {
         _dir: tempfile::TempDir,
         /// Describes the files of the location that only stand in for data.
@@ -128,6 +132,7 @@ impl DataSource {
     /// Lists, hashes or downloads the data, as its kind requires.
     pub(crate) async fn prepare(
         self,
+        client: &Client,
         env: &CommandContext,
         progress: &Progress,
     ) -> Result<PreparedData> {
@@ -143,7 +148,7 @@ impl DataSource {
                 {
                     env.printer.warn(&format!("warning: {}", escape_controls(&warning)));
                 }
-                prepare_download(manifest, &env.paths.cache.join("downloads"), progress).await
+                prepare_download(client, manifest, &env.paths.cache, progress).await
             }
             Self::InPlaceBucket(source) => {
                 progress.print_line(&format!("● listing {}", escape_controls(&source.to_string())));
@@ -184,12 +189,18 @@ fn prepare_local(path: PathBuf, exclude: Vec<String>) -> Result<PreparedData> {
 }
 
 async fn prepare_download(
-    mut manifest: RemoteManifest,
-    downloads: &Path,
+    client: &Client,
+    pinned: RemoteManifest,
+    cache: &Path,
     progress: &Progress,
 ) -> Result<PreparedData> {
-    let path = downloads.join(Digest::of(&manifest.to_bytes()).to_string());
-    let origin = origin_of(&manifest);
+    let path = cache.join("downloads").join(Digest::of(&pinned.to_bytes()).to_string());
+    fs_err::create_dir_all(&path)
+        .context(CliErrorKind::Failed, || "failed to create the download directory".into())?;
+    let origin = origin_of(&pinned);
+
+    let download = Box::new(IncrementalDownload::plan(client, pinned, cache).await);
+    let mut manifest = download.changed_files();
     let files =
         manifest.files.iter().map(|file| RelPath::parse(&file.path)).collect::<Result<_, _>>();
     let files = files.context(CliErrorKind::Usage, || format!("cannot store {origin}"))?;
@@ -205,7 +216,7 @@ async fn prepare_download(
         path.display()
     )));
     fetch_remote_files(&manifest, &path, progress).await?;
-    let files = PreparedFiles::Downloaded(files);
+    let files = PreparedFiles::Downloaded { files, download };
     Ok(PreparedData { origin, refuses_placeholders: false, path, files })
 }
 
@@ -247,13 +258,20 @@ impl PreparedData {
         let limits = ScanLimits::default();
         let list = || match &self.files {
             PreparedFiles::Local { exclude } => scan_user_path_excluding(path, limits, exclude),
-            PreparedFiles::Downloaded(files) => scan_paths(RootDir::open(path)?, files, limits),
+            PreparedFiles::Downloaded { files, .. } => {
+                scan_paths(RootDir::open(path)?, files, limits)
+            }
             PreparedFiles::Manifest { .. } => scan_user_path_excluding(path, limits, &[]),
         };
         let placeholders = OnceLock::new();
+        let printer = &env.printer;
         let scan = || {
             list().inspect(|listing| {
-                placeholders.get_or_init(|| self.placeholders_in(listing));
+                placeholders.get_or_init(|| {
+                    // Before the upload, which the user can still interrupt.
+                    self.unmatched_exclude_warnings(listing).for_each(|line| printer.warn(&line));
+                    self.placeholders_in(listing)
+                });
             })
         };
         let canonical_path =
@@ -261,7 +279,7 @@ impl PreparedData {
 
         let (mut uploads, mut new_bytes, mut uploaded_bytes) = (0, 0, 0);
         loop {
-            let (tree, excluded) = client
+            let (mut tree, excluded) = client
                 .upload_rejecting_changes(&scan, canonical_path, &env.paths, progress)
                 .await?;
             uploads += 1;
@@ -274,6 +292,9 @@ impl PreparedData {
                 self.object_to(placeholders, env)?;
             }
 
+            if let PreparedFiles::Downloaded { download, .. } = &self.files {
+                tree = download.add_unchanged_files(client, tree).await?;
+            }
             match register(tree.root.to_string()).await {
                 Err(error)
                     if uploads < UPLOADS_MAX
@@ -285,15 +306,41 @@ impl PreparedData {
                 }
                 Err(error) => return Err(error),
                 Ok(added) => {
-                    if let PreparedFiles::Downloaded(_) = self.files
-                        && let Err(error) = fs_err::remove_dir_all(path)
-                    {
+                    let has_placeholders =
+                        placeholders.get().is_some_and(|found| !found.is_empty());
+                    if let Err(error) = self.finish_download(tree.root, has_placeholders) {
                         env.printer.warn(&format!("warning: {error}"));
                     }
                     return Ok((added, PublishedTree { new_bytes, uploaded_bytes, ..tree }));
                 }
             }
         }
+    }
+
+    /// Removes a download that has become the tree `root`, and records it for the next one. Placeholders
+    /// are found only in downloaded files, so a download that has any is not recorded.
+    fn finish_download(&self, root: Digest, has_placeholders: bool) -> std::io::Result<()> {
+        let PreparedFiles::Downloaded { download, .. } = &self.files else { return Ok(()) };
+        fs_err::remove_dir_all(&self.path)?;
+        if has_placeholders { Ok(()) } else { download.record(root) }
+    }
+
+    /// Returns a warning for each of the user's patterns that matches nothing in a local source.
+    fn unmatched_exclude_warnings(&self, listing: &FileListing) -> impl Iterator<Item = String> {
+        let patterns = match &self.files {
+            PreparedFiles::Local { exclude } => exclude.as_slice(),
+            PreparedFiles::Downloaded { .. } | PreparedFiles::Manifest { .. } => &[],
+        };
+
+        let given = patterns.iter().skip(DEFAULT_EXCLUDES.len());
+        given.filter(|pattern| !listing.excluded.matched_patterns.contains(*pattern)).map(
+            |pattern| {
+                escape_controls(&format!(
+                    "warning: the --exclude pattern `{pattern}` matches no file in {}",
+                    self.path.display()
+                ))
+            },
+        )
     }
 
     /// Describes the files that only stand in for data. Blocks.
@@ -303,7 +350,12 @@ impl PreparedData {
         }
 
         let files = listing.files.iter();
-        let sizes: Vec<_> = files.map(|file| (file.path.as_str(), file.stat.size)).collect();
+        let mut sizes: Vec<_> = files.map(|file| (file.path.as_str(), file.stat.size)).collect();
+        if let PreparedFiles::Downloaded { download, .. } = &self.files {
+            sizes.extend(
+                download.unchanged_files().iter().map(|file| (file.path.as_str(), file.size)),
+            );
+        }
         let open = |path: &str| listing.root.open_file(&RelPath::parse(path).ok()?).ok();
         describe_placeholders(&sizes, &open)
     }
@@ -311,9 +363,9 @@ impl PreparedData {
     fn object_to(&self, placeholders: &[String], env: &CommandContext) -> Result<()> {
         if self.refuses_placeholders && !placeholders.is_empty() {
             let error = format!("no version was added: {}", placeholders.join(". "));
-            return Err(
-                CliError::usage(error).help("fetch the data, or leave it out with --exclude")
-            );
+            return Err(CliError::usage(error).help(
+                "fetch the data, leave the file out with --exclude, or add it with --allow-placeholders",
+            ));
         }
 
         for message in placeholders {

@@ -17,8 +17,8 @@ use super::server::ServerDirArgs;
 pub(crate) struct Args {
     #[command(flatten)]
     dir: ServerDirArgs,
-    /// Instead, get back the blob store that a restored copy took over. The coordinators of both
-    /// clusters must be stopped; none is removed
+    /// Instead, get the blob store that another cluster took over, or was using when this restored
+    /// one first started. The coordinators of both clusters must be stopped; none is removed
     #[arg(long)]
     reclaim_blobs: bool,
 }

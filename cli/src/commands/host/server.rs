@@ -310,9 +310,9 @@ const LOST_DATA_HELP: &str = "a coordinator that lost its data cannot rejoin its
      the other coordinators to get the `runyard server join` command for a replacement (`runyard cluster \
      status` lists the IDs); if it was the only coordinator, use `runyard backup restore`";
 
-/// The hint for a restored coordinator whose blob store another cluster is using.
-pub(super) const STORE_IN_USE_HELP: &str = "stop all coordinators of that cluster and then start this one; or restore into an empty directory \
-     with --rehearse, for a read-only copy, or with --take-over, to lock that cluster out";
+/// The other ways for a restored coordinator whose blob store another cluster is using.
+pub(super) const OTHER_RESTORES_HELP: &str = "restore into an empty directory with --rehearse, for a read-only copy, or with --take-over, to \
+     lock that cluster out";
 
 /// Converts a coordinator error into a user-facing error with a hint.
 fn server_error(error: ServerError) -> CliError {
@@ -335,11 +335,16 @@ fn server_error(error: ServerError) -> CliError {
             CliErrorKind::Failed,
             "the directory must be writable by this user; use --dir to choose another".into(),
         ),
-        // The systemd unit does not restart after this exit code. A copy that kept trying would take
-        // the store during the live cluster's next restart.
-        ServerError::SharedBlobDir(SharedBlobDirError::InUse { .. }) => {
-            (CliErrorKind::Usage, STORE_IN_USE_HELP.into())
-        }
+        // The systemd unit does not restart after this exit code.
+        ServerError::SharedBlobDir(
+            SharedBlobDirError::InUse { .. } | SharedBlobDirError::WasInUse { .. },
+        ) => (
+            CliErrorKind::Usage,
+            format!(
+                "to replace that cluster, stop all its coordinators, run `runyard cluster recover \
+                 --reclaim-blobs` with this --dir, and start again; or {OTHER_RESTORES_HELP}"
+            ),
+        ),
         ServerError::Listen(_) => (
             CliErrorKind::Conflict,
             "use --listen IP:PORT to choose another address; port 0 picks a free port".into(),

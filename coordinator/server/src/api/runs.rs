@@ -29,6 +29,7 @@ mod why;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use runyard_blobs::store::WriteBan;
 use runyard_proto::v1::runs_server::Runs;
 use runyard_proto::v1::{
     CancelRequest, CancelResponse, DecideStageRequest, DeleteRequest, DeleteResponse, Event,
@@ -265,10 +266,12 @@ impl Runs for RunsService {
 
         let soft_state = self.ctx.soft_state.clone();
         let now = self.ctx.replicated.elapsed_for_read(&view.state);
+        let is_rehearsal = self.ctx.store.raw_files().write_ban() == Some(WriteBan::Rehearsal);
         // Checking suggestions takes several scheduling passes.
         let response = blocking(move || {
             let ctx = why::WhyContext { soft_state: &soft_state, grants: &principal.grants, now };
-            why::why(&view.state, ctx, &request)
+            let response = why::why(&view.state, ctx, &request);
+            if is_rehearsal { response.map(why::for_rehearsal) } else { response }
         });
         response.await.map_err(grpc_status::task_failed("explain the task"))?.map(Response::new)
     }

@@ -1,5 +1,6 @@
 //! The handles that outlive a leader's term, and the takeover with which a term begins.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -7,6 +8,7 @@ use arc_swap::ArcSwapOption;
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_ci::repositories::access::RepositoryAccess;
 use runyard_datadir::directory::ServerIdentity;
+use runyard_datadir::restored::spend_take_over;
 use runyard_history::curves::SummaryCache;
 use runyard_history::read_model::store::ReadModel;
 use runyard_leader::node_timeouts::NodeTimeouts;
@@ -30,6 +32,7 @@ use crate::metrics::counters::EventCounters;
 /// The handles that a coordinator has whether or not it is the leader.
 #[derive(Debug, Clone)]
 pub(crate) struct BaseContext {
+    pub(super) data_dir: PathBuf,
     pub(super) replicated: ReplicatedState,
     pub(super) read_model: Arc<ReadModel>,
     pub(super) metric_summaries: Arc<SummaryCache>,
@@ -67,7 +70,7 @@ impl BaseContext {
             (view.map_err(|error| ServerError::NotLeading(error.to_string())), started_at.elapsed())
         };
         let blobs = async {
-            let takeover = self.run_on_store(move |store| store.take_over_writing(term)).await;
+            let takeover = self.take_over_store(term).await;
             (takeover, started_at.elapsed())
         };
         // The two steps are independent, so run them concurrently.
@@ -85,6 +88,16 @@ impl BaseContext {
 
         tracing::info!(term, ?state_after, ?blobs_after, "took over as leader");
         Ok(self.ctx())
+    }
+
+    /// Becomes the writer of the blob store.
+    async fn take_over_store(&self, term: u64) -> Result<(), ServerError> {
+        let data_dir = self.data_dir.clone();
+        let takeover = self.run_on_store(move |store| {
+            store.take_over_writing(term)?;
+            Ok(spend_take_over(&data_dir))
+        });
+        Ok(takeover.await??)
     }
 
     /// Stops writing blobs for a term that has ended.

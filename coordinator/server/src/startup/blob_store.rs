@@ -69,7 +69,6 @@ pub(super) fn open(
     setup.check_may_take_over(&location, may_be_release_0_2)?;
     let files = connect(&location)?;
     setup.adopt_store(&files)?;
-    setup.spend_take_over()?;
 
     let opened = read_migration_number(&files).and_then(|number| {
         Ok((BlobStore::open_at(files, identity.peer, &data_dir.join(SCRATCH_DIR))?, number))

@@ -87,9 +87,11 @@ impl State {
     ) -> Result<(u64, bool), CommandError> {
         let (project, name) = key.clone();
         let mut model = self.model_or_new(&key);
+        // A removed version leaves a marker in the state, so it counts towards both limits.
+        let version_count = |model: &Model| model.versions.len() + model.removed.size();
         let model_count = || {
             let models = self.models.values().filter(|model| model.project == project);
-            models.filter(|model| !model.versions.is_empty()).count()
+            models.filter(|model| version_count(model) > 0).count()
         };
 
         // An outdated version, which comes from an older run, never becomes the latest. So compare
@@ -98,13 +100,13 @@ impl State {
             model.versions.last().filter(|last| version.outdated && last.root == version.root);
         let limit_error = match repeated.or(model.latest()) {
             Some(latest) if latest.root == version.root => return Ok((latest.number, true)),
-            Some(_) => (model.versions.len() + model.removed.size() >= VERSIONS_MAX).then(|| {
+            _ if version_count(&model) > 0 => (version_count(&model) >= VERSIONS_MAX).then(|| {
                 format!(
                     "model `{name}` has reached the limit of {VERSIONS_MAX} versions; continue under \
                      another name"
                 )
             }),
-            None => (model_count() >= MODELS_MAX).then(|| {
+            _ => (model_count() >= MODELS_MAX).then(|| {
                 format!(
                     "project {project} has reached its limit of {MODELS_MAX} models; add a version \
                      to one of them, or use another project"

@@ -23,7 +23,7 @@ stages:
 ";
 
 /// Runs the candidate's evaluation, and adds the champion's.
-fn with_reference(env: &mut TestEnv) -> CommandReply {
+pub(crate) fn with_reference(env: &mut TestEnv) -> CommandReply {
     env.submit(SHARDED);
     for name in ["train", "eval[0]", "eval[1]", "eval[2]"] {
         env.resolve();

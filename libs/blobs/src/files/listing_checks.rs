@@ -104,6 +104,18 @@ mod tests {
     }
 
     #[test]
+    fn patterns_that_match_are_recorded_even_if_they_are_overridden() {
+        let dir = tempfile::tempdir().expect("a directory");
+        fs_err::create_dir(dir.path().join("secrets")).expect("creates");
+        fs_err::write(dir.path().join("a.log"), "").expect("writes");
+
+        let patterns = ["*.log", "!a.*", "secerts/", "!b.*", "a.log/"].map(str::to_owned);
+        let listing = scan_user_path_excluding(dir.path(), ScanLimits::default(), &patterns);
+        let matched = listing.expect("lists").excluded.matched_patterns;
+        assert_eq!(Vec::from_iter(matched), ["!a.*", "*.log"]);
+    }
+
+    #[test]
     fn oversized_tree_is_refused_from_its_listing_and_exclusions_are_counted() {
         let dir = tempfile::tempdir().expect("a directory");
         fs_err::create_dir_all(dir.path().join(".git/objects")).expect("creates");

@@ -51,6 +51,8 @@ pub struct ExcludedEntries {
     pub count: u64,
     /// The first few that were found.
     pub examples: Vec<RelPath>,
+    /// The patterns that matched an entry, even if a later pattern overrode them.
+    pub matched_patterns: BTreeSet<String>,
 }
 
 impl ExcludedEntries {
@@ -324,6 +326,8 @@ pub(super) struct FileScanner {
     /// The symlinks found so far, or `None` if symlinks are rejected.
     pub(super) links: Option<Vec<RelPath>>,
     exclude: Gitignore,
+    /// The patterns of `exclude` that have matched no entry yet, each with its own matcher.
+    unmatched_patterns: Vec<(String, Gitignore)>,
 }
 
 impl FileScanner {
@@ -331,7 +335,14 @@ impl FileScanner {
         let owner_uid = root.stat(&RelPath::default())?.st_uid;
         let links = (options.links != LinkPolicy::Reject).then(Vec::new);
         let exclude = options.exclude_matcher()?;
-        Ok(Self { listing: FileListing::new(root), limits, bytes: 0, owner_uid, links, exclude })
+        let compile = |pattern: &String| -> Result<_, FileError> {
+            let alone = ScanOptions { exclude: vec![pattern.clone()], ..ScanOptions::default() };
+            Ok((pattern.clone(), alone.exclude_matcher()?))
+        };
+        let unmatched_patterns = options.exclude.iter().map(compile).collect::<Result<_, _>>()?;
+
+        let listing = FileListing::new(root);
+        Ok(Self { listing, limits, bytes: 0, owner_uid, links, exclude, unmatched_patterns })
     }
 
     /// Lists a directory and its descendants, using an explicit stack instead of recursion.
@@ -390,9 +401,21 @@ impl FileScanner {
         Ok(())
     }
 
-    fn is_excluded(&self, path: &RelPath, is_dir: bool) -> Result<bool, FileError> {
-        Ok(!self.exclude.is_empty()
-            && self.exclude.matched(self.listing.path_in_tree(path)?.as_str(), is_dir).is_ignore())
+    /// Returns whether the entry is left out, and records the patterns that match it.
+    fn is_excluded(&mut self, path: &RelPath, is_dir: bool) -> Result<bool, FileError> {
+        if self.exclude.is_empty() {
+            return Ok(false);
+        }
+
+        let path = self.listing.path_in_tree(path)?;
+        let last_match = self.exclude.matched(path.as_str(), is_dir);
+        if !last_match.is_none() {
+            let matching = self
+                .unmatched_patterns
+                .extract_if(.., |(_, alone)| !alone.matched(path.as_str(), is_dir).is_none());
+            self.listing.excluded.matched_patterns.extend(matching.map(|(pattern, _)| pattern));
+        }
+        Ok(last_match.is_ignore())
     }
 
     pub(super) fn add_file(&mut self, path: RelPath, stat: &RawStat) -> Result<(), FileError> {

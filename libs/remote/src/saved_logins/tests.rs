@@ -31,7 +31,8 @@ aws_access_key_id = id
 ";
 const LAB: &str = "lab-id lab-1 http://localhost:9000 lab/secret#1 path";
 
-/// Returns the saved values, ordered by their variables, for a home directory with `files`.
+/// Returns the saved values, ordered by their variables, for a home directory with `files`. If there is
+/// a warning, returns both as an error.
 fn saved(
     source: &str,
     files: &[(&str, &str)],
@@ -44,8 +45,15 @@ fn saved(
         _ => variables.iter().find(|(set, _)| *set == name).map(|(_, value)| (*value).to_owned()),
     };
 
-    let saved = saved_variables(&source.parse().unwrap(), &environment, &Notices::default());
-    Ok(saved.map_err(|error| error.to_string())?.into_values().collect::<Vec<_>>().join(" "))
+    let (sender, warnings) = std::sync::mpsc::channel();
+    let notices = Notices::new(move |line| sender.send(line.to_owned()).unwrap());
+    let saved = saved_variables(&source.parse().unwrap(), &environment, &notices);
+
+    let values = saved.into_values().collect::<Vec<_>>().join(" ");
+    match warnings.try_recv() {
+        Ok(warning) => Err(format!("{warning} => {values}")),
+        Err(_) => Ok(values),
+    }
 }
 
 fn profile(config: &str, credentials: &str, variables: &[(&str, &str)]) -> Result<String, String> {
@@ -83,7 +91,7 @@ fn profile_is_read_however_it_was_saved() {
 }
 
 #[test]
-fn unusable_profile_is_an_error_only_if_it_was_named() {
+fn unusable_profile_gives_a_warning_and_no_keys() {
     for (name, credentials, words) in [
         ("sso", CREDENTIALS, "uses `sso_session`"),
         ("typo", CREDENTIALS, "`typo` does not exist"),
@@ -93,8 +101,20 @@ fn unusable_profile_is_an_error_only_if_it_was_named() {
     ] {
         let error = profile(CONFIG, credentials, &[("AWS_PROFILE", name)]).unwrap_err();
         assert!(error.contains(words) && !error.contains("hunter2"), "{error}");
+        assert!(error.ends_with("=> "), "{error}");
     }
-    assert_eq!(profile("[default]\nrole_arn = r\n", CREDENTIALS, &[]).unwrap(), "");
+
+    let config = "[default]\nrole_arn = r\nendpoint_url = http://localhost:9000\n";
+    let warning = profile(config, CREDENTIALS, &[]).unwrap_err();
+    assert!(warning.ends_with("=> http://localhost:9000"), "{warning}");
+}
+
+#[test]
+fn default_profile_of_another_server_is_not_used() {
+    let config = "[default]\nendpoint_url = http://localhost:9000/\n";
+    let with = |endpoint| profile(config, CREDENTIALS, &[("AWS_ENDPOINT_URL", endpoint)]).unwrap();
+    assert_eq!(with("http://localhost:9001"), "");
+    assert!(with("http://localhost:9000").contains("default-secret"));
 }
 
 #[test]

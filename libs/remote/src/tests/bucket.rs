@@ -142,3 +142,29 @@ async fn empty_object_with_the_name_of_a_folder_is_a_marker() {
     let paths: Vec<_> = manifest.unwrap().files.into_iter().map(|file| file.path).collect();
     assert_eq!(paths, ["a/b", "empty"]);
 }
+
+#[tokio::test]
+async fn stale_or_unsupported_profile_leaves_a_public_object_readable() {
+    let server = ScriptedServer::start(|request| {
+        let is_signed = request.to_lowercase().contains("authorization:");
+        if is_signed || !request.contains("/b/public ") {
+            return response(403, &[], "<Error><Code>AccessDenied</Code></Error>");
+        }
+        response(200, &["etag: \"e\""], "x")
+    });
+    let home = tempfile::tempdir().unwrap();
+    let config = "[profile stale]\naws_access_key_id = id\naws_secret_access_key = secret\n\
+                  [profile sso]\nsso_session = team\n";
+    runyard_harness::write_files(home.path(), &[(".aws/config", config)]);
+    let client = |profile| {
+        let home = ("HOME", home.path().to_str().unwrap());
+        let variables = [home, ("AWS_PROFILE", profile), ("AWS_ENDPOINT_URL", &server.url)];
+        client_with(&variables).with_saved_logins()
+    };
+
+    for client in [client("stale"), client("sso")] {
+        let manifest = pin(&client, "s3://b/public").await.unwrap();
+        assert_eq!(fetch(&client, &manifest).await.unwrap(), ["x"]);
+    }
+    assert_fails(pin(&client("stale"), "s3://b/private").await, "with the AWS profile `stale`");
+}

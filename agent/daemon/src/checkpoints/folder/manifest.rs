@@ -52,6 +52,9 @@ pub(super) struct FolderManifest {
     pub(super) removed: BTreeMap<String, u64>,
     /// What the last save wrote, by the shape of its step directory; under `""` for other files.
     pub(super) patterns: BTreeMap<String, SavePattern>,
+    /// Files of the stage's outputs that are not in the snapshot, by their paths in the working directory.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) unsaved_outputs: BTreeSet<String>,
 }
 
 impl FolderManifest {
@@ -93,8 +96,10 @@ impl FolderManifest {
             merged.dirs.extend(part.dirs.iter().filter(|dir| !is_removed(dir, 0)).cloned());
         }
 
-        merged.patterns =
-            parts.last().map(|(_, local_part)| local_part.patterns.clone()).unwrap_or_default();
+        if let Some((_, local_part)) = parts.last() {
+            merged.patterns.clone_from(&local_part.patterns);
+            merged.unsaved_outputs.clone_from(&local_part.unsaved_outputs);
+        }
         merged.normalize();
         (merged, sources)
     }

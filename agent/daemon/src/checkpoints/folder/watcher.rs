@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::RestoredSnapshot;
 use super::capture::CapturedSnapshot;
+use super::lost_outputs::unsaved_outputs;
 use super::manifest::FolderManifest;
 use super::scan::{FolderScan, FolderScanner};
 use super::tracker::{FolderSnapshot, FolderTracker, GangPosition, IncompleteSave};
@@ -202,18 +203,19 @@ impl FolderWatcher {
     async fn upload(
         &mut self,
         ctx: &Arc<CheckpointContext>,
-        snapshot: FolderSnapshot,
+        mut snapshot: FolderSnapshot,
     ) -> Result<bool, WorkerFailure> {
         let step = snapshot.step.clone();
         let saved_ms = snapshot.saved_ms;
         let scanner = self.scanner.clone();
-        let worker_dir = ctx.worker_dir.clone();
+        let capturing = ctx.clone();
         let previous = self.tracker.saved_manifest().clone();
         let copy_all = self.copy_all;
         let captured = blocking(move || {
+            snapshot.manifest.unsaved_outputs = unsaved_outputs(&capturing);
             let root = scanner.lock().unwrap_or_else(PoisonError::into_inner).open();
             let root = root.map_err(|error| WorkerFailure::user_failure(error_chain(&error)))?;
-            CapturedSnapshot::new(&root, &snapshot, &previous, &worker_dir, copy_all)
+            CapturedSnapshot::new(&root, &snapshot, &previous, &capturing.worker_dir, copy_all)
                 .map_err(|error| WorkerFailure::system_error_from(&error))
         });
         let Some(captured) = captured.await?? else { return Ok(false) };

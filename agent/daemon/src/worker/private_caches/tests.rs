@@ -66,6 +66,24 @@ fn processes_and_containers_get_private_caches_whatever_the_operator_sets() {
 }
 
 #[test]
+fn stage_with_a_shared_hf_home_gets_a_private_cache_and_keeps_its_hub_tables() {
+    let table = format!("org___imdb/default/0.0.0/{}/train.arrow", "a".repeat(40));
+    for is_absolute in [true, false] {
+        let node = Node::with_files(&[&format!("home/hf/datasets/{table}")]);
+        let hf_home = if is_absolute { node.path("home/hf") } else { "~/hf".into() };
+        let env = [(HF_HOME.into(), hf_home.display().to_string())].into();
+        let spec = WorkerSpec { env, ..version(2) };
+
+        let private = value_of(&node.start(&spec, &[]), HF_DATASETS_CACHE).expect("set");
+        assert_eq!(private, node.path("tmp").join(DATASETS_DIR));
+        assert!(private.join(&table).is_file());
+
+        let container = WorkerSpec { image: "busybox".into(), ..spec };
+        assert_eq!(value_of(&node.start(&container, &[]), HF_DATASETS_CACHE), None);
+    }
+}
+
+#[test]
 fn only_tables_of_hub_commits_that_no_input_contradicts_are_linked() {
     let commit = "a".repeat(40);
     let files = [

@@ -72,11 +72,26 @@ impl RemovalView<'_> {
         rows.collect()
     }
 
+    /// Names the models with an alias whose training data an erasure has taken from the drift checks.
+    fn write_drift_note(&self, text: &mut String) {
+        let derived = self.report.derived.iter();
+        let aliased = derived.filter(|item| item.kind == "model" && item.detail.starts_with('@'));
+        let names: Vec<_> = aliased.take(LINES_MAX).map(|item| item.name.as_str()).collect();
+        if self.removal.scheme == "dataset" && !names.is_empty() {
+            let _ = writeln!(
+                text,
+                "\nWhile {} is a champion, `drift: true` cannot compare with this data, and only \
+                 warns.\nUntil there is a new champion, name a version: `drift: dataset://NAME@VERSION`.",
+                escape_controls(&names.join(" or "))
+            );
+        }
+    }
+
     fn write_store(&self, text: &mut String, options: &RenderOptions) {
         let report = &self.report;
         if report.kept_bytes > 0 {
             let (kept, stored) = (bytes(report.kept_bytes), bytes(report.stored_bytes));
-            let _ = writeln!(text, "\n{kept} of its {stored} stay in the store");
+            let _ = writeln!(text, "\n{kept} of its {stored} (compressed) stay in the store");
             let header = ["KEPT BY", "BYTES", "UNTIL"];
             write_rows(text, header, self.keeper_rows(), report.remaining_omitted, options);
         }
@@ -193,6 +208,7 @@ impl Printable for RemovalView<'_> {
             );
         }
 
+        self.write_drift_note(&mut text);
         self.write_store(&mut text, options);
         self.write_nodes(&mut text);
         Some(text)
@@ -212,6 +228,11 @@ mod tests {
         };
         let node = v1::NodeCleanup { node: "n2".into(), removed_bytes: 0, problem: "down".into() };
         let report = v1::RemovalReport {
+            derived: vec![v1::DerivedItem {
+                kind: "model".into(),
+                name: "model://m@1".into(),
+                detail: "@live".into(),
+            }],
             stored_bytes: 30,
             kept_bytes: 10,
             remaining: vec![v1::RemainingData { keeper: Some(keeper), bytes: 10 }],
@@ -226,6 +247,7 @@ mod tests {
         for words in ["the backup is pruned", "--grace 0s", "prune --node n2", "s3://people/"] {
             assert!(text.contains(words), "{words}: {text}");
         }
+        assert!(text.contains("While model://m@1 is a champion, `drift: true`"), "{text}");
         assert!(!text.contains('\u{1b}') && !text.contains("Removed"), "{text}");
     }
 }

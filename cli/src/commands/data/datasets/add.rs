@@ -32,6 +32,9 @@ pub(super) struct AddArgs {
     /// Keep the latest version's files, except the matching ones; repeatable
     #[arg(long, value_name = "GLOB")]
     remove: Vec<String>,
+    /// With --append, accept files that look like pointers or error pages
+    #[arg(long, requires = "append")]
+    allow_placeholders: bool,
     #[command(flatten)]
     selection: SelectionArgs,
 }
@@ -66,7 +69,7 @@ impl AddArgs {
 pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
     args.check_combination()?;
     let is_edit = args.is_edit();
-    let AddArgs { name, path, message, in_place, remove, selection, .. } = args;
+    let AddArgs { name, path, message, in_place, remove, allow_placeholders, selection, .. } = args;
     let source = path.as_deref().map(|path| DataSource::parse(path, in_place, selection));
     let source = source.transpose()?;
     let client = env.client().await?;
@@ -96,14 +99,18 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
         edit.base().await?;
     }
 
+    if is_edit && let Some(warning) = lost_partition_warning(&location) {
+        env.printer.warn(&warning);
+    }
+
     let send_edit = async |root: String, base: u64| send(root, /* location */ "", Some(base)).await;
     let (response, upload) = match source {
         None => (edit.apply(env, /* appended_root */ None, &send_edit).await?, None),
         Some(source) => {
             let progress = Progress::new(&env.printer);
-            let mut data = source.prepare(env, &progress).await?;
+            let mut data = source.prepare(&client, env, &progress).await?;
             // Without --append, released scripts may rely on such files being accepted.
-            data.refuses_placeholders = is_edit;
+            data.refuses_placeholders = is_edit && !allow_placeholders;
             let register = async |root: String| {
                 if is_edit {
                     edit.apply(env, Some(&root), &send_edit).await
@@ -117,6 +124,19 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
         }
     };
     report(&client, env, &name, response, upload.as_ref(), is_edit).await
+}
+
+/// Returns a warning if `path` is a partition's directory, such as `country=DE`. Its name would not
+/// be part of the appended paths, where loaders read it as a column.
+fn lost_partition_warning(path: &str) -> Option<String> {
+    let name = std::path::Path::new(path).file_name()?.to_str()?;
+    let is_directory = std::path::Path::new(path).is_dir() || path.ends_with('/');
+    (is_directory && name.contains('=')).then(|| {
+        escape_controls(&format!(
+            "warning: the files of `{name}` go to the top of the version, without that partition; to \
+             keep it, append a directory that holds `{name}`"
+        ))
+    })
 }
 
 /// Fails if the coordinator would ignore the base version, and so lose a concurrent change.

@@ -1,12 +1,15 @@
 //! `datasets add --append` and `--remove`: makes a version from the latest one.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_blobs::{Tree, TreeFile};
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, CliErrorKind, Result};
-use runyard_output::escape_controls;
+use runyard_output::{count, escape_controls};
 use runyard_pipeline::IncludeFilter;
 use runyard_proto::v1;
 
-use super::edited_tree::edited_tree;
+use crate::commands::data::edited_tree::edited_tree;
 
 /// How often the version is made again because another one was added meanwhile.
 const CONFLICTS_MAX: u32 = 50;
@@ -63,6 +66,7 @@ impl VersionEdit<'_> {
         loop {
             let filter = IncludeFilter::new(self.remove).map_err(CliError::usage)?;
             let base_number = base.as_ref().map_or(0, |base| base.version);
+            let mut duplicates = None;
             let root = match &base {
                 None => appended_root.unwrap_or_default().to_owned(),
                 Some(base) => {
@@ -71,6 +75,9 @@ impl VersionEdit<'_> {
                     let is_removed = |path: &str| !self.remove.is_empty() && filter.matches(path);
                     let tree = edited_tree(&listing, &is_removed, appended.as_ref())?;
                     self.client.upload_tree_nodes(&tree).await?;
+                    duplicates = appended
+                        .as_ref()
+                        .and_then(|appended| duplicates_warning(&listing, &is_removed, appended));
                     tree.root.to_string()
                 }
             };
@@ -78,7 +85,8 @@ impl VersionEdit<'_> {
             let conflict = match send(root, base_number).await {
                 Ok(response) => {
                     let candidate = format!("file of {}@{base_number}", self.name);
-                    if let Some(warning) = filter.unmatched_warning("--remove", &candidate) {
+                    let unmatched = filter.unmatched_warning("--remove", &candidate);
+                    for warning in unmatched.into_iter().chain(duplicates) {
                         env.printer.warn(&format!("warning: {warning}"));
                     }
                     return Ok(response);
@@ -95,4 +103,28 @@ impl VersionEdit<'_> {
             }
         }
     }
+}
+
+/// Returns a warning if appended files have the content of files that stay under other names, as after
+/// an export that chooses random names.
+fn duplicates_warning(
+    base: &Tree,
+    is_removed: &dyn Fn(&str) -> bool,
+    appended: &Tree,
+) -> Option<String> {
+    let content = |file: &TreeFile| Vec::from_iter(file.chunks.iter().map(|chunk| chunk.id));
+    let replaced: BTreeSet<_> = appended.files.iter().map(|file| &file.path).collect();
+    let staying = base.files.iter().filter(|file| {
+        file.size > 0 && !replaced.contains(&file.path) && !is_removed(file.path.as_str())
+    });
+    let staying: BTreeMap<_, _> = staying.map(|file| (content(file), &file.path)).collect();
+
+    let mut duplicates =
+        appended.files.iter().filter_map(|file| Some((&file.path, staying.get(&content(file))?)));
+    let (new_path, old_path) = duplicates.next()?;
+    Some(escape_controls(&format!(
+        "the version has the content of {} twice, such as `{new_path}`, which equals `{old_path}`; to \
+         replace files, also name the old ones with --remove",
+        count(duplicates.count() as u64 + 1, "appended file")
+    )))
 }

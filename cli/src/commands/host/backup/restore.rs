@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::backup_error;
 use crate::commands::external_ca::ExternalCaArgs;
-use crate::commands::host::server::{STORE_IN_USE_HELP, ServerDirArgs};
+use crate::commands::host::server::{OTHER_RESTORES_HELP, ServerDirArgs};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -30,7 +30,7 @@ pub(crate) struct Args {
     /// store, accepts no agents, and starts no runs, triggers, notifications or deployments
     #[arg(long, conflicts_with = "take_over")]
     rehearse: bool,
-    /// Take the blob store over at the first start even if a cluster is using it, which can then
+    /// Take the blob store over once, even if a cluster is using it, which can then
     /// store nothing and loses the data that it added after the backup
     #[arg(long)]
     take_over: bool,
@@ -104,9 +104,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     let store = &summary.store;
     match &restored.shared_blob_store {
+        // A rehearsal can read the blobs where the live coordinator keeps them.
+        shared if rehearse => env.printer.suggest_command(&format!(
+            "runyard server --dir {dir_display} --listen 127.0.0.1:7543 --blobs {}",
+            shared.as_ref().unwrap_or(&store.dir)
+        )),
         Some(blobs) if store_use.is_some() => env.printer.warn(&format!(
             "The blob store {blobs} is in use by a running cluster, so this copy will refuse to \
-             start: {STORE_IN_USE_HELP}."
+             start: stop all coordinators of that cluster first; or {OTHER_RESTORES_HELP}."
         )),
         Some(blobs) => env
             .printer

@@ -30,7 +30,9 @@ async fn find_warning(ctx: &ReportContext, finish: &FinishAttempt) -> Option<Str
     let state = ctx.replicated.local_view().state.clone();
     let (_, attempt) = state.attempt(&finish.attempt)?;
     let has_resumed = attempt.checkpoints.as_ref().is_some_and(|it| it.resumed_from.is_some());
-    if !has_resumed || finish.result.outputs.is_empty() {
+    // An agent gives the same warning about the files that the checkpoint names.
+    let has_warning = finish.result.warning.contains("written before it resumed");
+    if !has_resumed || has_warning || finish.result.outputs.is_empty() {
         return None;
     }
 

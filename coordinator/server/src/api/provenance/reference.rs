@@ -8,7 +8,8 @@ use tonic::Status;
 
 use super::graph::LineageItem;
 
-/// Resolves `text`. Without a scheme, `NAME@…` is a dataset or a model, and `NAME` a deployment.
+/// Resolves `text`. Without a scheme, `NAME@…` is a dataset or a model, and `NAME` a deployment, or
+/// else the latest version of a dataset.
 pub(super) fn resolve(
     state: &State,
     project: &ProjectName,
@@ -19,9 +20,12 @@ pub(super) fn resolve(
     let is_dataset =
         DatasetName::new(name).is_ok_and(|name| state.dataset(project, &name).is_some());
     let is_model = ModelName::new(name).is_ok_and(|name| state.model(project, &name).is_some());
+    let is_deployment =
+        DeploymentName::new(name).is_ok_and(|name| state.deployment(project, &name).is_some());
 
     let escaped = text.escape_debug();
     match (scheme, rest.contains('@'), is_dataset, is_model) {
+        ("", false, true, false) if !is_deployment => dataset(state, project, rest),
         ("deployment", ..) | ("", false, ..) => revision(state, project, rest),
         ("dataset", _, true, _) | ("", _, true, false) => dataset(state, project, rest),
         ("model", _, _, true) | ("", _, false, true) => model(state, project, rest),

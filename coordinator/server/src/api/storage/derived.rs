@@ -145,6 +145,19 @@ impl DerivedData {
         }
     }
 
+    /// Lists `root`, which shares bytes with the `removed` versions, if it is a later version of their
+    /// dataset. The lineage does not record that `--append` and `--remove` carry files over.
+    pub(super) fn add_if_later_version(&mut self, removed: &[Ancestor], root: &StorageRoot<'_>) {
+        let RootKeeper::Reference(reference) = root.keeper else { return };
+        let BlobOwner::Dataset(dataset, number) = reference.owner else { return };
+        let is_earlier = |removed: &Ancestor| matches!(removed, Ancestor::Dataset { name, version } if name == dataset && *version < number);
+
+        if removed.iter().any(is_earlier) {
+            let later = Ancestor::Dataset { name: dataset.clone(), version: number };
+            self.add("dataset", later.to_string(), "has some of its content".to_owned());
+        }
+    }
+
     /// Returns the listed items, and the number of the others.
     pub(super) fn into_list(self) -> (Vec<DerivedItem>, u64) {
         let omitted = self.names.len() - self.items.len();

@@ -221,7 +221,10 @@ pub(super) fn ranked_keeper(root: &StorageRoot<'_>) -> (u64, StorageKeeper) {
         RootKeeper::Reference(reference) => rank_and_end(reference.lifetime, Some(reference.owner)),
         RootKeeper::CacheEntry { lifetime, .. } => rank_and_end(lifetime, None),
         RootKeeper::AgentUpgrade(_) => (1, "the next upgrade".to_owned(), None),
-        RootKeeper::Backup(_) => (0, "the backup is pruned".to_owned(), None),
+        RootKeeper::Backup(file) => {
+            let end = runyard_backup::describe_saved_backup_end(file);
+            (0, end.unwrap_or_else(|| "the backup is pruned".to_owned()), None)
+        }
     };
     let name = root.keeper.to_string();
     let kind = root.kind.as_str().to_owned();

@@ -137,6 +137,7 @@ fn survey(
     let mut keepers: BTreeMap<String, (u64, RemainingData)> = BTreeMap::new();
     visit_roots(&mut |root| {
         let Some(bytes) = shared.bytes_by_root.get(&(root.digest, root.shape)) else { return };
+        derived.add_if_later_version(&removed.versions, &root);
         let (rank, keeper) = ranked_keeper(&root);
         let (_, remaining) = keepers
             .entry(keeper.name.clone())

@@ -67,7 +67,9 @@ impl SelectedFiles {
 
             if let Some(selection) = self.selection(store, &run.project, stage, input)? {
                 let candidate = format!("file of input `{}`", input.name);
-                input.warning = selection.filter.unmatched_warning("`include`", &candidate);
+                let unmatched = selection.filter.unmatched_warning("`include`", &candidate);
+                let warnings = input.warning.take().into_iter().chain(unmatched);
+                input.warning = warnings.reduce(|first, second| format!("{first}; {second}"));
             }
         }
         Ok(())

@@ -1,13 +1,14 @@
 //! Tests the removal of model versions, the erasure of dataset versions, and the record of test data.
 
-use runyard_state::entity::GateVerdict;
-use runyard_state::{Command, CommandReply, RemoveDataset, RemoveModelVersion};
+use runyard_state::entity::{GateVerdict, Model};
+use runyard_state::{Command, CommandReply, RemoveDataset, RemoveModelVersion, Resolution};
 use runyard_types::{Digest, Outcome};
 
 use super::{add, add_model, alias, content, finalized, registered, remove, restore, restored};
-use crate::common::{TestEnv, project, retry, task};
+use crate::common::{TestEnv, model_root, project, retry, task};
 use crate::deployments::{self, model};
 use crate::gates::{before_gate, decide};
+use crate::references::with_reference;
 
 const TUNE: &str = "
 version: 2
@@ -138,6 +139,64 @@ fn erasure_frees_what_a_model_was_made_from_and_nothing_else() {
     env.ok(remove("raw", None));
     env.restart();
     env.check_replay();
+}
+
+#[test]
+fn retry_is_refused_once_its_baseline_is_removed() {
+    let mut env = finalized();
+    let Command::AddModelVersion(mut baseline) = add_model("old", "", None) else { unreachable!() };
+    baseline.content.root = model_root("champion");
+    env.ok(Command::AddModelVersion(baseline));
+    with_reference(&mut env);
+    env.cancel("sharded-1");
+
+    env.ok(remove_model("old", 1));
+    let refusal = env.refused(Command::RetryRun(retry("sharded-1", None)));
+    assert!(refusal.contains("its baseline old@1 was removed"), "{refusal}");
+}
+
+#[test]
+fn erasure_spares_an_equal_input_until_its_task_has_ended() {
+    let mut env = finalized();
+    env.ok(add("raw", "rows"));
+    env.submit("version: 1\nname: other\nstages: { work: { run: x } }\n");
+    let Resolution::Restore { inputs, .. } = restored(&[("data", "rows")], "") else {
+        unreachable!()
+    };
+    let queued =
+        Resolution::Queue { content_key: None, inputs, env: [].into(), reason: String::new() };
+    env.resolve_one(&task("other-1/work"), queued);
+
+    env.ok(erase("raw", None));
+    assert!(is_kept(&env, content("rows").root));
+    env.cancel("other-1");
+    assert!(!is_kept(&env, content("rows").root));
+    env.retry("other-1", None);
+    assert!(!is_kept(&env, content("rows").root), "it may have been collected");
+}
+
+#[test]
+fn removed_versions_count_towards_the_limits_of_models() {
+    let mut env = finalized();
+    env.ok(add_model("digits", "a", None));
+    env.ok(remove_model("digits", 1));
+    let emptied = Model::clone(model(&env));
+
+    let mut full = emptied.clone();
+    for number in 2..=100_000 {
+        let mut marker = emptied.removed[&1].clone();
+        marker.version.number = number;
+        full.removed.insert_mut(number, marker);
+    }
+    env.state.models.insert_mut((project(), full.name.clone()), full.into());
+    assert!(env.refused(add_model("digits", "b", None)).contains("limit of 100000 versions"));
+
+    for index in 1..1_000 {
+        let copy = Model { name: format!("m{index}").parse().expect("a name"), ..emptied.clone() };
+        env.state.models.insert_mut((project(), copy.name.clone()), copy.into());
+    }
+    assert!(env.refused(add_model("new", "b", None)).contains("limit of 1000 models"));
+    assert_eq!(env.ok(add_model("m1", "b", None)), registered(2, false));
 }
 
 #[test]

@@ -35,6 +35,14 @@ fn deploying_run_fixture(devices: u32) -> StateFixture {
 }
 
 #[test]
+fn rehearsal_is_the_reason_only_for_unfinished_tasks() {
+    for (state, is_replaced) in [("waiting", true), ("running", true), ("failed", false)] {
+        let response = runyard_proto::v1::WhyResponse { state: state.into(), ..Default::default() };
+        assert_eq!(super::for_rehearsal(response).sentence.contains("rehearsal"), is_replaced);
+    }
+}
+
+#[test]
 fn why_explains_unschedulable_deploy_stage_by_its_replica() {
     let env = deploying_run_fixture(9);
     for target in ["big-1", "big-1/serve", "digits@1/replica[0]"] {

@@ -1,0 +1,78 @@
+//! Lists the files of a running stage's outputs that its checkpoints do not hold.
+
+use std::path::Path;
+
+use runyard_blobs::RelPath;
+use runyard_blobs::files::{ExcludeFilter, RootDir};
+use runyard_proto::agent::WorkerSpec;
+
+use super::file_walk::{path_below, walk};
+use super::input_plan::destination_of;
+use super::output_files;
+
+/// The most entries that are visited for one checkpoint.
+const VISITED_MAX: usize = 10_000;
+
+/// Returns the paths in `work` of the outputs' files that are outside the checkpoint directory and the
+/// inputs, the shallowest of each output first. Blocks.
+pub(super) fn list(spec: &WorkerSpec, work: &Path) -> Vec<RelPath> {
+    let Ok(root) = RootDir::open(work) else { return Vec::new() };
+    let checkpoint_dir = spec.checkpoints.as_ref().and_then(|rule| RelPath::parse(&rule.path).ok());
+    let inputs = spec.inputs.iter().filter_map(|input| destination_of(input).ok());
+    let restored: Vec<RelPath> = inputs.chain(checkpoint_dir).collect();
+    let is_restored =
+        |path: &RelPath| restored.iter().any(|dir| dir == path || path_below(dir, path).is_some());
+
+    let mut files = Vec::new();
+    let mut visits_left = VISITED_MAX;
+    for output in &spec.outputs {
+        // An invalid output fails the stage at its end.
+        let Ok(filter) = ExcludeFilter::new(&output.exclude) else { continue };
+        let Ok(found) = output_files::find(work, output, &spec.inputs) else { continue };
+
+        for entry in found.entries.iter().filter(|entry| !is_restored(entry)) {
+            if root.open_subdir(entry).is_err() {
+                files.push(entry.clone());
+                continue;
+            }
+            walk(&root, entry, visits_left, |visited| {
+                visits_left -= 1;
+                let name = path_below(&found.base, &visited.path).unwrap_or_default();
+                let is_wanted =
+                    !is_restored(&visited.path) && !filter.excludes(name, visited.is_dir);
+                files.extend((is_wanted && !visited.is_dir).then(|| visited.path.clone()));
+                is_wanted
+            });
+        }
+    }
+    files
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_proto::agent::{Checkpoints, OutputSpec};
+
+    use super::*;
+
+    #[test]
+    fn files_of_outputs_are_listed_unless_they_are_in_the_checkpoint_or_excluded() {
+        let work = tempfile::tempdir().expect("a folder");
+        let files = "out/best.pt out/a.log out/ckpt/last.pt out/plots/loss.png report.md other";
+        for file in files.split(' ').map(|file| work.path().join(file)) {
+            fs_err::create_dir_all(file.parent().expect("a parent")).expect("made");
+            fs_err::write(file, "x").expect("written");
+        }
+
+        let outputs = ["out", "*.md", "out/ckpt/last.pt", "later"].map(|path| OutputSpec {
+            path: path.into(),
+            exclude: vec!["*.log".into()],
+            ..OutputSpec::default()
+        });
+        let checkpoints =
+            Some(Checkpoints { path: "./out/ckpt/".into(), ..Checkpoints::default() });
+        let spec = WorkerSpec { outputs: outputs.into(), checkpoints, ..WorkerSpec::default() };
+        let listed = list(&spec, work.path());
+        let listed: Vec<_> = listed.iter().map(RelPath::as_str).collect();
+        assert_eq!(listed, ["out/best.pt", "out/plots/loss.png", "report.md"]);
+    }
+}
