@@ -5,6 +5,8 @@
 //!
 //! To *pin* a remote input is to write a manifest that identifies its current content.
 
+mod check;
+mod references;
 mod staging;
 
 use std::io::Write as _;
@@ -33,6 +35,8 @@ pub(crate) const ERROR_VALUE: &str = "error";
 const ERROR_CHARS_MAX: usize = 1_000;
 /// The value in `$RUNYARD_OUTPUT` that becomes the task's warning.
 pub(crate) const WARNING_VALUE: &str = "warning";
+/// Maximum length of that warning, in characters.
+const WARNING_CHARS_MAX: usize = 4_000;
 /// Bytes between progress lines.
 const PROGRESS_INTERVAL_BYTES: u64 = 256 << 20;
 
@@ -90,7 +94,7 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
         PreparationStep::Fetch => {
             runtime.block_on(fetch(&client, &read_manifest()?, include)).map_err(remote_error)?
         }
-        PreparationStep::Check => return check(&preparation),
+        PreparationStep::Check => check::run_checks(&preparation.input, &client, &runtime)?,
     };
 
     log(&summary);
@@ -150,29 +154,17 @@ fn previous_fetch() -> Option<(RemoteManifest, PathBuf)> {
     Some((manifest, input_path(Preparation::PREVIOUS_FILES)?))
 }
 
-fn check(preparation: &Preparation) -> Result<(), WorkerFailure> {
-    let files = input_path(Preparation::FILES)
-        .ok_or_else(|| WorkerFailure::system_error("no files to check"))?;
-    let report = runyard_tables::run_checks(&files, &preparation.input.checks);
-    report.passed.iter().for_each(|line| log(&format!("passed: {line}")));
-    warn((!report.warnings.is_empty()).then(|| report.warnings.join("; ")))?;
-
-    if report.failures.is_empty() {
-        Ok(())
-    } else {
-        Err(WorkerFailure::user_failure(report.failures.join("; ")))
-    }
+fn read_manifest_input(name: &str) -> Result<RemoteManifest, WorkerFailure> {
+    let folder = input_path(name).ok_or_else(|| WorkerFailure::system_error("no manifest"))?;
+    let bytes = fs_err::read(folder.join(RemoteManifest::FILE_NAME)).map_err(host_error)?;
+    RemoteManifest::from_bytes(&bytes)
+        .map_err(|error| WorkerFailure::user_failure(error.to_string()))
 }
 
 /// Reads the stage's manifest. For mounted data, replaces its source with the mount path that the
 /// agent has checked against its allowlist.
 fn read_manifest() -> Result<RemoteManifest, WorkerFailure> {
-    let folder = input_path(Preparation::MANIFEST)
-        .ok_or_else(|| WorkerFailure::system_error("no manifest"))?;
-    let bytes = fs_err::read(folder.join(RemoteManifest::FILE_NAME)).map_err(host_error)?;
-    let mut manifest = RemoteManifest::from_bytes(&bytes)
-        .map_err(|error| WorkerFailure::user_failure(error.to_string()))?;
-
+    let mut manifest = read_manifest_input(Preparation::MANIFEST)?;
     match input_path(Preparation::FILES) {
         Some(mount) => manifest.source = format!("mount:{}", mount.display()),
         None if manifest.source.starts_with("mount:") => {
@@ -193,14 +185,18 @@ fn input_path(name: &str) -> Option<PathBuf> {
 fn warn(warning: Option<String>) -> Result<(), WorkerFailure> {
     let Some(warning) = warning else { return Ok(()) };
     log(&format!("warning: {warning}"));
-    write_output_value(WARNING_VALUE, &shorten(&warning, ERROR_CHARS_MAX))
+    write_output_value(WARNING_VALUE, &shorten(&warning, WARNING_CHARS_MAX))
 }
 
 fn write_output_value(name: &str, value: &str) -> Result<(), WorkerFailure> {
+    write_output_line(name, &escape_controls(value))
+}
+
+/// Writes a value that has no line break as it is.
+fn write_output_line(name: &str, line: &str) -> Result<(), WorkerFailure> {
     let path = std::env::var_os("RUNYARD_OUTPUT").unwrap_or_default();
     let file = fs_err::OpenOptions::new().create(true).append(true).open(path);
-    file.and_then(|mut file| writeln!(file, "{name}={}", escape_controls(value)))
-        .map_err(host_error)
+    file.and_then(|mut file| writeln!(file, "{name}={line}")).map_err(host_error)
 }
 
 fn log(line: &str) {

@@ -32,6 +32,7 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
         if !reason.is_empty() {
             summary.push_str(&format!(" ({reason})"));
         }
+        summary.extend(check_result(stage).map(|result| format!(": {}", escape_controls(result))));
         return summary;
     }
 
@@ -66,12 +67,18 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
         summary.push_str(&format!(" {}", duration(now_ms, started, /* end_ms */ 0)));
     }
 
-    let reason = reason(stage);
+    let reason = check_result(stage).unwrap_or(reason(stage));
     let reason = if stage.kind == "gate" { reason.lines().next().unwrap_or("") } else { reason };
     if !reason.is_empty() {
         summary.push_str(&format!(": {}", escape_controls(reason)));
     }
     summary
+}
+
+/// Returns what a stage of data checks did, if they passed.
+fn check_result(stage: &v1::Stage) -> Option<&str> {
+    let result = stage.tasks.first()?.check_result.as_str();
+    (stage.state == "succeeded" && !result.is_empty()).then_some(result)
 }
 
 /// Summarizes a sweep that has started. What its single trials do is left to `runyard sweep show`.
@@ -116,11 +123,15 @@ pub(super) fn further_gate_check_lines(stage: &v1::Stage) -> impl Iterator<Item 
 }
 
 /// Returns the summary to print after the live display is cleared: failed stages, and successful
-/// sweeps, gates and deployments.
+/// data checks, sweeps, gates and deployments.
 pub fn final_stage_summary(run: &v1::Run, width: Option<u16>) -> String {
     let is_reported = |stage: &&v1::Stage| match stage.state.as_str() {
         "failed" | "error" => true,
-        "succeeded" => stage.sweep.is_some() || matches!(stage.kind.as_str(), "gate" | "deploy"),
+        "succeeded" => {
+            stage.sweep.is_some()
+                || matches!(stage.kind.as_str(), "gate" | "deploy")
+                || check_result(stage).is_some()
+        }
         _ => false,
     };
 

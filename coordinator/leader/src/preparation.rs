@@ -4,6 +4,7 @@
 mod consumers;
 mod credentials;
 mod inputs;
+mod references;
 mod steps;
 #[cfg(test)]
 mod tests;
@@ -11,6 +12,8 @@ mod tests;
 pub use consumers::StageOutlooks;
 pub(crate) use credentials::credential_names;
 pub(crate) use inputs::{commit_variables, hub_snapshot, prepared_source, unprepared_reason};
+pub use references::add_drift_references;
+pub(crate) use references::remove_drift_checks;
 pub use steps::{
     PreparationReadiness, PreparationWork, preparation_readiness, restore_recorded_results,
     task_with_same_fetch,

@@ -12,7 +12,7 @@ use runyard_state::entity::{
 };
 use runyard_types::{Name, StageName};
 
-use crate::preparation::restore_recorded_results;
+use crate::preparation::{remove_drift_checks, restore_recorded_results};
 use crate::stage_spec::visible_params;
 use crate::sweep::summarize_sweep;
 
@@ -60,6 +60,7 @@ pub fn reproducing_run(
         }
     }
 
+    remove_drift_checks(&mut pipeline);
     restore_recorded_results(&mut pipeline, |stage| {
         let task = state.result_task(run, stage)?;
         (task.state == TaskState::Succeeded).then(|| &*task.result)

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::{
-    Pipeline, PythonSource, SecretName, Source, Stage, StageKind, command_line, param_variable,
+    Pipeline, PythonSource, ReferenceSlot, SecretName, Source, Stage, StageKind, command_line,
+    param_variable,
 };
 use runyard_proto::agent::{RungRule, WorkerSpec};
 use runyard_state::entity::{Attempt, PythonEnvironment, ResolvedInput, Run, Task, WorkerInput};
@@ -215,6 +216,10 @@ pub fn include_patterns<'a>(stage: &'a Stage, input: &str) -> &'a [String] {
     let declared = match &stage.preparation {
         Some(preparation) if input == runyard_pipeline::Preparation::FILES => {
             Some(&preparation.input)
+        }
+        // The earlier run that fetched a reference may have selected more files.
+        Some(preparation) if ReferenceSlot::is_files_input(input) => {
+            return &preparation.input.include;
         }
         Some(_) => None,
         None => stage.inputs.get(input),

@@ -12,6 +12,7 @@ mod concurrency;
 mod data_trigger;
 mod dataset;
 mod delete_run;
+mod drift_reference;
 mod erase;
 mod exclusive;
 mod finish;

@@ -12,6 +12,7 @@ mod data_trigger;
 mod dataset;
 mod deployment;
 mod diagnosis;
+mod drift_reference;
 mod gate;
 mod kept_files;
 mod maintenance;
@@ -68,6 +69,7 @@ pub use deployment::{
     Deployment, HubSnapshot, PythonEnvironment, Revision, RevisionSpec, RevisionState, WorkerInput,
 };
 pub use diagnosis::{HangDiagnosis, HangRecord, HangStatus, RankError, StackGroup};
+pub use drift_reference::DriftReference;
 pub use gate::{GateDecision, GateOutcome, GateVerdict};
 pub use kept_files::{KeptFiles, KeptKind};
 pub use maintenance::{Maintenance, NodeSelector};

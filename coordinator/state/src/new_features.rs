@@ -1,7 +1,9 @@
 //! Detects the pipeline features that release 0.1.0 would ignore or misread. Work that uses them
 //! needs state version 4 and a newer agent. Those that 0.2.0 lacks need state version 5.
 
-use runyard_pipeline::{Deploy, Input, Pipeline, PythonSource, Source, Stage, StageKind};
+use runyard_pipeline::{
+    DataCheck, Deploy, Input, Pipeline, PythonSource, Source, Stage, StageKind,
+};
 use runyard_types::{Launch, Parent, Protocol};
 
 use crate::entity::{RevisionSpec, Task};
@@ -49,6 +51,7 @@ pub(crate) fn stage_uses_v5_features(stage: &Stage) -> bool {
     !stage.if_false.is_empty()
         || stage.tune.as_ref().is_some_and(|tune| tune.needs_whole_curve())
         || stage.inputs.values().any(|input| input.connection.is_some())
+        || stage.inputs.values().flat_map(|input| &input.checks).any(DataCheck::needs_release_0_3)
         || stage.outputs.values().any(|output| output.logged_model.is_some())
         || matches!(&stage.kind, StageKind::Deploy(deploy) if has_new_deploy_keys(deploy))
 }

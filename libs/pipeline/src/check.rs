@@ -5,6 +5,7 @@ mod args;
 mod collisions;
 mod conditions;
 mod deployments;
+mod drift;
 mod expressions;
 mod gates;
 mod graph;
@@ -41,6 +42,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
 
     let order = graph::dependency_order(cx, &draft)?;
     deployments::check(cx, &draft, &order);
+    drift::resolve_baselines(cx, &mut draft, &order);
 
     let name: PipelineName = draft.name?;
     let mut stages: Vec<Option<Stage>> =

@@ -63,6 +63,7 @@ pub use model::{
     CheckLimit, ColumnType, DataCheck, DatasetAt, DatasetRef, HubRepoKind, RegisterAs,
     RemoteSource, RemoteSourceError, ValueRange, VersionRefError,
 };
+pub use model::{DriftBaseline, DriftCheck, ReferenceSlot};
 pub use model::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
 pub use params::ParamError;
 pub use parse::{Parsed, missing_secrets, parse};

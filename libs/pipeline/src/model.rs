@@ -7,6 +7,7 @@ mod data;
 mod data_check;
 mod dataset;
 mod deploy;
+mod drift;
 mod gate;
 mod hang;
 mod idle;
@@ -29,6 +30,7 @@ pub use dataset::{DatasetAt, DatasetRef, RegisterAs, VersionRefError};
 pub use deploy::{
     Autoscale, Canary, Deploy, Protocol, Ready, ReadyCheck, RolloutStep, ServingOptions,
 };
+pub use drift::{DriftBaseline, DriftCheck, ReferenceSlot};
 pub use gate::{
     Against, Anchor, Check, Correction, Gate, Goal, IfNone, Inconclusive, OnFail, Promote,
 };

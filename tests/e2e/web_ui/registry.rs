@@ -99,3 +99,31 @@ fn models_and_datasets_show_versions_metrics_lineage_and_files() {
         ui.assert_harmless();
     }
 }
+
+#[test]
+#[ignore = "long: starts a browser"]
+fn drift_check_draws_both_distributions() {
+    const COLUMN: &str = "<img src=x onerror=window.owned=1>";
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let Some(mut ui) = WebUi::as_admin(&cluster) else { return };
+    let (data, code) = (cluster.folder("data"), cluster.folder("code"));
+    for has_gaps in [false, true] {
+        write_files(&data, &[("rows.csv", &crate::drift::clicks(COLUMN, has_gaps))]);
+        cluster.cli(&data, &["datasets", "add", "clicks", "."]).exits(0);
+    }
+    let input = "{ from: 'dataset://clicks', checks: { drift: 'dataset://clicks@1' } }";
+    let pipeline = format!(
+        "version: 2\nname: shop\nstages:\n  a: {{ run: 'true', inputs: {{ data: {input} }} }}\n"
+    );
+    write_files(&code, &[("runyard.yaml", &pipeline)]);
+    cluster.cli(&code, &["run", "--detach"]).exits(0);
+    assert_eq!(cluster.wait_over("shop-1", RUN_TIMEOUT)["state"], "failed");
+
+    for route in ["/runs/shop-1", "/runs/shop-1?stage=data.check"] {
+        ui.go(route);
+        ui.wait_for_texts(".drift .stack > .drift-columns figcaption b", &[COLUMN]);
+        ui.wait_for_text("0% → 50%");
+        ui.wait_for_element(".drift-bin .drift-bar.reference");
+        ui.assert_harmless();
+    }
+}

@@ -18,7 +18,7 @@ use crate::host;
 
 /// Prefixes of the variables that the coordinator sets as part of the stage contract, as opposed to
 /// the stage's own `env`.
-const CONTRACT_PREFIXES: [&str; 7] = [
+const CONTRACT_PREFIXES: [&str; 8] = [
     "RUNYARD_PARAM_",
     "RUNYARD_MATRIX_",
     "RUNYARD_TRIAL",
@@ -26,6 +26,7 @@ const CONTRACT_PREFIXES: [&str; 7] = [
     "RUNYARD_DEPLOYMENT_",
     "RUNYARD_REVISION_",
     "RUNYARD_STAGE_COMMAND",
+    runyard_pipeline::ReferenceSlot::VARIABLE_PREFIX,
 ];
 
 /// The properties of the node that the variables depend on.

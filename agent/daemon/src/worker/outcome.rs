@@ -78,7 +78,6 @@ pub(super) fn built_in_failure(
         return None;
     }
 
-    report.values.remove(crate::built_in_stage::WARNING_VALUE);
     let code = report.exit.as_ref()?.code?;
     let reason = report.values.remove(ERROR_VALUE)?;
     let cause = if code == i32::from(TRANSIENT_EXIT) { Cause::Error } else { Cause::Failure };

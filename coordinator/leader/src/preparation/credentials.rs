@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::{Preparation, PreparationStep, RemoteSource, SecretName, Source};
+use runyard_pipeline::{Input, Preparation, PreparationStep, RemoteSource, SecretName, Source};
 use runyard_state::State;
 use runyard_state::entity::{Run, Task};
 
@@ -23,13 +23,20 @@ pub(super) fn credentials_env(
     run: &Run,
     preparation: &Preparation,
 ) -> Result<BTreeMap<String, String>, String> {
-    let source = remote_source(run, preparation);
-    let Some(source) = source.filter(|_| preparation.step != PreparationStep::Check) else {
-        return Ok(BTreeMap::new());
-    };
+    match remote_source(run, preparation).filter(|_| preparation.step != PreparationStep::Check) {
+        Some(source) => credentials_env_for(state, run, &preparation.input, &source),
+        None => Ok(BTreeMap::new()),
+    }
+}
 
-    let input = &preparation.input;
-    let variables = runyard_remote::variables_for(&source);
+/// Like [`credentials_env`], for reading `source` with the connection of `input`.
+pub(super) fn credentials_env_for(
+    state: &State,
+    run: &Run,
+    input: &Input,
+    source: &RemoteSource,
+) -> Result<BTreeMap<String, String>, String> {
+    let variables = runyard_remote::variables_for(source);
     let candidates: Vec<_> = variables.iter().map(|name| input.secret_for(name)).collect();
     let existing = candidates.iter().filter_map(|name| SecretName::new(name).ok());
     let existing =

@@ -294,7 +294,9 @@ impl State {
     ) -> Option<(u64, String)> {
         let runs = self.runs.values().filter(|run| run.project == dataset.project);
         for run in runs.filter(|run| !run.state.is_final()) {
-            if let Some(needed) = find_selected(dataset, selected, &run.dataset_versions()) {
+            let mut versions = run.dataset_versions();
+            versions.extend(run.drift_reference_data().cloned());
+            if let Some(needed) = find_selected(dataset, selected, &versions) {
                 return Some((needed, describe_use_by_run(&run.name)));
             }
         }

@@ -116,10 +116,11 @@ impl State {
             }
         }
 
+        self.check_drift_baselines(project, pipeline)?;
         Ok(pins)
     }
 
-    fn usable_model_version(
+    pub(super) fn usable_model_version(
         &self,
         project: &ProjectName,
         reference: &ModelRef,
@@ -151,8 +152,11 @@ impl State {
         firing.data.source().map(|source| source.to_string()).zip(pin).into_iter().collect()
     }
 
-    /// Pins the models of a run that is new or has waited, unless it is still held.
+    /// Pins the models of a run that is new or has waited, and the data of those with which its checks
+    /// compare, unless it is still held.
     pub(super) fn pin_models(&mut self, project: &ProjectName, name: &RunName) {
+        self.pin_drift_references(project, name);
+
         let Some(run) = self.run(project, name) else { return };
         let unpinned = pinned_models(&run.pipeline)
             .filter(|(_, source, _)| !run.pinned.contains_key(&source.to_string()));

@@ -94,6 +94,7 @@ impl State {
             resubmits: command.resubmits,
             policy,
             pinned,
+            drift_references: BTreeMap::new(),
             registered: BTreeMap::new(),
             approvals: BTreeMap::new(),
             alias_moves: BTreeMap::new(),

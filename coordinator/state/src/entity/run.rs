@@ -10,8 +10,8 @@ use runyard_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CommitAncestry, PinnedVersion, Registration, RunPolicy, StageAliasMove, StageApproval,
-    TaskState,
+    CommitAncestry, DriftReference, PinnedVersion, Registration, RunPolicy, StageAliasMove,
+    StageApproval, TaskState,
 };
 use crate::compact_types::is_default;
 
@@ -75,6 +75,9 @@ pub struct Run {
     /// The versions of the `dataset://` and `model://` inputs, by source. See [`Run::pin_for`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub pinned: BTreeMap<String, PinnedVersion>,
+    /// The references of the `drift` checks. See [`Run::drift_reference`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub drift_references: BTreeMap<String, DriftReference>,
     /// What became of the outputs with `register:`, by `STAGE.OUTPUT`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub registered: BTreeMap<String, Registration>,

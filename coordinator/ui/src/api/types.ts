@@ -2054,6 +2054,8 @@ export interface Task {
   first_failure?: FirstFailure;
   kept: KeptFiles[];
   is_uploading_kept: boolean;
+  check_result: string;
+  drift_json: string;
 }
 
 export interface TokenInfo {

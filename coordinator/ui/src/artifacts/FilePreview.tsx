@@ -42,7 +42,7 @@ export function fileUrl({ source, directory, name }: Omit<StoredFile, "bytes">, 
 export function FilePreview({ file }: { file: StoredFile }) {
   const [view, setView] = useParam("view", "preview");
   const kind = fileKind(file.name);
-  const hasSource = kind === "markdown" || kind === "notebook" || (kind === "table" && !/\.parquet$/i.test(file.name));
+  const hasSource = kind === "markdown" || kind === "notebook" || (kind === "table" && /\.(csv|tsv|jsonl|ndjson)$/i.test(file.name));
   const shown = hasSource && view === "source" ? "text" : kind;
   return (
     <div class="file-preview">

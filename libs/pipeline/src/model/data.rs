@@ -1,11 +1,12 @@
 //! The inputs and outputs of stages.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use runyard_types::{AliasName, ModelName, Name, StageName};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{DataCheck, DatasetRef, RegisterAs, RemoteSource};
+use crate::model::{DataCheck, DatasetRef, DriftBaseline, RegisterAs, RemoteSource};
 
 /// A model version, identified by number or by alias.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -127,6 +128,11 @@ impl Input {
     /// Creates an input that takes all of `source`, without checks, at the default path.
     pub fn new(source: Source) -> Self {
         Self { source, at: None, include: Vec::new(), checks: Vec::new(), connection: None }
+    }
+
+    /// Returns what the input's `drift` checks compare it with, sorted and without duplicates.
+    pub fn drift_baselines(&self) -> BTreeSet<&DriftBaseline> {
+        self.checks.iter().filter_map(|check| check.drift.as_ref()?.against.as_ref()).collect()
     }
 
     /// Returns the name of the secret that holds a setting of the source, such as `HF_TOKEN`.

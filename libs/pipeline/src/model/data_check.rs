@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::DriftCheck;
+
 /// One item of `checks:`. All of its conditions must hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -19,6 +21,27 @@ pub struct DataCheck {
     pub max_nulls: BTreeMap<String, CheckLimit>,
     /// The allowed values of numeric columns.
     pub ranges: BTreeMap<String, ValueRange>,
+    /// The columns whose values together identify a row, in all files together.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unique: Vec<String>,
+    /// The allowed values of columns, as they are written in the pipeline file.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub values: BTreeMap<String, Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drift: Option<DriftCheck>,
+}
+
+impl DataCheck {
+    /// Returns whether the check has `unique`, `values` or `drift`, which release 0.2.0 would ignore.
+    pub fn needs_release_0_3(&self) -> bool {
+        !self.unique.is_empty() || !self.values.is_empty() || self.drift.is_some()
+    }
+
+    /// Returns the check without its `drift`, or `None` if it has no other condition.
+    pub fn without_drift(&self) -> Option<Self> {
+        let rest = Self { drift: None, ..self.clone() };
+        (rest != Self { files: self.files.clone(), ..Self::default() }).then_some(rest)
+    }
 }
 
 /// A finite number in a check.

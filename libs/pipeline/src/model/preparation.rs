@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use runyard_types::{Digest, StageName};
 use serde::{Deserialize, Serialize};
 
-use crate::model::Input;
+use crate::model::{Input, ReferenceSlot};
 
 /// What a built-in stage does with its input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -78,6 +78,11 @@ impl Preparation {
     pub const PREVIOUS_FILES: &str = "previous_files";
     /// The key under which a pin stage reports what it found, such as a commit or an ETag.
     pub const PIN_VALUE: &str = "pin";
+    /// The key under which a check stage that has passed says what it did. Releases up to 0.2.0, whose
+    /// checks skipped files, report none.
+    pub const CHECKED_VALUE: &str = "checked";
+    /// The key under which a check stage reports the distributions that it compared, as JSON.
+    pub const DRIFT_VALUE: &str = "drift";
 
     /// Returns whether a name in a stage's `needs` is that of a built-in stage. The stage names in
     /// a pipeline file contain no `.`.
@@ -89,6 +94,11 @@ impl Preparation {
     pub fn is_previous_fetch(stage: &StageName, input: &str) -> bool {
         Self::is_stage_name(stage)
             && [Self::PREVIOUS_MANIFEST, Self::PREVIOUS_FILES].contains(&input)
+    }
+
+    /// Returns whether `input` of the stage `stage` holds the reference of a `drift` check.
+    pub fn is_drift_reference(stage: &StageName, input: &str) -> bool {
+        Self::is_stage_name(stage) && ReferenceSlot::is_input(input)
     }
 
     /// Returns the name of the stage's output, if it has one.

@@ -1,7 +1,10 @@
 //! Parses an input's `include:` and `checks:`.
 
-use std::collections::BTreeMap;
+mod drift;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::drift::read_drift;
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::include::IncludeFilter;
@@ -16,6 +19,7 @@ const RANGE: MapShape = MapShape::new("a range", schema::data::Range::KEYS);
 const PATTERNS_MAX: usize = 100;
 const CHECKS_MAX: usize = 100;
 const COLUMNS_MAX: usize = 1000;
+const ALLOWED_VALUES_MAX: usize = 1000;
 
 /// Parses patterns that select files of an input.
 pub(super) fn read_file_patterns(
@@ -57,7 +61,7 @@ fn read_check(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DataCheck> {
     // An unknown key is probably a misspelled condition, and has been reported already.
     if !has_condition && !cx.has_errors() {
         cx.error(Code::MissingKey, &node.span, "the data check has no condition");
-        cx.help("add `columns`, `min-rows`, `max-nulls` or `ranges`");
+        cx.help("add `columns`, `min-rows`, `max-nulls`, `ranges`, `unique`, `values` or `drift`");
     }
 
     let min_rows =
@@ -71,7 +75,44 @@ fn read_check(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DataCheck> {
         min_rows: min_rows.map(u64::from),
         max_nulls: read_by_column(cx, fields.get("max-nulls"), "`max-nulls`", read_null_share),
         ranges: read_by_column(cx, fields.get("ranges"), "`ranges`", read_range),
+        unique: read_column_names(cx, fields.get("unique"), "`unique`"),
+        values: read_by_column(cx, fields.get("values"), "`values`", read_allowed_values),
+        drift: fields.get("drift").and_then(|node| read_drift(cx, node)),
     })
+}
+
+/// Parses a column's name, or a list of different ones.
+fn read_column_names(
+    cx: &mut ReadContext<'_>,
+    node: Option<&YamlNode>,
+    subject: &str,
+) -> Vec<String> {
+    let Some(node) = node else { return Vec::new() };
+    let mut names = Vec::new();
+    let mut seen = BTreeSet::new();
+    for item in cx.one_or_many(node, subject, COLUMNS_MAX) {
+        let Some(name) = cx.non_blank(item, "a column's name") else { continue };
+        if seen.insert(name) {
+            names.push(name.to_owned());
+        } else {
+            let message = format!("{subject} names the column `{}` twice", excerpt(name));
+            cx.error(Code::DuplicateKey, &item.span, message);
+        }
+    }
+    names
+}
+
+fn read_allowed_values(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Vec<String>> {
+    let mut values = Vec::new();
+    for item in cx.one_or_many(node, "the list of allowed values", ALLOWED_VALUES_MAX) {
+        if matches!(item.value, YamlValue::Null) {
+            cx.error(Code::WrongType, &item.span, "`values` does not apply to nulls");
+            cx.help("remove it, and limit them with `max-nulls`; quote it if it is text");
+        } else {
+            values.extend(cx.text(item, "an allowed value").map(str::to_owned));
+        }
+    }
+    (!values.is_empty()).then_some(values)
 }
 
 /// Parses a list of column names, or a map from names to types.

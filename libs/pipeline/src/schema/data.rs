@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 
-use super::{Amount, From, OneOrMany};
+use super::gate::OnFail;
+use super::{Amount, From, OneOrMany, ScalarOrMany};
 
 schema_alternatives! {
     /// One check or a list of up to 100.
@@ -13,6 +14,8 @@ schema_alternatives! {
     enum ColumnsOr { Names(Vec<String>), Types(BTreeMap<String, ColumnType>), }
     /// `[MIN, MAX]`, or a map.
     enum RangeOr { Ends(Vec<f64>), Range(Range), }
+    /// `true` for the defaults, the value of `against`, or a map.
+    enum DriftOr { Defaults(bool), Against(String), Drift(Box<Drift>), }
 }
 
 schema_keywords! {
@@ -45,7 +48,7 @@ schema_maps! {
         /// [Remote inputs](remote-inputs.md#several-servers-or-accounts). Default: no prefix.
         connection: Option<String>,
     }
-    /// Conditions on CSV, JSON Lines and Parquet files. See [Data checks](data-checks.md).
+    /// Conditions on an input's tables. See [Data checks](data-checks.md).
     struct DataCheck {
         /// Patterns for the files to check, as in `include`. Default: every table.
         files: Option<OneOrMany>,
@@ -55,8 +58,30 @@ schema_maps! {
         min_rows: Option<u32>,
         /// The largest share of null values in each named column, such as `0` or `5%`.
         max_nulls: Option<BTreeMap<String, Amount>>,
-        /// The allowed values of each named column, including both ends.
+        /// The range of each named column's numbers, including both ends.
         ranges: Option<BTreeMap<String, RangeOr>>,
+        /// The column, or the columns together, in which no two rows may have the same values.
+        unique: Option<OneOrMany>,
+        /// Up to 1,000 allowed values for each named column.
+        values: Option<BTreeMap<String, ScalarOrMany>>,
+        /// Compares the tables with earlier data.
+        drift: Option<DriftOr>,
+    }
+    /// A comparison with earlier data. See [Drift](drift.md).
+    struct Drift {
+        /// The [reference](drift-reference.md): `dataset://NAME@VERSION`, or `model://NAME@ALIAS`
+        /// for the data on which that model was trained. Default: the pipeline's champion.
+        against: Option<String>,
+        /// The largest allowed change of a column, as a share of its rows. Default: `10%`.
+        tolerance: Option<Amount>,
+        /// The columns to compare. Default: all.
+        columns: Option<OneOrMany>,
+        /// Instead of `columns`: the columns not to compare.
+        ignore: Option<OneOrMany>,
+        /// The allowed number of rows, as a multiple of the reference's. Default: `{ min: 0.5 }`.
+        row_ratio: Option<RangeOr>,
+        /// Whether drift stops the run, or is only a warning. Default: `reject`.
+        on_fail: Option<OnFail>,
     }
     struct Range {
         /// The smallest allowed value.

@@ -7,6 +7,7 @@ mod common;
 mod data_inputs;
 mod diagnostics;
 mod distributed;
+mod drift;
 mod example_files;
 mod expressions;
 mod gate_checks;

@@ -11,6 +11,7 @@ use runyard_history::stage_approval::describe_awaited_approval;
 use runyard_leader::reports::checkpoints;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_leader::sweep::{TrialStatus, TrialSummary, summarize_sweep};
+use runyard_pipeline::Preparation;
 use runyard_pipeline::Tune;
 use runyard_proto::agent::{Phase, WorkerReport};
 use runyard_proto::v1;
@@ -108,6 +109,11 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
         .collect();
     let last_attempt = task.attempts.last();
 
+    let mut values = task.result.values.clone();
+    let is_built_in = task.stage.as_ref().is_some_and(Preparation::is_stage_name);
+    let [check_result, drift_json] = [Preparation::CHECKED_VALUE, Preparation::DRIFT_VALUE]
+        .map(|key| is_built_in.then(|| values.remove(key)).flatten().unwrap_or_default());
+
     v1::Task {
         key: task.key.to_string(),
         label: task.label.clone(),
@@ -128,7 +134,9 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
             })
             .collect(),
         metrics: task.result.metrics.clone(),
-        values: task.result.values.clone(),
+        values,
+        check_result,
+        drift_json,
         content_key: task.content_key.map(|key| key.to_string()).unwrap_or_default(),
         reason: match (state.replaceable_tasks.get(&task.key), last_attempt) {
             (Some(lost), _) => format!(

@@ -8,13 +8,13 @@ mod previous_fetch;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_leader::old_agents::has_agent_before_0_3;
+use runyard_blobs::BlobStore;
 use runyard_leader::preparation::{
-    PreparationReadiness, PreparationWork, StageOutlooks, preparation_readiness,
-    task_with_same_fetch,
+    PreparationReadiness, PreparationWork, StageOutlooks, add_drift_references,
+    preparation_readiness, task_with_same_fetch,
 };
 use runyard_leader::resolve::ResolveFailure;
-use runyard_pipeline::{Preparation, PreparationStep};
+use runyard_pipeline::{IncludeFilter, Input, Preparation, PreparationStep};
 use runyard_state::Resolution;
 use runyard_state::entity::{TaskResult, TaskState};
 use runyard_types::{Cause, Digest, ProjectName, RunName};
@@ -48,13 +48,16 @@ impl BuiltInResolver {
     ) -> Result<Option<Resolution>, ResolveFailure> {
         let outlooks = self.outlooks.entry((run.project.clone(), run.name.clone()));
         let outlooks = outlooks.or_insert_with(|| StageOutlooks::for_run(state, run));
+        let mut work = match preparation_readiness(state, run, (stage, preparation), outlooks)? {
+            PreparationReadiness::Resolved(resolution) => return Ok(Some(resolution)),
+            PreparationReadiness::Undecided => return Ok(None),
+            PreparationReadiness::Runs(work) => work,
+        };
+        add_drift_references((state, run), &preparation.input, &mut work, |root| {
+            has_selected_files(&ctx.store, &run.project, root, &preparation.input)
+        })?;
         // `key` is the cache key, and `recorded` the result in the run that this one reproduces.
-        let PreparationWork { mut inputs, env, key, uses_cache, recorded, series_key } =
-            match preparation_readiness(state, run, (stage, preparation), outlooks)? {
-                PreparationReadiness::Resolved(resolution) => return Ok(Some(resolution)),
-                PreparationReadiness::Undecided => return Ok(None),
-                PreparationReadiness::Runs(work) => work,
-            };
+        let PreparationWork { mut inputs, env, key, uses_cache, recorded, series_key } = work;
 
         let step = preparation.step;
         let is_plan = mount_policy == MountPolicy::AssumeUnchanged;
@@ -77,7 +80,8 @@ impl BuiltInResolver {
             .filter(is_stored)
             .map(|result| (result, "as recorded in the run that is reproduced".to_owned()));
         if restorable.is_none() && (uses_cache || is_plan && asks_source) {
-            restorable = stage_cache::find(&ctx.store, &run.project, &key).map(|cached| {
+            let cached = stage_cache::find(&ctx.store, &run.project, &key);
+            restorable = cached.filter(|cached| is_reusable(step, &cached.result)).map(|cached| {
                 let assumed = if asks_source && (!uses_cache || preparation.reuses_result) {
                     "assumed to be "
                 } else {
@@ -110,9 +114,7 @@ impl BuiltInResolver {
             return Ok(None);
         }
 
-        // An older agent would need disk space for the previous fetch, and still download everything.
-        let has_old_agent = || state.nodes.values().any(|node| has_agent_before_0_3(node));
-        if let Some(series_key) = series_key.filter(|_| !is_plan && !has_old_agent()) {
+        if let Some(series_key) = series_key.filter(|_| !is_plan) {
             let series = FetchSeries { store: &ctx.store, project: &run.project, key: series_key };
             series.add_previous_fetch(&preparation.input.source, key, &mut inputs);
         }
@@ -130,5 +132,41 @@ impl BuiltInResolver {
             env,
             reason: reason.to_owned(),
         }))
+    }
+}
+
+/// Returns whether a cached result may be restored. That of a check must come from an agent that reads
+/// all data files, which the key cannot ensure while older agents remain.
+fn is_reusable(step: PreparationStep, result: &TaskResult) -> bool {
+    step != PreparationStep::Check || result.values.contains_key(Preparation::CHECKED_VALUE)
+}
+
+/// Returns whether the tree `root` is complete, and has a file that `input` includes.
+fn has_selected_files(
+    store: &BlobStore,
+    project: &ProjectName,
+    root: Digest,
+    input: &Input,
+) -> bool {
+    let Ok(filter) = IncludeFilter::new(&input.include) else { return false };
+    store.has_tree(project, root).unwrap_or(false)
+        && (input.include.is_empty()
+            || store
+                .tree(project, root)
+                .is_ok_and(|tree| tree.files.iter().any(|file| filter.matches(file.path.as_str()))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pass_of_a_released_agent_is_not_restored() {
+        let mut result = TaskResult::default();
+        assert!(is_reusable(PreparationStep::Fetch, &result));
+        assert!(!is_reusable(PreparationStep::Check, &result));
+
+        result.values.insert(Preparation::CHECKED_VALUE.into(), "1 check passed".into());
+        assert!(is_reusable(PreparationStep::Check, &result));
     }
 }

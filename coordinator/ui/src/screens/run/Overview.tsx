@@ -7,6 +7,7 @@ import { formatCount, formatNumber } from "../../format";
 import { links, useParam } from "../../router";
 import { GateSummary } from "../gate";
 import { ApprovalRequest, RetryWarnings } from "./Actions";
+import { DriftCards } from "./DriftCards";
 import { Explanation, Message } from "./Explanation";
 import { findActivity, findFailures, findWarnings, type Finding } from "./findings";
 import { KeyCurves } from "./KeyCurves";
@@ -49,6 +50,7 @@ export function Overview({ run }: { run: Run }) {
         <div class="stack">
           {task && taskStage && <TaskDetails key={task.key} run={run} stage={taskStage} task={task} />}
           {needsExplanation && taskStage && <Explanations run={run} findings={[{ target: task.key, stage: taskStage, task, alike: 0 }]} />}
+          <DriftCards tasks={shownStages.flatMap(({ tasks }) => tasks)} selected={task} />
           {!task && !stage && <Explanations run={run} findings={findActivity(run)} />}
           {shownStages.map((shown) => <SweepCard key={shown.name} run={run} stage={shown} />)}
           {!task && !stage && <KeyCurves run={run} />}
