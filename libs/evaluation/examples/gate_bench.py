@@ -1,14 +1,16 @@
-"""Measures gate checks beside pandas, scikit-learn and SciPy, and prints a Markdown table.
+"""Measures gates beside pandas and scikit-learn, and prints a Markdown table.
 
-Usage: gate_bench.py GATE_BENCH_BINARY DIR [ROWS...]
+Usage: gate_bench.py GATE_BENCH_BINARY DIR [ROWS]
 
-Runyard reads three models' files and compares the candidate with the champion and the anchor. The
-peer reads two files and bootstraps one difference. It takes 20 resamples, and the time that they
-take is scaled to SciPy's default of 9,999.
+Both read three models' files, and compare the candidate with the champion and the anchor. Runyard
+decides the gate; the peer computes only the estimates, without intervals, and its imports are not
+counted. Times are CPU seconds: the median of three rounds, in which the two take turns.
 """
 
 import json
+import math
 import os
+import statistics
 import subprocess
 import sys
 import time
@@ -18,28 +20,56 @@ from typing import Any
 
 import numpy as np
 import pandas as pd
-from scipy import stats
 from sklearn import metrics
 
 MODELS = ["candidate", "champion", "anchor"]
-RESAMPLES = 20
-Statistic = Callable[[Any], float]
+ROUNDS = 3
 
-# The name, the files, Runyard's check, and the peer's statistic.
-CHECKS: list[tuple[str, str, dict[str, Any], Statistic]] = [
-    ("accuracy", "plain.csv", {"metric": "correct"}, lambda t: float((t.y_true == t.y_pred).mean())),
-    ("mean", "plain.csv", {"metric": "ms"}, lambda t: float(t.ms.mean())),
-    ("p95", "plain.csv", {"metric": "ms", "stat": {"quantile": 0.95}}, lambda t: float(t.ms.quantile(0.95))),
-    ("macro F1", "plain.csv", {"metric": "f1_macro"}, lambda t: metrics.f1_score(t.y_true, t.y_pred, average="macro")),
-    ("ROC AUC", "plain.csv", {"metric": "roc_auc"}, lambda t: metrics.roc_auc_score(t.y_true, t.y_score)),
-    ("ROC AUC, Parquet", "plain.parquet", {"metric": "roc_auc"}, lambda t: metrics.roc_auc_score(t.y_true, t.y_score)),
+# Runyard's check, and the peer's statistic.
+Check = tuple[dict[str, Any], Callable[[Any], float]]
+
+USUAL_CHECKS: list[Check] = [
+    ({"metric": "correct"}, lambda t: float((t.y_true == t.y_pred).mean())),
+    ({"metric": "ms"}, lambda t: float(t.ms.mean())),
     (
-        "average precision, 200 slices, clusters, weights",
-        "grouped.csv",
-        {"metric": "average_precision", "by": "part"},
-        lambda t: metrics.average_precision_score(t.y_true, t.y_score, sample_weight=t.weight),
+        {"metric": "f1_macro"},
+        lambda t: metrics.f1_score(t.y_true, t.y_pred, average="macro"),
     ),
 ]
+P95: Check = (
+    {"metric": "ms", "stat": {"quantile": 0.95}},
+    lambda t: float(t.ms.quantile(0.95)),
+)
+ROC_AUC: Check = (
+    {"metric": "roc_auc"},
+    lambda t: metrics.roc_auc_score(t.y_true, t.y_score),
+)
+SLICED_PRECISION: Check = (
+    {"metric": "average_precision", "by": "part"},
+    lambda t: metrics.average_precision_score(
+        t.y_true, t.y_score, sample_weight=t.weight
+    ),
+)
+
+# The name, the files and the checks.
+GATES: list[tuple[str, str, list[Check]]] = [
+    ("accuracy, a mean and macro F1, from CSV", "plain.csv", USUAL_CHECKS),
+    ("the same from JSON Lines", "plain.jsonl", USUAL_CHECKS),
+    ("the same from Parquet", "plain.parquet", USUAL_CHECKS),
+    ("accuracy", "plain.csv", USUAL_CHECKS[:1]),
+    ("p95", "plain.csv", [P95]),
+    ("ROC AUC", "plain.csv", [ROC_AUC]),
+    (
+        "average precision in 200 slices, with clusters and weights",
+        "grouped.csv",
+        [SLICED_PRECISION],
+    ),
+]
+READERS: dict[str, Callable[[Path], Any]] = {
+    ".csv": pd.read_csv,
+    ".jsonl": lambda file: pd.read_json(file, lines=True),
+    ".parquet": pd.read_parquet,
+}
 
 
 def write_files(directory: Path, rows: int) -> None:
@@ -59,50 +89,80 @@ def write_files(directory: Path, rows: int) -> None:
             }
         )
         table.to_csv(directory / f"{model}-plain.csv", index=False)
+        table.to_json(directory / f"{model}-plain.jsonl", orient="records", lines=True)
         table.to_parquet(directory / f"{model}-plain.parquet", index=False)
         table.assign(**groups).to_csv(directory / f"{model}-grouped.csv", index=False)
 
 
-def run_runyard(binary: str, check: dict[str, Any], files: list[Path]) -> tuple[float, float]:
-    """Returns the seconds and the peak resident MiB."""
-    spec = json.dumps({"name": "check", "margin": 1.0, **check})
-    start = time.monotonic()
+def run_runyard(
+    binary: str, checks: list[Check], files: list[Path]
+) -> tuple[float, float, list[float]]:
+    """Returns the CPU seconds, the peak resident MiB and the estimates."""
+    specs = [{"name": spec["metric"], "margin": 1.0, **spec} for spec, _ in checks]
     # GNU time, because a child of this process would start with this process's peak memory.
-    done = subprocess.run(["time", "-f", "%M", binary, spec, *files], capture_output=True, check=True, text=True)
-    seconds = time.monotonic() - start
+    command = ["time", "-f", "%U %S %M", binary, json.dumps(specs), *map(str, files)]
+    done = subprocess.run(command, capture_output=True, check=True, text=True)
     record = json.loads(done.stdout)
     if record["verdict"] == "cannot_test":
-        sys.exit(f"{check}: {record['reasons']}")
-    return seconds, int(done.stderr) / 1024
+        sys.exit(f"{specs}: {record['reasons']}")
+
+    user, system, kibibytes = map(float, done.stderr.split())
+    estimates = [
+        condition["estimate"]
+        for check in record["checks"]
+        for condition in check["conditions"]
+    ]
+    return user + system, kibibytes / 1024, estimates
 
 
-def run_peer(statistic: Statistic, files: list[Path]) -> tuple[float, float]:
-    """Returns the seconds for the estimate alone, and with a bootstrap interval."""
-    start = time.monotonic()
-    ours, theirs = (pd.read_csv(file) if file.suffix == ".csv" else pd.read_parquet(file) for file in files[:2])
-    theirs = ours[["id"]].merge(theirs, on="id")
-    ours, theirs = ours.select_dtypes("number"), theirs.select_dtypes("number")
+def run_peer(checks: list[Check], files: list[Path]) -> tuple[float, list[float]]:
+    """Returns the CPU seconds and the estimates."""
+    start = time.process_time()
+    candidate, *baselines = (READERS[file.suffix](file) for file in files)
+    baselines = [candidate[["id"]].merge(baseline, on="id") for baseline in baselines]
 
-    def difference(rows: Any) -> float:
-        return statistic(ours.iloc[rows]) - statistic(theirs.iloc[rows])
-
-    rows = np.arange(len(ours))
-    difference(rows)
-    estimate = time.monotonic() - start
-    stats.bootstrap((rows,), difference, n_resamples=RESAMPLES, method="percentile", vectorized=False, batch=1)
-    return estimate, estimate + (time.monotonic() - start - estimate) * 9999 / RESAMPLES
+    estimates: list[float] = []
+    for spec, statistic in checks:
+        ours, *theirs = (
+            [statistic(rows) for _, rows in table.groupby(spec["by"])]
+            if "by" in spec
+            else [statistic(table)]
+            for table in [candidate, *baselines]
+        )
+        estimates += [
+            a - b for values in theirs for a, b in zip(ours, values, strict=True)
+        ]
+    return time.process_time() - start, estimates
 
 
 def main() -> None:
     binary, directory = os.path.abspath(sys.argv[1]), Path(sys.argv[2])
-    print("| Check | Rows | Runyard | Memory | Peer: estimate | Peer: with interval |\n|---|---|---|---|---|---|")
-    for rows in [int(text) for text in sys.argv[3:]] or [100_000, 1_000_000]:
-        write_files(directory, rows)
-        for name, kind, check, statistic in CHECKS:
-            files = [directory / f"{model}-{kind}" for model in MODELS]
-            seconds, memory = run_runyard(binary, check, files)
-            estimate, interval = run_peer(statistic, files)
-            print(f"| {name} | {rows:,} | {seconds:.1f} s | {memory:.0f} MiB | {estimate:.1f} s | {interval:,.0f} s |", flush=True)
+    write_files(directory, int(sys.argv[3]) if len(sys.argv) > 3 else 1_000_000)
+
+    print("| Gate | Runyard | Memory | Peer | Ratio |\n|---|---|---|---|---|")
+    for name, kind, checks in GATES:
+        files = [directory / f"{model}-{kind}" for model in MODELS]
+        rounds = []
+        for _ in range(ROUNDS):
+            seconds, memory, estimates = run_runyard(binary, checks, files)
+            peer_seconds, peer_estimates = run_peer(checks, files)
+            rounds.append((seconds, memory, peer_seconds))
+            # pandas interpolates a quantile between two examples, and Runyard may not.
+            pairs = zip(estimates, peer_estimates, strict=True)
+            if P95 not in checks and not all(
+                math.isclose(a, b, abs_tol=1e-9) for a, b in pairs
+            ):
+                sys.exit(
+                    f"{name}: the estimates {estimates} differ from the peer's {peer_estimates}"
+                )
+
+        seconds, memory, peer_seconds = map(
+            statistics.median, zip(*rounds, strict=True)
+        )
+        print(
+            f"| {name} | {seconds:.1f} s | {memory:.0f} MiB | {peer_seconds:.1f} s | {seconds / peer_seconds:.1f} |",
+            flush=True,
+        )
 
 
 if __name__ == "__main__":

@@ -149,7 +149,7 @@ impl Table {
 
     fn describe_pair(&self, other: &Table) -> PairDescription {
         let ids_only_in_first = |a: &Table, b: &Table| -> Vec<String> {
-            a.ids.iter().filter(|id| b.ids.binary_search(id).is_err()).take(5).cloned().collect()
+            a.ids.difference(&b.ids).take(5).map(str::to_owned).collect()
         };
 
         let mut discordance = BTreeMap::new();

@@ -20,6 +20,7 @@ mod format;
 mod input;
 mod markdown;
 mod named_method;
+mod narrow;
 mod notes;
 mod record;
 mod sample;

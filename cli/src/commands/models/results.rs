@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_evaluation::results::{
-    self, Description, FlatMetrics, Results, ResultsOptions, Table as Rows,
+    Description, FlatMetrics, Results, ResultsOptions, ResultsReader, Table as Rows,
 };
 use runyard_output::{
     Cell, Column, Printable, RenderOptions, Table, count, escape_controls, number,
@@ -45,7 +45,7 @@ enum ResultsCommand {
     },
 }
 
-/// Limit on the total size of the files in bytes, because they are held in memory.
+/// Limit on the total size of the files in bytes, because their cells are held in memory.
 const BYTES_MAX: u64 = 4 << 30;
 
 /// Runs `runyard results check`.
@@ -112,7 +112,8 @@ fn parse_options(
 }
 
 fn read_results(paths: &[PathBuf], options: &ResultsOptions) -> Result<Results> {
-    let mut files = Vec::new();
+    let parse_failure = || format!("failed to parse {} as results", paths[0].display());
+    let mut reader = ResultsReader::new(options);
     let mut total_bytes = 0;
     for path in paths {
         let file_name = path.display().to_string();
@@ -127,13 +128,10 @@ fn read_results(paths: &[PathBuf], options: &ResultsOptions) -> Result<Results> 
 
         let bytes = fs_err::read(path)
             .context(CliErrorKind::Failed, || format!("failed to read `{file_name}`"))?;
-        files.push((file_name, bytes));
+        reader.add_file(&file_name, &bytes, &[]).context(CliErrorKind::Usage, parse_failure)?;
     }
 
-    let named_files: Vec<(&str, &[u8])> =
-        files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
-    results::parse(&named_files, options)
-        .context(CliErrorKind::Usage, || format!("failed to parse {} as results", files[0].0))
+    reader.finish().context(CliErrorKind::Usage, parse_failure)
 }
 
 /// Printable view of a flat `metrics.json`.

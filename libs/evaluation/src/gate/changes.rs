@@ -141,7 +141,7 @@ fn worse_example(table: &Table, change: &ExampleChange, columns: &[String]) -> W
     let cells = table.cells(change.example);
     let cell = |column| cells.get(column).map(|text| shorten(text, CELL_CHARS_MAX));
     WorseExample {
-        id: shorten(&table.ids()[change.example], CELL_CHARS_MAX),
+        id: shorten(table.id(change.example), CELL_CHARS_MAX),
         champion: change.baseline,
         candidate: change.candidate,
         cells: columns.iter().map(|column| cell(column).unwrap_or_default()).collect(),

@@ -5,7 +5,7 @@
 
 use super::input::Side;
 use super::sample::{renumber_clusters, unequal_weights};
-use crate::results::{Results, Table};
+use crate::results::{Results, Table, format_first_five_ids};
 
 /// Python snippet that writes per-example rows, suggested to users whose results contain only
 /// aggregate numbers.
@@ -31,7 +31,7 @@ pub(crate) fn comparable_tables<'a>(
         ));
     }
 
-    if candidate_table.ids() != baseline_table.ids() {
+    if candidate_table.ids != baseline_table.ids {
         return Err(describe_unmatched_examples(
             candidate,
             candidate_table,
@@ -43,7 +43,7 @@ pub(crate) fn comparable_tables<'a>(
     if candidate_table.targets.is_some() != baseline_table.targets.is_some() {
         return Err("only one of the two results has targets (y_true, target, label)".to_owned());
     }
-    if !allows_stored {
+    if !allows_stored && candidate_table.set_digest() != baseline_table.set_digest() {
         // An error row may lack its target.
         let target_differs = |example: &usize| {
             candidate_table
@@ -51,9 +51,9 @@ pub(crate) fn comparable_tables<'a>(
                 .zip(baseline_table.target(*example))
                 .is_some_and(|(a, b)| a != b)
         };
-        let differing_ids: Vec<&String> = (0..candidate_table.len())
+        let differing_ids: Vec<&str> = (0..candidate_table.len())
             .filter(target_differs)
-            .map(|example| &candidate_table.ids[example])
+            .map(|example| candidate_table.id(example))
             .collect();
         if !differing_ids.is_empty() {
             return Err(format!(
@@ -61,9 +61,15 @@ pub(crate) fn comparable_tables<'a>(
                 differing_ids.len(),
                 candidate.label,
                 baseline.label,
-                format_ids(&differing_ids)
+                format_first_five_ids(&differing_ids)
             ));
         }
+    }
+
+    if candidate_table.clusters == baseline_table.clusters
+        && candidate_table.weights == baseline_table.weights
+    {
+        return Ok((candidate_table, baseline_table));
     }
 
     // An error row may lack its weight and cluster too.
@@ -111,24 +117,17 @@ fn describe_unmatched_examples(
     baseline: &Side,
     baseline_table: &Table,
 ) -> String {
-    let ids_only_in_first = |a: &'_ Table, b: &Table| -> Vec<String> {
-        a.ids.iter().filter(|id| b.ids.binary_search(id).is_err()).cloned().collect()
-    };
-    let describe_side = |label: &str, ids: Vec<String>| match ids.len() {
-        0 => format!("none only in {label}"),
-        count => {
-            format!("{count} only in {label}: {}", format_ids(&ids.iter().collect::<Vec<_>>()))
+    let describe_side = |label: &str, table: &Table, other: &Table| {
+        let ids = || table.ids.difference(&other.ids);
+        match ids().count() {
+            0 => format!("none only in {label}"),
+            count => format!("{count} only in {label}: {}", format_first_five_ids(ids())),
         }
     };
 
     format!(
         "the examples do not match: {}; {}",
-        describe_side(&candidate.label, ids_only_in_first(candidate_table, baseline_table)),
-        describe_side(&baseline.label, ids_only_in_first(baseline_table, candidate_table))
+        describe_side(&candidate.label, candidate_table, baseline_table),
+        describe_side(&baseline.label, baseline_table, candidate_table)
     )
-}
-
-/// Formats up to five example IDs for a message.
-fn format_ids(ids: &[&String]) -> String {
-    crate::results::format_first_five_ids(ids.iter().map(|id| id.as_str()))
 }

@@ -84,7 +84,8 @@ pub enum RecomputeError {
 impl DecisionRecord {
     /// Recomputes the decision from the record's spec and seed and the original results. For a
     /// record that has not been tampered with, the figures and verdicts are identical. The wording
-    /// of the reasons may differ between releases.
+    /// of the reasons may differ between releases. Parse the results with
+    /// [`parse_recorded`](crate::results::parse_recorded).
     ///
     /// # Errors
     /// Fails if the results do not match the record, or if the record has another format version or

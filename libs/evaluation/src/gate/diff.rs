@@ -84,7 +84,7 @@ impl<'a> Diff<'a> {
         baseline: &'a Table,
         check: &'a CheckSpec,
     ) -> Result<Self, DiffError> {
-        if candidate.ids() != baseline.ids() {
+        if candidate.ids != baseline.ids {
             return Err(DiffError("the two results cover different examples".to_owned()));
         }
 
@@ -227,7 +227,7 @@ impl<'a> Diff<'a> {
 }
 
 /// Returns the per-example scores that can stand in for a set metric, best first.
-fn stand_ins(metric: &SetMetric) -> &'static [(&'static str, Goal)] {
+pub(super) fn stand_ins(metric: &SetMetric) -> &'static [(&'static str, Goal)] {
     match metric {
         SetMetric::RocAuc(_) | SetMetric::AveragePrecision(_) | SetMetric::Ece => {
             &[("log_loss", Goal::Min), ("brier", Goal::Min), ("correct", Goal::Max)]

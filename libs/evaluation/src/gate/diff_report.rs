@@ -77,7 +77,7 @@ impl DiffReport<'_> {
         {
             items.extend(entries.iter().map(|entry| {
                 json!({
-                    "id": diff.candidate.table.ids()[entry.example],
+                    "id": diff.candidate.table.id(entry.example),
                     "change": change,
                     "baseline": side(diff.baseline.table, entry.example, entry.baseline),
                     "candidate": side(diff.candidate.table, entry.example, entry.candidate),

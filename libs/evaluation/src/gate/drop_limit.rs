@@ -57,7 +57,7 @@ fn excess_in(
     let dropped: Vec<_> = examples.iter().filter(|example| table.dropped[**example]).collect();
     let (count, n) = (dropped.len() as u64, examples.len() as u64);
     (count > 0 && clopper_pearson(count, n, level).low > limit).then(|| {
-        let ids = format_first_five_ids(dropped.iter().map(|example| &table.ids()[**example]));
+        let ids = format_first_five_ids(dropped.iter().map(|example| table.id(**example)));
         format!("{count} of {determiner} {n} examples ({ids})")
     })
 }

@@ -1,7 +1,7 @@
 //! Lists what a gate left out or read in a way that the user may not expect.
 
 use super::input::{Against, GateInput, Side};
-use super::selection::{Scores, filter_examples};
+use super::selection::Scores;
 use crate::results::{ErrorRows, Results, Table, format_first_five_ids};
 
 /// Returns the notes on each side's results: those of the candidate, the champion and the anchor (a
@@ -56,13 +56,14 @@ fn side_notes(input: &GateInput<'_>, side: &Side, role: &'static str) -> Vec<Str
 
 /// Says which examples a check of this metric does not count, and why.
 fn left_out_notes(table: &Table, scores: &Scores<'_>, metric: &str) -> Vec<String> {
-    let examples: Vec<usize> = (0..table.len()).collect();
-    let is_counted = |example: usize| scores.has_metric_for(example) && !table.dropped[example];
-    let uncovered = filter_examples(&examples, |example| {
-        !scores.has_metric_for(example) && !table.dropped[example]
-    });
-    let missing =
-        filter_examples(&examples, |example| is_counted(example) && scores.is_missing(example));
+    let (mut uncovered, mut missing) = (Vec::new(), Vec::new());
+    for example in (0..table.len()).filter(|example| !table.dropped[*example]) {
+        if !scores.has_metric_for(example) {
+            uncovered.push(example);
+        } else if scores.is_missing(example) {
+            missing.push(example);
+        }
+    }
 
     let uncovered_text =
         format!("not counted for `{metric}`, which {} lacks", table.files_of(&uncovered));
@@ -74,7 +75,7 @@ fn left_out_notes(table: &Table, scores: &Scores<'_>, metric: &str) -> Vec<Strin
 }
 
 fn note_on_examples(table: &Table, examples: &[usize], text: &str) -> Option<String> {
-    let ids = format_first_five_ids(examples.iter().map(|example| &table.ids()[*example]));
+    let ids = format_first_five_ids(examples.iter().map(|example| table.id(*example)));
     (!examples.is_empty())
         .then(|| format!("{} of {} examples ({ids}): {text}", examples.len(), table.len()))
 }

@@ -66,7 +66,7 @@ impl<'a> Scores<'a> {
 
     /// Lists the first few IDs of `examples` for a message.
     pub(crate) fn format_ids(&self, examples: &[usize]) -> String {
-        format_first_five_ids(examples.iter().map(|example| &self.table.ids()[*example]))
+        format_first_five_ids(examples.iter().map(|example| self.table.id(*example)))
     }
 
     fn has_negatives(&self) -> bool {
@@ -184,9 +184,10 @@ pub(crate) fn select_examples(
         side.reject_infinite(&answered)?;
     }
 
-    let (missing, usable): (Vec<usize>, Vec<usize>) =
-        answered.iter().partition(|example| sides().any(|side| side.is_missing(**example)));
-    reject_missing(candidate, &missing, answered.len())?;
+    let mut usable = answered;
+    let is_missing = |example: &mut usize| sides().any(|side| side.is_missing(*example));
+    let missing: Vec<usize> = usable.extract_if(.., is_missing).collect();
+    reject_missing(candidate, &missing, usable.len() + missing.len())?;
     Ok(Selection { left_out: covered.len() - usable.len(), examples: usable })
 }
 
@@ -211,6 +212,6 @@ fn reject_missing(scores: &Scores<'_>, missing: &[usize], n: usize) -> Result<()
 }
 
 /// Returns the examples that satisfy `predicate`.
-pub(crate) fn filter_examples(examples: &[usize], predicate: impl Fn(usize) -> bool) -> Vec<usize> {
+fn filter_examples(examples: &[usize], predicate: impl Fn(usize) -> bool) -> Vec<usize> {
     examples.iter().copied().filter(|example| predicate(*example)).collect()
 }

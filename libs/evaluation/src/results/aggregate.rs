@@ -8,9 +8,11 @@ use std::sync::OnceLock;
 
 use runyard_types::SetMetric;
 
+use super::cell_reader::{CellReader, number_or_nan};
 use super::columns::{ColumnUsage, classify_column, mark_error_rows};
 use super::derive::{DerivedPredictions, derive, mean};
 use super::error::{ResultsError, format_first_five_ids};
+use super::id_rules::IdRules;
 use super::join::join;
 use super::labels::{LabelKind, number_label};
 use super::lookup::resolve_metric_alias;
@@ -20,6 +22,7 @@ use super::raw::RawTable;
 use super::roles::{Role, RoleMapping};
 use super::rows::{Column, RowRef, Rows};
 use super::table::{Metric, Origin, Table, TableNotes};
+use super::texts::Texts;
 use super::{attributes, lm_eval, slices};
 
 /// The default for the largest share of rows that `error-rows: drop` may remove.
@@ -29,10 +32,11 @@ const WARNINGS_MAX: usize = 50;
 pub(crate) fn aggregate(
     tables: Vec<RawTable>,
     options: &ResultsOptions,
+    id_rules: IdRules,
 ) -> Result<Table, ResultsError> {
     let mut notes = TableNotes::default();
     let mapping = RoleMapping::of(options, &tables)?;
-    let (mut rows, mut ids) = merge(tables, &mapping, &mut notes)?;
+    let (mut rows, mut ids) = merge(tables, &mapping, id_rules, &mut notes)?;
 
     let warnings = &mut notes.warnings;
     mark_error_rows(&mut rows, mapping.is_mapped(Role::Error), warnings);
@@ -79,7 +83,7 @@ pub(crate) fn aggregate(
     probabilities.sort_by_key(|column| &column.name);
 
     let truth = rows.column_with_role(Role::Truth);
-    let label_kind = LabelKind::of(rows.sorted.iter().filter_map(|row_ref| truth?.get(*row_ref)));
+    let label_kind = truth.map_or(LabelKind::Numbers, |truth| LabelKind::of(&rows, truth));
     let targets = attributes::targets(&rows, &ids, label_kind, &mut notes.warnings)?;
     let clusters = attributes::clusters(&rows, &ids, &mut notes.warnings)?;
     let derived = derive(
@@ -112,6 +116,9 @@ pub(crate) fn aggregate(
         derived,
         slice_columns,
         slices: OnceLock::new(),
+        id_strings: OnceLock::new(),
+        set_digest: OnceLock::new(),
+        digest: OnceLock::new(),
     })
 }
 
@@ -124,7 +131,7 @@ fn is_measured(column: &Column, usage: ColumnUsage) -> bool {
 /// Flags the examples with an error row, and those that `error-rows: drop` removes.
 fn flag_errors(
     rows: &Rows,
-    ids: &[String],
+    ids: &Texts,
     policy: ErrorRows,
     notes: &mut TableNotes,
 ) -> Result<(Vec<bool>, Vec<bool>), ResultsError> {
@@ -149,20 +156,22 @@ fn flag_errors(
 fn column_metric(rows: &Rows, column: &Column, policy: ErrorRows) -> Metric {
     // An error row scores 0, except in a log-likelihood, where 0 would be the best value.
     let error_score = if lm_eval::is_log_likelihood(&column.name) { f64::NAN } else { 0.0 };
-    let answer_cells =
-        |example| rows.answers(example).filter_map(|answer| rows.answer_cell(column, answer));
+    let mut numbers = CellReader::new(column, number_or_nan);
+    let mut uncovered = vec![true; rows.examples().len()];
     let example_mean = |example| {
-        mean(answer_cells(example).filter_map(|(cell, is_error)| {
+        let sources = rows.answers(example).filter_map(|answer| rows.answer_source(column, answer));
+        mean(sources.filter_map(|(row_ref, is_error)| {
+            uncovered[example] = false;
             if is_error {
                 (policy != ErrorRows::Drop).then_some(error_score)
             } else {
-                Some(cell.lenient_number().unwrap_or(f64::NAN))
+                Some(row_ref.and_then(|row_ref| numbers.read(row_ref)).unwrap_or(f64::NAN))
             }
         }))
     };
 
-    let uncovered = rows.examples().map(|example| answer_cells(example).next().is_none());
-    Metric::new(rows.examples().map(example_mean).collect(), Origin::Column, uncovered.collect())
+    let values = rows.examples().map(example_mean).collect();
+    Metric::new(values, Origin::Column, uncovered)
 }
 
 /// Names the columns, such as `accuracy` or `f1`, that a check finds instead of a computed metric.
@@ -224,8 +233,7 @@ fn count_repeats(rows: &Rows, notes: &mut TableNotes) {
     notes.rows_per_example_max =
         rows.examples().map(|example| rows.answers(example).len()).max().unwrap_or(0);
 
-    let cells =
-        rows.column_with_role(Role::Seed).into_iter().flat_map(Column::cells).map(|(_, cell)| cell);
+    let cells = rows.column_with_role(Role::Seed).into_iter().flat_map(Column::entries);
     let seed_cells = cells.filter(|cell| LabelKind::Numbers.has_label(*cell));
     // Inserting one by one needs no list of all cells.
     let mut seeds = BTreeSet::new();

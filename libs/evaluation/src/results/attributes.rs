@@ -8,11 +8,13 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::cell::{Cell, CellKind};
+use super::cell_reader::{CellReader, number_or_nan};
 use super::error::{ResultsError, format_first_five_ids, shorten};
 use super::labels::{LabelKind, number_label};
 use super::raw::RawColumn;
 use super::roles::Role;
 use super::rows::Rows;
+use super::texts::Texts;
 
 fn has_error(rows: &Rows, example: usize) -> bool {
     rows.example_rows(example).iter().any(|row_ref| rows.is_error(*row_ref))
@@ -21,18 +23,16 @@ fn has_error(rows: &Rows, example: usize) -> bool {
 /// Removes the examples of weight 0. Returns the other weights, or `None` if they are all equal.
 pub(super) fn read_weights_and_drop_zeros(
     rows: &mut Rows,
-    ids: &mut Vec<String>,
+    ids: &mut Texts,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Vec<f64>>, ResultsError> {
     let Some(column) = rows.column_with_role(Role::Weight) else { return Ok(None) };
 
-    let read = |cell: Cell<'_>| {
-        (!cell.is_blank()).then(|| cell.lenient_number().unwrap_or(f64::NAN).to_bits())
-    };
+    let mut reader =
+        CellReader::new(column, |cell| (!cell.is_blank()).then(|| number_or_nan(cell).to_bits()));
     let mut weights = Vec::with_capacity(ids.len());
     for (example, id) in ids.iter().enumerate() {
-        let weight =
-            rows.example_value(column, example, id, read)?.map_or(f64::NAN, f64::from_bits);
+        let weight = rows.example_value(&mut reader, example, id)?.map_or(f64::NAN, f64::from_bits);
         let is_valid = weight.is_finite() && weight >= 0.0;
         let is_unknown = weight.is_nan() && has_error(rows, example);
         if !is_valid && !is_unknown {
@@ -61,8 +61,7 @@ pub(super) fn read_weights_and_drop_zeros(
             .push(format!("{count} examples have the weight 0, and are left out ({first_ids})"));
 
         rows.retain(&keep);
-        let mut keep = keep.into_iter();
-        ids.retain(|_| keep.next() == Some(true));
+        *ids = ids.iter().zip(&keep).filter(|(_, keep)| **keep).map(|(id, _)| id).collect();
         weights.retain(|weight| *weight > 0.0);
     }
 
@@ -73,7 +72,7 @@ pub(super) fn read_weights_and_drop_zeros(
 /// Returns each example's normalized target, which is null if an error row does not state it.
 pub(super) fn targets(
     rows: &Rows,
-    ids: &[String],
+    ids: &Texts,
     kind: LabelKind,
     warnings: &mut Vec<String>,
 ) -> Result<Option<RawColumn>, ResultsError> {
@@ -86,9 +85,10 @@ pub(super) fn targets(
         };
 
     let mut targets = RawColumn::default();
-    let read = |cell| if kind.has_label(cell) { kind.label(cell) } else { None };
+    let mut reader =
+        CellReader::new(column, |cell| if kind.has_label(cell) { kind.label(cell) } else { None });
     for (example, id) in ids.iter().enumerate() {
-        match rows.example_value(column, example, id, read)? {
+        match rows.example_value(&mut reader, example, id)? {
             None if has_error(rows, example) => targets.push(Cell::null()),
             target => targets.push(Cell::new(CellKind::Text, &target.unwrap_or_default())),
         }
@@ -96,7 +96,7 @@ pub(super) fn targets(
 
     let is_ambiguous =
         |cell: Cell<'_>| kind.has_label(cell) && cell.number().is_some_and(f64::is_nan);
-    if let Some((row_ref, _)) = column.cells().find(|(_, cell)| is_ambiguous(*cell)) {
+    if let Some(row_ref) = column.find(is_ambiguous) {
         warnings.push(format!(
             "`{}`: {} is read as a class; leave the cell empty if the value is missing",
             column.name,
@@ -109,18 +109,20 @@ pub(super) fn targets(
 /// Numbers the clusters in the order of first appearance. An example without one is its own.
 pub(super) fn clusters(
     rows: &Rows,
-    ids: &[String],
+    ids: &Texts,
     warnings: &mut Vec<String>,
 ) -> Result<Option<Vec<u32>>, ResultsError> {
     let Some(column) = rows.column_with_role(Role::Cluster) else { return Ok(None) };
 
-    let read = |cell| LabelKind::Numbers.has_label(cell).then(|| number_label(cell));
+    let mut reader = CellReader::new(column, |cell| {
+        LabelKind::Numbers.has_label(cell).then(|| number_label(cell))
+    });
     let mut numbers: BTreeMap<Cow<'_, str>, u32> = BTreeMap::new();
     let mut clusters = Vec::with_capacity(ids.len());
     let mut singletons = 0;
     for (example, id) in ids.iter().enumerate() {
         let next_number = numbers.len() as u32 + singletons;
-        let name = rows.example_value(column, example, id, read)?;
+        let name = rows.example_value(&mut reader, example, id)?;
         singletons += u32::from(name.is_none());
         clusters.push(name.map_or(next_number, |name| *numbers.entry(name).or_insert(next_number)));
     }

@@ -35,13 +35,13 @@ impl<'a> Cell<'a> {
 
     /// Returns whether the cell is null, absent or only whitespace.
     pub(crate) fn is_blank(&self) -> bool {
-        self.kind == CellKind::Null || self.text.trim().is_empty()
+        self.kind == CellKind::Null || self.trimmed().is_empty()
     }
 
     /// Returns the value as a number: NaN if it is missing, 0 or 1 for a boolean, and infinity if
     /// it overflows a double. Returns `None` for non-numeric values.
     pub(crate) fn number(&self) -> Option<f64> {
-        let text = self.text.trim();
+        let text = self.trimmed();
         match self.kind {
             CellKind::Null => Some(f64::NAN),
             CellKind::Bool => Some(f64::from(u8::from(text == "true"))),
@@ -59,8 +59,13 @@ impl<'a> Cell<'a> {
         }
     }
 
+    #[inline]
     pub(crate) fn trimmed(self) -> &'a str {
-        self.text.trim()
+        // Most cells need no decoding of their first and last character.
+        let bytes = self.text.as_bytes();
+        let is_bare = bytes.first().is_some_and(u8::is_ascii_graphic)
+            && bytes.last().is_some_and(u8::is_ascii_graphic);
+        if is_bare { self.text } else { self.text.trim() }
     }
 
     /// Like [`Cell::number`], but also reads a number that was written as a JSON string.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::cell::Cell;
+use super::cell_reader::CellList;
 use super::derive::Derivation;
 use super::error::quote_cells;
 use super::labels::LabelKind;
@@ -56,18 +57,21 @@ impl ClassIndex {
         predictions.classes = self.0.into_keys().collect();
     }
 
-    fn read(&mut self, kind: LabelKind, cells: &[Cell<'_>]) -> Labels {
-        let mut labels = Labels::default();
+    fn read(&mut self, kind: LabelKind, cells: &CellList<'_>) -> Labels {
+        let mut entry_labels = Labels::default();
         let mut names = Vec::new();
         let mut numbers = Vec::new();
-        for cell in cells {
+        for cell in &cells.entries {
             let is_present = kind.read_classes(*cell, &mut names);
             numbers.clear();
             numbers.extend(names.iter().map(|name| self.intern(name)));
             numbers.sort_unstable();
             numbers.dedup();
-            labels.push(is_present.then_some(&numbers));
+            entry_labels.push(is_present.then_some(&numbers));
         }
+
+        let mut labels = Labels::default();
+        cells.codes().for_each(|code| labels.push(entry_labels.get(code)));
         labels
     }
 }
@@ -88,15 +92,11 @@ pub(super) fn read_truth(derivation: &mut Derivation<'_>) {
 /// spelling cause no warning.
 pub(super) fn compare(
     derivation: &mut Derivation<'_>,
-    cells: &[Cell<'_>],
+    cells: &CellList<'_>,
     has_correct_column: bool,
 ) -> Option<String> {
     let kind = derivation.label_kind;
-    let correct = derivation.truth.iter().zip(cells).map(|(truth, predicted)| {
-        let pair = kind.label(*truth).zip(kind.label(*predicted));
-        pair.map_or(f64::NAN, |(truth, predicted)| f64::from(u8::from(truth == predicted)))
-    });
-    derivation.metric_values.insert("correct", correct.collect());
+    derivation.metric_values.insert("correct", correctness(kind, &derivation.truth, cells));
 
     let predicted = derivation.class_index.read(kind, cells);
     let true_names =
@@ -104,11 +104,11 @@ pub(super) fn compare(
     let predicted_names = derivation.class_index.names_in(&predicted, cells.len());
     let mismatch = match kind {
         LabelKind::Lists(ListKind::Indicators(length)) => {
-            let has_label = |row: &usize| kind.has_label(cells[*row]);
+            let has_label = |row: &usize| kind.has_label(cells.get(*row));
             let mut labelled_rows = (0..cells.len()).filter(has_label);
             let malformed =
                 labelled_rows.clone().find(|row| predicted.get(*row).is_none()).map(|row| {
-                    let quoted = quote_cells([cells[row].text]);
+                    let quoted = quote_cells([cells.get(row).text]);
                     format!(
                         "the targets are vectors of {length} zeros and ones, but {quoted} is not"
                     )
@@ -143,6 +143,18 @@ pub(super) fn compare(
         derivation.predictions.predicted = Some(predicted);
     }
     mismatch
+}
+
+/// Returns 1 for each row whose labels are equal, 0 if they differ, and NaN if one is missing.
+fn correctness(kind: LabelKind, truth: &CellList<'_>, predicted: &CellList<'_>) -> Vec<f64> {
+    let true_labels: Vec<_> = truth.entries.iter().map(|cell| kind.label(*cell)).collect();
+    let predicted_labels: Vec<_> = predicted.entries.iter().map(|cell| kind.label(*cell)).collect();
+
+    let score = |(true_code, predicted_code): (usize, usize)| {
+        let pair = true_labels[true_code].as_ref().zip(predicted_labels[predicted_code].as_ref());
+        pair.map_or(f64::NAN, |(truth, predicted)| f64::from(u8::from(truth == predicted)))
+    };
+    truth.codes().zip(predicted.codes()).map(score).collect()
 }
 
 fn mismatch(truth: &[&str], predicted: &[&str]) -> Option<String> {
@@ -187,12 +199,12 @@ fn partial_mismatch(truth: &[&str], predicted: &[&str]) -> Option<String> {
 }
 
 /// Says how lists were compared, if that decided any row.
-fn order_warning(kind: ListKind, truth: &[Cell<'_>], predicted: &[Cell<'_>]) -> Option<String> {
-    let is_reordered = |(a, b): &(&Cell<'_>, &Cell<'_>)| {
-        items_or_single(**a) != items_or_single(**b)
-            && ListKind::Sets.label(**a) == ListKind::Sets.label(**b)
+fn order_warning(kind: ListKind, truth: &CellList<'_>, predicted: &CellList<'_>) -> Option<String> {
+    let is_reordered = |(a, b): &(Cell<'_>, Cell<'_>)| {
+        items_or_single(*a) != items_or_single(*b)
+            && ListKind::Sets.label(*a) == ListKind::Sets.label(*b)
     };
-    let count = truth.iter().zip(predicted).filter(is_reordered).count();
+    let count = truth.iter().zip(predicted.iter()).filter(is_reordered).count();
 
     let consequence = match kind {
         ListKind::Sets => {

@@ -2,6 +2,8 @@
 //! for which the model gave no answer.
 
 use super::cell::{Cell, CellKind};
+use super::cell_reader::CellReader;
+use super::decimals::is_plain_number;
 use super::roles::Role;
 use super::rows::{Column, RowRef, Rows};
 
@@ -28,6 +30,32 @@ pub(super) fn probability_class(name: &str) -> Option<&str> {
     prefix.eq_ignore_ascii_case(CLASS_PREFIX).then_some(class)
 }
 
+/// What a cell holds.
+#[derive(Clone, Copy)]
+enum CellContent {
+    Blank,
+    Number,
+    NotANumber,
+    /// A word for a missing value, such as `n/a`.
+    Placeholder,
+    Other,
+}
+
+impl CellContent {
+    fn of(cell: Cell<'_>) -> Self {
+        if is_plain_number(cell) {
+            return Self::Number;
+        }
+        match cell.lenient_number() {
+            _ if cell.is_blank() => Self::Blank,
+            Some(value) if !value.is_nan() => Self::Number,
+            Some(_) if cell.trimmed().eq_ignore_ascii_case("nan") => Self::NotANumber,
+            Some(_) => Self::Placeholder,
+            None => Self::Other,
+        }
+    }
+}
+
 /// Counts the kinds of cells in a column. Text in error rows does not count.
 #[derive(Default)]
 pub(super) struct CellCounts {
@@ -47,25 +75,28 @@ pub(super) struct CellCounts {
 impl CellCounts {
     pub(super) fn of(rows: &Rows, column: &Column) -> Self {
         let mut counts = Self::default();
-        for (row_ref, cell) in column.cells().filter(|(_, cell)| !cell.is_blank()) {
-            counts.has_content = true;
-            counts.has_nested |= cell.kind == CellKind::Nested;
-            match cell.lenient_number() {
-                Some(value) if !value.is_nan() => {
+        let mut reader = CellReader::new(column, |cell| (CellContent::of(cell), cell.kind));
+        for row_ref in column.rows() {
+            let Some((content, kind)) = reader.read(row_ref) else { continue };
+            match content {
+                CellContent::Blank => continue,
+                CellContent::Number => {
                     counts.numbers += 1;
-                    counts.has_strings |= cell.kind == CellKind::Text;
+                    counts.has_strings |= kind == CellKind::Text;
                 }
                 _ if rows.is_error(row_ref) => {}
-                Some(_) if cell.trimmed().eq_ignore_ascii_case("nan") => {}
-                Some(_) => {
+                CellContent::NotANumber => {}
+                CellContent::Placeholder => {
                     counts.placeholders += 1;
                     counts.first_placeholder.get_or_insert(row_ref);
                 }
-                None => {
+                CellContent::Other => {
                     counts.non_numbers += 1;
                     counts.first_non_number.get_or_insert(row_ref);
                 }
             }
+            counts.has_content = true;
+            counts.has_nested |= kind == CellKind::Nested;
         }
         counts
     }
@@ -147,17 +178,16 @@ pub(super) fn mark_error_rows(rows: &mut Rows, is_mapped: bool, warnings: &mut V
 
     let column = &rows.columns[index];
     let is_non_binary = |value: f64| value.is_finite() && value != 0.0 && value != 1.0;
-    let non_binary_cell =
-        column.cells().find(|(_, cell)| cell.lenient_number().is_some_and(is_non_binary));
+    let non_binary_cell = column.find(|cell| cell.lenient_number().is_some_and(is_non_binary));
     let non_binary_cell = if is_mapped {
         None
     } else {
-        non_binary_cell.map(|(row_ref, _)| rows.quote_with_location(column, row_ref))
+        non_binary_cell.map(|row_ref| rows.quote_with_location(column, row_ref))
     };
     let has_residuals = non_binary_cell.is_some() && holds_residuals(rows, column);
 
     let name = &column.name;
-    let has_one = || column.cells().any(|(_, cell)| cell.lenient_number() == Some(1.0));
+    let has_one = || column.entries().any(|cell| cell.lenient_number() == Some(1.0));
     if !is_mapped && non_binary_cell.is_none() && has_one() && holds_residuals(rows, column) {
         warnings.push(format!(
             "`{name}` is 1 exactly where the prediction is wrong, and marks those rows as without \
@@ -178,10 +208,13 @@ pub(super) fn mark_error_rows(rows: &mut Rows, is_mapped: bool, warnings: &mut V
         }
     }));
 
-    for (row_ref, cell) in column.cells() {
+    let mut marks_error = CellReader::new(column, |cell| {
         let is_residual = has_residuals && cell.lenient_number().is_some();
+        cell.marks_error() && !is_residual
+    });
+    for row_ref in column.rows() {
         rows.files[row_ref.file as usize].is_error_row[row_ref.row as usize] =
-            cell.marks_error() && !is_residual;
+            marks_error.read(row_ref) == Some(true);
     }
     if has_residuals {
         rows.columns[index].role = None;

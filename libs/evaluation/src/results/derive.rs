@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::cell::{Cell, CellKind};
+use super::cell_reader::{CellList, CellReader, number_or_nan};
 use super::classes::{self, ClassIndex};
 use super::columns::CellCounts;
 use super::error::quote_cell;
@@ -12,7 +13,7 @@ use super::lists::ListKind;
 use super::options::ErrorRows;
 use super::predictions::Predictions;
 use super::roles::Role;
-use super::rows::{Column, Rows};
+use super::rows::{Column, RowRef, Rows};
 use super::scores;
 use super::table::{Metric, Origin};
 
@@ -35,7 +36,7 @@ pub(super) struct Derivation<'a> {
     /// Each selected answer's index among all answers of `rows`.
     answer_indices: Vec<u32>,
     /// Each selected answer's ground truth.
-    pub(super) truth: Vec<Cell<'a>>,
+    pub(super) truth: CellList<'a>,
     pub(super) class_index: ClassIndex,
     pub(super) predictions: Predictions,
     /// The value of each derived metric for each selected answer.
@@ -71,7 +72,7 @@ pub(super) fn derive(
         rows,
         label_kind: kind,
         answer_indices: Vec::new(),
-        truth: Vec::new(),
+        truth: CellList::default(),
         class_index: ClassIndex::default(),
         predictions: Predictions::default(),
         metric_values: BTreeMap::new(),
@@ -131,16 +132,16 @@ impl<'a> Derivation<'a> {
     ) -> Vec<bool> {
         let rows = self.rows;
         let kind = self.label_kind;
-        let has_label = |cell: &Cell<'_>| kind.has_label(*cell);
+        let mut reader = CellReader::new(truth, |cell| kind.has_label(cell));
+        let mut has_label = |row_ref: &RowRef| reader.read(*row_ref) == Some(true);
 
+        let mut truth_rows = Vec::with_capacity(rows.rows_by_answer.len());
+        self.answer_indices.reserve(rows.rows_by_answer.len());
+        self.predictions.example_starts.reserve(rows.examples().len() + 1);
         let mut uncovered = Vec::new();
         self.predictions.example_starts.push(0);
         for example in rows.examples() {
-            let example_truth = rows
-                .example_rows(example)
-                .iter()
-                .filter_map(|row_ref| truth.get(*row_ref))
-                .find(has_label);
+            let example_truth = rows.example_rows(example).iter().copied().find(&mut has_label);
             let mut is_covered = false;
             // A ground truth without any output is a missing prediction.
             for columns in [outputs, &[truth]] {
@@ -148,7 +149,8 @@ impl<'a> Derivation<'a> {
                     break;
                 }
                 for answer in rows.answers(example) {
-                    let source = columns.iter().find_map(|column| rows.answer_cell(column, answer));
+                    let source =
+                        columns.iter().find_map(|column| rows.answer_source(column, answer));
                     let Some((_, is_error)) = source else { continue };
                     is_covered = true;
                     if is_error && error_row_policy == ErrorRows::Drop {
@@ -156,8 +158,10 @@ impl<'a> Derivation<'a> {
                     }
 
                     let answer_truth =
-                        rows.answer_cell(truth, answer).map(|(cell, _)| cell).filter(has_label);
-                    self.truth.push(answer_truth.or(example_truth).unwrap_or(Cell::null()));
+                        rows.answer_source(truth, answer).and_then(|(row_ref, _)| row_ref);
+                    let differs = |row_ref: &RowRef| Some(*row_ref) != example_truth;
+                    let own_truth = answer_truth.filter(differs).filter(&mut has_label);
+                    truth_rows.push(own_truth.or(example_truth));
                     self.answer_indices.push(answer as u32);
                     self.predictions.is_error_row.push(is_error);
                 }
@@ -166,16 +170,29 @@ impl<'a> Derivation<'a> {
             self.predictions.example_starts.push(self.answer_indices.len() as u32);
             uncovered.push(!is_covered);
         }
+
+        self.truth = CellList::of(truth, truth_rows.into_iter());
         uncovered
     }
 
     /// Returns each selected answer's cell in a column of model output, or null for an error row.
-    pub(super) fn cells(&self, column: &'a Column) -> Vec<Cell<'a>> {
-        let cell = |answer: &u32| match self.rows.answer_cell(column, *answer as usize) {
-            Some((cell, is_error)) if !is_error => cell,
-            _ => Cell::null(),
-        };
-        self.answer_indices.iter().map(cell).collect()
+    fn cells(&self, column: &'a Column) -> CellList<'a> {
+        CellList::of(column, self.output_rows(column))
+    }
+
+    /// Returns each selected answer's number in a column of model output, or NaN if it has none.
+    pub(super) fn numbers(&self, column: &Column) -> Vec<f64> {
+        let mut numbers = CellReader::new(column, number_or_nan);
+        let rows = self.output_rows(column);
+        rows.map(|row_ref| row_ref.and_then(|row_ref| numbers.read(row_ref)).unwrap_or(f64::NAN))
+            .collect()
+    }
+
+    fn output_rows(&self, column: &Column) -> impl Iterator<Item = Option<RowRef>> {
+        self.answer_indices.iter().map(move |answer| {
+            let (row_ref, is_error) = self.rows.answer_source(column, *answer as usize)?;
+            row_ref.filter(|_| !is_error)
+        })
     }
 
     /// Compares the predictions with the ground truth, as labels, as numbers, or both if they are
@@ -189,12 +206,18 @@ impl<'a> Derivation<'a> {
         let is_fraction = |cell: &&Cell<'_>| {
             cell.number().is_some_and(|number| number.is_finite() && number.fract() != 0.0)
         };
-        let first_fraction =
-            |cells: &[Cell<'_>]| cells.iter().find(is_fraction).map(|cell| quote_cell(cell.text));
+        let first_fraction = |cells: &CellList<'_>| {
+            cells.entries.iter().find(is_fraction).map(|cell| quote_cell(cell.text))
+        };
 
         let predicted = prediction.map(|column| self.cells(column)).unwrap_or_default();
         let has_text = self.label_kind != LabelKind::Numbers
-            || self.truth.iter().chain(&predicted).any(|cell| cell.number().is_none());
+            || self
+                .truth
+                .entries
+                .iter()
+                .chain(&predicted.entries)
+                .any(|cell| cell.number().is_none());
         let continuous_evidence = match self.label_kind {
             LabelKind::Lists(ListKind::Vectors) => Some("lists of fractions".to_owned()),
             LabelKind::Numbers if !has_text => first_fraction(&self.truth),
@@ -207,7 +230,9 @@ impl<'a> Derivation<'a> {
         let column = prediction?;
         let counts = CellCounts::of(self.rows, column);
         let is_regression = !has_text || first_fraction(&self.truth).is_some();
-        if self.truth.iter().all(|cell| cell.lenient_number().is_some()) && counts.is_numeric() {
+        if self.truth.entries.iter().all(|cell| cell.lenient_number().is_some())
+            && counts.is_numeric()
+        {
             if is_regression {
                 self.warnings.extend(counts.non_number_warning(self.rows, column));
             }
@@ -239,7 +264,7 @@ impl<'a> Derivation<'a> {
 
     /// Finds a prediction that equals its target as a number but not as a code, such as `250.1` for
     /// `250.10`, and explains that there is no `correct`.
-    fn ambiguous_code(&self, predicted: &[Cell<'_>]) -> Option<String> {
+    fn ambiguous_code(&self, predicted: &CellList<'_>) -> Option<String> {
         let kind = self.label_kind;
         let may_be_code = |cell: &Cell<'_>| match (kind, cell.kind) {
             (LabelKind::Lists(_), _) | (_, CellKind::Number) => false,
@@ -248,8 +273,12 @@ impl<'a> Derivation<'a> {
                 cell.lenient_number().is_some_and(|number| number.fract().abs() > 0.0)
             }
         };
-        let (target, prediction) = self.truth.iter().zip(predicted).find(|(a, b)| {
-            may_be_code(a) && a.trimmed() != b.trimmed() && kind.label(**a) == kind.label(**b)
+        if !self.truth.entries.iter().any(may_be_code) {
+            return None;
+        }
+
+        let (target, prediction) = self.truth.iter().zip(predicted.iter()).find(|(a, b)| {
+            may_be_code(a) && a.trimmed() != b.trimmed() && kind.label(*a) == kind.label(*b)
         })?;
 
         Some(format!(
@@ -260,18 +289,13 @@ impl<'a> Derivation<'a> {
         ))
     }
 
-    fn compare_numbers(&mut self, predicted: &[Cell<'_>]) {
-        let (truth, predicted) = (numbers(&self.truth), numbers(predicted));
+    fn compare_numbers(&mut self, predicted: &CellList<'_>) {
+        let (truth, predicted) = (self.truth.numbers(), predicted.numbers());
         let errors = || truth.iter().zip(&predicted).map(|(truth, predicted)| predicted - truth);
         self.metric_values.insert("absolute_error", errors().map(f64::abs).collect());
         self.metric_values.insert("squared_error", errors().map(|error| error * error).collect());
         self.predictions.numeric_columns = Some((truth, predicted));
     }
-}
-
-/// Reads cells as numbers, with NaN for anything else.
-pub(super) fn numbers(cells: &[Cell<'_>]) -> Vec<f64> {
-    cells.iter().map(|cell| cell.lenient_number().unwrap_or(f64::NAN)).collect()
 }
 
 fn per_example(

@@ -1,60 +1,83 @@
 //! The digests of a results table. They do not depend on the files' format or row order.
 
-use blake3::Hasher;
 use runyard_types::Digest;
 
+use super::cell::Cell;
+use super::cell_reader::CellReader;
 use super::predictions::Predictions;
 use super::slices::cell_formatter;
 use super::table::Table;
+
+/// BLAKE3 is several times faster on inputs of this size than on single cells.
+const BUFFER_BYTES: usize = 64 << 10;
 
 impl Table {
     /// Returns the digest of the evaluation set: the sorted IDs and the hashes of their targets.
     /// Two results with equal digests cover the same examples.
     pub fn set_digest(&self) -> Digest {
-        let mut hasher = Hasher::new();
-        hasher.update(b"runyard evaluation set 1\n");
-        for (index, id) in self.ids.iter().enumerate() {
-            feed(&mut hasher, id.as_bytes());
-            match self.targets.as_ref().map(|targets| targets.get(index).text) {
-                None => feed(&mut hasher, b""),
-                Some(target) => feed(&mut hasher, blake3::hash(target.as_bytes()).as_bytes()),
-            }
-        }
-        Digest::from_bytes(*hasher.finalize().as_bytes())
+        *self.set_digest.get_or_init(|| self.compute_set_digest())
     }
 
     /// Returns the digest of everything that a decision can depend on. Values are hashed by bit
     /// pattern.
     pub fn digest(&self) -> Digest {
-        let mut hasher = Hasher::new();
-        hasher.update(b"runyard results 2\n");
-        hasher.update(self.set_digest().as_bytes());
+        *self.digest.get_or_init(|| self.compute_digest())
+    }
+
+    fn compute_set_digest(&self) -> Digest {
+        let mut hasher = BufferedHasher::default();
+        hasher.write(b"runyard evaluation set 1\n");
+
+        let hash = |target: Cell<'_>| blake3::hash(target.text.as_bytes());
+        let mut entry_hashes = Vec::new();
+        for (example, id) in self.ids.iter().enumerate() {
+            hasher.feed(id.as_bytes());
+            let Some(targets) = &self.targets else {
+                hasher.feed(b"");
+                continue;
+            };
+
+            // Entries are in the order of their first examples.
+            let entry = targets.shared_entry(example);
+            if entry == Some(entry_hashes.len()) {
+                entry_hashes.push(hash(targets.get(example)));
+            }
+            let target_hash =
+                entry.map_or_else(|| hash(targets.get(example)), |entry| entry_hashes[entry]);
+            hasher.feed(target_hash.as_bytes());
+        }
+        hasher.finish()
+    }
+
+    fn compute_digest(&self) -> Digest {
+        let mut hasher = BufferedHasher::default();
+        hasher.write(b"runyard results 2\n");
+        hasher.write(self.set_digest().as_bytes());
 
         // A check can slice by any column, so all of them are hashed.
         for column in &self.rows.columns {
-            feed(&mut hasher, format!("{:?} {}", column.role, column.name).as_bytes());
-            let format_cell = cell_formatter(column);
-            for cell in self.rows.sorted.iter().map(|row_ref| column.get(*row_ref)) {
-                feed(&mut hasher, cell.map(format_cell).unwrap_or_default().as_bytes());
+            hasher.feed(format!("{:?} {}", column.role, column.name).as_bytes());
+            let mut texts = CellReader::new(column, cell_formatter(column));
+            for row_ref in &self.rows.sorted {
+                hasher.feed(texts.read(*row_ref).unwrap_or_default().as_bytes());
             }
         }
 
         for (name, metric) in &self.metrics {
-            feed(&mut hasher, name.as_bytes());
-            feed_numbers(&mut hasher, &metric.values);
-            feed_flags(&mut hasher, &metric.not_applicable);
+            hasher.feed(name.as_bytes());
+            hasher.feed_numbers(&metric.values);
+            hasher.feed_flags(&metric.not_applicable);
         }
 
-        feed_numbers(&mut hasher, self.weights.as_deref().unwrap_or_default());
-        feed_indices(&mut hasher, self.clusters.as_deref().unwrap_or_default());
-        // The starts group rows into answers, and answers into examples.
-        feed_indices(&mut hasher, &self.rows.answer_starts);
-        feed_indices(&mut hasher, &self.rows.example_starts);
-        feed_flags(&mut hasher, &self.has_error_row);
+        hasher.feed_numbers(self.weights.as_deref().unwrap_or_default());
+        hasher.feed_indices(self.clusters.as_deref().unwrap_or_default().iter().copied());
+        hasher.feed_indices(self.rows.rows_by_answer.starts());
+        hasher.feed_indices(self.rows.answers_by_example.starts());
+        hasher.feed_flags(&self.has_error_row);
         // The examples whose rows were all removed by `error-rows: drop`.
-        feed_flags(&mut hasher, &self.dropped);
+        hasher.feed_flags(&self.dropped);
         if let Ok(predictions) = &self.derived.predictions {
-            feed_predictions(&mut hasher, predictions);
+            hasher.feed_predictions(predictions);
         }
 
         let policies = (
@@ -63,43 +86,79 @@ impl Table {
             self.missing_policy,
             self.notes.error_rows,
         );
-        feed(&mut hasher, format!("{policies:?}").as_bytes());
-        Digest::from_bytes(*hasher.finalize().as_bytes())
+        hasher.feed(format!("{policies:?}").as_bytes());
+        hasher.finish()
     }
 }
 
-/// Hashes how the cells were read as labels. Scores and numbers follow from the cells.
-fn feed_predictions(hasher: &mut Hasher, predictions: &Predictions) {
-    feed_indices(hasher, &predictions.example_starts);
-    feed_flags(hasher, &predictions.is_error_row);
-    predictions.classes.iter().for_each(|class| feed(hasher, class.as_bytes()));
-    for labels in predictions.truth.iter().chain(&predictions.predicted) {
-        for row in 0..predictions.is_error_row.len() {
-            feed_indices(hasher, labels.get(row).unwrap_or(&[u32::MAX]));
+/// A BLAKE3 hasher for many small inputs.
+#[derive(Default)]
+struct BufferedHasher {
+    hasher: blake3::Hasher,
+    buffer: Vec<u8>,
+}
+
+impl BufferedHasher {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) {
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() >= BUFFER_BYTES {
+            self.hash_full_buffers();
         }
     }
-}
 
-/// Hashes `bytes` with a length prefix, so that different sequences of strings never produce the
-/// same input.
-fn feed(hasher: &mut Hasher, bytes: &[u8]) {
-    hasher.update(&(bytes.len() as u64).to_le_bytes());
-    hasher.update(bytes);
-}
-
-fn feed_numbers(hasher: &mut Hasher, values: &[f64]) {
-    // Canonicalize NaNs, whose payload bits are meaningless.
-    let bytes = |value: &f64| if value.is_nan() { f64::NAN } else { *value }.to_le_bytes();
-    feed(hasher, &values.iter().flat_map(bytes).collect::<Vec<u8>>());
-}
-
-fn feed_indices(hasher: &mut Hasher, indices: &[u32]) {
-    hasher.update(&(indices.len() as u64).to_le_bytes());
-    for index in indices {
-        hasher.update(&index.to_le_bytes());
+    /// Leaves the remainder in the buffer, because unaligned input makes BLAKE3 slower.
+    #[cold]
+    fn hash_full_buffers(&mut self) {
+        let length = self.buffer.len() - self.buffer.len() % BUFFER_BYTES;
+        self.hasher.update(&self.buffer[..length]);
+        self.buffer.drain(..length);
     }
-}
 
-fn feed_flags(hasher: &mut Hasher, flags: &[bool]) {
-    feed(hasher, &flags.iter().map(|flag| u8::from(*flag)).collect::<Vec<u8>>());
+    fn finish(mut self) -> Digest {
+        Digest::from_bytes(*self.hasher.update(&self.buffer).finalize().as_bytes())
+    }
+
+    /// Hashes a length prefix, so that different sequences never produce the same input.
+    #[inline]
+    fn write_length(&mut self, length: usize) {
+        self.write(&(length as u64).to_le_bytes());
+    }
+
+    #[inline]
+    fn feed(&mut self, bytes: &[u8]) {
+        self.write_length(bytes.len());
+        self.write(bytes);
+    }
+
+    fn feed_numbers(&mut self, values: &[f64]) {
+        self.write_length(size_of_val(values));
+        for value in values {
+            // Canonicalize NaNs, whose payload bits are meaningless.
+            self.write(&if value.is_nan() { f64::NAN } else { *value }.to_le_bytes());
+        }
+    }
+
+    #[inline]
+    fn feed_indices(&mut self, indices: impl ExactSizeIterator<Item = u32>) {
+        self.write_length(indices.len());
+        indices.for_each(|index| self.write(&index.to_le_bytes()));
+    }
+
+    fn feed_flags(&mut self, flags: &[bool]) {
+        self.write_length(flags.len());
+        flags.iter().for_each(|flag| self.write(&[u8::from(*flag)]));
+    }
+
+    /// Hashes how the cells were read as labels. Scores and numbers follow from the cells.
+    fn feed_predictions(&mut self, predictions: &Predictions) {
+        self.feed_indices(predictions.example_starts.iter().copied());
+        self.feed_flags(&predictions.is_error_row);
+        predictions.classes.iter().for_each(|class| self.feed(class.as_bytes()));
+        for labels in predictions.truth.iter().chain(&predictions.predicted) {
+            for row in 0..predictions.is_error_row.len() {
+                self.feed_indices(labels.get(row).unwrap_or(&[u32::MAX]).iter().copied());
+            }
+        }
+    }
 }

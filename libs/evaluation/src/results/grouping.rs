@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use super::texts::Texts;
+
 /// Returns the number of groups if the IDs look grouped (`doc7_0`, `doc7_1`, …). Examples from one
 /// document are not independent, and an interval that assumes independence is too narrow.
-pub(crate) fn apparent_group_count(ids: &[String]) -> Option<usize> {
+pub(crate) fn apparent_group_count(ids: &Texts) -> Option<usize> {
     let mut stems = BTreeSet::new();
-    for id in ids {
+    for id in ids.iter() {
         let stem = id.trim_end_matches(|c: char| c.is_ascii_digit());
         let group = stem.strip_suffix(['_', '-', '.', '/', ':', '#'])?;
         if stem.len() == id.len() || !group.ends_with(|c: char| c.is_ascii_digit()) {
@@ -26,7 +28,11 @@ mod tests {
 
     #[test]
     fn grouping_is_detected_only_for_ids_with_group_and_part_numbers() {
-        let ids = |make: &dyn Fn(usize) -> String| (0..60).map(make).collect::<Vec<_>>();
+        let ids = |make: &dyn Fn(usize) -> String| {
+            let mut ids = Texts::default();
+            (0..60).for_each(|i| ids.push(&make(i)));
+            ids
+        };
         assert_eq!(apparent_group_count(&ids(&|i| format!("doc{}_{}", i / 4, i % 4))), Some(15));
         assert_eq!(apparent_group_count(&ids(&|i| format!("gsm8k/{i}"))), None);
         assert_eq!(apparent_group_count(&ids(&|i| format!("{i}"))), None);

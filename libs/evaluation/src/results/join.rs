@@ -8,12 +8,13 @@ use super::error::{ResultsError, format_first_five_ids, shorten};
 use super::labels::LabelKind;
 use super::roles::Role;
 use super::rows::{Column, RowRef, Rows};
+use super::texts::Texts;
 
 /// Flags the files without metrics, and rejects duplicates and conflicts. `is_measured` flags the
 /// columns that hold metrics or a model's output.
 pub(super) fn join(
     rows: &mut Rows,
-    ids: &[String],
+    ids: &Texts,
     is_measured: &[bool],
     warnings: &mut Vec<String>,
 ) -> Result<(), ResultsError> {
@@ -37,6 +38,11 @@ pub(super) fn join(
             measured.is_empty() || !measured_in_successful_files.contains(measured);
     }
 
+    let has_one_row_per_answer = rows.sorted.len() == rows.rows_by_answer.len();
+    if has_one_row_per_answer {
+        return Ok(());
+    }
+
     // Files with the same measured columns are of one kind: shards of one test suite. Files without
     // metrics are told apart by their other columns.
     let mut kinds = BTreeMap::new();
@@ -47,11 +53,6 @@ pub(super) fn join(
         })
         .collect();
     reject_duplicates(rows, ids, &kind_of_file)?;
-
-    let has_one_row_per_answer = rows.sorted.len() + 1 == rows.answer_starts.len();
-    if has_one_row_per_answer {
-        return Ok(());
-    }
 
     for (column, is_measured) in rows.columns.iter().zip(is_measured) {
         let is_per_file = column.is_metadata || column.role == Some(Role::Error);
@@ -71,7 +72,7 @@ pub(super) fn join(
     Ok(())
 }
 
-fn reject_duplicates(rows: &Rows, ids: &[String], kinds: &[usize]) -> Result<(), ResultsError> {
+fn reject_duplicates(rows: &Rows, ids: &Texts, kinds: &[usize]) -> Result<(), ResultsError> {
     let is_duplicate = |answer: &&[RowRef]| {
         let mut seen = BTreeSet::new();
         answer.len() > 1
@@ -82,10 +83,9 @@ fn reject_duplicates(rows: &Rows, ids: &[String], kinds: &[usize]) -> Result<(),
     let first_duplicate = |example| {
         let answer =
             rows.answers(example).map(|answer| rows.answer_rows(answer)).find(is_duplicate);
-        answer.map(|answer| (&ids[example], answer))
+        answer.map(|answer| (ids.get(example), answer))
     };
-    let duplicates: Vec<(&String, &[RowRef])> =
-        rows.examples().filter_map(first_duplicate).collect();
+    let duplicates: Vec<(&str, &[RowRef])> = rows.examples().filter_map(first_duplicate).collect();
     let Some((_, first)) = duplicates.first() else { return Ok(()) };
 
     let count = duplicates.len();
@@ -105,7 +105,7 @@ fn reject_duplicates(rows: &Rows, ids: &[String], kinds: &[usize]) -> Result<(),
     Err(ResultsError::DuplicatesIn { count, ids, files, remedy })
 }
 
-fn find_conflict(rows: &Rows, ids: &[String], column: &Column) -> Option<ResultsError> {
+fn find_conflict(rows: &Rows, ids: &Texts, column: &Column) -> Option<ResultsError> {
     let answers = rows
         .examples()
         .flat_map(|example| rows.answers(example).map(move |answer| (example, answer)));
@@ -117,7 +117,7 @@ fn find_conflict(rows: &Rows, ids: &[String], column: &Column) -> Option<Results
         let (first, cell) = cells.next()?;
         let (second, _) = cells.find(|(_, other)| !is_same(cell, *other))?;
         Some(ResultsError::JoinConflict {
-            id: shorten(&ids[example]),
+            id: shorten(ids.get(example)),
             column: column.name.clone(),
             first: rows.quote_with_location(column, first),
             second: rows.quote_with_location(column, second),

@@ -4,7 +4,10 @@
 use std::borrow::Cow;
 
 use super::cell::{Cell, CellKind};
+use super::cell_reader::CellReader;
+use super::decimals::is_shortest_fraction;
 use super::lists::{self, ListKind};
+use super::rows::{Column, Rows};
 
 /// What a ground-truth column holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,11 +20,15 @@ pub(super) enum LabelKind {
 }
 
 impl LabelKind {
-    pub(super) fn of<'a>(cells: impl Iterator<Item = Cell<'a>> + Clone) -> Self {
-        let cells = cells.filter(|cell| !cell.is_blank());
-        if cells.clone().all(is_number) {
+    /// Returns the kind of the examples' cells in the column `truth`.
+    pub(super) fn of(rows: &Rows, truth: &Column) -> Self {
+        let mut fits_numbers = CellReader::new(truth, |cell| cell.is_blank() || is_number(cell));
+        if rows.sorted.iter().all(|row_ref| fits_numbers.read(*row_ref) != Some(false)) {
             return Self::Numbers;
         }
+
+        let cells = rows.sorted.iter().filter_map(|row_ref| truth.get(*row_ref));
+        let cells = cells.filter(|cell| !cell.is_blank());
         ListKind::of(cells.filter(|cell| !is_missing(*cell))).map_or(Self::Text, Self::Lists)
     }
 
@@ -94,7 +101,7 @@ fn parse_boolean(text: &str) -> Option<bool> {
 }
 
 /// Returns the digits of `12` or `12.0`. They stay text, because a double cannot hold 19 digits.
-fn integer_digits(text: &str) -> Option<&str> {
+pub(super) fn integer_digits(text: &str) -> Option<&str> {
     let integer_part = text.strip_suffix(".0").unwrap_or(text);
     let digits = integer_part.strip_prefix('-').unwrap_or(integer_part);
     let is_plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
@@ -110,6 +117,9 @@ pub(super) fn number_label(cell: Cell<'_>) -> Cow<'_, str> {
     let text = cell.trimmed();
     if let Some(digits) = integer_digits(text) {
         return digits.into();
+    }
+    if is_shortest_fraction(text) {
+        return text.into();
     }
     match cell.lenient_number().filter(|value| !value.is_nan() && !has_leading_zero(text)) {
         // Adding 0 turns -0 into 0.

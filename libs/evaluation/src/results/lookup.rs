@@ -30,7 +30,7 @@ impl Table {
     }
 
     /// Returns the names of the metrics that fit `name` best.
-    fn matches(&self, name: &str) -> Vec<&str> {
+    pub(super) fn matches(&self, name: &str) -> Vec<&str> {
         let rules: [&dyn Fn(&str) -> bool; 4] = [
             &|candidate| candidate == name,
             &|candidate| resolve_metric_alias(name) == Some(candidate),
@@ -128,7 +128,8 @@ impl Table {
     pub(crate) fn slice_column(&self, name: &str) -> Result<Categories, String> {
         let Some(column) = self.column(name) else {
             if name.eq_ignore_ascii_case(&self.notes.id_column) {
-                return Ok(self.ids.iter().collect());
+                let values = self.ids.iter().map(str::to_owned).collect();
+                return Ok(Categories { values, codes: (0..self.len() as u32).collect() });
             }
             let available = format_names(self.rows.columns.iter().map(|column| &column.name));
             return Err(format!("no column `{name}`; available: {available}"));

@@ -7,11 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::cell::{Cell, CellKind};
 use super::error::{ResultsError, shorten};
+use super::id_order::sort_by_id;
+use super::id_rules::{IdRules, normalize_integer_ids};
 use super::lm_eval;
 use super::raw::{INDEX_COLUMN, RawColumn, RawTable};
 use super::roles::{Role, RoleMapping, columns_named};
-use super::rows::{Column, RowRef, Rows, SourceFile};
+use super::rows::{Column, Rows, SourceFile, row_number};
+use super::summary_rows::remove_summary_rows;
 use super::table::TableNotes;
+use super::texts::Texts;
 
 const ID_BYTES_MAX: usize = 1024;
 /// The limit on examples × distinct columns, which files with unrelated columns multiply.
@@ -30,23 +34,28 @@ enum ColumnKey {
 pub(super) fn merge(
     tables: Vec<RawTable>,
     mapping: &RoleMapping<'_>,
+    id_rules: IdRules,
     notes: &mut TableNotes,
-) -> Result<(Rows, Vec<String>), ResultsError> {
+) -> Result<(Rows, Texts), ResultsError> {
     let case_sensitive_names = names_that_differ_only_by_case(&tables);
     let mut columns: BTreeMap<ColumnKey, Column> = BTreeMap::new();
     let mut rows = Rows::default();
     let mut ids = Vec::new();
     for (file, mut raw) in (0..).zip(tables) {
         notes.warnings.append(&mut raw.warnings);
-        notes.rows += raw.rows;
         let mut roles = mapping.resolve(&raw, &mut notes.warnings)?;
+        let summary_rows = match id_rules {
+            IdRules::Current => remove_summary_rows(&mut raw, &roles, &mut notes.warnings),
+            IdRules::AsWritten => Vec::new(),
+        };
+        notes.rows += raw.rows;
         let axes = add_axes(&mut raw, &mut roles);
         let is_lm_eval = lm_eval::task_of_file(&raw.file).is_some();
 
         for (name, cells) in raw.columns {
             let role = roles.get(&name).copied();
             if role == Some(Role::Id) {
-                check_ids(&raw.file, &name, &cells)?;
+                check_ids(&raw.file, &name, &cells, &summary_rows)?;
                 if file == 0 {
                     notes.id_column = name;
                 }
@@ -83,11 +92,15 @@ pub(super) fn merge(
             is_error_row: vec![false; raw.rows],
             has_no_metrics: false,
             uses_index_as_id: roles.get(INDEX_COLUMN) == Some(&Role::Id),
+            summary_rows,
         });
     }
 
+    if id_rules == IdRules::Current {
+        normalize_integer_ids(&mut ids, &rows.files, &mut notes.warnings);
+    }
     rows.columns = columns.into_values().collect();
-    let ids = sort(&mut rows, &ids);
+    let ids = sort_by_id(&mut rows, &ids);
     if ids.len().saturating_mul(rows.columns.len()) > CELLS_MAX {
         let (examples, columns) = (ids.len(), rows.columns.len());
         return Err(ResultsError::TooWide { examples, columns, cells_max: CELLS_MAX });
@@ -121,68 +134,34 @@ fn add_axes(raw: &mut RawTable, roles: &mut BTreeMap<String, Role>) -> BTreeSet<
             roles.insert(name.clone(), role);
         }
 
-        let mut cells = RawColumn::default();
-        (0..raw.rows).for_each(|_| cells.push(Cell::new(CellKind::Text, &value)));
-        raw.columns.insert(name.clone(), cells);
+        let cells = std::iter::repeat_n(Cell::new(CellKind::Text, &value), raw.rows);
+        raw.columns.insert(name.clone(), cells.collect());
         added_names.insert(name);
     }
     added_names
 }
 
-fn check_ids(file: &str, column: &str, cells: &RawColumn) -> Result<(), ResultsError> {
-    for (row, text) in (1..).zip(cells.iter().map(|cell| cell.text.trim())) {
-        if text.is_empty() {
-            let (file, column) = (file.to_owned(), column.to_owned());
-            return Err(ResultsError::BlankId { file, row, column });
+fn check_ids(
+    file: &str,
+    column: &str,
+    cells: &RawColumn,
+    summary_rows: &[usize],
+) -> Result<(), ResultsError> {
+    let is_invalid = |cell: Cell<'_>| !(1..=ID_BYTES_MAX).contains(&cell.trimmed().len());
+    let Some(row) = cells.position(is_invalid) else { return Ok(()) };
+
+    let file = file.to_owned();
+    Err(match cells.get(row).trimmed() {
+        "" => {
+            let row = row_number(row, summary_rows);
+            ResultsError::BlankId { file, row, column: column.to_owned() }
         }
-        if text.len() > ID_BYTES_MAX {
-            return Err(ResultsError::TooLong {
-                file: file.to_owned(),
-                what: "an id",
-                bytes: text.len(),
-                start: shorten(text),
-                limit: ID_BYTES_MAX,
-            });
-        }
-    }
-    Ok(())
-}
-
-/// Fills the index of `rows` from each file's ID column, and returns the distinct IDs.
-fn sort(rows: &mut Rows, id_columns: &[RawColumn]) -> Vec<String> {
-    let mut rows_by_id = Vec::with_capacity(id_columns.iter().map(RawColumn::len).sum());
-    for (file, cells) in (0..).zip(id_columns) {
-        let key = |(row, cell)| (Cell::trimmed(cell), RowRef { file, row });
-        rows_by_id.extend((0..).zip(cells.iter()).map(key));
-    }
-
-    let repeat_columns = [rows.column_with_role(Role::Sample), rows.column_with_role(Role::Seed)];
-    let sample_and_seed =
-        |row_ref: RowRef| repeat_columns.map(|column| column?.get(row_ref).map(Cell::trimmed));
-    let sample_and_seed = |row_ref: RowRef| sample_and_seed(row_ref).map(Option::unwrap_or_default);
-    rows_by_id.sort_unstable_by(|(a, row_a), (b, row_b)| {
-        a.cmp(b)
-            .then_with(|| (sample_and_seed(*row_a), row_a).cmp(&(sample_and_seed(*row_b), row_b)))
-    });
-
-    // An answer is the rows of one example that have the same sample and seed.
-    let mut ids = Vec::new();
-    let mut answer_starts = vec![0];
-    let mut example_starts = vec![0];
-    let mut end = 0;
-    for example in rows_by_id.chunk_by(|(a, _), (b, _)| a == b) {
-        for answer in example.chunk_by(|(_, a), (_, b)| sample_and_seed(*a) == sample_and_seed(*b))
-        {
-            end += answer.len() as u32;
-            answer_starts.push(end);
-        }
-        example_starts.push(answer_starts.len() as u32 - 1);
-        let (id, _) = example[0];
-        ids.push(id.to_owned());
-    }
-
-    rows.sorted = rows_by_id.iter().map(|(_, row_ref)| *row_ref).collect();
-    rows.answer_starts = answer_starts;
-    rows.example_starts = example_starts;
-    ids
+        text => ResultsError::TooLong {
+            file,
+            what: "an id",
+            bytes: text.len(),
+            start: shorten(text),
+            limit: ID_BYTES_MAX,
+        },
+    })
 }

@@ -48,16 +48,16 @@ const MISSING: u32 = u32::MAX;
 
 impl Labels {
     /// Appends a row's classes, sorted and without duplicates, or `None` for a missing label.
+    #[inline]
     pub(crate) fn push(&mut self, classes: Option<&[u32]>) {
         let classes = classes.unwrap_or(&[MISSING]);
-        let previous_len = self.classes.len() as u32;
-        self.classes.extend(classes);
         if self.ends.is_empty() {
-            if classes.len() == 1 {
-                return;
+            if let [class] = classes {
+                return self.classes.push(*class);
             }
-            self.ends.extend(1..=previous_len);
+            self.ends.extend(1..=self.classes.len() as u32);
         }
+        self.classes.extend(classes);
         self.ends.push(self.classes.len() as u32);
     }
 
@@ -74,8 +74,14 @@ impl Labels {
     }
 
     /// Returns a row's classes: exactly one unless the rows are multi-label.
+    #[inline]
     pub(crate) fn get(&self, row: usize) -> Option<&[u32]> {
-        let end = |row: usize| self.ends.get(row).map_or(row + 1, |end| *end as usize);
+        if self.ends.is_empty() {
+            return Some(std::slice::from_ref(&self.classes[row]))
+                .filter(|class| *class != [MISSING]);
+        }
+
+        let end = |row: usize| self.ends[row] as usize;
         let classes = &self.classes[row.checked_sub(1).map_or(0, end)..end(row)];
         (classes != [MISSING]).then_some(classes)
     }

@@ -1,6 +1,10 @@
 //! The rows and columns of one file before interpretation, with size limits.
 
+mod column;
+
 use std::collections::BTreeMap;
+
+pub(crate) use column::RawColumn;
 
 use super::cell::{Cell, CellKind};
 use super::error::{ResultsError, shorten};
@@ -15,50 +19,6 @@ const NAME_BYTES_MAX: usize = 256;
 pub(crate) const COLUMNS_MAX: usize = 4_096;
 /// Maximum number of cells in all files, including empty ones.
 pub(crate) const CELLS_MAX: usize = 64 << 20;
-
-/// The cells of one column, with their texts in one allocation. The limits on results keep the texts
-/// of all files together below 4 GiB.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct RawColumn {
-    text: String,
-    /// The offset in `text` at which each cell ends.
-    ends: Vec<u32>,
-    kinds: Vec<CellKind>,
-}
-
-impl RawColumn {
-    pub(crate) fn len(&self) -> usize {
-        self.kinds.len()
-    }
-
-    pub(crate) fn get(&self, row: usize) -> Cell<'_> {
-        let start = row.checked_sub(1).map_or(0, |previous_row| self.ends[previous_row]);
-        Cell::new(self.kinds[row], &self.text[start as usize..self.ends[row] as usize])
-    }
-
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = Cell<'_>> + Clone {
-        (0..self.len()).map(|row| self.get(row))
-    }
-
-    /// Returns whether any cell contains this character.
-    pub(crate) fn contains(&self, character: char) -> bool {
-        self.text.contains(character)
-    }
-
-    pub(crate) fn push(&mut self, cell: Cell<'_>) {
-        self.text.push_str(cell.text);
-        self.ends.push(self.text.len() as u32);
-        self.kinds.push(cell.kind);
-    }
-
-    /// Pads the column to `rows` cells with empty cells of this kind. Never shortens it.
-    pub(crate) fn pad_to(&mut self, rows: usize, kind: CellKind) {
-        if rows > self.len() {
-            self.ends.resize(rows, self.text.len() as u32);
-            self.kinds.resize(rows, kind);
-        }
-    }
-}
 
 /// The cells of one file, stored by column. Every column has a cell for each row.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::cell::Cell;
+use super::cell_reader::CellReader;
 use super::error::{ResultsError, quote_cell, shorten};
+use super::groups::Groups;
 use super::raw::RawColumn;
 use super::roles::Role;
 
@@ -27,6 +29,13 @@ pub(super) struct SourceFile {
     /// for its rows, rather than as not applicable.
     pub(super) has_no_metrics: bool,
     pub(super) uses_index_as_id: bool,
+    /// The positions of the summary rows, such as `Total`, that were removed from the file.
+    pub(super) summary_rows: Vec<usize>,
+}
+
+/// Returns the 1-based number that a row had in its file before `removed_rows` were removed.
+pub(super) fn row_number(row: usize, removed_rows: &[usize]) -> usize {
+    1 + removed_rows.iter().fold(row, |row, removed| row + usize::from(*removed <= row))
 }
 
 /// The columns of several files that have the same role or name.
@@ -46,6 +55,25 @@ impl Column {
         self.by_file.get(&row_ref.file).map(|(_, cells)| cells.get(row_ref.row as usize))
     }
 
+    /// Returns every different cell at least once.
+    pub(super) fn entries(&self) -> impl Iterator<Item = Cell<'_>> + Clone {
+        self.by_file.values().flat_map(|(_, cells)| cells.entries())
+    }
+
+    /// Returns the first row, file by file, whose cell satisfies `predicate`.
+    pub(super) fn find(&self, predicate: impl Fn(Cell<'_>) -> bool) -> Option<RowRef> {
+        self.by_file.iter().find_map(|(file, (_, cells))| {
+            Some(RowRef { file: *file, row: cells.position(&predicate)? as u32 })
+        })
+    }
+
+    /// Returns the rows of the files that have the column.
+    pub(super) fn rows(&self) -> impl Iterator<Item = RowRef> {
+        self.by_file.iter().flat_map(|(file, (_, cells))| {
+            (0..cells.len() as u32).map(|row| RowRef { file: *file, row })
+        })
+    }
+
     /// Returns all cells, file by file.
     pub(super) fn cells(&self) -> impl Iterator<Item = (RowRef, Cell<'_>)> + Clone {
         self.by_file.iter().flat_map(|(file, (_, cells))| {
@@ -60,10 +88,10 @@ pub(super) struct Rows {
     pub(super) columns: Vec<Column>,
     /// All rows, sorted by ID, sample and seed.
     pub(super) sorted: Vec<RowRef>,
-    /// Each answer's start in `sorted`, followed by the number of rows.
-    pub(super) answer_starts: Vec<u32>,
-    /// Each example's first answer, followed by the number of answers.
-    pub(super) example_starts: Vec<u32>,
+    /// Divides `sorted` into answers.
+    pub(super) rows_by_answer: Groups,
+    /// Divides the answers into examples.
+    pub(super) answers_by_example: Groups,
 }
 
 impl Rows {
@@ -72,11 +100,11 @@ impl Rows {
     }
 
     pub(super) fn examples(&self) -> Range<usize> {
-        0..self.example_starts.len() - 1
+        0..self.answers_by_example.len()
     }
 
     pub(super) fn answers(&self, example: usize) -> Range<usize> {
-        self.example_starts[example] as usize..self.example_starts[example + 1] as usize
+        self.answers_by_example.items(example..example + 1)
     }
 
     pub(super) fn answer_rows(&self, answer: usize) -> &[RowRef] {
@@ -88,8 +116,7 @@ impl Rows {
     }
 
     fn rows_of_answers(&self, answers: Range<usize>) -> &[RowRef] {
-        let start = |answer: usize| self.answer_starts[answer] as usize;
-        &self.sorted[start(answers.start)..start(answers.end)]
+        &self.sorted[self.rows_by_answer.items(answers)]
     }
 
     pub(super) fn file(&self, row_ref: RowRef) -> &SourceFile {
@@ -100,68 +127,79 @@ impl Rows {
         self.file(row_ref).is_error_row[row_ref.row as usize]
     }
 
-    /// Returns an answer's cell and whether it is in an error row, or `None` if the answer is not
-    /// expected to have the column.
-    pub(super) fn answer_cell<'a>(
+    /// Returns the row with an answer's cell and whether it is an error row, or `None` if the answer
+    /// is not expected to have the column. An expected cell that no file has is without a row.
+    #[inline]
+    pub(super) fn answer_source(
         &self,
-        column: &'a Column,
+        column: &Column,
         answer: usize,
-    ) -> Option<(Cell<'a>, bool)> {
-        let rows = self.answer_rows(answer);
-        let cells = rows
-            .iter()
-            .filter_map(|row_ref| Some((column.get(*row_ref)?, self.is_error(*row_ref))));
-        // Prefer a cell with a value, then one in an error row, then a blank one.
-        cells.min_by_key(|(cell, is_error)| (*is_error || cell.is_blank(), !is_error)).or_else(
-            || {
-                let has_no_metrics = |row_ref: &RowRef| self.file(*row_ref).has_no_metrics;
-                let has_crashed =
-                    rows.iter().any(|row_ref| has_no_metrics(row_ref) && self.is_error(*row_ref));
-                (has_crashed || rows.iter().all(has_no_metrics))
-                    .then_some((Cell::null(), has_crashed))
-            },
-        )
+    ) -> Option<(Option<RowRef>, bool)> {
+        match self.answer_rows(answer) {
+            [row_ref] if column.by_file.contains_key(&row_ref.file) => {
+                Some((Some(*row_ref), self.is_error(*row_ref)))
+            }
+            rows => self.source_among(column, rows),
+        }
     }
 
-    /// Returns the one value that `read` finds in an example's rows, or fails if they disagree.
-    pub(super) fn example_value<'a, T: PartialEq>(
+    fn source_among(&self, column: &Column, rows: &[RowRef]) -> Option<(Option<RowRef>, bool)> {
+        let cells = rows
+            .iter()
+            .filter_map(|row_ref| Some((*row_ref, column.get(*row_ref)?, self.is_error(*row_ref))));
+        // Prefer a cell with a value, then one in an error row, then a blank one.
+        let best =
+            cells.min_by_key(|(_, cell, is_error)| (*is_error || cell.is_blank(), !is_error));
+        if let Some((row_ref, _, is_error)) = best {
+            return Some((Some(row_ref), is_error));
+        }
+
+        let has_no_metrics = |row_ref: &RowRef| self.file(*row_ref).has_no_metrics;
+        let has_crashed =
+            rows.iter().any(|row_ref| has_no_metrics(row_ref) && self.is_error(*row_ref));
+        (has_crashed || rows.iter().all(has_no_metrics)).then_some((None, has_crashed))
+    }
+
+    /// Returns the one value that `reader` finds in an example's rows, or fails if they disagree.
+    #[inline]
+    pub(super) fn example_value<'a, T: Clone + PartialEq>(
         &self,
-        column: &'a Column,
+        reader: &mut CellReader<'a, Option<T>, impl FnMut(Cell<'a>) -> Option<T>>,
         example: usize,
         id: &str,
-        read: impl Fn(Cell<'a>) -> Option<T>,
     ) -> Result<Option<T>, ResultsError> {
-        let cells = self.example_rows(example).iter().filter_map(|row_ref| column.get(*row_ref));
-        let mut values = cells.filter_map(|cell| Some((cell, read(cell)?)));
+        let column = reader.column;
+        let rows = self.example_rows(example).iter();
+        let mut values = rows.filter_map(|row_ref| Some((*row_ref, reader.read(*row_ref)??)));
         let Some((first, value)) = values.next() else { return Ok(None) };
 
+        let text = |row_ref| shorten(column.get(row_ref).map_or("", Cell::trimmed));
         match values.find(|(_, other)| *other != value) {
             None => Ok(Some(value)),
             Some((second, _)) => Err(ResultsError::Disagreement {
                 id: shorten(id),
                 column: column.name.clone(),
-                first: shorten(first.text.trim()),
-                second: shorten(second.text.trim()),
+                first: text(first),
+                second: text(second),
             }),
         }
     }
 
     /// Removes the examples that `keep` does not flag.
     pub(super) fn retain(&mut self, keep: &[bool]) {
-        let mut order = Vec::new();
-        let mut answer_starts = vec![0];
-        let mut example_starts = vec![0];
+        let mut sorted = Vec::new();
+        let (mut rows_by_answer, mut answers_by_example) = (Groups::default(), Groups::default());
         for example in self.examples().filter(|example| keep[*example]) {
             for answer in self.answers(example) {
-                order.extend(self.answer_rows(answer));
-                answer_starts.push(order.len() as u32);
+                sorted.extend(self.answer_rows(answer));
+                rows_by_answer.push(self.answer_rows(answer).len());
             }
-            example_starts.push(answer_starts.len() as u32 - 1);
+            answers_by_example.push(self.answers(example).len());
         }
 
-        self.sorted = order;
-        self.answer_starts = answer_starts;
-        self.example_starts = example_starts;
+        self.sorted = sorted;
+        self.rows_by_answer = rows_by_answer;
+        self.answers_by_example = answers_by_example;
     }
 
     /// Names the files of these rows, for a message.
@@ -176,6 +214,8 @@ impl Rows {
     /// Quotes a cell and says where it is, for a message.
     pub(super) fn quote_with_location(&self, column: &Column, row_ref: RowRef) -> String {
         let text = column.get(row_ref).map_or("", |cell| cell.text.trim());
-        format!("{} in {}, row {}", quote_cell(text), self.file(row_ref).name, row_ref.row + 1)
+        let file = self.file(row_ref);
+        let row = row_number(row_ref.row as usize, &file.summary_rows);
+        format!("{} in {}, row {row}", quote_cell(text), file.name)
     }
 }

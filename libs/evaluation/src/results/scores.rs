@@ -2,7 +2,7 @@
 
 use super::cell::{Cell, CellKind};
 use super::columns::{CellCounts, probability_class};
-use super::derive::{Derivation, numbers};
+use super::derive::Derivation;
 use super::error::{format_first_five_ids, quote_cell};
 use super::predictions::Labels;
 use super::rows::Column;
@@ -68,7 +68,7 @@ fn from_score<'a>(derivation: &mut Derivation<'a>, truth: &Labels, column: &'a C
     }
     derivation.warnings.extend(counts.non_number_warning(derivation.rows, column));
 
-    let scores = numbers(&derivation.cells(column));
+    let scores = derivation.numbers(column);
     let (negative, positive) =
         (derivation.class_index.intern(negative), derivation.class_index.intern("1"));
     if let Some(score) = scores.iter().find(|score| **score < 0.0 || **score > 1.0) {
@@ -129,7 +129,7 @@ fn from_probabilities<'a>(derivation: &mut Derivation<'a>, truth: &Labels, colum
 
     let mut scores = Scores::new();
     for (name, column) in names.iter().zip(columns) {
-        scores.push((derivation.class_index.intern(name), numbers(&derivation.cells(column))));
+        scores.push((derivation.class_index.intern(name), derivation.numbers(column)));
     }
     // The probabilities of multi-label classes are independent, and yield no metric per row.
     if !derivation.predictions.multi_label {
@@ -198,9 +198,10 @@ fn row_outcome(scores: &Scores, row: usize, truth: Option<u32>) -> RowOutcome {
 
 /// Stores the losses, and the most probable classes unless there are predictions already.
 fn store_outcomes(derivation: &mut Derivation<'_>, outcome_of: impl Fn(usize) -> RowOutcome) {
-    let (mut correct, mut brier, mut loss) = (Vec::new(), Vec::new(), Vec::new());
+    let row_count = derivation.truth.len();
+    let [mut correct, mut brier, mut loss] = [(); 3].map(|()| Vec::with_capacity(row_count));
     let mut labels = Labels::default();
-    for RowOutcome { predicted, truth } in (0..derivation.truth.len()).map(outcome_of) {
+    for RowOutcome { predicted, truth } in (0..row_count).map(outcome_of) {
         labels.push(predicted.as_ref().map(std::slice::from_ref));
         correct.push(
             truth.map_or(f64::NAN, |(class, ..)| f64::from(u8::from(predicted == Some(class)))),

@@ -1,10 +1,12 @@
 //! Reads a column as one text value per example, by which examples are sliced.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::categories::Categories;
 use super::cell::{Cell, CellKind};
+use super::cell_reader::CellReader;
+use super::decimals::{is_plain_number, is_shortest_fraction};
 use super::labels::text_label;
 use super::rows::{Column, Rows};
 
@@ -16,8 +18,11 @@ const BYTES_MAX: usize = 256;
 /// Returns a function that formats the column's cells. Text is kept as written; numbers and
 /// booleans are normalized, so that they read the same whichever library wrote them.
 pub(super) fn cell_formatter(column: &Column) -> for<'a> fn(Cell<'a>) -> Cow<'a, str> {
-    if column.cells().all(|(_, cell)| cell.number().is_some()) {
-        |cell| text_label(cell).unwrap_or_default()
+    if column.entries().all(|cell| is_plain_number(cell) || cell.number().is_some()) {
+        |cell| match cell.kind {
+            CellKind::Number if is_shortest_fraction(cell.text) => cell.text.into(),
+            _ => text_label(cell).unwrap_or_default(),
+        }
     } else {
         |cell| match cell.kind {
             CellKind::Number => text_label(cell).unwrap_or_default(),
@@ -26,34 +31,51 @@ pub(super) fn cell_formatter(column: &Column) -> for<'a> fn(Cell<'a>) -> Cow<'a,
     }
 }
 
-/// Returns each example's value, which is empty if none of its rows has one.
-fn values<'a>(
-    rows: &'a Rows,
-    column: &'a Column,
-) -> impl Iterator<Item = Result<Cow<'a, str>, &'static str>> {
-    let format_cell = cell_formatter(column);
-    let read = move |cell| Some(format_cell(cell)).filter(|text| !text.is_empty());
-    // The ID only appears in the error, which is replaced here.
-    let id = "";
-    rows.examples().map(move |example| match rows.example_value(column, example, id, read) {
-        Err(_) => Err("differs between the rows of an example"),
-        Ok(Some(value)) if value.len() > BYTES_MAX => Err("long text"),
-        Ok(value) => Ok(value.unwrap_or_default()),
-    })
-}
-
 /// Returns the number of distinct values, or the reason the column is not listed as a slice.
 pub(super) fn count_values(rows: &Rows, column: &Column) -> Result<usize, &'static str> {
-    let mut distinct = BTreeSet::new();
-    for value in values(rows, column) {
-        distinct.insert(value?);
-        if distinct.len() > VALUES_MAX {
-            return Err("more than 1,000 distinct values");
-        }
-    }
-    Ok(distinct.len())
+    read_values(rows, column, VALUES_MAX).map(|categories| categories.values.len())
 }
 
 pub(super) fn categories(rows: &Rows, column: &Column) -> Result<Categories, &'static str> {
-    values(rows, column).collect()
+    read_values(rows, column, usize::MAX)
+}
+
+/// Reads each example's value, which is empty if none of its rows has one.
+fn read_values(
+    rows: &Rows,
+    column: &Column,
+    values_max: usize,
+) -> Result<Categories, &'static str> {
+    const EMPTY: u32 = 0;
+
+    // The other values are numbered from 1, in the order of first appearance.
+    let mut numbers = BTreeMap::new();
+    let format_cell = cell_formatter(column);
+    let mut reader = CellReader::new(column, |cell| {
+        let text = Some(format_cell(cell)).filter(|text| !text.is_empty())?;
+        let (is_long, next_number) = (text.len() > BYTES_MAX, numbers.len() as u32 + 1);
+        Some((*numbers.entry(text).or_insert(next_number), is_long))
+    });
+
+    let mut codes = Vec::new();
+    let (mut largest_code, mut has_empty) = (EMPTY, false);
+    // The ID only appears in the error, which is replaced here.
+    let id = "";
+    for example in rows.examples() {
+        let code = match rows.example_value(&mut reader, example, id) {
+            Err(_) => return Err("differs between the rows of an example"),
+            Ok(Some((_, true))) => return Err("long text"),
+            Ok(value) => value.map_or(EMPTY, |(code, _)| code),
+        };
+        codes.push(code);
+        largest_code = largest_code.max(code);
+        has_empty |= code == EMPTY;
+        if largest_code as usize + usize::from(has_empty) > values_max {
+            return Err("more than 1,000 distinct values");
+        }
+    }
+
+    drop(reader);
+    numbers.extend(has_empty.then_some((Cow::Borrowed(""), EMPTY)));
+    Ok(Categories::from_numbered(numbers, codes))
 }

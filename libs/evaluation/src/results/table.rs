@@ -6,6 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
+use runyard_types::Digest;
+
 use super::cell::CellKind;
 use super::derive::DerivedPredictions;
 use super::options::{ErrorRows, Missing};
@@ -13,12 +15,13 @@ use super::predictions::Predictions;
 use super::raw::RawColumn;
 use super::rows::Rows;
 use super::slices;
+use super::texts::Texts;
 
 /// Per-example results, as a gate uses them. All columns have the same length and order as
 /// [`Table::ids`].
 #[derive(Debug, Clone)]
 pub struct Table {
-    pub(crate) ids: Vec<String>,
+    pub(crate) ids: Texts,
     pub(crate) metrics: BTreeMap<String, Metric>,
     /// Each example's ground truth.
     pub(crate) targets: Option<RawColumn>,
@@ -39,6 +42,9 @@ pub struct Table {
     /// Each text column's index in `rows`, and its number of distinct values.
     pub(super) slice_columns: BTreeMap<String, (usize, usize)>,
     pub(super) slices: OnceLock<BTreeMap<String, Vec<String>>>,
+    pub(super) id_strings: OnceLock<Vec<String>>,
+    pub(super) set_digest: OnceLock<Digest>,
+    pub(super) digest: OnceLock<Digest>,
 }
 
 impl PartialEq for Table {
@@ -111,9 +117,14 @@ pub struct TableNotes {
 }
 
 impl Table {
-    /// Returns the sorted example IDs.
+    /// Returns the sorted example IDs. The first call copies them all, which [`Table::id`] avoids.
     pub fn ids(&self) -> &[String] {
-        &self.ids
+        self.id_strings.get_or_init(|| self.ids.iter().map(str::to_owned).collect())
+    }
+
+    /// Returns the ID of the example at this index, which must be less than [`Table::len`].
+    pub fn id(&self, example: usize) -> &str {
+        self.ids.get(example)
     }
 
     /// Returns the number of examples.
@@ -123,7 +134,7 @@ impl Table {
 
     /// Returns whether the table has no examples. Parsing never produces an empty table.
     pub fn is_empty(&self) -> bool {
-        self.ids.is_empty()
+        self.len() == 0
     }
 
     /// Returns the input of whole-set metrics such as F1, or explains why there is none.

@@ -7,6 +7,8 @@
 //! A *unit* is a cluster, or a single example if there are no clusters. `tail` is the probability
 //! that an interval leaves out on each side.
 
+use std::borrow::Cow;
+
 use super::dist::{normal_quantile_upper, student_quantile_upper};
 
 /// The number of pseudo-errors that are added to the observed ones when a design effect is
@@ -20,10 +22,9 @@ pub(crate) struct SampleDesign {
     /// Each example's share of the total weight.
     shares: Vec<f64>,
     is_weighted: bool,
-    /// Each example's unit; `None` if every example is a unit of its own.
-    unit_of: Option<Vec<usize>>,
-    /// Each unit's share of the total weight.
-    unit_shares: Vec<f64>,
+    /// Each example's unit, and each unit's share of the total weight; `None` if every example is a
+    /// unit of its own.
+    clusters: Option<(Vec<usize>, Vec<f64>)>,
     /// Kish's effective number of examples.
     pub(crate) effective_examples: f64,
     /// Kish's effective number of units.
@@ -62,22 +63,20 @@ impl SampleDesign {
                 weights.iter().map(|weight| weight / largest / total).collect()
             }
         };
-        let unit_shares = match clusters {
-            None => shares.clone(),
-            Some((unit_of, count)) => sums_by_unit(&shares, unit_of, *count),
-        };
+        let clusters = clusters
+            .map(|(unit_of, count)| (unit_of.clone(), sums_by_unit(&shares, unit_of, *count)));
+        let unit_shares = clusters.as_ref().map_or(&shares, |(_, unit_shares)| unit_shares);
 
         let power_sum =
             |shares: &[f64], exponent| shares.iter().map(|share| share.powi(exponent)).sum::<f64>();
-        let squares = power_sum(&unit_shares, 2);
+        let squares = power_sum(unit_shares, 2);
         Self {
             effective_examples: 1.0 / power_sum(&shares, 2),
             effective_units: 1.0 / squares,
-            df: (squares * squares / power_sum(&unit_shares, 4) - 1.0).max(1.0),
-            unit_of: clusters.map(|(unit_of, _)| unit_of.clone()),
+            df: (squares * squares / power_sum(unit_shares, 4) - 1.0).max(1.0),
             is_weighted: weights.is_some(),
             shares,
-            unit_shares,
+            clusters,
         }
     }
 
@@ -112,16 +111,19 @@ impl SampleDesign {
         let units = self.by_unit(influence);
         let second_moment: f64 = units.iter().map(|u| u * u).sum();
         let third_moment: f64 = units.iter().map(|u| u * u * u).sum();
+        let independent_variance = corrected_products(influence, influence, &self.shares);
         Spread {
-            variance: corrected_products(&units, &units, &self.unit_shares),
-            independent_variance: corrected_products(influence, influence, &self.shares),
+            variance: self.clusters.as_ref().map_or(independent_variance, |(_, unit_shares)| {
+                corrected_products(&units, &units, unit_shares)
+            }),
+            independent_variance,
             skew: if second_moment > 0.0 { third_moment / second_moment } else { 0.0 },
         }
     }
 
     /// Returns the cluster-robust covariance of two estimates.
     pub(crate) fn covariance(&self, first: &[f64], second: &[f64]) -> f64 {
-        corrected_products(&self.by_unit(first), &self.by_unit(second), &self.unit_shares)
+        corrected_products(&self.by_unit(first), &self.by_unit(second), self.unit_shares())
     }
 
     /// Returns the factor by which an effective sample size shrinks because the variance was
@@ -136,10 +138,14 @@ impl SampleDesign {
         (independent_quantile / t(self.df)).powi(2).min(1.0)
     }
 
-    fn by_unit(&self, influence: &[f64]) -> Vec<f64> {
-        match &self.unit_of {
-            None => influence.to_vec(),
-            Some(unit_of) => sums_by_unit(influence, unit_of, self.unit_shares.len()),
+    fn unit_shares(&self) -> &[f64] {
+        self.clusters.as_ref().map_or(&self.shares, |(_, unit_shares)| unit_shares)
+    }
+
+    fn by_unit<'a>(&self, influence: &'a [f64]) -> Cow<'a, [f64]> {
+        match &self.clusters {
+            None => influence.into(),
+            Some((unit_of, shares)) => sums_by_unit(influence, unit_of, shares.len()).into(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Tests what the columns of results mean, and how the rows of several files are combined.
 
 mod harness;
+mod ids;
 mod labels;
 mod roles;
 mod shards;

@@ -4,6 +4,7 @@ mod calibration;
 mod columns;
 mod formats;
 mod gate;
+mod narrowing;
 mod properties;
 mod reference;
 mod report;

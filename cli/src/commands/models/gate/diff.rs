@@ -7,7 +7,7 @@ use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Res
 use runyard_evaluation::gate::{
     CheckSpec, DecisionRecord, Diff, ResultsSource, SideRecord, find_column,
 };
-use runyard_evaluation::results::{Results, ResultsOptions, ResultsPart, Table, parse_parts};
+use runyard_evaluation::results::{Results, ResultsOptions, ResultsPart, Table, parse_recorded};
 use runyard_output::{escape_controls, join_lines};
 use runyard_proto::v1;
 
@@ -172,7 +172,7 @@ async fn read_results(
     let parts: Vec<_> =
         parts.map(|(source, files)| ResultsPart { files, axes: &source.axes }).collect();
     let label = &side.label;
-    let results = parse_parts(&parts, options)
+    let results = parse_recorded(&parts, options, &side.results_digest)
         .context(CliErrorKind::Failed, || format!("failed to parse the results of {label}"))?;
     let Results::Rows(table) = results else {
         return Err(CliError::failed(format!("{label} has no per-example rows"))

@@ -42,7 +42,7 @@ impl DiffView<'_> {
 
     fn id(&self, change: &ExampleChange) -> &str {
         let [_, candidate] = self.tables;
-        &candidate.ids()[change.example]
+        candidate.id(change.example)
     }
 
     /// Returns both models' cells of an example in the given columns.

@@ -24,6 +24,9 @@ const CHILD_TIMEOUT: Duration = Duration::from_secs(300);
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// CPU time limit, in seconds.
 const CPU_SECONDS_MAX: u64 = 240;
+/// Makes jemalloc return a freed block of 1 MiB or more at once. It would otherwise keep up to
+/// 100 MiB of freed columns during a gate on a million rows.
+const ALLOCATOR_SETTING: (&str, &str) = ("_RJEM_MALLOC_CONF", "oversize_threshold:1048576");
 /// Maximum size of the child's stderr in a reason, in bytes.
 const STDERR_BYTES_MAX: usize = 1 << 10;
 /// The child's exit code if it cannot write its answer: `EX_IOERR` of `sysexits.h`.
@@ -37,7 +40,9 @@ pub(super) async fn evaluate_in_child(
     program: &Path,
     input: impl Stream<Item = Result<Bytes, String>>,
 ) -> Result<GateJobResult, String> {
-    run(Command::new(program).arg("__gate").env_clear(), input, CHILD_TIMEOUT).await
+    let mut command = Command::new(program);
+    command.arg("__gate").env_clear().envs([ALLOCATOR_SETTING]);
+    run(&mut command, input, CHILD_TIMEOUT).await
 }
 
 async fn run(

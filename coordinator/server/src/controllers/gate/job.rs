@@ -1,8 +1,8 @@
 //! The job of the gate's child process: its encoding, and the decision that it computes.
 //!
 //! The child's input is the length of the encoded [`GateJob`], the job, and then the raw contents of
-//! all results files in the job's order. The child can therefore parse one model's files and free
-//! them before it reads the next model's.
+//! all results files in the job's order. The child therefore holds one file at a time, and keeps of
+//! each model's results only what the gate reads.
 
 use std::io::Read;
 
@@ -10,7 +10,7 @@ use runyard_blobs::ChunkRef;
 use runyard_evaluation::gate::{
     Against, GateInput, GateSpec, ResultsSource, ResultsSources, Side, Verdict, decide,
 };
-use runyard_evaluation::results::{ResultsOptions, ResultsPart, parse_parts};
+use runyard_evaluation::results::{ResultsError, ResultsOptions, ResultsReader};
 use runyard_state::entity::GateVerdict;
 use runyard_types::{decode, encode};
 use serde::{Deserialize, Serialize};
@@ -87,42 +87,40 @@ impl JobBaseline {
         }
     }
 
-    fn read(&self, input: &mut impl Read, options: &ResultsOptions) -> Result<Against, String> {
+    fn read(&self, input: &mut impl Read, job: &GateJob) -> Result<Against, String> {
         Ok(match self {
             Self::Nothing => Against::Nothing,
             Self::Broken(reason) => Against::Broken(reason.clone()),
-            Self::Model(side) => Against::Model(side.read(input, options)?),
+            Self::Model(side) => Against::Model(side.read(input, job)?),
         })
     }
 }
 
 impl JobSide {
     /// Reads the contents of this side's files from `input`, and parses them.
-    fn read(&self, input: &mut impl Read, options: &ResultsOptions) -> Result<Side, String> {
-        let sizes = self.parts.iter().flat_map(|part| &part.files).map(|file| file.size as usize);
-        let bytes = read_exactly(input, sizes.sum())?;
-
-        let mut rest = bytes.as_slice();
-        let mut files = Vec::new();
+    fn read(&self, input: &mut impl Read, job: &GateJob) -> Result<Side, String> {
+        let mut reader = ResultsReader::new(&job.options);
+        // The files after a faulty one are still read, because the next side's follow them.
+        let mut outcome = Ok(());
         for part in &self.parts {
-            let named_contents = part.files.iter().map(|file| {
-                let (contents, tail) = rest.split_at(file.size as usize);
-                rest = tail;
-                (file.name.as_str(), contents)
-            });
-            files.push(named_contents.collect::<Vec<_>>());
+            if part.files.is_empty() {
+                outcome = outcome.and(Err(ResultsError::NoFile));
+            }
+            for file in &part.files {
+                let bytes = read_exactly(input, file.size as usize)?;
+                // `axes` are the matrix values of the task that wrote the part.
+                outcome =
+                    outcome.and_then(|()| reader.add_file(&file.name, &bytes, &part.source.axes));
+            }
         }
 
-        let parts = self.parts.iter().zip(&files);
-        // `axes` are the matrix values of the task that wrote the part.
-        let parts: Vec<_> =
-            parts.map(|(part, files)| ResultsPart { files, axes: &part.source.axes }).collect();
-        Ok(Side {
+        let side = Side {
             label: self.label.clone(),
             model: self.model.clone(),
             evaluation_key: self.evaluation_key.clone(),
-            results: parse_parts(&parts, options).map_err(|error| error.to_string()),
-        })
+            results: outcome.and_then(|()| reader.finish()).map_err(|error| error.to_string()),
+        };
+        Ok(side.narrowed_to(&job.spec))
     }
 }
 
@@ -166,9 +164,9 @@ pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
     let job: GateJob = decode("a gate's job", &read_exactly(&mut input, length)?)
         .map_err(|error| error.to_string())?;
 
-    let candidate = job.candidate.read(&mut input, &job.options)?;
-    let champion = job.champion.read(&mut input, &job.options)?;
-    let anchor = job.anchor.read(&mut input, &job.options)?;
+    let candidate = job.candidate.read(&mut input, &job)?;
+    let champion = job.champion.read(&mut input, &job)?;
+    let anchor = job.anchor.read(&mut input, &job)?;
     let mut record = decide(&GateInput {
         spec: &job.spec,
         candidate: &candidate,
@@ -260,6 +258,18 @@ mod tests {
         let tasks = [sources.candidate, sources.champion, sources.anchor].concat();
         let tasks: Vec<_> = tasks.iter().map(|source| source.task.as_str()).collect();
         assert_eq!(tasks, ["new/a", "new/b", "champion/a", "champion/b", "anchor/a", "anchor/b"]);
+    }
+
+    #[test]
+    fn unreadable_shard_does_not_shift_the_next_models_files() {
+        let mut input = input(5);
+        let header = input.windows(9).position(|bytes| bytes == b"id,score\n").expect("a file");
+        input[header] = b'x';
+
+        let result = judge(input.as_slice()).expect("a valid job");
+        let record = DecisionRecord::from_bytes(result.record.as_bytes()).expect("a record");
+        assert!(record.reasons[0].contains("a/rows.csv: no id column"), "{:?}", record.reasons);
+        assert_eq!(record.champion.and_then(|side| side.examples), Some(600));
     }
 
     #[test]
