@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use runyard_blobs::{Tree, TreeFile, TreeLink};
+use runyard_checks::TableSummary;
 use runyard_client::Client;
 use runyard_errors::Result;
 use runyard_remote::{RemoteFile, RemoteManifest};
-use runyard_tables::TableSummary;
 
 use crate::commands::data::remote::read_manifest;
 
@@ -44,6 +44,15 @@ pub(in crate::commands::data) struct FileChange<'l> {
     pub(super) table_summaries: [Option<TableSummary>; 2],
     /// Why a table was not compared; empty otherwise.
     pub(super) skip_reason: String,
+    /// What was left out of the file or guessed, or why it is not read as a table.
+    pub(super) remarks: Vec<String>,
+}
+
+impl<'l> FileChange<'l> {
+    fn new(path: &'l str, kind: ChangeKind, files: [Option<ListedFile<'l>>; 2]) -> Self {
+        let (table_summaries, skip_reason, remarks) = Default::default();
+        Self { path, kind, files, table_summaries, skip_reason, remarks }
+    }
 }
 
 impl ChangeKind {
@@ -145,15 +154,19 @@ pub(in crate::commands::data) fn changes<'l>(
             [None, _] => ChangeKind::Added,
             [_, None] => ChangeKind::Removed,
         };
-        changes.push(FileChange {
-            path,
-            kind,
-            files,
-            table_summaries: [None, None],
-            skip_reason: String::new(),
-        });
+        changes.push(FileChange::new(path, kind, files));
     }
     changes
+}
+
+/// Returns the files of `new` that are not among the sorted `changes`, each as if it had been added.
+pub(super) fn unchanged_files<'l>(
+    new: &'l VersionListing,
+    changes: &[FileChange<'_>],
+) -> Vec<FileChange<'l>> {
+    let is_changed = |path| changes.binary_search_by_key(&path, |change| change.path).is_ok();
+    let files = new.sorted_files().into_iter().filter(|file| !is_changed(file.path()));
+    files.map(|file| FileChange::new(file.path(), ChangeKind::Added, [None, Some(file)])).collect()
 }
 
 /// A column with its type in the old and in the new table. At least one is present.

@@ -1,7 +1,11 @@
 //! Prints the difference between two dataset versions.
 
+use runyard_checks::{ColumnComparison, ColumnRole, TableComparison};
 use runyard_errors::Result;
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, bytes};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, bytes, count, escape_controls, percent,
+};
+use runyard_pipeline::DriftCheck;
 use serde_json::{Value, json};
 
 use super::changes::{ChangeKind, ColumnChange, FileChange, ListedFile, column_changes};
@@ -11,6 +15,10 @@ pub(super) struct DiffView<'l> {
     pub(super) old: String,
     pub(super) new: String,
     pub(super) changes: Vec<FileChange<'l>>,
+    /// How the columns of all tables together differ. `None` if no table changed, or a side has no rows.
+    pub(super) comparison: Option<TableComparison>,
+    /// What the comparison leaves out.
+    pub(super) comparison_notes: Vec<String>,
 }
 
 impl DiffView<'_> {
@@ -29,6 +37,48 @@ impl DiffView<'_> {
         };
         format!("{} → {}: {}{unknown}", self.old, self.new, counts.join(", "))
     }
+
+    /// Returns the lines that say what the ranking of the columns found, and what it left out.
+    pub(super) fn column_summary(&self) -> Vec<String> {
+        let findings = self.comparison.iter().map(|comparison| {
+            let [old_rows, new_rows] = comparison.rows;
+            let columns = count(comparison.compared_columns as u64, "column");
+            let (drifted, tolerance) = (comparison.drifted_columns, percent(comparison.tolerance));
+            let min_ratio = DriftCheck::default().row_ratio.min.map_or(0.0, |limit| limit.0);
+            let is_short = (new_rows as f64) < old_rows as f64 * min_ratio;
+            let loss = if is_short { ", a loss that fails a drift check" } else { "" };
+            format!("{old_rows} → {new_rows} rows{loss}; {drifted} of {columns} drifted by more than {tolerance}")
+        });
+        findings.chain(self.comparison_notes.iter().map(|note| escape_controls(note))).collect()
+    }
+
+    /// Returns the table of the columns that changed by more than chance explains.
+    fn ranking(&self) -> Table {
+        let mut table = Table::new(["COLUMN", "CHANGED", "DRIFT", "HOW"].map(Column::new), "");
+        let columns = self.comparison.iter().flat_map(|comparison| &comparison.columns);
+        for column in columns.filter(|column| !column.changes.is_empty()) {
+            table.row([
+                Cell::new(&column.name),
+                Cell::new(changed_share(column)),
+                Cell::new(if column.is_drifted { "yes" } else { "no" }),
+                Cell::new(column.changes.join("; ")),
+            ]);
+        }
+        table
+    }
+}
+
+fn changed_share(column: &ColumnComparison) -> String {
+    match column.role {
+        ColumnRole::Added | ColumnRole::Removed => String::new(),
+        _ => format!("≥ {:.1}%", column.score * 100.0),
+    }
+}
+
+/// Returns everything that was not read of a file, and why.
+fn note(change: &FileChange<'_>) -> String {
+    let notes = std::iter::once(&change.skip_reason).chain(&change.remarks).map(String::as_str);
+    notes.filter(|note| !note.is_empty()).collect::<Vec<_>>().join("; ")
 }
 
 fn sizes(change: &FileChange<'_>) -> [Option<u64>; 2] {
@@ -74,6 +124,7 @@ impl Printable for DiffView<'_> {
                 "new_rows": new_rows,
                 "columns": changed_columns(change).into_iter().map(column_json).collect::<Vec<_>>(),
                 "note": change.skip_reason,
+                "remarks": change.remarks,
             })
         });
 
@@ -82,7 +133,16 @@ impl Printable for DiffView<'_> {
             document[kind.name()] = json!(self.count(kind));
         }
         document["items"] = items.collect();
+        document["comparison"] = json!(self.comparison);
+        document["comparison_notes"] = json!(self.comparison_notes);
         Ok(document)
+    }
+
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let ranking = self.ranking();
+        (!ranking.is_empty()).then(|| {
+            format!("{}\n{}", self.table(options).render(options), ranking.render(options))
+        })
     }
 
     fn names(&self) -> Vec<String> {
@@ -96,10 +156,7 @@ impl Printable for DiffView<'_> {
             Column::new("SIZE"),
             Column::new("ROWS"),
             Column::new("COLUMNS"),
-            Column::wide_only_if(
-                "NOTE",
-                self.changes.iter().all(|change| change.skip_reason.is_empty()),
-            ),
+            Column::wide_only_if("NOTE", self.changes.iter().all(|change| note(change).is_empty())),
         ];
 
         let mut table =
@@ -118,7 +175,7 @@ impl Printable for DiffView<'_> {
                 Cell::new(old_to_new(change, sizes(change), bytes)),
                 Cell::new(old_to_new(change, row_counts(change), |rows| rows.to_string())),
                 Cell::new(columns.collect::<Vec<_>>().join(", ")),
-                Cell::new(&change.skip_reason),
+                Cell::new(note(change)),
             ]);
         }
         table

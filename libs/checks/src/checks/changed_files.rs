@@ -1,0 +1,115 @@
+//! Finds the files that an input adds or changes, so that `drift` can compare them on their own. Among
+//! many unchanged files, one bad one stays within any tolerance.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::path::Path;
+
+use runyard_tables::FileKind;
+
+use crate::files::DataFile;
+use crate::value::folded_name;
+
+/// The words in a path that name a split, each with the split's usual name.
+const SPLITS: [(&str, &str); 8] = [
+    ("train", "train"),
+    ("training", "train"),
+    ("test", "test"),
+    ("val", "validation"),
+    ("valid", "validation"),
+    ("validation", "validation"),
+    ("dev", "validation"),
+    ("eval", "validation"),
+];
+
+/// The added or changed files of one split, and the reference's files that they should resemble.
+#[derive(Debug, Default)]
+pub(super) struct ChangedFiles<'a> {
+    pub(super) files: Vec<&'a DataFile>,
+    pub(super) peers: Vec<&'a DataFile>,
+}
+
+impl ChangedFiles<'_> {
+    /// Returns the folded names of the columns that come from directories such as `day=3/`. A few files
+    /// have only a few of their values.
+    pub(super) fn partition_columns(&self) -> BTreeSet<String> {
+        let directories = self.files.iter().flat_map(|file| directory(file).split('/'));
+        directories.filter_map(|name| Some(folded_name(name.split_once('=')?.0))).collect()
+    }
+}
+
+/// Returns the changed files by split, or nothing if no file is unchanged.
+pub(super) fn changed_files<'a>([old, new]: [&'a [DataFile]; 2]) -> Vec<ChangedFiles<'a>> {
+    let tables = |files: &'a [DataFile]| {
+        files.iter().filter(|file| FileKind::of_path(&file.name).may_be_table())
+    };
+    let old_by_name: BTreeMap<&str, _> =
+        tables(old).map(|file| (file.name.as_str(), file)).collect();
+
+    let mut by_split = BTreeMap::<&str, Vec<&DataFile>>::new();
+    let mut has_unchanged = false;
+    for file in tables(new) {
+        let earlier = old_by_name.get(file.name.as_str());
+        if earlier.is_some_and(|earlier| are_equal(&earlier.path, &file.path).unwrap_or(false)) {
+            has_unchanged = true;
+        } else {
+            by_split.entry(split(file)).or_default().push(file);
+        }
+    }
+    if !has_unchanged {
+        return Vec::new();
+    }
+
+    let groups = by_split.into_iter().map(|(name, files)| {
+        let candidates = tables(old).filter(|file| split(file) == name).collect();
+        ChangedFiles { peers: peers(&files, candidates), files }
+    });
+    groups.filter(|group| !group.peers.is_empty()).collect()
+}
+
+/// Returns, for each of `files`, its earlier version, or else the `candidates` in its directory, or else
+/// all of them.
+fn peers<'a>(files: &[&DataFile], mut candidates: Vec<&'a DataFile>) -> Vec<&'a DataFile> {
+    let names: BTreeSet<&str> = files.iter().map(|file| file.name.as_str()).collect();
+    let old_names: BTreeSet<&str> = candidates.iter().map(|&file| file.name.as_str()).collect();
+    let old_directories: BTreeSet<&str> = candidates.iter().map(|&file| directory(file)).collect();
+    let added = files.iter().filter(|file| !old_names.contains(file.name.as_str()));
+    let directories: BTreeSet<&str> = added.map(|file| directory(file)).collect();
+
+    if directories.is_subset(&old_directories) {
+        candidates.retain(|file| {
+            names.contains(file.name.as_str()) || directories.contains(directory(file))
+        });
+    }
+    candidates
+}
+
+fn directory(file: &DataFile) -> &str {
+    file.name.rsplit_once('/').map_or("", |(directory, _)| directory)
+}
+
+fn split(file: &DataFile) -> &'static str {
+    let split_of = |word: &str| SPLITS.iter().find(|(known, _)| word.eq_ignore_ascii_case(known));
+    let mut words = file.name.split(|character: char| !character.is_ascii_alphabetic());
+    words.find_map(split_of).map_or("", |(_, name)| name)
+}
+
+fn are_equal(first: &Path, second: &Path) -> io::Result<bool> {
+    let (first, second) = (File::open(first)?, File::open(second)?);
+    if first.metadata()?.len() != second.metadata()?.len() {
+        return Ok(false);
+    }
+
+    let [mut first, mut second] =
+        [first, second].map(|file| BufReader::with_capacity(1 << 18, file));
+    loop {
+        let (first_bytes, second_bytes) = (first.fill_buf()?, second.fill_buf()?);
+        let length = first_bytes.len().min(second_bytes.len());
+        if length == 0 || first_bytes[..length] != second_bytes[..length] {
+            return Ok(first_bytes.is_empty() && second_bytes.is_empty());
+        }
+        first.consume(length);
+        second.consume(length);
+    }
+}

@@ -1,0 +1,22 @@
+//! Runs data checks, summarizes tables, and compares their distributions.
+//!
+//! Invariant: every row of a selected data file is counted, or the report says what was left out and
+//! why. Memory does not grow with the number of rows beyond a fixed limit. The modules `value` and
+//! `drift` are pure: they take cells and summaries, wherever those come from.
+
+mod checks;
+mod drift;
+mod files;
+mod profile;
+mod summary;
+mod value;
+mod wording;
+
+pub use checks::{CheckReport, DriftReference, DriftReport, run_checks};
+pub use drift::{
+    Bin, ColumnComparison, ColumnDistribution, ColumnRole, TableComparison, TableDistribution,
+    compare_tables,
+};
+pub use runyard_pipeline::ColumnType;
+pub use summary::{ColumnSummary, FileSummary, TableSummary, summarize};
+pub use value::Value;
