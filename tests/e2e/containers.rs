@@ -1,10 +1,10 @@
 //! Tests stages in containers, using a real Podman.
 
 mod agent;
-mod docker;
+pub(crate) mod docker;
 mod exec;
 mod faults;
-mod images;
+pub(crate) mod images;
 mod isolation;
 pub(crate) mod podman;
 mod preemption;

@@ -24,6 +24,7 @@ pub use host::{check_open_files, check_python, first_output_line};
 use crate::client::CoordinatorClient;
 use crate::config::AgentConfig;
 use crate::containers::ContainerManager;
+use crate::input_sharing::InputSharing;
 use crate::stage_users::StageUsers;
 use crate::state_dir::{AGENT_FILE, AgentPaths, DEVICES_FILE, PersistedAgentState};
 use crate::worker::ProcessHost;
@@ -35,6 +36,7 @@ pub(crate) struct DiagnosticsContext {
     pub(crate) paths: AgentPaths,
     pub(crate) host: Arc<ProcessHost>,
     pub(crate) containers: Arc<ContainerManager>,
+    pub(crate) input_sharing: Arc<InputSharing>,
     pub(crate) devices: Arc<DeviceManager>,
     pub(crate) client: Arc<CoordinatorClient>,
 }
@@ -122,6 +124,7 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
     checks.extend(gpus);
     checks.push(python);
     checks.extend(host::check_free_space(&ctx.paths.root));
+    checks.push(ctx.input_sharing.check(ctx.containers.engine().ok().as_ref()));
     checks.extend([disk, network]);
     checks.push(host::check_shared_memory());
     checks.push(check_open_files());

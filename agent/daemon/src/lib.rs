@@ -13,7 +13,7 @@
 //! | `health`, `diagnostics`, `cache`, `readiness`, `stacks`, `exec`, `logs`, `mlflow` | Services that act on the workers and the host |
 //! | `worker` | The worker registry and each step of a worker's life cycle |
 //! | `checkpoints`, `metrics`, `python` | Save and restore checkpoints, read and merge metrics, resolve Python environments |
-//! | `config`, `upgrade`, `stores`, `containers`, `mounts`, `gpus`, `gateway_tls` | Settings and resources of the node |
+//! | `config`, `upgrade`, `stores`, `input_sharing`, `containers`, `mounts`, `gpus`, `gateway_tls` | Settings and resources of the node |
 //! | `client`, `inbox`, `outbox`, `tasks`, `state_dir`, `host` and the rest | Shared infrastructure |
 //!
 //! Invariant: a worker stops only because a tombstone names it, or by itself; nothing is ever
@@ -35,6 +35,7 @@ mod gpus;
 mod health;
 mod host;
 mod inbox;
+mod input_sharing;
 mod logs;
 mod metrics;
 mod mlflow;

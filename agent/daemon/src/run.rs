@@ -111,6 +111,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
         host: Arc::new(host.processes),
         stores: Arc::new(LocalStores {
             files: host.file_cache,
+            input_sharing: Arc::new(host.input_sharing),
             environments: host.environments,
             containers: Arc::new(host.containers),
             images: Arc::new(ImageTracker::open(paths.image_usage_file())),
@@ -278,9 +279,12 @@ fn start_session(
     tasks.spawn("shell-gpus", worker::watch_shell_gpus(agent.worker_context()));
     tasks.spawn("uses", agent.device_usage_recorder().run());
 
-    let (pressure_tx, pressure) = watch::channel(NodePressure::default());
-    let (disk_fault_tx, disk_fault_rx) = watch::channel(String::new());
     let cache = agent.cache_context();
+    // Without this in its first message, the node would be taken to have space for any input.
+    let input_space = health::measure_input_space(&cache);
+    let (pressure_tx, pressure) =
+        watch::channel(NodePressure { input_space, ..Default::default() });
+    let (disk_fault_tx, disk_fault_rx) = watch::channel(String::new());
     tasks.spawn(
         "room",
         health::watch_pressure(cache.clone(), devices.clone(), disk_fault_rx, pressure_tx),

@@ -6,12 +6,15 @@ use runyard_blobs::BlobCache;
 use runyard_runtime::environment::EnvironmentCache;
 
 use crate::containers::{ContainerManager, ImageTracker};
+use crate::input_sharing::InputSharing;
 
 /// Cached files, Python environments and container images.
 #[derive(Debug)]
 pub(crate) struct LocalStores {
     /// Code, inputs and models, by content.
     pub(crate) files: Arc<BlobCache>,
+    /// How workers use large inputs in `files` without copying them.
+    pub(crate) input_sharing: Arc<InputSharing>,
     pub(crate) environments: EnvironmentCache,
     /// The container engine, which stores the images.
     pub(crate) containers: Arc<ContainerManager>,

@@ -5,6 +5,8 @@
 //! * `uses`: the device usage.
 //! * `baseline`: the files that the stage started with, where they could be taken for its own.
 //! * `space/`: the workspace.
+//! * `shared-files`: the cached files that the workspace shares, if it has large inputs.
+//! * `overlay/`: the other directories of the workspace's overlay mount, if it has one.
 //! * `mlflow-points`, `merged-points`, `merged-progress`, `series-positions`: the metrics that are
 //!   not from `$RUNYARD_METRICS`, and how far they are merged and sealed.
 //! * `doors/`: files that the stage can read but not write: the environment of exec sessions in a
@@ -15,6 +17,7 @@
 
 pub(crate) const SPEC_FILE: &str = "worker";
 pub(crate) const WORKSPACE_DIR: &str = "space";
+pub(crate) const SHARED_FILES_LIST: &str = "shared-files";
 /// The directory that passes environment variables to exec sessions in a container.
 pub(crate) const EXEC_ENV_DIR: &str = "doors";
 /// A marker file: the stage was asked to save a checkpoint. Its directory exists only for workers

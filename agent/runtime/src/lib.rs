@@ -18,6 +18,7 @@ mod isolation;
 mod launcher;
 pub mod listeners;
 pub mod notify;
+mod overlay;
 mod process_owner;
 mod processes;
 mod secrets;
@@ -35,6 +36,7 @@ mod zygote;
 pub use account::Account;
 pub use isolation::{Isolation, PIDS_BY_NAMESPACE_MIN, ProbeError};
 pub use launcher::{LaunchError, Launcher};
+pub use overlay::WorkspaceOverlay;
 pub use process_owner::{ProcessOwner, process_owner};
 pub use processes::{
     LeftoverProcess, RANK_LAUNCHER_MARK, StageProcess, WORKER_MARKER, cpu_ticks, exec_session_pids,

@@ -15,6 +15,8 @@ pub(crate) use validation::check_worker_uid;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use crate::overlay::WorkspaceOverlay;
+
 /// Everything a shim needs to run one worker.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct WorkerSpec {
@@ -39,6 +41,8 @@ pub struct WorkerSpec {
     pub cwd: PathBuf,
     /// The level of isolation to attempt.
     pub isolation: IsolationMode,
+    /// The overlay that the workspace needs. The stage does not start without it.
+    pub overlay: Option<WorkspaceOverlay>,
     /// A directory to mount as `/tmp` and `/var/tmp`, if a mount namespace is available.
     pub tmp: Option<PathBuf>,
     /// Whether to give the stage a private `/dev/shm`, if a mount namespace is available.

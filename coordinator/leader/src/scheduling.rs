@@ -3,6 +3,7 @@
 pub mod demands;
 mod failed_placements;
 pub(crate) mod gangs;
+pub mod input_space;
 pub(crate) mod maintenance;
 pub mod placement;
 mod preempt;

@@ -4,6 +4,7 @@
 mod certificates;
 mod gateways;
 mod hosts;
+mod inputs;
 mod sessions;
 mod workers;
 
@@ -22,6 +23,7 @@ use self::sessions::AgentConnection;
 pub(crate) use self::sessions::RECONNECT_TIMEOUT_MS;
 pub use self::sessions::{AgentCapabilities, NodeSilence, SessionHandle, SessionSender};
 use crate::input_locations::InputLocations;
+use crate::input_sizes::InputSizes;
 use crate::node_timeouts::NodeTimeouts;
 pub use crate::serving_memory::RevisionKey;
 use crate::serving_memory::ServingMemory;
@@ -42,6 +44,7 @@ struct SoftStateInner {
     /// What the last scheduling pass left for the next one.
     queue_memory: QueueMemory,
     input_locations: InputLocations,
+    input_sizes: InputSizes,
     /// The replicas that autoscaled revisions have recently needed, and those that gateways use.
     serving: ServingMemory,
 }

@@ -18,6 +18,9 @@ impl ClusterView<'_> {
         node.cpu_free = node.cpu_free.saturating_sub(class.cpu);
         node.memory_free = node.memory_free.saturating_sub(class.memory);
         node.placed_demands.push(demand);
+        if let Some(space) = &mut node.input_space {
+            space.allocate(&class.large_inputs, class.needs_container);
+        }
 
         for &device_index in &device_indexes {
             let device = &mut node.devices[device_index];

@@ -8,10 +8,10 @@ use std::path::Path;
 
 use runyard_types::{ByteSize, Constraints, GpuRequest, GpuShare, NodeName};
 
-use crate::Demand;
 use crate::constraints::{DeviceFilter, HostMismatch};
 use crate::gpu_part::GpuPart;
 use crate::view::{ClusterView, DeviceState, NodeState};
+use crate::{Demand, LargeInput};
 
 /// All the properties of a demand that affect its placement. Demands with equal shapes form one
 /// class.
@@ -37,6 +37,7 @@ pub(crate) struct DemandShape<'a> {
     /// The nodes, or devices by UUID, on which the task has just failed.
     avoid: &'a BTreeSet<(NodeName, Option<String>)>,
     cached_inputs: &'a BTreeMap<NodeName, ByteSize>,
+    large_inputs: &'a [LargeInput],
     max_duration_ms: Option<u64>,
     expected_ms: u64,
     constraints: Option<&'a Constraints>,
@@ -64,6 +65,7 @@ impl<'a> DemandShape<'a> {
             needs_agent_0_3: demand.needs_agent_0_3,
             avoid: &demand.avoid,
             cached_inputs: &demand.cached_inputs,
+            large_inputs: &demand.large_inputs,
             max_duration_ms: demand.max_duration_ms,
             expected_ms: demand.expected_duration_ms,
             constraints: demand.resources.constraints.as_deref(),
@@ -110,6 +112,7 @@ pub(crate) struct DemandClass {
     pub(crate) avoid_devices: BTreeSet<(usize, usize)>,
     /// Bytes of input already cached on each node, by node index.
     pub(crate) cached_bytes: BTreeMap<usize, u64>,
+    pub(crate) large_inputs: Vec<LargeInput>,
 }
 
 impl DemandClass {
@@ -202,6 +205,7 @@ impl DemandClass {
                 .collect(),
             avoid_nodes,
             avoid_devices,
+            large_inputs: demand.large_inputs.clone(),
             cached_bytes: demand
                 .cached_inputs
                 .iter()

@@ -6,7 +6,7 @@ use runyard_types::{
     Arch, ByteSize, CpuMilli, DeviceVersions, NodeName, ProjectName, Resources, Taint,
 };
 
-use crate::SharingSnapshot;
+use crate::{InputSpace, SharingSnapshot};
 
 /// The network of a node that has no network labels.
 pub const DEFAULT_NETWORK: &str = "default";
@@ -81,6 +81,8 @@ pub struct Node {
     pub gang_exclusions: BTreeMap<String, String>,
     /// Host paths that stages may mount, including everything below them.
     pub mounts: Vec<String>,
+    /// `None` if the agent does not report it. Any input is then assumed to fit.
+    pub input_space: Option<InputSpace>,
     /// Whether the node has Podman or Docker.
     pub has_containers: bool,
     /// Whether the node's agent is too old to keep a fork's run out of the shared caches.

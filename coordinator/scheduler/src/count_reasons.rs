@@ -9,6 +9,7 @@ use runyard_types::{ByteSize, CpuMilli, GpuShare, NodeName, Taint};
 use crate::constraints::describe_versions;
 use crate::format::format_label;
 use crate::holders::{add_holders, largest_free_share};
+use crate::input_space::total_size;
 use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, first_blocker};
 use crate::{Availability, ReasonCount, WaitReason};
@@ -155,6 +156,7 @@ fn order_and_amount(blocker: Option<Blocker>, availability: &Availability) -> (u
         Some(Blocker::MigProfile) => (32, 0),
         Some(Blocker::ShareOfInstance) => (33, 0),
         Some(Blocker::ShareTooLarge(capacity)) => (34, capacity),
+        Some(Blocker::InputSpace(bytes)) => (35, bytes),
     }
 }
 
@@ -245,6 +247,10 @@ fn to_wait_reason(
                 WaitReason::Reserved { task }
             }
         }
+        Blocker::InputSpace(_) => WaitReason::InputSpace {
+            requested: total_size(&demand.large_inputs),
+            available: ByteSize(group.available),
+        },
         Blocker::Avoided => WaitReason::Avoided,
         Blocker::DevicesBusy(_) => match group.part {
             Some(part) => WaitReason::DevicesShared { requested: count, available, part },

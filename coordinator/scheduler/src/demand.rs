@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{ByteSize, NodeName, Resources, TaskKey};
 
+use crate::LargeInput;
+
 /// A task that is ready and waiting for placement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Demand {
@@ -38,6 +40,8 @@ pub struct Demand {
     pub avoid: BTreeSet<(NodeName, Option<String>)>,
     /// Bytes of the task's inputs that are already in each node's cache.
     pub cached_inputs: BTreeMap<NodeName, ByteSize>,
+    /// The inputs for which each of the task's nodes must have disk space.
+    pub large_inputs: Vec<LargeInput>,
     /// For a replica, the number of its revision's other replicas on each node. It goes to a node
     /// with the fewest.
     pub sibling_replicas: BTreeMap<NodeName, u32>,
@@ -96,6 +100,7 @@ impl Demand {
             needs_agent_0_3: false,
             avoid: BTreeSet::new(),
             cached_inputs: BTreeMap::new(),
+            large_inputs: Vec::new(),
             sibling_replicas: BTreeMap::new(),
             max_duration_ms: None,
             expected_duration_ms: 0,

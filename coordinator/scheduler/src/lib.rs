@@ -25,6 +25,7 @@ mod format;
 mod fragmentation;
 mod gpu_part;
 mod holders;
+mod input_space;
 mod node_groups;
 mod part_feasibility;
 mod pass;
@@ -50,6 +51,7 @@ pub use cluster::{
 pub use demand::{Demand, PassOptions, PreemptionBehavior};
 pub use explain::{ContendedNode, Explanation, NodeSummary, explain};
 pub use feasibility::{NodeExclusions, Unschedulable, check_ever_schedulable};
+pub use input_space::{InputSpace, LargeInput};
 pub use plan::{Placement, Reservation, SchedulingPlan, WaitingDemand, WorkerPlacement};
 pub use preempt::{PreemptibleAttempt, Preemption, PreemptionCost, preempt};
 pub use reason::{ReasonCount, WaitReason};

@@ -104,6 +104,7 @@ impl NodeGroups {
             && class.ending_too_soon.is_empty()
             && class.maintenance_too_soon.is_empty()
             && class.cached_bytes.is_empty()
+            && class.large_inputs.is_empty()
     }
 
     /// Returns the cheapest nodes for a class that `supports` accepts. The result equals that of a

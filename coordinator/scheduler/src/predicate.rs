@@ -47,6 +47,9 @@ pub(crate) enum Blocker {
     EndsTooSoon,
     MaintenanceTooSoon,
     NotOpen,
+    /// The inputs do not fit on the disk. Holds how many of their bytes would. It does not count as
+    /// transient, because nothing says how much space a worker frees when it ends.
+    InputSpace(u64),
     Reserved,
     /// The demand excludes the node, or too many of its devices.
     Avoided,
@@ -179,6 +182,10 @@ fn for_each_blocker(
         class.ending_too_soon.contains(&node_index).then_some(Blocker::EndsTooSoon),
         class.maintenance_too_soon.contains(&node_index).then_some(Blocker::MaintenanceTooSoon),
         (*node.availability != Availability::Open).then_some(Blocker::NotOpen),
+        node.input_space
+            .as_ref()
+            .and_then(|space| space.shortage(&class.large_inputs, class.needs_container))
+            .map(Blocker::InputSpace),
         (class.avoid_nodes.contains(&node_index)
             || devices.suitable >= class.device_count
                 && devices.suitable - devices.avoided < class.device_count)

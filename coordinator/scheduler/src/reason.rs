@@ -74,6 +74,11 @@ pub enum WaitReason {
     Mount {
         requested: Vec<String>,
     },
+    /// The nodes' disks cannot hold the task's inputs.
+    InputSpace {
+        requested: ByteSize,
+        available: ByteSize,
+    },
     /// The nodes have no working Podman or Docker.
     Container,
     /// The nodes' agents are too old to run code from a fork.
@@ -264,6 +269,12 @@ impl fmt::Display for WaitReason {
                  all ports"
             ),
             Self::Mount { requested } => write!(f, "no mount of {}", requested.join(", ")),
+            Self::InputSpace { requested, available } => write!(
+                f,
+                "disk space for at most {available} of the task's {requested} of inputs; wait for \
+                 other tasks to end, free space (`runyard cache prune`), or take fewer files \
+                 (`include:`)"
+            ),
             Self::Container => f.write_str("no podman or docker to run the image"),
             Self::Fork => f.write_str("agent too old for a fork's run (`runyard nodes upgrade`)"),
             Self::OldAgent => {

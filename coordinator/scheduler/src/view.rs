@@ -9,7 +9,8 @@ use runyard_types::{DeviceVersions, NodeName, WHOLE_GPU};
 
 use crate::constraints::HostAttributes;
 use crate::{
-    Availability, ClusterSnapshot, Device, DeviceShare, Node, RunningWorkers, WorkerAllocation,
+    Availability, ClusterSnapshot, Device, DeviceShare, InputSpace, Node, RunningWorkers,
+    WorkerAllocation,
 };
 
 pub(crate) struct ClusterView<'a> {
@@ -50,6 +51,7 @@ pub(crate) struct NodeState<'a> {
     /// Why the node cannot join multi-node gangs, by network.
     pub(crate) gang_exclusions: &'a BTreeMap<String, String>,
     pub(crate) mounts: &'a [String],
+    pub(crate) input_space: Option<InputSpace>,
     pub(crate) has_containers: bool,
     /// Whether the agent is too old to run the code of a pull request from a fork.
     pub(crate) refuses_forks: bool,
@@ -186,6 +188,7 @@ impl<'a> ClusterView<'a> {
                         .map_or(0, |nat| nodes_by_nat[nat]),
                     gang_exclusions: &node.gang_exclusions,
                     mounts: &node.mounts,
+                    input_space: node.input_space.clone(),
                     has_containers: node.has_containers,
                     refuses_forks: node.refuses_forks,
                     has_old_agent: node.has_old_agent,

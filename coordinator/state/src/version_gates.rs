@@ -471,6 +471,12 @@ impl State {
         self.version >= V5
     }
 
+    /// Returns whether agents may share inputs through overlay mounts. A 0.2.0 agent that adopted such a
+    /// worker would upload zeros, so no downgrade must be possible.
+    pub fn version_allows_input_overlays(&self) -> bool {
+        self.version >= V5
+    }
+
     /// Returns whether all coordinators show through the blob store that they are using it.
     pub fn version_answers_roll_calls(&self) -> bool {
         self.version >= V5

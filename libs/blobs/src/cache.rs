@@ -1,5 +1,5 @@
 //! The agent's on-disk cache of file contents, with LRU eviction. Objects are pinned while in use
-//! and verified on every read.
+//! and verified on every read. Workspaces can also [share](SharedFiles) them.
 //!
 //! An object is one file's content, stored as a separate file so that it can be reflinked
 //! (copy-on-write) into a workspace. A single-chunk object is named by its chunk's digest. A larger
@@ -10,9 +10,11 @@
 
 mod erase;
 mod object;
+mod shared;
 mod state;
 
 pub use object::{ObjectWriter, PinnedObject};
+pub use shared::{CacheTempDir, SharedFiles};
 pub use state::CacheUsage;
 
 use std::path::{Path, PathBuf};
@@ -71,6 +73,11 @@ pub fn object_id(chunks: &[ChunkRef]) -> Digest {
 impl BlobCache {
     /// Opens or creates the cache in `dir`, limited to `limit_bytes`.
     pub fn open(dir: &Path, limit_bytes: u64) -> Result<Arc<Self>, CacheError> {
+        Self::open_untrimmed(dir, limit_bytes).inspect(|cache| cache.trim())
+    }
+
+    /// Like [`Self::open`], but evicts nothing yet, so that the objects in use can be pinned first.
+    pub fn open_untrimmed(dir: &Path, limit_bytes: u64) -> Result<Arc<Self>, CacheError> {
         let temp = dir.join("tmp");
         // Remove the unfinished files of an earlier process.
         match fs::remove_dir_all(&temp) {
@@ -88,13 +95,16 @@ impl BlobCache {
         let cache =
             Self { dir: dir.to_owned(), state: Mutex::new(BlobCacheState::new(limit_bytes)) };
         cache.load(&objects)?;
+        Ok(Arc::new(cache))
+    }
 
-        let mut state = cache.lock();
+    /// Evicts objects until the cache is within its limit.
+    pub fn trim(&self) {
+        let mut state = self.lock();
         let evicted = state.evict_to_fit(/* extra_bytes */ 0);
-        let evicted_files = cache.move_evicted_to_temp(&state, evicted);
+        let evicted_files = self.move_evicted_to_temp(&state, evicted);
         drop(state);
         unlink(evicted_files);
-        Ok(Arc::new(cache))
     }
 
     fn load(&self, objects: &Path) -> Result<(), CacheError> {
@@ -125,6 +135,11 @@ impl BlobCache {
     /// Returns the total size of all objects in bytes.
     pub fn bytes(&self) -> u64 {
         self.lock().bytes()
+    }
+
+    /// Returns the size in bytes of the objects that can be evicted.
+    pub fn idle_bytes(&self) -> u64 {
+        self.lock().idle_bytes()
     }
 
     /// Pins the object that consists of `chunks`, protecting it from eviction. Returns `None` if it
@@ -222,6 +237,36 @@ impl BlobCache {
             let _ = fs::remove_file(self.list_path(&id));
         }
         evicted_files
+    }
+
+    /// Moves the file at `temp` into the cache as the object that consists of `chunks`, unless the
+    /// cache has that object. A pinned object must not be replaced while it is being read.
+    fn insert(
+        &self,
+        state: &mut BlobCacheState,
+        temp: &Path,
+        chunks: &[ChunkRef],
+        size: u64,
+    ) -> Result<(), CacheError> {
+        let id = object_id(chunks);
+        if state.has(&id) {
+            return Ok(());
+        }
+
+        let path = self.object_path(&id);
+        let shard = path.parent().expect("an object path has a shard directory");
+        if !shard.is_dir() {
+            fs::create_dir_all(shard).map_err(CacheError::io("create", shard))?;
+        }
+        if chunks.len() > 1 {
+            let list = self.list_path(&id);
+            fs::write(&list, encode_refs(chunks)).map_err(CacheError::io("write", &list))?;
+        }
+        fs::rename(temp, &path).map_err(CacheError::io("rename", temp))?;
+
+        let used_ms = state.next_use_ms();
+        state.add(id, size, used_ms, (chunks.len() > 1).then_some(chunks));
+        Ok(())
     }
 
     /// Returns a unique temporary path. Leftover files are removed when the cache is next opened.

@@ -10,12 +10,14 @@ mod publish;
 mod reader;
 mod remote;
 mod retry;
+mod shared_tree;
 
 pub use direct::DirectRoute;
 pub use download::{Downloader, FetchedTree};
 pub use publish::{MeasuredFile, MeasuredTree, PublishedTree, Uploader};
 pub use remote::RemoteStore;
 pub use retry::TransferRetryPolicy;
+pub use shared_tree::{LARGE_TREE_BYTES_MIN, SharedTree};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -9,6 +9,7 @@ mod ignore_rules;
 mod link_target;
 mod links;
 mod listing_checks;
+mod placeholder;
 mod root_dir;
 mod scan;
 mod scan_options;
@@ -20,6 +21,7 @@ pub use checkout::{Checkout, CheckoutOptions, PendingDownloads, STAGING_DIR};
 pub use code_snapshot::{scan_checkout, scan_code};
 pub use gaps::FileOrigin;
 pub use link_target::resolve_link;
+pub use placeholder::{PlaceholderLayer, placeholder_content};
 pub use root_dir::RootDir;
 pub use scan::{
     ExcludedEntries, FileListing, ScanLimits, ScannedFile, SkippedEntry, SymlinkCopy, scan_dir,
@@ -28,8 +30,9 @@ pub use scan::{
 };
 pub use scan_options::{ExcludeFilter, LinkPolicy, ScanOptions};
 pub use stat_cache::{FileStat, StatCache};
+pub use syscalls::reflink_file;
 
-pub(crate) use syscalls::{reflink_file, start_writeback};
+pub(crate) use syscalls::start_writeback;
 pub(crate) use vectored_write::{WRITE_BYTES_MAX, write_slices};
 
 use std::path::PathBuf;

@@ -19,15 +19,15 @@ use super::*;
 const UNPACKED: &str = "RUNYARD_TEST_DOCKER";
 
 /// A Docker daemon that stops when the test ends.
-struct Docker {
+pub(crate) struct Docker {
     dir: PathBuf,
-    path: String,
+    pub(crate) path: String,
     daemon: Child,
 }
 
 impl Docker {
     /// Starts the daemon. Reports a skip and returns `None` if Docker is not available.
-    fn start(dir: &Path) -> Option<Self> {
+    pub(crate) fn start(dir: &Path) -> Option<Self> {
         let path = path_without_podman(&dir.join("bin"));
         let runs = |program: &str| {
             let asked = Command::new(dir.join("bin").join(program)).arg("--version").output();
@@ -60,7 +60,7 @@ impl Docker {
         Some(docker)
     }
 
-    fn host(&self) -> String {
+    pub(crate) fn host(&self) -> String {
         format!("unix://{}", self.dir.join("sock").display())
     }
 

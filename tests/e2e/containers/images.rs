@@ -8,7 +8,7 @@ use super::podman::found;
 use super::*;
 
 /// A local image registry on its own port.
-pub(super) struct Registry {
+pub(crate) struct Registry {
     address: String,
     child: Child,
 }
@@ -16,7 +16,7 @@ pub(super) struct Registry {
 impl Registry {
     /// Starts the registry. Reports a skip and returns `None` if `docker-registry` is not
     /// installed.
-    pub(super) fn start(podman: &Podman) -> Option<Self> {
+    pub(crate) fn start(podman: &Podman) -> Option<Self> {
         let Some(program) = found("docker-registry") else {
             runyard_harness::skip("no docker-registry");
             return None;
@@ -44,7 +44,7 @@ impl Registry {
 
     /// Pushes an image to `tag` whose file `/which` contains `which`. Returns the image's full
     /// name.
-    pub(super) fn push(&self, podman: &Podman, tag: &str, which: &str) -> String {
+    pub(crate) fn push(&self, podman: &Podman, tag: &str, which: &str) -> String {
         let name = format!("{}/{tag}", self.address);
         podman.import("localhost/pushed:latest", which);
         podman.run(&["push", "localhost/pushed:latest", &name]);

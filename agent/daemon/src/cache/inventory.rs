@@ -92,7 +92,7 @@ fn prune_files(ctx: &CacheContext, rule: PruneRule) -> CacheItem {
         used_ms: usage.last_used_ms,
         held_by: match usage.pinned_bytes {
             0 => String::new(),
-            _ => format!("{held} by workers being prepared"),
+            _ => format!("{held} by workers"),
         },
         pruned_bytes,
         ..CacheItem::default()

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use runyard_devices::DeviceManager;
+use runyard_proto::agent::InputSpace;
 use runyard_transport::task::{BlockingTask, blocking};
 use tokio::sync::watch;
 
+use super::measure_input_space;
 use crate::cache::{self, CacheContext};
 use crate::host::DiskUsage;
 
@@ -21,12 +23,14 @@ const EVICTION_GRACE_PERIOD: Duration = Duration::from_secs(3);
 const EVICTION_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The conditions that currently keep new work off this node.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct NodePressure {
     /// Why no new work should run here. Empty if there is no pressure.
     pub(crate) reason: String,
     /// The largest consumers of a full disk. Empty until they are known.
     pub(crate) largest_disk_users: String,
+    /// Keeps only the work off this node whose inputs do not fit. `None` if it is unknown.
+    pub(crate) input_space: Option<InputSpace>,
 }
 
 /// Polls every second and publishes the node's pressure in `latest`. `disk_fault` holds the reason
@@ -72,18 +76,25 @@ pub(crate) async fn watch_pressure(
                 (!shortage.is_empty()).then(|| blocking(move || cache::largest_disk_users(&ctx)));
         }
 
+        let ctx = cache.clone();
+        let input_space = blocking(move || measure_input_space(&ctx)).await.unwrap_or_default();
+
         let parts =
             [Some(shortage.clone()), Some(disk_fault.borrow().clone()), devices.drain_reason()];
         let parts: Vec<String> =
             parts.into_iter().flatten().filter(|part| !part.is_empty()).collect();
-        let pressure =
-            NodePressure { reason: parts.join("; "), largest_disk_users: largest_users.clone() };
-        if pressure != *latest.borrow() {
+        let (reason, previous) = (parts.join("; "), latest.borrow().clone());
+        if reason != previous.reason || largest_users != previous.largest_disk_users {
             tracing::warn!(
-                room.trouble = pressure.reason,
-                room.owners = pressure.largest_disk_users,
+                room.trouble = reason,
+                room.owners = largest_users,
                 "node pressure changed"
             );
+        }
+
+        let pressure =
+            NodePressure { reason, largest_disk_users: largest_users.clone(), input_space };
+        if pressure != previous {
             latest.send_replace(pressure);
         }
     }

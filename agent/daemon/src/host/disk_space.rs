@@ -57,6 +57,13 @@ impl DiskUsage {
         )
     }
 
+    /// Returns the bytes that can be written without causing a shortage.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        let (needed_bytes, _) = self.required_free(/* was_short */ false);
+        let (_, available_bytes) = self.bytes;
+        available_bytes.saturating_sub(needed_bytes)
+    }
+
     /// Returns the bytes to free before a shortage ends: 1 if only inodes are lacking, `None` if
     /// nothing is.
     pub(crate) fn bytes_to_free(&self) -> Option<u64> {

@@ -192,6 +192,7 @@ impl Components {
             paths: self.paths.clone(),
             host: self.host.clone(),
             containers: self.stores.containers.clone(),
+            input_sharing: self.stores.input_sharing.clone(),
             devices: self.devices.clone(),
             client: self.client.clone(),
         })

@@ -12,6 +12,7 @@ use runyard_runtime::{Isolation, Launcher, WorkerDirPool};
 use crate::config::AgentConfig;
 use crate::containers::ContainerManager;
 use crate::error::AgentError;
+use crate::input_sharing::InputSharing;
 use crate::session::StaticInventory;
 use crate::state_dir::{AgentPaths, grant_stage_user_access};
 use crate::worker::{ProcessHost, WorkspacePool};
@@ -20,6 +21,7 @@ use crate::worker::{ProcessHost, WorkspacePool};
 pub(super) struct HostServices {
     pub(super) processes: ProcessHost,
     pub(super) file_cache: Arc<BlobCache>,
+    pub(super) input_sharing: InputSharing,
     pub(super) environments: EnvironmentCache,
     pub(super) containers: ContainerManager,
     pub(super) devices: Arc<DeviceManager>,
@@ -84,6 +86,10 @@ impl HostServices {
         }
 
         let (shim_dirs, worker_dirs) = (paths.shim_dirs(), paths.worker_dirs());
+        // Adoption trims the cache, once it knows which files are in use.
+        let file_cache = BlobCache::open_untrimmed(&paths.cached_files(), config.cache_bytes)?;
+        let input_sharing =
+            InputSharing::probe(&file_cache, &worker_dirs.join(".probe"), &isolation, users);
         Ok(Self {
             processes: ProcessHost {
                 launcher,
@@ -93,7 +99,8 @@ impl HostServices {
                     .map_err(AgentError::io("read directory", &worker_dirs))?,
                 isolation,
             },
-            file_cache: BlobCache::open(&paths.cached_files(), config.cache_bytes)?,
+            file_cache,
+            input_sharing,
             environments: open_environments(config, paths)?,
             containers,
             devices: Arc::new(devices),

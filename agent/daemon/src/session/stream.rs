@@ -345,7 +345,13 @@ fn health(
     let upgrade = upgrade.borrow_and_update().clone();
     let leaving = ctx.config.drain_and_exit.is_cancelled();
     let problem = if leaving { drain::REASON.to_owned() } else { pressure.reason };
-    wire::NodeHealth { trouble: problem, leaving, upgrade, owners: pressure.largest_disk_users }
+    wire::NodeHealth {
+        trouble: problem,
+        leaving,
+        upgrade,
+        owners: pressure.largest_disk_users,
+        input_space: pressure.input_space,
+    }
 }
 
 /// Waits until the inventory has at least one device.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use runyard_agent_core::{RecoveredStep, RecoveredWorker, outcome_from_wire};
+use runyard_blobs::cache::SharedFiles;
 use runyard_proto::agent as wire;
 use runyard_runtime::container::published_port;
 use runyard_runtime::workspace::remove_all;
@@ -14,6 +15,7 @@ use runyard_types::{ProjectName, WorkerKey};
 use super::handle::{AdoptedWorker, open_shim_dir, unique_worker_name};
 use super::{WorkerContext, directory, publish, ready_files};
 use crate::state_dir::{AgentPaths, is_non_worker_dir};
+use crate::worker_layout::SHARED_FILES_LIST;
 
 /// Scans all worker directories, registers their workers and returns the state of each. A worker
 /// that never started is removed; it is prepared again if it is still wanted.
@@ -47,6 +49,7 @@ pub(crate) fn adopt_all(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWor
     }
 
     remove_stray_shim_dirs(&ctx.paths)?;
+    ctx.stores.files.trim();
     Ok(recovered)
 }
 
@@ -151,6 +154,8 @@ fn adopt(
     handle.set_environment_pin(
         read_only_mounts.find_map(|(path, _)| ctx.stores.environments.pin(path)),
     );
+    let shared_files = SharedFiles::load(ctx.stores.files.clone(), &path.join(SHARED_FILES_LIST));
+    handle.set_shared_files(Arc::new(shared_files));
 
     let replica_port = spec.and_then(|spec| port_of(&spec));
     let saved_report = directory::load_report(path);

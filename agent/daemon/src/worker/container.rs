@@ -88,6 +88,10 @@ pub(super) fn shim_spec(
     let mounts = mounts.map(|(host, _)| BindMount { path: host.clone(), read_only: true });
     let mut binds: Vec<BindMount> =
         [workspace_mount, exec_env_mount].into_iter().chain(mounts).collect();
+    if prepared.overlay.is_some() {
+        // `/tmp` bypasses the overlay, so no placeholder may be renamed into it by this path.
+        binds.push(BindMount { path: workspace.tmp(), read_only: false });
+    }
     for cache in caches {
         if binds.iter().all(|bind| bind.path != cache.path) {
             binds.push(cache);
@@ -117,6 +121,7 @@ pub(super) fn shim_spec(
         cwd: prepared.entrypoint.as_ref().map_or(&work, |entrypoint| &entrypoint.cwd),
         start_marker: &workspace.start_marker(),
         binds,
+        overlay: prepared.overlay.as_ref(),
         tmp: &workspace.tmp(),
         network,
         gpus: spec.devices.iter().filter(is_real).cloned().collect(),

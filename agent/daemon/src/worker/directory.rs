@@ -131,7 +131,10 @@ pub(crate) async fn clean_up_directories(
         // The token makes the agent's shutdown wait for the removal.
         let token = ctx.tasks.tracker.token();
         let removed = blocking(move || {
-            jobs.iter().for_each(|job| remove(&cleanup_ctx, job));
+            for job in &jobs {
+                remove(&cleanup_ctx, job);
+                drop(job.take_shared_files());
+            }
             drop(token);
         });
         if let Err(error) = removed.await {

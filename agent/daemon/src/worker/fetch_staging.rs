@@ -4,6 +4,7 @@
 //! limit and is evicted like them.
 
 use runyard_pipeline::{Preparation, PreparationStep};
+use runyard_proto::agent::WorkerSpec;
 use runyard_runtime::Account;
 use runyard_runtime::container::BindMount;
 
@@ -11,6 +12,12 @@ use super::framework_caches::{FrameworkCaches, uses_framework_cache};
 use super::library_setup::LibrarySetup;
 use super::{WorkerContext, WorkerHandle};
 use crate::built_in_stage::STAGING_VARIABLE;
+
+/// Returns whether the worker is the built-in stage that fetches a remote input.
+pub(super) fn is_fetch(spec: &WorkerSpec) -> bool {
+    let preparation = serde_json::from_str::<Preparation>(&spec.preparation);
+    preparation.is_ok_and(|preparation| preparation.step == PreparationStep::Fetch)
+}
 
 /// Adds the directory to the setup of a worker that runs as `user`, if it is a fetch. Blocks.
 pub(super) fn with_fetch_staging(
@@ -20,10 +27,8 @@ pub(super) fn with_fetch_staging(
     user: Option<&Account>,
 ) -> LibrarySetup {
     let spec = worker.spec();
-    let preparation = serde_json::from_str::<Preparation>(&spec.preparation);
-    let is_fetch = preparation.is_ok_and(|preparation| preparation.step == PreparationStep::Fetch);
     // Only a worker that uses the framework cache protects the project's entries from eviction.
-    if !is_fetch || !uses_framework_cache(&spec) {
+    if !is_fetch(&spec) || !uses_framework_cache(&spec) {
         return setup;
     }
 

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use runyard_agent_core::WorkerStatus;
+use runyard_blobs::RelPath;
+use runyard_blobs::cache::SharedFiles;
 use runyard_devices::WorkerDeviceUsage;
 use runyard_proto::agent as wire;
 use runyard_runtime::environment::EnvironmentPin;
@@ -17,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::gpu_attribution::ShareState;
 use super::prepared::PreparedWorker;
+use super::unsaved_outputs;
 use super::watcher::WorkerEvents;
 use crate::checkpoints::{CheckpointWatcher, CheckpointedWorker};
 use crate::fault::WorkerFailure;
@@ -79,6 +82,9 @@ struct WorkerHandleState {
     adopted: Option<AdoptedWorker>,
     /// The key of the worker's Python environment, and the pin that protects it from eviction.
     environment: Option<(String, EnvironmentPin)>,
+    /// Protects the shared inputs from eviction. Present once the worker's large inputs are on the
+    /// disk, even if all are copies.
+    shared_files: Option<Arc<SharedFiles>>,
     /// The workspace's fingerprint, if it came from the pool of reusable workspaces.
     fingerprint: Option<WorkspaceFingerprint>,
     gpu_share: ShareState,
@@ -151,6 +157,7 @@ impl WorkerHandle {
                 checkpoint_grace_ms: 0,
                 adopted: None,
                 environment: None,
+                shared_files: None,
                 fingerprint: None,
                 gpu_share: ShareState::default(),
             }),
@@ -215,6 +222,18 @@ impl WorkerHandle {
 
     pub(crate) fn set_environment_pin(&self, environment: Option<(String, EnvironmentPin)>) {
         self.with_state(|state| state.environment = environment);
+    }
+
+    pub(super) fn set_shared_files(&self, files: Arc<SharedFiles>) {
+        self.with_state(|state| state.shared_files.replace(files));
+    }
+
+    pub(super) fn take_shared_files(&self) -> Option<Arc<SharedFiles>> {
+        self.with_state(|state| state.shared_files.take())
+    }
+
+    pub(super) fn has_large_inputs(&self) -> bool {
+        self.with_state(|state| state.shared_files.is_some())
     }
 
     pub(crate) fn set_workspace_fingerprint(&self, fingerprint: Option<WorkspaceFingerprint>) {
@@ -407,6 +426,10 @@ impl CheckpointedWorker for WorkerHandle {
                 tracing::warn!(worker = %self.key, reason = fault.reason, "failed to read metrics for a checkpoint");
             }
         }
+    }
+
+    fn unsaved_outputs(&self, paths: &AgentPaths) -> Vec<RelPath> {
+        unsaved_outputs::list(&self.spec(), &self.workspace(paths).work_dir())
     }
 
     fn open_shim(&self, paths: &AgentPaths) -> Result<Option<WorkerDir>, WorkerError> {

@@ -6,12 +6,13 @@
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::{RelPath, Tree};
-use runyard_pipeline::IncludeFilter;
+use runyard_pipeline::{IncludeFilter, ReferenceSlot};
 use runyard_proto::agent::{Input, OutputSpec, WorkerSpec};
 use runyard_runtime::workspace::Workspace;
 use runyard_transport::task::blocking;
 
 use super::input_plan::{PlannedInput, destination_of};
+use super::large_inputs::TreePlacer;
 use super::{WorkerContext, WorkerHandle, hub_cache};
 use crate::fault::WorkerFailure;
 use crate::mounts::{canonical_allowed_path, has_changed};
@@ -79,6 +80,7 @@ pub(super) async fn place(
     spec: &WorkerSpec,
     planned: Vec<PlannedInput>,
     workspace: &Workspace,
+    placer: &mut TreePlacer<'_>,
 ) -> Result<PlacedInputs, WorkerFailure> {
     let mut placed = PlacedInputs::default();
     let root = job.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
@@ -87,9 +89,14 @@ pub(super) async fn place(
     inputs.sort_by_key(|(_, plan)| plan.path.as_ref().map(|path| path.components().count()));
 
     for (input, plan) in inputs {
+        if is_missing_reference(spec, input).await {
+            continue;
+        }
+
         let path = match (&plan.tree, &plan.path) {
+            (Some(tree), _) if placer.omits(&plan.name, tree).await? => continue,
             (Some(tree), Some(destination)) => {
-                fetch(ctx, job, &plan, tree, destination, &workspace.work_dir()).await?
+                fetch(placer, &plan, tree, destination, &workspace.work_dir()).await?
             }
             _ => {
                 let (host, path) = mount(ctx, job, input, workspace).await?;
@@ -126,6 +133,18 @@ pub(super) async fn place(
     Ok(placed)
 }
 
+/// Returns whether `input` is the mount of a `drift` check's reference, and its directory is gone. The
+/// check stage then decides whether that is a failure.
+async fn is_missing_reference(spec: &WorkerSpec, input: &Input) -> bool {
+    let is_reference = !spec.preparation.is_empty() && ReferenceSlot::is_files_input(&input.name);
+    if !is_reference || input.mount.is_empty() {
+        return false;
+    }
+
+    let path = PathBuf::from(&input.mount);
+    matches!(blocking(move || path.try_exists()).await, Ok(Ok(false)))
+}
+
 /// Fails if a mount holds an in-place dataset version, and has changed while the task was queued.
 async fn check_version_unchanged(
     ctx: &WorkerContext,
@@ -146,8 +165,7 @@ async fn check_version_unchanged(
 
 /// Downloads an input's tree and returns its absolute path.
 async fn fetch(
-    ctx: &WorkerContext,
-    job: &WorkerHandle,
+    placer: &mut TreePlacer<'_>,
     plan: &PlannedInput,
     tree: &Tree,
     destination: &RelPath,
@@ -161,9 +179,7 @@ async fn fetch(
         let _ = std::fs::remove_file(&path);
     }
 
-    let downloader = ctx.blobs(job).downloader(&label);
-    let fetched = downloader.fetch_tree(tree, &RelPath::default(), &folder).await;
-    fetched.map(|_| path).map_err(|error| fetch_failure(&label, &error))
+    placer.place(&label, tree, &folder).await.map(|()| path)
 }
 
 /// Provides a host directory or file from under an allowed directory, without copying it. Returns

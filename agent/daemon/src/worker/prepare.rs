@@ -10,6 +10,7 @@ use runyard_runtime::workspace::Workspace;
 use runyard_transport::task::blocking;
 use runyard_types::Outcome;
 
+use super::large_inputs::TreePlacer;
 use super::prepared::PreparedWorker;
 use super::{
     WorkerContext, WorkerHandle, container, directory, inputs, kept_files, overlays, python_env,
@@ -182,16 +183,21 @@ async fn fetch_all(
         fetched.map_err(|error| fetch_failure("code", &error))?;
     }
 
-    let placed = inputs::place(ctx, job, &spec, planned, workspace).await?;
+    let mut placer = TreePlacer::new(ctx, job);
+    let placed = inputs::place(ctx, job, &spec, planned, workspace, &mut placer).await?;
     prepared.inputs = placed.inputs;
     prepared.mounts = placed.mounts;
 
     if let Some(serve) = spec.serve.as_ref().filter(|serve| !serve.model_root.is_empty()) {
         let model = job.folder(&ctx.paths).join(worker_layout::MODEL_DIR);
         let label = format!("model {} version {}", serve.model, serve.model_version);
-        fetch(ctx, job, &label, &serve.model_root, &model).await?;
+        let root = parse_root_digest(&label, &serve.model_root)?;
+        let listed = ctx.blobs(job).downloader(&label).tree(root).await;
+        let tree = listed.map_err(|error| fetch_failure(&label, &error))?;
+        placer.place(&label, &tree, &model).await?;
         prepared.model = Some(model);
     }
+    prepared.overlay = placer.finish().await?;
 
     // A checkpoint is complete, so it replaces a partial output. A shell's changes replace both.
     let (changes, outputs): (Vec<_>, Vec<_>) =
@@ -200,26 +206,13 @@ async fn fetch_all(
         overlays::place(&ctx.blobs(job), overlay, &workspace.work_dir(), &mut prepared).await?;
     }
     if let Some(rule) = &spec.checkpoints {
-        checkpoints::restore(&ctx.checkpoint_context(job), rule).await?;
+        let notice = checkpoints::restore(&ctx.checkpoint_context(job), rule).await?;
+        prepared.snapshot_changes.notices.extend(notice);
     }
     for overlay in changes {
         overlays::place(&ctx.blobs(job), overlay, &workspace.work_dir(), &mut prepared).await?;
     }
     Ok(prepared)
-}
-
-/// Downloads a tree into a directory, logging the progress.
-async fn fetch(
-    ctx: &WorkerContext,
-    job: &WorkerHandle,
-    label: &str,
-    root: &str,
-    dest: &std::path::Path,
-) -> Result<(), WorkerFailure> {
-    let downloader = ctx.blobs(job).downloader(label);
-    let root = parse_root_digest(label, root)?;
-    let fetched = downloader.fetch(root, dest).await;
-    fetched.map(drop).map_err(|error| fetch_failure(label, &error))
 }
 
 /// Picks a free port and returns a listener that reserves it on this host. A gang's first worker

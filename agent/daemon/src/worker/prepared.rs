@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::path::PathBuf;
 
 use runyard_blobs::RelPath;
+use runyard_runtime::WorkspaceOverlay;
 use runyard_runtime::container::ImageEntrypoint;
 use runyard_runtime::environment::BuiltEnvironment;
 
@@ -19,6 +20,8 @@ pub(crate) struct PreparedWorker {
     pub(super) inputs: Vec<(String, PathBuf)>,
     /// Read-only host mounts, as (host path, path that the stage sees).
     pub(super) mounts: Vec<(PathBuf, PathBuf)>,
+    /// The mount without which the shared inputs have no content.
+    pub(super) overlay: Option<WorkspaceOverlay>,
     pub(super) venv: Option<PathBuf>,
     /// Protects a built environment from eviction while the worker exists.
     pub(super) built_environment: Option<BuiltEnvironment>,

@@ -113,6 +113,13 @@ impl WorkerRegistry {
         users
     }
 
+    /// Returns the workers whose large inputs are on the disk, and all adopted ones.
+    pub(crate) fn workers_with_large_inputs(&self) -> Vec<WorkerKey> {
+        let handles = self.lock();
+        let workers = handles.values().filter(|worker| worker.has_large_inputs());
+        workers.map(|worker| worker.key.clone()).collect()
+    }
+
     /// Maps each container image to the workers that use it.
     pub(crate) fn image_users(&self) -> BTreeMap<String, Vec<String>> {
         let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();

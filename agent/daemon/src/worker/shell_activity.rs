@@ -1,8 +1,9 @@
 //! Tells a stage that hosts a shell that it is in use: by a session, or by work on its GPU.
 //!
 //! The stage's script owns the idle timeout, so that the stage ends even without an agent. It
-//! creates the file `$RUNYARD_IDLE_MARKER`, and counts the time for which that file stays. Removing
-//! the file reports activity.
+//! writes to the file `$RUNYARD_IDLE_MARKER`, and counts the time for which that content stays.
+//! Emptying the file reports activity. The agent must not remove it, because a stage whose workspace
+//! has an overlay would still see it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,7 +15,7 @@ use runyard_runtime::workspace::Workspace;
 use runyard_runtime::{cpu_ticks, exec_session_pids};
 use runyard_transport::task::blocking;
 use runyard_types::{TimestampMs, WorkerKey};
-use rustix::fs::{AtFlags, Mode, OFlags};
+use rustix::fs::{Mode, OFlags};
 
 use super::{WorkerContext, WorkerHandle};
 use crate::state_dir::AgentPaths;
@@ -50,12 +51,17 @@ pub(crate) async fn report_open_session(paths: &AgentPaths, worker: &WorkerHandl
 fn report_activity(workspace: &Workspace) {
     // The stage could replace the marker's directory with a link to any other.
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let write_flags =
+        OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let marker = idle_marker(workspace);
     if let Some(folder) = marker.parent()
         && let Ok(folder) = rustix::fs::open(folder, flags, Mode::empty())
+        && let Ok(file) = rustix::fs::openat(&folder, MARKER_FILE, write_flags, Mode::empty())
+        // The stage could also hard-link another file there.
+        && rustix::fs::fstat(&file).is_ok_and(|stat| stat.st_nlink == 1)
     {
-        // The marker is absent until the script's next step.
-        let _ = rustix::fs::unlinkat(&folder, MARKER_FILE, AtFlags::empty());
+        // This fails for anything but a regular file.
+        let _ = rustix::fs::ftruncate(&file, 0);
     }
 }
 
@@ -144,19 +150,24 @@ mod tests {
     }
 
     #[test]
-    fn activity_removes_the_marker_but_follows_no_link() {
+    fn activity_empties_the_marker_but_follows_no_link() {
         let root = tempfile::tempdir().expect("a folder");
         let workspace = Workspace::create(&root.path().join("space")).expect("created");
         let marker = idle_marker(&workspace);
-        fs_err::write(&marker, "").expect("written");
-        report_activity(&workspace);
-        assert!(!marker.exists());
+        let content_after_activity = || {
+            fs_err::write(&marker, "x").expect("written");
+            report_activity(&workspace);
+            fs_err::read_to_string(&marker).expect("read")
+        };
+        assert_eq!(content_after_activity(), "");
 
-        fs_err::write(&marker, "").expect("written");
+        fs_err::hard_link(&marker, root.path().join("other")).expect("linked");
+        assert_eq!(content_after_activity(), "x");
+        fs_err::remove_file(root.path().join("other")).expect("removed");
+
         let (folder, moved) = (marker.parent().expect("a folder"), root.path().join("elsewhere"));
         fs_err::rename(folder, &moved).expect("moved");
         std::os::unix::fs::symlink(&moved, folder).expect("linked");
-        report_activity(&workspace);
-        assert!(moved.join(MARKER_FILE).exists());
+        assert_eq!(content_after_activity(), "x");
     }
 }

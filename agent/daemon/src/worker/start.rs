@@ -350,6 +350,7 @@ fn host_process_spec(
     WorkerSpec {
         cwd: workspace.work_dir(),
         isolation: IsolationMode::Auto,
+        overlay: prepared.overlay.clone(),
         user: ctx.stage_user(worker).map(|account| account.user.clone()),
         tmp: ctx.host.isolation.private_tmp.then(|| workspace.tmp()),
         private_shm: true,

@@ -12,6 +12,7 @@ use runyard_types::ImageRef;
 
 use super::engine::{AGENT_LABEL, ContainerEngine, EngineKind};
 use super::host_devices::{HostDevices, HostProblem};
+use crate::overlay::WorkspaceOverlay;
 use crate::processes::WORKER_MARKER;
 use crate::spec::UnixUser;
 
@@ -84,6 +85,8 @@ pub struct ContainerSpec<'a> {
     pub start_marker: &'a Path,
     /// Host paths to mount, in addition to [`Self::tmp`].
     pub binds: Vec<BindMount>,
+    /// Replaces the entry of `binds` for its workspace. See [`ContainerEngine::can_mount_overlays`].
+    pub overlay: Option<&'a WorkspaceOverlay>,
     /// The host directory to mount as `/tmp` and `/var/tmp`.
     pub tmp: &'a Path,
     /// The container's network mode.
@@ -204,7 +207,10 @@ impl ContainerEngine {
         }
         let mounts = fs_err::read_to_string("/proc/self/mountinfo")?;
         for BindMount { path, read_only } in &container.binds {
-            argv.mount(path, path, *read_only)?;
+            match container.overlay.filter(|overlay| overlay.workspace == *path) {
+                Some(overlay) => self.add_overlay(&mut argv, overlay)?,
+                None => argv.mount(path, path, *read_only)?,
+            }
             // The engine makes only the top-level mount read-only, so add each submount.
             if *read_only {
                 for submount in mount_points_below(path, &mounts) {
@@ -223,6 +229,23 @@ impl ContainerEngine {
         argv.add("-c").add(ENTRY_SCRIPT).add(container.start_marker);
         argv.0.extend(container.argv.iter().cloned());
         Ok(argv.0)
+    }
+
+    /// Returns whether containers can have a [`WorkspaceOverlay`], if the host allows one.
+    pub fn can_mount_overlays(&self) -> bool {
+        !self.rootless && (self.kind == EngineKind::Docker || self.has_min_version((4, 3)))
+    }
+
+    /// Adds the overlay as an anonymous volume, which the engine mounts only while the container runs,
+    /// and removes with it.
+    fn add_overlay(&self, argv: &mut ArgvBuilder, overlay: &WorkspaceOverlay) -> io::Result<()> {
+        let (options, target) = (overlay.options()?, overlay.workspace.display());
+        let no_copy = if self.kind == EngineKind::Docker { ",volume-nocopy" } else { "" };
+        argv.add(format!(
+            "--mount=type=volume,dst={target}{no_copy},volume-opt=type=overlay,\
+             volume-opt=device=overlay,\"volume-opt=o={options}\""
+        ));
+        Ok(())
     }
 
     fn add_network_options(&self, argv: &mut ArgvBuilder, network: NetworkMode) {
@@ -395,6 +418,7 @@ mod tests {
             cwd: Path::new("/s/work"),
             start_marker: Path::new("/s/run/begun"),
             binds: vec![BindMount { path: "/s".into(), read_only: false }],
+            overlay: None,
             tmp: Path::new("/s/tmp"),
             network: NetworkMode::Host,
             gpus: vec!["GPU-1".into()],

@@ -212,6 +212,7 @@ impl<'a> ShimLoop<'a> {
         cgroups: &WorkerCgroups,
         stack: &mut [u8],
     ) -> Result<SignalFd, String> {
+        mounts::cover_workspace(self.spec, self.level == NamespaceLevel::Root)?;
         if self.level == NamespaceLevel::Bare {
             if self.spec.limits.pids.is_some() && !enforces_pid_limit(&self.spec.cgroups) {
                 self.isolation_report.push("no-pids:no-pid-namespace".into());

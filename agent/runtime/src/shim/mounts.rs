@@ -32,6 +32,18 @@ pub(super) fn prepare_stage_namespaces() -> Result<(), String> {
         .map_err(|error| format!("no-pid-namespace:mounting-proc-{error:?}"))
 }
 
+/// Mounts the workspace's overlay, if it has one. All other mounts must follow, because they lead into
+/// the workspace.
+pub(super) fn cover_workspace(spec: &WorkerSpec, has_root_namespace: bool) -> Result<(), String> {
+    let Some(overlay) = &spec.overlay else { return Ok(()) };
+    let mounted = if has_root_namespace {
+        overlay.mount(MsFlags::empty())
+    } else {
+        Err(io::Error::other("root could not create a mount namespace"))
+    };
+    mounted.map_err(|error| format!("cannot mount the shared inputs: {error}"))
+}
+
 /// Sets up the mounts that `spec` requests in the new namespace, and appends the outcomes to
 /// `report`.
 pub(super) fn set_up(spec: &WorkerSpec, report: &mut Vec<String>) {
@@ -136,8 +148,11 @@ fn private_tmp(spec: &WorkerSpec, tmp: &Path) -> io::Result<()> {
             preserved.push((path, fd));
         }
     }
-    // Mount parents before their children.
+    // A parent's mount shows its children too. With a mount of its own, a directory could not be
+    // renamed or removed, nor its files be renamed or linked to a sibling.
     preserved.sort_by(|a, b| a.0.cmp(&b.0));
+    let is_covered = |path: &Path| path == Path::new("/tmp") || path == Path::new("/var/tmp");
+    preserved.dedup_by(|(inner, _), (outer, _)| inner.starts_with(&*outer) && !is_covered(outer));
 
     let mut covered = Vec::new();
     // The stage must be able to traverse the directories that lead to kept paths, whatever its

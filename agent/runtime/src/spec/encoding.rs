@@ -7,6 +7,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
 use super::{IsolationMode, SpecError, SpoolLimits, UnixUser, WorkerSpec};
+use crate::overlay::WorkspaceOverlay;
 
 pub(super) const HEADER: &[u8] = b"runyard-shim 1\n";
 
@@ -43,6 +44,11 @@ impl WorkerSpec {
 
         put("cwd", self.cwd.as_os_str().as_bytes());
         put("isolation", self.isolation.as_str().as_bytes());
+        if let Some(WorkspaceOverlay { workspace, lower, scratch }) = &self.overlay {
+            // Mandatory: a shim that skipped this field would show the stage inputs of zeros.
+            let paths = [workspace, lower, scratch].map(|path| path.as_os_str().as_bytes());
+            put("!overlay", &paths.join(&0));
+        }
         if let Some(tmp) = &self.tmp {
             put("tmp", tmp.as_os_str().as_bytes());
         }
@@ -145,6 +151,13 @@ impl WorkerSpec {
             "isolation" => {
                 self.isolation =
                     IsolationMode::parse(value).ok_or(invalid("expected auto, user or none"))?;
+            }
+            "!overlay" => {
+                let paths = value.split(|byte| *byte == 0).map(|path| os_string(path).into());
+                let [workspace, lower, scratch]: [PathBuf; 3] = Vec::from_iter(paths)
+                    .try_into()
+                    .map_err(|_| invalid("expected three paths"))?;
+                self.overlay = Some(WorkspaceOverlay { workspace, lower, scratch });
             }
             "tmp" => self.tmp = Some(path()),
             "shm" => self.private_shm = value == b"private",

@@ -17,6 +17,11 @@ fn full() -> WorkerSpec {
         container_env: vec![("B".into(), "x=\ny".into())],
         cwd: "/w".into(),
         isolation: IsolationMode::User,
+        overlay: Some(WorkspaceOverlay {
+            workspace: "/s".into(),
+            lower: "/o/lower".into(),
+            scratch: "/o/scratch".into(),
+        }),
         tmp: Some("/t".into()),
         private_shm: true,
         preserved_paths: vec!["/tmp/x y".into()],

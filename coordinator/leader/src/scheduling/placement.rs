@@ -15,7 +15,8 @@ use runyard_state::entity::{self, Attempt, Eligibility, Liveness};
 use runyard_state::{Command, LendReservation, Placement, State, WorkerPlacement};
 use runyard_types::{Arch, DurationMs, NodeName, ProjectName, TaskKey, WorkerKey};
 
-use super::demands::demands_including;
+use super::demands::{DemandQueue, demands_including};
+use super::input_space::{add_input_space, truncate_to_input_space};
 use super::preempt::{self, PREEMPTION_INTERVAL};
 use super::prefetch::{self, PREFETCH_TIMEOUT};
 use super::running_workers::running_workers;
@@ -32,6 +33,8 @@ pub(super) const DEMANDS_PER_STAGE_MAX: usize = 128;
 const PER_STAGE_AND_NODE_MAX: usize = 16;
 /// How often the whole queue is scanned when none of the first tasks of any stage can be placed.
 const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// How soon a task is considered again while the size of one of its inputs is unknown.
+const INPUT_SIZE_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of placements per Raft log entry.
 const PLACEMENTS_PER_ENTRY_MAX: usize = 256;
 /// Maximum number of tasks that one pass prefetches: places in advance, behind a running attempt.
@@ -39,6 +42,9 @@ const PREFETCHED_MAX: usize = 1_024;
 
 /// Places queued tasks at `now` on the state's elapsed clock. Returns the log entries to propose
 /// and when to run the next pass.
+///
+/// Places nothing if it meets a new input, so that the order of the queue does not depend on which
+/// sizes are known. The caller must then [measure](LeaderSoftState::take_unmeasured_inputs) it.
 pub fn place_queued_tasks(
     soft_state: &LeaderSoftState,
     state: &State,
@@ -52,7 +58,7 @@ pub fn place_queued_tasks(
 
     let per_stage_max =
         DEMANDS_PER_STAGE_MAX.min(PER_STAGE_AND_NODE_MAX * (state.nodes.size() + 1));
-    let fleet = connected_cluster(soft_state, state, now);
+    let mut fleet = connected_cluster(soft_state, state, now);
     let reserved_tasks: Vec<&TaskKey> = fleet
         .sharing
         .queue_memory
@@ -60,7 +66,10 @@ pub fn place_queued_tasks(
         .chain(state.preemption_reservations.keys())
         .collect();
     let mut queue = demands_including(state, now, per_stage_max, &reserved_tasks);
-    soft_state.prefer_input_nodes(state, &mut queue.demands);
+    add_inputs(soft_state, state, &mut fleet.nodes, &mut queue);
+    if soft_state.has_unmeasured_inputs() {
+        return (Vec::new(), Requeue::After(INPUT_SIZE_INTERVAL));
+    }
 
     let (mut placements, mut plan) = plan_placements(state, &fleet, now, &queue.demands);
     if placements.is_empty() && queue.is_truncated {
@@ -68,7 +77,7 @@ pub fn place_queued_tasks(
         // placements.
         if soft_state.is_due("full queue scan", FULL_SCAN_INTERVAL) {
             queue = demands_including(state, now, usize::MAX, &reserved_tasks);
-            soft_state.prefer_input_nodes(state, &mut queue.demands);
+            add_inputs(soft_state, state, &mut fleet.nodes, &mut queue);
             (placements, plan) = plan_placements(state, &fleet, now, &queue.demands);
         } else {
             queue.next_ready_in = Some(
@@ -100,6 +109,21 @@ pub fn place_queued_tasks(
     let prefetch_check = has_prefetched.then_some(PREFETCH_TIMEOUT);
     let delay = [queue.next_ready_in, prefetch_check, preemption_check].into_iter().flatten().min();
     (entries, delay.map_or(Requeue::OnChange, Requeue::After))
+}
+
+/// Adds what is known about inputs, and removes the tasks that wait for an input's size.
+fn add_inputs(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    nodes: &mut BTreeMap<NodeName, Node>,
+    queue: &mut DemandQueue,
+) {
+    soft_state.prefer_input_nodes(state, &mut queue.demands);
+    let unmeasured_tasks = add_input_space(soft_state, state, nodes, &mut queue.demands);
+    if !unmeasured_tasks.is_empty() {
+        queue.demands.retain(|demand| !unmeasured_tasks.contains(&demand.key));
+        queue.next_ready_in = queue.next_ready_in.into_iter().chain([INPUT_SIZE_INTERVAL]).min();
+    }
 }
 
 /// Returns the commands of one log entry: the placements, and which of them borrow reserved resources.
@@ -166,6 +190,7 @@ fn plan_placements(
     let prefetched =
         prefetch::prefetch_placements(state, now, &placements, waiting, &reserved_nodes);
     placements.extend(prefetched);
+    truncate_to_input_space(&mut placements, &fleet.nodes, demands);
     (placements, plan)
 }
 
@@ -323,6 +348,7 @@ pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
                 nat_address: node.reachability.nat_address.clone(),
                 gang_exclusions: gang_exclusions(node),
                 mounts: node.mounts.clone(),
+                input_space: None,
                 has_containers: !node.container_runtime.is_empty(),
                 refuses_forks: false,
                 has_old_agent: false,

@@ -5,6 +5,7 @@ use runyard_state::State;
 use runyard_types::{DurationMs, TaskKey};
 
 use super::demands::whole_queue;
+use super::input_space::add_input_space;
 use super::placement::{connected_cluster, pass_options};
 use crate::soft_state::LeaderSoftState;
 
@@ -25,8 +26,9 @@ pub struct QueueReport {
 
 /// Runs a pass over the whole queue at `now`, on the state's elapsed clock, and changes nothing.
 pub fn queue_report(soft_state: &LeaderSoftState, state: &State, now: DurationMs) -> QueueReport {
-    let fleet = connected_cluster(soft_state, state, now);
-    let queue = whole_queue(state, now);
+    let mut fleet = connected_cluster(soft_state, state, now);
+    let mut queue = whole_queue(state, now);
+    add_input_space(soft_state, state, &mut fleet.nodes, &mut queue);
     let plan = schedule(&fleet, &queue, &pass_options(state, now));
 
     let considered_count =

@@ -5,6 +5,7 @@ mod common;
 mod fair_share;
 mod fleet_model;
 mod gpu_models;
+mod input_space;
 mod properties;
 mod reservations;
 mod scenarios;

@@ -48,6 +48,7 @@ fn node() -> impl Strategy<Value = Node> {
                 .collect(),
             mounts: if cpu % 2 == 0 { vec!["/data".into()] } else { Vec::new() },
             has_containers: cpu % 3 == 0,
+            input_space: None,
             refuses_forks: cpu % 5 == 0,
             has_old_agent: cpu == 6,
             has_agent_before_0_3: false,

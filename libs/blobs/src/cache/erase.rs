@@ -7,15 +7,21 @@ use runyard_types::Digest;
 use super::{BlobCache, unlink};
 
 impl BlobCache {
-    /// Removes every object that has one of `chunks`, unless it is pinned. Returns the bytes that were
-    /// removed, and the bytes of such objects that are pinned.
+    /// Removes every object that has one of `chunks`, unless it is being read. Returns the bytes that
+    /// were removed, and the bytes of such objects that are in use.
+    ///
+    /// A shared object counts as in use, but leaves the cache. Its data then ends with the last
+    /// workspace that has a link to it.
     pub fn erase(&self, chunks: &HashSet<Digest>) -> (u64, u64) {
         let mut state = self.lock();
-        let (pinned, unpinned) = state.objects_with(chunks);
+        let mut erased = state.objects_with(chunks);
+        let (pinned, unpinned): (Vec<Digest>, Vec<Digest>) =
+            erased.iter().partition(|id| state.is_pinned(id));
         let (removed_bytes, pinned_bytes) = (state.bytes_of(&unpinned), state.bytes_of(&pinned));
 
-        unpinned.iter().for_each(|id| state.forget(id));
-        let evicted_files = self.move_evicted_to_temp(&state, unpinned);
+        erased.retain(|id| !state.is_being_read(id));
+        erased.iter().for_each(|id| state.forget(id));
+        let evicted_files = self.move_evicted_to_temp(&state, erased);
         drop(state);
         unlink(evicted_files);
         (removed_bytes, pinned_bytes)

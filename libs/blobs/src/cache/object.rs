@@ -12,9 +12,8 @@ use bytes::Bytes;
 use fs_err::{self as fs, File};
 use runyard_types::Digest;
 
-use super::{BlobCache, CacheError, object_id};
+use super::{BlobCache, CacheError};
 use crate::chunk::ChunkRef;
-use crate::tree::encode_refs;
 
 /// A cached object that is protected from eviction until this handle is dropped.
 #[derive(Debug)]
@@ -71,6 +70,29 @@ impl PinnedObject {
 
         // After a reflink, verify the destination: those are the bytes that the stage will see.
         let source = if is_reflinked { dest } else { object.file() };
+        self.read_verified(source, chunks, |data, offset| {
+            if is_reflinked {
+                return Ok(());
+            }
+            dest.write_all_at(data, offset).map_err(CacheError::io("copy", &path))
+        })
+    }
+
+    /// Verifies the object against `chunks`, and removes it from the cache if that fails.
+    pub(super) fn verify(&self, chunks: &[ChunkRef]) -> Result<(), CacheError> {
+        let object = self.open().inspect_err(|_| self.cache.drop_object(&self.id))?;
+        self.read_verified(object.file(), chunks, |_, _| Ok(()))
+    }
+
+    /// Reads `source`, which is the object or a reflink of it, and passes each verified chunk and its
+    /// offset to `on_chunk`.
+    fn read_verified(
+        &self,
+        source: &std::fs::File,
+        chunks: &[ChunkRef],
+        on_chunk: impl Fn(&[u8], u64) -> Result<(), CacheError>,
+    ) -> Result<(), CacheError> {
+        let path = self.cache.object_path(&self.id);
         let (mut offset, mut buffer) = (0, Vec::new());
         for chunk in chunks {
             buffer.resize(chunk.len as usize, 0);
@@ -79,9 +101,7 @@ impl PinnedObject {
                 self.cache.drop_object(&self.id);
                 return Err(CacheError::Corrupt(chunk.id));
             }
-            if !is_reflinked {
-                dest.write_all_at(&buffer, offset).map_err(CacheError::io("copy", &path))?;
-            }
+            on_chunk(&buffer, offset)?;
             offset += u64::from(chunk.len);
         }
 
@@ -144,30 +164,7 @@ impl ObjectWriter {
     /// Adds the written data to the cache as the object that consists of `chunks`.
     pub fn commit(mut self, chunks: &[ChunkRef]) -> Result<(), CacheError> {
         self.file = None;
-        let id = object_id(chunks);
-        let path = self.cache.object_path(&id);
-        let shard = path.parent().expect("an object path has a shard directory");
-        if !shard.is_dir() {
-            fs::create_dir_all(shard).map_err(CacheError::io("create", shard))?;
-        }
-
-        let mut state = self.cache.lock();
-        // Another writer may have committed first. A pinned object must not be replaced while it is
-        // being read.
-        if state.has(&id) {
-            return Ok(());
-        }
-
-        if chunks.len() > 1 {
-            let list = self.cache.list_path(&id);
-            fs::write(&list, encode_refs(chunks)).map_err(CacheError::io("write", &list))?;
-        }
-        fs::rename(&self.temp, &path).map_err(CacheError::io("rename", &self.temp))?;
-
-        let used_ms = state.next_use_ms();
-        let list = (chunks.len() > 1).then_some(chunks);
-        state.add(id, self.size, used_ms, list);
-        Ok(())
+        self.cache.insert(&mut self.cache.lock(), &self.temp, chunks, self.size)
     }
 }
 

@@ -27,6 +27,10 @@ struct CachedObject {
     bytes: u64,
     used_ms: u64,
     pins: u32,
+    /// How many of the pins are those of workspaces that share the object.
+    shares: u32,
+    /// Whether the object has been verified, and shared without a break since.
+    is_verified: bool,
     /// The object's chunks. Empty for a single-chunk object.
     chunks: Vec<Digest>,
 }
@@ -37,6 +41,9 @@ pub(super) struct BlobCacheState {
     bytes: u64,
     /// Total bytes of pinned objects.
     pinned: u64,
+    /// Total bytes of shared objects. They replace copies in workspaces, so the limit does not count
+    /// them.
+    shared: u64,
     /// Bytes reserved for objects that are being written.
     reserved: u64,
     latest_use_ms: u64,
@@ -53,6 +60,7 @@ impl BlobCacheState {
             limit,
             bytes: 0,
             pinned: 0,
+            shared: 0,
             reserved: 0,
             latest_use_ms: 0,
             objects: HashMap::new(),
@@ -63,6 +71,10 @@ impl BlobCacheState {
 
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    pub(super) fn idle_bytes(&self) -> u64 {
+        self.bytes - self.pinned
     }
 
     /// Returns a strictly increasing timestamp that tracks the wall clock, so that it is comparable
@@ -83,7 +95,9 @@ impl BlobCacheState {
         }
 
         let chunks = list.iter().map(|chunk| chunk.id).collect();
-        self.objects.insert(id, CachedObject { bytes, used_ms, pins: 0, chunks });
+        let object =
+            CachedObject { bytes, used_ms, pins: 0, shares: 0, is_verified: false, chunks };
+        self.objects.insert(id, object);
         self.idle.insert((used_ms, id));
         self.bytes += bytes;
     }
@@ -125,12 +139,55 @@ impl BlobCacheState {
         }
     }
 
+    /// Pins an object for a workspace that shares it.
+    pub(super) fn share(&mut self, id: &Digest, is_verified: bool) -> Option<()> {
+        self.pin(id)?;
+        let object = self.objects.get_mut(id)?;
+        if object.shares == 0 {
+            self.shared += object.bytes;
+        }
+        object.shares += 1;
+        object.is_verified |= is_verified;
+        Some(())
+    }
+
+    /// Undoes [`Self::share`]. Returns whether this evicted the object, because it is larger than the
+    /// limit and would displace all others first.
+    pub(super) fn unshare(&mut self, id: &Digest) -> bool {
+        let now = self.next_use_ms();
+        let Some(object) = self.objects.get_mut(id).filter(|object| object.shares > 0) else {
+            return false;
+        };
+        object.shares -= 1;
+        if object.shares == 0 {
+            self.shared -= object.bytes;
+            object.is_verified = false;
+        }
+        if object.pins > 0 {
+            object.used_ms = now;
+        }
+
+        let is_evicted = object.pins <= 1 && object.bytes > self.limit;
+        self.unpin(id);
+        if is_evicted {
+            self.forget(id);
+        }
+        is_evicted
+    }
+
+    pub(super) fn is_verified(&self, id: &Digest) -> bool {
+        self.objects.get(id).is_some_and(|object| object.is_verified)
+    }
+
     pub(super) fn forget(&mut self, id: &Digest) {
         let Some(object) = self.objects.remove(id) else { return };
         self.idle.remove(&(object.used_ms, *id));
         self.bytes -= object.bytes;
         if object.pins > 0 {
             self.pinned -= object.bytes;
+        }
+        if object.shares > 0 {
+            self.shared -= object.bytes;
         }
 
         for chunk in object.chunks {
@@ -146,7 +203,7 @@ impl BlobCacheState {
         if size > self.limit / 2 {
             return None;
         }
-        if self.pinned + self.reserved + size > self.limit {
+        if self.pinned.saturating_sub(self.shared) + self.reserved + size > self.limit {
             return None;
         }
 
@@ -186,13 +243,21 @@ impl BlobCacheState {
         (usage, evicted.collect())
     }
 
-    /// Returns the pinned and the unpinned objects that have one of `chunks`.
-    pub(super) fn objects_with(&self, chunks: &HashSet<Digest>) -> (Vec<Digest>, Vec<Digest>) {
+    /// Returns the objects that have one of `chunks`.
+    pub(super) fn objects_with(&self, chunks: &HashSet<Digest>) -> Vec<Digest> {
         let matching = self.objects.iter().filter(|(id, object)| {
             chunks.contains(*id) || object.chunks.iter().any(|chunk| chunks.contains(chunk))
         });
-        let is_pinned = |id: &Digest| self.objects.get(id).is_some_and(|object| object.pins > 0);
-        matching.map(|(id, _)| *id).partition(is_pinned)
+        matching.map(|(id, _)| *id).collect()
+    }
+
+    pub(super) fn is_pinned(&self, id: &Digest) -> bool {
+        self.objects.get(id).is_some_and(|object| object.pins > 0)
+    }
+
+    /// Returns whether the object has a pin that is not a share.
+    pub(super) fn is_being_read(&self, id: &Digest) -> bool {
+        self.objects.get(id).is_some_and(|object| object.pins > object.shares)
     }
 
     pub(super) fn bytes_of(&self, ids: &[Digest]) -> u64 {
@@ -202,7 +267,7 @@ impl BlobCacheState {
     /// Evicts unpinned objects from the index until `extra_bytes` more fit. Returns their IDs.
     pub(super) fn evict_to_fit(&mut self, extra_bytes: u64) -> Vec<Digest> {
         let mut evicted = Vec::new();
-        while self.bytes + self.reserved + extra_bytes > self.limit
+        while self.bytes - self.shared + self.reserved + extra_bytes > self.limit
             && let Some(&(_, id)) = self.idle.first()
         {
             self.forget(&id);

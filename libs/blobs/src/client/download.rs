@@ -46,6 +46,7 @@ pub struct FetchedTree {
 pub struct Downloader {
     remote: RemoteStore,
     cache: Option<Arc<BlobCache>>,
+    may_fill_cache: bool,
     limits: TreeLimits,
     on_progress: Option<ProgressCallback>,
 }
@@ -59,7 +60,8 @@ impl std::fmt::Debug for Downloader {
 impl Downloader {
     /// Creates a downloader that fetches from `remote`, without a cache.
     pub fn new(remote: RemoteStore) -> Self {
-        Self { remote, cache: None, limits: TreeLimits::default(), on_progress: None }
+        let limits = TreeLimits::default();
+        Self { remote, cache: None, may_fill_cache: true, limits, on_progress: None }
     }
 
     /// Reads from `cache` where possible and adds downloaded data to it.
@@ -69,6 +71,13 @@ impl Downloader {
     #[must_use]
     pub fn with_cache(mut self, cache: Arc<BlobCache>) -> Self {
         self.cache = Some(cache);
+        self
+    }
+
+    /// Adds no file contents to the cache, but still reads from it.
+    #[must_use]
+    pub fn without_filling_cache(mut self) -> Self {
+        self.may_fill_cache = false;
         self
     }
 
@@ -117,15 +126,7 @@ impl Downloader {
     ) -> Result<FetchedTree, TransferError> {
         let files: Vec<&TreeFile> = tree.files_below(path).collect();
         let fetched = self.fetch_files(&files, dirs_to_create(tree, path), dest).await?;
-
-        // Links come last, so that nothing is written while one exists.
-        let is_wanted = |link: &&TreeLink| Path::new(link.path.as_str()).starts_with(path.as_str());
-        let links: Vec<TreeLink> = tree.links.iter().filter(is_wanted).cloned().collect();
-        if !links.is_empty() {
-            let dest = RootDir::open(dest)?;
-            let create = move |link: &TreeLink| dest.create_link(&link.path, &link.target);
-            blocking(move || links.iter().try_for_each(create)).await??;
-        }
+        create_links(tree, path, dest).await?;
         Ok(fetched)
     }
 
@@ -219,6 +220,7 @@ impl Downloader {
         meter: Arc<ProgressMeter>,
     ) -> Result<Arc<DownloadContext>, TransferError> {
         let (dest, cache) = (dest.to_owned(), self.cache.clone());
+        let may_fill_cache = self.may_fill_cache;
         blocking(move || {
             let dest = RootDir::create(&dest)?;
             for dir in &dirs {
@@ -226,7 +228,7 @@ impl Downloader {
             }
 
             let can_reflink = cache.as_ref().is_some_and(|cache| can_reflink(cache, &dest));
-            let fills_cache = can_reflink || !has_local_fast_path;
+            let fills_cache = may_fill_cache && (can_reflink || !has_local_fast_path);
             Ok(Arc::new(DownloadContext { dest, cache, can_reflink, fills_cache, meter }))
         })
         .await?
@@ -292,6 +294,23 @@ impl Downloader {
     }
 }
 
+/// Creates the links of `tree` at or below `path`. They must come last, so that nothing is written
+/// while one exists.
+pub(super) async fn create_links(
+    tree: &Tree,
+    path: &RelPath,
+    dest: &Path,
+) -> Result<(), TransferError> {
+    let is_wanted = |link: &&TreeLink| Path::new(link.path.as_str()).starts_with(path.as_str());
+    let links: Vec<TreeLink> = tree.links.iter().filter(is_wanted).cloned().collect();
+    if !links.is_empty() {
+        let dest = RootDir::open(dest)?;
+        let create = move |link: &TreeLink| dest.create_link(&link.path, &link.target);
+        blocking(move || links.iter().try_for_each(create)).await??;
+    }
+    Ok(())
+}
+
 /// Returns one job for each distinct content among `files`, in their order.
 fn jobs_for(files: &[&TreeFile]) -> Vec<DownloadJob> {
     let mut jobs = Vec::<DownloadJob>::new();
@@ -330,7 +349,7 @@ async fn run_round(
 }
 
 /// Returns the tree's directories above, at and below `path`, parents before children.
-fn dirs_to_create(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
+pub(super) fn dirs_to_create(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
     let is_on_path = |dir: &RelPath| {
         let (dir, path) = (dir.as_str(), path.as_str());
         let is_within = |inner: &str, outer: &str| {

@@ -101,7 +101,7 @@ impl ReadQueue {
             |change| FileError::Changed { path: scanned.path.to_string(), change }.into();
 
         let read_at = SystemTime::now();
-        let file = match root.open_file(&scanned.path) {
+        let file = match root.open_entry(&scanned.path) {
             Err(FileError::Missing(..)) if self.rejects_changes => {
                 return Err(changed_error("removed"));
             }
@@ -113,7 +113,9 @@ impl ReadQueue {
             return Err(FileError::NotRegularFile { path: scanned.path.to_string(), kind }.into());
         }
 
-        let chunker = Chunker::with_pool(&file, metadata.len(), self.blocks.clone());
+        let shared = crate::files::placeholder_content(&file).map_err(io_error)?;
+        let content = shared.as_ref().unwrap_or(&file);
+        let chunker = Chunker::with_pool(content, metadata.len(), self.blocks.clone());
         let mut chunker = chunker.map_err(io_error)?;
         let mut chunks = Vec::new();
         while let Some(chunk) = chunker.next_chunk().map_err(io_error)? {

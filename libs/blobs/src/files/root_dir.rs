@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat, openat2};
 use nix::sys::stat::{Mode, SFlag, mkdirat};
 
-use super::FileError;
+use super::{FileError, placeholder_content};
 use crate::tree::RelPath;
 
 /// An open directory, held by its file descriptor. The path is used only in messages.
@@ -65,8 +65,20 @@ impl RootDir {
         &self.path
     }
 
-    /// Opens a file for reading, without blocking. The caller must check the file's type.
+    /// Opens a file's content for reading, without blocking. The caller must check the file's type.
     pub fn open_file(&self, path: &RelPath) -> Result<File, FileError> {
+        let entry = self.open_entry(path)?;
+        let content = placeholder_content(&entry).map_err(|source| FileError::Io {
+            operation: "open",
+            path: self.path.join(path.as_str()),
+            source,
+        })?;
+        Ok(content.unwrap_or(entry))
+    }
+
+    /// Like [`Self::open_file`], for a caller that needs the file's own metadata. It must read from
+    /// the [`placeholder_content`], if there is one.
+    pub fn open_entry(&self, path: &RelPath) -> Result<File, FileError> {
         let flags = READ_ONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
         self.open_at(path, flags, Mode::empty()).map(File::from)
     }

@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd as _;
 
 /// Makes the empty file `to` a reflink (copy-on-write clone) of `from`. Requires file system
 /// support: XFS, Btrfs, bcachefs, or overlayfs on one of them.
-pub(crate) fn reflink_file(from: &File, to: &File) -> io::Result<()> {
+pub fn reflink_file(from: &File, to: &File) -> io::Result<()> {
     // SAFETY: both descriptors are open for the whole call, and FICLONE takes a descriptor by
     // value, so the kernel does not access this process's memory.
     let result =

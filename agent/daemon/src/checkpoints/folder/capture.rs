@@ -7,7 +7,9 @@ use std::path::Path;
 
 use fs_err as fs;
 use runyard_blobs::RelPath;
-use runyard_blobs::files::{FileError, FileListing, FileStat, RootDir, ScanLimits, ScannedFile};
+use runyard_blobs::files::{
+    FileError, FileListing, FileStat, RootDir, ScanLimits, ScannedFile, placeholder_content,
+};
 use runyard_support::error_chain;
 
 use super::manifest::{FileVersion, FolderManifest, MANIFEST_FILE};
@@ -49,7 +51,7 @@ impl CapturedSnapshot {
 
         let owner = root.stat(&RelPath::default()).map_err(io_error)?.st_uid;
         for (path, role) in &snapshot.changed {
-            let source = match root.open_file(&RelPath::parse(path).map_err(io::Error::other)?) {
+            let source = match root.open_entry(&RelPath::parse(path).map_err(io::Error::other)?) {
                 Ok(file) => Some(file),
                 Err(FileError::Missing(..)) => None,
                 Err(error) => return Err(io_error(error)),
@@ -112,7 +114,9 @@ impl CapturedSnapshot {
         } else {
             // On file systems with reflinks, this shares the data.
             let mut copy = std::fs::File::create_new(&destination)?;
-            io::copy(&mut source.take(version.size), &mut copy)? == version.size
+            let shared = placeholder_content(source)?;
+            let content = shared.as_ref().unwrap_or(source);
+            io::copy(&mut content.take(version.size), &mut copy)? == version.size
                 && (role == FileRole::Log || FileVersion::of(&source.metadata()?) == version)
         };
 

@@ -3,15 +3,13 @@
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 
-/// Returns the device and inode numbers of the files named one of `names` that a process of one of
+/// Returns the inode numbers of the files named one of `names` that a process of one of
 /// the users `owners` has open for writing.
 ///
 /// Only descriptors with a matching name are followed, because any other may lead to a file server
-/// that hangs. Whole paths cannot be compared, since a container has its own.
-pub(super) fn open_for_writing(
-    names: &BTreeSet<&str>,
-    owners: &BTreeSet<u32>,
-) -> BTreeSet<(u64, u64)> {
+/// that hangs. Whole paths cannot be compared, since a container has its own. Nor can device numbers,
+/// since the overlay on a workspace has its own.
+pub(super) fn open_for_writing(names: &BTreeSet<&str>, owners: &BTreeSet<u32>) -> BTreeSet<u64> {
     let mut inodes = BTreeSet::new();
     // Processes and descriptors come and go during the search, so errors are expected.
     for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -28,7 +26,7 @@ pub(super) fn open_for_writing(
                 && fd.metadata().is_ok_and(|link| link.mode() & 0o200 != 0)
                 && let Ok(file) = std::fs::metadata(fd.path())
             {
-                inodes.insert((file.dev(), file.ino()));
+                inodes.insert(file.ino());
             }
         }
     }

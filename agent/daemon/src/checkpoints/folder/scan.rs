@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::inotify::Inotify;
 use runyard_blobs::RelPath;
-use runyard_blobs::files::{FileError, RootDir, resolve_link};
+use runyard_blobs::files::{FileError, RootDir, placeholder_content, resolve_link};
 use runyard_support::{error_chain, wall_ms};
 
 use super::integrity::{self, FileIntegrity};
@@ -253,10 +253,11 @@ fn inspect(root: &RootDir, files: &[(RelPath, Metadata)], scan: &mut FolderScan)
                 current.is_file() && FileVersion::of(&current) == entry.version
             })
         };
-        let closed = match root.open_file(path) {
-            _ if open_inodes.contains(&(meta.dev(), meta.ino())) => None,
+        let closed = match root.open_entry(path) {
+            _ if open_inodes.contains(&meta.ino()) => None,
             opened => opened.ok().filter(is_same),
         };
+        let closed = closed.and_then(|file| Some(placeholder_content(&file).ok()?.unwrap_or(file)));
 
         entry.is_open = closed.is_none();
         let Some(file) = closed else { continue };

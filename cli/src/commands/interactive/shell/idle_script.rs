@@ -6,8 +6,8 @@ use runyard_errors::{CliError, Result};
 
 /// Checks every `@STEP` seconds, and exits once the stage has not been in use for `@IDLE` seconds.
 ///
-/// The agent reports use by removing the file `$RUNYARD_IDLE_MARKER`, and so may any process of the
-/// stage. On a full disk the marker cannot be created, and the stage stays.
+/// The agent reports use by emptying the file `$RUNYARD_IDLE_MARKER`, and any process of the stage may
+/// remove it. On a full disk the marker cannot be written, and the stage stays.
 ///
 /// Without that variable, as in release 0.2.0, the script looks for sessions itself. In a PID
 /// namespace, a process that entered from outside has parent PID 0, which is otherwise true only of
@@ -16,7 +16,7 @@ use runyard_errors::{CliError, Result};
 /// matching itself.)
 const IDLE_SCRIPT: &str = r#"left=@IDLE
 if [ -n "${RUNYARD_IDLE_MARKER-}" ]; then
-  in_use() { [ ! -e "$RUNYARD_IDLE_MARKER" ] && { true > "$RUNYARD_IDLE_MARKER" || true; }; }
+  in_use() { [ ! -s "$RUNYARD_IDLE_MARKER" ] && { echo 2>/dev/null > "$RUNYARD_IDLE_MARKER" || true; }; }
   in_use
 elif [ "$PPID" = 1 ]; then
   in_use() { grep -lsx 'PPid:	0' /proc/[0-9]*/status | grep -qvx /proc/1/status; }

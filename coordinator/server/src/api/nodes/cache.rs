@@ -50,7 +50,7 @@ pub(in crate::api) async fn erase_copies(
         cleanup.removed_bytes = cleanup.removed_bytes.saturating_add(erasure.removed_bytes);
         if erasure.in_use_bytes > 0 {
             let in_use = ByteSize(erasure.in_use_bytes);
-            cleanup.problem = format!("workers that are being prepared use {in_use} of it");
+            cleanup.problem = format!("running tasks use {in_use} of it");
         }
     }
     cleanup

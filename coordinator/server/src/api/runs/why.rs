@@ -15,6 +15,7 @@ use runyard_history::run_trigger::waiting_for;
 use runyard_leader::old_agents::mark_old_agents;
 use runyard_leader::permissions::check_owner_may_submit;
 use runyard_leader::scheduling::demands::queue_including_task;
+use runyard_leader::scheduling::input_space::add_input_space;
 use runyard_leader::scheduling::placement::{cluster_snapshot, devices};
 use runyard_leader::scheduling::queue_report::queue_report;
 use runyard_leader::scheduling::sharing::add_sharing_snapshot;
@@ -211,7 +212,8 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
     let mut cluster = cluster_snapshot_with_holders(state, grants);
     mark_old_agents(soft_state, &mut cluster);
     add_sharing_snapshot(soft_state, state, now, &mut cluster);
-    let queue = queue_including_task(state, now, &task.key);
+    let mut queue = queue_including_task(state, now, &task.key);
+    add_input_space(soft_state, state, &mut cluster.nodes, &mut queue);
     let now_ms = state.clock.wall.0.saturating_add(now.0.saturating_sub(state.clock.elapsed.0));
     let options = PassOptions { now_ms, ..PassOptions::default() };
 
@@ -323,6 +325,18 @@ fn describe_quota_wait(project: &ProjectName, reason: &WaitReason) -> Option<Str
         WaitReason::QuotaReserved { .. } => Some(reason.to_string()),
         _ => None,
     }
+}
+
+/// Replaces the explanation of an unfinished task, which a rehearsal of a restore never advances.
+pub(super) fn for_rehearsal(response: WhyResponse) -> WhyResponse {
+    let unfinished = [TaskState::Waiting, TaskState::Queued, TaskState::Active];
+    if !unfinished.iter().any(|state| state.as_str() == response.state) {
+        return response;
+    }
+
+    let WhyResponse { task, state, attempt, .. } = response;
+    let sentence = "this cluster is a rehearsal of a restore, and runs no work".to_owned();
+    WhyResponse { task, state, attempt, sentence, ..Default::default() }
 }
 
 fn describe_waiting(state: &State, task: &Task) -> String {

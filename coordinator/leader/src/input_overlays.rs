@@ -1,0 +1,46 @@
+//! Decides which tasks may get their large inputs through an overlay mount on their workspace.
+
+use runyard_pipeline::PreparationStep;
+use runyard_state::State;
+use runyard_state::entity::Task;
+
+/// The variables with which a stage names a daemon that starts containers for it. The daemon runs
+/// outside the overlay, and would see inputs of zeros.
+const ENGINE_VARIABLES: [&str; 2] = ["DOCKER_HOST", "CONTAINER_HOST"];
+
+/// Returns whether the task's workers may have an overlay.
+pub(crate) fn allows_overlay(state: &State, task: &Task) -> bool {
+    let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
+    let stage =
+        run.zip(task.stage.as_ref()).and_then(|(run, name)| run.pipeline.stage(name.as_str()));
+    // A fetch moves files into its workspace from outside, which a mount would prevent.
+    let is_fetch = stage
+        .and_then(|stage| stage.preparation.as_ref())
+        .is_some_and(|preparation| preparation.step == PreparationStep::Fetch);
+
+    state.version_allows_input_overlays()
+        && !is_fetch
+        && !ENGINE_VARIABLES.iter().any(|name| task.env.contains_key(*name))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use runyard_test_state::{StateFixture, task};
+
+    use super::*;
+
+    #[test]
+    fn overlay_needs_a_finalized_cluster_and_a_stage_that_names_no_daemon() {
+        let allows = |mut env: StateFixture, variable: &str| {
+            env.submit("version: 1\nname: p\nstages: { a: { run: x } }\n");
+            let mut task = Task::clone(env.state.tasks.get(&task("p-1/a")).expect("a task"));
+            task.env = BTreeMap::from([(variable.to_owned(), "x".to_owned())]).into();
+            allows_overlay(&env.state, &task)
+        };
+        assert!(allows(StateFixture::finalized(), "SEED"));
+        assert!(!allows(StateFixture::finalized(), "DOCKER_HOST"));
+        assert!(!allows(StateFixture::new(), "SEED"), "its agents may still be downgraded");
+    }
+}
