@@ -16,7 +16,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use runyard_proto::v1::GetGateRequest;
 use runyard_requests::names;
-use runyard_tables::TableFormat;
+use runyard_tables::FileKind;
 use runyard_types::ProjectName;
 use tonic::Status;
 
@@ -33,8 +33,8 @@ pub(crate) async fn table(
     State(ctx): State<WebContext>,
     Query(query): Query<FileQuery>,
 ) -> Result<Response, ApiError> {
-    if TableFormat::of_path(&query.path).is_none() {
-        let problem = "only .csv, .tsv, .jsonl, .ndjson, .parquet and .pq files are read as tables";
+    if !FileKind::of_path(&query.path).may_be_table() {
+        let problem = "only CSV, TSV, JSON, Parquet and Arrow files are read as tables";
         return Err(Status::invalid_argument(problem).into());
     }
 

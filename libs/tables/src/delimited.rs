@@ -1,125 +1,160 @@
-//! Reads CSV and TSV files.
+//! Reads CSV and TSV files with a header row.
+//!
+//! Two things depend on the whole file: whether a tab-separated one quotes its cells, and which
+//! columns have decimal commas. A file in which either can matter is surveyed before it is read.
 
-use std::io::{self, BufRead, Read};
+mod decimal_comma;
+mod dialect;
+mod header;
+mod irregularities;
+mod records;
+mod rows;
 
-use csv::{ByteRecord, ReaderBuilder, Terminator};
-use runyard_pipeline::ColumnType;
+use decimal_comma::ColumnShapes;
+use records::Dialect;
+use rows::Rows;
 
+use crate::cell::Cell;
 use crate::error::TableError;
-use crate::profile::{ColumnChoice, ColumnProfile, TableProfile};
-use crate::text::{ROW_BYTES_MAX, is_timestamp};
+use crate::input::{Input, PREVIEW_ROWS_MAX, Purpose};
+use crate::output::Output;
+use crate::report::Note;
+use crate::sink::{Column, RowSink};
+use crate::text::Text;
 
-/// A last row that is appended to every file. The parser lets an unclosed quote swallow the rest of
-/// its input, so this row is missing exactly if the file has an unclosed quote.
-const END_ROW: &[u8] = b"\0end";
-
-/// The spellings of a null value, as pandas, R, spreadsheets and databases write them.
-const NULLS: &[&str] = &["", "NA", "N/A", "n/a", "#N/A", "<NA>", "NULL", "null", "None", "\\N"];
-
-/// Reads a table whose first row names the columns. Without a `delimiter`, that row determines it.
 pub(crate) fn read(
-    mut text: impl BufRead,
-    delimiter: Option<u8>,
-    choice: ColumnChoice<'_>,
-) -> Result<TableProfile, TableError> {
-    let head = text.fill_buf()?;
-    let delimiter = delimiter.unwrap_or(detect_delimiter(head));
-    // A row must end at the `\n` of a `\r\n`, or the parser's line number is one too low.
-    let terminator = if head.contains(&b'\r') && !head.contains(&b'\n') {
-        Terminator::CRLF
-    } else {
-        Terminator::Any(b'\n')
+    input: &Input<'_>,
+    is_tsv: bool,
+    output: &mut Output<'_>,
+) -> Result<(), TableError> {
+    let mut text = rows::open_text(input)?;
+    let mut survey =
+        Survey { dialect: dialect::detect(&mut text, is_tsv)?, shapes: Vec::new(), note: None };
+    if needs_survey(input.purpose(), survey.dialect, text)? {
+        survey = Survey::of(input, survey.dialect, output.sink)?;
+    }
+
+    let Some(rows) = Rows::open(input, survey.dialect, output.sink)? else {
+        return Ok(());
+    };
+    for column in rows.header.columns() {
+        output.add_column(column)?;
+    }
+    let (has_decimal_commas, comma_notes) = decimal_comma::decide(
+        &rows.header,
+        &survey.shapes,
+        survey.dialect.delimiter,
+        input.purpose(),
+        output,
+    )?;
+
+    // Only a preview has rows that are wider than the header.
+    let mut columns: Vec<usize> = (0..output.width()).collect();
+    let mut buffer = String::new();
+    let summary = rows.for_each(|line, record| {
+        while columns.len() < record.len() {
+            columns.push(output.add_column(Column::untyped(""))?);
+        }
+
+        output.start_row(Some(line))?;
+        for (column, cell) in columns.iter().zip(record.cells()) {
+            let text = match has_decimal_commas.get(*column) {
+                Some(true) => decimal_comma::with_point(cell.text, &mut buffer),
+                _ => cell.text,
+            };
+            output.cell(*column, Cell::new(cell.kind, text))?;
+        }
+        output.end_row()
+    })?;
+
+    output.decompressed_bytes = summary.decompressed_bytes;
+    output.notes.extend(summary.notes.into_iter().chain(survey.note).chain(comma_notes));
+    Ok(())
+}
+
+/// In data, a comma in a cell of a comma-separated file stays, as it does for every loader.
+fn reads_decimal_commas(purpose: Purpose, dialect: Dialect) -> bool {
+    purpose == Purpose::Results || (purpose == Purpose::Data && dialect.delimiter != b',')
+}
+
+/// Returns whether the file has a character that only a survey can interpret.
+fn needs_survey(
+    purpose: Purpose,
+    dialect: Dialect,
+    mut text: Text<'_>,
+) -> Result<bool, TableError> {
+    let (first, second) = match (dialect.delimiter, reads_decimal_commas(purpose, dialect)) {
+        (b'\t', false) => return Ok(true),
+        (_, false) => return Ok(false),
+        (b'\t', true) => (b'"', b','),
+        (b',', true) => (b'"', b'"'),
+        (_, true) => (b',', b','),
     };
 
-    let input = text.chain(&b"\n"[..]).chain(END_ROW).take(ROW_BYTES_MAX);
-    let mut reader = ReaderBuilder::new()
-        .delimiter(delimiter)
-        .terminator(terminator)
-        .has_headers(false)
-        .flexible(true)
-        .from_reader(input);
-
-    let mut table = TableProfile { is_untyped: true, ..TableProfile::default() };
-    let mut record = ByteRecord::new();
-    let mut chosen_columns = Vec::new();
-    loop {
-        let has_record = reader.read_byte_record(&mut record).map_err(io::Error::from)?;
-        // The record's own position is before any blank lines.
-        let inner_newlines = record.as_slice().iter().filter(|byte| **byte == b'\n').count() as u64;
-        let start_line = record.position().map_or(1, csv::Position::line);
-        let line = start_line.max(reader.position().line().saturating_sub(inner_newlines + 1));
-
-        if record.len() == 1 && record.as_slice() == END_ROW {
-            return Ok(table);
+    while memchr::memchr2(first, second, text.rest().as_bytes()).is_none() {
+        if text.is_complete() {
+            return Ok(false);
         }
-        if !has_record || record.as_slice().ends_with(END_ROW) {
-            return Err(TableError::at_line(start_line, "a quote is never closed"));
-        }
-        if reader.get_ref().limit() == 0 {
-            return Err(TableError::at_line(
-                start_line,
-                "the row exceeds 64 MiB; is a quote unclosed?",
-            ));
-        }
+        text.consume(text.rest().len());
+        text.extend()?;
+    }
+    Ok(true)
+}
 
-        reader.get_mut().set_limit(ROW_BYTES_MAX);
-        if record.len() == 1 && record.as_slice() == b"\r" {
-            continue;
-        }
+/// What a first pass over a file has found.
+struct Survey {
+    dialect: Dialect,
+    /// Empty if no column can have decimal commas.
+    shapes: Vec<ColumnShapes>,
+    note: Option<Note>,
+}
 
-        if table.columns.is_empty() {
-            for name in &record {
-                let name = String::from_utf8_lossy(name.strip_suffix(b"\r").unwrap_or(name));
-                let index = table.add_column(&name)?;
-                chosen_columns.extend(choice.includes(&name).then_some(index));
-            }
-        } else if record.len() == table.columns.len() {
-            table.rows += 1;
-            for &index in &chosen_columns {
-                add_cell(&mut table.columns[index], &String::from_utf8_lossy(&record[index]), line);
-            }
-        } else if record.len() > 1 || !record.as_slice().trim_ascii().is_empty() {
-            let (actual, expected) = (record.len(), table.columns.len());
-            let problem = format!(
-                "the row has {actual} fields, but the first row has {expected}; the first row must \
-                 name the columns, and a value that contains the delimiter must be quoted"
+impl Survey {
+    fn of(input: &Input<'_>, dialect: Dialect, sink: &dyn RowSink) -> Result<Self, TableError> {
+        let error = match Self::in_dialect(input, dialect, sink) {
+            Err(error) => error,
+            survey => return survey,
+        };
+
+        // The file may be one of those that join their cells with tabs and quote nothing.
+        if let Some(line) = error.line()
+            && dialect.delimiter == b'\t'
+            && let Ok(survey) = Self::in_dialect(input, Dialect { quoting: false, ..dialect }, sink)
+        {
+            let text = format!(
+                "quotes are read as ordinary characters, because line {line} does not follow \
+                 CSV's rules for them"
             );
-            return Err(TableError::at_line(line, problem));
+            return Ok(Self { note: Some(Note { line: None, text }), ..survey });
+        }
+
+        match input.purpose() {
+            Purpose::Preview => Ok(Self { dialect, shapes: Vec::new(), note: None }),
+            _ => Err(error),
         }
     }
-}
 
-/// Returns the most frequent delimiter outside quotes in the first row. A comma wins a tie.
-pub(crate) fn detect_delimiter(head: &[u8]) -> u8 {
-    let mut is_quoted = false;
-    let unquoted = head.trim_ascii_start().iter().filter(|byte| {
-        is_quoted ^= **byte == b'"';
-        !is_quoted
-    });
-    let header: Vec<u8> = unquoted.take_while(|byte| !b"\r\n".contains(byte)).copied().collect();
-    let count = |delimiter: &u8| header.iter().filter(|byte| *byte == delimiter).count();
-    b"|\t;,".iter().copied().max_by_key(count).unwrap_or(b',')
-}
+    fn in_dialect(
+        input: &Input<'_>,
+        dialect: Dialect,
+        sink: &dyn RowSink,
+    ) -> Result<Self, TableError> {
+        let mut survey = Self { dialect, shapes: Vec::new(), note: None };
+        let Some(mut rows) = Rows::open(input, dialect, sink)? else {
+            return Ok(survey);
+        };
+        if input.purpose() == Purpose::Preview {
+            rows.is_strict = true;
+            rows.rows_max = PREVIEW_ROWS_MAX as u64;
+        } else {
+            survey.shapes.resize_with(rows.header.width(), ColumnShapes::default);
+        }
 
-fn add_cell(column: &mut ColumnProfile, cell: &str, line: u64) {
-    let cell = cell.trim();
-    let number = cell.parse::<f64>().ok();
-    if NULLS.contains(&cell) || number.is_some_and(f64::is_nan) {
-        return;
+        rows.for_each(|_, record| {
+            let cells = survey.shapes.iter_mut().zip(record.texts());
+            cells.for_each(|(shapes, text)| shapes.add(text));
+            Ok(())
+        })?;
+        Ok(survey)
     }
-
-    let kind = match number {
-        Some(number) => {
-            column.extend_range(number, line);
-            let is_integer =
-                cell.trim_start_matches(['-', '+']).bytes().all(|byte| byte.is_ascii_digit());
-            if is_integer { ColumnType::Int } else { ColumnType::Float }
-        }
-        None if ["true", "false"].iter().any(|word| cell.eq_ignore_ascii_case(word)) => {
-            ColumnType::Bool
-        }
-        None if is_timestamp(cell) => ColumnType::Timestamp,
-        None => ColumnType::String,
-    };
-    column.add_value(kind, line, || cell.to_owned());
 }

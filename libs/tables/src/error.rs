@@ -1,19 +1,42 @@
-//! The error of reading a table.
+//! The error of reading a table, and how messages show text from a file.
 
-use std::fmt::Display;
-
-/// Why a table cannot be read. The message does not name the file.
+/// Why a table cannot be read. The message does not name the file. It may contain text from the
+/// file, including control characters.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
     #[error("cannot read the file: {0}")]
     Io(std::io::Error),
-    #[error("{0}")]
-    Malformed(String),
+    #[error("{}{problem}", line_prefix(*.line))]
+    Malformed {
+        line: Option<u64>,
+        /// The cause and its remedy.
+        problem: String,
+    },
+    #[error("line {line}: the row exceeds {} MiB; is a quote never closed?", .bytes_max >> 20)]
+    RowTooLarge { line: u64, bytes_max: usize },
+    #[error("it exceeds {} MiB after decompression; split it into several files", .bytes_max >> 20)]
+    DecompressedTooLarge { bytes_max: u64 },
+    /// The sink ended the read.
+    #[error("the read was stopped")]
+    Stopped,
 }
 
 impl TableError {
-    pub(crate) fn at_line(line: u64, problem: impl Display) -> Self {
-        Self::Malformed(format!("line {line}: {problem}"))
+    /// Returns an error about the whole file.
+    pub(crate) fn in_file(problem: impl Into<String>) -> Self {
+        Self::Malformed { line: None, problem: problem.into() }
+    }
+
+    pub(crate) fn line(&self) -> Option<u64> {
+        match self {
+            Self::Malformed { line, .. } => *line,
+            Self::RowTooLarge { line, .. } => Some(*line),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn at_line(line: u64, problem: impl Into<String>) -> Self {
+        Self::Malformed { line: Some(line), problem: problem.into() }
     }
 }
 
@@ -23,13 +46,29 @@ impl From<std::io::Error> for TableError {
     }
 }
 
-/// Quotes text from a user's file for a one-line message.
-pub(crate) fn quoted(text: &str) -> String {
+pub(crate) fn line_prefix(line: Option<u64>) -> String {
+    line.map(|line| format!("line {line}: ")).unwrap_or_default()
+}
+
+/// Truncates `text` to a length that fits in a message.
+pub fn shorten(text: &str) -> String {
     const CHARS_MAX: usize = 60;
-    let start: String = text.chars().take(CHARS_MAX).collect();
-    let ellipsis = if start.len() < text.len() { "…" } else { "" };
-    format!(
-        "`{}{ellipsis}`",
-        runyard_text::escape_controls(&start.replace(['\n', '\r', '\t'], " "))
-    )
+    runyard_text::shorten(text, CHARS_MAX)
+}
+
+/// Quotes the value of a cell for a message. Only such values get curly quotes, so that they can be
+/// removed from a message that is posted to a forge.
+pub fn quote_cell(text: &str) -> String {
+    format!("“{}”", shorten(text).replace(['“', '”'], "\""))
+}
+
+/// Lists the first few items for a message.
+pub fn first_five<S: AsRef<str>>(
+    items: impl IntoIterator<Item = S>,
+    show: fn(&str) -> String,
+) -> String {
+    let mut items = items.into_iter();
+    let shown: Vec<String> = items.by_ref().take(5).map(|item| show(item.as_ref())).collect();
+    let ellipsis = if items.next().is_some() { ", …" } else { "" };
+    format!("{}{ellipsis}", shown.join(", "))
 }

@@ -1,55 +1,40 @@
-//! Summarizes, previews and checks CSV, JSON Lines and Parquet tables.
+//! The one reader of tables: CSV, TSV, JSON, Parquet and Arrow. Gates, data checks, `datasets diff`
+//! and previews all use it.
 //!
-//! Invariant: files are streamed, so memory does not grow with the number of rows; a file that
-//! cannot be read completely never passes a check.
+//! [`FileKind`] says which files are data, and [`read`] hands a file's cells to a [`RowSink`].
+//!
+//! Invariants: the crate opens no file; memory does not grow with the number of rows; every row is
+//! delivered, or an error, a [`Note`] or a [`LeftOutReason`] says what was not.
 
-mod checks;
+mod arrow;
+mod cell;
+mod compression;
 mod delimited;
 mod error;
-mod format;
-mod json_lines;
-mod parquet_file;
-mod parquet_preview;
+mod file_kind;
+mod input;
+mod json;
+mod json_value;
+mod output;
+mod pandas;
+mod parquet;
+mod partitions;
 mod preview;
-mod profile;
+mod read;
+mod report;
+mod scalar;
+mod sink;
 mod table_bytes;
-mod table_preview;
 mod text;
 
-use std::path::Path;
-
-pub use checks::{CheckReport, run_checks};
-pub use error::TableError;
-pub use format::TableFormat;
-pub use preview::preview;
-pub use runyard_pipeline::ColumnType;
-pub use table_bytes::TableBytes;
-pub use table_preview::TablePreview;
-
-use crate::profile::ColumnChoice;
-
-/// The size and columns of a table.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TableSummary {
-    pub rows: u64,
-    /// The columns, in file order.
-    pub columns: Vec<ColumnSummary>,
-}
-
-/// The name and type of a column.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ColumnSummary {
-    pub name: String,
-    pub kind: ColumnType,
-}
-
-/// Counts the rows of the table at `path`, and determines the types of its columns.
-///
-/// # Errors
-/// Fails if the file is unreadable or malformed.
-pub fn summarize(path: &Path, format: TableFormat) -> Result<TableSummary, TableError> {
-    let table = format.read_profile(path, ColumnChoice::AllForTypes)?;
-    let columns = table.columns.into_iter();
-    let columns = columns.map(|column| ColumnSummary { kind: column.kind(), name: column.name });
-    Ok(TableSummary { rows: table.rows, columns: columns.collect() })
-}
+pub use cell::{Cell, CellKind};
+pub use error::{TableError, first_five, quote_cell, shorten};
+pub use file_kind::{FileKind, LeftOutReason, TableFormat, without_compression_suffix};
+pub use input::{Purpose, ReadOptions};
+pub use json_value::{CellBuffer, Json};
+pub use partitions::{Partition, partitions};
+pub use preview::{TablePreview, preview};
+pub use read::read;
+pub use report::{Contents, Note, TableReport};
+pub use sink::{Column, ColumnRole, DeclaredType, Position, RowSink, Stop};
+pub use table_bytes::{TableBytes, TableFile};

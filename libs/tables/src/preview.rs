@@ -1,106 +1,96 @@
-//! Reads the first rows of a table as text.
+//! The start of a table as text, and the limits on its size.
 
-use std::io::{self, BufRead};
 use std::sync::Arc;
 
-use csv::{ByteRecord, ReaderBuilder};
-use serde_json::Value;
-
-use crate::delimited::detect_delimiter;
+use crate::cell::Cell;
 use crate::error::TableError;
-use crate::format::TableFormat;
-use crate::json_lines::{SpecialFloats, parse_row};
-use crate::table_bytes::{TableBytes, TableCursor};
-use crate::table_preview::{COLUMNS_MAX, ROWS_MAX, TablePreview};
-use crate::{parquet_preview, text};
+use crate::file_kind::{FileKind, LeftOutReason, TableFormat};
+use crate::input::{BATCH_BYTES_MAX, PREVIEW_ROWS_MAX, Purpose, ReadOptions};
+use crate::read::read;
+use crate::report::Contents;
+use crate::sink::{Column, Position, RowSink, Stop};
+use crate::table_bytes::{TableBytes, TableFile};
 
+const COLUMNS_MAX: usize = 100;
+/// Longer cells and column names end in an ellipsis.
+const CELL_BYTES_MAX: usize = 500;
 /// How much of a text file is read, after decompression.
 const TEXT_BYTES_MAX: u64 = 16 << 20;
 
-const SPECIAL_FLOATS: &SpecialFloats =
-    &[(b"NaN", b"\"NaN\""), (b"Infinity", b"\"Infinity\""), (b"-Infinity", b"\"-Infinity\"")];
+/// The first rows and columns of a table.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TablePreview {
+    pub columns: Vec<String>,
+    /// Each row has one cell per column. A null value is an empty cell.
+    pub rows: Vec<Vec<String>>,
+    /// Whether the table has more rows or columns.
+    pub is_truncated: bool,
+}
 
-/// Returns the start of a table.
+/// Returns the start of the table at a relative path.
 ///
-/// A Parquet file chooses the sizes of its pages, so read an untrusted one in a process with limits
-/// on memory and time.
+/// A Parquet or Arrow file chooses the sizes of its pages, so read an untrusted one in a process
+/// with limits on memory and time.
 ///
 /// # Errors
-/// Fails if the part of the file that is read is malformed.
-pub fn preview(file: Arc<dyn TableBytes>, format: TableFormat) -> Result<TablePreview, TableError> {
-    let file = TableCursor::new(file);
-    match format {
-        TableFormat::Csv => preview_delimited(text::decode(file)?, None),
-        TableFormat::Tsv => preview_delimited(text::decode(file)?, Some(b'\t')),
-        TableFormat::JsonLines => preview_json_lines(text::decode(file)?),
-        TableFormat::Parquet => parquet_preview::read(file),
+/// Fails if the file is no table, or if the part of it that is read is malformed.
+pub fn preview(path: &str, file: Arc<dyn TableBytes>) -> Result<TablePreview, TableError> {
+    let is_text = matches!(
+        FileKind::of_path(path),
+        FileKind::Table(format) if !matches!(format, TableFormat::Parquet | TableFormat::Arrow)
+    );
+    let decompressed_bytes_max = if is_text { TEXT_BYTES_MAX } else { BATCH_BYTES_MAX as u64 };
+    let options = ReadOptions { purpose: Purpose::Preview, decompressed_bytes_max };
+
+    let mut sink = PreviewSink::default();
+    match read(path, TableFile::Shared(file), options, &mut sink) {
+        Ok(Contents::Table(_) | Contents::LeftOut(LeftOutReason::Empty)) => {}
+        Ok(Contents::LeftOut(reason)) => return Err(TableError::in_file(reason.to_string())),
+        Err(TableError::Stopped | TableError::DecompressedTooLarge { .. }) => {
+            sink.0.is_truncated = true;
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(sink.0)
+}
+
+#[derive(Default)]
+struct PreviewSink(TablePreview);
+
+impl RowSink for PreviewSink {
+    fn add_column(&mut self, column: Column<'_>) -> Result<bool, Stop> {
+        let table = &mut self.0;
+        if table.columns.len() == COLUMNS_MAX {
+            table.is_truncated = true;
+            return Ok(false);
+        }
+
+        table.columns.push(shortened(column.name));
+        table.rows.iter_mut().for_each(|row| row.push(String::new()));
+        Ok(true)
+    }
+
+    fn start_row(&mut self, _: Position) -> Result<(), Stop> {
+        let table = &mut self.0;
+        if table.rows.len() == PREVIEW_ROWS_MAX {
+            return Err(Stop);
+        }
+        table.rows.push(vec![String::new(); table.columns.len()]);
+        Ok(())
+    }
+
+    fn cell(&mut self, column: usize, cell: Cell<'_>) -> Result<(), Stop> {
+        if let Some(row) = self.0.rows.last_mut() {
+            row[column] = shortened(cell.text);
+        }
+        Ok(())
     }
 }
 
-fn preview_delimited(
-    mut text: impl BufRead,
-    delimiter: Option<u8>,
-) -> Result<TablePreview, TableError> {
-    let delimiter = delimiter.unwrap_or(detect_delimiter(text.fill_buf()?));
-    let mut reader = ReaderBuilder::new()
-        .delimiter(delimiter)
-        .has_headers(false)
-        .flexible(true)
-        .from_reader(text.take(TEXT_BYTES_MAX));
-
-    let mut table = TablePreview::default();
-    let mut record = ByteRecord::new();
-    while reader.read_byte_record(&mut record).map_err(io::Error::from)? {
-        if table.rows.len() == ROWS_MAX || reader.position().byte() >= TEXT_BYTES_MAX {
-            table.is_truncated = true;
-            break;
-        }
-
-        let cells = record.iter().take(COLUMNS_MAX + 1).map(String::from_utf8_lossy);
-        if table.columns.is_empty() {
-            cells.for_each(|name| table.add_column(&name));
-            continue;
-        }
-
-        // Cells beyond the first row's are shown in columns without a name.
-        (table.columns.len()..cells.len()).for_each(|_| table.add_column(""));
-        table.add_row(cells);
+fn shortened(text: &str) -> String {
+    if text.len() <= CELL_BYTES_MAX {
+        return text.to_owned();
     }
-    Ok(table)
-}
-
-fn preview_json_lines(text: impl BufRead) -> Result<TablePreview, TableError> {
-    let mut table = TablePreview::default();
-    let mut text = text.take(TEXT_BYTES_MAX);
-    let mut names = Vec::<String>::new();
-    let mut bytes = Vec::new();
-    for line in 1.. {
-        bytes.clear();
-        if text.read_until(b'\n', &mut bytes)? == 0 {
-            break;
-        }
-
-        let is_blank = bytes.trim_ascii().is_empty();
-        if text.limit() == 0 || table.rows.len() == ROWS_MAX && !is_blank {
-            table.is_truncated = true;
-            break;
-        }
-        if is_blank {
-            continue;
-        }
-
-        let row = parse_row(bytes.trim_ascii(), line, SPECIAL_FLOATS)?;
-        for name in row.keys() {
-            if names.len() <= COLUMNS_MAX && !names.contains(name) {
-                table.add_column(name);
-                names.push(name.clone());
-            }
-        }
-        table.add_row(names.iter().map(|name| match row.get(name) {
-            None | Some(Value::Null) => String::new(),
-            Some(Value::String(text)) => text.clone(),
-            Some(value) => value.to_string(),
-        }));
-    }
-    Ok(table)
+    let end = (0..=CELL_BYTES_MAX).rev().find(|index| text.is_char_boundary(*index)).unwrap_or(0);
+    format!("{}…", &text[..end])
 }

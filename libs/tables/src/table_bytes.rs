@@ -1,9 +1,9 @@
-//! Random access to a table that is not a local file.
+//! Random access to the bytes of a table's file.
 
-use std::io::{self, Read};
 use std::sync::Arc;
+use std::{fmt, io};
 
-/// The contents of a table's file.
+/// The contents of a file that is not in memory.
 pub trait TableBytes: Send + Sync {
     /// Returns the size in bytes.
     fn size(&self) -> u64;
@@ -17,28 +17,46 @@ impl TableBytes for Vec<u8> {
     }
 
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        let rest =
-            usize::try_from(offset).ok().and_then(|start| self.get(start..)).unwrap_or_default();
-        Ok(rest[..length.min(rest.len())].to_vec())
+        TableFile::Memory(self).read_at(offset, length)
     }
 }
 
-/// A position in a table's file.
-pub(crate) struct TableCursor {
-    pub(crate) file: Arc<dyn TableBytes>,
-    pub(crate) offset: u64,
+/// A table's file.
+#[derive(Clone)]
+pub enum TableFile<'a> {
+    Memory(&'a [u8]),
+    Shared(Arc<dyn TableBytes>),
 }
 
-impl TableCursor {
-    pub(crate) fn new(file: Arc<dyn TableBytes>) -> Self {
-        Self { file, offset: 0 }
+impl TableFile<'_> {
+    pub(crate) fn size(&self) -> u64 {
+        match self {
+            Self::Memory(bytes) => bytes.len() as u64,
+            Self::Shared(file) => file.size(),
+        }
+    }
+
+    /// Returns `length` bytes from `offset`, or fewer at the end of the file.
+    pub(crate) fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let length = self.size().saturating_sub(offset).min(length as u64) as usize;
+        match self {
+            _ if length == 0 => Ok(Vec::new()),
+            Self::Memory(bytes) => Ok(bytes[offset as usize..][..length].to_vec()),
+            Self::Shared(file) => file.read_at(offset, length),
+        }
+    }
+
+    /// Returns a file that borrows nothing, which copies one that is in memory.
+    pub(crate) fn to_shared(&self) -> TableFile<'static> {
+        match self {
+            Self::Memory(bytes) => TableFile::Shared(Arc::new(bytes.to_vec())),
+            Self::Shared(file) => TableFile::Shared(Arc::clone(file)),
+        }
     }
 }
 
-impl Read for TableCursor {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.file.read_at(self.offset, buffer.len())?.as_slice().read(buffer)?;
-        self.offset += count as u64;
-        Ok(count)
+impl fmt::Debug for TableFile<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "TableFile({} bytes)", self.size())
     }
 }

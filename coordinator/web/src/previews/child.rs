@@ -7,7 +7,7 @@ use bytes::Bytes;
 use runyard_blobs::tree::{ChunkSource, ContentReader, ContentRef};
 use runyard_requests::admission::child_limits::limit_own_resources;
 use runyard_requests::http_error::API_VERSION;
-use runyard_tables::{TableBytes, TableFormat};
+use runyard_tables::TableBytes;
 use runyard_types::{Digest, decode, encode};
 use serde_json::{Value, json};
 
@@ -59,14 +59,13 @@ pub(super) fn serve(
 
 fn table(parent: Arc<ParentPipes>, job: &TableJob) -> Result<Value, PreviewFailure> {
     let failure = |reason: String| PreviewFailure(format!("cannot show {:?}: {reason}", job.path));
-    let format = TableFormat::of_path(&job.path).ok_or_else(|| failure("unknown format".into()))?;
     // `id` names a chunk, or the top of `list_levels` nested lists of chunks.
     let reader =
         ContentReader::new(ContentRef { size: job.size, list_levels: job.list_levels, id: job.id });
     let file = Arc::new(StoredTable { parent, size: job.size, reader: Mutex::new(reader) });
 
     let table =
-        runyard_tables::preview(file, format).map_err(|error| failure(error.to_string()))?;
+        runyard_tables::preview(&job.path, file).map_err(|error| failure(error.to_string()))?;
     Ok(json!({
         "api_version": API_VERSION,
         "columns": table.columns,

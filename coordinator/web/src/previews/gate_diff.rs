@@ -6,7 +6,7 @@ use runyard_blobs::tree::{ChunkSource, TreeLimits, read_file, read_tree};
 use runyard_evaluation::gate::{
     CheckSpec, DecisionRecord, Diff, DiffReport, ResultsSource, SideRecord,
 };
-use runyard_evaluation::results::{Results, ResultsOptions, ResultsPart, Table, parse_parts};
+use runyard_evaluation::results::{Results, ResultsOptions, ResultsPart, Table, parse_recorded};
 use runyard_proto::v1::GateView;
 use runyard_requests::grpc_status;
 use runyard_types::Digest;
@@ -163,7 +163,8 @@ impl GateDiffJob {
         let parts = sources.iter().zip(&files);
         let parts: Vec<_> =
             parts.map(|(source, files)| ResultsPart { files, axes: &source.axes }).collect();
-        match parse_parts(&parts, &self.options).map_err(|error| failure(error.to_string()))? {
+        let results = parse_recorded(&parts, &self.options, &side.results_digest);
+        match results.map_err(|error| failure(error.to_string()))? {
             Results::Rows(table) => Ok(table),
             _ => Err(PreviewFailure(format!(
                 "{} has no per-example rows; write one row per example, with its ID, to the stage's \

@@ -1,5 +1,8 @@
 //! Errors from parsing results files.
 
+use runyard_tables::first_five;
+pub(crate) use runyard_tables::{quote_cell, shorten};
+
 /// The reason results cannot be parsed. Each message names the file, the location and the fix.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
@@ -9,7 +12,8 @@ pub enum ResultsError {
     NoFile,
     /// The file type is not supported.
     #[error(
-        "{file}: results must be .csv, .tsv, .jsonl, .json or .parquet, optionally with .gz{hint}"
+        "{file}: results must be .csv, .tsv, .jsonl, .json, .parquet or .arrow, optionally with .gz \
+         or .zst{hint}"
     )]
     Kind {
         /// The file's name.
@@ -251,28 +255,6 @@ pub enum ResultsError {
 /// Formats up to five of `ids` for a message.
 pub(crate) fn format_first_five_ids<S: AsRef<str>>(ids: impl IntoIterator<Item = S>) -> String {
     first_five(ids, shorten)
-}
-
-fn first_five<S: AsRef<str>>(
-    items: impl IntoIterator<Item = S>,
-    show: fn(&str) -> String,
-) -> String {
-    let mut items = items.into_iter();
-    let shown: Vec<String> = items.by_ref().take(5).map(|item| show(item.as_ref())).collect();
-    let ellipsis = if items.next().is_some() { ", …" } else { "" };
-    format!("{}{ellipsis}", shown.join(", "))
-}
-
-/// Truncates `text` to a length that fits in a message.
-pub(crate) fn shorten(text: &str) -> String {
-    const CHARS_MAX: usize = 60;
-    runyard_text::shorten(text, CHARS_MAX)
-}
-
-/// Quotes the value of a cell for a message. Only such values get curly quotes, so that
-/// [`without_cell_values`] can find them.
-pub(crate) fn quote_cell(text: &str) -> String {
-    format!("“{}”", shorten(text).replace(['“', '”'], "\""))
 }
 
 /// Quotes the first few of these values for a message.

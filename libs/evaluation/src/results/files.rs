@@ -1,11 +1,17 @@
 //! Parses results files by type and merges them into one table.
 
+use std::collections::BTreeMap;
+
+use runyard_tables::{FileKind, without_compression_suffix};
+
 use super::aggregate::aggregate;
 use super::error::ResultsError;
 use super::flat::{self, FlatMetrics};
 use super::formats::{self, LimitUsage, ParsedFile, Source};
+use super::id_rules::IdRules;
 use super::lm_eval;
 use super::options::ResultsOptions;
+use super::raw::RawTable;
 use super::table::Table;
 
 /// The results that an evaluation produced.
@@ -30,39 +36,110 @@ pub fn parse_parts(
     parts: &[ResultsPart<'_>],
     options: &ResultsOptions,
 ) -> Result<Results, ResultsError> {
-    let mut tables = Vec::new();
-    let mut lm_eval_samples = Vec::new();
-    let mut flat_files = Vec::new();
-    let mut limit_usage = LimitUsage::default();
-    for part in parts {
-        // If one task wrote nothing, the other tasks' examples must not pass for the whole
-        // evaluation.
-        if part.files.is_empty() {
-            return Err(ResultsError::NoFile);
-        }
-        for &(file, bytes) in part.files {
-            match formats::read(&mut Source { file, options, used: &mut limit_usage }, bytes)? {
-                ParsedFile::Flat(flat) => flat_files.push((file, flat)),
-                ParsedFile::Rows(mut raw) => {
-                    raw.matrix_axes = part.axes.to_vec();
-                    let task = lm_eval::task_of_file(formats::without_gzip_suffix(file));
-                    match task {
-                        Some(task) if options.id.is_none() => {
-                            lm_eval_samples.push((task.to_owned(), raw))
-                        }
-                        _ => tables.push(raw),
-                    }
-                }
-            }
+    ResultsReader::of_parts(parts, options)?.finish()
+}
+
+/// Parses results file by file, so that the caller need not keep their bytes.
+#[derive(Debug)]
+pub struct ResultsReader<'a> {
+    options: &'a ResultsOptions,
+    tables: Vec<RawTable>,
+    /// Each with the name of its task.
+    lm_eval_samples: Vec<(String, RawTable)>,
+    flat_files: Vec<(String, FlatMetrics)>,
+    /// Whether the task with these matrix axes wrote more than auxiliary files such as `_SUCCESS`.
+    has_results: BTreeMap<Vec<(String, String)>, bool>,
+    limit_usage: LimitUsage,
+}
+
+impl<'a> ResultsReader<'a> {
+    pub fn new(options: &'a ResultsOptions) -> Self {
+        Self {
+            options,
+            tables: Vec::new(),
+            lm_eval_samples: Vec::new(),
+            flat_files: Vec::new(),
+            has_results: BTreeMap::new(),
+            limit_usage: LimitUsage::default(),
         }
     }
 
-    tables.extend(lm_eval::tables(lm_eval_samples)?);
-    let Some(first_table) = tables.first_mut() else {
-        return flat::merge(&flat_files).map(Results::Flat);
-    };
-    first_table.warnings.extend(flat_files.iter().map(|(file, flat)| flat.left_out_warning(file)));
-    aggregate(tables, options).map(Results::Rows)
+    pub(super) fn of_parts(
+        parts: &[ResultsPart<'_>],
+        options: &'a ResultsOptions,
+    ) -> Result<Self, ResultsError> {
+        let mut reader = Self::new(options);
+        for part in parts {
+            // If one task wrote nothing, the other tasks' examples must not pass for the whole
+            // evaluation.
+            if part.files.is_empty() {
+                return Err(ResultsError::NoFile);
+            }
+            for (file, bytes) in part.files {
+                reader.add_file(file, bytes, part.axes)?;
+            }
+        }
+        Ok(reader)
+    }
+
+    /// Parses a file of the task with these matrix axes. See [`parse`] for its name.
+    pub fn add_file(
+        &mut self,
+        file: &str,
+        bytes: &[u8],
+        axes: &[(String, String)],
+    ) -> Result<(), ResultsError> {
+        let has_results = self.has_results.entry(axes.to_vec()).or_default();
+        if FileKind::of_path(file) == FileKind::Auxiliary {
+            return Ok(());
+        }
+
+        let mut source = Source { file, options: self.options, used: &mut self.limit_usage };
+        match formats::read(&mut source, bytes)? {
+            ParsedFile::Auxiliary => return Ok(()),
+            ParsedFile::Flat(flat) => self.flat_files.push((file.to_owned(), flat)),
+            ParsedFile::Rows(mut raw) => {
+                raw.matrix_axes = axes.to_vec();
+                match lm_eval::task_of_file(without_compression_suffix(file)) {
+                    Some(task) if self.options.id.is_none() => {
+                        self.lm_eval_samples.push((task.to_owned(), raw));
+                    }
+                    _ => self.tables.push(raw),
+                }
+            }
+        }
+
+        *has_results = true;
+        Ok(())
+    }
+
+    /// Merges the files.
+    pub fn finish(self) -> Result<Results, ResultsError> {
+        self.finish_with(IdRules::Current)
+    }
+
+    pub(super) fn finish_with(self, id_rules: IdRules) -> Result<Results, ResultsError> {
+        if self.has_results.values().any(|has_results| !has_results) {
+            return Err(ResultsError::NoFile);
+        }
+
+        let mut tables = self.tables;
+        // Release 0.2.0 did not read partitions, and its decisions record the cells that it read.
+        if id_rules == IdRules::Current {
+            tables.iter_mut().for_each(|table| formats::add_partitions(table, self.options));
+        }
+        tables.extend(lm_eval::tables(self.lm_eval_samples)?);
+
+        let (names, metrics): (Vec<String>, Vec<FlatMetrics>) = self.flat_files.into_iter().unzip();
+        let flat_files: Vec<_> = names.iter().map(String::as_str).zip(metrics).collect();
+        let Some(first_table) = tables.first_mut() else {
+            return flat::merge(&flat_files).map(Results::Flat);
+        };
+        first_table
+            .warnings
+            .extend(flat_files.iter().map(|(file, flat)| flat.left_out_warning(file)));
+        aggregate(tables, self.options, id_rules).map(Results::Rows)
+    }
 }
 
 /// The results files of one task of an evaluation.

@@ -1,13 +1,17 @@
-//! Decodes the bytes of a results file into per-example rows, or into flat (aggregate) metrics.
+//! Turns a results file into per-example rows, or into flat (aggregate) metrics. `runyard_tables`
+//! decodes it; this module adds what only results have.
 
-mod delimited;
-mod encoding;
-mod json;
-mod parquet;
+mod fields;
+mod metrics;
+mod partitions;
+mod sink;
 mod source;
 #[cfg(test)]
 mod tests;
 
+pub(super) use partitions::add_partitions;
+use runyard_tables::{Contents, LeftOutReason, TableFile};
+use sink::TableSink;
 pub(super) use source::{LimitUsage, Source};
 
 use super::error::ResultsError;
@@ -18,44 +22,30 @@ use super::raw::RawTable;
 pub(super) enum ParsedFile {
     Rows(RawTable),
     Flat(FlatMetrics),
+    /// A file that a tool writes beside the results.
+    Auxiliary,
 }
 
-/// Decodes a file according to its extension. Compression is recognized by content.
+/// Decodes a file. Unlike a dataset's, a results file that cannot be read is never left out.
 pub(super) fn read(source: &mut Source<'_>, bytes: &[u8]) -> Result<ParsedFile, ResultsError> {
-    let extension =
-        without_gzip_suffix(source.file).rsplit_once('.').map_or("", |(_, suffix)| suffix);
-    let extension = extension.to_ascii_lowercase();
-    let bytes = encoding::decompress(source, bytes)?;
+    let (file, options) = (source.file, source.read_options());
+    let mut sink = TableSink::new(source);
+    let contents = runyard_tables::read(file, TableFile::Memory(bytes), options, &mut sink);
 
-    let parsed = match extension.as_str() {
-        "parquet" | "pq" => ParsedFile::Rows(parquet::read(source, &bytes)?),
-        "csv" | "tsv" => {
-            let text = encoding::decode_text(source, &bytes)?;
-            ParsedFile::Rows(delimited::read(source, &text, extension == "tsv")?)
+    let report = match (contents.map_err(|error| sink.explain(error))?, sink.flat_metrics.take()) {
+        (Contents::Table(report), _) => report,
+        (_, Some(metrics)) => return Ok(ParsedFile::Flat(metrics)),
+        (Contents::LeftOut(LeftOutReason::Auxiliary), _) => return Ok(ParsedFile::Auxiliary),
+        (Contents::LeftOut(LeftOutReason::Empty), _) => {
+            return Err(ResultsError::Empty { file: file.to_owned() });
         }
-        "json" | "jsonl" | "ndjson" => {
-            let text = encoding::decode_text(source, &bytes)?;
-            json::read(source, &text, extension != "json")?
+        (Contents::LeftOut(_), _) => {
+            return Err(ResultsError::Kind { file: file.to_owned(), hint: "" });
         }
-        _ => return Err(ResultsError::Kind { file: source.file.to_owned(), hint: "" }),
     };
-    drop(bytes);
 
-    let ParsedFile::Rows(table) = parsed else {
-        return Ok(parsed);
-    };
-    let mut table = table.finish()?;
-    json::add_fields_of_objects(source, &mut table);
+    let mut table = sink.into_table(report)?.finish()?;
+    fields::add_fields_of_objects(source, &mut table);
     source.add_table_to_totals(&table)?;
     Ok(ParsedFile::Rows(table))
-}
-
-/// Removes `.gz` or `.gzip` from the end of a file's name.
-pub(super) fn without_gzip_suffix(file: &str) -> &str {
-    match file.rsplit_once('.') {
-        Some((stem, suffix)) if ["gz", "gzip"].iter().any(|gz| gz.eq_ignore_ascii_case(suffix)) => {
-            stem
-        }
-        _ => file,
-    }
 }

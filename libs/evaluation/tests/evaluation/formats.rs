@@ -1,10 +1,14 @@
 //! Tests that every format gives the same results, and that damaged or ambiguous files are refused.
 
+use std::collections::BTreeSet;
 use std::io::Write;
+use std::path::Path;
+use std::sync::Arc;
 
 use runyard_evaluation::results::{
     FlatMetrics, Results, ResultsError, ResultsOptions, ResultsPart, Table, parse, parse_parts,
 };
+use runyard_tables::{FileKind, preview};
 
 /// The table `ROWS` of `../files/generate.py`.
 const CSV: &str = "id,y_true,y_pred,latency,fluent,city\na,1,1,0.1,True,Köln\nb,0,1,2.5,False,Paris\n\
@@ -39,7 +43,12 @@ fn flat(files: &[(&str, &str)]) -> FlatMetrics {
 
 #[track_caller]
 fn assert_same_as_csv(name: &str, bytes: impl AsRef<[u8]>) {
-    let (table, clean) = (rows(read(name, bytes)), rows(read("r.csv", CSV)));
+    assert_table_equals_csv(name, &rows(read(name, bytes)));
+}
+
+#[track_caller]
+fn assert_table_equals_csv(name: &str, table: &Table) {
+    let clean = rows(read("r.csv", CSV));
     assert_eq!(table.ids(), clean.ids(), "{name}");
     assert_eq!(table.slices()["city"], clean.slices()["city"], "{name}");
     assert_eq!(format!("{:?}", table.metrics()), format!("{:?}", clean.metrics()), "{name}");
@@ -65,14 +74,76 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn parquet_of_pandas_polars_and_pyarrow_equals_csv() {
-    let pandas =
-        ["snappy", "zstd", "gzip", "lz4", "named-index"].map(|kind| format!("pandas-{kind}"));
+    let pandas = ["snappy", "zstd", "gzip", "lz4", "brotli", "named-index"]
+        .map(|kind| format!("pandas-{kind}"));
     for name in
         pandas.iter().map(String::as_str).chain(["polars", "pyarrow-pages-1", "pyarrow-pages-2"])
     {
         let name = format!("{name}.parquet");
         assert_same_as_csv(&name, fixture(&name));
     }
+}
+
+/// Returns the files at or below `path`, with names relative to `root`.
+fn files_below(root: &Path, path: &Path) -> Vec<(String, Vec<u8>)> {
+    match std::fs::read_dir(path) {
+        Ok(entries) => {
+            entries.flat_map(|entry| files_below(root, &entry.expect("listed").path())).collect()
+        }
+        Err(_) => {
+            let name = path.strip_prefix(root).expect("below the root").to_string_lossy();
+            vec![(name.into_owned(), std::fs::read(path).expect("readable"))]
+        }
+    }
+}
+
+#[test]
+fn gates_and_previews_read_the_same_rows_from_every_format() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tables/tests/files/same");
+    for entry in std::fs::read_dir(&root).expect("the fixtures") {
+        let files = files_below(&root, &entry.expect("listed").path());
+        let name = &files[0].0;
+        let borrowed: Vec<_> = files.iter().map(|(name, bytes)| (&**name, &**bytes)).collect();
+        assert_table_equals_csv(name, &rows(parse(&borrowed, &ResultsOptions::default())));
+
+        let mut shown = BTreeSet::new();
+        let is_table =
+            |name: &str| FileKind::of_path(name).may_be_table() && !name.ends_with("state.json");
+        for (name, bytes) in files.iter().filter(|(name, _)| is_table(name)) {
+            let table = preview(name, Arc::new(bytes.clone())).expect(name);
+            let position =
+                |column| table.columns.iter().position(|name| name == column).expect(name);
+            let columns = ["id", "y_true", "city"].map(position);
+            shown.extend(
+                table.rows.iter().map(|row| columns.map(|column| row[column].trim()).join(" ")),
+            );
+        }
+        assert_eq!(
+            Vec::from_iter(shown),
+            ["a 1 Köln", "b 0 Paris", "c 1 Köln", "d 0 東京"],
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn partitions_make_slices_and_do_not_keep_files_from_being_joined() {
+    let bytes = fixture("pandas-snappy.parquet");
+    let table = rows(read("lang=de/part-0.parquet", &bytes));
+    assert!(table.slices().contains_key("lang"), "{:?}", table.slices().keys());
+
+    let files =
+        [("judge=a/r.parquet", &bytes[..]), ("judge=b/r.csv", b"id,score\na,1\nb,0\nc,1\nd,1\n")];
+    assert_eq!(rows(parse(&files, &ResultsOptions::default())).len(), 4);
+}
+
+#[test]
+fn auxiliary_files_are_not_results() {
+    let table = rows(read_all(&[("._r.csv", "\0\u{5}"), ("_SUCCESS", ""), ("r.csv", CSV)]));
+    assert_eq!(table.len(), 4);
+    assert_eq!(read("_SUCCESS", ""), Err(ResultsError::NoFile));
+    let state = r#"{"_data_files": [], "_fingerprint": "a", "_output_all_columns": false}"#;
+    assert_eq!(read("state.json", state), Err(ResultsError::NoFile));
 }
 
 #[test]
@@ -173,7 +244,6 @@ fn unreadable_encodings_are_named() {
     assert_refused("r.csv", fixture("polars.parquet"), "the file is Parquet");
     assert_refused("r.parquet", CSV, "not a Parquet file");
     assert_refused("r.parquet", &fixture("polars.parquet")[..999], "truncated");
-    assert_refused("r.parquet", fixture("pandas-brotli.parquet"), "brotli compression");
 }
 
 #[test]

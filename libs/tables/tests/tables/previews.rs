@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use runyard_tables::{TableError, TableFormat, TablePreview, preview};
+use runyard_tables::{TableError, TablePreview, preview};
 
-use super::{fixture, gzip};
+use super::{fixture, gzip, table};
 
 fn preview_of(name: &str, content: impl Into<Vec<u8>>) -> Result<TablePreview, TableError> {
     let content: Vec<u8> = content.into();
-    preview(Arc::new(content), TableFormat::of_path(name).expect("a table"))
+    preview(name, Arc::new(content))
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn rows_columns_cells_and_decompressed_bytes_are_limited() {
     // One row of a gigabyte.
     let endless = gzip(&vec![b'y'; 1 << 20]).repeat(1_000);
     assert_eq!(size("t.csv.gz", [gzip(b"x\n"), endless.clone()].concat()), (1, 0, true));
-    assert_eq!(size("t.jsonl.gz", endless), (0, 0, true));
+    assert_eq!(size("t.jsonl.gz", [gzip(b"{\"x\":\""), endless].concat()), (0, 0, true));
 }
 
 #[test]
@@ -59,14 +59,21 @@ fn parquet_files_of_each_writer_are_shown_and_damaged_ones_are_refused() {
         "pyarrow-nested.parquet",
         "pyarrow-types.parquet",
     ] {
-        let content = std::fs::read(fixture(name)).expect("a fixture");
-        let summary = runyard_tables::summarize(&fixture(name), TableFormat::Parquet).expect(name);
-        let table = preview_of(name, content.clone()).expect(name);
-        let names: Vec<_> = summary.columns.into_iter().map(|column| column.name).collect();
-        assert_eq!(table.columns, names, "{name}");
-        assert_eq!(table.rows.len() as u64, summary.rows.min(200), "{name}");
-        assert_eq!(table.is_truncated, summary.rows > 200, "{name}");
+        let content = fixture(name);
+        let whole = table(name, &content);
+        let shown = preview_of(name, content.clone()).expect(name);
+        assert_eq!(shown.columns, whole.columns, "{name}");
+        assert_eq!(shown.rows, whole.rows[..whole.rows.len().min(200)], "{name}");
+        assert_eq!(shown.is_truncated, whole.rows.len() > 200, "{name}");
         let error = preview_of(name, &content[..content.len() / 2]).expect_err("it is cut off");
-        assert!(error.to_string().contains("damaged"), "{error}");
+        assert!(error.to_string().contains("truncated"), "{error}");
     }
+}
+
+#[test]
+fn unquoted_tsv_and_binary_cells_are_shown_like_any_other() {
+    let tsv = preview_of("t.tsv", "text\tn\n\"a\t1\nb\"\t2\n").expect("a table");
+    assert_eq!(tsv.rows, [["\"a", "1"], ["b\"", "2"]]);
+    let arrow = preview_of("t.arrow", fixture("types.arrow")).expect("a table");
+    assert!(arrow.rows[0].iter().any(|cell| cell == "<2 bytes>"), "{arrow:?}");
 }

@@ -2,16 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use runyard_tables::{Purpose, ReadOptions, TableError};
+
 use crate::results::cell::Cell;
 use crate::results::error::{ResultsError, shorten};
 use crate::results::options::ResultsOptions;
 use crate::results::raw::{CELLS_MAX, COLUMNS_MAX, RawColumn, RawTable, check_column_name};
 
-pub(super) const ROWS_MAX: usize = 16_000_000;
+const ROWS_MAX: usize = 16_000_000;
 /// Maximum size of all cells' texts. `RawColumn` needs it to be below 4 GiB.
 const TEXT_BYTES_MAX: usize = 2 << 30;
-/// Maximum size of all gzip files and Parquet pages once they are decompressed.
-const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
+/// Maximum size of all compressed files, pages and buffers once they are decompressed.
+const DECOMPRESSED_BYTES_MAX: u64 = 1 << 30;
 /// Maximum number of cells once every file is padded with the columns of the others.
 const JOINED_CELLS_MAX: usize = 4 * CELLS_MAX;
 
@@ -22,7 +24,7 @@ pub(crate) struct LimitUsage {
     cells: usize,
     column_names: BTreeSet<String>,
     pub(super) text_bytes: usize,
-    decompressed_bytes: usize,
+    pub(super) decompressed_bytes: u64,
 }
 
 /// One file's name, with the state that decoding it needs.
@@ -39,17 +41,20 @@ impl Source<'_> {
         ResultsError::Contents { file: self.file.to_owned(), problem: problem.into() }
     }
 
-    /// Returns an error about the line that contains this byte offset of `text`.
-    pub(super) fn error_at(
-        &self,
-        text: &[u8],
-        offset: usize,
-        problem: impl Into<String>,
-    ) -> ResultsError {
-        ResultsError::Syntax {
-            file: self.file.to_owned(),
-            line: line_at(text, offset),
-            problem: problem.into(),
+    pub(super) fn read_options(&self) -> ReadOptions {
+        let bytes_left = DECOMPRESSED_BYTES_MAX.saturating_sub(self.used.decompressed_bytes);
+        ReadOptions { purpose: Purpose::Results, decompressed_bytes_max: bytes_left }
+    }
+
+    pub(super) fn decoding_error(&self, error: TableError) -> ResultsError {
+        match error {
+            TableError::Malformed { line: Some(line), problem } => {
+                ResultsError::Syntax { file: self.file.to_owned(), line, problem }
+            }
+            TableError::DecompressedTooLarge { .. } => {
+                self.over_limit(format!("{} GiB after decompression", DECOMPRESSED_BYTES_MAX >> 30))
+            }
+            error => self.error(error.to_string()),
         }
     }
 
@@ -63,26 +68,11 @@ impl Source<'_> {
         column: &mut RawColumn,
         cell: Cell<'_>,
     ) -> Result<(), ResultsError> {
-        self.check_text_limit(cell.text.len())?;
         self.used.text_bytes += cell.text.len();
-        column.push(cell);
-        Ok(())
-    }
-
-    /// Checks that this much more text is within the limit.
-    pub(super) fn check_text_limit(&self, bytes: usize) -> Result<(), ResultsError> {
-        if self.used.text_bytes + bytes > TEXT_BYTES_MAX {
+        if self.used.text_bytes > TEXT_BYTES_MAX {
             return Err(self.over_limit(format!("{} GiB of text in cells", TEXT_BYTES_MAX >> 30)));
         }
-        Ok(())
-    }
-
-    pub(super) fn add_decompressed_bytes(&mut self, bytes: usize) -> Result<(), ResultsError> {
-        self.used.decompressed_bytes = self.used.decompressed_bytes.saturating_add(bytes);
-        if self.used.decompressed_bytes > DECOMPRESSED_BYTES_MAX {
-            let limit = format!("{} GiB after decompression", DECOMPRESSED_BYTES_MAX >> 30);
-            return Err(self.over_limit(limit));
-        }
+        column.push(cell);
         Ok(())
     }
 
@@ -152,15 +142,6 @@ impl Source<'_> {
         self.options.id.as_ref().is_some_and(|id| id.eq_ignore_ascii_case(name))
             || self.has_name_or_role(name, &["example_id", "id", "doc_id", "sample_id"], &["id"])
     }
-}
-
-/// Returns the 1-based line of a byte offset. Lines end with LF, CRLF or CR.
-pub(super) fn line_at(text: &[u8], offset: usize) -> u64 {
-    let ends_line = |position: &usize| match text[*position] {
-        b'\r' => text.get(position + 1) != Some(&b'\n'),
-        byte => byte == b'\n',
-    };
-    1 + (0..offset.min(text.len())).filter(ends_line).count() as u64
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ fn table(file: &str, bytes: impl AsRef<[u8]>) -> RawTable {
     let (options, budget) = (&ResultsOptions::default(), &mut LimitUsage::default());
     match read(&mut Source { file, options, used: budget }, bytes.as_ref()).expect(file) {
         ParsedFile::Rows(table) => table,
-        ParsedFile::Flat(flat) => panic!("rows, not {flat:?}"),
+        _ => panic!("{file} has no rows"),
     }
 }
 

@@ -1,0 +1,35 @@
+//! One value of a table, as text.
+
+/// How a value was stored. Which words stand for null is the caller's decision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CellKind {
+    /// The null of a format that has one. The text is empty.
+    Null,
+    /// `true` or `false`.
+    Bool,
+    /// A number that parses as `f64`, including NaN and infinity. JSON's keep their digits.
+    Number,
+    /// A string, a timestamp, or binary data, which is hexadecimal unless it is UTF-8.
+    Text,
+    /// A CSV cell without quotes. It is not trimmed.
+    Unquoted,
+    /// A CSV cell in quotes, or the value of a partition.
+    Quoted,
+    /// A list or an object. The text is its compact JSON, with sorted keys.
+    Nested,
+}
+
+/// A value's text, and how it was stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Cell<'a> {
+    pub kind: CellKind,
+    pub text: &'a str,
+}
+
+impl<'a> Cell<'a> {
+    pub const NULL: Self = Self::new(CellKind::Null, "");
+
+    pub const fn new(kind: CellKind, text: &'a str) -> Self {
+        Self { kind, text }
+    }
+}

@@ -1,0 +1,152 @@
+//! Finds the extent of JSON values, as Python writes them: `NaN` and `Infinity` are numbers.
+//!
+//! serde_json would round large integers, drop duplicate keys and allocate for every value.
+
+use std::ops::Range;
+
+/// Maximum nesting of lists and objects.
+const DEPTH_MAX: usize = 128;
+/// The problem of a text that is valid as far as it goes.
+pub(crate) const TRUNCATED: &str = "the file ends inside a value";
+
+/// The place where a text stops being JSON.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SyntaxError {
+    pub(crate) offset: usize,
+    pub(crate) problem: &'static str,
+}
+
+/// The positions of an object's key, with its quotes, and of its value.
+pub(crate) type EntrySpan = (Range<usize>, Range<usize>);
+
+pub(crate) fn invalid<T>(
+    bytes: &[u8],
+    offset: usize,
+    problem: &'static str,
+) -> Result<T, SyntaxError> {
+    let problem = if offset < bytes.len() { problem } else { TRUNCATED };
+    Err(SyntaxError { offset, problem })
+}
+
+pub(crate) fn skip_space(bytes: &[u8], mut position: usize) -> usize {
+    while matches!(bytes.get(position), Some(b' ' | b'\t' | b'\n' | b'\r')) {
+        position += 1;
+    }
+    position
+}
+
+/// Validates the value that starts at `position`, and returns its end.
+pub(crate) fn end_of_value(
+    bytes: &[u8],
+    position: usize,
+    depth: usize,
+) -> Result<usize, SyntaxError> {
+    match bytes.get(position) {
+        Some(b'"') => end_of_string(bytes, position),
+        Some(b'[' | b'{') if depth == DEPTH_MAX => {
+            invalid(bytes, position, "more than 128 levels of nesting")
+        }
+        Some(b'[') => end_of_container(bytes, position, b']', depth, |_| ()),
+        Some(b'{') => end_of_container(bytes, position, b'}', depth, |_| ()),
+        _ => {
+            let is_word_byte =
+                |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.');
+            let end = position + bytes[position..].iter().take_while(is_word_byte).count();
+            let word = &bytes[position..end];
+            let is_value = is_number(word)
+                || matches!(word, b"true" | b"false" | b"null")
+                || is_not_finite(word);
+            if is_value { Ok(end) } else { invalid(bytes, position, "expected a value") }
+        }
+    }
+}
+
+/// Like [`end_of_value`], but also appends the entries of an object to `entries`.
+pub(crate) fn end_of_value_with_entries(
+    bytes: &[u8],
+    depth: usize,
+    entries: &mut Vec<EntrySpan>,
+) -> Result<usize, SyntaxError> {
+    match bytes.first() {
+        Some(b'{') => end_of_container(bytes, 0, b'}', depth, |entry| entries.push(entry)),
+        _ => end_of_value(bytes, 0, depth),
+    }
+}
+
+fn end_of_container(
+    bytes: &[u8],
+    start: usize,
+    closing_bracket: u8,
+    depth: usize,
+    mut visit: impl FnMut(EntrySpan),
+) -> Result<usize, SyntaxError> {
+    let mut position = skip_space(bytes, start + 1);
+    if bytes.get(position) == Some(&closing_bracket) {
+        return Ok(position + 1);
+    }
+
+    loop {
+        let mut key = position..position;
+        if closing_bracket == b'}' {
+            if bytes.get(position) != Some(&b'"') {
+                return invalid(bytes, position, "expected a key in double quotes");
+            }
+            key.end = end_of_string(bytes, position)?;
+            position = skip_space(bytes, key.end);
+            if bytes.get(position) != Some(&b':') {
+                return invalid(bytes, position, "expected `:`");
+            }
+            position = skip_space(bytes, position + 1);
+        }
+
+        let end = end_of_value(bytes, position, depth + 1)?;
+        visit((key, position..end));
+        position = skip_space(bytes, end);
+        match bytes.get(position) {
+            Some(b',') => position = skip_space(bytes, position + 1),
+            Some(byte) if *byte == closing_bracket => return Ok(position + 1),
+            _ => return invalid(bytes, position, "expected `,` or a closing bracket"),
+        }
+    }
+}
+
+fn end_of_string(bytes: &[u8], start: usize) -> Result<usize, SyntaxError> {
+    let mut position = start + 1;
+    loop {
+        let is_plain = |byte: &&u8| **byte >= b' ' && **byte != b'"' && **byte != b'\\';
+        position += bytes[position..].iter().take_while(is_plain).count();
+        position += match &bytes[position..] {
+            [b'"', ..] => return Ok(position + 1),
+            [b'\\', b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
+            [b'\\', b'u', a, b, c, d, ..]
+                if [a, b, c, d].iter().all(|digit| digit.is_ascii_hexdigit()) =>
+            {
+                6
+            }
+            [b'\\', ..] => return invalid(bytes, position, "invalid escape in a string"),
+            _ => return invalid(bytes, position, "a line break or control character in a string"),
+        };
+    }
+}
+
+fn is_number(word: &[u8]) -> bool {
+    fn after_digits(bytes: &[u8]) -> Option<&[u8]> {
+        let digits = bytes.iter().take_while(|byte| byte.is_ascii_digit()).count();
+        (digits > 0).then(|| &bytes[digits..])
+    }
+
+    let word = word.strip_prefix(b"-").unwrap_or(word);
+    let rest = word.strip_prefix(b"0").or_else(|| after_digits(word));
+    let rest = rest.and_then(|rest| rest.strip_prefix(b".").map_or(Some(rest), after_digits));
+    match rest {
+        Some([b'e' | b'E', b'+' | b'-', exponent @ ..] | [b'e' | b'E', exponent @ ..]) => {
+            after_digits(exponent).is_some_and(<[u8]>::is_empty)
+        }
+        rest => rest.is_some_and(<[u8]>::is_empty),
+    }
+}
+
+fn is_not_finite(word: &[u8]) -> bool {
+    let word = word.strip_prefix(b"-").or_else(|| word.strip_prefix(b"+")).unwrap_or(word);
+    ["nan", "inf", "infinity"].iter().any(|spelling| spelling.as_bytes().eq_ignore_ascii_case(word))
+}

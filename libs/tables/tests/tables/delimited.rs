@@ -1,0 +1,93 @@
+//! Tests CSV and TSV files as datasets have them.
+
+use runyard_tables::{CellKind, Position};
+
+use super::{assert_refused, gzip, table};
+
+#[test]
+fn stray_quotes_in_a_tsv_swallow_no_rows() {
+    for last in ["d\"", "d"] {
+        let tsv = table("t.tsv", format!("text\tlabel\n\"a\t0\nb\t7\nc\t-1\n{last}\t1\n"));
+        assert_eq!(tsv.rows, [["\"a", "0"], ["b", "7"], ["c", "-1"], [last, "1"]]);
+        assert!(tsv.notes[0].contains("ordinary characters, because line 2"), "{:?}", tsv.notes);
+    }
+    assert_eq!(table("t.tsv", "text\tn\n\"a\nb\"\t1\n").rows, [["a\nb", "1"]]);
+    assert_eq!(table("t.tsv", "text\na, b\n").rows, [["a, b"]]);
+}
+
+#[test]
+fn cells_say_whether_they_were_quoted_also_after_a_space() {
+    let csv = table("t.csv", " a , \"b\"\nNA, \"NA, x\"\n");
+    assert_eq!(
+        (csv.columns, csv.rows),
+        (vec!["a".into(), "b".into()], vec![vec!["NA".into(), "NA, x".into()]])
+    );
+    assert_eq!(csv.kinds, [CellKind::Unquoted, CellKind::Quoted]);
+}
+
+#[test]
+fn empty_rows_are_nulls_except_a_few_at_the_end() {
+    for line_end in ["\n", "\r\n", "\r", "\r\r\n"] {
+        let one = table("t.csv", "x\n\n1\n\n\nx\n\"\"\n\n".replace('\n', line_end));
+        assert_eq!(one.rows, [[""], ["1"], [""], [""], ["x"], [""]], "{line_end:?}");
+        assert_eq!(one.notes, ["skipped 1 empty row"], "{line_end:?}");
+    }
+
+    let two = table("t.csv", "x,y\n,\n\n1,2\n,\n,\n");
+    assert_eq!(two.rows, [["", ""], ["1", "2"]]);
+    assert_eq!(two.positions, [Position::Line(2), Position::Line(4)]);
+    assert_eq!(two.notes, ["skipped 2 empty rows"]);
+    assert_eq!(table("t.csv", format!("x,y\n1,2\n{}", ",\n".repeat(11))).rows.len(), 12);
+}
+
+#[test]
+fn repeated_header_is_a_row_as_it_is_for_a_loader() {
+    let csv = table("t.csv", "x,y\n1,2\nx,y\n3,4\n");
+    assert_eq!(csv.rows[1], ["x", "y"]);
+    assert!(csv.notes[0].starts_with("line 3: the header is repeated"), "{:?}", csv.notes);
+}
+
+#[test]
+fn latin_1_is_read_with_a_note_but_truncated_utf_8_is_refused() {
+    let csv = table("t.csv", b"city,n\nParis,1\nK\xf6ln \x80,2\n");
+    assert_eq!(csv.rows[1][0], "Köln €");
+    assert!(csv.notes[0].starts_with("line 3: the text is not UTF-8"), "{:?}", csv.notes);
+    assert_refused("t.csv", b"city\nK\xc3", "line 2: invalid UTF-8");
+}
+
+#[test]
+fn decimal_commas_depend_on_the_whole_file() {
+    let rows = "1,500;a\n".repeat(200_000);
+    assert_eq!(table("t.csv", format!("x;y\n{rows}1,5;b\n")).rows[0][0], "1.500");
+    assert_eq!(table("t.csv", format!("x;y\n{rows}1.5;b\n")).rows[0][0], "1,500");
+    assert_eq!(table("t.csv", "x,y\n\"1,5\",a\n").rows[0][0], "1,5");
+    assert!(table("t.tsv", "x\ty\n1,99\ta\n").notes[0].contains("read as a decimal point"));
+    assert_eq!(table("t.csv", "x;unwanted\n1,5;1.200\n").rows, [["1.5", ""]]);
+}
+
+#[test]
+fn rows_characters_and_line_numbers_continue_across_reads() {
+    let cell = |row: usize| format!("{}😀\"\r\n{row}", "é".repeat(row % 41));
+    let line = |row: usize| format!("{row},\"{}\"\r\n", cell(row).replace('"', "\"\""));
+    let text: String = ["n,text\r\n".to_owned()].into_iter().chain((0..40_000).map(line)).collect();
+    let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+
+    for bytes in [gzip(text.as_bytes()), utf16] {
+        let csv = table("t.csv", bytes);
+        assert_eq!(csv.rows.len(), 40_000);
+        for (row, (cells, position)) in csv.rows.iter().zip(csv.positions).enumerate() {
+            assert_eq!((&cells[1], position), (&cell(row), Position::Line(2 + 2 * row as u64)));
+        }
+    }
+}
+
+#[test]
+fn unclosed_quote_does_not_load_the_rest_of_the_file() {
+    let endless = [gzip(b"x,y\n1,\""), gzip(&b"2,3\n".repeat(1 << 18)).repeat(1000)].concat();
+    assert_refused("t.csv.gz", endless, "line 2: the row exceeds 64 MiB");
+}
+
+#[test]
+fn title_above_the_header_is_named_as_a_cause() {
+    assert_refused("t.csv", "Report\nx,y\n1,2\n", "remove any title above the header");
+}
