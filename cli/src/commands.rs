@@ -36,7 +36,9 @@ mod data {
 
     pub(super) mod added;
     pub(super) mod datasets;
+    mod edited_tree;
     mod placeholders;
+    mod previous_download;
     pub(super) mod pull;
     mod remote;
     pub(super) mod source;

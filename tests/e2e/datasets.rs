@@ -105,6 +105,8 @@ fn versions_are_added_compared_pulled_and_removed() {
         0,
         &["gone.txt", "1 → 2", "-old, n (int → float), +new (string)", "1 removed, 1 modified"],
     );
+    let ranked = &user.json("datasets diff raw@1")["comparison"]["columns"][0];
+    assert_eq!((&ranked["name"], &ranked["role"]), (&json!("old"), &json!("removed")));
     assert_eq!(
         user.json("datasets diff raw@1 raw@2 --max-download 1B")["items"][1]["new_rows"],
         Value::Null
@@ -190,6 +192,24 @@ fn versions_are_added_compared_pulled_and_removed() {
 }
 
 #[test]
+fn diff_ranks_an_appended_shard_together_with_the_unchanged_files() {
+    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let user = DataUser { cluster: &cluster, variables: Vec::new() };
+    let shard = |price: &str| format!("price,shop\n{}", format!("{price},a\n").repeat(200));
+    let shards = cluster.folder("shards");
+    write_files(&shards, &[("0.csv", shard("2.5").as_str())]);
+    user.says("datasets add prices shards", 0, &[]);
+    write_files(&shards, &[("1.csv", shard("").as_str()), ("2.xlsx", "PK")]);
+    user.says("datasets add prices shards", 0, &[]);
+
+    let ranking = ["nulls 0% → 50%", "200 → 400 rows; 1 of 2 columns drifted", "not read: "];
+    let text = user.says("datasets diff prices@1", 0, &ranking);
+    assert!(text.contains("the new tables differ in price (nulls 0% → 100%)"), "{text}");
+    user.says("datasets diff prices@2 prices@1", 0, &["400 → 200 rows; "]);
+    user.says("datasets diff prices@1 --max-download 700B", 0, &["leaves out 1 unchanged file"]);
+}
+
+#[test]
 fn data_that_changes_or_does_not_fit_leaves_no_version() {
     let Some(s3) = S3Server::garage() else { return };
     let proxy = FaultProxy::start(&s3, 1);
@@ -267,6 +287,19 @@ fn appends_keep_each_others_files_and_dropped_files_are_counted() {
     let objection = "`rows.csv` is an error or login page";
     user.says("datasets add pets page --append", 3, &[objection, "no version was added"]);
     user.says("datasets add pets page", 0, &[objection, "warning: pets@7 drops 5 files of pets@6"]);
+    write_files(&cluster.folder("page"), &[("rows.csv", "<html>a table, really")]);
+    user.says("datasets add pets page --append --allow-placeholders", 0, &[objection, "pets@8"]);
+
+    let unmatched = "--exclude pattern `dgos/` matches no file in all";
+    let text = user.says("datasets add pets all --exclude cats/ --exclude dgos/", 0, &[unmatched]);
+    assert_eq!(text.matches("--exclude pattern").count(), 1, "{text}");
+
+    write_files(&cluster.folder("kind=dog"), &[("again", "c")]);
+    let words = ["`again`, which equals `dogs/1`", "without that partition"];
+    user.says("datasets add pets kind=dog --append", 0, &words);
+    let text = user.says("datasets add pets kind=dog --append --remove dogs/", 0, &[]);
+    assert!(!text.contains("twice"), "{text}");
+    user.says("lineage pets", 0, &["dataset://pets@11"]);
 }
 
 const MISSPELT_PATTERNS: &str = r#"version: 2
@@ -277,6 +310,7 @@ stages:
     inputs:
       rows:
         from: dataset://texts
+        connection: LAB
         include: [english/, deutsch/]
         checks: [{ files: [english/, tset/], min-rows: 1 }]
       base: { from: "hf://org/name@v1", include: ["*.json", "!*.onxx"] }
@@ -299,6 +333,7 @@ fn patterns_that_match_nothing_are_reported_also_on_a_cache_hit() {
 
     let warnings = [
         "pattern `deutsch/` matches no file of input `rows`",
+        "input `rows` does not use the connection LAB",
         "pattern `tset/` matches no table",
         "pattern `!*.onxx` matches no file of hf://org/name@v1",
     ];

@@ -24,6 +24,7 @@ mod hub_cache;
 mod input_plan;
 mod inputs;
 mod kept_files;
+mod large_inputs;
 mod launcher;
 mod lease;
 mod library_setup;
@@ -57,6 +58,7 @@ mod stop;
 mod stray_containers;
 mod supervise;
 mod sync_batcher;
+mod unsaved_outputs;
 mod watcher;
 
 pub(crate) use adoption::{adopt_all, is_expired};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{Checkpoint, Collect, Stage, StageKind, WhenIdle};
+use runyard_pipeline::{Checkpoint, Collect, ReferenceSlot, Stage, StageKind, WhenIdle};
 use runyard_proto::agent as wire;
 use runyard_state::State;
 use runyard_state::entity::{
@@ -62,6 +62,9 @@ pub(crate) fn desired_set(
         set.workers.extend(desired_worker(state, task, attempt, key));
     }
     old_agents::allow_symlinks(state, &mut set);
+    if old_agents::has_agent_before_0_3(node) {
+        old_agents::separate_datasets_caches(&mut set);
+    }
 
     for (key, stop) in &node.orphans {
         let Some(stop) = stop else { continue };
@@ -157,6 +160,7 @@ fn desired_worker(
         }
     };
     spec.gpu_share = gpu_share(state, task, worker);
+    spec.allows_overlay = crate::input_overlays::allows_overlay(state, task);
 
     Some(wire::DesiredWorker {
         project: key.attempt.task.project.to_string(),
@@ -284,7 +288,8 @@ fn stage_spec(
     if let Some(preparation) = &stage.preparation {
         spec.preparation = serde_json::to_string(preparation).ok()?;
         // A built-in stage gets none of the run's code and parameters.
-        (spec.code_root, spec.command, spec.env) = Default::default();
+        (spec.code_root, spec.command) = Default::default();
+        spec.env.retain(|name, _| name.starts_with(ReferenceSlot::VARIABLE_PREFIX));
         spec.fresh_paths.clear();
     }
     Some(spec)

@@ -7,12 +7,13 @@
 //! |---|---|
 //! | Starting a run | [`triggers`], [`run_policy`], [`reproduction`], [`resume`], [`shell`] |
 //! | Whether a task runs, and with which inputs | [`resolve`], [`preparation`], [`content_key`], [`cache_trust`], [`sweep`] |
-//! | Where it runs | [`scheduling`] |
+//! | Where it runs | [`scheduling`], [`input_sizes`] |
 //! | What agents receive | [`push`], [`secrets`], [`routes`] |
 //! | What agents report | [`reports`], [`logs`], [`hangs`], [`soft_state`] |
 //! | Releases and deployments | [`release`], [`mod@deploy`] |
 //! | Upkeep of the cluster | [`session`], [`liveness`], [`upgrade`], [`membership`], [`retention`] |
 
+mod agent_release;
 pub mod cache_trust;
 pub mod content_key;
 pub mod context;
@@ -26,6 +27,8 @@ pub mod git_requirements;
 mod gpu_samples;
 pub mod hangs;
 mod input_locations;
+mod input_overlays;
+pub mod input_sizes;
 mod launcher;
 pub mod liveness;
 pub mod logs;

@@ -1,12 +1,16 @@
 //! Keeps work away from agents that are too old to run it as specified.
 
+mod datasets_cache;
+
 use runyard_pipeline::{Python, output_path};
 use runyard_proto::agent as wire;
 use runyard_scheduler::ClusterSnapshot;
 use runyard_state::State;
-use runyard_state::entity::{Node, RevisionSpec, Run, Task};
+use runyard_state::entity::{RevisionSpec, Run, Task};
 use runyard_types::{Parent, TaskKey};
 
+pub(crate) use self::datasets_cache::separate_datasets_caches;
+pub use crate::agent_release::has_agent_before_0_3;
 use crate::shell;
 use crate::soft_state::{AgentCapabilities, LeaderSoftState};
 
@@ -25,11 +29,6 @@ pub fn mark_old_agents(soft_state: &LeaderSoftState, fleet: &mut ClusterSnapshot
             node.has_old_agent = !capabilities.supports_pipeline_v2;
         }
     }
-}
-
-/// Returns whether the node's agent is of release 0.1 or 0.2.
-pub fn has_agent_before_0_3(node: &Node) -> bool {
-    ["0.1.", "0.2."].iter().any(|release| node.version.starts_with(release))
 }
 
 /// Returns whether the task uses features that an agent of release 0.2.0 lacks.
@@ -52,6 +51,9 @@ fn stage_task_needs_agent_0_3(state: &State, run: &Run, task: &Task) -> bool {
 
     stage.tune.as_ref().is_some_and(|tune| tune.needs_whole_curve())
         || stage.preparation.as_ref().is_some_and(|built_in| built_in.input.connection.is_some())
+        || stage.preparation.as_ref().is_some_and(|built_in| {
+            built_in.input.checks.iter().any(|check| check.needs_release_0_3())
+        })
         // Until the upgrade is finalized, the path may be a literal one that such an agent ran.
         || state.version_requires_output_patterns()
             && stage.outputs.values().any(|output| output_path::is_pattern(&output.path))

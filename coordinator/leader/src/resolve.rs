@@ -248,11 +248,29 @@ fn resolve_inputs(
             source,
             workspace_path: input.at.clone(),
             matrix_dir: None,
-            warning: None,
+            warning: unused_connection_warning(run, name.as_str(), input),
             arch: None,
         });
     }
     Ok(resolved)
+}
+
+/// Returns a warning if the input has a `connection:`, but is a dataset version that is in no bucket.
+/// It is no error, because another version of the dataset may be.
+fn unused_connection_warning(
+    run: &Run,
+    name: &str,
+    input: &runyard_pipeline::Input,
+) -> Option<String> {
+    let connection = input.connection.as_ref()?;
+    let pin = run.pinned.get(&input.source.to_string())?;
+    let is_in_bucket = pin.in_place.as_ref().is_some_and(|location| location.starts_with("s3://"));
+    (!is_in_bucket).then(|| {
+        format!(
+            "input `{name}` does not use the connection {connection}, because its version is not in \
+             place in a bucket"
+        )
+    })
 }
 
 /// Returns an input as the task's sweep resolved it when it began. Trials are comparable only if

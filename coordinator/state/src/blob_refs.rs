@@ -224,8 +224,11 @@ impl RetentionRules {
         }
 
         for task in tasks {
+            // Such a task has equal files from another source, or the removal would have been refused.
+            // A task that is retried waits first, so it revives no input that was collected.
+            let is_running = matches!(task.state, TaskState::Queued | TaskState::Active);
             visit_task(&retention, task, &mut |blob| {
-                if !is_released(&blob) {
+                if is_running || !is_released(&blob) {
                     visit(blob);
                 }
             });
@@ -278,10 +281,15 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
         }
     });
     // The task's result does not depend on an earlier fetch, whose files may since have been erased
-    // from their source. A retry is resolved again.
+    // from their source, and no version is made from the reference of a check. A retry is resolved
+    // again.
     let is_running = matches!(task.state, TaskState::Queued | TaskState::Active);
     let trees = trees.filter(|(name, _)| {
-        is_running || !task.stage.iter().any(|stage| Preparation::is_previous_fetch(stage, name))
+        is_running
+            || !task.stage.iter().any(|stage| {
+                Preparation::is_previous_fetch(stage, name)
+                    || Preparation::is_drift_reference(stage, name)
+            })
     });
     // A gate's evaluation of a baseline has that model in place of one input.
     let substituted_model = task.variant.as_deref().map(|(name, root)| (name, *root));

@@ -112,6 +112,8 @@ pub(crate) const V4: u32 = 4;
 ///   the one it was made from is still the latest.
 /// * Stages have `args.if-false`.
 /// * Inputs have a `connection`.
+/// * Data checks have `unique`, `values` and `drift`. A run pins the references of its `drift` checks,
+///   which cannot be removed until it ends.
 /// * Plain wording of the reasons, events and errors that `wording.rs` lists. Texts that are already
 ///   stored stay as they are.
 pub(crate) const V5: u32 = 5;

@@ -167,6 +167,11 @@ async fn collect_result(
 
     // Read metrics, values and the summary even after a failure, since they help to diagnose it.
     let stage_files_read = read_stage_files(&ctx.paths, worker, report).await;
+    if !spec.preparation.is_empty()
+        && let Some(warning) = report.values.remove(crate::built_in_stage::WARNING_VALUE)
+    {
+        add_warning(report, warning);
+    }
     if let Err(fault) = add_merged_metrics(&ctx.paths, worker, was_stop_requested, report).await {
         add_warning(
             report,
@@ -182,11 +187,6 @@ async fn collect_result(
     }
     stage_files_read?;
 
-    if !spec.preparation.is_empty()
-        && let Some(warning) = report.values.remove(crate::built_in_stage::WARNING_VALUE)
-    {
-        add_warning(report, warning);
-    }
     let root = worker.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
     if let Some(warning) = hub_cache::moved_ref_warning(&root, &spec.inputs) {
         add_warning(report, warning);
@@ -219,6 +219,14 @@ async fn collect_result(
 
     if has_outputs(&ctx.paths, worker, &spec) {
         report.outputs = upload_outputs(ctx, worker, &spec, report).await?;
+    }
+    if spec.checkpoints.is_some() {
+        let checkpoint_ctx = ctx.checkpoint_context(worker);
+        if let Some(warning) =
+            blocking(move || checkpoints::lost_outputs_warning(&checkpoint_ctx)).await?
+        {
+            add_warning(report, warning);
+        }
     }
     Ok(())
 }

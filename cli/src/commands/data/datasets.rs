@@ -5,7 +5,6 @@ mod append;
 pub(super) mod changes;
 mod diff;
 mod diff_view;
-mod edited_tree;
 mod view;
 
 pub(crate) use view::DatasetView;

@@ -104,11 +104,18 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 expected_revision: if_revision,
             };
             let moved = set_alias(&client, request).await?;
+            let is_protected = moved.aliases.iter().any(|it| it.name == alias && it.protected);
 
             env.printer.note(&match version {
                 Some(version) => format!("{model}@{alias} now points to version {version}"),
                 None => format!("removed {model}@{alias}"),
             });
+            if is_protected {
+                env.printer.warn(
+                    "the next run whose gate passes moves the alias again, even to the weights that \
+                     it had before; if those were bad, revert or fix what made them",
+                );
+            }
             if env.printer.is_structured_format() {
                 env.printer.show(&ModelView(moved, /* releases */ Vec::new()))?;
             }

@@ -229,6 +229,20 @@ fn set_secrets(env: &mut StateFixture, names: &[&str]) {
     }
 }
 
+#[test]
+fn fetch_gets_no_previous_files_while_a_node_has_an_old_agent() {
+    let mut env = cluster();
+    submit(&mut env, "p", "  a: { run: x, inputs: { data: SOURCE } }\n");
+    pin(&mut env, "p-1/data.pin");
+
+    for (release, has_series) in [("0.2.0", false), ("0.3.0", true)] {
+        let mut node = runyard_state::entity::Node::clone(env.state.nodes.values().next().unwrap());
+        node.version = release.into();
+        env.state.nodes.insert_mut(node.name.clone(), node.into());
+        assert_eq!(work(&env, "p-1/data.fetch").series_key.is_some(), has_series);
+    }
+}
+
 const TWO_STORES: &str =
     "  a: { run: x, inputs: { aws: SOURCE, lab: { from: SOURCE, connection: LAB } } }\n";
 

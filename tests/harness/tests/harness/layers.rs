@@ -9,7 +9,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-types", ""),
     ("runyard-proto", ""),
     ("runyard-pipeline", "text types"),
-    ("runyard-evaluation", "text types"),
+    ("runyard-evaluation", "tables text types"),
     ("runyard-blobs", "proto s3 support transport types"),
     ("runyard-telemetry", "proto"),
     ("runyard-transport", "proto types"),
@@ -17,7 +17,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-text", ""),
     ("runyard-s3", ""),
     ("runyard-remote", "pipeline s3 transport"),
-    ("runyard-tables", "pipeline text"),
+    ("runyard-tables", "text"),
+    ("runyard-checks", "evaluation pipeline tables text"),
     ("runyard-support", "types"),
     ("runyard-state", "pipeline planted types"),
     ("runyard-scheduler", "types"),
@@ -73,13 +74,13 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-gateway", "evaluation support transport types"),
     (
         "runyard-daemon",
-        "agent-core blobs devices evaluation gateway pipeline proto remote runtime support \
-         tables telemetry text transport types",
+        "agent-core blobs checks devices evaluation gateway pipeline proto remote runtime \
+         support telemetry text transport types",
     ),
     (
         "runyard",
-        "blobs client daemon devcluster errors evaluation init output pipeline proto remote \
-         server support tables text transport types",
+        "blobs checks client daemon devcluster errors evaluation init output pipeline proto \
+         remote server support tables text transport types",
     ),
     ("runyard-errors", "proto transport"),
     ("runyard-output", "errors proto support text types"),
@@ -112,6 +113,7 @@ const PURE: &[&str] = &[
     "runyard-scheduler",
     "runyard-search",
     "runyard-text",
+    "runyard-tables",
     "runyard-tuning",
 ];
 

@@ -140,7 +140,7 @@ async fn wrong_names_and_limits_are_refused_with_their_cause() {
         (format!("file?{SOURCE}&path=dir"), 404, "has no file"),
         (format!("files?{SOURCE}&path=dir/a"), 404, "has no directory"),
         (format!("files?{SOURCE}&project=other"), 404, "not found"),
-        (format!("table?{SOURCE}&path=dir/a"), 400, "read as tables"),
+        (format!("table?{SOURCE}&path=dir/a.png"), 400, "read as tables"),
         ("files?source=output:one-1/a:other".to_owned(), 404, "has no output"),
         ("files?source=model:m@1".to_owned(), 404, "model `m` not found"),
         ("files?source=dataset:d@1".to_owned(), 404, "dataset `d` not found"),

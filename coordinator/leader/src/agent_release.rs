@@ -1,0 +1,8 @@
+//! Tells which release a node's agent is of.
+
+use runyard_state::entity::Node;
+
+/// Returns whether the node's agent is of release 0.1 or 0.2.
+pub fn has_agent_before_0_3(node: &Node) -> bool {
+    ["0.1.", "0.2."].iter().any(|release| node.version.starts_with(release))
+}
