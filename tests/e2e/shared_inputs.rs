@@ -158,10 +158,49 @@ fn eight_trials_share_one_copy_across_an_agent_restart_and_can_change_it() {
 
     finish(&cluster, &eighth, 1);
     assert_eq!(cluster.wait_over(&first, OVER)["state"], "succeeded");
+    let described = cluster.cli(cluster.root(), &["describe", &first]).stdout;
+    assert!(!described.contains("zeros"), "{described}");
     wait_for("the copy to be evicted", OVER, || {
         let bytes = node_bytes(&cluster);
         (bytes < bytes_before + FILE_BYTES).then_some(()).ok_or(bytes.to_string())
     });
+}
+
+#[test]
+fn read_from_outside_the_stage_is_reported_and_its_result_is_not_cached() {
+    let cluster = start(Cluster::builder(BINARY));
+    if !has_overlays(&cluster, "host process") {
+        return;
+    }
+
+    let pipeline = r#"version: 2
+name: fit
+stages:
+  train:
+    inputs: { data: { from: "dataset://rows@1", at: data } }
+    outputs: { out: out }
+    run: |
+      cat data/renamed >/dev/null; echo loaded
+      while [ ! -e go ]; do sleep 0.1; done
+      chmod -R go-r data; touch data/tool; echo weights >out
+"#;
+    let let_finish = |run: &str| {
+        let _ = cluster.cli(cluster.root(), &["exec", run, "--", "touch", "go"]);
+        cluster.wait_over(run, OVER)["stages"][0]["tasks"][0].take()
+    };
+
+    let first = submit(&cluster, pipeline);
+    wait_loaded(&cluster, &first, 1);
+    let files = files_below(&cluster.agent_dir(NODE));
+    let placeholder = files.iter().find(|path| path.ends_with("data/linked")).expect("it exists");
+    fs_err::read(placeholder).expect("read");
+    let task = let_finish(&first).to_string();
+    assert!(task.contains("outside the stage read `data/linked` and got only zeros"), "{task}");
+
+    let second = submit(&cluster, pipeline);
+    wait_loaded(&cluster, &second, 1);
+    let task = let_finish(&second);
+    assert!(task["cached"] != true && !task.to_string().contains("zeros"), "{task}");
 }
 
 #[test]

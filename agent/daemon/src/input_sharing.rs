@@ -46,6 +46,9 @@ pub(crate) struct InputSharing {
     method: Result<SharingMethod, String>,
     /// The users that host processes run as, if the agent is root.
     users: Vec<UnixUser>,
+    /// Whether the workspaces' file system records reads, by which the agent notices those from outside
+    /// an overlay.
+    records_reads: bool,
     /// The locks of the trees that workers are downloading.
     downloads: Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
 }
@@ -75,7 +78,16 @@ impl InputSharing {
 
         let root = stage_users.default_user.is_none().then(UnixUser::default);
         let users = stage_users.accounts().map(|account| account.user.clone());
-        Self { method, users: users.chain(root).collect(), downloads: Mutex::default() }
+        let records_reads = scratch
+            .parent()
+            .and_then(|dir| rustix::fs::statvfs(dir).ok())
+            .is_some_and(|disk| !disk.f_flag.contains(rustix::fs::StatVfsMountFlags::NOATIME));
+        Self {
+            method,
+            users: users.chain(root).collect(),
+            records_reads,
+            downloads: Mutex::default(),
+        }
     }
 
     pub(crate) fn needs_overlay(&self) -> bool {
@@ -83,7 +95,7 @@ impl InputSharing {
     }
 
     pub(crate) fn method_for_processes(&self) -> Option<SharingMethod> {
-        self.method_unless_overlay(|| self.usable_engine_socket().is_some())
+        self.method_unless_overlay(|| !self.records_reads || self.usable_engine_socket().is_some())
     }
 
     pub(crate) fn method_for_containers(&self, engine: &ContainerEngine) -> Option<SharingMethod> {
@@ -139,6 +151,11 @@ impl InputSharing {
                     "; but each host process gets its own copy, because stages may use {socket}, whose \
                      daemon cannot see their mounts (use a `--stage-user` who may not)"
                 ));
+            } else if !self.records_reads {
+                text.push_str(
+                    "; but each host process gets its own copy, because the file system is mounted with \
+                     `noatime`, which hides reads from outside a stage (use `relatime`)",
+                );
             }
             if engine.is_some_and(|engine| !engine.can_mount_overlays()) {
                 text.push_str(

@@ -38,6 +38,7 @@ mod operator_settings;
 mod outcome;
 mod output_files;
 mod output_values;
+mod outside_reads;
 mod overlays;
 mod prepare;
 mod prepared;

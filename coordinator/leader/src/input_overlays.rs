@@ -7,6 +7,8 @@ use runyard_state::entity::Task;
 /// The variables with which a stage names a daemon that starts containers for it. The daemon runs
 /// outside the overlay, and would see inputs of zeros.
 const ENGINE_VARIABLES: [&str; 2] = ["DOCKER_HOST", "CONTAINER_HOST"];
+/// The programs that have a daemon start a process, which is outside the overlay too.
+const DAEMON_CLIENTS: [&str; 6] = ["ssh", "pdsh", "srun", "sbatch", "salloc", "systemd-run"];
 
 /// Returns whether the task's workers may have an overlay.
 pub(crate) fn allows_overlay(state: &State, task: &Task) -> bool {
@@ -18,8 +20,12 @@ pub(crate) fn allows_overlay(state: &State, task: &Task) -> bool {
         .and_then(|stage| stage.preparation.as_ref())
         .is_some_and(|preparation| preparation.step == PreparationStep::Fetch);
 
+    let command = stage.and_then(|stage| stage.run.as_deref()).unwrap_or_default();
+    let mut words = command.split(|c: char| !c.is_alphanumeric() && !"-_.".contains(c));
+
     state.version_allows_input_overlays()
         && !is_fetch
+        && !words.any(|word| DAEMON_CLIENTS.contains(&word))
         && !ENGINE_VARIABLES.iter().any(|name| task.env.contains_key(*name))
 }
 
@@ -33,14 +39,15 @@ mod tests {
 
     #[test]
     fn overlay_needs_a_finalized_cluster_and_a_stage_that_names_no_daemon() {
-        let allows = |mut env: StateFixture, variable: &str| {
-            env.submit("version: 1\nname: p\nstages: { a: { run: x } }\n");
+        let allows = |mut env: StateFixture, command: &str, variable: &str| {
+            env.submit(&format!("version: 1\nname: p\nstages: {{ a: {{ run: '{command}' }} }}\n"));
             let mut task = Task::clone(env.state.tasks.get(&task("p-1/a")).expect("a task"));
             task.env = BTreeMap::from([(variable.to_owned(), "x".to_owned())]).into();
             allows_overlay(&env.state, &task)
         };
-        assert!(allows(StateFixture::finalized(), "SEED"));
-        assert!(!allows(StateFixture::finalized(), "DOCKER_HOST"));
-        assert!(!allows(StateFixture::new(), "SEED"), "its agents may still be downgraded");
+        assert!(allows(StateFixture::finalized(), "ls .ssh", "SEED"));
+        assert!(!allows(StateFixture::finalized(), "x", "DOCKER_HOST"));
+        assert!(!allows(StateFixture::finalized(), "x;/usr/bin/srun y", "SEED"));
+        assert!(!allows(StateFixture::new(), "x", "SEED"), "its agents may still be downgraded");
     }
 }

@@ -18,7 +18,8 @@ use runyard_types::{ByteSize, Cause, Outcome};
 use super::kept_files::{self, WorkerEnd};
 use super::{
     WorkerContext, WorkerHandle, container, device_usage, directory, gpu_share, hub_cache,
-    logged_error, metric_merge, mlflow_commit, outcome, output_files, output_values, result_files,
+    logged_error, metric_merge, mlflow_commit, outcome, output_files, output_values, outside_reads,
+    result_files,
 };
 use crate::checkpoints;
 use crate::fault::WorkerFailure;
@@ -45,6 +46,7 @@ pub(crate) fn try_publish_inline(
     if spec.checkpoints.is_some()
         || hub_cache::has_cache(&spec.inputs)
         || !worker.uncommitted_points.is_empty()
+        || outside_reads::is_possible(ctx, worker)
     {
         return None;
     }
@@ -91,8 +93,9 @@ pub(crate) async fn publish(
 ) {
     // A worker that is stopped without time for a checkpoint was cancelled. Its devices do not wait
     // for its final checkpoints, which are saved with its kept files.
+    let is_cancelled = was_stop_requested && worker.checkpoint_grace_ms() == 0;
     let mut checkpoint_warning = None;
-    if !was_stop_requested || worker.checkpoint_grace_ms() > 0 {
+    if !is_cancelled {
         let checkpoint_ctx = ctx.checkpoint_context(worker);
         checkpoints::save_checkpoints(&checkpoint_ctx).await;
         checkpoint_warning = checkpoints::final_warning(&checkpoint_ctx).await;
@@ -113,6 +116,10 @@ pub(crate) async fn publish(
     };
     if let Some(checkpoint_warning) = checkpoint_warning {
         add_warning(&mut report, checkpoint_warning);
+    }
+    if !is_cancelled && let Some(warning) = outside_reads::warning(ctx, worker).await {
+        report.has_misread_inputs = true;
+        add_warning(&mut report, warning);
     }
 
     let end = WorkerEnd { has_succeeded: outcome == Outcome::Succeeded, was_stop_requested };
@@ -140,6 +147,7 @@ pub(super) fn merge_final_report(current: &mut WorkerReport, result: WorkerRepor
     // `mounts_held`: all mounts are unchanged. `mounts_unsure`: those that could not be verified.
     current.mounts_held = result.mounts_held;
     current.mounts_unsure = result.mounts_unsure;
+    current.has_misread_inputs = result.has_misread_inputs;
     current.log_end = current.log_end.max(result.log_end);
     current.metrics_end = current.metrics_end.max(result.metrics_end);
     current.detail = result.detail;

@@ -37,7 +37,8 @@ pub(super) fn prepare_stage_namespaces() -> Result<(), String> {
 pub(super) fn cover_workspace(spec: &WorkerSpec, has_root_namespace: bool) -> Result<(), String> {
     let Some(overlay) = &spec.overlay else { return Ok(()) };
     let mounted = if has_root_namespace {
-        overlay.mount(MsFlags::empty())
+        // The agent takes a new access time for a read from outside the overlay.
+        overlay.mount(MsFlags::MS_NOATIME)
     } else {
         Err(io::Error::other("root could not create a mount namespace"))
     };

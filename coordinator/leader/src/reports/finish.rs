@@ -176,7 +176,8 @@ fn merge_results(reports: &[WorkerReport]) -> Result<(TaskResult, WorkerOutputs)
         if merged.summary.is_empty() {
             merged.summary = part.summary;
         }
-        if merged.warning.is_empty() {
+        // No other warning matters more than that the result may be wrong.
+        if merged.warning.is_empty() || report.has_misread_inputs {
             merged.warning = part.warning;
         }
         merged.unverified_mounts.extend(part.unverified_mounts);
@@ -190,21 +191,21 @@ pub(super) fn is_cancelled(attempt: &Attempt) -> bool {
     attempt.stop.as_ref().is_some_and(|stop| stop.cause == Cause::Cancelled)
 }
 
-/// Returns whether, on every node, the attempt's mounts matched the fingerprints in its cache key.
-/// Older agents do not report this.
-pub(super) fn mounts_matched(ctx: &impl LeaderContext, state: &State, key: &AttemptKey) -> bool {
+/// Returns whether, on every node, the attempt read the inputs that its cache key names: its mounts
+/// matched their fingerprints, which older agents do not report, and no shared input was read as zeros.
+pub(super) fn inputs_matched(ctx: &impl LeaderContext, state: &State, key: &AttemptKey) -> bool {
     let Some((task, attempt)) = state.attempt(key) else { return false };
     let is_mount = |input: &ResolvedInput| matches!(input.source, ResolvedSource::Mount { .. });
-    if !task.inputs.iter().any(is_mount) {
-        return true;
-    }
+    let has_mounts = task.inputs.iter().any(is_mount);
 
     let all_matched = (0..attempt.workers.len() as u32).all(|rank| {
         let worker = WorkerKey { attempt: key.clone(), rank };
-        ctx.soft_state().worker_report(&worker).is_some_and(|report| report.mounts_held)
+        ctx.soft_state().worker_report(&worker).map_or(!has_mounts, |report| {
+            !report.has_misread_inputs && (report.mounts_held || !has_mounts)
+        })
     });
     if !all_matched && task.content_key.is_some() {
-        tracing::info!(attempt = %key, "result not cached: mounts did not match their fingerprints");
+        tracing::info!(attempt = %key, "result not cached: the inputs did not match its cache key");
     }
     all_matched
 }

@@ -14,7 +14,7 @@ use runyard_state::{
 };
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, WorkerKey};
 
-use super::finish::{FinishAction, finish, is_cancelled, mounts_matched};
+use super::finish::{FinishAction, finish, inputs_matched, is_cancelled};
 use super::pending_reads::PendingReads;
 use super::{checkpoints, convert, idle, kept_files, size_limits};
 use crate::context::LeaderContext;
@@ -192,7 +192,7 @@ fn ingest_results(
                 return false;
             }
 
-            if has_succeeded && mounts_matched(ctx, state, &key.attempt) {
+            if has_succeeded && inputs_matched(ctx, state, &key.attempt) {
                 reusable.push(finish.attempt.clone());
             }
             finished.push(finish.attempt.clone());

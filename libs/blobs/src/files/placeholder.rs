@@ -52,6 +52,11 @@ impl PlaceholderLayer {
         Ok(Self { parent: parent.to_owned(), next_number: AtomicU64::new(0) })
     }
 
+    /// Returns whether a layer was created in `parent`.
+    pub fn exists_in(parent: &Path) -> bool {
+        parent.join(LOWER_DIR).is_dir()
+    }
+
     /// Returns the overlay's lower layer.
     pub fn lower_dir(&self) -> PathBuf {
         self.parent.join(LOWER_DIR)
