@@ -63,7 +63,7 @@ pub(crate) fn desired_set(
     }
     old_agents::allow_symlinks(state, &mut set);
     if old_agents::has_agent_before_0_3(node) {
-        old_agents::separate_datasets_caches(&mut set);
+        old_agents::separate_datasets_caches(node, &mut set);
     }
 
     for (key, stop) in &node.orphans {
@@ -225,7 +225,7 @@ fn stage_spec(
     for (name, value) in stage_spec::task_params(run, stage, task) {
         spec.env.insert(runyard_pipeline::param_variable(&name), value);
     }
-    spec.env.extend(stage_spec::trial_variables(run, task));
+    spec.env.extend(stage_spec::seed_variables(run, stage, task));
     // The steps at which a sweep may stop this trial early.
     spec.rung_rule = stage_spec::rung_rule(stage, task, attempt);
     for (axis, value) in stage_spec::matrix_values(task) {

@@ -4,26 +4,31 @@
 //! which is the same for every version of an input.
 
 use runyard_proto::agent as wire;
+use runyard_state::entity::Node;
 use runyard_types::Digest;
 
 const CACHE_VARIABLE: &str = "HF_DATASETS_CACHE";
 
 /// Sets the cache of each stage in `set` that has inputs, unless the stage has chosen one.
-pub(crate) fn separate_datasets_caches(set: &mut wire::DesiredSet) {
+pub(crate) fn separate_datasets_caches(node: &Node, set: &mut wire::DesiredSet) {
     let generation = set.generation;
+    // Such an agent reports this only in its description.
+    let has_private_tmp =
+        node.isolation.contains("(PID namespace)") && !node.isolation.contains("private ");
+
     for worker in &mut set.workers {
         let Some(spec) = worker.spec.as_mut().filter(|spec| shares_cache(spec)) else { continue };
 
         let identity = format!("{generation}/{}/{}", worker.project, worker.key);
-        let dir = cache_dir(spec, &identity);
+        let dir = cache_dir(has_private_tmp || !spec.image.is_empty(), &identity);
         spec.env.insert(CACHE_VARIABLE.to_owned(), dir);
     }
 }
 
-/// Returns a path in the worker's own `tmp`, which is beside its working directory. A host process may
-/// share `/tmp` with others. The name keeps the cache apart also if the script changes its directory.
-fn cache_dir(spec: &wire::WorkerSpec, identity: &str) -> String {
-    let tmp = if spec.image.is_empty() { "../tmp" } else { "/tmp" };
+/// Returns a path in the worker's own `tmp`, which is beside its working directory unless it is mounted
+/// as `/tmp`. The name keeps the cache apart also if the script changes its directory.
+fn cache_dir(has_private_tmp: bool, identity: &str) -> String {
+    let tmp = if has_private_tmp { "/tmp" } else { "../tmp" };
     format!("{tmp}/.datasets-{}", Digest::of(identity.as_bytes()).short())
 }
 
@@ -42,7 +47,7 @@ fn shares_cache(spec: &wire::WorkerSpec) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::entity::{Node, ResolvedInput, ResolvedSource};
+    use runyard_state::entity::{ResolvedInput, ResolvedSource};
     use runyard_test_state::StateFixture;
 
     use super::*;
@@ -50,6 +55,10 @@ mod tests {
 
     /// Returns the cache of two runs' stages with `env`, on an agent of `release`.
     fn caches(release: &str, env: &str) -> Vec<Option<String>> {
+        caches_with_isolation(release, env, "process: WEAKER")
+    }
+
+    fn caches_with_isolation(release: &str, env: &str, isolation: &str) -> Vec<Option<String>> {
         let mut cluster = StateFixture::finalized();
         cluster.node("n1", &[]);
         for key in ["p-1/a", "p-2/a"] {
@@ -75,7 +84,8 @@ mod tests {
         }
 
         let joined = cluster.state.nodes.values().next().expect("a node");
-        let node = Node { version: release.into(), ..Node::clone(joined) };
+        let node =
+            Node { version: release.into(), isolation: isolation.into(), ..Node::clone(joined) };
         let name = node.name.clone();
         cluster.state.nodes.insert_mut(name.clone(), node.into());
 
@@ -84,9 +94,15 @@ mod tests {
     }
 
     #[test]
-    fn cache_of_a_container_does_not_depend_on_its_current_directory() {
-        let spec = wire::WorkerSpec { image: "busybox".into(), ..Default::default() };
-        assert!(cache_dir(&spec, "p-1/a").starts_with("/tmp/"));
+    fn cache_in_a_private_tmp_does_not_depend_on_the_current_directory() {
+        let is_absolute = |missing: &str| {
+            let isolation = format!("process: the kernel kills (PID namespace) {missing}");
+            caches_with_isolation("0.2.0", "", &isolation)[0]
+                .as_ref()
+                .map(|dir| dir.starts_with("/tmp/"))
+        };
+        assert_eq!(is_absolute(""), Some(true));
+        assert_eq!(is_absolute("(missing: private tmp: EPERM)"), Some(false));
     }
 
     #[test]
