@@ -360,3 +360,25 @@ fn cli_reads_a_bucket_with_a_saved_profile() {
     let added = add.env("AWS_CONFIG_FILE", "config").env("AWS_PROFILE", "lab").output();
     assert!(added.as_ref().is_ok_and(|added| added.status.success()), "{added:?}");
 }
+
+#[test]
+fn drift_compares_an_s3_input_with_the_objects_on_which_the_champion_was_trained() {
+    let Some(s3) = S3Server::minio() else { return };
+    let proxy = FaultProxy::start(&s3, 1);
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    set_s3_secrets(&cluster, &proxy);
+    let stages = r#"
+  train:
+    inputs: { data: { from: "s3://runyard/rows/", checks: { drift: { on-fail: reject } } } }
+    run: echo weights > model
+    outputs: { model: { path: model, register: shop } }
+"#;
+    let folder = pipeline(&cluster, "shop", stages);
+
+    s3.put("rows/a.csv", &crate::drift::clicks("price", false));
+    cluster.cli(&folder, &["run", "--wait"]).exits(0);
+    cluster.cli(&folder, &["models", "alias", "shop@champion", "1"]).exits(0);
+
+    s3.put("rows/a.csv", &crate::drift::clicks("price", true));
+    assert_stops(&cluster, &folder, "shop-2", "price");
+}

@@ -23,11 +23,14 @@ const SPLITS: [(&str, &str); 8] = [
     ("eval", "validation"),
 ];
 
-/// The added or changed files of one split, and the reference's files that they should resemble.
+/// The added or changed files of one split and directory, and the reference's files that they should
+/// resemble, if any.
 #[derive(Debug, Default)]
 pub(super) struct ChangedFiles<'a> {
     pub(super) files: Vec<&'a DataFile>,
     pub(super) peers: Vec<&'a DataFile>,
+    /// Whether no file is new, so that the peers are their earlier versions.
+    pub(super) are_all_changed: bool,
 }
 
 impl ChangedFiles<'_> {
@@ -39,50 +42,45 @@ impl ChangedFiles<'_> {
     }
 }
 
-/// Returns the changed files by split, or nothing if no file is unchanged.
+/// Returns the changed files by split and directory, or nothing if no file is unchanged. The
+/// directories that the reference lacks count as one.
 pub(super) fn changed_files<'a>([old, new]: [&'a [DataFile]; 2]) -> Vec<ChangedFiles<'a>> {
     let tables = |files: &'a [DataFile]| {
         files.iter().filter(|file| FileKind::of_path(&file.name).may_be_table())
     };
     let old_by_name: BTreeMap<&str, _> =
         tables(old).map(|file| (file.name.as_str(), file)).collect();
+    let old_places: BTreeSet<_> = tables(old).map(|file| (split(file), directory(file))).collect();
 
-    let mut by_split = BTreeMap::<&str, Vec<&DataFile>>::new();
+    let mut by_place = BTreeMap::<(&str, Option<&str>), Vec<&DataFile>>::new();
     let mut has_unchanged = false;
     for file in tables(new) {
         let earlier = old_by_name.get(file.name.as_str());
         if earlier.is_some_and(|earlier| are_equal(&earlier.path, &file.path).unwrap_or(false)) {
             has_unchanged = true;
         } else {
-            by_split.entry(split(file)).or_default().push(file);
+            let (split, directory) = (split(file), directory(file));
+            let known_directory = old_places.contains(&(split, directory)).then_some(directory);
+            by_place.entry((split, known_directory)).or_default().push(file);
         }
     }
     if !has_unchanged {
         return Vec::new();
     }
 
-    let groups = by_split.into_iter().map(|(name, files)| {
-        let candidates = tables(old).filter(|file| split(file) == name).collect();
-        ChangedFiles { peers: peers(&files, candidates), files }
+    let groups = by_place.into_iter().map(|((split_name, known_directory), files)| {
+        let is_near = |file: &&DataFile| {
+            known_directory.is_none_or(|known| directory(file) == known)
+                && split(file) == split_name
+        };
+        let earlier_versions: Option<Vec<_>> =
+            files.iter().map(|file| old_by_name.get(file.name.as_str()).copied()).collect();
+
+        let are_all_changed = earlier_versions.is_some();
+        let peers = earlier_versions.unwrap_or_else(|| tables(old).filter(is_near).collect());
+        ChangedFiles { files, peers, are_all_changed }
     });
-    groups.filter(|group| !group.peers.is_empty()).collect()
-}
-
-/// Returns, for each of `files`, its earlier version, or else the `candidates` in its directory, or else
-/// all of them.
-fn peers<'a>(files: &[&DataFile], mut candidates: Vec<&'a DataFile>) -> Vec<&'a DataFile> {
-    let names: BTreeSet<&str> = files.iter().map(|file| file.name.as_str()).collect();
-    let old_names: BTreeSet<&str> = candidates.iter().map(|&file| file.name.as_str()).collect();
-    let old_directories: BTreeSet<&str> = candidates.iter().map(|&file| directory(file)).collect();
-    let added = files.iter().filter(|file| !old_names.contains(file.name.as_str()));
-    let directories: BTreeSet<&str> = added.map(|file| directory(file)).collect();
-
-    if directories.is_subset(&old_directories) {
-        candidates.retain(|file| {
-            names.contains(file.name.as_str()) || directories.contains(directory(file))
-        });
-    }
-    candidates
+    groups.collect()
 }
 
 fn directory(file: &DataFile) -> &str {

@@ -120,7 +120,8 @@ impl DriftRun<'_> {
         let (mut columns_scope, mut shown_files) =
             (scope.clone(), self.checks[index].files.clone());
         if comparison.drifted_columns == 0
-            && let Some((group, of_group)) = self.first_drifted_group(&groups, options)?
+            && let Some((group, of_group)) =
+                self.first_drifted_group(&groups, options, &mut report.warnings)?
         {
             let names = || group.files.iter().map(|file| file.name.as_str());
             columns_scope = format!(" in {}", quoted_list(names(), LISTED_FILES_MAX));
@@ -178,6 +179,7 @@ impl DriftRun<'_> {
         &self,
         groups: &'g [ChangedFiles<'g>],
         options: ComparisonOptions<'_>,
+        warnings: &mut Vec<String>,
     ) -> Result<Option<(&'g ChangedFiles<'g>, TableComparison)>, String> {
         for group in groups {
             // These files were read before, so their warnings are already in the report.
@@ -185,6 +187,8 @@ impl DriftRun<'_> {
                 self.read(files.iter().copied(), &mut TableReading::default())
             };
             let (mut old, new) = (read(&group.peers)?, read(&group.files)?);
+            warnings.extend(self.group_warning(group, [old.rows(), new.rows()]));
+
             let partition_columns = group.partition_columns();
             old.retain_columns(|name| !partition_columns.contains(&folded_name(name)));
 
@@ -197,6 +201,25 @@ impl DriftRun<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Returns a warning if the files have nothing to be compared with, or have lost too many rows.
+    fn group_warning(&self, group: &ChangedFiles<'_>, rows: [u64; 2]) -> Option<String> {
+        let [old_rows, new_rows] = rows;
+        let label = self.label;
+        let names =
+            quoted_list(group.files.iter().map(|file| file.name.as_str()), LISTED_FILES_MAX);
+
+        if group.peers.is_empty() && new_rows > 0 {
+            return Some(format!(
+                "{label} has no file of the same split as {names}, so `drift` compared only the whole"
+            ));
+        }
+        let has_shrunk = group.are_all_changed && new_rows < old_rows;
+        let finding = row_finding(rows, self.drift).filter(|_| has_shrunk)?;
+        Some(format!(
+            "{names} lost rows since {label}: {finding}; check that the export is complete"
+        ))
     }
 
     fn read<'f>(

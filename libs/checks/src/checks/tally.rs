@@ -114,10 +114,7 @@ impl<'a> CheckTally<'a> {
 
         let scope = describe_scope(self.check);
         if self.files == 0 {
-            let endings = ".csv, .tsv, .jsonl, .json, .parquet or .arrow";
-            report.failures.push(format!(
-                "the input has no table{scope}; a table is not empty, and its name ends in {endings}"
-            ));
+            report.failures.push(format!("the input {}", describe_missing_table(self.check)));
             return None;
         }
 
@@ -173,7 +170,7 @@ impl<'a> CheckTally<'a> {
             let has_condition = columns.get(name).is_some_and(|kind| *kind != ColumnType::Any)
                 || ranges.contains_key(name)
                 || values.contains_key(name)
-                || unique == &[name];
+                || unique.iter().any(|column| column == name);
             let files = &tally.files_with_only_nulls;
             if !has_condition || max_nulls.contains_key(name) || files.is_empty() {
                 continue;
@@ -189,6 +186,15 @@ impl<'a> CheckTally<'a> {
             ));
         }
     }
+}
+
+/// Says that `check` has found no table. It continues a sentence that starts with the input.
+pub(super) fn describe_missing_table(check: &DataCheck) -> String {
+    format!(
+        "has no table{}; a table is not empty, and its name ends in .csv, .tsv, .jsonl, .json, \
+         .parquet or .arrow",
+        describe_scope(check)
+    )
 }
 
 /// Returns words such as " matching `train/`", or none if the check covers all files.

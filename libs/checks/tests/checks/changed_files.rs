@@ -53,6 +53,21 @@ fn splits_and_partitions_are_compared_with_their_own_kind() {
     let shops = vec![("shop=a/0.csv", shard(4000, 1, 1)), ("shop=b/0.csv", shard(200, 1, 100))];
     assert_eq!(failures_after(&shops, vec![("shop=b/1.csv", shard(200, 2, 100))]), "");
     assert_eq!(failures_after(&shops, vec![("shop=c/0.csv", shard(200, 2, 1))]), "");
+    let both = vec![("shop=a/1.csv", shard(200, 2, 1)), ("shop=b/1.csv", shard(200, 2, 100))];
+    assert_eq!(failures_after(&shops, both), "");
+}
+
+#[test]
+fn emptied_file_and_file_of_a_new_split_get_a_warning() {
+    let old = vec![("01.csv", shard(3000, 1, 1)), ("02.csv", shard(200, 2, 1))];
+    for (name, rows, words) in [
+        ("02.csv", 0, "`02.csv` lost rows since d@1: 200 → 0 rows"),
+        ("03-dev.csv", 50, "no file of the same split as `03-dev.csv`"),
+    ] {
+        let new = [old.clone(), vec![(name, shard(rows, 2, 1))]].concat();
+        let report = check_drift(&old, &new, "{ drift: true }");
+        assert!(report.warnings.concat().contains(words), "{words}: {report:?}");
+    }
 }
 
 #[test]

@@ -46,6 +46,7 @@ fn values_that_only_resemble_good_ones_fail() {
         ("x\n1.2345678901234568e+18\n", "columns: { x: int }", "must be int"),
         ("x,y\n,1\nNA,2\n", "columns: { x: int }", "`x` has only nulls in `a.csv`"),
         ("x,y\n,1\n", "ranges: { x: [0, 1] }", "`x` has only nulls"),
+        ("x,y,z\n,,1\n,,2\n", "unique: [x, y]", "`x` has only nulls"),
         ("x\na\n\nb\n", "max-nulls: { x: 0 }", "null in 1 of 3 rows"),
         (
             "x,y\nNA,1\n\"\",1\n\"NULL\",1\n\"NA\",1\nUS,1\n",
