@@ -101,6 +101,11 @@ fn reference_follows_promotions_and_rollbacks() {
 
     cluster.cli(&code, &["rollback", "shop"]).exits(0);
     run(PIPELINE, &only_train, false, &["price", "clicks@1 (training data of model shop@1)"]);
+
+    // The third run read `clicks@2`, and keeps values of the version with which it compared.
+    let erased =
+        cluster.cli(&code, &["datasets", "rm", "clicks@1", "--force", "--yes", "-o", "json"]);
+    assert!(erased.exits(0).stdout.contains("shop-3/data.check"));
 }
 
 #[test]

@@ -38,7 +38,7 @@ impl Run {
     }
 
     /// Returns all data with which the run compares its inputs.
-    pub(crate) fn drift_reference_data(&self) -> impl Iterator<Item = &Ancestor> {
+    pub fn drift_reference_data(&self) -> impl Iterator<Item = &Ancestor> {
         self.drift_references.values().flat_map(|reference| match reference {
             DriftReference::Found { data, .. } => data.as_slice(),
             DriftReference::Missing(_) => &[],

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use runyard_blobs::BlobStore;
 use runyard_history::archive::scan::{ArchiveScanner, ArchivedWork};
+use runyard_pipeline::PreparationStep;
 use runyard_proto::v1::{DerivedItem, LineageNode};
 use runyard_state::entity::{Ancestor, ResolvedSource, Run, Task};
 use runyard_state::{BlobOwner, BlobPart, State};
@@ -97,6 +98,7 @@ impl DerivedData {
         for task in tasks.iter().filter(|task| task.variant.is_none() && self.is_read_by(task)) {
             readers.extend(task.stage.clone());
         }
+        self.add_check_results(run, &readers);
         if readers.is_empty() {
             return;
         }
@@ -106,6 +108,24 @@ impl DerivedData {
             let used_stages = run.pipeline.lenders(&BTreeSet::from([stage.name.clone()]));
             if readers.contains(&stage.name) || !readers.is_disjoint(&used_stages) {
                 self.stages.insert((run.name.clone(), stage.name.clone()));
+            }
+        }
+    }
+
+    /// Lists the checks that read the data or compared with it, because their results quote values.
+    fn add_check_results(&mut self, run: &Run, readers: &BTreeSet<StageName>) {
+        let is_reference =
+            run.drift_reference_data().any(|data| self.ids.contains(&data.to_string()));
+        for stage in &run.pipeline.stages {
+            let Some(built_in) = &stage.preparation else { continue };
+            let compares = is_reference && !built_in.input.drift_baselines().is_empty();
+            let pin = run.pin_for(&stage.name, &built_in.input.source);
+            let reads = readers.contains(&stage.name)
+                || pin.is_some_and(|pin| self.roots.contains(&pin.root));
+
+            if built_in.step == PreparationStep::Check && (reads || compares) {
+                let detail = "may quote values, as may its cache entry".to_owned();
+                self.add("check result", format!("{}/{}", run.name, stage.name), detail);
             }
         }
     }
