@@ -149,6 +149,7 @@ mod tests {
         tokio::join!(serve_probe(&listener, &waits), come);
         drop(listener);
         let found = probe(&comes).await;
-        assert!(found.failed.contains("refused"), "{found:?}");
+        // A child that another test has just forked may hold the listener for a moment.
+        assert!(["refused", "reset"].iter().any(|word| found.failed.contains(word)), "{found:?}");
     }
 }
