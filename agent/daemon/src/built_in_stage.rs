@@ -1,4 +1,4 @@
-//! The process of a built-in stage, which pins, verifies, fetches or checks an input.
+//! The process of a built-in stage, which pins, verifies, fetches or checks an input, or compares two.
 //!
 //! It runs under a shim like any stage, so its requests have a stage's user and environment, and the
 //! project's secrets are its only credentials.
@@ -6,6 +6,7 @@
 //! To *pin* a remote input is to write a manifest that identifies its current content.
 
 mod check;
+mod overlap;
 mod references;
 mod staging;
 
@@ -95,6 +96,7 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
             runtime.block_on(fetch(&client, &read_manifest()?, include)).map_err(remote_error)?
         }
         PreparationStep::Check => check::run_checks(&preparation.input, &client, &runtime)?,
+        PreparationStep::Overlap => overlap::find_overlap(&preparation)?,
     };
 
     log(&summary);

@@ -15,6 +15,6 @@ pub(crate) use inputs::{commit_variables, hub_snapshot, prepared_source, unprepa
 pub use references::add_drift_references;
 pub(crate) use references::remove_drift_checks;
 pub use steps::{
-    PreparationReadiness, PreparationWork, preparation_readiness, restore_recorded_results,
-    task_with_same_fetch,
+    PreparationReadiness, PreparationWork, preparation_readiness, reason_not_to_run,
+    restore_recorded_results, task_with_same_fetch,
 };

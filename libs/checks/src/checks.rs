@@ -1,10 +1,12 @@
-//! Runs an input's `checks:` on the tables in a directory.
+//! Runs an input's `checks:` on the tables in a directory, and a stage's `overlap:` on those of two.
 
 mod changed_files;
 mod class_names;
 mod drift_check;
 mod drift_findings;
 mod drift_remarks;
+mod keyed_rows;
+mod overlap;
 mod reading;
 mod report;
 mod tally;
@@ -16,6 +18,7 @@ use std::path::Path;
 use runyard_pipeline::{DataCheck, IncludeFilter};
 
 pub use self::drift_check::DriftReference;
+pub use self::overlap::{OverlapReport, find_overlap};
 use self::reading::TableReading;
 pub use self::report::{CheckReport, DriftReport};
 use self::tally::CheckTally;

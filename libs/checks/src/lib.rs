@@ -12,7 +12,9 @@ mod summary;
 mod value;
 mod wording;
 
-pub use checks::{CheckReport, DriftReference, DriftReport, run_checks};
+pub use checks::{
+    CheckReport, DriftReference, DriftReport, OverlapReport, find_overlap, run_checks,
+};
 pub use drift::{
     Bin, ColumnComparison, ColumnDistribution, ColumnRole, TableComparison, TableDistribution,
     compare_tables,

@@ -1,4 +1,6 @@
-//! Adds the built-in stages that pin, fetch and check the inputs of a pipeline.
+//! Adds the built-in stages that pin, fetch, check and compare the inputs of a pipeline.
+
+mod overlap;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +41,9 @@ impl Pipeline {
                     preparations.push(preparation);
                 }
                 needs.extend(preparations);
+            }
+            for check in &stage.overlap {
+                needs.extend(expansion.add_overlap(&stage, check, &in_place_location));
             }
             stage.needs = needs.into_iter().collect();
             expansion.stages.push(stage);
@@ -140,24 +145,35 @@ impl StageExpansion {
         let checks = if step == PreparationStep::Check { input.checks.clone() } else { Vec::new() };
         // `at` is where the consumer wants the input, which must not keep others from sharing it.
         let input = Input { at: None, checks, ..input.clone() };
-        let preparation = Preparation { step, input, reuses_result: false, recorded: None };
-        let definition = serde_json::to_string(&preparation).expect("all keys are strings");
+        let preparation =
+            Preparation { step, input, overlap: None, reuses_result: false, recorded: None };
+        self.share_or_add(consumer, input_name.as_str(), preparation, needs).name.clone()
+    }
 
+    /// Returns the stage with this definition. A new one gets a name that starts with `stem`.
+    fn share_or_add(
+        &mut self,
+        consumer: &Stage,
+        stem: &str,
+        preparation: Preparation,
+        needs: &[StageName],
+    ) -> &mut Stage {
+        let definition = serde_json::to_string(&preparation).expect("all keys are strings");
         if let Some(&position) = self.positions.get(&definition) {
-            let stage = &mut self.stages[position];
-            share_with(stage, consumer);
-            return stage.name.clone();
+            share_with(&mut self.stages[position], consumer);
+            return &mut self.stages[position];
         }
 
-        let name = self.unused_name(input_name, step);
-        self.positions.insert(definition, self.stages.len());
-        self.stages.push(built_in_stage(name.clone(), preparation, needs, consumer));
-        name
+        let name = self.unused_name(stem, preparation.step);
+        let position = self.stages.len();
+        self.positions.insert(definition, position);
+        self.stages.push(built_in_stage(name, preparation, needs, consumer));
+        &mut self.stages[position]
     }
 
     /// Returns an unused name such as `data.fetch` or `data-2.fetch`.
-    fn unused_name(&mut self, input: &Name, step: PreparationStep) -> StageName {
-        let stem: String = input.as_str().chars().take(STEM_BYTES_MAX).collect();
+    fn unused_name(&mut self, stem: &str, step: PreparationStep) -> StageName {
+        let stem: String = stem.chars().take(STEM_BYTES_MAX).collect();
         let stem = stem.trim_end_matches(['.', '_', '-']);
 
         let name_attempts = self.name_attempts.entry((stem.to_owned(), step)).or_default();
@@ -214,6 +230,7 @@ fn built_in_stage(
         shell: None,
         inputs: BTreeMap::new(),
         evaluates: BTreeSet::new(),
+        overlap: Vec::new(),
         outputs: output.into_iter().collect(),
         resources,
         nodes: 1,
@@ -221,6 +238,8 @@ fn built_in_stage(
         network: None,
         matrix: None,
         tune: None,
+        seed: None,
+        sibling: None,
         retry: Retry { backoff: RETRY_BACKOFF, ..Retry::default() },
         timeout: None,
         cache: true,

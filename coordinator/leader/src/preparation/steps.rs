@@ -49,7 +49,7 @@ pub struct PreparationWork {
     pub series_key: Option<Digest>,
 }
 
-/// Decides what happens to the waiting task of a built-in stage.
+/// Decides what happens to the waiting task of a built-in stage that prepares one input.
 ///
 /// # Errors
 /// Returns the cause and reason if the task cannot start.
@@ -59,22 +59,8 @@ pub fn preparation_readiness(
     (stage, preparation): (&Stage, &Preparation),
     outlooks: &StageOutlooks,
 ) -> Result<PreparationReadiness, (Cause, String)> {
-    if let Some(reason) = &run.cancelled {
-        return Err((Cause::Cancelled, reason.clone()));
-    }
-
-    let skip = |reason: String| Ok(PreparationReadiness::Resolved(Resolution::Skip { reason }));
-    // Whether a stage that uses the input will run, if no further stage fails.
-    let outlook = outlooks.built_in_outlook(run, &stage.name);
-    if outlook == StageOutlook::Skipped {
-        return skip("no stage that runs uses the input".to_owned());
-    }
-    if let Some(reason) = unprepared_reason(state, run, stage)? {
-        return skip(reason);
-    }
-    // A pin records the source as it is when the run starts.
-    if outlook == StageOutlook::Undecided && preparation.step != PreparationStep::Pin {
-        return Ok(PreparationReadiness::Undecided);
+    if let Some(readiness) = reason_not_to_run(state, run, (stage, preparation), outlooks)? {
+        return Ok(readiness);
     }
 
     let inputs = resolve_inputs(state, run, stage, preparation)?;
@@ -99,7 +85,7 @@ pub fn preparation_readiness(
             preparation.reuses_result || is_immutable(&preparation.input.source) && !run.no_cache
         }
         PreparationStep::Fetch => true,
-        PreparationStep::Check => !run.no_cache,
+        PreparationStep::Check | PreparationStep::Overlap => !run.no_cache,
     };
     // Verifying a mount has no output, and must be repeated to get the mount's fingerprint.
     let recorded =
@@ -109,6 +95,35 @@ pub fn preparation_readiness(
     let series_key = series_key(run, preparation, &env).filter(|_| !has_old_agent());
     let work = PreparationWork { inputs, env, key, uses_cache, recorded, series_key };
     Ok(PreparationReadiness::Runs(work))
+}
+
+/// Returns the readiness of a built-in stage's task if it is skipped or must wait.
+///
+/// # Errors
+/// Returns the cause and reason if the task cannot start.
+pub fn reason_not_to_run(
+    state: &State,
+    run: &Run,
+    (stage, preparation): (&Stage, &Preparation),
+    outlooks: &StageOutlooks,
+) -> Result<Option<PreparationReadiness>, (Cause, String)> {
+    if let Some(reason) = &run.cancelled {
+        return Err((Cause::Cancelled, reason.clone()));
+    }
+
+    let skip = |reason| Ok(Some(PreparationReadiness::Resolved(Resolution::Skip { reason })));
+    // Whether a stage that uses the input will run, if no further stage fails.
+    let outlook = outlooks.built_in_outlook(run, &stage.name);
+    if outlook == StageOutlook::Skipped {
+        return skip("no stage that runs uses the input".to_owned());
+    }
+    if let Some(reason) = unprepared_reason(state, run, stage)? {
+        return skip(reason);
+    }
+
+    // A pin records the source as it is when the run starts.
+    let must_wait = outlook == StageOutlook::Undecided && preparation.step != PreparationStep::Pin;
+    Ok(must_wait.then_some(PreparationReadiness::Undecided))
 }
 
 /// Identifies the fetches from one bucket prefix or repository with the same `include` and
@@ -179,6 +194,7 @@ fn resolve_inputs(
         }
         PreparationStep::Fetch => (manifest, verified_mount(state, run, stage, input)),
         PreparationStep::Check => (None, prepared_source(state, run, stage, input)),
+        PreparationStep::Overlap => (None, None),
     };
 
     let named_sources = [(Preparation::MANIFEST, manifest), (Preparation::FILES, files)];
@@ -241,8 +257,9 @@ pub fn restore_recorded_results<'a>(
     for stage in &mut pipeline.stages {
         let Some(preparation) = &mut stage.preparation else { continue };
         let output_name = preparation.output();
-        let result =
-            if preparation.step == PreparationStep::Check { None } else { result_of(&stage.name) };
+        let is_check =
+            matches!(preparation.step, PreparationStep::Check | PreparationStep::Overlap);
+        let result = if is_check { None } else { result_of(&stage.name) };
         preparation.recorded = result.map(|result| RecordedPreparation {
             output: output_name.and_then(|name| result.outputs.get(name)).map(|output| {
                 RecordedOutput { root: output.root, bytes: output.bytes, files: output.files }

@@ -3,14 +3,15 @@
 //! A key is remembered as a 128-bit hash. If the keys do not fit, the files are read in several passes,
 //! each of which looks at one part of the hashes.
 
+use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, HashMap};
 
-use runyard_tables::{Cell, Column, DeclaredType, Position, RowSink, Stop};
+use runyard_tables::{Cell, DeclaredType};
 
+use super::keyed_rows::{KeyedFile, KeyedRow, for_each_row};
 use crate::files::DataFile;
 use crate::profile::TableProfile;
-use crate::value::{Value, folded_name};
+use crate::value::Value;
 use crate::wording::{one_line, pluralize, quoted, quoted_list};
 
 /// With these, a hash table of 2^23 entries of 25 bytes (200 MiB) stays below the load at which it grows.
@@ -23,14 +24,6 @@ pub(super) struct UniqueKey<'a> {
     files: Vec<KeyedFile<'a>>,
     rows: u64,
     keys_per_pass: u64,
-}
-
-struct KeyedFile<'a> {
-    file: &'a DataFile,
-    /// The reader's index of each column of the key.
-    indexes: Vec<usize>,
-    rows: u64,
-    expected_names: BTreeSet<String>,
 }
 
 /// A row in any of the files.
@@ -132,114 +125,22 @@ impl<'a> UniqueKey<'a> {
         &self,
         mut visit: impl FnMut(RowNumber, &KeyedRow<'_>) -> bool,
     ) -> Result<(), String> {
-        let (mut rows, mut is_done) = (0, false);
-        for file in &self.files {
-            let rows_before = rows;
-            let mut visit_row = |row: &KeyedRow<'_>| {
-                rows += 1;
-                is_done = !visit(RowNumber(rows), row);
-                if is_done { Err(Stop) } else { Ok(()) }
-            };
-            let result = file.file.read(&mut KeySink::new(file, &mut visit_row));
-            if is_done {
-                break;
-            }
-
-            let name = one_line(&file.file.name);
-            result.map_err(|error| format!("{name}: {}", one_line(&error.to_string())))?;
-            if rows - rows_before != file.rows {
-                return Err(format!("{name} changed while it was checked; run again"));
-            }
-        }
-        Ok(())
+        let mut rows = 0;
+        for_each_row(&self.files, write_identity, |row| {
+            rows += 1;
+            visit(RowNumber(rows), row)
+        })
     }
 }
 
-struct KeyedRow<'a> {
-    file: &'a KeyedFile<'a>,
-    position: Position,
-    /// For each column of the key: empty for null, or else a marker and the value's identity.
-    parts: Vec<String>,
-}
-
-impl KeyedRow<'_> {
-    const VALUE_MARKER: char = '=';
-
-    /// Returns `None` if the whole key is null.
-    fn key_hash(&self) -> Option<[u64; 2]> {
-        if self.parts.iter().all(String::is_empty) {
-            return None;
-        }
-
-        let mut hasher = blake3::Hasher::new();
-        for part in &self.parts {
-            // UTF-8 has no such byte, so parts cannot run into each other.
-            hasher.update(part.as_bytes()).update(&[0xff]);
-        }
-        let hash = hasher.finalize();
-        let (words, _) = hash.as_bytes().as_chunks::<8>();
-        Some([u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])])
-    }
-
-    fn describe_key(&self) -> String {
-        let values = self.parts.iter().map(|part| part.strip_prefix(Self::VALUE_MARKER));
-        let values: Vec<_> = values.map(|value| value.map_or("null".to_owned(), quoted)).collect();
-        values.join(", ")
-    }
-}
-
-struct KeySink<'a> {
-    row: KeyedRow<'a>,
-    declared_types: Vec<Option<DeclaredType>>,
-    visit: &'a mut dyn FnMut(&KeyedRow<'_>) -> Result<(), Stop>,
-}
-
-impl<'a> KeySink<'a> {
-    fn new(
-        file: &'a KeyedFile<'a>,
-        visit: &'a mut dyn FnMut(&KeyedRow<'_>) -> Result<(), Stop>,
-    ) -> Self {
-        let parts = vec![String::new(); file.indexes.len()];
-        let row = KeyedRow { file, position: Position::Row(0), parts };
-        Self { row, declared_types: Vec::new(), visit }
-    }
-}
-
-impl RowSink for KeySink<'_> {
-    fn add_column(&mut self, column: Column<'_>) -> Result<bool, Stop> {
-        self.declared_types.push(column.declared_type);
-        Ok(self.row.file.indexes.contains(&(self.declared_types.len() - 1)))
-    }
-
-    fn start_row(&mut self, position: Position) -> Result<(), Stop> {
-        self.row.position = position;
-        self.row.parts.iter_mut().for_each(String::clear);
-        Ok(())
-    }
-
-    fn cell(&mut self, column: usize, cell: Cell<'_>) -> Result<(), Stop> {
-        let declared_type = self.declared_types.get(column).copied().flatten();
-        let Some(value) = Value::of(cell, declared_type) else { return Ok(()) };
-
-        let parts = self.row.file.indexes.iter().zip(&mut self.row.parts);
-        for (_, part) in parts.filter(|(index, _)| **index == column) {
-            part.push(KeyedRow::VALUE_MARKER);
-            part.push_str(value.identity());
-        }
-        Ok(())
-    }
-
-    fn end_row(&mut self) -> Result<(), Stop> {
-        (self.visit)(&self.row)
-    }
-
-    fn expects(&self, name: &str, _cell: Cell<'_>) -> bool {
-        self.row.file.expected_names.contains(&folded_name(name))
-    }
+fn write_identity(cell: Cell<'_>, declared: Option<DeclaredType>, out: &mut String) -> bool {
+    Value::of(cell, declared).map(|value| out.push_str(value.identity())).is_some()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]

@@ -5,6 +5,7 @@ mod drift;
 mod false_alarms;
 mod keys_and_values;
 mod ordinary_tables;
+mod overlap;
 mod samples;
 
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use runyard_types::{Digest, StageName};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Input, ReferenceSlot};
+use crate::model::{Input, OverlapCheck, ReferenceSlot};
 
 /// What a built-in stage does with its input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -20,6 +20,8 @@ pub enum PreparationStep {
     Fetch,
     /// Runs the input's `checks:`.
     Check,
+    /// Runs a stage's `overlap:`. Its two inputs are in [`Stage::inputs`](crate::Stage::inputs).
+    Overlap,
 }
 
 impl PreparationStep {
@@ -30,6 +32,7 @@ impl PreparationStep {
             Self::Verify => "verify",
             Self::Fetch => "fetch",
             Self::Check => "check",
+            Self::Overlap => "overlap",
         }
     }
 }
@@ -41,6 +44,9 @@ pub struct Preparation {
     /// The input without its workspace path (`at`). It has its checks only in a
     /// [`PreparationStep::Check`].
     pub input: Input,
+    /// The comparison of a [`PreparationStep::Overlap`], whose `input` is the test data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlap: Option<OverlapCheck>,
     /// Whether the stage serves only stages that the user left out of the run, and so may take its
     /// last result instead of contacting the source.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -106,13 +112,14 @@ impl Preparation {
         match self.step {
             PreparationStep::Pin => Some(Self::MANIFEST),
             PreparationStep::Fetch => Some(Self::FILES),
-            PreparationStep::Verify | PreparationStep::Check => None,
+            PreparationStep::Verify | PreparationStep::Check | PreparationStep::Overlap => None,
         }
     }
 
     /// Returns whether the stage prepares `input`.
     pub fn serves(&self, input: &Input) -> bool {
-        self.input.source == input.source
+        self.step != PreparationStep::Overlap
+            && self.input.source == input.source
             && self.input.include == input.include
             && self.input.connection == input.connection
             && (self.step != PreparationStep::Check || self.input.checks == input.checks)

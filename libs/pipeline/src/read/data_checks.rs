@@ -82,7 +82,7 @@ fn read_check(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DataCheck> {
 }
 
 /// Parses a column's name, or a list of different ones.
-fn read_column_names(
+pub(super) fn read_column_names(
     cx: &mut ReadContext<'_>,
     node: Option<&YamlNode>,
     subject: &str,

@@ -16,10 +16,15 @@ schema_alternatives! {
     enum RangeOr { Ends(Vec<f64>), Range(Range), }
     /// `true` for the defaults, the value of `against`, or a map.
     enum DriftOr { Defaults(bool), Against(String), Drift(Box<Drift>), }
+    /// One comparison or a list of up to 10.
+    enum Overlaps { One(Box<Overlap>), Many(Vec<Overlap>), }
+    /// The value of `input`, or a map.
+    enum OverlapSideOr { Input(String), Side(OverlapSide), }
 }
 
 schema_keywords! {
     enum ColumnType { Int, Float, Bool, String, Timestamp, Binary, List, Struct, Any, }
+    enum OverlapMatch { Normalized, Exact, }
 }
 
 schema_maps! {
@@ -82,6 +87,27 @@ schema_maps! {
         row_ratio: Option<RangeOr>,
         /// Whether drift stops the run, or is only a warning. Default: `reject`.
         on_fail: Option<OnFail>,
+    }
+    /// Finds the test rows that are also in the training data. See [Leakage](leakage.md).
+    struct Overlap {
+        /// The input with the training data: `NAME` of this stage, or `STAGE.NAME` of another.
+        train: OverlapSideOr,
+        /// The input with the test data, which may have up to 2 million rows.
+        test: OverlapSideOr,
+        /// The columns in which two rows must be equal.
+        on: OneOrMany,
+        /// The largest allowed share of the test rows, such as `1%`. Default: `0`.
+        max: Option<Amount>,
+        /// Whether `max` counts the rows that are equal after text is `normalized`, or only the
+        /// `exact` matches. Default: `normalized`.
+        r#match: Option<OverlapMatch>,
+    }
+    /// Some of the tables of an input.
+    struct OverlapSide {
+        /// `NAME` of this stage, or `STAGE.NAME` of another.
+        input: String,
+        /// Patterns for the files to compare, as in `include`. Default: every table.
+        files: Option<OneOrMany>,
     }
     struct Range {
         /// The smallest allowed value.

@@ -4,6 +4,7 @@
 //! To *pin* a source is to record which content it has now. A *plan* is the dry run of `runyard
 //! plan`.
 
+mod overlap;
 mod previous_fetch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_blobs::BlobStore;
 use runyard_leader::preparation::{
     PreparationReadiness, PreparationWork, StageOutlooks, add_drift_references,
-    preparation_readiness, task_with_same_fetch,
+    preparation_readiness, reason_not_to_run, task_with_same_fetch,
 };
 use runyard_leader::resolve::ResolveFailure;
 use runyard_pipeline::{IncludeFilter, Input, Preparation, PreparationStep};
@@ -48,6 +49,16 @@ impl BuiltInResolver {
     ) -> Result<Option<Resolution>, ResolveFailure> {
         let outlooks = self.outlooks.entry((run.project.clone(), run.name.clone()));
         let outlooks = outlooks.or_insert_with(|| StageOutlooks::for_run(state, run));
+        if let Some(check) = &preparation.overlap {
+            return match reason_not_to_run(state, run, (stage, preparation), outlooks)? {
+                Some(PreparationReadiness::Resolved(resolution)) => Ok(Some(resolution)),
+                Some(_) => Ok(None),
+                None => {
+                    overlap::resolve(ctx, history, mount_policy, (state, run, stage, task), check)
+                }
+            };
+        }
+
         let mut work = match preparation_readiness(state, run, (stage, preparation), outlooks)? {
             PreparationReadiness::Resolved(resolution) => return Ok(Some(resolution)),
             PreparationReadiness::Undecided => return Ok(None),
@@ -124,7 +135,9 @@ impl BuiltInResolver {
             PreparationStep::Verify => "each run verifies data that is versioned in place",
             PreparationStep::Fetch => "the cluster has no copy of this data",
             PreparationStep::Check if run.no_cache => "the cache is disabled for this run",
-            PreparationStep::Check => "this data has not passed these checks before",
+            PreparationStep::Check | PreparationStep::Overlap => {
+                "this data has not passed these checks before"
+            }
         };
         Ok(Some(Resolution::Queue {
             content_key: Some(key),

@@ -1,0 +1,112 @@
+//! Notices that an evaluation's data is the data on which its model was trained.
+//!
+//! It compares the listings of whole files, and so needs neither settings nor an agent. Finding single
+//! rows is the job of `overlap:`.
+
+mod comparison;
+mod file_roles;
+mod inputs;
+
+use runyard_blobs::BlobStore;
+use runyard_evaluation::gate::Remark;
+use runyard_pipeline::{OverlapCheck, Preparation, Stage, StageKind};
+use runyard_state::State;
+use runyard_state::entity::{ResolvedInput, Run, Task};
+
+use self::comparison::{Leak, LeakKind, find_leaks};
+use self::inputs::RunInputs;
+
+/// Adds a warning to the input of an evaluation's task that holds its model's training data.
+pub(crate) fn warn_of_leak(
+    store: &BlobStore,
+    (state, run, stage, task): (&State, &Run, &Stage, &Task),
+    inputs: &mut [ResolvedInput],
+) {
+    // The other tasks and seeds have the same data, and a variant tests another model.
+    let is_first = task.key.index.is_none_or(|index| index == 0) && stage.sibling.is_none();
+    if stage.kind != StageKind::Evaluation || task.variant.is_some() || !is_first {
+        return;
+    }
+
+    let leak = leak_of(RunInputs { store, state, run }, stage, inputs);
+    let Some(leak) = leak.filter(|leak| leak.kind != LeakKind::HeldOutInput) else { return };
+    if let Some(input) = inputs.iter_mut().find(|input| input.name == leak.test_input) {
+        let warnings = [leak.message].into_iter().chain(input.warning.take());
+        input.warning = warnings.reduce(|first, second| format!("{first}; {second}"));
+    }
+}
+
+/// Returns what a gate's report says about the separation of training and test data: a leak of
+/// `evaluation`, and the results of the `overlap:` checks that came before it.
+pub(crate) fn remarks(
+    store: &BlobStore,
+    state: &State,
+    run: &Run,
+    evaluation: &Stage,
+) -> Vec<Remark> {
+    let first_task = state.result_task(run, &evaluation.name);
+    let run_inputs = RunInputs { store, state, run };
+    let leak = first_task.and_then(|task| leak_of(run_inputs, evaluation, &task.inputs));
+    let mut remarks = Vec::from_iter(leak.map(|leak| {
+        let text = as_sentence(&leak.message);
+        match leak.kind {
+            LeakKind::Certain => Remark::warning("tested on its training data", text),
+            LeakKind::SharedSource => Remark::warning("possibly tested on its training data", text),
+            LeakKind::SharedSplits | LeakKind::HeldOutInput => Remark::note(text),
+        }
+    }));
+
+    for (stage, _) in overlap_stages(run, evaluation) {
+        let task = state.result_task(run, &stage.name);
+        let counts = task.and_then(|task| task.result.values.get(Preparation::CHECKED_VALUE));
+        let Some(text) = counts.map(|counts| format!("{}: {counts}.", stage.name)) else {
+            continue;
+        };
+
+        // The operator who approves a higher `max` must see what it lets through.
+        let is_weakened =
+            run.policy.pull_request().is_some_and(|pull| pull.changed_gates.contains(&stage.name));
+        remarks.push(if is_weakened {
+            Remark::warning("its leakage check is weaker", text)
+        } else {
+            Remark::note(text)
+        });
+    }
+    remarks
+}
+
+fn leak_of(run_inputs: RunInputs<'_>, stage: &Stage, inputs: &[ResolvedInput]) -> Option<Leak> {
+    let test = run_inputs.test_data(stage, inputs);
+    if test.is_empty() {
+        return None;
+    }
+
+    // An `overlap:` of two parts of a source shows that it has separate splits.
+    let checks = overlap_stages(run_inputs.run, stage);
+    let has_checked_splits = |source: &str| {
+        let mut sides = checks.iter().map(|(_, check)| check.sides());
+        sides.any(|sides| sides.iter().all(|(_, side)| side.input.source.to_string() == source))
+    };
+    let leaks = find_leaks(&test, &run_inputs.training_data(stage, inputs));
+    leaks
+        .into_iter()
+        .find(|leak| leak.kind == LeakKind::Certain || !has_checked_splits(&leak.training_source))
+}
+
+/// Returns the built-in stages that compare rows for `evaluation`, or for a stage whose result it uses.
+fn overlap_stages<'a>(run: &'a Run, evaluation: &Stage) -> Vec<(&'a Stage, &'a OverlapCheck)> {
+    let evaluation = [evaluation.name.clone()].into();
+    let stages = &run.pipeline.lenders(&evaluation) | &evaluation;
+    let names = run.pipeline.preparations_of(&stages);
+
+    let built_in = names.iter().filter_map(|name| run.pipeline.stage(name.as_str()));
+    built_in
+        .filter_map(|stage| Some((stage, stage.preparation.as_ref()?.overlap.as_ref()?)))
+        .collect()
+}
+
+fn as_sentence(message: &str) -> String {
+    let mut characters = message.chars();
+    let first = characters.next().map(|first| first.to_ascii_uppercase());
+    first.into_iter().chain(characters).chain(['.']).collect()
+}

@@ -1,0 +1,211 @@
+//! Lists the data that an evaluation reads, and the data that the training of its model has read.
+
+use std::collections::BTreeSet;
+
+use runyard_blobs::BlobStore;
+use runyard_leader::stage_spec::include_patterns;
+use runyard_pipeline::{
+    HubRepoKind, IncludeFilter, Output, RegisterAs, RemoteSource, Source, Stage, StageKind,
+};
+use runyard_state::State;
+use runyard_state::entity::{Ancestor, ResolvedInput, ResolvedSource, Run};
+use runyard_types::{Digest, StageName, encode};
+
+use super::comparison::{DataFile, DataInput};
+use super::file_roles::{FileRole, role_of};
+
+/// Maximum number of trees that are listed for each side. The outputs of a matrix are one tree each.
+const LISTINGS_MAX: usize = 64;
+
+#[derive(Clone, Copy)]
+pub(super) struct RunInputs<'a> {
+    pub(super) store: &'a BlobStore,
+    pub(super) state: &'a State,
+    pub(super) run: &'a Run,
+}
+
+impl<'a> RunInputs<'a> {
+    /// Returns the data among `inputs`, which are those of a task of `evaluation`.
+    pub(super) fn test_data(self, evaluation: &Stage, inputs: &[ResolvedInput]) -> Vec<DataInput> {
+        let others = inputs.iter().filter(|input| !self.is_tested_model(evaluation, &input.name));
+        let candidates = others.filter(|input| self.may_be_data(evaluation, &input.name));
+        candidates.take(LISTINGS_MAX).filter_map(|input| self.list(evaluation, input)).collect()
+    }
+
+    /// Returns the data from which the models among `inputs` were made.
+    pub(super) fn training_data(
+        self,
+        evaluation: &Stage,
+        inputs: &[ResolvedInput],
+    ) -> Vec<DataInput> {
+        let mut trainers = BTreeSet::new();
+        let mut data = Vec::new();
+        for model in inputs.iter().filter(|input| self.is_tested_model(evaluation, &input.name)) {
+            let Some(declared) = evaluation.inputs.get(model.name.as_str()) else { continue };
+            trainers.extend(declared.source.stage().cloned());
+            data.extend(self.data_of_version(&declared.source, &model.source));
+        }
+
+        let stages = &self.run.pipeline.lenders(&trainers) | &trainers;
+        let stages = self.run.pipeline.stages.iter().rev().filter(|it| stages.contains(&it.name));
+        let read =
+            stages.flat_map(|stage| self.inputs_read(stage).map(move |input| (stage, input)));
+        let read = read.filter(|(stage, input)| self.may_be_data(stage, &input.name));
+        data.extend(read.take(LISTINGS_MAX).filter_map(|(stage, input)| {
+            Some(DataInput {
+                is_direct: trainers.contains(&stage.name),
+                ..self.list(stage, input)?
+            })
+        }));
+        data
+    }
+
+    /// Returns the inputs that all tasks of `stage` share. A task that was restored has them too.
+    fn inputs_read(self, stage: &Stage) -> impl Iterator<Item = &'a ResolvedInput> + use<'a> {
+        let tasks = self.state.stage_tasks(&self.run.project, &self.run.name, &stage.name);
+        let inputs = tasks.map(|task| &task.inputs).find(|inputs| !inputs.is_empty());
+        inputs.into_iter().flat_map(|inputs| inputs.iter())
+    }
+
+    /// Returns the stored data from which a registered model was made. A version does not record which
+    /// of those files its training selected.
+    fn data_of_version(self, declared: &Source, resolved: &ResolvedSource) -> Vec<DataInput> {
+        let (Source::Model(model), ResolvedSource::Tree(root)) = (declared, resolved) else {
+            return Vec::new();
+        };
+        let Self { state, run, .. } = self;
+        let versions = state.model(&run.project, &model.name).into_iter();
+        let version = versions.flat_map(|it| it.versions.iter()).find(|it| it.root == *root);
+
+        let ancestors = version.into_iter().flat_map(|version| &version.made_from);
+        let data = ancestors.take(LISTINGS_MAX).filter_map(|ancestor| {
+            let (source, root) = match ancestor {
+                Ancestor::Dataset { name, version } => {
+                    let version = state.dataset(&run.project, name)?.version(*version)?;
+                    (ancestor.to_string(), version.in_place.is_none().then_some(version.root)?)
+                }
+                Ancestor::File { path, root } => (format!("file:{path}"), *root),
+                Ancestor::Remote { source, root, .. } => (source.clone(), (*root)?),
+                Ancestor::Model { .. } | Ancestor::Checkpoint { .. } => return None,
+            };
+            Some(DataInput {
+                files: self.list_tree(root, &[], matches!(ancestor, Ancestor::Dataset { .. }))?,
+                reader: format!("the training of {model}"),
+                name: None,
+                source,
+                is_whole: true,
+                is_direct: false,
+                made_by: BTreeSet::new(),
+            })
+        });
+        data.collect()
+    }
+
+    /// Without `evaluates:`, the model under test is the output that a gate promotes, or any model.
+    fn is_tested_model(self, evaluation: &Stage, name: &str) -> bool {
+        if !evaluation.evaluates.is_empty() {
+            return evaluation.evaluates.contains(name);
+        }
+        let Some(input) = evaluation.inputs.get(name) else { return false };
+
+        let is_promoted = self.run.pipeline.stages.iter().any(|stage| match &stage.kind {
+            StageKind::Gate(gate) => gate.promote.as_ref().is_some_and(|promote| {
+                output_named_by(&input.source) == Some((&promote.stage, promote.output.as_str()))
+            }),
+            _ => false,
+        });
+        is_promoted || self.is_model(&input.source)
+    }
+
+    fn may_be_data(self, stage: &Stage, name: &str) -> bool {
+        stage.inputs.get(name).is_some_and(|input| !self.is_model(&input.source))
+    }
+
+    fn is_model(self, source: &Source) -> bool {
+        match source {
+            Source::Model(_) => true,
+            Source::Remote(RemoteSource::HuggingFace { kind, .. }) => *kind != HubRepoKind::Dataset,
+            _ => {
+                output_named_by(source).is_some_and(|(_, name)| name == "model")
+                    || self.output(source).is_some_and(|output| output.kind == "model")
+            }
+        }
+    }
+
+    fn is_dataset(self, source: &Source) -> bool {
+        let is_dataset = |output: &Output| {
+            output.kind == "dataset" || matches!(output.register, Some(RegisterAs::Dataset(_)))
+        };
+        matches!(source, Source::Dataset(_) | Source::Remote(RemoteSource::HuggingFace { .. }))
+            || self.output(source).is_some_and(is_dataset)
+    }
+
+    fn output(self, source: &Source) -> Option<&'a Output> {
+        let (stage, name) = output_named_by(source)?;
+        self.run.pipeline.stage(stage.as_str())?.outputs.get(name)
+    }
+
+    /// Returns `None` if the input is not data, or if its listing is no longer stored.
+    fn list(self, stage: &Stage, input: &ResolvedInput) -> Option<DataInput> {
+        let declared = stage.inputs.get(input.name.as_str())?;
+        let files = match &input.source {
+            ResolvedSource::Tree(root) => {
+                let include = include_patterns(stage, &input.name);
+                self.list_tree(*root, include, self.is_dataset(&declared.source))?
+            }
+            // The leader cannot list a mount, so it counts as one file without a name.
+            ResolvedSource::Mount { path, digest: hashes_contents, fingerprint } => {
+                let content = fingerprint.filter(|_| *hashes_contents);
+                let content = content.unwrap_or_else(|| Digest::of(path.as_bytes()));
+                vec![DataFile { path: String::new(), content }]
+            }
+            ResolvedSource::Image(_) | ResolvedSource::Git { .. } => return None,
+        };
+
+        let producer = BTreeSet::from_iter(declared.source.stage().cloned());
+        let made_by = &self.run.pipeline.lenders(&producer) | &producer;
+        Some(DataInput {
+            reader: stage.name.to_string(),
+            name: Some(input.name.clone()),
+            source: input.declared_source.clone(),
+            is_whole: declared.include.is_empty(),
+            is_direct: true,
+            made_by: made_by.iter().map(ToString::to_string).collect(),
+            files,
+        })
+    }
+
+    /// Lists the selected files that may hold examples, if they are a dataset's or most of them look so.
+    fn list_tree(
+        self,
+        root: Digest,
+        include: &[String],
+        is_dataset: bool,
+    ) -> Option<Vec<DataFile>> {
+        let tree = self.store.tree(&self.run.project, root).ok()?;
+        let filter = IncludeFilter::new(include).ok()?;
+
+        let (mut files, mut example_bytes, mut unknown_bytes) = (Vec::new(), 0, 0);
+        for file in tree.files.iter().filter(|it| it.size > 0 && filter.matches(it.path.as_str())) {
+            match role_of(file.path.as_str()) {
+                FileRole::Description => continue,
+                FileRole::Examples => example_bytes += file.size,
+                FileRole::Unknown => unknown_bytes += file.size,
+            }
+            let chunks: Vec<_> = file.chunks.iter().map(|chunk| chunk.id).collect();
+            let content = Digest::of(&encode(&chunks));
+            files.push(DataFile { path: file.path.as_str().to_owned(), content });
+        }
+        (!files.is_empty() && (is_dataset || example_bytes >= unknown_bytes)).then_some(files)
+    }
+}
+
+/// Returns the stage and the name of the output that `source` stands for, if it is one.
+fn output_named_by(source: &Source) -> Option<(&StageName, &str)> {
+    match source {
+        Source::Output { stage, output }
+        | Source::BestTrial { stage, output }
+        | Source::TopTrials { stage, output: Some(output), .. } => Some((stage, output.as_str())),
+        _ => None,
+    }
+}

@@ -1,0 +1,78 @@
+//! Tests the warning about a model that is tested on its training data, and `overlap:`.
+
+use runyard_harness::{Cluster, write_files};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
+const LEAK: &str = "tested on its training data";
+
+const PIPELINE: &str = r#"version: 2
+name: fit
+defaults: { resources: { cpu: 0.1 }, code: [none] }
+stages:
+  train:
+    inputs: { data: { from: "dataset://all@1", include: train/ }, names: "file:labels.json" }
+    run: echo weights > model
+    outputs: { model: model }
+  eval:
+    evaluates: { model: train.model }
+    inputs: { data: TEST_DATA, names: "file:labels.json" }
+    run: (echo id,correct; seq 60 | sed 's/$/,1/') > rows.csv
+    results: rows.csv
+  gate:
+    gate: { results: eval, checks: { correct: { metric: correct, min: 0.5 } } }
+"#;
+
+#[test]
+fn copied_test_set_is_a_warning_and_shared_rows_stop_the_stage() {
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let (data, code) = (cluster.folder("data"), cluster.folder("code"));
+    let training_rows = "text\nMy card is lost\nTop up\n";
+    write_files(&data, &[("train/a.csv", training_rows), ("test/a.csv", "text\nnew\ntop-up?\n")]);
+    cluster.cli(&data, &["datasets", "add", "all", "."]).exits(0);
+    write_files(&code, &[("copy.csv", training_rows), ("labels.json", "[1, 2]"), ("none", "")]);
+    let run = |pipeline: &str, flags: &[&str], exit_code| {
+        write_files(&code, &[("runyard.yaml", pipeline)]);
+        let output = cluster.cli(&code, &[&["run", "--wait"], flags].concat()).exits(exit_code);
+        format!("{}{}", output.stdout, output.stderr)
+    };
+    let print = |arguments: &[&str]| cluster.cli(&code, arguments).exits(0).stdout;
+
+    let split = PIPELINE.replace("TEST_DATA", r#"{ from: "dataset://all@1", include: test/ }"#);
+    let with_overlap = |max: &str| {
+        let overlap = format!("overlap: {{ train: data, test: eval.data, on: text, max: {max} }}");
+        split.replace("run: echo weights", &format!("{overlap}\n    run: echo weights"))
+    };
+    let output = run(&with_overlap("50%"), &[], 0);
+    assert!(output.contains("0 exactly, and 1 more") && !output.contains(LEAK), "{output}");
+    assert!(print(&["gate", "show", "fit-1/gate"]).contains("1 of 2 test rows"));
+
+    // The comparison is restored, although the run lacks the stage whose input it names.
+    run(&with_overlap("50%"), &["--only", "train"], 0);
+    let restored = cluster.wait_over("fit-2", std::time::Duration::from_secs(60));
+    assert_eq!(restored["stages"][0]["tasks"][0]["cached"], true, "{restored}");
+
+    let output = run(&with_overlap("1%"), &[], 1);
+    assert!(output.contains("1 of 2 test rows (50%) is in the training data, but"), "{output}");
+    let log = print(&["logs", "fit-3/train.overlap"]);
+    assert!(log.contains("test line 3 of test/a.csv = training line 3 of train/a.csv"), "{log}");
+
+    // The training is restored in both runs, and the evaluation in the second.
+    for name in ["fit-4", "fit-5"] {
+        let output = run(&PIPELINE.replace("TEST_DATA", "'file:copy.csv'"), &[], 0);
+        let report = print(&["gate", "show", &format!("{name}/gate")]);
+        for text in [output, print(&["describe", name]), report] {
+            assert!(text.contains(LEAK), "{name}: {text}");
+        }
+    }
+
+    // An `overlap:` of other inputs does not hide that both stages take one file.
+    let both = with_overlap("100%")
+        .replace(r#"{ from: "dataset://all@1", include: test/ }"#, "'file:copy.csv'")
+        .replace(
+            r#"{ from: "dataset://all@1", include: train/ }"#,
+            "'file:a.csv', extra: 'file:copy.csv'",
+        );
+    write_files(&code, &[("a.csv", "text\nother\n")]);
+    let output = run(&both, &[], 0);
+    assert!(output.contains("both train and eval take the whole of file:copy.csv"), "{output}");
+}
