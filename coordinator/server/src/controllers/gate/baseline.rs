@@ -15,7 +15,10 @@ use runyard_types::{Digest, Name, StageName};
 
 use super::job::JobSide;
 use super::rows;
+use super::siblings::SiblingTasks;
 use super::stored_rows::stored_results;
+
+const STAGE_NAME_CHARS_MAX: usize = 63;
 
 /// The evaluation stage whose results a gate checks.
 pub(super) struct Evaluation<'a> {
@@ -41,6 +44,7 @@ pub(super) enum Baseline<'a> {
         label: String,
         root: Digest,
         tasks: Vec<&'a Task>,
+        siblings: Vec<SiblingTasks<'a>>,
     },
 }
 
@@ -60,16 +64,16 @@ impl<'a> Evaluation<'a> {
         stored_in: Option<&State>,
     ) -> Result<Baseline<'a>, String> {
         let Self { store, state, run, stage } = *self;
-        let label = model_version(state, &run.project, model).map_or_else(
-            |_| model.to_string(),
+        let version = model_version(state, &run.project, model).ok();
+        let label = version.map_or_else(
+            || model.to_string(),
             |version| format!("{}@{}", model.name, version.number),
         );
 
-        let stored =
-            stored_in.and_then(|state| stored_results(store, state, &run.project, model, root));
-        if let Some((evaluation_key, parts)) = stored {
-            let model = root.to_string();
-            return Ok(Baseline::Stored(JobSide { label, model, evaluation_key, parts }));
+        let stored = stored_in
+            .and_then(|state| stored_results(store, state, &run.project, model, root, &label));
+        if let Some(results) = stored {
+            return Ok(Baseline::Stored(results));
         }
 
         let input = self.model_input_name().ok_or_else(|| {
@@ -86,25 +90,41 @@ impl<'a> Evaluation<'a> {
             )));
         }
 
-        let tasks = reference_tasks(state, run, stage, input, root);
-        if tasks.is_empty() {
-            return Ok(Baseline::Add(Box::new(Command::AddReferenceTask(AddReferenceTask {
+        let add_evaluation = |role: &str, root| -> Result<Baseline<'a>, String> {
+            Ok(Baseline::Add(Box::new(Command::AddReferenceTask(AddReferenceTask {
                 project: run.project.clone(),
                 run: run.name.clone(),
                 stage: stage.name.clone(),
                 name: self.free_stage_name(role)?,
                 input: input.to_owned(),
                 root,
-            }))));
+            }))))
+        };
+        let tasks = reference_tasks(state, run, stage, input, root);
+        if tasks.is_empty() {
+            return add_evaluation(role, root);
         }
-        if tasks.iter().any(|task| !task.state.is_final()) {
+
+        let mut siblings = Vec::new();
+        for sibling in version.iter().flat_map(|version| &version.siblings) {
+            let (seed, model) = (sibling.seed, sibling.root.to_string());
+            let tasks = reference_tasks(state, run, stage, input, sibling.root);
+            if tasks.is_empty() {
+                return add_evaluation(&format!("{role}-seed{seed}"), sibling.root);
+            }
+            siblings.push(SiblingTasks { seed, model, tasks });
+        }
+
+        let sibling_tasks = siblings.iter().flat_map(|sibling| &sibling.tasks);
+        let all_tasks: Vec<&Task> = tasks.iter().chain(sibling_tasks).copied().collect();
+        if all_tasks.iter().any(|task| !task.state.is_final()) {
             return Ok(Baseline::Wait);
         }
 
         // Name a task that failed, rather than one that was cancelled because of it.
-        let unsuccessful = tasks.iter().filter(|task| task.state != TaskState::Succeeded);
+        let unsuccessful = all_tasks.iter().filter(|task| task.state != TaskState::Succeeded);
         Ok(match unsuccessful.min_by_key(|task| task.state == TaskState::Cancelled) {
-            None => Baseline::Evaluated { label, root, tasks },
+            None => Baseline::Evaluated { label, root, tasks, siblings },
             Some(task) => Baseline::Broken(format!(
                 "failed to evaluate the {role} ({}): {}; see `runyard logs {}`",
                 task.state.as_str(),
@@ -115,16 +135,19 @@ impl<'a> Evaluation<'a> {
     }
 
     /// Returns a name such as `eval.champion`, or `eval.champion-2` if the run has that already.
+    /// The evaluation's name is shortened if necessary.
     fn free_stage_name(&self, role: &str) -> Result<StageName, String> {
-        let mut text = format!("{}.{role}", self.stage.name);
+        let mut suffix = format!(".{role}");
         let mut number = 1;
         loop {
-            let name = StageName::new(&text).map_err(|error| error.to_string())?;
+            let stem_chars = STAGE_NAME_CHARS_MAX.saturating_sub(suffix.len());
+            let stem: String = self.stage.name.as_str().chars().take(stem_chars).collect();
+            let name = StageName::new(&(stem + &suffix)).map_err(|error| error.to_string())?;
             if !self.run.stages.contains_key(&name) {
                 return Ok(name);
             }
             number += 1;
-            text = format!("{}.{role}-{number}", self.stage.name);
+            suffix = format!(".{role}-{number}");
         }
     }
 
@@ -136,7 +159,8 @@ impl<'a> Evaluation<'a> {
         tasks: &[&Task],
     ) -> Result<JobSide, String> {
         let evaluation_key = self.key(tasks)?.to_string();
-        Ok(JobSide { label, model, evaluation_key, parts: rows::list(self.store, tasks)? })
+        let parts = rows::list(self.store, tasks)?;
+        Ok(JobSide { label, model, evaluation_key, parts, siblings: Vec::new() })
     }
 
     /// Returns the key that identifies the test: the content keys of `tasks` without the swapped

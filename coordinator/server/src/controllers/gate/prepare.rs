@@ -5,7 +5,7 @@
 use runyard_blobs::BlobStore;
 use runyard_leader::resolve::model_root;
 use runyard_pipeline::{Gate, IfNone};
-use runyard_state::entity::{ResolvedSource, Run, Task};
+use runyard_state::entity::{Run, Task};
 use runyard_state::{Command, State};
 use runyard_types::Digest;
 
@@ -13,6 +13,9 @@ use super::baseline::{Baseline, Evaluation};
 use super::job::{GateJob, JobBaseline};
 use super::rows;
 use super::settings::{gate_spec, results_options};
+use super::siblings::{
+    check_same_test, evaluated_siblings, input_root, model_input, with_siblings,
+};
 
 pub(super) enum GateStep {
     Wait,
@@ -42,11 +45,15 @@ pub(super) fn prepare(
         candidates.first().ok_or_else(|| format!("stage {} has no tasks", gate.results))?;
     // Only check that results exist. Files are listed last, because a gate that waits for its
     // champion is rechecked on every state change.
-    candidates.iter().try_for_each(|task| rows::results(task).map(drop))?;
+    let candidate_siblings = evaluated_siblings(state, run, stage);
+    let sibling_tasks = candidate_siblings.iter().flat_map(|sibling| &sibling.tasks);
+    candidates.iter().chain(sibling_tasks).try_for_each(|task| rows::results(task).map(drop))?;
 
     let mut spec = gate_spec(gate)?;
     let (mut champion, mut anchor) = (Baseline::Nothing, Baseline::Nothing);
     if let Some(against) = &gate.against {
+        check_same_test(stage, first_candidate, &candidate_siblings)?;
+
         match model_root(state, &run.project, &against.model) {
             Err((_, reason)) if against.if_none == IfNone::Block => return Err(reason),
             Err(_) => {}
@@ -88,21 +95,20 @@ pub(super) fn prepare(
             Baseline::Nothing | Baseline::Wait | Baseline::Add(_) => JobBaseline::Nothing,
             Baseline::Broken(reason) => JobBaseline::Broken(reason),
             Baseline::Stored(stored_results) => JobBaseline::Model(stored_results),
-            Baseline::Evaluated { label, root, tasks } => {
-                JobBaseline::Model(evaluation.model_results(label, root.to_string(), &tasks)?)
+            Baseline::Evaluated { label, root, tasks, siblings } => {
+                let first_seed = evaluation.model_results(label, root.to_string(), &tasks)?;
+                JobBaseline::Model(with_siblings(store, first_seed, &siblings)?)
             }
         })
     };
 
-    let model = evaluation.model_input_name().and_then(|input| input_root(first_candidate, input));
+    let model = model_input(run, stage).and_then(|input| input_root(first_candidate, input));
+    let first_seed =
+        evaluation.model_results(run.name.to_string(), model.unwrap_or_default(), &candidates)?;
     Ok(GateStep::Judge(Box::new(GateJob {
         spec,
         options: results_options(stage),
-        candidate: evaluation.model_results(
-            run.name.to_string(),
-            model.unwrap_or_default(),
-            &candidates,
-        )?,
+        candidate: with_siblings(store, first_seed, &candidate_siblings)?,
         champion: load(champion)?,
         anchor: load(anchor)?,
         // Seed from the task key, so that the same gate of the same run draws the same resamples.
@@ -140,22 +146,13 @@ fn earlier_evaluations(state: &State, run: &Run, task: &Task) -> u32 {
     u32::try_from(in_state).unwrap_or(u32::MAX).saturating_add(archived)
 }
 
-fn input_root(task: &Task, input: &str) -> Option<String> {
-    task.inputs.iter().find(|resolved| resolved.name == input).and_then(|resolved| match &resolved
-        .source
-    {
-        ResolvedSource::Tree(root) => Some(root.to_string()),
-        ResolvedSource::Mount { .. } | ResolvedSource::Image(_) | ResolvedSource::Git { .. } => {
-            None
-        }
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use runyard_state::entity::{GateDecision, GateOutcome, GateVerdict};
+    use runyard_state::entity::{
+        GateDecision, GateOutcome, GateVerdict, ResolvedInput, ResolvedSource,
+    };
     use runyard_test_state::{StateFixture, task};
     use runyard_types::{ProjectName, TaskKey};
 
@@ -189,6 +186,40 @@ mod tests {
         assert!(matches!(step(&env), Ok(GateStep::Wait)), "its evaluation has not begun");
         env.work("digits-1/eval.champion", "n1", RESULTS_OUTPUT);
         assert!(step(&env).is_err(), "now they are read");
+    }
+
+    #[tokio::test]
+    async fn gate_refuses_seeds_whose_test_data_differs() {
+        let server = TestServer::new().await;
+        let mut env = StateFixture::finalized();
+        env.node("n1", &[]);
+        env.model();
+        let with_seeds = GATED.replace("train: {", "train: { seeds: 2,");
+        env.submit(&with_seeds.replace("eval: {", "eval: { inputs: { test: train.model },"));
+        for seed in ["", "-seed2"] {
+            env.work(&format!("digits-1/train{seed}"), "n1", "model");
+            env.work(&format!("digits-1/eval{seed}"), "n1", RESULTS_OUTPUT);
+        }
+
+        let mut step = |test_sets: [&str; 2]| {
+            for (key, test_set) in ["digits-1/eval", "digits-1/eval-seed2"].iter().zip(test_sets) {
+                let evaluation = env.state.tasks.get_mut(&task(key)).map(Arc::make_mut);
+                evaluation.expect("a task").inputs = vec![ResolvedInput {
+                    name: "test".into(),
+                    declared_source: "train.model".into(),
+                    source: ResolvedSource::Tree(Digest::of(test_set.as_bytes())),
+                    workspace_path: None,
+                    matrix_dir: None,
+                    arch: None,
+                    warning: None,
+                }];
+            }
+            let gate = &env.state.tasks[&task("digits-1/gate")];
+            let (run, rule) = gate_of(&env.state, gate).expect("a gate");
+            prepare(&server.ctx.controller_context().store, [&env.state; 2], run, rule, gate).err()
+        };
+        assert_eq!(step(["same", "same"]), None);
+        assert!(step(["one", "other"]).is_some_and(|reason| reason.contains("input `test`")));
     }
 
     #[test]

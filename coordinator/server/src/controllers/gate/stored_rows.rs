@@ -17,8 +17,9 @@ use runyard_state::entity::Task;
 use runyard_types::{Digest, ProjectName, RunName};
 use tonic::{Code, Status};
 
-use super::job::JobPart;
+use super::job::JobSide;
 use super::rows;
+use super::siblings::{evaluated_siblings, with_siblings};
 use crate::controllers::context::ControllerContext;
 
 /// Returns a view that includes the run whose gate evaluated `model`, loading it from the
@@ -55,15 +56,16 @@ fn archived_gate_run<'a>(
     state.is_archived(project, run).then_some(run)
 }
 
-/// Returns the evaluation key and rows that the model's own gate evaluated. Returns `None` if they
-/// are gone or no gate evaluated the model.
+/// Returns the results of all seeds that the model's own gate evaluated. Returns `None` if any are
+/// gone or no gate evaluated the model.
 pub(super) fn stored_results(
     store: &BlobStore,
     state: &State,
     project: &ProjectName,
     model: &ModelRef,
     root: Digest,
-) -> Option<(String, Vec<JobPart>)> {
+    label: &str,
+) -> Option<JobSide> {
     let version =
         model_version(state, project, model).ok().filter(|version| version.root == root)?;
     let bytes = store.get_blob(project, version.gate_record.as_ref()?).ok()?;
@@ -76,7 +78,17 @@ pub(super) fn stored_results(
     let rows = rows::list(store, &tasks)
         .ok()
         .filter(|parts| parts.iter().any(|part| !part.files.is_empty()))?;
-    Some((record.candidate.evaluation_key, rows))
+    let first_seed = JobSide {
+        label: label.to_owned(),
+        model: root.to_string(),
+        evaluation_key: record.candidate.evaluation_key,
+        parts: rows,
+        siblings: Vec::new(),
+    };
+
+    let run = state.run(project, gate_key.run()?)?;
+    let siblings = evaluated_siblings(state, run, run.pipeline.stage(gate.results.as_str())?);
+    with_siblings(store, first_seed, &siblings).ok()
 }
 
 #[cfg(test)]
