@@ -1,23 +1,18 @@
-//! Renders the pull request comment: warnings first, then one section per pipeline file.
+//! Renders the pull request comment: a headline and warnings, then one section per pipeline file.
 //!
 //! Run, stage and project names cannot contain Markdown. All other text goes through [`escape`] or
 //! [`code_block`].
 
 use runyard_forge::StatusState;
 use runyard_state::entity::{CheckOutcome, RepositoryRef, RunState, TaskState};
-use runyard_text::{
-    code_block, disarm_commands, escape_markdown, join_lines, markdown_table, shorten,
-};
+use runyard_text::{code_block, disarm_commands, join_lines, markdown_table, shorten};
 
+use super::markup::{escape, message, name_list};
 use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary, StageSummary};
-use super::status;
+use super::{headline, status};
 
-/// Maximum length of a name or reason, in characters.
-const TEXT_CHARS_MAX: usize = 400;
 /// Maximum length of an invalid file's diagnostics, in characters.
 const DIAGNOSTICS_CHARS_MAX: usize = 6_000;
-/// Maximum number of names in a list.
-const NAMES_MAX: usize = 10;
 
 /// How much a section shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,14 +36,14 @@ pub(super) fn render(reports: &[CheckReport], chars_max: usize) -> String {
         return "No pipeline runs for the current commit.".to_owned();
     }
 
-    let warnings: Vec<String> = reports.iter().filter_map(gate_warning).collect();
+    let opening = headline::opening(reports);
     let mut sections: Vec<_> = reports
         .iter()
         .map(|report| (report, Detail::Full, section(report, Detail::Full)))
         .collect();
 
     loop {
-        let parts = warnings.iter().chain(sections.iter().map(|(_, _, text)| text));
+        let parts = opening.iter().chain(sections.iter().map(|(_, _, text)| text));
         // Quoted text, such as a fork's log, must not be read as a `/runyard` command.
         let body = disarm_commands(&parts.cloned().collect::<Vec<_>>().join("\n\n"));
         let reducible = sections.iter_mut().filter(|(_, detail, _)| *detail > Detail::Verdict);
@@ -62,29 +57,13 @@ pub(super) fn render(reports: &[CheckReport], chars_max: usize) -> String {
     }
 }
 
-fn gate_warning(report: &CheckReport) -> Option<String> {
-    let run = report.run.as_ref().filter(|run| !run.changed_gates.is_empty())?;
-    let consequence = match report.gate_approver() {
-        Some(approver) => format!("The change was approved by {}.", escape(approver)),
-        None => format!(
-            "The status cannot succeed until an operator has reviewed the change and run `{}`.",
-            run.approve_command()
-        ),
-    };
-    Some(format!(
-        "> ⚠️ **This pull request changes how it is judged**: {} in {}.\n> {consequence}",
-        name_list(&run.changed_gates),
-        escape(&report.check.file)
-    ))
-}
-
 fn section(report: &CheckReport, detail: Detail) -> String {
     let check = &report.check;
     let icon = match status::render(report).state {
-        StatusState::Pending => "⏳",
+        StatusState::Pending | StatusState::Running => "⏳",
         StatusState::Success => "✅",
         StatusState::Failure => "❌",
-        StatusState::Error => "⚠️",
+        StatusState::Error | StatusState::Cancelled => "⚠️",
     };
 
     let commit: String = check.commit.chars().take(12).collect();
@@ -105,11 +84,11 @@ fn section(report: &CheckReport, detail: Detail) -> String {
         (CheckOutcome::Run { .. }, Some(run)) => {
             facts.insert(0, format!("[{}]({})", run.name, run.link));
             facts.extend(gpu_hours(run.device_ms));
-            (headline(report, run), run_paragraphs(run, &check.commit, detail))
+            (describe_state(report, run), run_paragraphs(run, &check.commit, detail))
         }
     };
 
-    let heading = format!("## {icon} {}: {state}", escape(&check.status_name));
+    let heading = format!("### {icon} {}: {state}", escape(&check.status_name));
     let length_note =
         (detail < Detail::Full).then(|| "Details are left out for length.".to_owned());
     let paragraphs = [heading, facts.join(" · ")].into_iter().chain(body).chain(length_note);
@@ -125,7 +104,7 @@ fn no_run_paragraphs(reason: &str, detail: Detail) -> Vec<String> {
     vec![format!("Reason: {}", escape(reason.lines().next().unwrap_or_default()))]
 }
 
-fn headline(report: &CheckReport, run: &RunSummary) -> String {
+fn describe_state(report: &CheckReport, run: &RunSummary) -> String {
     if matches!(run.hold, Some(HoldReason::Approval | HoldReason::StageApproval(_))) {
         return "waiting for approval".to_owned();
     }
@@ -133,17 +112,18 @@ fn headline(report: &CheckReport, run: &RunSummary) -> String {
         return format!("{}, waiting for an approver", gate.waiting_cause());
     }
 
-    let are_gates_unapproved = !run.changed_gates.is_empty() && report.gate_approver().is_none();
-    let headline = match run.state {
+    let are_gates_unapproved = run.changes_judging() && report.gate_approver().is_none();
+    let state = match run.state {
         RunState::Succeeded if are_gates_unapproved => "succeeded, waiting for approval",
         RunState::Failed if run.gates.iter().any(GateSummary::has_rejected) => "model rejected",
         state => state.as_str(),
     };
-    headline.to_owned()
+    state.to_owned()
 }
 
 fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String> {
-    let mut paragraphs = Vec::new();
+    let notes = run.remarks.iter().filter(|remark| !remark.is_warning());
+    let mut paragraphs = Vec::from_iter(notes.map(|note| message(&note.text)));
     paragraphs.extend(run.hold.as_ref().map(|hold| match hold {
         HoldReason::Approval => format!(
             "This commit comes from a fork. To run it after a review, use `{}`, or comment \
@@ -174,7 +154,8 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
         if !has_table || run.gates.len() > 1 || involves_approver {
             paragraphs.push(format!("Stage {}", escape(&join_lines(&status::describe_gate(gate)))));
         }
-        paragraphs.extend(has_table.then(|| gate.markdown.trim().to_owned()));
+        // The report starts with a heading, which goes one level below the section's.
+        paragraphs.extend(has_table.then(|| format!("#{}", gate.markdown.trim())));
         let not_promoted = gate.outcome.not_promoted.as_deref();
         paragraphs.extend(not_promoted.map(|reason| format!("Not promoted: {}.", escape(reason))));
     }
@@ -183,8 +164,15 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
     }));
 
     for task in &run.failures {
-        paragraphs.push(format!("**{}** {}", escape(&task.name), escape(&task.describe_ending())));
-        if detail == Detail::Full && !task.log.is_empty() {
+        let shows_log = detail == Detail::Full && !task.log.is_empty();
+        // A built-in stage ends its log with its reason.
+        let ending = if shows_log && task.is_overlap_check && task.log.contains(&task.reason) {
+            "failed:".to_owned()
+        } else {
+            escape(&task.describe_ending())
+        };
+        paragraphs.push(format!("**{}** {ending}", escape(&task.name)));
+        if shows_log {
             paragraphs.push(code_block("text", &task.log));
         }
     }
@@ -249,18 +237,4 @@ fn gpu_hours(device_ms: u64) -> Option<String> {
         _ if hours < 0.01 => Some("under 0.01 GPU-hours".to_owned()),
         _ => Some(format!("{hours:.2} GPU-hours")),
     }
-}
-
-fn name_list(names: &[impl ToString]) -> String {
-    let shown: Vec<_> =
-        names.iter().take(NAMES_MAX).map(|name| escape(&name.to_string())).collect();
-    match names.len() - shown.len() {
-        0 => shown.join(", "),
-        more => format!("{} and {more} more", shown.join(", ")),
-    }
-}
-
-/// Returns users' text as one short line without Markdown, links or mentions.
-fn escape(text: &str) -> String {
-    escape_markdown(&shorten(text, TEXT_CHARS_MAX))
 }

@@ -1,9 +1,10 @@
-//! Reads the parts of a comment that are not in the state: verdict tables and log lines. A part
+//! Reads the parts of a comment that are not in the state: gates' reports and log lines. A part
 //! that cannot be read is left out, because the comment is still useful without it.
 
 use std::time::Duration;
 
 use futures::future::join_all;
+use runyard_evaluation::gate::Remark;
 use runyard_proto::v1::{LogRecord, LogsRequest};
 use runyard_text::{Sanitiser, TailScreen};
 use runyard_transport::task::blocking;
@@ -19,19 +20,28 @@ const LOG_BYTES_MAX: usize = 3_000;
 /// Timeout for reading a log, which may have to come from its node.
 const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Fills in the report's verdict tables and logs. The state that `ctx` reads must contain its run.
+/// Fills in the gates' reports and the logs. The state that `ctx` reads must contain its run.
 pub(super) async fn add(ctx: CiContext, mut report: CheckReport) -> CheckReport {
     if let Some(run) = &mut report.run {
-        join_all(run.gates.iter_mut().map(|gate| add_verdict_table(&ctx, gate))).await;
+        join_all(run.gates.iter_mut().map(|gate| add_gate_report(&ctx, gate))).await;
         join_all(run.failures.iter_mut().map(|task| add_log(&ctx, task))).await;
     }
     report
 }
 
-async fn add_verdict_table(ctx: &CiContext, gate: &mut GateSummary) {
+async fn add_gate_report(ctx: &CiContext, gate: &mut GateSummary) {
     let (ctx, key) = (ctx.clone(), gate.task.clone());
-    let read = blocking(move || ctx.host.verdict_table(&key));
-    gate.markdown = read.await.ok().flatten().unwrap_or_default();
+    let Ok(Some(record)) = blocking(move || ctx.host.decision_record(&key)).await else {
+        // The record may hold a warning, so the headline must not advise a merge without it.
+        let text = format!("The report of {} could not be read; see runyard gate show.", gate.task);
+        gate.remarks = vec![Remark::warning("the report is missing", text)];
+        return;
+    };
+
+    gate.markdown = record.render_markdown();
+    gate.standing = record.standing();
+    gate.remarks = record.statistical_remarks();
+    gate.remarks.extend(record.remarks);
 }
 
 async fn add_log(ctx: &CiContext, task: &mut FailedTask) {

@@ -1,5 +1,6 @@
 //! The facts about a run that its commit status and its comment show.
 
+use runyard_evaluation::gate::{Remark, Standing};
 use runyard_leader::sweep::{SweepSummary, TrialStatus, summarize_sweep};
 use runyard_pipeline::{Stage, StageKind};
 use runyard_state::State;
@@ -8,6 +9,8 @@ use runyard_state::entity::{
     RunState, StageProgress, Task, TaskState,
 };
 use runyard_types::{ProjectName, RunName, StageName, TaskKey};
+
+use super::pull_remarks;
 
 /// Maximum number of failed tasks that are shown, each of a different stage.
 const FAILURES_MAX: usize = 3;
@@ -21,7 +24,7 @@ pub(super) struct CheckReport {
 }
 
 impl CheckReport {
-    /// Returns who approved the pull request's changes to its gates.
+    /// Returns who approved the pull request's changes to its gates and their tests.
     pub(super) fn gate_approver(&self) -> Option<&str> {
         match &self.check.outcome {
             CheckOutcome::Run { gate_approver, .. } => gate_approver.as_deref(),
@@ -42,8 +45,14 @@ pub(super) struct RunSummary {
     pub(super) cancel_reason: Option<String>,
     /// The gates whose definition the pull request changes.
     pub(super) changed_gates: Vec<StageName>,
+    /// How the pull request changes the tests of its gates, such as `5 of 10 examples dropped`.
+    pub(super) changed_tests: Vec<String>,
     pub(super) withheld_secrets: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// What a reviewer should know about the commit that was judged.
+    pub(super) remarks: Vec<Remark>,
+    /// Why a success does not pass the status, if its verdict no longer applies.
+    pub(super) stale_reason: Option<&'static str>,
     /// The promotions and deployments that the run may not make, and the reason.
     pub(super) skipped_releases: Option<(Vec<String>, String)>,
     /// The stages of the file, in its order.
@@ -89,8 +98,11 @@ pub(super) struct GateSummary {
     pub(super) stage: StageName,
     pub(super) task: TaskKey,
     pub(super) outcome: GateOutcome,
-    /// The verdict table as escaped Markdown. Empty until `run_details` has read it.
+    /// The report as escaped Markdown. Like the fields below, it is empty until `run_details` has
+    /// read the decision record.
     pub(super) markdown: String,
+    pub(super) standing: Option<Standing>,
+    pub(super) remarks: Vec<Remark>,
 }
 
 #[derive(Debug, Clone)]
@@ -103,6 +115,8 @@ pub(super) struct FailedTask {
     /// The rank of the worker whose log shows the cause. `None` if the task never had an attempt.
     pub(super) rank: Option<u32>,
     pub(super) is_log_complete: bool,
+    /// Whether it is the built-in stage of an `overlap:`.
+    pub(super) is_overlap_check: bool,
     /// The last lines of that log. Empty until `run_details` has read them.
     pub(super) log: String,
 }
@@ -132,8 +146,15 @@ impl RunSummary {
                 }),
             cancel_reason: run.cancelled.clone(),
             changed_gates: pull.map(|pull| pull.changed_gates.clone()).unwrap_or_default(),
+            changed_tests: pull
+                .iter()
+                .flat_map(|pull| pull.changed_tests.values())
+                .cloned()
+                .collect(),
             withheld_secrets: withheld.map(ToString::to_string).collect(),
             warnings: trigger_warnings.chain(alias_warnings).cloned().collect(),
+            remarks: pull_remarks::of(state, run),
+            stale_reason: pull_remarks::stale_reason(state, run),
             skipped_releases: no_promote.map(|reason| (releases, reason)),
             stages: Vec::new(),
             gates: Vec::new(),
@@ -150,6 +171,17 @@ impl RunSummary {
     /// Returns whether the run has finished, but the log of a failed task is still being uploaded.
     pub(super) fn awaits_logs(&self) -> bool {
         self.state.is_final() && self.failures.iter().any(|task| !task.is_log_complete)
+    }
+
+    /// Returns whether the pull request changes a gate or its test, which an operator must accept.
+    pub(super) fn changes_judging(&self) -> bool {
+        !self.changed_gates.is_empty() || !self.changed_tests.is_empty()
+    }
+
+    /// Returns the warnings about the commit, and then those of the gates.
+    pub(super) fn warning_remarks(&self) -> impl Iterator<Item = &Remark> {
+        let of_gates = self.gates.iter().flat_map(|gate| &gate.remarks);
+        self.remarks.iter().chain(of_gates).filter(|remark| remark.is_warning())
     }
 
     /// Returns the command that approves a fork's commit, or the changes to the gates.
@@ -207,6 +239,8 @@ impl RunSummary {
                 task: task.key.clone(),
                 outcome: task.gate.as_deref()?.clone(),
                 markdown: String::new(),
+                standing: None,
+                remarks: Vec::default(),
             })
         }));
 
@@ -217,6 +251,9 @@ impl RunSummary {
             && let Some(task) = tasks().find(|task| has_failed(task) && task.gate.is_none())
         {
             let mut failure = FailedTask::new(name, task);
+            let preparation =
+                run.pipeline.stage(name.as_str()).and_then(|it| it.preparation.as_ref());
+            failure.is_overlap_check = preparation.is_some_and(|it| it.overlap.is_some());
             // A sweep has no log of its own, so its first failed trial supplies one.
             let mut trials = summary.iter().flat_map(|summary| &summary.trials);
             if let Some(trial) = trials.find(|trial| trial.status == TrialStatus::Failed) {
@@ -267,6 +304,7 @@ impl FailedTask {
             reason: task.reason.clone(),
             rank: attempt.map(|attempt| attempt.decisive_rank.unwrap_or(0)),
             is_log_complete: workers.all(|worker| worker.log.complete),
+            is_overlap_check: false,
             log: error.map(|error| error.lines.join("\n")).unwrap_or_default(),
         }
     }

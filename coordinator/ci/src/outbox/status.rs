@@ -3,6 +3,7 @@
 //! A *check* is the outcome of one pipeline file for a commit. A run's *changed gates* are those
 //! that differ from the base branch.
 
+use runyard_evaluation::gate::Remark;
 use runyard_forge::{CommitStatus, StatusState};
 use runyard_state::entity::{CheckOutcome, GateDecision, GateVerdict, RunState};
 use runyard_text::escape_controls;
@@ -19,6 +20,15 @@ pub(super) fn render(report: &CheckReport) -> CommitStatus {
         (CheckOutcome::Run { gate_approver, .. }, Some(run)) => {
             run_status(run, gate_approver.is_some())
         }
+    };
+
+    // A warning comes first: it may explain the rest, and forges cut off long descriptions.
+    let mut remarks = report.run.iter().flat_map(|run| &run.remarks);
+    let description = match remarks.find(|remark| remark.is_warning()) {
+        Some(Remark { title, .. }) if !description.contains(title) => {
+            format!("{title}: {description}")
+        }
+        _ => description,
     };
 
     CommitStatus {
@@ -38,12 +48,21 @@ fn run_status(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState
     let failure =
         run.failures.first().map(|task| format!("{} {}", task.name, task.describe_ending()));
     match run.state {
+        RunState::Running if run.hold.is_none() && run.waiting_gate().is_none() => {
+            (StatusState::Running, describe_unfinished(run))
+        }
         RunState::Queued | RunState::Running => (StatusState::Pending, describe_unfinished(run)),
-        RunState::Succeeded if !run.changed_gates.is_empty() && !are_gate_changes_approved => {
+        RunState::Succeeded if run.changes_judging() && !are_gate_changes_approved => {
+            let change =
+                if run.changed_tests.is_empty() { "changed gates" } else { "a changed test" };
             let command = run.approve_command();
-            (StatusState::Pending, format!("succeeded with changed gates; waiting for `{command}`"))
+            (StatusState::Pending, format!("succeeded with {change}; waiting for `{command}`"))
         }
         RunState::Succeeded => {
+            if let Some(reason) = run.stale_reason {
+                return (StatusState::Pending, reason.to_owned());
+            }
+
             let not_promoted = run.gates.iter().find_map(|gate| gate.outcome.not_promoted.as_ref());
             let caveat = not_promoted.map(|reason| format!(", but {reason}")).unwrap_or_default();
             (StatusState::Success, format!("{name} succeeded{caveat}"))
@@ -57,7 +76,7 @@ fn run_status(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState
             (StatusState::Error, failure.unwrap_or(format!("{name} ended in an error")))
         }
         RunState::Cancelled => (
-            StatusState::Error,
+            StatusState::Cancelled,
             run.cancel_reason.clone().unwrap_or(format!("{name} was cancelled")),
         ),
     }

@@ -30,8 +30,11 @@ pub(super) fn with_run(state: RunState, change: impl FnOnce(&mut RunSummary)) ->
         hold: None,
         cancel_reason: None,
         changed_gates: Vec::new(),
+        changed_tests: Vec::new(),
         withheld_secrets: Vec::new(),
         warnings: Vec::new(),
+        remarks: Vec::new(),
+        stale_reason: None,
         skipped_releases: None,
         stages: Vec::new(),
         gates: Vec::new(),
@@ -64,7 +67,14 @@ pub(super) fn gate(decision: GateDecision, markdown: &str) -> GateSummary {
         not_promoted: None,
     };
     let (stage, task) = (name("gate"), task("digits-3/gate"));
-    GateSummary { stage, task, outcome, markdown: markdown.to_owned() }
+    GateSummary {
+        stage,
+        task,
+        outcome,
+        markdown: markdown.to_owned(),
+        standing: None,
+        remarks: Vec::new(),
+    }
 }
 
 pub(super) fn failure(state: TaskState, reason: &str, log: &str) -> FailedTask {
@@ -75,6 +85,7 @@ pub(super) fn failure(state: TaskState, reason: &str, log: &str) -> FailedTask {
         reason: reason.to_owned(),
         rank: Some(0),
         is_log_complete: true,
+        is_overlap_check: false,
         log: log.to_owned(),
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use runyard_text::{code_block, escape_markdown as escape, shorten};
+use runyard_text::{code_block, escape_markdown as escape, escape_markdown_keeping_code, shorten};
 
 use super::changes::{ChangeSummary, ScoreChanges};
 use super::format;
@@ -16,7 +16,7 @@ use super::summary::{severity_rank, slack_to_bound};
 use super::verdict::Verdict;
 use crate::results::without_cell_values;
 
-/// Maximum size of one table or list, in bytes. A report has at most six, and forges limit a
+/// Maximum size of one table or list, in bytes. A report has at most seven, and forges limit a
 /// comment to about 65,000 characters. The stored decision record is not truncated.
 const PART_BYTES_MAX: usize = 6_000;
 /// Maximum length of a name or a slice's value.
@@ -33,12 +33,13 @@ struct Row<'a> {
 }
 
 impl DecisionRecord {
-    /// Renders the decision as Markdown: the verdict table, the reasons, the notes and the examples
-    /// that lost most.
+    /// Renders the decision as Markdown: what differs from the champion, the verdict table, the
+    /// reasons, the notes and the examples that lost most.
     pub fn render_markdown(&self) -> String {
         let icon = verdict_icon(self.verdict);
         let models = escaped_sentence(&self.models_headline());
         let mut out = format!("### Gate: {icon} {}\n\n{models}\n", self.verdict);
+        self.write_differences_list(&mut out);
 
         let conditions = self.checks.iter().flat_map(|check| &check.conditions);
         let with_interval = conditions.filter(|condition| format::interval(condition).is_some());
@@ -52,6 +53,10 @@ impl DecisionRecord {
         if let Some(level) = levels.first() {
             let level = if levels.len() == 1 { format!("{level} ") } else { String::new() };
             let _ = writeln!(out, "\nThe ranges are {level}confidence intervals.");
+        }
+
+        for remark in self.statistical_remarks() {
+            let _ = writeln!(out, "\n{}", escaped_remark(&remark.text));
         }
 
         write_limited_lines(
@@ -69,6 +74,23 @@ impl DecisionRecord {
             write_changed_examples(&mut out, summary, changes);
         }
         out
+    }
+
+    /// Writes what differs from the champion, and the remarks on the fairness of the test.
+    fn write_differences_list(&self, out: &mut String) {
+        let lines = self.difference_lines();
+        if !lines.is_empty() {
+            let _ = writeln!(out, "\n**{}**", self.differences_title());
+        }
+        let item = |(label, text): &(String, String)| {
+            format!("* {}: {}\n", escaped_sentence(label), escaped_sentence(text))
+        };
+        write_limited_lines(out, lines.iter().map(item));
+
+        for remark in &self.remarks {
+            let prefix = if remark.is_warning() { "> ⚠️ " } else { "" };
+            let _ = writeln!(out, "\n{prefix}{}", escaped_remark(&remark.text));
+        }
     }
 }
 
@@ -145,16 +167,28 @@ impl Row<'_> {
         let candidate = absolute_bounds
             .find_map(|condition| estimate(condition))
             .or_else(|| value(comparison?.candidate));
-        let figures = if has_baseline {
+        // Only an identical model passes a comparison without figures.
+        let is_same_model = comparison
+            .is_some_and(|condition| condition.verdict == Verdict::Pass && condition.n == 0);
+        let figures = if has_baseline && is_same_model {
+            vec![Some("the same model".to_owned()), candidate, Some("none".to_owned())]
+        } else if has_baseline {
             let baseline = value(comparison.and_then(|condition| condition.champion));
             vec![baseline, candidate, comparison.and_then(estimate)]
         } else {
             vec![candidate]
         };
 
-        let bound = |condition: &&ConditionRecord| match self.conditions.len() {
-            1 => format::bound(condition),
-            _ => format!("{} {}", verdict_icon(condition.verdict), format::bound(condition)),
+        // A condition without figures does not know its metric's unit.
+        let is_share = self.check.conditions.iter().any(|condition| condition.is_share);
+        let bound = |condition: &&ConditionRecord| {
+            let is_share = if condition.n == 0 { is_share } else { condition.is_share };
+            let bound =
+                format::bound(&ConditionRecord { is_share, ..ConditionRecord::clone(condition) });
+            match self.conditions.len() {
+                1 => bound,
+                _ => format!("{} {bound}", verdict_icon(condition.verdict)),
+            }
         };
         let slice = self.conditions.first().and_then(|condition| condition.slice.as_deref());
         let slice =
@@ -258,6 +292,10 @@ fn escaped_name(text: &str) -> String {
 
 fn escaped_sentence(text: &str) -> String {
     escape(&shorten(text, SENTENCE_CHARS_MAX))
+}
+
+fn escaped_remark(text: &str) -> String {
+    escape_markdown_keeping_code(&shorten(text, SENTENCE_CHARS_MAX))
 }
 
 fn verdict_icon(verdict: Verdict) -> &'static str {

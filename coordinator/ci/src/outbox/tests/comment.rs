@@ -47,14 +47,17 @@ fn sweep_shows_its_winner_as_text_and_is_one_row() {
 #[test]
 fn finished_run_shows_warning_verdict_failure_and_stages() {
     insta::assert_snapshot!(shown(&[rejected(TABLE, "ValueError: bad shape")]), @r"
-    > ⚠️ **This pull request changes how it is judged**: gate in runyard.yaml.
-    > The status cannot succeed until an operator has reviewed the change and run `runyard approve digits-3`.
+    ## ❌ Do not merge: model rejected (the gates changed)
 
-    ## ❌ runyard/digits: model rejected
+    accuracy is 3 pt lower.
+
+    > ⚠️ **This pull request changes how it is judged**: gate in runyard.yaml, or the `seeds`, `overlap`, `results`, `if` or `needs` before it. The status cannot succeed until an operator has reviewed the change and run `runyard approve digits-3`.
+
+    ### ❌ runyard/digits: model rejected
 
     [digits-3](https://ci.example/#/runs/digits-3) · commit 012345678901 · runyard.yaml · 1.50 GPU-hours
 
-    ### Gate: ❌ fail
+    #### Gate: ❌ fail
 
     | check | verdict |
     | --- | --- |
@@ -83,13 +86,17 @@ fn waiting_fork_and_invalid_file_get_one_section_each() {
     let fork = with_run(RunState::Queued, |run| run.hold = Some(HoldReason::Approval));
     let invalid = without_run(CheckOutcome::Failed("the file is invalid\n3 | stagez:".into()));
     insta::assert_snapshot!(shown(&[fork, invalid]), @r"
-    ## ⏳ runyard/digits: waiting for approval
+    ## ❌ Do not merge: cannot run
+
+    runyard/digits: the file is invalid.
+
+    ### ⏳ runyard/digits: waiting for approval
 
     [digits-3](https://ci.example/#/runs/digits-3) · commit 012345678901 · runyard.yaml
 
     This commit comes from a fork. To run it after a review, use `runyard approve digits-3`, or comment `/runyard run 0123456789012345678901234567890123456789` if you have write access.
 
-    ## ❌ runyard/digits: cannot run
+    ### ❌ runyard/digits: cannot run
 
     commit 012345678901 · runyard.yaml
 
@@ -105,7 +112,8 @@ fn warning_comes_before_all_sections_and_names_the_approver() {
     let mut approved = rejected(TABLE, "");
     approved.check.outcome = follows_run(Some("operator"));
     let body = shown(&[with_run(RunState::Running, |_| {}), approved]);
-    assert!(body.starts_with("> ⚠️") && body.contains("approved by operator."), "{body}");
+    let (opening, _) = body.split_once("### ").expect("a section");
+    assert!(opening.contains("> ⚠️") && opening.contains("approved by operator."), "{body}");
 }
 
 #[test]
@@ -137,12 +145,12 @@ fn long_comment_loses_logs_then_tables_but_never_verdict_or_warning() {
     let table = format!("{TABLE}{}", "| a row | ❌ fail |\n".repeat(100));
     let reports = [rejected(&table, &"a log line\n".repeat(200))];
     for (chars_max, has_log, has_table) in
-        [(65_536, true, true), (3_000, false, true), (800, false, false)]
+        [(65_536, true, true), (3_000, false, true), (1_000, false, false)]
     {
         let body = render(&reports, chars_max);
         assert!(body.chars().count() <= chars_max, "{body}");
         assert_eq!((body.contains("a log line"), body.contains("a row")), (has_log, has_table));
-        assert!(body.starts_with("> ⚠️") && body.contains(": model rejected"), "{body}");
+        assert!(body.contains("> ⚠️") && body.contains(": model rejected"), "{body}");
         assert!(has_table || body.contains("accuracy is 3 pt lower"), "{body}");
     }
 }

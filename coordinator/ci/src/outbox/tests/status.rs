@@ -1,6 +1,6 @@
 //! Tests which commit status each check gets.
 
-use runyard_forge::StatusState::{self, Error, Failure, Pending, Success};
+use runyard_forge::StatusState::{self, Cancelled, Error, Failure, Pending, Running, Success};
 use runyard_state::entity::{CheckOutcome, GateDecision, RunState, TaskState};
 use runyard_test_state::StateFixture;
 use runyard_types::{Cause, Outcome, ProjectName};
@@ -31,7 +31,7 @@ fn unfinished_run_is_pending_and_says_what_it_waits_for() {
     assert_status(&held(HoldReason::Approval), Pending, approval);
     let behind = HoldReason::Behind("digits-2".parse().expect("a run"));
     assert_status(&held(behind), Pending, "digits-3 is queued behind digits-2");
-    assert_status(&with_run(RunState::Running, |_| {}), Pending, "digits-3 is running");
+    assert_status(&with_run(RunState::Running, |_| {}), Running, "digits-3 is running");
     assert_status(
         &with_run(RunState::Running, |run| run.gates.push(gate(GateDecision::Waiting, ""))),
         Pending,
@@ -81,7 +81,7 @@ fn unsuccessful_run_names_its_cause() {
         "train ended in an error: lost",
     );
     let cancelled = with_run(RunState::Cancelled, |run| run.cancel_reason = Some("by\nops".into()));
-    assert_status(&cancelled, Error, "by ops");
+    assert_status(&cancelled, Cancelled, "by ops");
 }
 
 #[test]

@@ -1,0 +1,115 @@
+//! Tests the first two lines of pull request comments.
+
+use runyard_evaluation::gate::{Remark, Standing};
+use runyard_forge::StatusState;
+use runyard_state::entity::{
+    CheckOutcome, GateDecision, GateVerdict, Objection, ObjectionKind, RunState, TaskState,
+};
+
+use crate::outbox::run_summary::{CheckReport, RunSummary};
+use crate::outbox::testing::{failure, follows_run, gate, with_run, without_run};
+use crate::outbox::{comment, status};
+
+fn first_lines(reports: &[CheckReport]) -> [String; 2] {
+    let body = comment::render(reports, usize::MAX);
+    let mut lines = body.lines().filter(|line| !line.is_empty()).map(str::to_owned);
+    [(); 2].map(|()| lines.next().expect("two lines"))
+}
+
+/// Returns a run whose gate rejects a model that is worse, and passes any other.
+fn judged(standing: Standing, change: impl FnOnce(&mut RunSummary)) -> CheckReport {
+    let (state, decision, verdict) = match standing {
+        Standing::Worse => (RunState::Failed, GateDecision::Rejected, GateVerdict::Fail),
+        _ => (RunState::Succeeded, GateDecision::Passed, GateVerdict::Pass),
+    };
+    let mut gate = gate(decision, "");
+    (gate.outcome.verdict, gate.standing) = (verdict, Some(standing));
+    gate.outcome.summary = "accuracy: the figures\nlatency: others".to_owned();
+    gate.remarks = vec![Remark { title: "one seed".into(), ..Remark::note("One seed.") }];
+
+    with_run(state, |run| {
+        run.gates.push(gate);
+        change(run);
+    })
+}
+
+#[test]
+fn headline_says_whether_to_merge_and_how_the_model_compares() {
+    for (standing, first, second) in [
+        (Standing::Better, "✅ Ready to merge: better than the champion", " One seed."),
+        (Standing::Equal, "✅ Ready to merge: equal to the champion", ""),
+        (Standing::Worse, "❌ Do not merge: worse than the champion", " One seed."),
+    ] {
+        let expected = [format!("## {first}"), format!("accuracy: the figures.{second}")];
+        assert_eq!(first_lines(&[judged(standing, |_| {})]), expected);
+    }
+}
+
+#[test]
+fn warning_takes_the_place_of_praise_and_of_blame() {
+    let warn = |run: &mut RunSummary| {
+        run.gates[0].remarks = vec![Remark::warning("not comparable", "It had <2> epochs.")];
+    };
+    let [first, second] = first_lines(&[judged(Standing::Better, warn)]);
+    assert_eq!(first, "## ⚠️ Check before merging: not comparable");
+    assert_eq!(second, "It had &lt;2> epochs. accuracy: the figures.");
+
+    let [first, _] = first_lines(&[judged(Standing::Worse, warn)]);
+    assert_eq!(first, "## ❌ Do not merge: model rejected (not comparable)");
+}
+
+#[test]
+fn changed_test_holds_the_status_and_stays_in_the_headline_once_approved() {
+    let mut report = judged(Standing::Equal, |run| {
+        run.changed_tests = vec!["500 of 1000 examples dropped".to_owned()];
+    });
+    let [first, second] = first_lines(std::slice::from_ref(&report));
+    assert_eq!(first, "## ⏳ Do not merge yet: the test changed");
+    assert!(second.contains("500 of 1000") && second.contains("`runyard approve digits-3`"));
+    assert_eq!(status::render(&report).state, StatusState::Pending);
+
+    report.check.outcome = follows_run(Some("operator"));
+    assert_eq!(status::render(&report).state, StatusState::Success);
+    let [first, _] = first_lines(&[report]);
+    assert_eq!(first, "## ✅ Ready to merge: equal to the champion (the test changed)");
+}
+
+#[test]
+fn most_serious_pipeline_gives_the_headline() {
+    let skipped = without_run(CheckOutcome::Skipped("no path matches".into()));
+    let [first, _] = first_lines(&[skipped, judged(Standing::Better, |_| {})]);
+    assert_eq!(first, "## ✅ Ready to merge: better than the champion");
+
+    let failed = with_run(RunState::Failed, |run| {
+        run.failures.push(failure(TaskState::Failed, "exit status 1", ""));
+    });
+    let [first, second] = first_lines(&[judged(Standing::Better, |_| {}), failed]);
+    assert_eq!(first, "## ❌ Do not merge: train failed");
+    assert_eq!(second, "runyard/digits: Stage train failed: exit status 1.");
+}
+
+#[test]
+fn worse_model_that_waits_for_an_objection_is_called_worse() {
+    let report = judged(Standing::Worse, |run| {
+        run.state = RunState::Running;
+        let (outcome, message) = (&mut run.gates[0].outcome, "it restores one".to_owned());
+        outcome.decision = GateDecision::Waiting;
+        outcome.summary.insert_str(0, &format!("{message}\n"));
+        outcome.objections.push(Objection { kind: ObjectionKind::Restores, message });
+    });
+    let [first, second] = first_lines(&[report]);
+    assert!(first.ends_with(": worse than the champion; restores an earlier release"), "{first}");
+    assert!(second.starts_with("accuracy: the figures.") && second.contains("gate approve"));
+}
+
+#[test]
+fn leak_is_named_instead_of_its_built_in_stage() {
+    let reason = "2 of 4 test rows (50%) are in the training data, but `max` is 1%";
+    let report = with_run(RunState::Failed, |run| {
+        run.failures.push(failure(TaskState::Failed, reason, reason));
+        run.failures[0].is_overlap_check = true;
+    });
+    let expected =
+        ["## ❌ Do not merge: test rows are in the training data", &format!("{reason}.")];
+    assert_eq!(first_lines(&[report]), expected);
+}

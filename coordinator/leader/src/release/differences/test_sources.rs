@@ -1,0 +1,98 @@
+//! Collects the sources of a gate's test: its evaluation, and the stages that make its data.
+
+use std::collections::BTreeSet;
+
+use runyard_pipeline::{Gate, Source, Stage, param_variable};
+use runyard_state::entity::{Run, SourceKind, SourceSet};
+
+use super::{RunInState, model_stage, with_lenders};
+use crate::release::snapshots::CodeSnapshots;
+use crate::release::sources::{SourceReader, StageFiles};
+use crate::stage_spec::{mentions_param, visible_params};
+
+#[derive(Debug, Default)]
+pub(super) struct TestSources {
+    pub(super) own: SourceSet,
+    /// The files and parameters of the stages that only make the model.
+    pub(super) of_training: SourceSet,
+}
+
+/// Returns `None` if the code snapshot cannot be read.
+pub(super) fn test_sources(
+    snapshots: &dyn CodeSnapshots,
+    RunInState { state, run }: RunInState<'_>,
+    gate: &Gate,
+) -> Option<TestSources> {
+    let trainer = model_stage(run, gate);
+    let mut evaluation = run.pipeline.stage(gate.results.as_str())?.clone();
+    let models = std::mem::take(&mut evaluation.evaluates);
+    // Without `evaluates:`, the model under test is the output that the gate promotes.
+    evaluation.inputs.retain(|name, input| {
+        let is_promoted = trainer.is_some() && input.source.stage() == trainer;
+        !(models.contains(name) || models.is_empty() && is_promoted)
+    });
+
+    let producers = evaluation.inputs.values().filter_map(|input| input.source.stage());
+    let (trainers, producers): (BTreeSet<_>, BTreeSet<_>) =
+        producers.cloned().partition(|producer| Some(producer) == trainer);
+    let test_stages = with_lenders(run, producers);
+
+    let reader = SourceReader { snapshots, state, run };
+    let mut sources = TestSources::default();
+    for stage in test_stages.iter().copied().chain([&evaluation]) {
+        reader.add_common(&mut sources.own, stage);
+        add_named(&mut sources.own, snapshots, run, stage)?;
+        // As written, so that choosing another version differs from getting a newer one.
+        for input in stage.inputs.values().filter(|it| !matches!(it.source, Source::File(_))) {
+            sources.own.add(
+                SourceKind::Declared,
+                format!("input {}", input.source),
+                &input.include,
+            );
+        }
+        if !stage.cache && stage.name != evaluation.name {
+            let tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
+            let outputs = Vec::from_iter(tasks.map(|task| &task.result.outputs));
+            sources.own.add(
+                SourceKind::Uncached,
+                format!("the output of {}", stage.name),
+                &outputs,
+            );
+        }
+    }
+
+    // Another output of the training may be a tokenizer or a held-out split. So the training's data
+    // can explain a change of the test, but its code is no part of the test.
+    let mut of_trainers = SourceSet::default();
+    for stage in with_lenders(run, trainers) {
+        reader.add_common(&mut of_trainers, stage);
+    }
+    sources.own.0.extend(of_trainers.0.into_iter().filter(|it| it.kind == SourceKind::Data));
+
+    for stage in with_lenders(run, trainer.into_iter().cloned().collect()) {
+        if test_stages.iter().all(|other| other.name != stage.name) {
+            add_named(&mut sources.of_training, snapshots, run, stage)?;
+        }
+    }
+    Some(sources)
+}
+
+/// Adds the files and parameters that a stage names. Files that only `code:` matches are left out,
+/// because a pattern such as `src/**` would make every change a change of the test.
+fn add_named(
+    sources: &mut SourceSet,
+    snapshots: &dyn CodeSnapshots,
+    run: &Run,
+    stage: &Stage,
+) -> Option<()> {
+    let files = StageFiles::read(snapshots, run, run.code_root, stage)?;
+    for (path, digest) in &files.named {
+        sources.add(SourceKind::Declared, format!("file {path}"), digest);
+    }
+    for (name, value) in visible_params(run, stage) {
+        if mentions_param(stage, &name) || files.variables.contains(&param_variable(&name)) {
+            sources.add(SourceKind::Declared, format!("parameter {name}"), &value);
+        }
+    }
+    Some(())
+}

@@ -1,0 +1,42 @@
+//! What a report says besides its verdict.
+
+use serde::{Deserialize, Serialize};
+
+/// Something that the reader of a verdict should know. It does not change the verdict.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Remark {
+    /// How prominently it is shown.
+    pub level: RemarkLevel,
+    /// A few words in lower case, for a headline. A note may have none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub title: String,
+    /// One or two sentences of plain text.
+    pub text: String,
+}
+
+/// How prominently a remark is shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RemarkLevel {
+    /// It is a line of the report.
+    Note,
+    /// The verdict may mislead, so the headline of a pull request's comment names the remark.
+    Warning,
+}
+
+impl Remark {
+    /// Returns a note without a title.
+    pub fn note(text: impl Into<String>) -> Self {
+        Self { level: RemarkLevel::Note, title: String::new(), text: text.into() }
+    }
+
+    /// Returns a warning.
+    pub fn warning(title: impl Into<String>, text: impl Into<String>) -> Self {
+        Self { level: RemarkLevel::Warning, title: title.into(), text: text.into() }
+    }
+
+    /// Returns whether the remark is a warning.
+    pub fn is_warning(&self) -> bool {
+        self.level == RemarkLevel::Warning
+    }
+}

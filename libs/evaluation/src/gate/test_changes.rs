@@ -1,0 +1,197 @@
+//! Counts how the examples of a test differ from those of an earlier evaluation.
+//!
+//! A gate evaluates both of its models with today's test, so their examples always match. A test
+//! that has become easier shows only against earlier results.
+
+use serde::{Deserialize, Serialize};
+
+use super::input::Side;
+use super::spec::{GateSpec, OnFail};
+use crate::results::{Metric, Results, Table};
+
+/// How the examples of two evaluations differ. Each field is a number of examples.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExampleDifferences {
+    /// The size of the earlier test.
+    pub before: u64,
+    /// Those that only the earlier test has.
+    pub dropped: u64,
+    /// Those that only the current test has.
+    pub added: u64,
+    /// Those whose label (`y_true`) has changed, or is no longer given.
+    pub relabeled: u64,
+    /// Those whose `weight` has changed.
+    pub reweighted: u64,
+    /// Those with the same label on which the same model now has another 0/1 score, or no score.
+    /// Results without labels show a changed label only in this way.
+    pub rescored: u64,
+}
+
+impl ExampleDifferences {
+    /// Compares two evaluations. Scores are compared only if both are of the same model.
+    ///
+    /// # Errors
+    /// Returns the reason if the earlier results have no rows, or the current ones are unreadable.
+    pub fn between(earlier: &Side, current: &Side, spec: &GateSpec) -> Result<Self, String> {
+        let before = match &earlier.results {
+            Ok(Results::Rows(table)) => table,
+            Ok(Results::Flat(_)) => return Err("the earlier results have no example IDs".into()),
+            Err(_) => return Err("the earlier results cannot be read".into()),
+        };
+        let mut counts = Self { before: before.len() as u64, ..Self::default() };
+        let now = match &current.results {
+            Ok(Results::Rows(table)) => table,
+            Ok(Results::Flat(_)) => return Ok(Self { dropped: counts.before, ..counts }),
+            Err(_) => return Err("the results cannot be read".into()),
+        };
+
+        let is_same_model = !current.model.is_empty() && earlier.model == current.model;
+        let metrics = if is_same_model { shared_metrics(before, now, spec) } else { Vec::new() };
+
+        let mut shared = 0;
+        for (old, new) in shared_examples(before, now) {
+            shared += 1;
+            if is_relabeled((before, old), (now, new)) {
+                counts.relabeled += 1;
+            } else if metrics.iter().any(|(then, now)| is_rescored((then, old), (now, new))) {
+                counts.rescored += 1;
+            }
+            // An error row may lack its weight.
+            let has_error = before.has_error_row[old] || now.has_error_row[new];
+            counts.reweighted += u64::from(!has_error && weight(before, old) != weight(now, new));
+        }
+
+        Ok(Self { dropped: counts.before - shared, added: now.len() as u64 - shared, ..counts })
+    }
+
+    /// Returns whether examples were dropped, relabeled or reweighted.
+    pub fn alters_examples(&self) -> bool {
+        self.dropped + self.relabeled + self.reweighted > 0
+    }
+
+    /// Describes the counts, such as `500 of 1000 examples dropped, 20 added`.
+    pub fn describe(&self) -> String {
+        let counts = [
+            (self.dropped, "dropped"),
+            (self.relabeled, "relabeled"),
+            (self.reweighted, "reweighted"),
+            (self.rescored, "scored differently for the same model"),
+        ];
+        let changes = counts.into_iter().filter(|(count, _)| *count > 0).enumerate();
+        let mut parts = Vec::from_iter(changes.map(|(index, (count, change))| match index {
+            0 => format!("{count} of {} examples {change}", self.before),
+            _ => format!("{count} {change}"),
+        }));
+
+        if parts.is_empty() {
+            parts.push(format!("the same {} examples", self.before));
+        }
+        parts.extend((self.added > 0).then(|| format!("{} added", self.added)));
+        parts.join(", ")
+    }
+}
+
+/// Returns the index in each table of the examples that both have.
+fn shared_examples<'a>(
+    before: &'a Table,
+    now: &'a Table,
+) -> impl Iterator<Item = (usize, usize)> + 'a {
+    // Both tables are sorted by ID.
+    let mut current = (0..now.len()).peekable();
+    (0..before.len()).filter_map(move |old| {
+        while current.next_if(|new| now.id(*new) < before.id(old)).is_some() {}
+        Some((old, current.next_if(|new| now.id(*new) == before.id(old))?))
+    })
+}
+
+/// Returns both tables' columns for each deciding check that has a value per example.
+fn shared_metrics<'a>(
+    before: &'a Table,
+    now: &'a Table,
+    spec: &GateSpec,
+) -> Vec<(&'a Metric, &'a Metric)> {
+    let checks = spec.checks.iter().filter(|check| check.on_fail == OnFail::Reject);
+    // A metric of the whole set, such as F1, has no column, but its predictions give `correct`.
+    let names = checks.map(|check| check.metric.as_str()).chain(["correct"]);
+    names.filter_map(|name| before.find_metric(name).ok().zip(now.find_metric(name).ok())).collect()
+}
+
+fn is_relabeled((before, old): (&Table, usize), (now, new): (&Table, usize)) -> bool {
+    match (before.target(old), now.target(new)) {
+        (Some(old_label), Some(new_label)) => old_label != new_label,
+        // An error row may lack its label.
+        (Some(_), None) => !now.has_error_row[new],
+        (None, _) => false,
+    }
+}
+
+/// Values other than 0 and 1 are not compared, because a latency differs in every evaluation.
+fn is_rescored((before, old): (&Metric, usize), (now, new): (&Metric, usize)) -> bool {
+    let (old_value, new_value) = (before.values[old], now.values[new]);
+    !old_value.is_nan() && (new_value.is_nan() || before.binary && old_value != new_value)
+}
+
+fn weight(table: &Table, example: usize) -> f64 {
+    table.weights.as_ref().map_or(1.0, |weights| weights[example])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gate::CheckSpec;
+    use crate::results::{ResultsOptions, parse};
+
+    fn side(model: &str, file: &str, text: &str) -> Side {
+        let results = parse(&[(file, text.as_bytes())], &ResultsOptions::default());
+        let results = Ok(results.expect("valid results"));
+        Side { label: model.into(), model: model.into(), evaluation_key: String::new(), results }
+    }
+
+    fn compare(earlier: &Side, current: &Side) -> Result<String, String> {
+        let check = |name: &str| CheckSpec { metric: name.into(), ..CheckSpec::default() };
+        let spec = GateSpec { checks: vec![check("correct"), check("ms")], ..GateSpec::default() };
+        ExampleDifferences::between(earlier, current, &spec).map(|counts| counts.describe())
+    }
+
+    fn compare_rows(models: [&str; 2], before: &str, now: &str) -> String {
+        compare(&side(models[0], "rows.csv", before), &side(models[1], "rows.csv", now))
+            .expect("both have rows")
+    }
+
+    #[test]
+    fn dropped_relabeled_and_added_examples_are_counted_apart() {
+        let before = "id,y_true,y_pred\na,cat,cat\nb,dog,cat\nc,dog,cat\ne,dog,dog\n";
+        let now = "id,y_true,y_pred\ne,dog,cat\nc,cat,cat\nd,dog,dog\na,cat,dog\nf,cat,cat\n";
+        let described = compare_rows(["old", "new"], before, now);
+        assert_eq!(described, "1 of 4 examples dropped, 1 relabeled, 2 added");
+
+        let more = format!("{before}z,cat,dog\n");
+        assert_eq!(compare_rows(["old", "new"], before, &more), "the same 4 examples, 1 added");
+        let unlabeled = "id,correct\na,1\nb,1\nc,1\ne,1\n";
+        assert_eq!(compare_rows(["old", "new"], before, unlabeled), "4 of 4 examples relabeled");
+    }
+
+    #[test]
+    fn scores_are_compared_only_for_the_same_model_and_not_for_latencies() {
+        let before = "id,correct,ms\na,1,2.5\nb,0,3.5\nc,0,4.5\n";
+        let now = "id,correct,ms\na,1,2.6\nb,1,3.4\nc,0,4.1\n";
+        let described = compare_rows(["same", "same"], before, now);
+        assert_eq!(described, "1 of 3 examples scored differently for the same model");
+        assert_eq!(compare_rows(["old", "new"], before, now), "the same 3 examples");
+    }
+
+    #[test]
+    fn changed_weights_are_counted() {
+        let now = "id,correct,weight\na,1,1\nb,0,0.01\n";
+        let described = compare_rows(["old", "new"], "id,correct\na,1\nb,0\n", now);
+        assert_eq!(described, "1 of 2 examples reweighted");
+    }
+
+    #[test]
+    fn replacing_rows_by_one_number_drops_every_example() {
+        let rows = side("old", "rows.csv", "id,correct\na,1\nb,0\n");
+        let number = side("new", "metrics.json", r#"{"correct": 0.99}"#);
+        assert_eq!(compare(&rows, &number).as_deref(), Ok("2 of 2 examples dropped"));
+        assert!(compare(&number, &rows).is_err_and(|reason| reason.contains("no example IDs")));
+    }
+}

@@ -1,0 +1,37 @@
+//! The parameter values with which a release is trained.
+
+use std::collections::BTreeMap;
+
+use runyard_types::Name;
+
+use crate::model::{Param, ParamValue, Pipeline, Triggers};
+use crate::params::parse_value;
+
+impl Pipeline {
+    /// Returns the value that a release gives a parameter: that of the push trigger, without one
+    /// that of the first schedule, or else the default.
+    pub fn release_param(&self, name: &str) -> Option<ParamValue> {
+        let (name, param) = self.params.get_key_value(name)?;
+        release_value(&self.triggers, name, param)
+    }
+}
+
+pub(crate) fn release_value(triggers: &Triggers, name: &Name, param: &Param) -> Option<ParamValue> {
+    let scheduled = || Some(&triggers.schedule.first()?.params);
+    match triggers.push.as_ref().map(|push| &push.params).or_else(scheduled) {
+        Some(overrides) => triggered_value(overrides, name, param),
+        None => param.default.clone(),
+    }
+}
+
+/// Returns a parameter's value under a trigger's `params`.
+pub(crate) fn triggered_value(
+    overrides: &BTreeMap<String, String>,
+    name: &Name,
+    param: &Param,
+) -> Option<ParamValue> {
+    match overrides.get(name.as_str()) {
+        Some(text) => parse_value(name, param.kind, text).ok(),
+        None => param.default.clone(),
+    }
+}
