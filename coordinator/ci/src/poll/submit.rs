@@ -26,6 +26,8 @@ use crate::repositories::problem::Problem;
 /// A run that a trigger has decided to start.
 pub(super) struct RunRequest<'a> {
     pub(super) trigger: RunTrigger,
+    /// The commit to check out. For a pull request that is judged as merged, it is the merge, with the
+    /// author and subject of the head that `trigger` names.
     pub(super) commit: &'a Commit,
     /// The value of `git.branch`.
     pub(super) branch: String,
@@ -74,6 +76,7 @@ impl Poll<'_> {
                 default_pipeline.and_then(|pipeline| pipeline.concurrency.clone());
         }
 
+        let warnings = [request.trigger.warnings.clone(), warnings].concat();
         let trigger = Some(Box::new(RunTrigger { warnings, ..request.trigger }));
         command.policy = RunPolicy {
             trigger,
@@ -137,7 +140,7 @@ impl Poll<'_> {
         let _permit = self.transfer_permits.acquire().await;
         let checkout = self.mirror.checkout(&commit.id, request.trusted_commit).await?;
         let git = v1::Git {
-            commit: commit.id.clone(),
+            commit: trigger.commit.clone(),
             branch: request.branch.clone(),
             author: truncate_with_ellipsis(&commit.author, TEXT_BYTES_MAX),
             subject: truncate_with_ellipsis(&commit.subject, TEXT_BYTES_MAX),

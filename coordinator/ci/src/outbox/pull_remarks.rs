@@ -1,0 +1,73 @@
+//! Says what a pull request's verdict is about: the merge or a branch that is behind, and the current
+//! champion or an earlier one.
+
+use runyard_evaluation::gate::Remark;
+use runyard_state::State;
+use runyard_state::entity::Run;
+
+/// Returns the remarks on a run, warnings first. There are none unless it is for a pull request.
+pub(super) fn of(state: &State, run: &Run) -> Vec<Remark> {
+    let Some(pull) = run.policy.pull_request() else { return Vec::new() };
+    let base = &pull.base;
+    let mut remarks = Vec::new();
+
+    if state.is_verdict_outdated(run) {
+        remarks.push(Remark::warning(
+            "the verdict is outdated",
+            "The champion has changed, and all figures here are against the earlier one. Comment \
+             `/runyard run` for a new verdict.",
+        ));
+    }
+
+    let Some(position) = &pull.base_position else { return remarks };
+    let unreleased = position.unreleased.as_ref();
+    if let Some(changes) = unreleased.filter(|it| was_compared_with(state, run, &it.champion)) {
+        remarks.push(Remark::warning(
+            "its base differs from the champion",
+            format!(
+                "{base} has changes that the champion was not trained with ({}), as after a rejected \
+                 or withdrawn release. The verdict covers them too, so the difference may come from \
+                 {base} and not from this pull request.",
+                changes.paths
+            ),
+        ));
+    }
+
+    if position.is_merged {
+        let commit = position.commit.get(..12).unwrap_or(&position.commit);
+        remarks.push(Remark::note(format!("Judged as merged into {base} at {commit}.")));
+    } else if position.commits_behind > 0 {
+        let (count, plural) = (position.commits_behind, position.commits_behind > 1);
+        let consequence = if position.has_newer_gates {
+            "which has changed its gates, so this run cannot pass the status"
+        } else {
+            "so a worse score or another difference from the champion may come from what it lacks"
+        };
+        remarks.push(Remark::warning(
+            "behind its base",
+            format!(
+                "This branch is {count} commit{} behind {base}, {consequence}. Merge or rebase it, or \
+                 set `checkout: merge` under `pull_request` on {base}.",
+                if plural { "s" } else { "" }
+            ),
+        ));
+    }
+    remarks
+}
+
+/// Returns why the run's success does not pass its status, if its verdict no longer applies.
+pub(super) fn stale_reason(state: &State, run: &Run) -> Option<&'static str> {
+    let position = run.policy.pull_request()?.base_position.as_ref();
+    if position.is_some_and(|position| position.has_newer_gates) {
+        return Some("the base branch has changed its gates; merge or rebase");
+    }
+    state.is_verdict_outdated(run).then_some("the champion has changed; comment `/runyard run`")
+}
+
+/// Returns whether a gate of the run compared with the model whose short digest is `champion`. The
+/// base's own release may have replaced it while the run trained.
+fn was_compared_with(state: &State, run: &Run, champion: &str) -> bool {
+    let tasks =
+        run.stages.keys().flat_map(|stage| state.stage_tasks(&run.project, &run.name, stage));
+    tasks.filter_map(|task| task.gate.as_ref()?.champion).any(|root| root.short() == champion)
+}

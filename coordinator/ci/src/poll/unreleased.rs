@@ -1,0 +1,129 @@
+//! Finds the training code of a base branch that its champion lacks, as after a rejected or withdrawn
+//! release. A pull request's model has that code too, so its verdict is not only about its own change.
+
+use std::collections::BTreeSet;
+
+use runyard_leader::content_key::code_files_in_listing;
+use runyard_pipeline::{Gate, ModelAt, Pipeline, Stage, StageKind, any_path_matches};
+use runyard_proto::v1::CodeFile;
+use runyard_state::entity::UnreleasedChanges;
+use runyard_support::truncate_with_ellipsis;
+
+use super::pass::Poll;
+use super::pull_start::file_in;
+use crate::repositories::problem::Problem;
+
+/// Maximum size of the list of paths, which is kept with the run.
+const PATHS_BYTES_MAX: usize = 120;
+
+impl Poll<'_> {
+    /// Returns the changes for the first gate of `base` that has any. `base` is the pipeline file
+    /// `path` at `base_commit`. A champion whose commit the mirror lacks has none.
+    pub(super) async fn unreleased_changes(
+        &self,
+        base: &Pipeline,
+        base_commit: &str,
+        path: &str,
+    ) -> Result<Option<UnreleasedChanges>, Problem> {
+        for stage in &base.stages {
+            let StageKind::Gate(gate) = &stage.kind else { continue };
+            let Some((champion, commit)) = self.champion_with_commit(gate) else { continue };
+            // The champion may come from another branch, or from a run that names no valid commit.
+            let Ok(Some(commit)) = self.mirror.merge_base(&commit, base_commit).await else {
+                continue;
+            };
+
+            let changed = self.mirror.changed_paths(&commit, base_commit).await?;
+            let old_files = self.files_at(&commit).await?;
+            let old = file_in(&old_files, path).pipeline();
+            let paths = training_changes(base, old, gate, path, &changed);
+            if !paths.is_empty() {
+                let paths = truncate_with_ellipsis(&paths.join(", "), PATHS_BYTES_MAX);
+                return Ok(Some(UnreleasedChanges { champion, paths }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the short digest of the gate's champion, and the newest commit that promoted it.
+    fn champion_with_commit(&self, gate: &Gate) -> Option<(String, String)> {
+        let view = self.ctx.replicated.local_view();
+        let against = &gate.against.as_ref()?.model;
+        let ModelAt::Alias(alias) = &against.at else { return None };
+        let model = view.state.model(&self.repository.project, &against.name)?;
+        let version = model.version_at(&against.at)?;
+
+        let targets = model.aliases.get(alias)?.targets();
+        let origin = targets.current()?.origin.as_ref();
+        let commit = origin.map_or(&version.commit, |origin| &origin.commit);
+        Some((version.root.short(), commit.clone()))
+    }
+}
+
+/// Returns those of the `changed` paths that affect the model which `gate` promotes. `old` is the
+/// pipeline file `path` before those changes.
+fn training_changes(
+    pipeline: &Pipeline,
+    old: Option<&Pipeline>,
+    gate: &Gate,
+    path: &str,
+    changed: &[String],
+) -> Vec<String> {
+    let mut names: BTreeSet<_> = gate.promote.iter().map(|promote| promote.stage.clone()).collect();
+    names.extend(pipeline.lenders(&names));
+    let stages: Vec<&Stage> =
+        pipeline.stages.iter().filter(|stage| names.contains(&stage.name)).collect();
+
+    // A change that the push trigger ignores is not meant to be released.
+    let push_paths = pipeline.triggers.push.as_ref().map_or(&[][..], |push| &push.paths[..]);
+    let folder = path.rfind('/').map_or("", |slash| &path[..=slash]);
+    let files = changed
+        .iter()
+        .filter(|file| *file != path && any_path_matches(push_paths, std::slice::from_ref(*file)))
+        .filter_map(|file| file.strip_prefix(folder))
+        .map(|file| CodeFile { path: file.to_owned(), ..Default::default() });
+    let files: Vec<CodeFile> = files.collect();
+
+    let mut paths = BTreeSet::new();
+    for stage in stages {
+        let code = code_files_in_listing(&files, stage, pipeline.version);
+        paths.extend(code.keys().map(|file| format!("{folder}{file}")));
+        if old.is_some_and(|old| {
+            old.params != pipeline.params || old.stage(stage.name.as_str()) != Some(stage)
+        }) {
+            paths.insert(path.to_owned());
+        }
+    }
+    paths.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pipeline(command: &str) -> Pipeline {
+        let text = format!(
+            "version: 2
+name: p
+stages:
+  train: {{ run: {command}, code: [train.py], outputs: {{ model: {{ path: out, type: model }} }} }}
+  eval: {{ run: e, evaluates: {{ model: train.model }}, results: rows.csv }}
+  gate:
+    gate: {{ results: eval, checks: {{ a: {{ metric: correct, min: 0.5 }} }}, promote: {{ model: train.model, to: m@champion }} }}
+"
+        );
+        runyard_pipeline::parse("runyard.yaml", &text).expect("a valid file").pipeline
+    }
+
+    #[test]
+    fn only_the_code_and_the_definition_of_the_training_count() {
+        let (base, path) = (pipeline("fit"), "ml/runyard.yaml");
+        let Some(StageKind::Gate(gate)) = base.stage("gate").map(|stage| &stage.kind) else {
+            panic!("no gate")
+        };
+        let changed = ["ml/README.md", "ml/train.py", "train.py", path].map(str::to_owned);
+
+        assert_eq!(training_changes(&base, Some(&base), gate, path, &changed), ["ml/train.py"]);
+        assert_eq!(training_changes(&base, Some(&pipeline("old")), gate, path, &[]), [path]);
+    }
+}
