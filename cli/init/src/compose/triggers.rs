@@ -47,7 +47,7 @@ pub(super) fn block(
     format!(
         "\n# What starts a run once the repository is connected with `runyard repos add URL`.\n\
          {explanation}{prefix}triggers:\n{prefix}  push: {{ branches: [{branch}] }}\n\
-         {prefix}  pull_request: {{}}\n"
+         {prefix}  pull_request: {{ checkout: merge }}\n"
     )
 }
 

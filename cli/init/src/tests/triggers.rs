@@ -55,7 +55,8 @@ fn tracked_data_gets_triggers_for_the_default_branch_and_pull_requests() {
         let push = triggers.push.expect("a push trigger");
         assert!(push.matches_ref(&format!("refs/heads/{branch}")), "{push:?}");
         assert!(!push.matches_ref("refs/heads/other"));
-        assert_eq!(triggers.pull_request, Some(Default::default()));
+        let checkout = triggers.pull_request.map(|trigger| trigger.checkout);
+        assert_eq!(checkout, Some(runyard_pipeline::Checkout::Merge));
     }
 }
 

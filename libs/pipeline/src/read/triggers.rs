@@ -8,7 +8,8 @@ use runyard_types::{DatasetName, Name};
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::model::{
-    Forks, Missed, ModelAt, ModelRef, PullRequestTrigger, PushTrigger, Schedule, Start, Triggers,
+    Checkout, Forks, Missed, ModelAt, ModelRef, PullRequestTrigger, PushTrigger, Schedule, Start,
+    Triggers,
 };
 use crate::params::{check_value, parse_value};
 use crate::read::context::{MapFields, MapShape, ReadContext};
@@ -30,6 +31,7 @@ const WATCHED_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 255;
 const DEFAULT_LABEL: &str = "runyard";
 
+const CHECKOUTS: &[(&str, Checkout)] = &[("head", Checkout::Head), ("merge", Checkout::Merge)];
 const FORKS: &[(&str, Forks)] =
     &[("never", Forks::Never), ("ask", Forks::Ask), ("allow", Forks::Allow)];
 /// What to do about scheduled times that passed without a run.
@@ -129,6 +131,10 @@ fn read_pull_request(
             .and_then(|node| cx.choice(node, "`forks`", FORKS))
             .unwrap_or_default(),
         start: read_start(cx, fields).unwrap_or_default(),
+        checkout: fields
+            .get("checkout")
+            .and_then(|node| cx.choice(node, "`checkout`", CHECKOUTS))
+            .unwrap_or_default(),
         params: read_params(cx, fields, &entry.key_span, draft),
     })
 }
