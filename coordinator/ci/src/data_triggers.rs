@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_leader::run_policy::concurrency_groups;
+use runyard_pipeline::Notify;
 use runyard_proto::v1::SubmitRequest;
 use runyard_replication::ProposalError;
 use runyard_requests::admission::storage_quota;
@@ -95,13 +96,26 @@ async fn fire(
         return;
     }
 
+    // `if-running: skip` is no fault, and an outage of the store or the leader passes by itself.
+    let is_fault =
+        !matches!(failure.code(), Code::AlreadyExists | Code::Unavailable | Code::Internal);
+    let can_alert = ctx.replicated.local_view().state.version_tracks_triggers();
+    let alert = if is_fault && can_alert { Some(webhooks(template).await) } else { None };
+
     let refusal =
-        RefuseFiring { trigger: key.clone(), firing: firing.number, reason, is_temporary };
+        RefuseFiring { trigger: key.clone(), firing: firing.number, reason, is_temporary, alert };
     match ctx.replicated.propose(Command::RefuseFiring(refusal)).await {
         // A refusal means that the firing is no longer pending.
         Ok(_) | Err(ProposalError::Refused(_)) => {}
         Err(error) => tracing::warn!(%error, "failed to record why a data trigger started no run"),
     }
+}
+
+/// Returns the `notify:` of the submitted file, whose run may have been archived.
+async fn webhooks(template: &RunTemplate) -> Vec<Notify> {
+    let file = template.file.clone();
+    let parsed = blocking(move || runyard_pipeline::parse(&file.name, &file.text).ok()).await;
+    parsed.ok().flatten().map(|parsed| parsed.pipeline.notify).unwrap_or_default()
 }
 
 /// Submits the template again, with the checks that its user's own submission would get now.

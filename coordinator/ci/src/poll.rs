@@ -3,15 +3,25 @@
 //! A poll compares the remote with the replicated state, so it does not matter what prompted it or
 //! how often it is repeated.
 
+mod baseline;
+mod blocked;
 mod data_triggers;
+mod delays;
 mod files;
+mod firing;
+mod merge_queue;
 mod pass;
+mod pull_base;
 mod pull_requests;
+mod pull_reruns;
+mod pull_start;
 mod pushes;
 mod run_requests;
 mod schedules;
 mod snapshot;
 mod submit;
+mod unreleased;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;

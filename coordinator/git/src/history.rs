@@ -2,7 +2,10 @@
 
 use crate::error::{GitError, GitErrorKind};
 use crate::store::BareRepository;
-use crate::tree::{EntryKind, TreeEntry};
+use crate::tree::{CommitTree, EntryKind, TreeEntry};
+
+/// The file mode of a submodule in a tree.
+const SUBMODULE_MODE: &str = "160000";
 
 /// A commit's metadata. Text that is not UTF-8 is converted lossily.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,12 +37,34 @@ impl BareRepository {
         range: &str,
         limit: usize,
     ) -> Result<Vec<Commit>, GitError> {
+        // Ordering walks the whole range, which for a single ID is its whole history.
+        self.log_with_flag(ids, range, limit, (ids.len() > 1).then_some("--date-order")).await
+    }
+
+    /// Lists `head` and its first parents that `since` does not contain, newest first.
+    pub(crate) async fn first_parents(
+        &self,
+        since: Option<&str>,
+        head: &str,
+        limit: usize,
+    ) -> Result<Vec<Commit>, GitError> {
+        let range = since.map_or_else(|| head.to_owned(), |since| format!("{since}..{head}"));
+        let ids = [since.unwrap_or(head), head];
+        self.log_with_flag(&ids, &range, limit, Some("--first-parent")).await
+    }
+
+    async fn log_with_flag(
+        &self,
+        ids: &[&str],
+        range: &str,
+        limit: usize,
+        flag: Option<&str>,
+    ) -> Result<Vec<Commit>, GitError> {
         let command = self
             .git_command(format!("read the commits {range}"))
             .args(["log", "-z", "--no-mailmap", "--format=%H%x00%an <%ae>%x00%ct%x00%s%x00%B"])
             .args([format!("--max-count={}", limit.min(i32::MAX as usize))])
-            // Ordering walks the whole range, which for a single ID is its whole history.
-            .args((ids.len() > 1).then_some("--date-order"))
+            .args(flag)
             .args(["--end-of-options", range, "--"]);
         let output = self.run_reading_commits(ids, command).await?;
 
@@ -77,10 +102,28 @@ impl BareRepository {
     ) -> Result<Vec<String>, GitError> {
         let command = self
             .git_command(format!("compare {old} with {new}"))
-            .args(["diff-tree", "-r", "-z", "--name-only", "--no-renames"])
+            .args(["diff-tree", "-r", "-z", "--raw", "--no-renames"])
             .args(["--ignore-submodules=none", "--end-of-options", old, new, "--"]);
         let output = self.run_reading_commits(&[old, new], command).await?;
-        Ok(String::from_utf8_lossy(&output).split_terminator('\0').map(str::to_owned).collect())
+
+        // Each change is `:OLD_MODE NEW_MODE …` and a path.
+        let output = String::from_utf8_lossy(&output);
+        let fields: Vec<&str> = output.split_terminator('\0').collect();
+        let (changes, _) = fields.as_chunks();
+        let paths = changes.iter().flat_map(|&[header, path]| {
+            let mut modes = header.trim_start_matches(':').split(' ').take(2);
+            listed_paths(path, modes.any(|mode| mode == SUBMODULE_MODE))
+        });
+        Ok(paths.collect())
+    }
+
+    pub(crate) async fn list_paths(&self, commit: &str) -> Result<Vec<String>, GitError> {
+        let tree = CommitTree::list(self, commit).await?;
+        let entries = tree.entries.values().filter(|entry| entry.kind != EntryKind::Directory);
+        let paths = entries.flat_map(|entry| {
+            listed_paths(&entry.path.to_string_lossy(), entry.kind == EntryKind::Submodule)
+        });
+        Ok(paths.collect())
     }
 
     pub(crate) async fn read_file(
@@ -120,4 +163,9 @@ impl BareRepository {
             }
         }
     }
+}
+
+/// Returns `path`, and for a submodule also `path/`, which stands for its files.
+fn listed_paths(path: &str, is_submodule: bool) -> Vec<String> {
+    std::iter::once(path.to_owned()).chain(is_submodule.then(|| format!("{path}/"))).collect()
 }

@@ -34,6 +34,9 @@ pub fn check_release_pattern(pattern: &str) -> Result<(), String> {
 
 /// Returns whether the runs of the full ref `git_ref` may promote and deploy.
 pub fn is_release_ref(patterns: &[String], default_branch: Option<&str>, git_ref: &str) -> bool {
+    if crate::merge_queue::is_merge_queue_ref(git_ref) {
+        return false;
+    }
     if patterns.is_empty() {
         return default_branch.is_some() && git_ref.strip_prefix("refs/heads/") == default_branch;
     }
@@ -54,7 +57,7 @@ pub fn is_release_ref(patterns: &[String], default_branch: Option<&str>, git_ref
 #[derive(Debug, Clone, Copy)]
 pub struct Change<'a> {
     pub message: &'a str,
-    /// The changed paths. `None` if there is nothing to compare with.
+    /// The changed paths, with `PATH/` for a submodule. `None` if there is nothing to compare with.
     pub paths: Option<&'a [String]>,
     /// The pipeline file. A change to it always counts, or `paths` would let a change to a gate
     /// pass unseen.
@@ -82,15 +85,36 @@ fn no_matching_path() -> NoRun {
     NoRun::Reported(CheckOutcome::Skipped("no changed file matches `paths`".to_owned()))
 }
 
-/// Decides whether a push to the full ref `git_ref` starts a run.
-pub fn decide_push(trigger: &PushTrigger, git_ref: &str, change: Change<'_>) -> Result<(), NoRun> {
-    if !trigger.matches_ref(git_ref) {
+/// The ref that was pushed.
+#[derive(Debug, Clone, Copy)]
+pub struct PushFacts<'a> {
+    /// The ref's full name.
+    pub git_ref: &'a str,
+    pub is_release: bool,
+}
+
+/// Decides whether a push starts a run. `change` is everything since the last commit that ran.
+pub fn decide_push(
+    trigger: &PushTrigger,
+    push: PushFacts<'_>,
+    change: Change<'_>,
+) -> Result<(), NoRun> {
+    if !trigger.matches_ref(push.git_ref) {
         return Err(NoRun::Ignored("the ref does not match `triggers.push`".to_owned()));
     }
-    if skips_ci(change.message) {
-        return Err(NoRun::Ignored("the commit message has [skip ci]".to_owned()));
+
+    // Release tools commit the new version with [skip ci], and then tag that commit.
+    let is_release_tag = push.is_release && push.git_ref.starts_with("refs/tags/");
+    let is_skipped = skips_ci(change.message) && !is_release_tag;
+    match (is_skipped, change.matches(&trigger.paths)) {
+        (false, true) => Ok(()),
+        (false, false) => Err(no_matching_path()),
+        (true, true) if push.is_release => {
+            let reason = "the commit message has [skip ci]; the next commit's run has its changes";
+            Err(NoRun::Reported(CheckOutcome::Waiting(reason.to_owned())))
+        }
+        (true, _) => Err(NoRun::Ignored("the commit message has [skip ci]".to_owned())),
     }
-    if change.matches(&trigger.paths) { Ok(()) } else { Err(no_matching_path()) }
 }
 
 /// The state of a pull request.
@@ -146,6 +170,12 @@ pub fn decide_pull_request(
         Some(user) => Approval::Given(user.to_owned()),
         None => Approval::Pending,
     })
+}
+
+/// Returns whether a comment starts with `/runyard`, whatever follows.
+pub fn is_command(comment: &str) -> bool {
+    let line = comment.trim_start().lines().next().unwrap_or_default();
+    line.split_whitespace().next() == Some(RUN_COMMAND[0])
 }
 
 /// Returns whether a comment asks for a run of `head`. `/runyard run COMMIT` does if it names that

@@ -1,5 +1,6 @@
 //! Tests which pushes to a local repository start runs, and how `repos get` explains the others.
 
+mod baseline;
 mod permissions;
 
 use std::fmt::Write as _;

@@ -16,7 +16,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use self::settings::SettingsArgs;
-use self::view::{RepositoryView, webhook_url};
+use self::view::{RepositoryView, first_problem, webhook_url};
 use crate::commands::list::IndexedList;
 
 /// Number of trigger decisions (why a commit did or did not start a run) shown by default.
@@ -224,7 +224,7 @@ async fn list(env: &CommandContext) -> Result<()> {
     });
     let response = response.await?;
 
-    let failing = response.items.iter().find(|repository| !repository.problems.is_empty());
+    let failing = response.items.iter().find(|repository| first_problem(repository).is_some());
     let next_command = failing
         .map(|repository| format!("runyard repos get {}", escape_controls(&repository.name)));
     env.printer.show(&IndexedList { raft_index: response.index, items: response.items })?;

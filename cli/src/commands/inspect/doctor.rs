@@ -3,6 +3,7 @@
 
 mod checks;
 mod node;
+mod triggers;
 
 use runyard_client::{CommandContext, request_once};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};

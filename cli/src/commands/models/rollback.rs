@@ -1,7 +1,7 @@
 //! `runyard rollback`: returns a deployment to a revision that served earlier.
 
 use runyard_client::CommandContext;
-use runyard_errors::{ExitOutcome, Result};
+use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::escape_controls;
 use runyard_proto::v1;
 
@@ -24,7 +24,14 @@ pub(crate) struct Args {
 /// Runs `runyard rollback`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    let before = super::deploy::get(&client, &args.name).await?;
+    let before =
+        super::deploy::get(&client, &args.name).await.map_err(|error| match error.kind {
+            CliErrorKind::NotFound => error.help(
+                "to undo a promotion that deployed nothing, move the alias back: \
+             `runyard models alias MODEL@ALIAS VERSION --override-reason TEXT`",
+            ),
+            _ => error,
+        })?;
     let request = v1::RollbackRequest {
         project: client.project.clone(),
         deployment: args.name.clone(),

@@ -40,6 +40,10 @@ impl PageLinks {
         format!("{}#/runs/{run}", self.base_url)
     }
 
+    pub(super) fn runs(&self) -> String {
+        format!("{}#/runs", self.base_url)
+    }
+
     pub(super) fn deployments(&self) -> String {
         format!("{}#/deployments", self.base_url)
     }

@@ -37,7 +37,11 @@ pub(super) async fn send(
 
     let ui_url = configured_ui_url(&ctx.replicated.local_view().state, &project, run.as_ref());
     let links = PageLinks::new(&ui_url, &ctx.identity.web_url, &project);
-    let link = run.as_ref().map_or_else(|| links.deployments(), |run| links.run(run));
+    let link = match (run, &event.kind) {
+        (Some(run), _) => links.run(run),
+        (None, EventKind::TriggerBlocked { .. }) => links.runs(),
+        (None, _) => links.deployments(),
+    };
     let event = &with_candidate(&ctx.replicated.local_view().state, event);
 
     match &target.format {
@@ -84,6 +88,7 @@ fn configured_ui_url(state: &State, project: &ProjectName, run: Option<&RunName>
 
 fn slack_text(occasion: NotifyOn, event: &Event, link: &str) -> String {
     let title = match occasion {
+        _ if matches!(event.kind, EventKind::TriggerBlocked { .. }) => "Trigger is blocked",
         NotifyOn::RunFailed => "Run failed",
         NotifyOn::GateWaiting => "Gate is waiting for an approver",
         NotifyOn::GateRejected => "Gate rejected the model",

@@ -2,18 +2,18 @@
 //!
 //! A *firing* is one change of a trigger's watched data, which is to start one run.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use runyard_replication::ProposalError;
 use runyard_state::entity::{
-    DataFiring, RunTrigger, TriggerDeclaration, TriggerEvent, TriggerOwner,
+    DataFiring, TriggerDeclaration, TriggerEvent, TriggerOwner, TriggerSource,
 };
 use runyard_state::{Command, RefuseFiring, SetRepositoryTriggers};
 use runyard_support::truncate_with_ellipsis;
 
-use super::files::{PipelineFile, PipelineFiles, commit_status_names};
-use super::pass::{Failure, Poll, TEXT_BYTES_MAX, reason_of};
-use super::submit::RunRequest;
+use super::files::{PipelineFile, PipelineFiles};
+use super::firing::FiringRequest;
+use super::pass::{Poll, TEXT_BYTES_MAX};
 use crate::repositories::problem::Problem;
 
 impl Poll<'_> {
@@ -26,8 +26,7 @@ impl Poll<'_> {
         }
         self.record_declarations(&files).await?;
 
-        let status_names =
-            commit_status_names(&self.repository.settings.files, &[&files], " (data)");
+        let status_names = self.trigger_status_names(&[&files], " (data)");
         let pending: Vec<(String, Vec<DataFiring>)> = {
             let view = self.ctx.replicated.local_view();
             let triggers = view.state.repository_triggers(&self.repository_key);
@@ -61,9 +60,9 @@ impl Poll<'_> {
         let declared = files.iter().filter_map(|(path, file)| {
             let declaration = match file {
                 // The trigger stays, so that each version that starts no run is reported.
-                PipelineFile::Invalid(_) => recorded.get(path).cloned(),
-                PipelineFile::Missing | PipelineFile::Valid(_) => {
-                    TriggerDeclaration::from_pipeline(file.pipeline()?)
+                PipelineFile::Invalid(_) | PipelineFile::Missing => recorded.get(path).cloned(),
+                PipelineFile::Valid(file) => {
+                    TriggerDeclaration::from_pipeline(&file.parsed.pipeline)
                 }
             };
             Some((path.clone(), declaration?))
@@ -85,54 +84,32 @@ impl Poll<'_> {
         file: &PipelineFile,
         firing: DataFiring,
     ) -> Result<(), Problem> {
-        let head_unavailable =
-            || Problem::transient("the head of the default branch is no longer available");
-        let (git_ref, head) = self.recorded_default_head().ok_or_else(head_unavailable)?;
-        let commit = self.fetch_commit(&git_ref, &head).await?.ok_or_else(head_unavailable)?;
-
-        let trigger = RunTrigger {
-            repository: self.repository.name.clone(),
-            file: path.to_owned(),
-            git_ref: git_ref.clone(),
-            commit: head,
+        let request = FiringRequest {
+            source: TriggerSource::Data { file: path.to_owned() },
             event: TriggerEvent::Data(firing.clone()),
-            status_name: status_name.to_owned(),
-            withheld_secrets: BTreeSet::new(),
-            warnings: Vec::new(),
+            label: firing.to_string(),
+            path,
+            status_name,
+            file,
+            params: &BTreeMap::new(),
         };
-        let branch = self.repository.default_branch.clone().unwrap_or_default();
-        let params = &BTreeMap::new();
-        let started = match file.valid(path) {
-            Ok(file) => {
-                self.submit(RunRequest {
-                    trigger,
-                    commit: &commit,
-                    branch,
-                    file,
-                    params,
-                    trusted_commit: None,
-                })
-                .await
-            }
-            Err(reason) => Err(Failure::invalid(reason)),
-        };
+        let Some(reason) = self.fire(&request).await? else { return Ok(()) };
+        // Once the firing is refused, no later poll would report it.
+        self.flush_updates().await?;
 
-        let reason = match started {
-            Ok(()) => return Ok(()),
-            Err(Failure::Retry(problem)) => return Err(problem),
-            Err(Failure::NoRun(no_run)) => {
-                truncate_with_ellipsis(reason_of(&no_run), 3 * TEXT_BYTES_MAX)
-            }
-        };
-        self.record_no_run(&git_ref, (&commit).into(), path, &format!("{firing}: {reason}"))
-            .await?;
-
+        let reason = truncate_with_ellipsis(&reason, 3 * TEXT_BYTES_MAX);
         let owner = TriggerOwner::Repository {
             repository: self.repository.name.clone(),
             file: path.to_owned(),
         };
         let trigger = (self.repository.project.clone(), owner);
-        let refusal = RefuseFiring { trigger, firing: firing.number, reason, is_temporary: false };
+        let refusal = RefuseFiring {
+            trigger,
+            firing: firing.number,
+            reason,
+            is_temporary: false,
+            alert: None,
+        };
         match self.ctx.replicated.propose(Command::RefuseFiring(refusal)).await {
             // The state rejects this command if the firing is no longer pending.
             Ok(_) | Err(ProposalError::Refused(_)) => Ok(()),

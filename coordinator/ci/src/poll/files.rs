@@ -79,10 +79,21 @@ pub(super) fn commit_status_names(
     sources: &[&PipelineFiles],
     suffix: &str,
 ) -> BTreeMap<String, String> {
+    status_names_with_fallback(paths, sources, suffix, |_| None)
+}
+
+/// `earlier_name` gives the pipeline's name for a file that is valid in none of `sources`.
+fn status_names_with_fallback(
+    paths: &[String],
+    sources: &[&PipelineFiles],
+    suffix: &str,
+    earlier_name: impl Fn(&str) -> Option<String>,
+) -> BTreeMap<String, String> {
     let mut status_names = BTreeMap::new();
     for path in paths {
         let pipeline = sources.iter().find_map(|files| files.get(path)?.pipeline());
-        let name = pipeline.map_or(path.as_str(), |pipeline| pipeline.name.as_str());
+        let name = pipeline.map(|pipeline| pipeline.name.to_string());
+        let name = name.or_else(|| earlier_name(path)).unwrap_or_else(|| path.clone());
         let mut status_name = format!("runyard/{name}{suffix}");
         // Two pipelines of the same name must not overwrite each other's status.
         if status_names.values().any(|taken| *taken == status_name) {
@@ -94,6 +105,28 @@ pub(super) fn commit_status_names(
 }
 
 impl Poll<'_> {
+    /// Returns the status names of pushes and firings. A file that is valid in none of `sources` keeps
+    /// the name of its last run on the default branch, so that its failure is in the usual status.
+    pub(super) fn trigger_status_names(
+        &self,
+        sources: &[&PipelineFiles],
+        suffix: &str,
+    ) -> BTreeMap<String, String> {
+        let earlier_name = |path: &str| {
+            let (git_ref, _) = self.recorded_default_head()?;
+            let mut decisions = self.repository.decisions.iter().rev();
+            let recent_run = decisions.find_map(|decision| {
+                decision
+                    .run
+                    .as_ref()
+                    .filter(|_| decision.git_ref == git_ref && decision.file == path)
+            });
+            let last_push_run = self.repository.last_push_run(&git_ref, path).map(|(run, _)| run);
+            Some(recent_run.or(last_push_run)?.pipeline.to_string())
+        };
+        status_names_with_fallback(&self.repository.settings.files, sources, suffix, earlier_name)
+    }
+
     /// Reads the pipeline files of a commit that is in the mirror.
     pub(super) async fn files_at(&self, commit: &str) -> Result<Arc<PipelineFiles>, Problem> {
         let paths = &self.repository.settings.files;
@@ -107,22 +140,26 @@ impl Poll<'_> {
 
         let mut files = PipelineFiles::new();
         for path in paths {
-            let file = match self.mirror.read_file(commit, path, FILE_BYTES_MAX).await {
-                Ok(None) => PipelineFile::Missing,
-                Ok(Some(bytes)) => {
-                    let path = path.clone();
-                    // A hostile file takes a bounded but significant time.
-                    let parsed = blocking(move || PipelineFile::parse(&path, bytes));
-                    parsed.await.map_err(Problem::transient)?
-                }
-                Err(error) if error.is_permanent() => {
-                    PipelineFile::Invalid(format!("{error}; {}", error.remedy()))
-                }
-                Err(error) => return Err(error.into()),
-            };
-            files.insert(path.clone(), file);
+            files.insert(path.clone(), self.file_at(commit, path).await?);
         }
         Ok(Arc::new(files))
+    }
+
+    /// Reads one pipeline file of a commit that is in the mirror.
+    pub(super) async fn file_at(&self, commit: &str, path: &str) -> Result<PipelineFile, Problem> {
+        match self.mirror.read_file(commit, path, FILE_BYTES_MAX).await {
+            Ok(None) => Ok(PipelineFile::Missing),
+            Ok(Some(bytes)) => {
+                let path = path.to_owned();
+                // A hostile file takes a bounded but significant time.
+                let parsed = blocking(move || PipelineFile::parse(&path, bytes));
+                parsed.await.map_err(Problem::transient)
+            }
+            Err(error) if error.is_permanent() => {
+                Ok(PipelineFile::Invalid(format!("{error}; {}", error.remedy())))
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Returns the pipeline files at the recorded head of the default branch, or none if there is

@@ -2,21 +2,24 @@
 //!
 //! A *finding* is a `PollUpdate`: something that the poll records in the replicated state.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_git::{Commit, GitError, Mirror, RemoteRefs};
 use runyard_leader::triggers::{NoRun, is_release_ref};
 use runyard_replication::ProposalError;
 use runyard_state::entity::{
-    CheckOutcome, Repository, RepositoryRef, Run, RunTrigger, TriggerDecision,
+    CheckOutcome, Repository, RepositoryRef, Run, RunTrigger, TriggerDecision, TriggerSource,
 };
 use runyard_state::{CancelRun, Command, PollUpdate, RecordPoll};
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::encode;
 use tokio::sync::Semaphore;
 
+use super::blocked::{delay, report_delays};
+use super::delays::Delays;
 use super::files::PipelineFiles;
+use super::pull_requests::PullCache;
+use super::warnings::TreeFindings;
 use crate::context::CiContext;
 use crate::repositories::problem::Problem;
 
@@ -34,10 +37,11 @@ pub(super) const ALL_FILES: &str = "";
 pub(super) struct PollCache {
     /// A head of the default branch, and its pipeline files.
     pub(super) default_branch_files: Option<(String, Arc<PipelineFiles>)>,
-    /// IDs of `/runyard run` comments whose authors have no write access.
-    pub(super) refused_comments: BTreeSet<u64>,
+    pub(super) pulls: PullCache,
     /// When the next schedule fires, in Unix milliseconds.
     pub(super) next_firing_ms: Option<u64>,
+    pub(super) delays: Delays,
+    pub(super) tree_findings: Option<TreeFindings>,
 }
 
 /// Why a commit could not be handled.
@@ -91,6 +95,8 @@ pub(super) struct Poll<'a> {
     pub(super) mirror: Mirror,
     pub(super) cache: &'a mut PollCache,
     pub(super) transfer_permits: &'a Semaphore,
+    /// Why the recorded head of the default branch may be out of date.
+    pub(super) stale_head_problem: Option<Problem>,
     updates: Vec<PollUpdate>,
     update_bytes: usize,
     problems: Vec<Problem>,
@@ -106,12 +112,16 @@ impl<'a> Poll<'a> {
     ) -> Vec<Problem> {
         cache.next_firing_ms = None;
         let key = (repository.project.clone(), repository.name.clone());
-        let view = ctx.replicated.local_view();
-        let mirror = match ctx.repository_access.mirror(&view.state, &key, &repository.settings) {
+        let access = &ctx.repository_access;
+        let mirror = access.mirror(&ctx.replicated.local_view().state, &key, &repository.settings);
+        let mirror = match mirror {
             Ok(mirror) => mirror,
-            Err(problem) => return vec![problem],
+            Err(problem) => {
+                cache.delays.add(TriggerSource::Poll, delay(&problem));
+                let reported = report_delays(ctx, &key, &mut cache.delays).await;
+                return std::iter::once(problem).chain(reported.err()).collect();
+            }
         };
-        drop(view);
 
         let mut poll = Self {
             ctx,
@@ -120,6 +130,7 @@ impl<'a> Poll<'a> {
             mirror,
             cache,
             transfer_permits: transfers,
+            stale_head_problem: None,
             updates: Vec::new(),
             update_bytes: 0,
             problems: Vec::new(),
@@ -128,24 +139,56 @@ impl<'a> Poll<'a> {
         match poll.mirror.list_refs().await {
             Ok(remote) => {
                 let result = poll.handle_pushes(&remote).await;
-                poll.keep_problem(result);
+                poll.keep_poll_problem(result);
+                poll.stale_head_problem = poll.check_default_head(&remote).err();
                 let result = poll.handle_pull_requests(&remote).await;
-                poll.keep_problem(result);
+                poll.keep_poll_problem(result);
             }
-            Err(error) => poll.keep_problem(Err(error.into())),
+            Err(error) => {
+                let problem = Problem::from(error);
+                poll.stale_head_problem = Some(problem.clone());
+                poll.keep_poll_problem(Err(problem));
+            }
         }
 
         let result = poll.reserve_notify_secrets().await;
         poll.keep_problem(result);
-        // Schedules need only the mirror, so they fire while the git server is down.
         let result = poll.handle_schedules().await;
-        poll.keep_problem(result);
+        poll.keep_poll_problem(result);
         let result = poll.handle_data_triggers().await;
+        poll.keep_poll_problem(result);
+        let result = poll.review_default_branch().await;
         poll.keep_problem(result);
 
         let result = poll.flush_updates().await;
         poll.keep_problem(result);
+        let result = report_delays(ctx, &poll.repository_key, &mut poll.cache.delays).await;
+        poll.keep_problem(result);
         poll.problems
+    }
+
+    /// Checks that the default branch's head in `remote` is the recorded one.
+    fn check_default_head(&self, remote: &RemoteRefs) -> Result<(), Problem> {
+        let listed = Self::default_head(remote).map(|(git_ref, head)| (git_ref, head.clone()));
+        if listed == self.recorded_default_head() {
+            return Ok(());
+        }
+
+        // The default branch is handled first, so its problem is the first.
+        Err(self.problems.first().cloned().unwrap_or_else(|| {
+            Problem::transient("the newest commit of the default branch has not been fetched yet")
+        }))
+    }
+
+    /// Updates the webhooks, the blocked triggers and the warnings from the default branch's files.
+    async fn review_default_branch(&mut self) -> Result<(), Problem> {
+        let files = self.default_branch_files().await?;
+        // A newer commit that is still being handled may already have recorded its webhooks.
+        if self.stale_head_problem.is_none() || self.repository.webhooks.is_empty() {
+            self.record_webhooks(&files).await?;
+        }
+        self.unblock_removed_triggers(&files).await?;
+        self.update_warnings(&files).await
     }
 
     /// Keeps the error of `result`, if any, for `runyard repos get`.
@@ -194,14 +237,12 @@ impl<'a> Poll<'a> {
         file: &str,
         reason: &str,
     ) -> Result<(), Problem> {
-        // A rendered diagnostic starts with its message and its location.
-        let reason: Vec<&str> = reason.lines().take(2).map(str::trim).collect();
         let decision = TriggerDecision {
             git_ref: git_ref.to_owned(),
             commit: commit.id.to_owned(),
             subject: truncate_with_ellipsis(commit.subject, TEXT_BYTES_MAX),
             file: file.to_owned(),
-            reason: truncate_with_ellipsis(&reason.join(" "), 2 * TEXT_BYTES_MAX),
+            reason: summarize_reason(reason),
             ..TriggerDecision::default()
         };
         self.record(PollUpdate::Decision(decision)).await
@@ -249,6 +290,16 @@ impl<'a> Poll<'a> {
     pub(super) fn is_release_ref(&self, git_ref: &str) -> bool {
         let Repository { settings, default_branch, .. } = &*self.repository;
         is_release_ref(&settings.release_refs, default_branch.as_deref(), git_ref)
+    }
+
+    /// Returns whether `git_ref` is a release ref or the default branch.
+    pub(super) fn affects_releases(&self, git_ref: &str) -> bool {
+        self.is_default_branch(git_ref) || self.is_release_ref(git_ref)
+    }
+
+    pub(super) fn is_default_branch(&self, git_ref: &str) -> bool {
+        let branch = git_ref.strip_prefix("refs/heads/");
+        branch.is_some() && branch == self.repository.default_branch.as_deref()
     }
 
     /// Returns the principal for which the repository's runs act.
@@ -323,6 +374,13 @@ pub(super) fn reason_of(no_run: &NoRun) -> &str {
         ) => reason,
         NoRun::Reported(CheckOutcome::Run { .. }) => "the commit has already started a run",
     }
+}
+
+/// Shortens a reason to one line.
+pub(super) fn summarize_reason(reason: &str) -> String {
+    // A rendered diagnostic starts with its message and its location.
+    let lines: Vec<&str> = reason.lines().take(2).map(str::trim).collect();
+    truncate_with_ellipsis(&lines.join(" "), 2 * TEXT_BYTES_MAX)
 }
 
 /// Abbreviates a commit ID for a message.

@@ -5,11 +5,13 @@
 use std::collections::BTreeSet;
 
 use runyard_git::{Commit, RemoteRefs};
-use runyard_leader::triggers::{Change, NoRun, decide_push};
+use runyard_leader::merge_queue::is_merge_queue_ref;
+use runyard_leader::triggers::NoRun;
 use runyard_state::PollUpdate;
-use runyard_state::entity::{CommitCheck, RunTrigger, TriggerEvent};
+use runyard_state::entity::{CheckOutcome, RunTrigger, TriggerEvent, TriggerSource};
 
-use super::files::{PipelineFile, commit_status_names};
+use super::delays::StatusTarget;
+use super::files::PipelineFile;
 use super::pass::{ALL_FILES, CommitName, Failure, Poll, reason_of, short_id};
 use super::submit::RunRequest;
 use crate::repositories::problem::Problem;
@@ -18,22 +20,6 @@ use crate::repositories::problem::Problem;
 const EARLIER_COMMITS_MAX: usize = 10;
 /// Number of refs that may fail to fetch before the rest is left to the next poll.
 const FETCH_FAILURES_MAX: usize = 5;
-
-/// The new head of a branch or tag.
-struct Push<'a> {
-    git_ref: &'a str,
-    commit: &'a Commit,
-    /// The commit against which the trigger's `paths:` filter is checked, if any.
-    baseline: Option<Baseline<'a>>,
-}
-
-#[derive(Clone, Copy)]
-enum Baseline<'a> {
-    /// The branch's previous head.
-    Previous(&'a str),
-    /// The head of the default branch, for a new branch.
-    DefaultBranch(&'a str),
-}
 
 impl Poll<'_> {
     pub(super) async fn handle_pushes(&mut self, remote: &RemoteRefs) -> Result<(), Problem> {
@@ -62,15 +48,7 @@ impl Poll<'_> {
             (is_other_ref, commit.time_ms, git_ref.len(), git_ref.clone())
         });
         for (git_ref, commit) in &moved {
-            let previous = self.repository.heads.get(git_ref).cloned();
-            let default_head = self.recorded_default_head().map(|(_, head)| head);
-            let baseline = match (&previous, &default_head) {
-                _ if git_ref.starts_with("refs/tags/") => None,
-                (Some(previous), _) => Some(Baseline::Previous(previous)),
-                (None, Some(default_head)) => Some(Baseline::DefaultBranch(default_head)),
-                (None, None) => None,
-            };
-            let result = self.handle_push(&Push { git_ref, commit, baseline }).await;
+            let result = self.handle_push(git_ref, commit).await;
             self.keep_problem(result);
             if Some(git_ref) == default_ref.as_ref() {
                 self.flush_updates().await?;
@@ -135,9 +113,12 @@ impl Poll<'_> {
                 }
                 // The branch has moved again. The next poll sees its new head.
                 Ok(None) => continue,
-                Err(Failure::NoRun(no_run)) => reason_of(&no_run).to_owned(),
+                Err(Failure::NoRun(no_run)) => {
+                    self.refuse_unfetched(&git_ref, &id, reason_of(&no_run)).await?;
+                    reason_of(&no_run).to_owned()
+                }
                 Err(Failure::Retry(problem)) => {
-                    self.keep_problem(Err(problem));
+                    self.keep_poll_problem(Err(problem));
                     failures += 1;
                     if failures == FETCH_FAILURES_MAX {
                         break;
@@ -151,23 +132,66 @@ impl Poll<'_> {
         Ok(commits)
     }
 
+    /// Reports a head that can never be fetched, for the files that it would probably have run.
+    async fn refuse_unfetched(
+        &mut self,
+        git_ref: &str,
+        commit: &str,
+        reason: &str,
+    ) -> Result<(), Problem> {
+        // The recorded head of the default branch may be unfetchable too.
+        let default_files = self.default_branch_files().await.unwrap_or_default();
+        let suffix = self.status_suffix(git_ref);
+
+        for (file, status_name) in self.trigger_status_names(&[&default_files], &suffix) {
+            if self.expects_run(git_ref, default_files.get(&file)) {
+                let source =
+                    TriggerSource::Push { file: file.clone(), git_ref: git_ref.to_owned() };
+                let status = StatusTarget { file, status_name, commit: commit.to_owned() };
+                self.refuse_trigger(source, status, reason).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns what follows the pipeline's name in the status of a push. A commit can be the head of
+    /// several refs, whose statuses must not overwrite each other.
+    fn status_suffix(&self, git_ref: &str) -> String {
+        match git_ref.strip_prefix("refs/heads/") {
+            Some(_) if self.is_default_branch(git_ref) => " (push)".to_owned(),
+            Some(branch) => format!(" (push to {branch})"),
+            None => format!(" (tag {})", git_ref.trim_start_matches("refs/tags/")),
+        }
+    }
+
+    /// Returns whether a ref whose own file cannot be read should have run, going by the same file on
+    /// the default branch.
+    fn expects_run(&self, git_ref: &str, default_file: Option<&PipelineFile>) -> bool {
+        let on_push = default_file.and_then(|file| file.pipeline()?.triggers.push.as_ref());
+        self.affects_releases(git_ref)
+            || on_push.is_some_and(|on_push| on_push.matches_ref(git_ref))
+    }
+
     /// Handles every pipeline file for a new head, then records the head.
-    async fn handle_push(&mut self, push: &Push<'_>) -> Result<(), Problem> {
-        let Push { git_ref, commit, .. } = *push;
-        self.explain_earlier_commits(push).await?;
+    async fn handle_push(&mut self, git_ref: &str, commit: &Commit) -> Result<(), Problem> {
+        if is_merge_queue_ref(git_ref) {
+            self.handle_merge_queue(git_ref, commit).await?;
+            return self.record_head(git_ref, Some(&commit.id)).await;
+        }
+        self.explain_earlier_commits(git_ref, &commit.id).await?;
 
         let files = self.files_at(&commit.id).await?;
-        let default_files = self.default_branch_files().await?;
-        let paths = self.repository.settings.files.clone();
-        // A commit can be the head of several refs, whose statuses must not overwrite each other.
-        let suffix = match (git_ref.strip_prefix("refs/heads/"), &self.repository.default_branch) {
-            (Some(branch), Some(default)) if branch == default => " (push)".to_owned(),
-            (Some(branch), _) => format!(" (push to {branch})"),
-            (None, _) => format!(" (tag {})", git_ref.trim_start_matches("refs/tags/")),
+        let default_files = match self.default_branch_files().await {
+            // A previous head that cannot be read must not hold up its own successor.
+            Err(_) if self.is_default_branch(git_ref) => Default::default(),
+            default_files => default_files?,
         };
-        let status_names = commit_status_names(&paths, &[&files, &default_files], &suffix);
+        if self.is_default_branch(git_ref) {
+            self.record_webhooks(&files).await?;
+        }
 
-        for (path, status_name) in status_names {
+        let suffix = self.status_suffix(git_ref);
+        for (path, status_name) in self.trigger_status_names(&[&files, &default_files], &suffix) {
             let trigger = RunTrigger {
                 repository: self.repository.name.clone(),
                 file: path.clone(),
@@ -179,33 +203,55 @@ impl Poll<'_> {
                 warnings: Vec::new(),
             };
             let file = files.get(&path).unwrap_or(&PipelineFile::Missing);
-            let no_run = match self.start_push(push, trigger, file, default_files.get(&path)).await
-            {
-                Ok(()) => continue,
-                Err(Failure::Retry(problem)) => return Err(problem),
-                Err(Failure::NoRun(no_run)) => no_run,
-            };
+            let started = self.start_push(trigger, commit, file, default_files.get(&path)).await;
 
-            self.record_no_run(git_ref, commit.into(), &path, reason_of(&no_run)).await?;
-            // A reported reason is also shown on the forge, as a commit status.
-            if let NoRun::Reported(outcome) = no_run {
-                let check =
-                    CommitCheck { file: path, status_name, commit: commit.id.clone(), outcome };
-                self.record(PollUpdate::Status(check)).await?;
-            }
+            let status = StatusTarget { file: path, status_name, commit: commit.id.clone() };
+            self.report_push(git_ref, commit, status, started).await?;
         }
 
         self.record_head(git_ref, Some(&commit.id)).await
     }
 
-    async fn explain_earlier_commits(&mut self, push: &Push<'_>) -> Result<(), Problem> {
-        let Some(Baseline::Previous(previous)) = push.baseline else { return Ok(()) };
-        let head = &push.commit.id;
+    /// Records what became of a push for one file. Fails if the next poll must try again.
+    async fn report_push(
+        &mut self,
+        git_ref: &str,
+        commit: &Commit,
+        status: StatusTarget,
+        started: Result<(), Failure>,
+    ) -> Result<(), Problem> {
+        let source = TriggerSource::Push { file: status.file.clone(), git_ref: git_ref.to_owned() };
+        let no_run = match started {
+            Ok(()) => return self.unblock_after_run(&source, git_ref, &commit.id).await,
+            Err(Failure::NoRun(no_run)) => no_run,
+            Err(Failure::Retry(problem)) => {
+                self.delay_trigger(source, Some(status), &problem);
+                return Err(problem);
+            }
+        };
+
+        self.record_no_run(git_ref, commit.into(), &status.file, reason_of(&no_run)).await?;
+        match no_run {
+            NoRun::Reported(CheckOutcome::Failed(reason)) => {
+                return self.refuse_trigger(source, status, &reason).await;
+            }
+            NoRun::Reported(outcome) => self.record(status.with(outcome)).await?,
+            NoRun::Ignored(_) => {}
+        }
+        self.unblock_triggers(|other, _| *other == source).await
+    }
+
+    async fn explain_earlier_commits(&mut self, git_ref: &str, head: &str) -> Result<(), Problem> {
+        let previous = self.repository.heads.get(git_ref);
+        let Some(previous) = previous.filter(|_| git_ref.starts_with("refs/heads/")) else {
+            return Ok(());
+        };
+
         // After a force push and a failover, the previous head may be gone.
         let pushed = self.mirror.commits_between(previous, head, EARLIER_COMMITS_MAX + 1).await;
         let reason = format!("only the newest commit starts a run: {}", short_id(head));
-        for commit in pushed.unwrap_or_default().iter().rev().filter(|commit| commit.id != *head) {
-            self.record_no_run(push.git_ref, commit.into(), ALL_FILES, &reason).await?;
+        for commit in pushed.unwrap_or_default().iter().rev().filter(|commit| commit.id != head) {
+            self.record_no_run(git_ref, commit.into(), ALL_FILES, &reason).await?;
         }
         Ok(())
     }
@@ -214,20 +260,18 @@ impl Poll<'_> {
     /// default branch.
     async fn start_push(
         &mut self,
-        push: &Push<'_>,
         trigger: RunTrigger,
+        commit: &Commit,
         file: &PipelineFile,
         default_file: Option<&PipelineFile>,
     ) -> Result<(), Failure> {
         if let Some(run) = self.repository.started.get(&trigger.dedup_key()) {
-            return Err(Failure::ignored(format!("the commit has already started {run}")));
+            return Err(self.explain_repeated_commit(&trigger, run));
         }
 
+        let git_ref = trigger.git_ref.clone();
         let file = file.valid(&trigger.file).map_err(|reason| {
-            // The file cannot say whether it applies to this ref, so the default branch does.
-            let on_push = default_file.and_then(|file| file.pipeline()?.triggers.push.as_ref());
-            let applies = on_push.is_some_and(|on_push| on_push.matches_ref(push.git_ref));
-            if applies || self.is_release_ref(push.git_ref) {
+            if self.expects_run(&git_ref, default_file) {
                 Failure::invalid(reason)
             } else {
                 Failure::ignored(reason)
@@ -235,29 +279,18 @@ impl Poll<'_> {
         })?;
         let on_push = file.parsed.pipeline.triggers.push.as_ref();
         let on_push = on_push.ok_or_else(|| Failure::ignored("the file has no `triggers.push`"))?;
+        self.check_push(on_push, &git_ref, commit, &trigger.file).await?;
 
-        let head = &push.commit.id;
-        let baseline = if on_push.paths.is_empty() { None } else { push.baseline };
-        let paths = match baseline {
-            Some(Baseline::Previous(previous)) if self.mirror.commit(previous).await?.is_some() => {
-                Some(self.mirror.changed_paths(previous, head).await?)
-            }
-            Some(Baseline::DefaultBranch(default)) => {
-                self.changed_paths_since(default, head).await?
-            }
-            Some(Baseline::Previous(_)) | None => None,
-        };
-        let change = Change {
-            message: &push.commit.message,
-            paths: paths.as_deref(),
-            pipeline_file: &trigger.file,
-        };
-        decide_push(on_push, push.git_ref, change)?;
-
-        let branch = push.git_ref.strip_prefix("refs/heads/").unwrap_or_default().to_owned();
+        let branch = git_ref.strip_prefix("refs/heads/").unwrap_or_default().to_owned();
         let params = &on_push.params;
-        let request =
-            RunRequest { trigger, commit: push.commit, branch, file, params, trusted_commit: None };
-        self.submit(request).await
+        let request = RunRequest { trigger, commit, branch, file, params, trusted_commit: None };
+        match self.submit(request).await {
+            // The commit is older than a released one, or met `if-running: skip`. Its author expects
+            // a release, so this is reported.
+            Err(Failure::NoRun(NoRun::Ignored(reason))) if self.is_release_ref(&git_ref) => {
+                Err(Failure::invalid(reason))
+            }
+            started => started,
+        }
     }
 }

@@ -44,7 +44,10 @@ impl RepositoryAccess {
         name: &SecretName,
     ) -> Result<String, Problem> {
         let problem = |error: String| {
-            Problem::new(error, format!("an admin can set it with `runyard secrets set {name}`"))
+            Problem::lasting(
+                error,
+                format!("an admin can set it with `runyard secrets set {name}`"),
+            )
         };
         let secret = state.secrets.get(&(project.clone(), name.clone()));
         let secret =

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use runyard_pipeline::PushGroup;
 use runyard_state::entity::RepositoryRef;
 use tokio::sync::watch;
 
@@ -18,6 +19,10 @@ pub struct RepositoryStatus {
     pub problems: Vec<Problem>,
     /// Why the last status or comment was not delivered.
     pub delivery_problem: Option<Problem>,
+    /// The settings on the default branch that would lose runs without an error.
+    pub warnings: Vec<Problem>,
+    /// The concurrency groups of the default branch's pipelines.
+    pub push_groups: Vec<PushGroup>,
     /// How many polls have been requested.
     pub polls_requested: u64,
     /// How many requests had been made when the last finished poll began.
@@ -68,6 +73,13 @@ impl RepositoryMonitor {
 
     pub(crate) fn set_delivery_problem(&self, key: &RepositoryRef, problem: Option<Problem>) {
         self.status_channel(key).send_modify(|status| status.delivery_problem = problem);
+    }
+
+    /// Returns the concurrency groups of the project's other repositories.
+    pub(crate) fn push_groups_beside(&self, key @ (project, _): &RepositoryRef) -> Vec<PushGroup> {
+        let statuses = self.lock();
+        let others = statuses.iter().filter(|(other, _)| other.0 == *project && *other != key);
+        others.flat_map(|(_, status)| status.borrow().push_groups.clone()).collect()
     }
 
     /// Drops the status of a removed repository.

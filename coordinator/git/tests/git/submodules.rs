@@ -92,3 +92,16 @@ async fn fork_may_move_submodule_but_not_change_url_at_any_depth() {
     }
     assert_eq!(server.count("secret"), 0);
 }
+
+#[tokio::test]
+async fn submodule_is_also_listed_as_a_directory() {
+    let dir = TestDir::new();
+    let (top, sub) = (dir.repo("top"), dir.repo("sub"));
+    let old = top.commit_submodule("lib", "../sub.git", &sub.commit(&[("f", "1")]));
+    let new = top.commit_submodule("lib", "../sub.git", &sub.commit(&[("f", "2")]));
+    let mirror = dir.mirror(&top.url(), None);
+    fetch(&mirror, &new).await.expect("fetches");
+
+    assert_eq!(mirror.changed_paths(&old, &new).await.expect("compares"), ["lib", "lib/"]);
+    assert_eq!(mirror.list_paths(&new).await.expect("lists"), [".gitmodules", "lib", "lib/"]);
+}

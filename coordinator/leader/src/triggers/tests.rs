@@ -3,6 +3,7 @@ use super::*;
 const HEAD: &str = "0123456789abcdef0123456789abcdef01234567";
 const HOUR_MS: u64 = 3_600_000;
 const CHANGE: Change<'_> = Change { message: "tune", paths: None, pipeline_file: "runyard.yaml" };
+const MAIN: PushFacts<'_> = PushFacts { git_ref: "refs/heads/main", is_release: true };
 const PULL: PullRequestFacts<'_> =
     PullRequestFacts { base: "main", fork: false, draft: false, labels: &[], requested_by: None };
 
@@ -45,12 +46,35 @@ fn release_wildcard_must_say_whether_it_means_branches_or_tags() {
 fn paths_skip_a_commit_unless_it_changes_the_pipeline_file() {
     let trigger = PushTrigger { paths: strings(&["src/**"]), ..PushTrigger::default() };
     let decide = |paths: &[&str]| {
-        decide_push(&trigger, "refs/heads/main", Change { paths: Some(&strings(paths)), ..CHANGE })
+        decide_push(&trigger, MAIN, Change { paths: Some(&strings(paths)), ..CHANGE })
     };
     assert_eq!(decide(&["README.md"]), Err(no_matching_path()));
     assert_eq!(decide(&["README.md", "src/a/b.py"]), Ok(()));
     assert_eq!(decide(&["runyard.yaml"]), Ok(()));
-    assert_eq!(decide_push(&trigger, "refs/heads/main", CHANGE), Ok(()), "unknown changes run");
+    assert_eq!(decide_push(&trigger, MAIN, CHANGE), Ok(()), "unknown changes run");
+}
+
+#[test]
+fn moved_submodule_matches_the_paths_of_a_pull_request() {
+    let trigger = PullRequestTrigger { paths: strings(&["lib/*.py"]), ..Default::default() };
+    let change = Change { paths: Some(&strings(&["lib", "lib/"])), ..CHANGE };
+    assert_eq!(decide_pull_request(&trigger, PULL, change), Ok(Approval::NotNeeded));
+}
+
+#[test]
+fn skip_ci_is_ignored_on_a_release_tag_and_reported_on_a_release_branch() {
+    let every_ref = strings(&["*"]);
+    let trigger =
+        PushTrigger { branches: every_ref.clone(), tags: every_ref, ..Default::default() };
+    let change = Change { message: "1.0 [skip ci]", ..CHANGE };
+    let decide =
+        |git_ref, is_release| decide_push(&trigger, PushFacts { git_ref, is_release }, change);
+
+    assert_eq!(decide("refs/tags/v1", true), Ok(()));
+    assert!(matches!(decide("refs/tags/v1", false), Err(NoRun::Ignored(_))));
+    assert!(matches!(decide("refs/heads/topic", false), Err(NoRun::Ignored(_))));
+    let on_release_branch = decide("refs/heads/main", true);
+    assert!(matches!(on_release_branch, Err(NoRun::Reported(CheckOutcome::Waiting(_)))));
 }
 
 #[test]

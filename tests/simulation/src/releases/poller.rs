@@ -2,15 +2,16 @@
 //! triggers, and empties the outbox. A new leader repeats whatever is not recorded in the state.
 
 use runyard_leader::run_policy::concurrency_groups;
+use runyard_pipeline::{Notify, NotifyFormat, NotifyOn, SecretName};
 use runyard_state::entity::{
-    ForgeKind, RepositoryRef, RepositorySettings, RunTrigger, TriggerDeclaration, TriggerEvent,
-    TriggerOwner,
+    BlockKind, BlockedTrigger, ForgeKind, Repository, RepositoryRef, RepositorySettings,
+    RunTrigger, TriggerDeclaration, TriggerEvent, TriggerOwner, TriggerSource,
 };
 use runyard_state::{
     ChangeRepository, ClearOutbox, Command, DataTriggerChange, PollUpdate, RecordPoll,
     RefuseFiring, RepositoryChange, SetRepositoryTriggers, State, SubmitRun,
 };
-use runyard_types::{DurationMs, ProjectName};
+use runyard_types::{DurationMs, ProjectName, TimestampMs};
 
 use super::pipelines::ReleasePipeline;
 use super::repository::{PIPELINE_FILE, SimRepository};
@@ -64,6 +65,9 @@ pub(crate) fn poll(
         || repository.submission(state, ReleasePipeline::Ship, repository.head, now, random);
     if connected.heads.get(RELEASE_REF) != Some(head) {
         commands.extend(handle_push(run_of_head()));
+        if state.version_tracks_triggers() {
+            commands.push(toggle_schedule(connected, head));
+        }
     }
 
     for (key @ (project, owner), trigger) in &state.data_triggers.triggers {
@@ -81,10 +85,36 @@ pub(crate) fn poll(
                 firing: firing.number,
                 reason: "its file is no longer valid".to_owned(),
                 is_temporary: false,
+                alert: state.version_tracks_triggers().then(webhooks),
             }),
         });
     }
     commands
+}
+
+fn webhooks() -> Vec<Notify> {
+    let url = SecretName::new("CHAT_URL").expect("a valid name");
+    vec![Notify { url, format: NotifyFormat::Slack, on: [NotifyOn::RunFailed].into() }]
+}
+
+/// Builds the command that blocks the repository's schedule, or repairs it if it is blocked.
+fn toggle_schedule(connected: &Repository, head: &str) -> Command {
+    let source = TriggerSource::Schedule { file: PIPELINE_FILE.to_owned() };
+    let blocked = BlockedTrigger {
+        kind: BlockKind::Refused,
+        commit: head.to_owned(),
+        reason: "an input is missing".to_owned(),
+        affects_releases: true,
+        since: TimestampMs(0),
+    };
+
+    let updates = if connected.blocked.contains_key(&source) {
+        vec![PollUpdate::Unblocked(source)]
+    } else {
+        let files = [(PIPELINE_FILE.to_owned(), webhooks())].into();
+        vec![PollUpdate::Webhooks(files), PollUpdate::Blocked(source, blocked)]
+    };
+    Command::RecordPoll(RecordPoll { repository: repository_ref(), updates })
 }
 
 fn handle_push(submission: SubmitRun) -> [Command; 3] {

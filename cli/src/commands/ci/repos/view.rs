@@ -32,10 +32,17 @@ pub(super) fn webhook_url(repository: &v1::Repository) -> String {
     escape_controls(&format!("{base}/hooks/{}/{}", repository.project, repository.name))
 }
 
+/// Returns why the repository cannot be polled, or else why a release or the default branch cannot run.
+pub(super) fn first_problem(repository: &v1::Repository) -> Option<&str> {
+    let problems = repository.problems.iter().map(|problem| problem.error.as_str());
+    let blocked = repository.blocked.iter().filter(|blocked| blocked.affects_releases);
+    problems.chain(blocked.map(|blocked| blocked.message.as_str())).next()
+}
+
 fn state(repository: &v1::Repository) -> &'static str {
     if repository.paused {
         "paused"
-    } else if !repository.problems.is_empty() {
+    } else if first_problem(repository).is_some() {
         "error"
     } else if repository.polled_ms == 0 {
         "waiting"
@@ -139,16 +146,23 @@ impl Printable for RepositoryView<'_> {
 
     fn text(&self, options: &RenderOptions) -> Option<String> {
         let mut out = self.header(options);
-        for problem in &self.repository.problems {
+        let mut add_finding = |finding: String, remedy: Option<&str>| {
             out.push('\n');
-            out.push_str(&wrap_with_indent(
-                &format!("✗ {}", escape_controls(&problem.error)),
-                options.width,
-            ));
-            out.push_str(&wrap_with_indent(
-                &format!("  help: {}", escape_controls(&problem.remedy)),
-                options.width,
-            ));
+            out.push_str(&wrap_with_indent(&escape_controls(&finding), options.width));
+            if let Some(remedy) = remedy {
+                let help = format!("  help: {}", escape_controls(remedy));
+                out.push_str(&wrap_with_indent(&help, options.width));
+            }
+        };
+        for problem in &self.repository.problems {
+            add_finding(format!("✗ {}", problem.error), Some(&problem.remedy));
+        }
+        for blocked in &self.repository.blocked {
+            let duration = age(options.now_ms, blocked.since_ms);
+            add_finding(format!("✗ for {duration}, {}", blocked.message), None);
+        }
+        for warning in &self.repository.warnings {
+            add_finding(format!("warning: {}", warning.error), Some(&warning.remedy));
         }
 
         match self.table(options).render(options).as_str() {
@@ -181,7 +195,7 @@ impl ListItem for v1::Repository {
             Column::new("FORGE"),
             Column::new("POLLED"),
             Column::new("URL"),
-            Column::wide_only_if("PROBLEM", items.iter().all(|item| item.problems.is_empty())),
+            Column::wide_only_if("PROBLEM", items.iter().all(|item| first_problem(item).is_none())),
             Column::wide_only("UNDELIVERED"),
         ];
 
@@ -189,7 +203,7 @@ impl ListItem for v1::Repository {
             Table::new(columns, "No repositories; connect one with `runyard repos add URL`.");
         for repository in items {
             let settings = repository.settings.clone().unwrap_or_default();
-            let problem = repository.problems.first().map_or("", |problem| problem.error.as_str());
+            let problem = first_problem(repository).unwrap_or_default();
             table.row([
                 Cell::new(&repository.name),
                 Cell::state(state(repository)),

@@ -91,7 +91,7 @@ async fn store_settings(
         authorize_url(state, &principal, &settings.url)?;
     }
     settings::check_secrets(state, &key, &settings)?;
-    probe(ctx, state, &key, &settings).await.map_err(|Problem { error, remedy }| {
+    probe(ctx, state, &key, &settings).await.map_err(|Problem { error, remedy, .. }| {
         let verb = if is_new { "add" } else { "change" };
         let (_, name) = &key;
         Status::failed_precondition(format!("cannot {verb} repository `{name}`: {error}; {remedy}"))

@@ -1,10 +1,11 @@
 //! Converts repositories to response messages.
 
 use runyard_ci::repositories::monitor::RepositoryStatus;
+use runyard_ci::repositories::problem::Problem;
 use runyard_pipeline::SecretName;
 use runyard_proto::v1;
 use runyard_state::State;
-use runyard_state::entity::{ForgeKind, Repository, RepositorySettings};
+use runyard_state::entity::{ForgeKind, Repository, RepositorySettings, TriggerSource};
 
 /// Returns a repository for a list, without its decisions.
 pub(super) fn summary(
@@ -14,7 +15,10 @@ pub(super) fn summary(
 ) -> v1::Repository {
     let key = (repository.project.clone(), repository.name.clone());
     let undelivered = state.ci.outbox.keys().filter(|item| item.repository() == Some(&key)).count();
-    let problems = status.problems.into_iter().chain(status.delivery_problem);
+    let problems: Vec<Problem> =
+        status.problems.into_iter().chain(status.delivery_problem).collect();
+    let has_lasted = repository.blocked.contains_key(&TriggerSource::Poll);
+    let problems_persist = problems.iter().any(|problem| has_lasted || problem.needs_action);
     let has_pending_poll = status.poll_requests_served < status.polls_requested;
 
     v1::Repository {
@@ -29,8 +33,12 @@ pub(super) fn summary(
         // `polled_ms` is 0 before the first poll.
         polling: !repository.paused && (status.polled_ms == 0 || has_pending_poll),
         problems: problems
-            .map(|problem| v1::RepositoryProblem { error: problem.error, remedy: problem.remedy })
+            .into_iter()
+            .map(|found| problem(found.for_repository(repository)))
             .collect(),
+        problems_persist,
+        blocked: blocked_triggers(repository),
+        warnings: status.warnings.into_iter().map(problem).collect(),
         decisions: Vec::new(),
         undelivered: undelivered as u32,
         refs: repository.heads.size() as u32,
@@ -54,6 +62,22 @@ pub(super) fn details(
         reason: decision.reason.clone(),
     });
     v1::Repository { decisions: decisions.collect(), ..summary(state, repository, status) }
+}
+
+fn problem(problem: Problem) -> v1::RepositoryProblem {
+    v1::RepositoryProblem { error: problem.error, remedy: problem.remedy }
+}
+
+/// Returns the blocked triggers of the pipeline files. Polls and deliveries have their `problems`.
+fn blocked_triggers(repository: &Repository) -> Vec<v1::BlockedTrigger> {
+    let of_files = repository.blocked.iter().filter(|(source, _)| source.file().is_some());
+    let messages = of_files.map(|(source, blocked)| v1::BlockedTrigger {
+        message: format!("{source}: {}", blocked.reason),
+        commit: blocked.commit.clone(),
+        since_ms: blocked.since.0,
+        affects_releases: blocked.affects_releases,
+    });
+    messages.collect()
 }
 
 fn settings(settings: &RepositorySettings) -> v1::RepositorySettings {

@@ -2,12 +2,14 @@
 
 use runyard_state::entity::TriggerDeclaration;
 use runyard_state::{
-    Command, DataTriggerChange, RepositoryChange, SetRepositoryTriggers, SubmitRun,
+    Command, DataTriggerChange, RefuseFiring, RepositoryChange, SetRepositoryTriggers, SubmitRun,
 };
 
-use super::{add, add_model, declaring, events, finalized, fire, pending, restore, step, submit};
+use super::{
+    add, add_model, declaring, events, finalized, fire, owner, pending, restore, step, submit,
+};
 use crate::ci::{change, connected, repository};
-use crate::common::TestEnv;
+use crate::common::{TestEnv, project};
 use crate::deployments::{back, cluster, serve};
 use crate::pipelines::DIGITS;
 
@@ -159,4 +161,28 @@ fn renamed_pipeline_is_not_started_by_what_its_new_name_has_made() {
     set(&mut env, "train");
     restore(&mut env, "clean-1/work", "b");
     assert_eq!((set(&mut env, "train"), set(&mut env, "clean")), (1, 0));
+}
+
+#[test]
+fn submitted_trigger_that_cannot_start_notifies_once_until_it_has_run_again() {
+    let text = format!("{}notify: {{ url: HOOK }}\n", step("clean", "raw", "tidy"));
+    let mut env = finalized();
+    env.ok(add("raw", "a"));
+    declare(&mut env, &text);
+    let refuse = |env: &mut TestEnv, content: &str| {
+        env.ok(add("raw", content));
+        env.ok(Command::RefuseFiring(RefuseFiring {
+            trigger: (project(), owner("clean")),
+            firing: pending(env, "clean")[0].number,
+            reason: "no secret".into(),
+            is_temporary: false,
+            alert: Some(env.run("clean-1").pipeline.notify.clone()),
+        }));
+        env.state.ci.outbox.size()
+    };
+
+    assert_eq!([refuse(&mut env, "b"), refuse(&mut env, "c")], [1, 1]);
+    env.ok(add("raw", "d"));
+    start(&mut env, "clean");
+    assert_eq!(refuse(&mut env, "e"), 2);
 }

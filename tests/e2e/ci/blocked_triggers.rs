@@ -1,0 +1,74 @@
+//! Tests that a trigger which cannot start its run sets a status, notifies once, and shows in `doctor`.
+
+use runyard_harness::{skip_without, wait_for, write_files};
+use runyard_test_forge::{MockKind, WebhookReceiver};
+
+use super::mock_forge::{FILE, MAIN, Repository, TIMEOUT, TOKEN, assert_contains, start_cluster};
+
+const PIPELINE: &str = r#"version: 2
+name: tune
+triggers: { push: { branches: [main] }, model: [base@stable] }
+notify: { url: CHAT, events: [run-failed] }
+stages:
+  work:
+    resources: { cpu: 0.1 }
+    inputs: { base: "model://base@stable" }
+    run: "true"
+"#;
+
+#[test]
+fn invalid_file_and_refused_credential_are_each_reported_once() {
+    if skip_without(&["git"]) {
+        return;
+    }
+    let (cluster, chat) = (start_cluster(), WebhookReceiver::start());
+    cluster.set_secret("CHAT", &chat.url());
+    let move_alias = |weights: &str| {
+        let folder = cluster.folder("base");
+        write_files(&folder, &[("weights", weights)]);
+        cluster.cli(&folder, &["models", "add", "base", ".", "--alias", "stable"]).exits(0);
+    };
+    move_alias("one");
+    let repository = Repository::connect(&cluster, MockKind::GitHub, "tune", &[(FILE, PIPELINE)]);
+    let notification = |index: usize| {
+        let delivery = wait_for("a notification", TIMEOUT, || {
+            chat.deliveries().into_iter().nth(index).ok_or_else(|| "none".to_owned())
+        });
+        delivery.json()["text"].to_string()
+    };
+    let doctor = || repository.cli(&["doctor", "-o", "json"]).stdout;
+
+    // The file's last valid version says whom to notify.
+    let broken = repository.push(MAIN, &[(FILE, "version: [")]);
+    move_alias("two");
+    repository.poll();
+    assert_contains(&notification(0), "the push to main cannot start");
+    assert_contains(&doctor(), "the data trigger cannot start runyard.yaml");
+    for context in ["runyard/tune (push)", "runyard/tune (data)"] {
+        wait_for(context, TIMEOUT, || match repository.forge.status(&broken, context) {
+            Some(status) if status.state == "failure" => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    }
+
+    let repaired = repository.push(MAIN, &[(FILE, PIPELINE)]);
+    repository.poll();
+    let shown = repository.cli(&["repos", "get", "tune", "-o", "json"]).exits(0).json();
+    assert!(shown["blocked"].as_array().is_none_or(Vec::is_empty), "{shown}");
+
+    // While the newest commit is unknown, new data must not run the last one that was fetched.
+    repository.forge.set_token("renewed-token-0d4e");
+    let unseen = repository.push(MAIN, &[("notes", "1")]);
+    move_alias("three");
+    for _ in 0..2 {
+        repository.cli(&["repos", "poll", "tune"]).exits(1);
+    }
+    assert_contains(&notification(1), "polling fails");
+    assert_contains(&doctor(), "runyard secrets set FORGE");
+
+    repository.forge.set_token(TOKEN);
+    repository.cli(&["repos", "poll", "tune"]);
+    assert_eq!([&repaired, &unseen].map(|commit| repository.runs_of(commit).len()), [1, 2]);
+    let events = repository.cli(&["events", "-o", "json"]).exits(0).stdout;
+    assert_eq!(events.matches("trigger.blocked").count(), 2, "{events}");
+}
