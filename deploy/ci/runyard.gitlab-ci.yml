@@ -1,6 +1,9 @@
 # A job template that submits the checkout to a Runyard cluster and waits for the run.
 # See docs/guide/existing-ci.md.
 #
+# Give the job a resource_group, and set that group's process_mode to oldest_first through GitLab's
+# API. By default, GitLab starts the waiting jobs in any order.
+#
 # Required variables:
 #   RUNYARD_ADDRESS   the coordinators, as HOST:PORT, separated by commas
 #   RUNYARD_TOKEN     a user token (masked)

@@ -7,9 +7,14 @@
 
 mod comment;
 mod destination;
+mod headline;
 mod link;
+mod markup;
 mod notification;
+mod pull_remarks;
 mod queue;
+mod rechecks;
+pub(crate) mod reply;
 mod run_details;
 mod run_summary;
 mod send;
@@ -35,6 +40,8 @@ use crate::context::CiContext;
 const COALESCE_DELAY: Duration = Duration::from_millis(50);
 /// How often waiting items are checked. Nothing is checked while the outbox is empty.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often the end of a poll is looked for while there are statuses to [recheck](rechecks).
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of items per `ClearOutbox` command.
 const CLEAR_ITEMS_MAX: usize = 500;
 
@@ -46,6 +53,8 @@ pub async fn run(ctx: CiContext, stop: CancellationToken) {
     let now_ms = || u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
     let mut changes = ctx.replicated.watch();
     let mut outbox = State::default().ci.outbox;
+    let mut repositories = State::default().ci.repositories;
+    let mut has_rechecks = false;
     let mut destinations = Destinations::new();
     let mut sending = FuturesUnordered::new();
     let mut clearing = FuturesUnordered::new();
@@ -58,7 +67,12 @@ pub async fn run(ctx: CiContext, stop: CancellationToken) {
             distribute(&mut destinations, &view.state, now_ms());
         }
 
-        if !outbox.is_empty() {
+        if !repositories.ptr_eq(&view.state.ci.repositories) {
+            repositories = view.state.ci.repositories.clone();
+            has_rechecks = add_rechecked_repositories(&mut destinations, &view.state);
+        }
+
+        if !outbox.is_empty() || has_rechecks {
             for (id, destination) in &mut destinations {
                 if let Some(delivery) = destination.start_delivery(&ctx, &view.state, now_ms()) {
                     let (ctx, id) = (&ctx, id.clone());
@@ -83,6 +97,7 @@ pub async fn run(ctx: CiContext, stop: CancellationToken) {
             Some(()) = clearing.next() => {}
             is_open = next_change(&mut changes) => if !is_open { return },
             () = sleep(POLL_INTERVAL), if !outbox.is_empty() => {}
+            () = sleep(RECHECK_INTERVAL), if has_rechecks => {}
         }
     }
 }
@@ -103,6 +118,18 @@ fn distribute(destinations: &mut Destinations, state: &State, now_ms: u64) {
         destination.queue.set_items(items.remove(id).unwrap_or_default(), now_ms);
         destination.is_needed(state)
     });
+}
+
+/// Adds the repositories that have statuses to recheck, and returns whether there are any.
+fn add_rechecked_repositories(destinations: &mut Destinations, state: &State) -> bool {
+    let repositories = state.ci.repositories.iter();
+    let mut has_rechecks = false;
+    for (key, _) in repositories.filter(|(_, repository)| rechecks::are_needed(repository)) {
+        let id = DestinationId::Repository(key.clone());
+        destinations.entry(id.clone()).or_insert_with(|| Destination::new(id));
+        has_rechecks = true;
+    }
+    has_rechecks
 }
 
 /// Returns the command that clears the items that were delivered or given up, if there are any.

@@ -15,6 +15,8 @@ use crate::transport::{self, HttpResponse, NETWORK_REMEDY};
 const REDIRECTS_MAX: usize = 3;
 
 pub(crate) const API_REMEDY: &str = "check the repository's URL, --forge and --api";
+const REDIRECT_REMEDY: &str = "if the repository was renamed or moved, give its new URL with \
+     `runyard repos set NAME --url URL`; otherwise check --api";
 
 pub(crate) struct ApiClient {
     pub(crate) kind: ForgeKind,
@@ -48,15 +50,13 @@ impl<'a> ApiRequest<'a> {
 }
 
 impl ApiClient {
-    /// Creates a client. `credential` is `TOKEN` or `USER:TOKEN`; only git needs the user.
+    /// Creates a client. See [`token_of`] for the forms of `credential`.
     pub(crate) fn new(
         kind: ForgeKind,
         base: Url,
         credential: Option<&str>,
     ) -> Result<Self, ForgeError> {
-        let token = credential
-            .map(|text| text.split_once(':').map_or(text, |(_, token)| token).trim())
-            .filter(|token| !token.is_empty());
+        let token = credential.map(token_of).filter(|token| !token.is_empty());
 
         let mut headers = HeaderMap::new();
         let accept = match kind {
@@ -156,7 +156,7 @@ impl ApiClient {
 
         let status = response.status.as_u16();
         let (remedy, is_permanent) = match status {
-            300..=399 => ("set the repository's URL and --api to its current address", false),
+            300..=399 => (REDIRECT_REMEDY, false),
             401 | 403 | 404 if self.token.is_none() => {
                 ("check the repository's URL, and give it a token with --credential", false)
             }
@@ -165,12 +165,31 @@ impl ApiClient {
             403 => (permission_remedy(self.kind), false),
             // Forges also answer 404 for a repository that the token may not see.
             404 => ("check the repository's URL and --api, and the token's access to it", false),
+            400 if self.kind == ForgeKind::GitLab && is_gitlab_server_fault(response) => {
+                ("wait for the forge to recover", false)
+            }
             400 | 410 | 413 | 422 => ("correct the cause that the forge names", true),
             500.. | 408 | 409 => ("wait for the forge to recover", false),
             _ => (API_REMEDY, false),
         };
         ForgeError::new(operation, cause, remedy).with_status(status).permanent_if(is_permanent)
     }
+}
+
+/// Returns the token in `TOKEN`, `USER:TOKEN`, `TOKEN:x-oauth-basic` or `TOKEN:`. Only git needs a user.
+fn token_of(credential: &str) -> &str {
+    match credential.trim().split_once(':') {
+        Some((token, "" | "x-oauth-basic") | (_, token)) => token.trim(),
+        None => credential.trim(),
+    }
+}
+
+/// Returns whether a 400 reports an exception, such as a database timeout, as GitLab does while it
+/// stores a status. An invalid request has an `error`, a message for each field, or one that starts
+/// with the status code.
+fn is_gitlab_server_fault(response: &HttpResponse) -> bool {
+    let json = serde_json::from_slice::<Value>(&response.body).unwrap_or_default();
+    json["message"].as_str().is_some_and(|message| !message.starts_with("400"))
 }
 
 /// Returns the target of a redirect that keeps the method and the origin, and so the token safe.

@@ -31,6 +31,11 @@ impl ForgeError {
         self.is_permanent
     }
 
+    /// Returns whether the forge refused the token as wrong, expired or without access.
+    pub fn is_credential_refused(&self) -> bool {
+        matches!(self.status, Some(401 | 403 | 404))
+    }
+
     pub(crate) fn new(operation: &str, cause: impl Into<String>, remedy: &'static str) -> Self {
         Self {
             operation: operation.to_owned(),

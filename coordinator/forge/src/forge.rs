@@ -1,6 +1,7 @@
 //! The client for one repository: its pull requests, and who may write to it.
 
 mod comments;
+mod gitlab_statuses;
 mod statuses;
 
 use std::fmt;
@@ -8,6 +9,7 @@ use std::sync::OnceLock;
 
 use serde_json::Value;
 
+pub use self::gitlab_statuses::GitLabPipeline;
 use crate::api::ApiClient;
 use crate::error::ForgeError;
 use crate::location::{encode_segment, parse_api_url, repository_path};
@@ -29,7 +31,8 @@ pub struct Forge {
 }
 
 impl Forge {
-    /// Creates a client without sending a request. `token` is `TOKEN` or `USER:TOKEN`.
+    /// Creates a client without sending a request. `token` is `TOKEN`, `USER:TOKEN` or
+    /// `TOKEN:x-oauth-basic`.
     pub fn new(
         kind: ForgeKind,
         api: &str,

@@ -13,11 +13,12 @@ mod pages;
 mod rate_limit;
 mod signature;
 mod text;
+mod tls;
 mod transport;
 mod wire;
 
 pub use error::ForgeError;
-pub use forge::Forge;
+pub use forge::{Forge, GitLabPipeline};
 pub use location::{default_api_url, guess_forge};
 pub use model::{Comment, CommitStatus, ForgeKind, PullRequest, StatusState};
 pub use notify::{escape_slack, send_signed_webhook, send_slack};

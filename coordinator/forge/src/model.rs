@@ -66,13 +66,16 @@ pub struct CommitStatus {
     pub link: Option<String>,
 }
 
-/// The state of a [`CommitStatus`]. GitLab shows both `Failure` and `Error` as `failed`.
+/// The state of a [`CommitStatus`]. GitLab shows both `Failure` and `Error` as `failed`. GitHub and
+/// Gitea show `Running` as `pending`, and `Cancelled` as `error`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StatusState {
     Pending,
+    Running,
     Success,
     Failure,
     Error,
+    Cancelled,
 }
 
 /// Returns whether `text` is a full SHA-1 or SHA-256 object ID.

@@ -29,36 +29,43 @@ pub(crate) fn fit_comment(kind: ForgeKind, marker: &str, body: &str) -> String {
 
 /// Returns the status with each field changed as far as needed for the forge to accept it.
 pub(crate) fn fit_status(kind: ForgeKind, status: &CommitStatus) -> CommitStatus {
-    let sanitize = |text: &str| match kind {
-        // GitHub refuses characters that take four bytes in UTF-8.
-        ForgeKind::GitHub => one_line(text).replace(|c: char| c.len_utf8() == 4, "\u{fffd}"),
-        ForgeKind::GitLab | ForgeKind::Gitea => one_line(text),
-    };
-
-    let mut context = sanitize(&status.context);
-    if context != status.context || context.chars().count() > FIELD_CHARS_MAX {
-        // The hash keeps different contexts different.
-        let hash = hex::encode(&digest(&SHA256, status.context.as_bytes()).as_ref()[..8]);
-        context = format!("{} {hash}", shorten(&context, FIELD_CHARS_MAX - hash.len() - 1));
-    }
-
     let description_max = if kind == ForgeKind::GitHub { 140 } else { FIELD_CHARS_MAX };
     let is_accepted = |link: &String| {
         (link.starts_with("https://") || link.starts_with("http://"))
             && (kind != ForgeKind::GitLab || link.chars().count() <= FIELD_CHARS_MAX)
     };
     CommitStatus {
-        context,
+        context: fit_context(kind, &status.context),
         state: status.state,
-        description: shorten(&sanitize(&status.description), description_max),
+        description: shorten(&sanitize(kind, &status.description), description_max),
         link: status.link.clone().filter(is_accepted),
     }
+}
+
+/// Returns the name under which the forge stores a status.
+pub(crate) fn fit_context(kind: ForgeKind, context: &str) -> String {
+    let sanitized = sanitize(kind, context);
+    if sanitized == context && context.chars().count() <= FIELD_CHARS_MAX {
+        return sanitized;
+    }
+
+    // The hash keeps different contexts different.
+    let hash = hex::encode(&digest(&SHA256, context.as_bytes()).as_ref()[..8]);
+    format!("{} {hash}", shorten(&sanitized, FIELD_CHARS_MAX - hash.len() - 1))
 }
 
 /// Returns one short line of `text` for an error message, with `secret` removed.
 pub(crate) fn redacted_excerpt(text: &str, secret: Option<&str>) -> String {
     let text = secret.map_or_else(|| text.to_owned(), |secret| text.replace(secret, "[redacted]"));
     shorten(one_line(&text).trim(), QUOTE_CHARS_MAX)
+}
+
+fn sanitize(kind: ForgeKind, text: &str) -> String {
+    match kind {
+        // GitHub refuses characters that take four bytes in UTF-8.
+        ForgeKind::GitHub => one_line(text).replace(|c: char| c.len_utf8() == 4, "\u{fffd}"),
+        ForgeKind::GitLab | ForgeKind::Gitea => one_line(text),
+    }
 }
 
 fn one_line(text: &str) -> String {

@@ -8,6 +8,8 @@ use http::{HeaderMap, Method, StatusCode};
 use reqwest::Client;
 use url::{Host, Url};
 
+use crate::tls;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Covers the whole request, including the response body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -15,7 +17,11 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
 pub(crate) const NETWORK_REMEDY: &str = "check that the server is up and that the coordinator can \
-     reach it; set HTTPS_PROXY for a proxy, or SSL_CERT_FILE for a private CA";
+     reach it; set HTTPS_PROXY for a proxy, or SSL_CERT_FILE to a file that holds the system's CAs and \
+     the server's CA or self-signed certificate";
+
+/// The clients, by whether the host is loopback and whether the URL is https.
+static CLIENTS: Mutex<[Option<Client>; 4]> = Mutex::new([const { None }; 4]);
 
 pub(crate) struct HttpResponse {
     pub(crate) status: StatusCode,
@@ -36,11 +42,18 @@ pub(crate) async fn send(
     headers: HeaderMap,
     json: Option<String>,
 ) -> Result<HttpResponse, String> {
+    let slot = client_slot(&url);
     let mut request = client_for(&url)?.request(method, url).headers(headers);
     if let Some(json) = json {
         request = request.header("content-type", "application/json").body(json);
     }
-    let mut response = request.send().await.map_err(describe_error)?;
+    let mut response = request.send().await.map_err(|error| {
+        if error.is_connect() {
+            // The next request reads the certificates again, as git does, so adding one needs no restart.
+            CLIENTS.lock().unwrap_or_else(PoisonError::into_inner)[slot] = None;
+        }
+        describe_error(error)
+    })?;
 
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await.map_err(describe_error)? {
@@ -52,37 +65,37 @@ pub(crate) async fn send(
     Ok(HttpResponse { status: response.status(), headers: response.headers().clone(), body })
 }
 
-/// Returns the shared client for this kind of URL. Loopback bypasses proxies, and plain HTTP to it
-/// needs no CA certificates. A failure is not cached, so installing certificates needs no restart.
+/// Returns the shared client for this kind of URL. Loopback bypasses proxies.
 fn client_for(url: &Url) -> Result<Client, String> {
-    static CLIENTS: Mutex<[Option<Client>; 4]> = Mutex::new([const { None }; 4]);
-    let is_loopback = is_loopback(url);
-    let is_tls = url.scheme() == "https";
     let mut clients = CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);
-    let slot = &mut clients[usize::from(is_loopback) * 2 + usize::from(is_tls)];
+    let slot = &mut clients[client_slot(url)];
     if let Some(client) = slot {
         return Ok(client.clone());
     }
 
     // This fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let builder = || {
-        Client::builder()
-            .user_agent(concat!("runyard/", env!("CARGO_PKG_VERSION")))
-            .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(REQUEST_TIMEOUT)
-    };
-
-    let client = match (is_loopback, is_tls) {
+    let mut builder = Client::builder()
+        .user_agent(concat!("runyard/", env!("CARGO_PKG_VERSION")))
+        .redirect(reqwest::redirect::Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(REQUEST_TIMEOUT);
+    if is_loopback(url) {
         // A new local connection is cheap, and an idle one is tied to the runtime that opened it.
-        (true, true) => builder().no_proxy().pool_max_idle_per_host(0).build(),
-        (true, false) => builder().no_proxy().pool_max_idle_per_host(0).tls_certs_only([]).build(),
-        (false, true) => builder().build(),
+        builder = builder.no_proxy().pool_max_idle_per_host(0);
+    }
+
+    builder = match tls::client_config() {
+        Ok(config) => builder.tls_backend_preconfigured(config),
         // Plain HTTP needs certificates only for a proxy that uses TLS.
-        (false, false) => builder().build().or_else(|_| builder().tls_certs_only([]).build()),
+        Err(_) if url.scheme() == "http" => builder.tls_certs_only([]),
+        Err(cause) => return Err(cause),
     };
-    Ok(slot.insert(client.map_err(describe_error)?).clone())
+    Ok(slot.insert(builder.build().map_err(describe_error)?).clone())
+}
+
+fn client_slot(url: &Url) -> usize {
+    usize::from(is_loopback(url)) * 2 + usize::from(url.scheme() == "https")
 }
 
 fn is_loopback(url: &Url) -> bool {

@@ -128,7 +128,7 @@ impl ListItem for PullRequestJson {
 #[derive(Clone, Deserialize)]
 pub(crate) struct MergeRequestJson {
     /// The number within its project, as in `!12`.
-    iid: u64,
+    pub(crate) iid: u64,
     title: String,
     state: String,
     author: Option<UserJson>,
@@ -137,10 +137,32 @@ pub(crate) struct MergeRequestJson {
     target_branch: String,
     /// `None` if the fork was deleted.
     pub(crate) source_project_id: Option<u64>,
-    target_project_id: u64,
+    pub(crate) target_project_id: u64,
     draft: Option<bool>,
     work_in_progress: Option<bool>,
     labels: Option<Vec<String>>,
+    /// Lists of merge requests leave it out.
+    pub(crate) head_pipeline: Option<PipelineJson>,
+}
+
+/// A pipeline of GitLab CI.
+#[derive(Clone, Deserialize)]
+pub(crate) struct PipelineJson {
+    pub(crate) id: u64,
+    pub(crate) project_id: Option<u64>,
+    pub(crate) sha: String,
+    #[serde(rename = "ref")]
+    pub(crate) git_ref: String,
+}
+
+/// A commit status on GitLab.
+#[derive(Deserialize)]
+pub(crate) struct GitLabStatusJson {
+    pub(crate) id: u64,
+    pub(crate) pipeline_id: Option<u64>,
+    pub(crate) status: String,
+    pub(crate) description: Option<String>,
+    pub(crate) target_url: Option<String>,
 }
 
 impl MergeRequestJson {

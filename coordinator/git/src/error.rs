@@ -84,16 +84,16 @@ impl GitError {
                  `runyard secrets set SECRET`, then `runyard repos set NAME --credential SECRET`"
             }
             Kind::Redirect => {
-                "use the URL that the server redirects to: `runyard repos rm NAME`, then \
-                 `runyard repos add URL`; for a submodule, change .gitmodules"
+                "if the repository was renamed or moved, give its new URL with \
+                 `runyard repos set NAME --url URL`; for a submodule, change .gitmodules"
             }
             Kind::Unreachable | Kind::Timeout => {
                 "check the URL in `runyard repos get NAME`, and that the coordinators can reach \
                  its host (they honour https_proxy); the next poll tries again"
             }
             Kind::Certificate => {
-                "add the server's CA to the coordinators' trust store, or start them with \
-                 GIT_SSL_CAINFO=FILE; then run `runyard repos poll NAME`"
+                "start the coordinators with SSL_CERT_FILE naming a file that holds the system's CAs \
+                 and the server's CA or self-signed certificate; then run `runyard repos poll NAME`"
             }
             Kind::HostKey => {
                 "if the server's key was replaced on purpose, remove the old one on each coordinator \
@@ -129,6 +129,11 @@ impl GitError {
                 "the next poll fetches again; `runyard repos poll NAME` starts it now"
             }
         }
+    }
+
+    /// Returns whether the repository's server refused the credential, or asked for one.
+    pub fn is_credential_refused(&self) -> bool {
+        self.kind == GitErrorKind::Credential
     }
 
     /// Returns whether the commit itself is the cause, so that trying again cannot help. Failures

@@ -59,6 +59,20 @@ impl BareRepository {
         commit
     }
 
+    /// Points the ref `name` to a new merge of `head` into `base`, with the files of `head`.
+    pub(crate) fn add_merge_commit(&self, name: &str, base: &str, head: &str) -> String {
+        let tree = format!("{head}^{{tree}}");
+        let commit = self.expect(&["commit-tree", "-m", name, &tree, "-p", base, "-p", head]);
+        self.expect(&["update-ref", name, &commit]);
+        commit
+    }
+
+    /// Returns the parents of `commit`, or `None` if there is no such commit.
+    pub(crate) fn parents(&self, commit: &str) -> Option<Vec<String>> {
+        let listing = self.run(&["show", "--no-patch", "--format=%P", commit])?;
+        Some(listing.split_whitespace().map(Into::into).collect())
+    }
+
     /// Answers a smart HTTP request. `path` is the part after the repository's URL.
     pub(crate) fn serve(&self, request: &RecordedRequest, path: &str) -> Reply {
         let mut input = tempfile::tempfile().expect("the temporary directory is writable");

@@ -96,6 +96,7 @@ fn create_status(state: &mut ForgeState, commit: &str, body: &Value) -> Reply {
         description: text("description").unwrap_or_default(),
         link: text("target_url"),
         pipeline_ref: None,
+        pipeline_id: None,
         is_on_fork: false,
     };
     let earlier =

@@ -4,9 +4,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
+use crate::gitlab_pipelines::{create_status, head_pipeline, list_statuses, pipeline_json};
 use crate::routing::paginate;
 use crate::server::{RecordedRequest, Reply};
-use crate::state::{ForgeState, MockComment, MockStatus, StoredPullRequest, TOKEN_USER, id_of};
+use crate::state::{ForgeState, MockComment, StoredPullRequest, TOKEN_USER, id_of};
 
 /// Answers a request for `path` below `/api/v4`. `None` is a 404.
 pub(crate) fn route(
@@ -17,14 +18,7 @@ pub(crate) fn route(
     let path = match path {
         ["user"] => return Some(Reply::json(200, &user(TOKEN_USER))),
         ["projects", "1" | "team%2Fresearch%2Fml", path @ ..] => path,
-        ["projects", id, "statuses", commit] if request.method == "POST" => {
-            let mut forks = state.pull_requests.iter().filter_map(|pull| pull.fields.fork.as_ref());
-            forks.find(|owner| id_of(owner).to_string() == *id)?;
-            if !state.faults.can_write_to_forks {
-                return Some(Reply::error(403, "403 Forbidden"));
-            }
-            return Some(create_status(state, commit, &request.json(), true));
-        }
+        ["projects", id, path @ ..] => return route_fork(state, request, id.parse().ok()?, path),
         _ => return None,
     };
     Some(match (request.method.as_str(), path) {
@@ -35,6 +29,21 @@ pub(crate) fn route(
             let mut all: Vec<_> = state.pull_requests.iter().map(merge_request).collect();
             all.retain(|one| wanted == "all" || one["state"] == wanted);
             sorted_page(state, request, all)
+        }
+        ("GET", ["merge_requests", number]) => {
+            state.follow_branches();
+            let number = state.pull_number(number)?;
+            let pull = state.pull_requests.iter().find(|pull| pull.number == number)?;
+            let mut details = merge_request(pull);
+            details["head_pipeline"] = head_pipeline(state, number).map(pipeline_json).into();
+            Reply::json(200, &details)
+        }
+        ("GET", ["repository", "commits", commit]) => Reply::json(
+            200,
+            &json!({ "id": commit, "parent_ids": state.repository.parents(commit)? }),
+        ),
+        ("GET", ["repository", "commits", commit, "statuses"]) => {
+            list_statuses(state, request, 1, commit)
         }
         ("GET", ["repository", "commits", commit, "merge_requests"]) => {
             state.follow_branches();
@@ -54,7 +63,7 @@ pub(crate) fn route(
             member["access_level"] = if can_write { 30 } else { 20 }.into();
             Reply::json(200, &member)
         }
-        ("POST", ["statuses", commit]) => create_status(state, commit, &request.json(), false),
+        ("POST", ["statuses", commit]) => create_status(state, 1, commit, &request.json()),
         (_, ["merge_requests", number, "notes", id @ ..]) => {
             let number = state.pull_number(number)?;
             route_notes(state, request, number, id)?
@@ -69,6 +78,27 @@ pub(crate) fn rate_limit(seconds: u64) -> Reply {
         .header("retry-after", seconds)
         .header("ratelimit-remaining", 0)
         .header("ratelimit-reset", now_s + seconds)
+}
+
+/// Answers for the project of a fork, which is public.
+fn route_fork(
+    state: &mut ForgeState,
+    request: &RecordedRequest,
+    project_id: u64,
+    path: &[&str],
+) -> Option<Reply> {
+    let mut owners = state.pull_requests.iter().filter_map(|pull| pull.fields.fork.as_ref());
+    owners.find(|owner| id_of(owner) == project_id)?;
+    Some(match (request.method.as_str(), path) {
+        ("GET", ["repository", "commits", commit, "statuses"]) => {
+            list_statuses(state, request, project_id, commit)
+        }
+        ("POST", ["statuses", commit]) if state.faults.can_write_to_forks => {
+            create_status(state, project_id, commit, &request.json())
+        }
+        ("POST", ["statuses", _]) => Reply::error(403, "403 Forbidden"),
+        _ => return None,
+    })
 }
 
 fn route_notes(
@@ -98,50 +128,6 @@ fn route_notes(
         ("DELETE", [id]) => state.delete_comment(id).map(|_| Reply::new(204, ""))?,
         _ => return None,
     })
-}
-
-fn create_status(state: &mut ForgeState, commit: &str, body: &Value, is_on_fork: bool) -> Reply {
-    let Some(branches) = state.repository.branches_containing(commit) else {
-        return Reply::error(404, "404 Commit Not Found");
-    };
-    let text = |key: &str| body[key].as_str().map(str::to_owned);
-    let mut earlier =
-        state.statuses.iter().rev().filter(|s| s.commit == commit && s.is_on_fork == is_on_fork);
-    // Without a ref, GitLab uses the commit's newest pipeline, or the first branch that has it.
-    let newest = earlier.clone().next().and_then(|status| status.pipeline_ref.clone());
-    let Some(pipeline_ref) = text("ref").or(newest).or_else(|| branches.into_iter().next()) else {
-        return Reply::error(404, "404 References for commit Not Found");
-    };
-    let status = MockStatus {
-        commit: commit.to_owned(),
-        context: text("name").or_else(|| text("context")).unwrap_or_else(|| "default".to_owned()),
-        state: text("state").unwrap_or_default(),
-        description: text("description").unwrap_or_default(),
-        link: text("target_url"),
-        pipeline_ref: Some(pipeline_ref),
-        is_on_fork,
-    };
-    let previous =
-        earlier.find(|s| s.context == status.context && s.pipeline_ref == status.pipeline_ref);
-    let states = ["pending", "running", "success", "failed", "canceled", "skipped"];
-    let fields = [Some(&status.context), Some(&status.description), status.link.as_ref()];
-    let problem = match (previous.map(|previous| previous.state.as_str()), status.state.as_str()) {
-        (_, new) if !states.contains(&new) => "state does not have a valid value".to_owned(),
-        _ if fields.into_iter().flatten().any(|field| field.chars().count() > 255) => {
-            "is too long (maximum is 255 characters)".to_owned()
-        }
-        (Some(old @ ("pending" | "running")), "pending") => {
-            format!("Cannot transition status via :enqueue from :{old}")
-        }
-        (Some("running"), "running") => {
-            "Cannot transition status via :run from :running".to_owned()
-        }
-        _ => {
-            state.statuses.push(status);
-            return Reply::json(201, body);
-        }
-    };
-    Reply::error(400, &problem)
 }
 
 /// Paginates `oldest_first`, newest first unless the request asks otherwise.

@@ -7,12 +7,14 @@
 mod git;
 mod github;
 mod gitlab;
+mod gitlab_pipelines;
 mod mock;
 mod receiver;
 mod routing;
 mod server;
 mod state;
 
+pub use gitlab_pipelines::MockPipelineKind;
 pub use mock::MockForge;
 pub use receiver::WebhookReceiver;
 pub use server::RecordedRequest;

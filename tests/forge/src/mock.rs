@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tempfile::TempDir;
 
 use crate::git::BareRepository;
+use crate::gitlab_pipelines::{self, MockPipelineKind};
 use crate::routing::{handle, lock, repository_path};
 use crate::server::{LoopbackServer, RecordedRequest};
 use crate::state::{
@@ -34,6 +35,7 @@ impl MockForge {
             faults: Faults::default(),
             pull_requests: Vec::new(),
             statuses: Vec::new(),
+            pipelines: Vec::new(),
             comments: Vec::new(),
             write_access: Default::default(),
             requests: Vec::new(),
@@ -88,6 +90,31 @@ impl MockForge {
         let mut state = self.lock();
         state.follow_branches();
         pull_request(&mut state, number).is_open = false;
+    }
+
+    /// Reopens a closed pull request.
+    pub fn reopen_pull_request(&self, number: u64) {
+        pull_request(&mut self.lock(), number).is_open = true;
+    }
+
+    /// Starts a pipeline of GitLab CI for a merge request's head, and returns its ID.
+    pub fn start_pipeline(&self, number: u64, kind: MockPipelineKind) -> u64 {
+        gitlab_pipelines::start(&mut self.lock(), number, kind)
+    }
+
+    /// Returns the status that "Pipelines must succeed" sees on GitLab: the newest one with this
+    /// context in the merge request's head pipeline.
+    pub fn merge_request_status(&self, number: u64, context: &str) -> Option<MockStatus> {
+        let mut state = self.lock();
+        state.follow_branches();
+        let pipeline_id = Some(gitlab_pipelines::head_pipeline(&state, number)?.id);
+        let mut statuses = state.statuses.iter();
+        statuses.rfind(|one| one.pipeline_id == pipeline_id && one.context == context).cloned()
+    }
+
+    /// Returns the number of GitLab's pipelines, including those that it made for statuses.
+    pub fn pipeline_count(&self) -> usize {
+        self.lock().pipelines.len()
     }
 
     /// Returns a pull request's head commit.
@@ -163,6 +190,11 @@ impl MockForge {
     /// Carries out the next API write, but answers 504 as if a proxy had lost the response.
     pub fn lose_next_write_response(&self) {
         self.lock().faults.loses_next_write_response = true;
+    }
+
+    /// Makes GitLab's database fail for the next status, which GitLab reports as a 400.
+    pub fn fail_next_status(&self) {
+        self.lock().faults.fails_next_status = true;
     }
 
     fn lock(&self) -> MutexGuard<'_, ForgeState> {

@@ -33,7 +33,7 @@ pub(crate) fn handle(state: &Mutex<ForgeState>, request: RecordedRequest) -> Rep
     if state.faults.is_down {
         return outage();
     }
-    if basic_password(&request).as_ref() != Some(&state.token) {
+    if basic_token(state.kind, &request).as_ref() != Some(&state.token) {
         return Reply::new(401, "Access denied").header("www-authenticate", "Basic realm=\"git\"");
     }
     state.follow_branches();
@@ -115,10 +115,13 @@ fn with_etag(request: &RecordedRequest, reply: Reply) -> Reply {
     (if is_unchanged { Reply::new(304, "") } else { reply }).header("etag", etag)
 }
 
-fn basic_password(request: &RecordedRequest) -> Option<String> {
+/// Returns the password. GitHub also takes the token as the user name.
+fn basic_token(kind: MockKind, request: &RecordedRequest) -> Option<String> {
     let encoded = request.header("authorization")?.strip_prefix("Basic ")?;
     let pair = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
-    Some(pair.split_once(':')?.1.to_owned())
+    let (user, password) = pair.split_once(':')?;
+    let is_user_the_token = kind == MockKind::GitHub && matches!(password, "" | "x-oauth-basic");
+    Some(if is_user_the_token { user } else { password }.to_owned())
 }
 
 fn outage() -> Reply {

@@ -72,6 +72,8 @@ pub struct MockStatus {
     pub link: Option<String>,
     /// On GitLab, the ref of the status's pipeline.
     pub pipeline_ref: Option<String>,
+    /// On GitLab, the ID of the status's pipeline.
+    pub pipeline_id: Option<u64>,
     /// On GitLab, whether the status was posted to a fork's project.
     pub is_on_fork: bool,
 }
@@ -95,6 +97,17 @@ pub(crate) struct StoredPullRequest {
     pub(crate) is_open: bool,
 }
 
+/// A pipeline of GitLab CI, or one that GitLab made for a status.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredPipeline {
+    pub(crate) id: u64,
+    pub(crate) project_id: u64,
+    pub(crate) commit: String,
+    pub(crate) git_ref: String,
+    /// The merge request that started it, and its head at the time.
+    pub(crate) started_by: Option<(u64, String)>,
+}
+
 /// Changes to the mock's normal behaviour.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
@@ -104,6 +117,7 @@ pub(crate) struct Faults {
     pub(crate) rate_limited_requests: usize,
     pub(crate) rate_limit_s: u64,
     pub(crate) loses_next_write_response: bool,
+    pub(crate) fails_next_status: bool,
 }
 
 #[derive(Debug)]
@@ -114,6 +128,8 @@ pub(crate) struct ForgeState {
     pub(crate) faults: Faults,
     pub(crate) pull_requests: Vec<StoredPullRequest>,
     pub(crate) statuses: Vec<MockStatus>,
+    /// GitLab's pipelines, oldest first.
+    pub(crate) pipelines: Vec<StoredPipeline>,
     pub(crate) comments: Vec<MockComment>,
     /// Whether each user who has commented has write access.
     pub(crate) write_access: BTreeMap<String, bool>,

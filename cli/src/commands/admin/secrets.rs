@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
-use runyard_output::{Cell, Column, RenderOptions, Table};
+use runyard_output::{Cell, Column, RenderOptions, Table, escape_controls};
 use runyard_pipeline::SecretName;
 use runyard_proto::v1;
 use serde_json::json;
@@ -56,13 +56,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 })
                 .await?;
 
+            let next_step = next_step(&secret);
             env.printer.show(&IndexedList { raft_index: 0, items: vec![secret] })?;
             if runyard_remote::is_source_variable(&name) {
                 env.printer.note("remote inputs use this secret without any `secrets:` entry");
             }
-            env.printer.suggest_command(&format!(
-                "add `secrets: [{name}]` at the top of runyard.yaml and to each stage that needs it"
-            ));
+            env.printer.suggest_command(&next_step);
         }
         SecretsCommand::Ls => {
             let client = env.read_only_client().await?;
@@ -110,6 +109,24 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
+/// Returns what to do after setting a secret. A repository's or a webhook's secret is refused in stages.
+fn next_step(secret: &v1::SecretInfo) -> String {
+    let name = escape_controls(&secret.name);
+    if !secret.repository.is_empty() {
+        let repository = escape_controls(&secret.repository);
+        return format!(
+            "repository {repository} uses this secret; check it with `runyard repos poll {repository}`"
+        );
+    }
+    if secret.is_for_notify {
+        return "`notify:` uses this secret from the next notification on".to_owned();
+    }
+    format!(
+        "for stages, add `secrets: [{name}]` at the top of runyard.yaml and to each one that needs it; \
+         for a repository's token, use only `runyard repos add URL --credential {name}`"
+    )
+}
+
 /// Reads a secret's value from a prompt or stdin, and strips the trailing newline that an editor or
 /// `echo` adds.
 fn read_value(env: &CommandContext, name: &str) -> Result<String> {
@@ -153,5 +170,23 @@ impl ListItem for v1::SecretInfo {
             ]);
         }
         table
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserved_secret_is_not_recommended_for_stages() {
+        let secret = v1::SecretInfo { name: "GIT_TOKEN".into(), ..Default::default() };
+        assert!(next_step(&secret).contains("`secrets: [GIT_TOKEN]`"));
+        assert!(next_step(&secret).contains("--credential GIT_TOKEN"));
+
+        let credential = v1::SecretInfo { repository: "churn".into(), ..secret.clone() };
+        assert!(next_step(&credential).contains("`runyard repos poll churn`"));
+        for reserved in [credential, v1::SecretInfo { is_for_notify: true, ..secret }] {
+            assert!(!next_step(&reserved).contains("secrets: ["));
+        }
     }
 }

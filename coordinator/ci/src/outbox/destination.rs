@@ -8,6 +8,7 @@ use runyard_state::entity::{OutboxItem, OutboxKey, OutboxMessage, RepositoryRef}
 use runyard_types::{Digest, ProjectName, encode};
 
 use super::queue::{Delivery, DeliveryOutcome, DeliveryQueue};
+use super::rechecks::Rechecks;
 use crate::context::CiContext;
 use crate::repositories::problem::Problem;
 
@@ -64,6 +65,7 @@ impl std::fmt::Display for DestinationId {
 pub(super) struct Destination {
     id: DestinationId,
     pub(super) queue: DeliveryQueue,
+    rechecks: Rechecks,
     is_sending: bool,
     config_digest: Option<Digest>,
     /// How many polls of the repository had been requested at the last call of `start_delivery`.
@@ -80,6 +82,7 @@ impl Destination {
         Self {
             id,
             queue: DeliveryQueue::default(),
+            rechecks: Rechecks::default(),
             is_sending: false,
             config_digest: None,
             polls_requested: 0,
@@ -98,14 +101,26 @@ impl Destination {
         is_connected || self.is_sending || !self.queue.is_empty()
     }
 
-    /// Returns the item to send now. The caller must pass its outcome to [`Self::finish_delivery`].
+    /// Returns the item or recheck to send now. The caller must pass its outcome to
+    /// [`Self::finish_delivery`].
     pub(super) fn start_delivery(
         &mut self,
         ctx: &CiContext,
         state: &State,
         now_ms: u64,
     ) -> Option<Delivery> {
-        if self.is_sending || self.queue.is_empty() {
+        if self.is_sending {
+            return None;
+        }
+
+        let item = self.next_item(ctx, state, now_ms);
+        let delivery = item.or_else(|| self.next_recheck(ctx, state, now_ms))?;
+        self.is_sending = true;
+        Some(delivery)
+    }
+
+    fn next_item(&mut self, ctx: &CiContext, state: &State, now_ms: u64) -> Option<Delivery> {
+        if self.queue.is_empty() {
             return None;
         }
 
@@ -125,9 +140,19 @@ impl Destination {
             tracing::warn!(destination = %self.id, expired, "dropped expired outbox items");
         }
 
-        let delivery = self.queue.next(now_ms)?;
-        self.is_sending = true;
-        Some(delivery)
+        self.queue.next(now_ms)
+    }
+
+    fn next_recheck(&mut self, ctx: &CiContext, state: &State, now_ms: u64) -> Option<Delivery> {
+        let DestinationId::Repository(key) = &self.id else { return None };
+        let repository = state.ci.repositories.get(key)?;
+        if self.queue.is_paused(now_ms) {
+            return None;
+        }
+
+        let polled_ms = ctx.repositories.status(key).polled_ms;
+        std::iter::from_fn(|| self.rechecks.next(key, repository, polled_ms))
+            .find(|recheck| !self.queue.is_waiting(&recheck.key))
     }
 
     /// Records the outcome of a delivery, and logs and shows a new problem.
@@ -140,13 +165,19 @@ impl Destination {
     ) {
         self.is_sending = false;
         self.queue.record(delivery, &outcome, now_ms);
+        let had_failed_recheck = self.rechecks.is_failing();
+        if let Some(number) = delivery.rechecked_pull {
+            self.rechecks.record(number, &outcome);
+        }
 
         let destination = &self.id;
         let kind = discriminant(&delivery.key);
         match outcome {
-            DeliveryOutcome::Unchanged | DeliveryOutcome::NotReady => return,
-            DeliveryOutcome::Sent(_) => {
+            DeliveryOutcome::NotReady => return,
+            DeliveryOutcome::Unchanged if !had_failed_recheck => return,
+            DeliveryOutcome::Sent(_) | DeliveryOutcome::Unchanged => {
                 if self.queue.is_retrying()
+                    || self.rechecks.is_failing()
                     || self.refused_kind.is_some_and(|refused| refused != kind)
                 {
                     return;
@@ -158,14 +189,14 @@ impl Destination {
             }
             DeliveryOutcome::Failed { problem, .. } => {
                 if self.problem.as_ref() != Some(&problem) {
-                    let Problem { error, remedy } = &problem;
+                    let Problem { error, remedy, .. } = &problem;
                     tracing::warn!(%destination, error, remedy, "outbox delivery failed; retrying");
                 }
                 self.problem = Some(problem);
                 self.refused_kind = None;
             }
             DeliveryOutcome::Refused(problem) => {
-                let Problem { error, remedy } = &problem;
+                let Problem { error, remedy, .. } = &problem;
                 tracing::warn!(%destination, error, remedy, "dropped a refused outbox item");
                 self.problem = Some(problem);
                 self.refused_kind = Some(kind);

@@ -66,6 +66,8 @@ pub(super) struct Delivery {
     pub(super) last_sent: Option<Digest>,
     /// How long this revision has been in the queue.
     pub(super) waited_ms: u64,
+    /// For a [recheck](super::rechecks), the merge request whose pipeline must have the status.
+    pub(super) rechecked_pull: Option<u64>,
 }
 
 /// The result of one try to deliver an item.
@@ -90,6 +92,15 @@ impl DeliveryQueue {
         self.entries.is_empty()
     }
 
+    pub(super) fn is_paused(&self, now_ms: u64) -> bool {
+        now_ms < self.paused_until_ms.max(self.rate_limited_until_ms)
+    }
+
+    /// Returns whether an item with this key has yet to be delivered.
+    pub(super) fn is_waiting(&self, key: &OutboxKey) -> bool {
+        self.entries.get(key).is_some_and(|entry| !entry.is_finished)
+    }
+
     /// Replaces the items. A new revision inherits the backoff of the one before it.
     pub(super) fn set_items(&mut self, items: Vec<(OutboxKey, Arc<OutboxItem>)>, now_ms: u64) {
         let mut previous = std::mem::take(&mut self.entries);
@@ -112,7 +123,7 @@ impl DeliveryQueue {
 
     /// Returns the item to send now, if any.
     pub(super) fn next(&self, now_ms: u64) -> Option<Delivery> {
-        if now_ms < self.paused_until_ms.max(self.rate_limited_until_ms) {
+        if self.is_paused(now_ms) {
             return None;
         }
 
@@ -132,12 +143,19 @@ impl DeliveryQueue {
             item: Arc::clone(&entry.item),
             last_sent: self.sent.get(key).map(|sent| sent.digest),
             waited_ms: now_ms.saturating_sub(entry.since_ms),
+            rechecked_pull: None,
         })
     }
 
     /// Records the result of a delivery. The item may have got a newer revision in the meantime.
     pub(super) fn record(&mut self, delivery: &Delivery, outcome: &DeliveryOutcome, now_ms: u64) {
         match outcome {
+            DeliveryOutcome::Failed { retry_after_ms: Some(wait_ms), .. } => {
+                self.rate_limited_until_ms = now_ms.saturating_add(BACKOFF_MS_MIN.max(*wait_ms));
+            }
+            // A recheck is no item, but it may have written a value other than the one remembered.
+            DeliveryOutcome::Unchanged if delivery.rechecked_pull.is_some() => {}
+            _ if delivery.rechecked_pull.is_some() => _ = self.sent.remove(&delivery.key),
             DeliveryOutcome::Sent(digest) => {
                 self.remember(&delivery.key, SentValue { digest: *digest, at_ms: now_ms });
                 self.entries.values_mut().for_each(|entry| entry.set_aside_ms = None);
@@ -148,9 +166,6 @@ impl DeliveryQueue {
                 if let Some(entry) = self.entries.get_mut(&delivery.key) {
                     entry.not_before_ms = now_ms + NOT_READY_MS;
                 }
-            }
-            DeliveryOutcome::Failed { retry_after_ms: Some(wait_ms), .. } => {
-                self.rate_limited_until_ms = now_ms.saturating_add(BACKOFF_MS_MIN.max(*wait_ms));
             }
             DeliveryOutcome::Failed { retry_after_ms: None, .. } => {
                 // The request may have taken effect, so the destination's value is unknown.

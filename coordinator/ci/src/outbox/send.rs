@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::link::PageLinks;
 use super::queue::{Delivery, DeliveryOutcome};
 use super::run_summary::{CheckReport, RunSummary};
-use super::{comment, notification, run_details, status};
+use super::{comment, notification, reply, run_details, status};
 use crate::context::CiContext;
 use crate::repositories::problem::Problem;
 
@@ -37,7 +37,7 @@ pub(super) async fn deliver(ctx: &CiContext, delivery: &Delivery) -> DeliveryOut
 /// Returns `Err` with the outcome of a failure, so that `?` can convert errors.
 async fn send(ctx: &CiContext, delivery: &Delivery) -> Result<DeliveryOutcome, DeliveryOutcome> {
     // `last_sent` is the digest of what was last delivered under this key.
-    let Delivery { key, item, last_sent, waited_ms } = delivery;
+    let Delivery { key, item, last_sent, waited_ms, rechecked_pull } = delivery;
     let Some(name) = key.repository() else {
         notification::send(ctx, key, &item.message).await?;
         return Ok(DeliveryOutcome::Sent(Digest::of(&encode(key))));
@@ -55,6 +55,15 @@ async fn send(ctx: &CiContext, delivery: &Delivery) -> Result<DeliveryOutcome, D
 
     let digest = match (key, &item.message) {
         (_, OutboxMessage::Status(check)) => {
+            let CommitCheck { commit, status_name, .. } = check;
+            let mut new_pipeline = None;
+            if let Some(number) = *rechecked_pull {
+                new_pipeline = forge.pipeline_without_status(number, commit, status_name).await?;
+                if new_pipeline.is_none() {
+                    return Ok(DeliveryOutcome::Unchanged);
+                }
+            }
+
             let status = {
                 let (_, report) = load_report(ctx, &repository, check).await?;
                 status::render(&report)
@@ -63,7 +72,10 @@ async fn send(ctx: &CiContext, delivery: &Delivery) -> Result<DeliveryOutcome, D
             if *last_sent == Some(digest) {
                 return Ok(DeliveryOutcome::Unchanged);
             }
-            forge.set_status(&check.commit, &status).await?;
+            match new_pipeline {
+                Some(pipeline) => forge.add_status_to_pipeline(&pipeline, &status).await?,
+                None => forge.set_status(commit, &status).await?,
+            }
             digest
         }
         (OutboxKey::Comment { pull_request, .. }, OutboxMessage::Comment(checks)) => {
@@ -87,6 +99,11 @@ async fn send(ctx: &CiContext, delivery: &Delivery) -> Result<DeliveryOutcome, D
             }
             forge.upsert_comment(*pull_request, &marker, &body).await?;
             digest
+        }
+        (OutboxKey::Reply { pull_request, comment, .. }, OutboxMessage::Reply(text)) => {
+            let (marker, body) = (reply::marker(name, *comment), reply::render(text));
+            forge.upsert_comment(*pull_request, &marker, &body).await?;
+            Digest::of(body.as_bytes())
         }
         _ => return Ok(DeliveryOutcome::Unchanged),
     };

@@ -9,7 +9,7 @@ use crate::{Fixture, status};
 const TOKEN: &str = "secret-token";
 
 /// Returns a client whose API is `server`.
-fn client_of(kind: ForgeKind, server: &WebhookReceiver) -> Forge {
+pub(crate) fn client_of(kind: ForgeKind, server: &WebhookReceiver) -> Forge {
     Forge::new(kind, &server.url(), "git@example.invalid:team/ml.git", Some(TOKEN)).unwrap()
 }
 
@@ -30,6 +30,19 @@ async fn outage_and_expired_token_are_not_permanent() {
         assert!(!outage.is_permanent() && !expired.is_permanent());
         mock.set_token(&token);
         forge.set_status(&head, &status(Success)).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn every_form_of_the_credential_that_git_accepts_sends_the_token() {
+    let server = WebhookReceiver::start();
+    server.respond_with(200, &[], "[]");
+    for form in ["TOKEN", "user:TOKEN", "TOKEN:x-oauth-basic\n", "TOKEN:"] {
+        let (url, credential) = ("git@example.invalid:team/ml.git", form.replace("TOKEN", TOKEN));
+        let forge = Forge::new(ForgeKind::Gitea, &server.url(), url, Some(&credential)).unwrap();
+        forge.list_open_pull_requests().await.unwrap();
+        let request = server.requests().pop().unwrap();
+        assert_eq!(request.header("authorization"), Some("token secret-token"), "{form}");
     }
 }
 

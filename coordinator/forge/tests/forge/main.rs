@@ -2,9 +2,11 @@
 
 mod comments;
 mod failures;
+mod gitlab_statuses;
 mod notifications;
 mod pull_requests;
 mod statuses;
+mod tls;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -71,7 +71,7 @@ async fn token_does_not_follow_redirect_to_other_server() {
     let (public, private) =
         (HttpServer::start(&dir, None).await, HttpServer::start(&dir, Some(TOKEN)).await);
     let moved = |port| dir.mirror(&own.url(&format!("to/{port}/a.git")), Some(TOKEN));
-    assert_transient(fetch(&moved(private.port), &commit).await, "redirects", "runyard repos add");
+    assert_transient(fetch(&moved(private.port), &commit).await, "redirects", "NAME --url");
     fetch(&moved(public.port), &commit).await.expect("fetches");
     public.assert_used_without_credential();
     private.assert_used_without_credential();
@@ -107,7 +107,7 @@ async fn self_signed_certificate_is_not_trusted() {
     let url = format!("https://{}/a.git", address.unwrap_or_default());
     let result = dir.mirror(&url, Some(TOKEN)).list_refs().await;
     server.kill().and_then(|()| server.wait()).expect("stops");
-    assert_transient(result, "certificate is not trusted", "GIT_SSL_CAINFO");
+    assert_transient(result, "certificate is not trusted", "SSL_CERT_FILE");
 }
 
 /// Runs the calling test again with only `programs` in PATH, and with git settings in the

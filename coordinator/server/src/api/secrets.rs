@@ -10,7 +10,7 @@ use runyard_requests::auth::authentication::Principal;
 use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_requests::proposals::propose_idempotent;
-use runyard_state::entity::Secret;
+use runyard_state::entity::{Secret, SecretReservation};
 use runyard_state::{Command, RemoveSecret, State};
 use runyard_support::error_chain;
 use runyard_types::ProjectName;
@@ -18,12 +18,23 @@ use tonic::Status;
 
 use crate::context::ServerContext;
 
-fn secret_info(name: &SecretName, secret: &Secret) -> SecretInfo {
+fn secret_info(
+    state: &State,
+    (project, name): &(ProjectName, SecretName),
+    secret: &Secret,
+) -> SecretInfo {
+    let (repository, is_for_notify) = match state.secret_reservation(project, name) {
+        Some(SecretReservation::Repository(repository)) => (repository.to_string(), false),
+        Some(SecretReservation::Notify) => (String::new(), true),
+        None => (String::new(), false),
+    };
     SecretInfo {
         name: name.to_string(),
         set_by: secret.set_by.clone(),
         set_ms: secret.set_at.0,
         revision: secret.revision,
+        repository,
+        is_for_notify,
     }
 }
 
@@ -35,7 +46,8 @@ pub(super) async fn list(
     let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let secrets =
         view.state.secrets.iter().filter(|((secret_project, _), _)| *secret_project == project);
-    let items = secrets.map(|((_, name), secret)| secret_info(name, secret)).collect();
+    let items =
+        secrets.map(|(secret_id, secret)| secret_info(&view.state, secret_id, secret)).collect();
     Ok(ListSecretsResponse { index: view.index, items })
 }
 
@@ -81,7 +93,7 @@ pub(super) async fn set(
     let secret = view.state.secrets.get(&secret_id);
     let (_, name) = &secret_id;
     secret
-        .map(|secret| secret_info(name, secret))
+        .map(|secret| secret_info(&view.state, &secret_id, secret))
         .ok_or_else(|| Status::not_found(format!("secret {name} no longer exists")))
 }
 

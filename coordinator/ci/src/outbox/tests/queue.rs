@@ -130,3 +130,15 @@ fn notifications_expire_after_a_day_and_comments_after_a_week() {
     queue.set_items(vec![comment(1, 1), notification], 0);
     assert_eq!([24, 25, 168, 169].map(|hours| queue.expire(hours * HOUR_MS)), [0, 1, 0, 1]);
 }
+
+#[test]
+fn recheck_leaves_the_items_alone_but_its_rate_limit_holds() {
+    let mut queue = queue_of(1);
+    let delivery = queue.next(0).expect("it is due");
+    let recheck = Delivery { rechecked_pull: Some(1), ..delivery.clone() };
+    queue.record(&recheck, &sent(), 0);
+    queue.record(&recheck, &failed(None), 0);
+    assert!(queue.is_waiting(&delivery.key) && queue.next(0).is_some());
+    queue.record(&recheck, &failed(Some(5_000)), 0);
+    assert!(queue.is_paused(4_999) && !queue.is_paused(5_000));
+}
