@@ -55,46 +55,41 @@ fn without_webhooks_and_with_the_leader_killed_each_head_commit_runs_once() {
 fn review_and_merge(project: &mut Project, first: String, after_change: impl Fn(&mut Project)) {
     project.wait_status(&first, PUSH_CHECK, "success");
     project.wait_served(FIRST);
-    let protection = json!({
-        "rule_name": "main",
-        "enable_status_check": true,
-        "status_check_contexts": [PULL_REQUEST_CHECK],
-    });
-    project.gitea.post("branch_protections", &protection).expect("a required check");
+    project.require_status(PULL_REQUEST_CHECK);
 
     let worse = project.push("tune", WORSE);
     let pull = json!({ "head": "tune", "base": "main", "title": "Tune the threshold" });
     project.gitea.post("pulls", &pull).expect("a pull request");
     after_change(project);
     project.wait_status(&worse, PULL_REQUEST_CHECK, "failure");
-    let (id, rejected) = project.wait_comment("model rejected");
+    let (id, rejected) = project.wait_comment(1, "model rejected");
     println!("{rejected}\n");
     for text in [&worse[..12], "| accuracy", "85.00 %", "70.00 %"] {
         assert!(rejected.contains(text), "`{text}` is missing in:\n{rejected}");
     }
-    let refusal = project.merge().expect_err("the failed check blocks the merge");
+    let refusal = project.merge(1).expect_err("the failed check blocks the merge");
     assert!(refusal.starts_with("405") && refusal.contains("status checks"), "{refusal}");
-    assert_eq!(project.champion_commit(), first);
+    assert_eq!(project.champion_commit("sizes"), first);
 
     let better = project.push("tune", BETTER);
     after_change(project);
     project.wait_status(&better, PULL_REQUEST_CHECK, "success");
-    let (edited_id, passed) = project.wait_comment(": succeeded");
+    let (edited_id, passed) = project.wait_comment(1, ": succeeded");
     println!("{passed}\n");
     assert_eq!(edited_id, id, "the comment is edited in place");
     for text in [&better[..12], "97.50 %", "Skipped because", "promotion to sizes"] {
         assert!(passed.contains(text), "`{text}` is missing in:\n{passed}");
     }
-    assert_eq!(project.champion_commit(), first);
+    assert_eq!(project.champion_commit("sizes"), first);
     project.wait_served(FIRST);
 
-    project.merge().expect("the passed check allows the merge");
+    project.merge(1).expect("the passed check allows the merge");
     after_change(project);
     let main = project.gitea.get("branches/main").expect("the default branch");
     let merged = main["commit"]["id"].as_str().expect("its head");
     project.wait_status(merged, PUSH_CHECK, "success");
     project.wait_served(BETTER);
-    assert_eq!(project.champion_commit(), merged);
+    assert_eq!(project.champion_commit("sizes"), merged);
 
     // A last poll would start any run that is still due.
     let repository = project.json(&["repos", "poll", "ml"]);
@@ -106,5 +101,5 @@ fn review_and_merge(project: &mut Project, first: String, after_change: impl Fn(
         let tasks = stage["tasks"].as_array().expect("its tasks");
         assert!(tasks.iter().all(|task| task["cached"] == true), "not cached: {stage}");
     }
-    assert_eq!(project.wait_comment(": succeeded"), (id, passed));
+    assert_eq!(project.wait_comment(1, ": succeeded"), (id, passed));
 }

@@ -63,18 +63,24 @@ pub(super) struct Project {
     pub(super) cluster: HaCluster,
     pub(super) gitea: Gitea,
     gateway: SocketAddr,
-    folder: PathBuf,
+    /// The working copy.
+    pub(super) folder: PathBuf,
 }
 
 impl Project {
+    /// Starts a project whose model is a threshold.
     pub(super) fn start(coordinators: u32) -> Self {
+        Self::start_with(coordinators, &[("runyard.yaml", PIPELINE), ("evaluate.py", EVALUATE)])
+    }
+
+    pub(super) fn start_with(coordinators: u32, files: &[(&str, &str)]) -> Self {
         let gateway = free_address();
         let offer = ["--simulate-gpus", "1", "--cpus", "2", "--gateway", &gateway.to_string()];
         let options =
             HaClusterOptions { offer: offer.map(Into::into).into(), ..Default::default() };
         let cluster = HaCluster::start_in(options, BINARY, coordinators, 1);
         let folder = cluster.folder("ml");
-        write_files(&folder, &[("runyard.yaml", PIPELINE), ("evaluate.py", EVALUATE)]);
+        write_files(&folder, files);
         let project = Self { cluster, gitea: Gitea::start(), gateway, folder };
         project.git(&["init", "--initial-branch=main"]);
         project
@@ -108,16 +114,32 @@ impl Project {
     pub(super) fn push(&self, branch: &str, threshold: u32) -> String {
         let train = TRAIN.replace("THRESHOLD", &threshold.to_string());
         write_files(&self.folder, &[("train.py", &train)]);
+        self.commit_and_push(branch, &format!("Set the threshold to {threshold}"))
+    }
+
+    /// Commits the working copy, pushes it to `branch`, and returns the commit's ID.
+    pub(super) fn commit_and_push(&self, branch: &str, message: &str) -> String {
         self.git(&["add", "."]);
-        self.git(&["commit", "-m", &format!("Set the threshold to {threshold}")]);
+        self.git(&["commit", "-m", message]);
         self.git(&["push", &self.gitea.push_url(), &format!("HEAD:refs/heads/{branch}")]);
         self.git(&["rev-parse", "HEAD"])
     }
 
-    /// Tries to merge the pull request, once Gitea has checked it for conflicts.
-    pub(super) fn merge(&self) -> Result<Value, String> {
+    /// Makes `main` require the status `context`.
+    pub(super) fn require_status(&self, context: &str) {
+        let protection = json!({
+            "rule_name": "main",
+            "enable_push": true,
+            "enable_status_check": true,
+            "status_check_contexts": [context],
+        });
+        self.gitea.post("branch_protections", &protection).expect("a required check");
+    }
+
+    /// Tries to merge a pull request, once Gitea has checked it for conflicts.
+    pub(super) fn merge(&self, number: u64) -> Result<Value, String> {
         wait_for("Gitea to check the pull request", PATIENCE, || {
-            match self.gitea.post("pulls/1/merge", &json!({ "Do": "squash" })) {
+            match self.gitea.post(&format!("pulls/{number}/merge"), &json!({ "Do": "squash" })) {
                 Err(error) if error.contains("try again later") => Err(error),
                 result => Ok(result),
             }
@@ -135,10 +157,10 @@ impl Project {
         });
     }
 
-    /// Waits until the pull request's only comment contains `text`. Returns its ID and body.
-    pub(super) fn wait_comment(&self, text: &str) -> (Value, String) {
+    /// Waits until a pull request's only comment contains `text`. Returns its ID and body.
+    pub(super) fn wait_comment(&self, number: u64, text: &str) -> (Value, String) {
         wait_for(&format!("one comment with `{text}`"), PATIENCE, || {
-            let comments = self.gitea.get("issues/1/comments")?;
+            let comments = self.gitea.get(&format!("issues/{number}/comments"))?;
             let body = comments[0]["body"].as_str().unwrap_or_default();
             match body.contains(text) && comments[1].is_null() {
                 true => Ok((comments[0]["id"].clone(), body.to_owned())),
@@ -157,9 +179,9 @@ impl Project {
         });
     }
 
-    /// Returns the commit that the champion was registered from.
-    pub(super) fn champion_commit(&self) -> Value {
-        let model = self.json(&["models", "get", "sizes"]);
+    /// Returns the commit that the champion of `model` was registered from.
+    pub(super) fn champion_commit(&self, model: &str) -> Value {
+        let model = self.json(&["models", "get", model]);
         let mut versions = model["versions"].as_array().into_iter().flatten();
         let champion = versions.find(|entry| entry["version"] == model["aliases"][0]["version"]);
         champion.expect("a champion")["commit"].clone()
@@ -181,7 +203,7 @@ impl Project {
         self.cluster.cli(&self.folder, &["repos", "get", "ml"]).to_string()
     }
 
-    fn git(&self, args: &[&str]) -> String {
+    pub(super) fn git(&self, args: &[&str]) -> String {
         output_of(
             Command::new("git")
                 .args(["-c", "user.name=owner", "-c", "user.email=owner@example.invalid"])
