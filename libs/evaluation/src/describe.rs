@@ -243,10 +243,10 @@ impl Table {
             );
         }
 
-        if self.notes.seeds.len() > 1 {
+        if self.has_seed_column() && self.notes.seeds.len() > 1 {
             notes.push(format!(
-                "{} seeds: their mean is tested, and the interval covers variation between examples, not \
-                 between seeds",
+                "{} seeds: the figures here average them for each example; a gate's interval also covers \
+                 the variation between seeds, so it is wider",
                 self.notes.seeds.len()
             ));
         }

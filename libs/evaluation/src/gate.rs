@@ -12,6 +12,7 @@ mod default_method;
 mod diff;
 mod diff_report;
 mod diff_slices;
+mod differences;
 mod drop_limit;
 mod estimator;
 mod evaluate;
@@ -23,28 +24,45 @@ mod named_method;
 mod narrow;
 mod notes;
 mod record;
+mod remark;
 mod sample;
 mod seed;
+#[cfg(test)]
+mod seed_calibration;
+mod seed_condition;
+mod seed_estimator;
+mod seed_remedy;
+mod seed_sample;
 mod selection;
+mod siblings;
 mod spec;
+mod standing;
+mod statistical_remarks;
 mod summary;
+mod test_changes;
 mod text;
 mod verdict;
 mod wording;
 
 pub use amount::{AmountError, parse_amount};
 pub use changes::{ChangeSummary, ScoreChanges, WorseExample};
-pub use decide::{RecomputeError, decide};
+pub use decide::{RecomputeError, decide, decide_with_siblings};
 pub use diff::{ChangeCounts, Diff, DiffError, ExampleChange};
 pub use diff_report::DiffReport;
 pub use diff_slices::{SliceChange, find_column};
+pub use differences::{Differences, TestDifferences, TrainingDifferences};
 pub use input::{Against, GateInput, Side};
 pub use record::{
-    CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, RECORD_FORMAT, RecordError,
-    ResultsSource, ResultsSources, SideRecord, TestRecord,
+    CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, FirstSeedRecord, RECORD_FORMAT,
+    RecordError, ResultsSource, ResultsSources, SeedsRecord, SiblingSources, SideRecord,
+    TestRecord,
 };
+pub use remark::{Remark, RemarkLevel};
+pub use siblings::Siblings;
 pub use spec::{
     CheckSpec, Correction, GateSpec, Goal, IfNone, Inconclusive, MethodName, OnFail, SpecError,
     Stat,
 };
+pub use standing::Standing;
+pub use test_changes::ExampleDifferences;
 pub use verdict::Verdict;

@@ -19,6 +19,7 @@ mod permutation;
 mod power;
 mod proportion;
 mod score;
+mod seed_spread;
 mod weighted_quantile;
 
 pub use bootstrap::{Bootstrap, BootstrapInterval, RatioOfSums, Resamples};
@@ -36,6 +37,7 @@ pub use permutation::{SignFlip, sign_flip};
 pub use power::{mcnemar_examples, mcnemar_mde, mean_mde};
 pub use proportion::{clopper_pearson, wilson};
 pub(crate) use score::ScoreInterval;
+pub(crate) use seed_spread::{SeedSpread, SeedVariation};
 pub(crate) use weighted_quantile::{Quantile, QuantileDifference};
 
 /// Random numbers for simulations in tests.

@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 
 use super::comparability::comparable_tables;
 use super::evaluate::{ConditionSpec, Evidence};
-use super::input::{Against, GateInput, Side};
+use super::input::{Against, GateInput};
 use super::record::{ConditionKind, ConditionRecord};
 use super::selection::Scores;
-use super::spec::{CheckSpec, IfNone};
+use super::siblings::{Recipe, Seeds};
+use super::spec::{CheckSpec, IfNone, Inconclusive};
 use super::verdict::Verdict;
 use crate::results::{Results, Table};
 
@@ -23,11 +24,26 @@ const SLICES_MAX: usize = 200;
 
 /// Evaluates every condition of a check. Returns an empty list if the check only compares with a
 /// champion, there is no champion yet, and the gate allows that.
-pub(crate) fn evaluate_check(input: &GateInput<'_>, check: &CheckSpec) -> Vec<ConditionRecord> {
+pub(super) fn evaluate_check(
+    input: &GateInput<'_>,
+    seeds: &Seeds<'_>,
+    check: &CheckSpec,
+) -> Vec<ConditionRecord> {
+    let condition = |kind, bound| ConditionSpec {
+        check,
+        kind,
+        bound,
+        alpha: check.alpha.unwrap_or(input.spec.alpha),
+        seed: input.seed,
+        resamples: input.spec.resamples,
+        splits_seed_column: seeds.splits_seed_column,
+        promotes_inconclusive: input.spec.inconclusive == Inconclusive::Allow,
+    };
+
     let mut records = Vec::new();
     let bounds = [(ConditionKind::Min, check.min), (ConditionKind::Max, check.max)];
     for (kind, bound) in bounds.into_iter().filter_map(|(kind, bound)| Some((kind, bound?))) {
-        records.extend(evaluate_bound(&condition_spec(input, check, kind, bound), input.candidate));
+        records.extend(evaluate_bound(&condition(kind, bound), &seeds.candidate));
     }
 
     let Some(margin) = check.margin else {
@@ -37,30 +53,30 @@ pub(crate) fn evaluate_check(input: &GateInput<'_>, check: &CheckSpec) -> Vec<Co
     let skips_champion =
         input.spec.if_none == IfNone::Absolute && *input.champion == Against::Nothing;
     if !skips_champion {
-        let condition = condition_spec(input, check, ConditionKind::Margin, margin);
-        records.extend(evaluate_margin(input, &condition, input.champion, "champion"));
+        records.extend(evaluate_margin(input, seeds, &condition(ConditionKind::Margin, margin)));
     }
     if let Some(margin) = input.spec.anchor_margin {
-        let condition = condition_spec(input, check, ConditionKind::AnchorMargin, margin);
-        records.extend(evaluate_margin(input, &condition, input.anchor, "anchor"));
+        records.extend(evaluate_margin(
+            input,
+            seeds,
+            &condition(ConditionKind::AnchorMargin, margin),
+        ));
     }
     records
 }
 
-fn condition_spec<'a>(
-    input: &GateInput<'a>,
-    check: &'a CheckSpec,
-    kind: ConditionKind,
-    bound: f64,
-) -> ConditionSpec<'a> {
-    let alpha = check.alpha.unwrap_or(input.spec.alpha);
-    ConditionSpec { check, kind, bound, alpha, seed: input.seed, resamples: input.spec.resamples }
-}
-
-fn evaluate_bound(condition: &ConditionSpec<'_>, candidate: &Side) -> Vec<ConditionRecord> {
+fn evaluate_bound(condition: &ConditionSpec<'_>, recipe: &Recipe<'_>) -> Vec<ConditionRecord> {
+    let candidate = recipe.first;
     match &candidate.results {
-        Ok(Results::Flat(flat)) => vec![condition.evaluate_on_aggregate(flat)],
-        Ok(Results::Rows(table)) => evaluate_per_slice(condition, table, None),
+        Ok(Results::Flat(flat)) => {
+            vec![
+                condition.evaluate_on_aggregates(
+                    condition.evaluate_on_aggregate(flat),
+                    &recipe.siblings,
+                ),
+            ]
+        }
+        Ok(Results::Rows(table)) => evaluate_per_slice(condition, (table, recipe), None),
         Err(reason) => {
             vec![
                 condition.cannot_test_record(
@@ -74,27 +90,23 @@ fn evaluate_bound(condition: &ConditionSpec<'_>, candidate: &Side) -> Vec<Condit
 
 fn evaluate_margin(
     input: &GateInput<'_>,
+    seeds: &Seeds<'_>,
     condition: &ConditionSpec<'_>,
-    against: &Against,
-    role: &'static str,
 ) -> Vec<ConditionRecord> {
-    let baseline =
-        match against {
-            Against::Model(side) => side,
-            Against::Broken(reason) => {
-                return vec![condition.cannot_test_record(
-                    NO_SLICE,
-                    format!("the {role} was not evaluated: {reason}"),
-                )];
-            }
-            Against::Nothing => {
-                let reason = format!(
-                    "there is no {role} to compare with; set `if-none: absolute` to check \
-                 only the bounds"
-                );
-                return vec![condition.cannot_test_record(NO_SLICE, reason)];
-            }
+    let (role, against, recipe) = match condition.kind {
+        ConditionKind::AnchorMargin => ("anchor", input.anchor, &seeds.anchor),
+        _ => ("champion", input.champion, &seeds.champion),
+    };
+    let Some(recipe) = recipe else {
+        let reason = match against {
+            Against::Broken(reason) => format!("the {role} was not evaluated: {reason}"),
+            _ => format!(
+                "there is no {role} to compare with; set `if-none: absolute` to check only the bounds"
+            ),
         };
+        return vec![condition.cannot_test_record(NO_SLICE, reason)];
+    };
+    let baseline = recipe.first;
 
     let has_model_digest = !baseline.model.is_empty();
     if has_model_digest && input.candidate.model == baseline.model {
@@ -110,24 +122,33 @@ fn evaluate_margin(
 
     let allows_stored_results = input.spec.stored;
     match comparable_tables(input.candidate, baseline, allows_stored_results) {
-        Ok((candidate_table, baseline_table)) => {
-            evaluate_per_slice(condition, candidate_table, Some((baseline_table, role)))
-        }
+        Ok((candidate_table, baseline_table)) => evaluate_per_slice(
+            condition,
+            (candidate_table, &seeds.candidate),
+            Some((baseline_table, recipe)),
+        ),
         Err(reason) => vec![condition.cannot_test_record(NO_SLICE, reason)],
     }
 }
 
-/// `baseline` is the other model's results and its role.
+/// Each side is given as its first seed's results and all its models.
 fn evaluate_per_slice(
     condition: &ConditionSpec<'_>,
-    table: &Table,
-    baseline: Option<(&Table, &'static str)>,
+    (table, candidate): (&Table, &Recipe<'_>),
+    baseline: Option<(&Table, &Recipe<'_>)>,
 ) -> Vec<ConditionRecord> {
     let evaluate = || -> Result<Vec<ConditionRecord>, String> {
         let name = &condition.check.metric;
         let evidence = Evidence {
-            candidate: Scores::of(table, name, "candidate")?,
-            baseline: baseline.map(|(table, role)| Scores::of(table, name, role)).transpose()?,
+            candidate: Scores::of(table, name, candidate.role)?,
+            baseline: baseline
+                .map(|(table, recipe)| Scores::of(table, name, recipe.role))
+                .transpose()?,
+            candidate_siblings: candidate.sibling_scores(name)?,
+            baseline_siblings: match baseline {
+                Some((_, recipe)) => recipe.sibling_scores(name)?,
+                None => Vec::new(),
+            },
             clusters: baseline
                 .map_or(table, |(baseline_table, _)| baseline_table)
                 .cluster_numbers(),

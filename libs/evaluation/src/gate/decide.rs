@@ -10,7 +10,9 @@ use super::comparability::comparable_tables;
 use super::conditions::evaluate_check;
 use super::input::{Against, GateInput, Side};
 use super::record::{CheckRecord, DecisionRecord, RECORD_FORMAT, SET_STAT, SideRecord};
+use super::seed_estimator::SEED_METHOD;
 use super::selection::{Scores, Source};
+use super::siblings::{Seeds, Siblings};
 use super::spec::{CheckSpec, Correction, Inconclusive, OnFail, SpecError};
 use super::verdict::Verdict;
 use crate::results::Results;
@@ -22,10 +24,32 @@ use crate::stats::{benjamini_hochberg, holm};
 /// # Errors
 /// Fails if the gate's spec is invalid, regardless of the results.
 pub fn decide(input: &GateInput<'_>) -> Result<DecisionRecord, SpecError> {
+    decide_with_siblings(input, &Siblings::default())
+}
+
+/// Like [`decide`], for models that were trained with several seeds. The intervals cover the seeds
+/// too, and the candidate of `input` must also meet the checks by itself.
+///
+/// # Errors
+/// Fails if the gate's spec is invalid, regardless of the results.
+pub fn decide_with_siblings(
+    input: &GateInput<'_>,
+    siblings: &Siblings,
+) -> Result<DecisionRecord, SpecError> {
+    let splits_seed_column = true;
+    decide_over_seeds(input, siblings, splits_seed_column)
+}
+
+fn decide_over_seeds(
+    input: &GateInput<'_>,
+    siblings: &Siblings,
+    splits_seed_column: bool,
+) -> Result<DecisionRecord, SpecError> {
     input.spec.validate()?;
+    let seeds = Seeds::of(input, siblings, splits_seed_column);
 
     let mut checks: Vec<CheckRecord> =
-        input.spec.checks.iter().map(|check| check_record(input, check)).collect();
+        input.spec.checks.iter().map(|check| check_record(input, &seeds, check)).collect();
     for family in [OnFail::Reject, OnFail::Warn] {
         correct_for_multiplicity(input, &mut checks, family);
     }
@@ -36,9 +60,9 @@ pub fn decide(input: &GateInput<'_>) -> Result<DecisionRecord, SpecError> {
 
     let (verdict, mut reasons) = overall_verdict(&checks);
     reasons.extend(different_evaluation_note(input));
-    let (champion, champion_broken) = record_or_failure(input.champion);
-    let (anchor, anchor_broken) = record_or_failure(input.anchor);
-    Ok(DecisionRecord {
+    let (champion, champion_broken) = record_or_failure(input.champion, &siblings.champion);
+    let (anchor, anchor_broken) = record_or_failure(input.anchor, &siblings.anchor);
+    let record = DecisionRecord {
         format: RECORD_FORMAT,
         verdict,
         reasons,
@@ -46,16 +70,21 @@ pub fn decide(input: &GateInput<'_>) -> Result<DecisionRecord, SpecError> {
         seed: input.seed,
         // How often the set was used before.
         set_uses: input.set_uses,
-        candidate: side_record(input.candidate),
+        candidate: side_record(input.candidate, &siblings.candidate),
         champion,
         champion_broken,
         anchor,
         anchor_broken,
-        notes: super::notes::notes(input),
+        notes: super::notes::notes(input, &seeds),
+        seed_method: seeds.are_used().then(|| SEED_METHOD.to_owned()),
+        findings: Vec::new(),
         changes: super::changes::summarize(input),
         sources: None,
+        differences: None,
+        remarks: Vec::new(),
         checks,
-    })
+    };
+    Ok(DecisionRecord { findings: record.statistical_remarks(), ..record })
 }
 
 /// The reason a decision cannot be recomputed from the given inputs.
@@ -96,12 +125,31 @@ impl DecisionRecord {
         champion: &Against,
         anchor: &Against,
     ) -> Result<DecisionRecord, RecomputeError> {
+        self.recompute_with_siblings(candidate, champion, anchor, &Siblings::default())
+    }
+
+    /// Like [`DecisionRecord::recompute`], for a decision of [`decide_with_siblings`].
+    ///
+    /// # Errors
+    /// Also fails if the siblings do not match the record.
+    pub fn recompute_with_siblings(
+        &self,
+        candidate: &Side,
+        champion: &Against,
+        anchor: &Against,
+        siblings: &Siblings,
+    ) -> Result<DecisionRecord, RecomputeError> {
         if self.format != RECORD_FORMAT {
             return Err(RecomputeError::Format { found: self.format });
         }
-        ensure_same_side("candidate", Some(&self.candidate), Some(candidate))?;
-        ensure_same_side("champion", self.champion.as_ref(), results_of(champion))?;
-        ensure_same_side("anchor", self.anchor.as_ref(), results_of(anchor))?;
+        ensure_same_side("candidate", Some(&self.candidate), Some(candidate), &siblings.candidate)?;
+        ensure_same_side(
+            "champion",
+            self.champion.as_ref(),
+            results_of(champion),
+            &siblings.champion,
+        )?;
+        ensure_same_side("anchor", self.anchor.as_ref(), results_of(anchor), &siblings.anchor)?;
 
         let input = GateInput {
             spec: &self.spec,
@@ -111,7 +159,12 @@ impl DecisionRecord {
             seed: self.seed,
             set_uses: self.set_uses,
         };
-        Ok(DecisionRecord { sources: self.sources.clone(), ..decide(&input)? })
+        Ok(DecisionRecord {
+            sources: self.sources.clone(),
+            differences: self.differences.clone(),
+            remarks: self.remarks.clone(),
+            ..decide_over_seeds(&input, siblings, self.seed_method.is_some())?
+        })
     }
 }
 
@@ -119,9 +172,10 @@ fn ensure_same_side(
     role: &'static str,
     stored: Option<&SideRecord>,
     supplied: Option<&Side>,
+    siblings: &[Side],
 ) -> Result<(), RecomputeError> {
     let mismatch = |property| Err(RecomputeError::Other { which: role, what: property });
-    match (stored, supplied.map(side_record)) {
+    match (stored, supplied.map(|side| side_record(side, siblings))) {
         (None, None) => Ok(()),
         (Some(stored), Some(supplied)) if *stored == supplied => Ok(()),
         (Some(stored), Some(supplied)) if stored.model != supplied.model => {
@@ -130,12 +184,15 @@ fn ensure_same_side(
         (Some(stored), Some(supplied)) if stored.evaluation_key != supplied.evaluation_key => {
             mismatch("the evaluation's key")
         }
+        (Some(stored), Some(supplied)) if stored.siblings != supplied.siblings => {
+            mismatch("the list of its siblings")
+        }
         (Some(_), Some(_)) => mismatch("the results' digest"),
         (None, Some(_)) | (Some(_), None) => mismatch("its presence"),
     }
 }
 
-fn check_record(input: &GateInput<'_>, check: &CheckSpec) -> CheckRecord {
+fn check_record(input: &GateInput<'_>, seeds: &Seeds<'_>, check: &CheckSpec) -> CheckRecord {
     let is_set_metric = match &input.candidate.results {
         Ok(Results::Rows(table)) => Scores::of(table, &check.metric, "candidate")
             .is_ok_and(|scores| matches!(scores.source, Source::Set(..))),
@@ -149,7 +206,7 @@ fn check_record(input: &GateInput<'_>, check: &CheckSpec) -> CheckRecord {
         goal: check.goal,
         on_fail: check.on_fail,
         verdict: None,
-        conditions: evaluate_check(input, check),
+        conditions: evaluate_check(input, seeds, check),
     }
 }
 
@@ -240,7 +297,8 @@ fn different_evaluation_note(input: &GateInput<'_>) -> Option<String> {
     // Results that are not comparable were not compared, so they need no note.
     comparable_tables(input.candidate, champion, allows_stored_results).ok()?;
 
-    let (candidate_record, champion_record) = (side_record(input.candidate), side_record(champion));
+    let (candidate_record, champion_record) =
+        (side_record(input.candidate, &[]), side_record(champion, &[]));
     let difference = if candidate_record.evaluation_key != champion_record.evaluation_key {
         "the evaluation's code, data or parameters differed"
     } else if candidate_record.set_digest != champion_record.set_digest {
@@ -266,10 +324,10 @@ fn reasons_with_verdict(check: &CheckRecord, verdict: Verdict, prefix: &str) -> 
 }
 
 /// Returns a baseline's record, or the reason it could not be evaluated.
-fn record_or_failure(against: &Against) -> (Option<SideRecord>, Option<String>) {
+fn record_or_failure(against: &Against, siblings: &[Side]) -> (Option<SideRecord>, Option<String>) {
     match against {
         Against::Nothing => (None, None),
-        Against::Model(side) => (Some(side_record(side)), None),
+        Against::Model(side) => (Some(side_record(side, siblings)), None),
         Against::Broken(reason) => (None, Some(reason.clone())),
     }
 }
@@ -281,7 +339,7 @@ fn results_of(against: &Against) -> Option<&Side> {
     }
 }
 
-fn side_record(side: &Side) -> SideRecord {
+fn side_record(side: &Side, siblings: &[Side]) -> SideRecord {
     let (results_digest, set_digest, examples, error_rows) = match &side.results {
         Ok(Results::Rows(table)) => (
             table.digest().to_string(),
@@ -301,5 +359,6 @@ fn side_record(side: &Side) -> SideRecord {
         set_digest,
         examples,
         error_rows,
+        siblings: siblings.iter().map(|sibling| side_record(sibling, &[])).collect(),
     }
 }

@@ -7,9 +7,10 @@ use super::default_method::default_estimator;
 use super::estimator::Estimator;
 use super::named_method::named_estimator;
 use super::record::{ConditionKind, ConditionRecord};
-use super::sample::{ConditionSample, SampleData, SampleError};
+use super::sample::{ConditionSample, SampleError};
 use super::seed::derive_seed;
-use super::selection::{Scores, select_examples};
+use super::selection::{Scores, Selection, select_examples};
+use super::siblings::SiblingScores;
 use super::spec::{CheckSpec, Goal, Stat};
 use super::verdict::Verdict;
 use super::{figures, format};
@@ -27,6 +28,9 @@ const P_VALUE_MIN: f64 = 1e-9;
 pub(crate) struct Evidence<'a> {
     pub(crate) candidate: Scores<'a>,
     pub(crate) baseline: Option<Scores<'a>>,
+    /// The results of each side's further training seeds.
+    pub(super) candidate_siblings: Vec<SiblingScores<'a>>,
+    pub(super) baseline_siblings: Vec<SiblingScores<'a>>,
     /// Each example's cluster.
     pub(crate) clusters: Option<Vec<u32>>,
 }
@@ -40,6 +44,10 @@ pub(crate) struct ConditionSpec<'a> {
     pub(crate) alpha: f64,
     pub(crate) seed: u64,
     pub(crate) resamples: u32,
+    /// Whether the values of a `seed` column count as seeds.
+    pub(crate) splits_seed_column: bool,
+    /// Whether the gate has `inconclusive: allow`.
+    pub(crate) promotes_inconclusive: bool,
 }
 
 impl ConditionSpec<'_> {
@@ -74,6 +82,8 @@ impl ConditionSpec<'_> {
             p_fail_adjusted: None,
             detectable: None,
             examples_needed: None,
+            seeds: None,
+            has_uneven_seeds: false,
             reason,
         }
     }
@@ -124,23 +134,45 @@ impl ConditionSpec<'_> {
         slice: Option<&str>,
     ) -> ConditionRecord {
         let (candidate, baseline) = (&evidence.candidate, evidence.baseline.as_ref());
-        let has_negative_bound = self.kind == ConditionKind::Min && self.bound < 0.0;
-        let selection = match select_examples(
-            candidate,
-            baseline,
-            examples,
-            self.lower_is_better(),
-            has_negative_bound,
-        ) {
+        let selection = match self.select(candidate, baseline, examples) {
             Ok(selection) => selection,
             Err(reason) => return self.cannot_test_record(slice, reason),
         };
 
-        let draws = candidate.table.len() as u64 * u64::from(self.resamples);
-        let seed = (draws <= DRAWS_MAX).then(|| self.stream_seed(slice));
-        let sample =
-            ConditionSample::of(candidate, baseline, evidence.clusters.as_deref(), &selection);
-        let record = match sample.and_then(|sample| self.record(&sample, seed, slice)) {
+        let outcome =
+            ConditionSample::of(candidate, baseline, evidence.clusters.as_deref(), &selection)
+                .and_then(|sample| {
+                    self.record_with_seed_column(evidence, &selection.examples, &sample, slice)
+                });
+        let first = self.record_of_outcome(outcome, &selection, slice);
+
+        let has_siblings =
+            !evidence.candidate_siblings.is_empty() || !evidence.baseline_siblings.is_empty();
+        if !has_siblings || first.estimate.is_none() {
+            return first;
+        }
+        self.evaluate_with_siblings(evidence, examples, selection, &first)
+    }
+
+    /// Selects those of `examples` that are usable for these two models.
+    pub(super) fn select(
+        &self,
+        candidate: &Scores<'_>,
+        baseline: Option<&Scores<'_>>,
+        examples: &[usize],
+    ) -> Result<Selection, String> {
+        let has_negative_bound = self.kind == ConditionKind::Min && self.bound < 0.0;
+        select_examples(candidate, baseline, examples, self.lower_is_better(), has_negative_bound)
+    }
+
+    /// Turns an error into a record, and adds the numbers of examples.
+    pub(super) fn record_of_outcome(
+        &self,
+        outcome: Result<ConditionRecord, SampleError>,
+        selection: &Selection,
+        slice: Option<&str>,
+    ) -> ConditionRecord {
+        let record = match outcome {
             Ok(record) => record,
             Err(SampleError::TooFew(reason)) if slice.is_some() => ConditionRecord {
                 verdict: Verdict::Inconclusive,
@@ -175,23 +207,31 @@ impl ConditionSpec<'_> {
         }
     }
 
-    fn stream_seed(&self, slice: Option<&str>) -> u64 {
+    /// Returns the seed for resampling; `None` if that takes too long for this many `samples`.
+    pub(super) fn resampling_seed(
+        &self,
+        evidence: &Evidence<'_>,
+        samples: usize,
+        slice: Option<&str>,
+    ) -> Option<u64> {
+        let draws = (evidence.candidate.table.len() * samples) as u64 * u64::from(self.resamples);
         let kind = match self.kind {
             ConditionKind::Min => "min",
             ConditionKind::Max => "max",
             ConditionKind::Margin => "margin",
             ConditionKind::AnchorMargin => "anchor",
         };
-        derive_seed(self.seed, &[&self.check.name, kind, slice.unwrap_or("")])
+        (draws <= DRAWS_MAX)
+            .then(|| derive_seed(self.seed, &[&self.check.name, kind, slice.unwrap_or("")]))
     }
 
-    /// Decides the condition. Without a `seed`, nothing is resampled.
-    fn record(
+    /// Applies the check's method, or returns `default`. Without a `seed`, nothing is resampled.
+    pub(super) fn estimator(
         &self,
         sample: &ConditionSample,
         seed: Option<u64>,
-        slice: Option<&str>,
-    ) -> Result<ConditionRecord, SampleError> {
+        default: Estimator,
+    ) -> Result<Estimator, SampleError> {
         let check = self.check;
         if sample.values().is_none() && check.stat != Stat::Mean {
             return Err(SampleError::Unsuitable(format!(
@@ -200,22 +240,26 @@ impl ConditionSpec<'_> {
             )));
         }
 
+        let Some(method) = check.method else { return Ok(default) };
+        let resamples = seed.map(|seed| Resamples::Seeded { seed, count: self.resamples });
+        named_estimator(method, check, sample, resamples, default).map_err(SampleError::Unsuitable)
+    }
+
+    /// Decides the condition for one model of each side. Without a `seed`, nothing is resampled.
+    pub(super) fn record(
+        &self,
+        sample: &ConditionSample,
+        seed: Option<u64>,
+        slice: Option<&str>,
+    ) -> Result<ConditionRecord, SampleError> {
+        let check = self.check;
         let default = default_estimator(check.stat, sample);
         let default_verdict = self.verdict(default.interval(self.alpha));
-        let resamples = seed.map(|seed| Resamples::Seeded { seed, count: self.resamples });
-        let estimator = match check.method {
-            None => default,
-            Some(method) => named_estimator(method, check, sample, resamples, default)
-                .map_err(SampleError::Unsuitable)?,
-        };
+        let estimator = self.estimator(sample, seed, default)?;
         let interval = estimator.interval(self.alpha);
         let verdict = self.verdict(interval);
 
-        // A share is a proportion between 0 and 1, such as accuracy.
-        let is_share = match &sample.data {
-            SampleData::Values(values) => values.binary && check.stat == Stat::Mean,
-            SampleData::Set { metric, .. } => metric.is_share(),
-        };
+        let is_share = sample.is_share(check.stat);
         let finite = |number: f64| number.is_finite().then_some(number);
         let p_value_of =
             |target| smallest_alpha(|tail| self.verdict(estimator.interval(tail)) == target);
@@ -262,9 +306,8 @@ impl ConditionSpec<'_> {
         estimator: &Estimator,
         default_verdict: Verdict,
     ) -> Option<String> {
-        if record.verdict == Verdict::Pass && default_verdict != Verdict::Pass {
-            let method = self.check.method?;
-            return Some(format!(" by `method: {method}`; the default method would not pass it"));
+        if record.verdict == Verdict::Pass {
+            return self.named_method_remark(record.verdict, default_verdict);
         }
 
         let Estimator::Share { share, range_min, .. } = estimator else { return None };
@@ -277,7 +320,18 @@ impl ConditionSpec<'_> {
         })
     }
 
-    fn verdict(&self, interval: Interval) -> Verdict {
+    /// Returns a remark if the condition passes only by the method that the check names.
+    pub(super) fn named_method_remark(
+        &self,
+        verdict: Verdict,
+        default_verdict: Verdict,
+    ) -> Option<String> {
+        let method = self.check.method?;
+        (verdict == Verdict::Pass && default_verdict != Verdict::Pass)
+            .then(|| format!(" by `method: {method}`; the default method would not pass it"))
+    }
+
+    pub(super) fn verdict(&self, interval: Interval) -> Verdict {
         if self.holds(interval) {
             Verdict::Pass
         } else if self.is_violated(interval) {
@@ -320,7 +374,7 @@ impl ConditionSpec<'_> {
 
 /// Finds by bisection the smallest alpha at which the interval is decisive. Returns 1 if it is not
 /// decisive even at 0.5.
-fn smallest_alpha(is_decisive: impl Fn(f64) -> bool) -> f64 {
+pub(super) fn smallest_alpha(is_decisive: impl Fn(f64) -> bool) -> f64 {
     let (mut low, mut high) = (P_VALUE_MIN, 0.5);
     if !is_decisive(high) {
         return 1.0;

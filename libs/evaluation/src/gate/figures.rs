@@ -16,7 +16,7 @@ use crate::stats::{
 };
 
 /// Statistical power used for detectable-effect and sample-size estimates.
-const POWER: f64 = 0.80;
+pub(super) const POWER: f64 = 0.80;
 /// Samples with fewer pairs than this, or skewness above `T_SKEWNESS_MAX`, use a sign-flip test
 /// instead of the paired t-test.
 const T_PAIRS_MIN: usize = 30;

@@ -31,6 +31,19 @@ pub(crate) fn interval(condition: &ConditionRecord) -> Option<String> {
     }
 }
 
+/// Returns the words that follow an estimate over several seeds, or nothing for one seed.
+pub(crate) fn over_seeds(condition: &ConditionRecord) -> String {
+    let Some(seeds) = &condition.seeds else { return String::new() };
+    match (seeds.candidate.len(), seeds.baseline.len()) {
+        (count, other) if other == 0 || other == count => format!(" over {count} seeds"),
+        (count, other) => {
+            let noun = if count == 1 { "seed" } else { "seeds" };
+            let baseline = baseline_role(condition.kind).unwrap_or_default();
+            format!(" over {count} {noun} (the {baseline} has {other})")
+        }
+    }
+}
+
 /// Formats a condition's bound with its key in the pipeline file, such as `min 80.00 %`.
 pub(crate) fn bound(condition: &ConditionRecord) -> String {
     let (key, format_share): (_, fn(f64, bool) -> String) = match condition.kind {

@@ -1,23 +1,20 @@
 //! Lists what a gate left out or read in a way that the user may not expect.
 
-use super::input::{Against, GateInput, Side};
+use super::input::{GateInput, Side};
 use super::selection::Scores;
+use super::siblings::Seeds;
 use crate::results::{ErrorRows, Results, Table, format_first_five_ids};
 
 /// Returns the notes on each side's results: those of the candidate, the champion and the anchor (a
 /// fixed older version).
-pub(super) fn notes(input: &GateInput<'_>) -> Vec<String> {
-    let mut sides = vec![("candidate", input.candidate)];
-    for (role, against) in [("champion", input.champion), ("anchor", input.anchor)] {
-        if let Against::Model(side) = against {
-            sides.push((role, side));
-        }
-    }
-
+pub(super) fn notes(input: &GateInput<'_>, seeds: &Seeds<'_>) -> Vec<String> {
     // A note that holds for several models appears once.
     let mut notes: Vec<(String, Vec<&str>)> = Vec::new();
-    for (role, side) in sides {
-        for text in side_notes(input, side, role) {
+    for recipe in seeds.recipes() {
+        let role = recipe.role;
+        let sides = std::iter::once(recipe.first).chain(recipe.siblings.iter().copied());
+        let on_results = sides.flat_map(|side| side_notes(input, side, role));
+        for text in recipe.note_on_copies().into_iter().chain(on_results) {
             match notes.iter_mut().find(|(existing, _)| *existing == text) {
                 Some((_, roles)) if roles.contains(&role) => {}
                 Some((_, roles)) => roles.push(role),

@@ -3,14 +3,16 @@
 use serde::{Deserialize, Serialize};
 
 use super::changes::ChangeSummary;
+use super::differences::Differences;
+use super::remark::Remark;
 use super::spec::{GateSpec, Goal, OnFail};
 use super::verdict::Verdict;
 use crate::results::ResultsOptions;
 
 /// The version of the record format and of the statistical methods behind it. Increment it for any
-/// change that alters a record's structure, figures or verdicts for the same inputs. Within one
-/// format, figures and verdicts are identical, but the wording of the reasons may differ between
-/// releases.
+/// change that alters a record's structure, figures or verdicts for the same inputs, unless the
+/// record names the change, as [`DecisionRecord::seed_method`] does. Earlier releases cannot open a
+/// later format. The wording of the reasons may differ between releases.
 pub const RECORD_FORMAT: u32 = 3;
 
 /// The value of [`CheckRecord::stat`] for a metric of the whole set, such as F1.
@@ -47,12 +49,26 @@ pub struct DecisionRecord {
     /// Rows and values that were left out or read in a way that the user may not expect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The name and version of the method that covers seeds; `None` if there were none. Release
+    /// 0.2.0 had no such method, and averaged a `seed` column for each example.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed_method: Option<String>,
+    /// What [`DecisionRecord::statistical_remarks`] returned when the record was created.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Remark>,
     /// The examples that got worse and better than with the champion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes: Option<ChangeSummary>,
     /// Where the results are stored. The caller of [`super::decide`] fills this in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sources: Option<ResultsSources>,
+    /// What differs between the candidate and the champion. The caller of [`super::decide`] fills
+    /// this in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub differences: Option<Differences>,
+    /// What the caller of [`super::decide`] knows about the fairness of the test.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remarks: Vec<Remark>,
 }
 
 /// The stored results behind a decision, and how they were read.
@@ -66,6 +82,27 @@ pub struct ResultsSources {
     pub champion: Vec<ResultsSource>,
     /// The anchor's results; empty if it has none.
     pub anchor: Vec<ResultsSource>,
+    /// The results of the second and later training seeds.
+    #[serde(default, skip_serializing_if = "SiblingSources::is_empty")]
+    pub siblings: SiblingSources,
+}
+
+/// The stored results of [`Siblings`](super::Siblings): for each seed, one entry per task.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiblingSources {
+    /// The results of the candidate's siblings.
+    pub candidate: Vec<Vec<ResultsSource>>,
+    /// The results of the champion's siblings.
+    pub champion: Vec<Vec<ResultsSource>>,
+    /// The results of the anchor's siblings.
+    pub anchor: Vec<Vec<ResultsSource>>,
+}
+
+impl SiblingSources {
+    /// Returns whether no model has siblings.
+    pub fn is_empty(&self) -> bool {
+        self.candidate.is_empty() && self.champion.is_empty() && self.anchor.is_empty()
+    }
 }
 
 /// The stored results of one task.
@@ -98,6 +135,9 @@ pub struct SideRecord {
     pub examples: Option<u64>,
     /// The number of error rows (examples for which the model gave no answer).
     pub error_rows: u64,
+    /// The models of the second and later training seeds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub siblings: Vec<SideRecord>,
 }
 
 /// The outcome of one check.
@@ -192,8 +232,52 @@ pub struct ConditionRecord {
     /// For an inconclusive verdict, the number of examples needed to decide with 80% power,
     /// assuming that the estimate stays the same.
     pub examples_needed: Option<u64>,
+    /// The seeds that the interval covers. The two values above are then means over seeds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seeds: Option<SeedsRecord>,
+    /// Whether a `seed` column counts as one seed, because its seeds do not share their examples.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_uneven_seeds: bool,
     /// A human-readable reason for the verdict.
     pub reason: String,
+}
+
+/// The seeds behind a condition.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct SeedsRecord {
+    /// The candidate's value for each seed.
+    pub candidate: Vec<f64>,
+    /// The baseline model's value for each seed; empty for an absolute bound.
+    pub baseline: Vec<f64>,
+    /// The first seed's model by itself; `None` if the seeds come from a `seed` column.
+    pub first: Option<FirstSeedRecord>,
+    /// For an inconclusive interval, the number of seeds that would decide with 80% power on the
+    /// same examples; `None` if ten would not.
+    pub seeds_needed: Option<u32>,
+    /// Whether the baseline model needs `seeds_needed` seeds too.
+    pub needs_baseline_seeds: bool,
+    /// Whether an inconclusive interval owes more of its width to the seeds than to the examples.
+    pub seeds_dominate: bool,
+}
+
+impl SeedsRecord {
+    /// Returns whether the model to be promoted does not meet the condition by itself.
+    pub fn is_first_unmet(&self) -> bool {
+        self.first.as_ref().is_some_and(|first| !first.is_met)
+    }
+}
+
+/// The figures of the first seed's model, compared with the first seed of the baseline model.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct FirstSeedRecord {
+    /// Whether it passes the condition alone, or scores better than the baseline model.
+    pub is_met: bool,
+    /// Its value, or its difference from the baseline model.
+    pub estimate: f64,
+    /// The lower end of its interval over the examples.
+    pub low: Option<f64>,
+    /// The upper end of that interval.
+    pub high: Option<f64>,
 }
 
 /// The result of a hypothesis test.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use runyard_types::SetMetric;
 
 use super::selection::{Scores, Selection, Source};
+use super::spec::Stat;
 use crate::set_metrics::{self, SetMetricError, SetScore};
 use crate::stats::{PairedCounts, SampleDesign};
 
@@ -46,6 +47,24 @@ pub(crate) enum SampleError {
     TooFew(String),
 }
 
+impl SampleError {
+    /// Returns the error for a metric that is a column for one model and a set metric for another.
+    pub(crate) fn mixed_sources() -> Self {
+        Self::Unsuitable(
+            "only one of the two results has a column with the metric's name".to_owned(),
+        )
+    }
+}
+
+impl From<SetMetricError> for SampleError {
+    fn from(error: SetMetricError) -> Self {
+        match error {
+            SetMetricError::Unsuitable(reason) => Self::Unsuitable(reason),
+            SetMetricError::Undefined(reason) => Self::TooFew(reason),
+        }
+    }
+}
+
 impl ConditionSample {
     /// Collects the values of the selected examples. `clusters` has the cluster of every example
     /// in the table.
@@ -71,22 +90,13 @@ impl ConditionSample {
         let weights = baseline.unwrap_or(candidate).table.weights.as_deref();
         let weights = weights.and_then(|weights| unequal_weights(weights, examples));
         let score = |metric, predictions| {
-            set_metrics::score(metric, predictions, examples, weights.as_deref()).map_err(|error| {
-                match error {
-                    SetMetricError::Unsuitable(reason) => SampleError::Unsuitable(reason),
-                    SetMetricError::Undefined(reason) => SampleError::TooFew(reason),
-                }
-            })
-        };
-        let mixed_sources_error = || {
-            let reason = "only one of the two results has a column with the metric's name";
-            SampleError::Unsuitable(reason.to_owned())
+            set_metrics::score(metric, predictions, examples, weights.as_deref())
         };
 
         let data = match (&candidate.source, baseline.map(|scores| &scores.source)) {
             (Source::Column(metric), baseline) => {
                 let baseline = match baseline {
-                    Some(Source::Set(..)) => return Err(mixed_sources_error()),
+                    Some(Source::Set(..)) => return Err(SampleError::mixed_sources()),
                     Some(Source::Column(baseline)) => Some(*baseline),
                     None => None,
                 };
@@ -100,7 +110,7 @@ impl ConditionSample {
                 metric: metric.clone(),
                 candidate: score(metric, predictions)?,
                 baseline: match baseline {
-                    Some(Source::Column(_)) => return Err(mixed_sources_error()),
+                    Some(Source::Column(_)) => return Err(SampleError::mixed_sources()),
                     Some(Source::Set(_, predictions)) => Some(score(metric, predictions)?),
                     None => None,
                 },
@@ -127,6 +137,14 @@ impl ConditionSample {
         match &self.data {
             SampleData::Values(values) => values.baseline.is_some(),
             SampleData::Set { baseline, .. } => baseline.is_some(),
+        }
+    }
+
+    /// Returns whether `stat` is a proportion between 0 and 1, such as accuracy.
+    pub(crate) fn is_share(&self, stat: Stat) -> bool {
+        match &self.data {
+            SampleData::Values(values) => values.binary && stat == Stat::Mean,
+            SampleData::Set { metric, .. } => metric.is_share(),
         }
     }
 

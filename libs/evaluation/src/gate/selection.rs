@@ -131,6 +131,15 @@ pub(crate) struct Selection {
     pub(crate) left_out: usize,
 }
 
+impl Selection {
+    /// Leaves out the examples that `other` does not use. Both are in ascending order.
+    pub(crate) fn intersect(&mut self, other: &Self) {
+        let count = self.examples.len();
+        self.examples.retain(|example| other.examples.binary_search(example).is_ok());
+        self.left_out += count - self.examples.len();
+    }
+}
+
 /// Selects the usable ones of `examples`, or returns the reason the condition cannot be tested.
 /// `lower_is_better` says whether lower values help to meet the condition, and `has_negative_bound`
 /// whether it expects values below 0.

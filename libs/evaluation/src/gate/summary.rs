@@ -136,7 +136,18 @@ fn format_figures(condition: &ConditionRecord) -> String {
     let against = format::baseline_role(condition.kind);
     let against = against.map(|model| format!(" against the {model}")).unwrap_or_default();
     let estimate = format::estimate(estimate, condition);
-    format!("{estimate} ({interval}){against}, {}", format::bound(condition))
+    let first = condition.seeds.as_ref().and_then(|seeds| seeds.first.as_ref());
+    let unmet = first
+        .filter(|first| !first.is_met)
+        .map(|first| format::estimate(first.estimate, condition))
+        .filter(|first_estimate| *first_estimate != estimate)
+        .map(|first_estimate| format!("; the first seed has {first_estimate}"));
+    format!(
+        "{estimate} ({interval}){against}{}, {}{}",
+        format::over_seeds(condition),
+        format::bound(condition),
+        unmet.unwrap_or_default()
+    )
 }
 
 fn first_line(text: &str, chars_max: usize) -> String {

@@ -19,8 +19,9 @@ pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
     let is_share = record.is_share;
     let is_difference = format::baseline_role(record.kind).is_some();
     let figures = format!(
-        "{} is {} ({})",
+        "{}{} is {} ({})",
         if is_difference { "the difference" } else { "the value" },
+        format::over_seeds(record),
         record
             .estimate
             .map_or_else(|| "unknown".to_owned(), |estimate| format::estimate(estimate, record)),
@@ -73,6 +74,8 @@ impl DecisionRecord {
     /// every condition.
     pub fn render_text(&self) -> String {
         let mut out = String::new();
+        self.write_differences(&mut out);
+
         // Writing to a string cannot fail.
         let _ =
             writeln!(out, "gate: {}  {}", self.verdict, escape_controls(&self.models_headline()));
@@ -83,6 +86,9 @@ impl DecisionRecord {
 
         for check in &self.checks {
             self.write_check_lines(&mut out, check);
+        }
+        for remark in self.statistical_remarks() {
+            let _ = writeln!(out, "{}", escape_controls(&remark.text));
         }
         if let Some(changes) = self.main_changes() {
             let _ = writeln!(
@@ -104,6 +110,22 @@ impl DecisionRecord {
         }
 
         replace_control_chars(&out)
+    }
+
+    /// Writes what differs from the champion, and the remarks on the fairness of the test.
+    fn write_differences(&self, out: &mut String) {
+        let lines = self.difference_lines();
+        if !lines.is_empty() {
+            let _ = writeln!(out, "{}:", self.differences_title().to_lowercase());
+        }
+        for (label, text) in lines {
+            let _ = writeln!(out, "  {}: {}", label.to_lowercase(), escape_controls(&text));
+        }
+
+        for remark in &self.remarks {
+            let level = if remark.is_warning() { "warning" } else { "note" };
+            let _ = writeln!(out, "{level}: {}", escape_controls(&remark.text));
+        }
     }
 
     fn write_check_lines(&self, out: &mut String, check: &CheckRecord) {
@@ -162,7 +184,42 @@ fn figures(condition: &ConditionRecord) -> Option<Vec<String>> {
             format::magnitude(size, is_share)
         )
     });
-    Some([values].into_iter().chain(evidence).chain(detectable).collect())
+    Some(
+        [values]
+            .into_iter()
+            .chain(seed_lines(condition))
+            .chain(evidence)
+            .chain(detectable)
+            .collect(),
+    )
+}
+
+/// Returns the lines with each seed's value, and with the figures of the first seed's model.
+fn seed_lines(condition: &ConditionRecord) -> Vec<String> {
+    let Some(seeds) = &condition.seeds else { return Vec::new() };
+    let line = |role: &str, values: &[f64]| {
+        let values: Vec<String> =
+            values.iter().map(|value| format::value(*value, condition.is_share)).collect();
+        format!("{role} by seed: {}", values.join(", "))
+    };
+
+    let mut lines = Vec::new();
+    lines.extend(format::baseline_role(condition.kind).map(|role| line(role, &seeds.baseline)));
+    lines.push(line("candidate", &seeds.candidate));
+    lines.extend(seeds.first.as_ref().map(|first| {
+        let show = |number| format::estimate(number, condition);
+        let range = first
+            .low
+            .zip(first.high)
+            .map(|(low, high)| format!(" ({} to {})", show(low), show(high)));
+        let outcome = if first.is_met { "met" } else { "not met" };
+        format!(
+            "first seed by itself: {}{}, {outcome}",
+            show(first.estimate),
+            range.unwrap_or_default()
+        )
+    }));
+    lines
 }
 
 /// Formats a condition's example counts, interval method and test.

@@ -23,7 +23,7 @@ use super::roles::{Role, RoleMapping};
 use super::rows::{Column, RowRef, Rows};
 use super::table::{Metric, Origin, Table, TableNotes};
 use super::texts::Texts;
-use super::{attributes, lm_eval, slices};
+use super::{attributes, lm_eval, seed_column, slices};
 
 /// The default for the largest share of rows that `error-rows: drop` may remove.
 const DEFAULT_ERROR_SHARE_MAX: f64 = 0.05;
@@ -51,6 +51,7 @@ pub(crate) fn aggregate(
     join(&mut rows, &ids, &is_measured, warnings)?;
     let weights = attributes::read_weights_and_drop_zeros(&mut rows, &mut ids, warnings)?;
     let (errors, dropped) = flag_errors(&rows, &ids, options.error_rows, &mut notes)?;
+    let answer_seeds = seed_column::answer_seeds(&rows);
 
     let mut metrics = BTreeMap::new();
     let mut probabilities = Vec::new();
@@ -58,7 +59,8 @@ pub(crate) fn aggregate(
     let mut slice_columns = BTreeMap::new();
     for (index, (column, usage)) in rows.columns.iter().zip(usages).enumerate() {
         if let ColumnUsage::Metric { .. } = usage {
-            metrics.insert(column.name.clone(), column_metric(&rows, column, options.error_rows));
+            let metric = column_metric(&rows, column, options.error_rows, answer_seeds.len());
+            metrics.insert(column.name.clone(), metric);
         }
 
         let ignore_reason = match usage {
@@ -91,6 +93,7 @@ pub(crate) fn aggregate(
         label_kind,
         &probabilities,
         options.error_rows,
+        answer_seeds.len(),
         &mut metrics,
         &mut notes.warnings,
     );
@@ -114,6 +117,7 @@ pub(crate) fn aggregate(
         notes,
         rows,
         derived,
+        answer_seeds,
         slice_columns,
         slices: OnceLock::new(),
         id_strings: OnceLock::new(),
@@ -152,26 +156,32 @@ fn flag_errors(
     Ok((errors, rows.examples().map(is_dropped).collect()))
 }
 
-/// Averages a numeric column per example.
-fn column_metric(rows: &Rows, column: &Column, policy: ErrorRows) -> Metric {
+/// Averages a numeric column per example. `seeded_answers` is the number of answers if the table has
+/// seeds, which need the single values too, and otherwise 0.
+fn column_metric(rows: &Rows, column: &Column, policy: ErrorRows, seeded_answers: usize) -> Metric {
     // An error row scores 0, except in a log-likelihood, where 0 would be the best value.
     let error_score = if lm_eval::is_log_likelihood(&column.name) { f64::NAN } else { 0.0 };
     let mut numbers = CellReader::new(column, number_or_nan);
     let mut uncovered = vec![true; rows.examples().len()];
+    let mut by_answer = vec![f64::NAN; seeded_answers];
     let example_mean = |example| {
-        let sources = rows.answers(example).filter_map(|answer| rows.answer_source(column, answer));
-        mean(sources.filter_map(|(row_ref, is_error)| {
+        mean(rows.answers(example).filter_map(|answer| {
+            let (row_ref, is_error) = rows.answer_source(column, answer)?;
             uncovered[example] = false;
-            if is_error {
-                (policy != ErrorRows::Drop).then_some(error_score)
+            let value = if is_error {
+                (policy != ErrorRows::Drop).then_some(error_score)?
             } else {
-                Some(row_ref.and_then(|row_ref| numbers.read(row_ref)).unwrap_or(f64::NAN))
+                row_ref.and_then(|row_ref| numbers.read(row_ref)).unwrap_or(f64::NAN)
+            };
+            if let Some(slot) = by_answer.get_mut(answer) {
+                *slot = value;
             }
+            Some(value)
         }))
     };
 
     let values = rows.examples().map(example_mean).collect();
-    Metric::new(values, Origin::Column, uncovered)
+    Metric::new(values, by_answer, Origin::Column, uncovered)
 }
 
 /// Names the columns, such as `accuracy` or `f1`, that a check finds instead of a computed metric.

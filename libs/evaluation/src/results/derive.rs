@@ -23,6 +23,8 @@ pub(super) struct DerivedPredictions {
     pub(super) predictions: Result<Predictions, String>,
     /// The reason the metric `correct` is absent or meaningless, if there are predictions.
     pub(super) no_correct_reason: Option<String>,
+    /// The answer behind each row of the predictions. Empty unless the table has seeds.
+    pub(super) row_answers: Vec<u32>,
 }
 
 /// The derivation in progress.
@@ -45,12 +47,14 @@ pub(super) struct Derivation<'a> {
     pub(super) warnings: &'a mut Vec<String>,
 }
 
-/// Adds the derived metrics to `metrics`, unless a column has the same name.
+/// Adds the derived metrics to `metrics`, unless a column has the same name. `seeded_answers` is
+/// the number of answers if the table has seeds, which need the single values too, and otherwise 0.
 pub(super) fn derive(
     rows: &Rows,
     kind: LabelKind,
     probabilities: &[&Column],
     error_row_policy: ErrorRows,
+    seeded_answers: usize,
     metrics: &mut BTreeMap<String, Metric>,
     warnings: &mut Vec<String>,
 ) -> DerivedPredictions {
@@ -64,7 +68,11 @@ pub(super) fn derive(
         warnings.extend(
             outputs.first().map(|column| format!("`{}` yields no metric: {reason}", column.name)),
         );
-        return DerivedPredictions { predictions: Err(reason.to_owned()), no_correct_reason: None };
+        return DerivedPredictions {
+            predictions: Err(reason.to_owned()),
+            no_correct_reason: None,
+            row_answers: Vec::new(),
+        };
     };
 
     let mut new_warnings = Vec::new();
@@ -89,13 +97,18 @@ pub(super) fn derive(
         class_index: index,
         no_correct_reason,
         truth,
+        answer_indices: mut row_answers,
         ..
     } = derivation;
     drop(truth);
+    if seeded_answers == 0 {
+        row_answers = Vec::new();
+    }
     warnings.append(&mut new_warnings);
 
     for (name, values) in values {
-        let derived = per_example(name, &values, &predictions, &uncovered);
+        let derived =
+            per_example(name, &values, &predictions, &uncovered, &row_answers, seeded_answers);
         let Some(column_metric) = metrics.get(name) else {
             metrics.insert(name.to_owned(), derived);
             continue;
@@ -118,7 +131,11 @@ pub(super) fn derive(
         Some(reason) if !has_numbers_or_scores => Err(reason.clone()),
         _ => Ok(predictions),
     };
-    DerivedPredictions { predictions, no_correct_reason: mismatch.or(no_correct_reason) }
+    DerivedPredictions {
+        predictions,
+        no_correct_reason: mismatch.or(no_correct_reason),
+        row_answers,
+    }
 }
 
 impl<'a> Derivation<'a> {
@@ -303,13 +320,20 @@ fn per_example(
     values: &[f64],
     predictions: &Predictions,
     uncovered: &[bool],
+    row_answers: &[u32],
+    seeded_answers: usize,
 ) -> Metric {
     // All other derived metrics are losses, in which 0 would reward an error row.
     let error_score = if name == "correct" { 0.0 } else { f64::NAN };
     let value =
         |answer: usize| if predictions.is_error_row[answer] { error_score } else { values[answer] };
     let means = (0..uncovered.len()).map(|example| mean(predictions.rows_of(example).map(value)));
-    Metric::new(means.collect(), Origin::Predictions, uncovered.to_vec())
+
+    let mut by_answer = vec![f64::NAN; seeded_answers];
+    for (row, answer) in row_answers.iter().enumerate() {
+        by_answer[*answer as usize] = value(row);
+    }
+    Metric::new(means.collect(), by_answer, Origin::Predictions, uncovered.to_vec())
 }
 
 /// Returns NaN if there are no values.

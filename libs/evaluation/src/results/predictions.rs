@@ -33,6 +33,29 @@ impl Predictions {
     pub(crate) fn rows_of(&self, example: usize) -> Range<usize> {
         self.example_starts[example] as usize..self.example_starts[example + 1] as usize
     }
+
+    /// Copies `rows`, and divides them into examples at `example_starts`.
+    pub(super) fn select(&self, example_starts: Vec<u32>, rows: &[u32]) -> Self {
+        let rows = || rows.iter().map(|row| *row as usize);
+        let numbers = |column: &[f64]| rows().map(|row| column[row]).collect::<Vec<f64>>();
+        let labels = |labels: &Labels| {
+            let mut selected = Labels::default();
+            rows().for_each(|row| selected.push(labels.get(row)));
+            selected
+        };
+
+        Self {
+            example_starts,
+            is_error_row: rows().map(|row| self.is_error_row[row]).collect(),
+            classes: self.classes.clone(),
+            multi_label: self.multi_label,
+            truth: self.truth.as_ref().map(labels),
+            predicted: self.predicted.as_ref().map(labels),
+            scores: self.scores.iter().map(|(class, column)| (*class, numbers(column))).collect(),
+            numeric_columns: (self.numeric_columns.as_ref())
+                .map(|(truth, predicted)| (numbers(truth), numbers(predicted))),
+        }
+    }
 }
 
 /// The classes of each row, as indices into [`Predictions::classes`].

@@ -39,6 +39,9 @@ pub struct Table {
     /// The files' rows before aggregation; an example may have several.
     pub(super) rows: Rows,
     pub(super) derived: DerivedPredictions,
+    /// The number of each answer's seed; empty unless examples are repeated with several seeds. An
+    /// example has one *answer* for each sample and seed.
+    pub(super) answer_seeds: Vec<u32>,
     /// Each text column's index in `rows`, and its number of distinct values.
     pub(super) slice_columns: BTreeMap<String, (usize, usize)>,
     pub(super) slices: OnceLock<BTreeMap<String, Vec<String>>>,
@@ -65,14 +68,25 @@ pub struct Metric {
     /// Flags the examples from files without this metric, which belong to a different test suite.
     /// Empty if there are none.
     pub(crate) not_applicable: Vec<bool>,
+    /// The value for each example, sample and seed, or NaN. Empty unless the table has seeds.
+    pub(super) by_answer: Vec<f64>,
+    /// Whether all numbers in `by_answer` are 0 or 1.
+    pub(crate) are_answers_binary: bool,
 }
 
 impl Metric {
-    pub(super) fn new(values: Vec<f64>, origin: Origin, not_applicable: Vec<bool>) -> Self {
-        let binary = values.iter().all(|value| value.is_nan() || *value == 0.0 || *value == 1.0);
+    pub(super) fn new(
+        values: Vec<f64>,
+        by_answer: Vec<f64>,
+        origin: Origin,
+        not_applicable: Vec<bool>,
+    ) -> Self {
+        let is_binary = |value: &f64| value.is_nan() || *value == 0.0 || *value == 1.0;
+        let binary = values.iter().all(is_binary);
+        let are_answers_binary = by_answer.iter().all(is_binary);
         let not_applicable =
             if not_applicable.contains(&true) { not_applicable } else { Vec::new() };
-        Self { values, binary, origin, not_applicable }
+        Self { values, binary, origin, not_applicable, by_answer, are_answers_binary }
     }
 
     /// Returns whether `other` has a value that this metric lacks, or that differs beyond rounding.

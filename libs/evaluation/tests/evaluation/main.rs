@@ -9,5 +9,6 @@ mod properties;
 mod reference;
 mod report;
 mod results;
+mod seed_gates;
 mod verdicts;
 mod watch;

@@ -1,0 +1,139 @@
+//! The models that further training seeds gave, and which of them count.
+//!
+//! A *side* is one model with its results. The *anchor* is a fixed older version.
+
+use runyard_types::Digest;
+
+use super::comparability::comparable_tables;
+use super::input::{Against, GateInput, Side};
+use super::selection::Scores;
+use crate::results::Results;
+
+/// The models of the second and later training seeds, in order. The [`GateInput`] holds those of
+/// the first seed. The numbers of seeds may differ.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Siblings {
+    /// The candidate's siblings.
+    pub candidate: Vec<Side>,
+    /// The champion's siblings.
+    pub champion: Vec<Side>,
+    /// The anchor's siblings.
+    pub anchor: Vec<Side>,
+}
+
+/// The seeds that a decision covers.
+#[derive(Debug)]
+pub(super) struct Seeds<'a> {
+    pub(super) candidate: Recipe<'a>,
+    pub(super) champion: Option<Recipe<'a>>,
+    pub(super) anchor: Option<Recipe<'a>>,
+    /// False when a decision of release 0.2.0 is recomputed, which averaged a `seed` column.
+    pub(super) splits_seed_column: bool,
+}
+
+/// The models that one way of training gave.
+#[derive(Debug)]
+pub(super) struct Recipe<'a> {
+    /// `candidate`, `champion` or `anchor`.
+    pub(super) role: &'static str,
+    pub(super) first: &'a Side,
+    /// The siblings that are not copies of an earlier seed's model.
+    pub(super) siblings: Vec<&'a Side>,
+    /// The number of siblings that are such copies.
+    copies: usize,
+}
+
+/// A sibling's results for one metric.
+#[derive(Debug)]
+pub(super) struct SiblingScores<'a> {
+    pub(super) label: &'a str,
+    pub(super) scores: Scores<'a>,
+}
+
+impl<'a> Seeds<'a> {
+    pub(super) fn of(
+        input: &GateInput<'a>,
+        siblings: &'a Siblings,
+        splits_seed_column: bool,
+    ) -> Self {
+        let baseline = |role, against: &'a Against, siblings: &'a [Side]| match against {
+            Against::Model(first) => Some(Recipe::of(role, first, siblings)),
+            Against::Nothing | Against::Broken(_) => None,
+        };
+        Self {
+            candidate: Recipe::of("candidate", input.candidate, &siblings.candidate),
+            champion: baseline("champion", input.champion, &siblings.champion),
+            anchor: baseline("anchor", input.anchor, &siblings.anchor),
+            splits_seed_column,
+        }
+    }
+
+    pub(super) fn recipes(&self) -> impl Iterator<Item = &Recipe<'a>> {
+        std::iter::once(&self.candidate).chain(&self.champion).chain(&self.anchor)
+    }
+
+    /// Returns whether any side has siblings, or a `seed` column that is split.
+    pub(super) fn are_used(&self) -> bool {
+        self.recipes().any(|recipe| {
+            let has_column =
+                matches!(&recipe.first.results, Ok(Results::Rows(table)) if table.has_seed_column());
+            !recipe.siblings.is_empty() || (self.splits_seed_column && has_column)
+        })
+    }
+}
+
+impl<'a> Recipe<'a> {
+    fn of(role: &'static str, first: &'a Side, all_siblings: &'a [Side]) -> Self {
+        // A file's timestamp can make copies differ. Two seeds may score alike by chance, so equal
+        // results count only if all seeds have them.
+        let has_first_results = |sibling: &Side| {
+            results_digest(first).is_some_and(|digest| results_digest(sibling) == Some(digest))
+        };
+        let are_all_copies = all_siblings.iter().all(has_first_results);
+
+        let mut siblings: Vec<&Side> = Vec::new();
+        for sibling in all_siblings {
+            let is_same_model =
+                |other: &Side| !other.model.is_empty() && other.model == sibling.model;
+            let is_copy = is_same_model(first) || siblings.iter().copied().any(is_same_model);
+            if !is_copy && !are_all_copies {
+                siblings.push(sibling);
+            }
+        }
+        Self { role, first, copies: all_siblings.len() - siblings.len(), siblings }
+    }
+
+    /// Looks up a metric in the siblings' results, which must come from the first seed's evaluation.
+    pub(super) fn sibling_scores(&self, metric: &'a str) -> Result<Vec<SiblingScores<'a>>, String> {
+        let mut all_scores = Vec::new();
+        for &sibling in &self.siblings {
+            let allows_stored_results = false;
+            let (_, table) = comparable_tables(self.first, sibling, allows_stored_results)
+                .map_err(|reason| {
+                    format!("the {}'s seeds cannot be combined: {reason}", self.role)
+                })?;
+            let scores = Scores::of(table, metric, self.role)
+                .map_err(|reason| format!("{}: {reason}", sibling.label))?;
+            all_scores.push(SiblingScores { label: &sibling.label, scores });
+        }
+        Ok(all_scores)
+    }
+
+    /// Says how many seeds do not count, if any.
+    pub(super) fn note_on_copies(&self) -> Option<String> {
+        let distinct = 1 + self.siblings.len();
+        (self.copies > 0).then(|| {
+            format!(
+                "{} seeds count as {distinct}, because they gave the same model or the same results",
+                distinct + self.copies
+            )
+        })
+    }
+}
+
+fn results_digest(side: &Side) -> Option<Digest> {
+    match side.results.as_ref().ok()? {
+        Results::Rows(table) => Some(table.digest()),
+        Results::Flat(flat) => Some(flat.digest()),
+    }
+}

@@ -1,0 +1,241 @@
+//! The sentences that say what a decision's figures mean: whether the model is equal or slightly
+//! worse, which seeds the intervals cover, and what would decide an inconclusive gate.
+
+use super::format;
+use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, SeedsRecord};
+use super::remark::Remark;
+use super::seed_remedy::SUGGESTED_SEEDS_MAX;
+use super::spec::OnFail;
+use super::standing::Standing;
+use super::verdict::Verdict;
+use crate::results::{ABSENT_PERCENT_MAX, COLUMN_SEEDS_MAX};
+
+/// The most checks that one sentence names.
+const NAMED_CHECKS_MAX: usize = 3;
+
+impl DecisionRecord {
+    /// Returns notes that interpret the figures. Their titles are `standing`, `one seed` or `seeds`,
+    /// and `remedy`. A warning comes first if all seeds gave the same model.
+    pub fn statistical_remarks(&self) -> Vec<Remark> {
+        let sentences = [
+            ("standing", self.equality_sentence()),
+            ("standing", self.within_margin_sentence()),
+            ("one seed", self.one_seed_sentence()),
+            ("seeds", self.seeds_sentence()),
+            ("seeds", self.uneven_seeds_sentence()),
+            ("remedy", self.remedy_sentence()),
+        ];
+        let remark = |(title, text): (&str, Option<String>)| {
+            Some(Remark { title: title.to_owned(), ..Remark::note(text?) })
+        };
+        self.one_model_warning()
+            .into_iter()
+            .chain(sentences.into_iter().filter_map(remark))
+            .collect()
+    }
+
+    fn one_model_warning(&self) -> Option<Remark> {
+        let (model, siblings) = (&self.candidate.model, &self.candidate.siblings);
+        let is_one_model = !model.is_empty()
+            && !siblings.is_empty()
+            && siblings.iter().all(|sibling| sibling.model == *model);
+
+        is_one_model.then(|| {
+            let text = format!(
+                "All {} seeds gave the same model, so they count as one. Seed the training with \
+                 RUNYARD_SEED, or remove `seeds` if it draws no random numbers.",
+                siblings.len() + 1
+            );
+            Remark::warning("the seeds gave one model", text)
+        })
+    }
+
+    fn conditions(&self) -> impl Iterator<Item = &ConditionRecord> {
+        self.checks.iter().flat_map(|check| &check.conditions)
+    }
+
+    /// Names the checks with this standing, each with what `detail` returns.
+    fn checks_with(
+        &self,
+        standing: Standing,
+        detail: fn(&CheckRecord) -> String,
+    ) -> Option<String> {
+        let checks = self.checks.iter().filter(|check| check.standing() == Some(standing));
+        let mut names: Vec<String> =
+            checks.map(|check| format!("{}{}", check.name, detail(check))).collect();
+        if let Some(more @ 1..) = names.len().checked_sub(NAMED_CHECKS_MAX) {
+            names.truncate(NAMED_CHECKS_MAX);
+            names.push(format!("and {more} more"));
+        }
+        (!names.is_empty()).then(|| names.join(", "))
+    }
+
+    fn equality_sentence(&self) -> Option<String> {
+        let checks = self.checks_with(Standing::Equal, |_| String::new())?;
+        let is_tested =
+            |check: &CheckRecord| check.comparisons().any(|condition| condition.estimate.is_some());
+        Some(if self.checks.iter().any(is_tested) {
+            format!("The candidate is equal to the champion in {checks}: the scores are the same.")
+        } else {
+            "The candidate is equal to the champion: it is the same model.".to_owned()
+        })
+    }
+
+    fn within_margin_sentence(&self) -> Option<String> {
+        let difference = |check: &CheckRecord| {
+            let whole = check.comparisons().find(|condition| condition.slice.is_none());
+            let figure =
+                whole.and_then(|condition| Some(format::estimate(condition.estimate?, condition)));
+            figure.map(|figure| format!(" ({figure})")).unwrap_or_default()
+        };
+        let checks = self.checks_with(Standing::WorseWithinMargin, difference)?;
+        Some(format!(
+            "The candidate is worse than the champion in {checks}, but within the margin."
+        ))
+    }
+
+    fn one_seed_sentence(&self) -> Option<String> {
+        let has_one_seed = |condition: &ConditionRecord| {
+            condition.kind == ConditionKind::Margin
+                && condition.estimate.is_some()
+                && condition.seeds.is_none()
+                && !condition.has_uneven_seeds
+        };
+        let remedy = if self.candidate.siblings.is_empty() {
+            "`seeds: 3` on the training stage tells a change from chance"
+        } else {
+            "the seeds count as one, because all gave the same results"
+        };
+        self.conditions().any(has_one_seed).then(|| {
+            format!("With one seed, this compares two sets of weights, not two recipes; {remedy}.")
+        })
+    }
+
+    fn seeds_sentence(&self) -> Option<String> {
+        let with_seeds =
+            self.conditions().filter_map(|condition| Some((condition, condition.seeds.as_ref()?)));
+        let (condition, seeds) =
+            with_seeds.min_by_key(|(condition, _)| condition.kind != ConditionKind::Margin)?;
+
+        let count = seeds.candidate.len();
+        let Some(baseline) = format::baseline_role(condition.kind) else {
+            return Some(match condition.n {
+                0 => format!(
+                    "The intervals cover {count} seeds, but not the examples, which have no rows."
+                ),
+                _ => format!("The intervals cover the examples and {count} seeds."),
+            });
+        };
+        let seeds = match (count, seeds.baseline.len()) {
+            (1, other) => format!(
+                "{other} seeds of the {baseline}. The candidate has one seed, which is taken to vary as much"
+            ),
+            (_, 1) => format!(
+                "{count} seeds of the candidate. The {baseline} has one seed, which is taken to vary as much"
+            ),
+            (_, other) => format!("{count} seeds of the candidate and {other} of the {baseline}"),
+        };
+        Some(format!("Besides the examples, the intervals cover {seeds}."))
+    }
+
+    fn uneven_seeds_sentence(&self) -> Option<String> {
+        let is_uneven = |check: &&CheckRecord| {
+            check.conditions.iter().any(|condition| condition.has_uneven_seeds)
+        };
+        let check = self.checks.iter().find(is_uneven)?;
+        Some(format!(
+            "An interval of {} does not cover the variation in the `seed` column: it has more than \
+             {COLUMN_SEEDS_MAX} values, or one of them lacks over {ABSENT_PERCENT_MAX}% of the examples. \
+             Evaluate every example with the same seeds.",
+            check.name
+        ))
+    }
+
+    /// Describes the inconclusive condition that is hardest to decide.
+    fn remedy_sentence(&self) -> Option<String> {
+        if self.verdict != Verdict::Inconclusive {
+            return None;
+        }
+        let checks = self.checks.iter().filter(|check| check.on_fail == OnFail::Reject);
+        let (check, condition) = checks
+            .flat_map(|check| check.conditions.iter().map(move |condition| (check, condition)))
+            .filter(|(_, condition)| condition.verdict == Verdict::Inconclusive)
+            .max_by_key(|(_, condition)| difficulty(condition))?;
+
+        let name = match condition.slice {
+            Some(_) => format!("a slice of {}", check.name),
+            None => check.name.clone(),
+        };
+        Some(match &condition.seeds {
+            Some(seeds) => remedy_with_seeds(&name, condition, seeds),
+            None => remedy_with_one_seed(&name, condition),
+        })
+    }
+}
+
+/// Returns a sort key that is largest for the condition that needs the most.
+fn difficulty(condition: &ConditionRecord) -> (bool, u32, u64) {
+    let seeds = condition.seeds.as_ref();
+    (
+        seeds.is_some_and(SeedsRecord::is_first_unmet),
+        seeds.map_or(0, |seeds| seeds.seeds_needed.unwrap_or(u32::MAX)),
+        condition.examples_needed.map_or(u64::MAX, |needed| needed / condition.n.max(1)),
+    )
+}
+
+fn remedy_with_one_seed(name: &str, condition: &ConditionRecord) -> String {
+    let is_at_bound =
+        condition.estimate.is_some_and(|estimate| estimate.abs() == condition.bound.abs());
+    match condition.examples_needed {
+        Some(needed) => {
+            format!("More examples would decide {name}: about {needed} instead of {}.", condition.n)
+        }
+        None if is_at_bound => {
+            format!(
+                "More examples or seeds are unlikely to decide {name}: the estimate is exactly at its limit."
+            )
+        }
+        None => format!("More examples are needed to decide {name}."),
+    }
+}
+
+fn remedy_with_seeds(name: &str, condition: &ConditionRecord, seeds: &SeedsRecord) -> String {
+    let more_seeds = seeds.seeds_needed.map(|needed| {
+        match format::baseline_role(condition.kind).filter(|_| seeds.needs_baseline_seeds) {
+            Some(baseline) => format!("about {needed}, for the {baseline} too"),
+            None => format!("about {needed} instead of {}", seeds.candidate.len()),
+        }
+    });
+    let more_examples = condition
+        .examples_needed
+        .map(|needed| format!("about {needed} instead of {}", condition.n));
+
+    let remedy = match (more_seeds, more_examples) {
+        (Some(seeds), Some(examples)) => {
+            format!("More seeds would decide {name}: {seeds}. So would more examples: {examples}.")
+        }
+        (Some(seeds), None) => {
+            format!("More seeds would decide {name}: {seeds}. More examples would not.")
+        }
+        (None, Some(examples)) => {
+            format!("More examples would decide {name}: {examples}. More seeds would not.")
+        }
+        (None, None) if seeds.is_first_unmet() => {
+            return format!(
+                "More seeds would not make {name} pass: the first seed's model, which would be promoted, \
+                 does not pass by itself."
+            );
+        }
+        (None, None) => format!(
+            "Neither {SUGGESTED_SEEDS_MAX} seeds nor more examples alone would decide {name}, because the \
+             estimate is too close to its limit. More {} would help most.",
+            if seeds.seeds_dominate { "seeds" } else { "examples" }
+        ),
+    };
+    if seeds.is_first_unmet() {
+        return format!(
+            "{remedy} To be promoted, the first seed's model must also pass by itself."
+        );
+    }
+    remedy
+}
