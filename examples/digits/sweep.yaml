@@ -6,7 +6,7 @@ name: digits
 
 triggers:                         # these apply once `runyard repos add` has connected the repository
   push: { branches: [main] }
-  pull_request: {}
+  pull_request: { checkout: merge }
 
 params:
   fault:

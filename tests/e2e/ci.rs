@@ -1,13 +1,18 @@
 //! Runs that pushes, pull requests and schedules start, and what is reported to the forge.
 
+mod blocked_triggers;
+mod changed_test;
 mod data_triggers;
 mod forge_faults;
 mod git_repo;
 mod gitea;
 mod gitea_project;
 mod gitea_server;
+mod gitea_verdicts;
+mod gitlab;
 pub(crate) mod mock_forge;
 mod pull_requests;
+mod pull_verdicts;
 mod pushes;
 mod releases;
 mod schedules;

@@ -5,6 +5,7 @@ mod anchor;
 mod limits;
 mod matrix;
 mod metrics;
+mod seeds;
 
 use std::path::PathBuf;
 

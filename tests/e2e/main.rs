@@ -38,6 +38,7 @@ mod http_api;
 mod install;
 mod kept_files;
 mod launchers;
+mod leakage;
 mod lineage;
 mod linearizable;
 mod monitoring;

@@ -375,10 +375,10 @@ fn drift_compares_an_s3_input_with_the_objects_on_which_the_champion_was_trained
 "#;
     let folder = pipeline(&cluster, "shop", stages);
 
-    s3.put("rows/a.csv", &crate::drift::clicks("price", false));
+    s3.put("rows/a.csv", crate::drift::clicks("price", false));
     cluster.cli(&folder, &["run", "--wait"]).exits(0);
     cluster.cli(&folder, &["models", "alias", "shop@champion", "1"]).exits(0);
 
-    s3.put("rows/a.csv", &crate::drift::clicks("price", true));
+    s3.put("rows/a.csv", crate::drift::clicks("price", true));
     assert_stops(&cluster, &folder, "shop-2", "price");
 }

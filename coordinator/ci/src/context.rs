@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use runyard_blobs::BlobStore;
+use runyard_evaluation::gate::DecisionRecord;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::v1::{Git, LogRecord, LogsRequest, SubmitRequest};
 use runyard_replication::ReplicatedState;
@@ -56,8 +57,8 @@ pub trait CiHost: Debug + Send + Sync {
     /// Checks that the sweeps in the run's `start-with` entries exist and have the right metric.
     async fn check_earlier_sweeps(&self, run: &SubmitRun) -> Result<(), Status>;
 
-    /// Returns a gate's verdict table as Markdown, or `None` if there is no such task. Blocks.
-    fn verdict_table(&self, gate: &TaskKey) -> Option<String>;
+    /// Returns a gate's decision record, or `None` if it has none that can be read. Blocks.
+    fn decision_record(&self, gate: &TaskKey) -> Option<DecisionRecord>;
 
     /// Sends the requested log records to `sink`.
     async fn read_logs(&self, request: LogsRequest, sink: mpsc::Sender<Result<LogRecord, Status>>);

@@ -10,7 +10,7 @@ use crate::remote::Connector;
 use crate::store::BareRepository;
 use crate::url::GitUrl;
 
-/// The branches and tags on a server.
+/// The branches, tags and GitLab merge trains on a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemoteRefs {
     /// The branch that `HEAD` names, without `refs/heads/`. `None` if it has no commits.

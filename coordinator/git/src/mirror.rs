@@ -10,6 +10,7 @@ use crate::disk::disk_io;
 use crate::error::{GitError, GitErrorKind, with_timeout};
 use crate::fetch::{Fetcher, RemoteRefs, list_refs};
 use crate::history::Commit;
+use crate::merge::MergeOutcome;
 use crate::names::{check_commit_ids, is_ref_name, mirror_ref};
 use crate::remote::{Connector, Remote};
 use crate::store::BareRepository;
@@ -67,17 +68,17 @@ impl Mirror {
         }
     }
 
-    /// Lists the server's branches and tags, without using the mirror.
+    /// Lists the server's branches, tags and GitLab merge trains, without using the mirror.
     pub async fn list_refs(&self) -> Result<RemoteRefs, GitError> {
         let connector = self.connector()?;
-        let listing = list_refs(&connector, &["HEAD", "refs/heads/*", "refs/tags/*"]);
+        let patterns = ["HEAD", "refs/heads/*", "refs/tags/*", "refs/merge-requests/*/train"];
+        let listing = list_refs(&connector, &patterns);
         let mut remote_refs =
             with_timeout(self.limits.list_timeout, "list the refs", Box::pin(listing)).await?;
 
         // The patterns also match at the end of a longer name.
-        remote_refs
-            .refs
-            .retain(|name, _| name.starts_with("refs/heads/") || name.starts_with("refs/tags/"));
+        let prefixes = ["refs/heads/", "refs/tags/", "refs/merge-requests/"];
+        remote_refs.refs.retain(|name, _| prefixes.iter().any(|prefix| name.starts_with(prefix)));
         Ok(remote_refs)
     }
 
@@ -125,6 +126,20 @@ impl Mirror {
             .await
     }
 
+    /// Returns the number of commits in `old..new`. Fails if either is absent.
+    pub async fn count_commits(&self, old: &str, new: &str) -> Result<u32, GitError> {
+        self.read(&[old, new], self.repository.count_commits(old, new)).await
+    }
+
+    /// Merges `head` into `base`. The same commits give the same merge commit, which no ref protects
+    /// from garbage collection after a day.
+    pub async fn merge(&self, base: &str, head: &str) -> Result<MergeOutcome, GitError> {
+        check_commit_ids(&[base, head])?;
+        let _guard = self.lock.lock().await;
+        let merge = Box::pin(self.repository.merge(base, head, self.limits.bytes_max));
+        with_timeout(self.limits.fetch_timeout, "merge the commits", merge).await
+    }
+
     /// Returns a commit and its nearest ancestors, `limit` in all and newest first.
     pub async fn ancestry(&self, id: &str, limit: usize) -> Result<Vec<Commit>, GitError> {
         self.read(&[id], self.repository.log(&[id], id, limit)).await
@@ -135,7 +150,25 @@ impl Mirror {
         self.read(&[a, b], self.repository.merge_base(a, b)).await
     }
 
-    /// Returns the paths that differ, with both paths of a rename. Fails if a commit is absent.
+    /// Returns up to `limit` of `head` and its first parents that `since` does not contain, newest
+    /// first. Fails if either is absent.
+    pub async fn first_parents(
+        &self,
+        since: Option<&str>,
+        head: &str,
+        limit: usize,
+    ) -> Result<Vec<Commit>, GitError> {
+        let commits = [since.unwrap_or(head), head];
+        self.read(&commits, self.repository.first_parents(since, head, limit)).await
+    }
+
+    /// Returns the paths of a commit's files. A submodule is listed as `PATH` and as `PATH/`.
+    pub async fn list_paths(&self, commit: &str) -> Result<Vec<String>, GitError> {
+        self.read(&[commit], self.repository.list_paths(commit)).await
+    }
+
+    /// Returns the paths that differ, with both paths of a rename. A submodule is listed as `PATH`
+    /// and as `PATH/`. Fails if a commit is absent.
     pub async fn changed_paths(&self, old: &str, new: &str) -> Result<Vec<String>, GitError> {
         self.read(&[old, new], self.repository.changed_paths(old, new)).await
     }

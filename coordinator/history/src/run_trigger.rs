@@ -16,6 +16,7 @@ pub(crate) fn trigger_view(run: &Run) -> Option<v1::Trigger> {
     let Some(trigger) = &run.policy.trigger else { return data_trigger };
 
     let pull_request = run.policy.pull_request().cloned().unwrap_or_default();
+    let base_position = pull_request.base_position.clone().unwrap_or_default();
     Some(v1::Trigger {
         kind: trigger.event.kind().to_owned(),
         repository: trigger.repository.to_string(),
@@ -23,6 +24,10 @@ pub(crate) fn trigger_view(run: &Run) -> Option<v1::Trigger> {
         r#ref: trigger.git_ref.clone(),
         pull_request: pull_request.number,
         base_branch: pull_request.base,
+        base_commit: base_position.commit,
+        commits_behind: base_position.commits_behind,
+        merged: base_position.is_merged,
+        merge_queue: pull_request.is_merge_queue,
         fork: pull_request.fork,
         awaits_approval: pull_request.approval == Approval::Pending && !run.state.is_final(),
         approver: match pull_request.approval {
@@ -30,6 +35,9 @@ pub(crate) fn trigger_view(run: &Run) -> Option<v1::Trigger> {
             Approval::NotNeeded | Approval::Pending => String::new(),
         },
         changed_gates: pull_request.changed_gates.iter().map(ToString::to_string).collect(),
+        changed_tests: (pull_request.changed_tests.iter())
+            .map(|(gate, change)| format!("{gate}: {change}"))
+            .collect(),
         // This depends on the state, so the server's view of a run sets it.
         awaits_gate_approval: false,
         warnings: trigger.warnings.clone(),

@@ -259,7 +259,7 @@ pub fn components(
     for (name, value) in stage_spec::task_params(run, stage, task) {
         components.insert(format!("parameter {name}"), value);
     }
-    for (name, value) in stage_spec::trial_variables(run, task) {
+    for (name, value) in stage_spec::seed_variables(run, stage, task) {
         components.insert(format!("variable {name}"), value);
     }
     // The result of any other trial may lack this metric's summary, or have rungs in another unit.

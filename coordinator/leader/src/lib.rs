@@ -33,6 +33,7 @@ mod launcher;
 pub mod liveness;
 pub mod logs;
 pub mod membership;
+pub mod merge_queue;
 mod metric_summary;
 pub mod node_timeouts;
 pub mod old_agents;

@@ -50,6 +50,8 @@ fn stage_task_needs_agent_0_3(state: &State, run: &Run, task: &Task) -> bool {
     let Some(stage) = stage else { return false };
 
     stage.tune.as_ref().is_some_and(|tune| tune.needs_whole_curve())
+        || stage.seed.is_some()
+        || stage.preparation.as_ref().is_some_and(|built_in| built_in.overlap.is_some())
         || stage.preparation.as_ref().is_some_and(|built_in| built_in.input.connection.is_some())
         || stage.preparation.as_ref().is_some_and(|built_in| {
             built_in.input.checks.iter().any(|check| check.needs_release_0_3())
@@ -132,6 +134,16 @@ mod tests {
     use runyard_test_state::{StateFixture, task};
 
     use super::*;
+
+    #[test]
+    fn overlap_needs_a_new_agent_but_its_stage_does_not() {
+        let mut env = StateFixture::finalized();
+        let file = "version: 2\nname: t\nstages:\n  a:\n    run: x\n    \
+                    inputs: { a: 'mount:/a', b: 'mount:/b' }\n    overlap: { train: a, test: b, on: id }\n";
+        env.submit_with(file, |run| run.pipeline.add_preparation_stages(|_| None));
+        assert!(needs_agent_0_3(&env.state, &task("t-1/a.overlap")));
+        assert!(!needs_agent_0_3(&env.state, &task("t-1/a")));
+    }
 
     #[test]
     fn output_path_with_brackets_needs_a_new_agent_only_after_finalizing() {

@@ -1,6 +1,7 @@
 //! Prepares what the state's release policy needs to know, but cannot read from the blob store.
 
 mod datasets_mentions;
+mod differences;
 mod named_files;
 mod promotion;
 mod registry_mentions;
@@ -8,6 +9,10 @@ mod snapshots;
 mod sources;
 
 pub use datasets_mentions::mentions_datasets_library;
+pub use differences::{
+    ChangedSource, RunInState, SourceOrigin, SourcePart, changed_files, changed_model_sources,
+    changed_test_sources, model_stage, pull_request_params,
+};
 pub use promotion::gate_promotion;
 pub use registry_mentions::mentions_registry;
 pub use snapshots::{CodeSnapshots, NoSnapshots, SnapshotReader};

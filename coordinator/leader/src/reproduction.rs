@@ -93,6 +93,8 @@ fn needed_stages(run: &Run, producer: &StageName) -> Pipeline {
     let mut pipeline =
         Pipeline { concurrency: None, notify: Vec::new(), ..(*run.pipeline).clone() };
     pipeline.stages.iter_mut().for_each(|stage| stage.condition = None);
+    // The test data is no part of the version, and may be gone.
+    pipeline.remove_overlap_checks();
 
     let mut needed = BTreeSet::from([producer.clone()]);
     let succeeded =

@@ -19,7 +19,8 @@ const GROUP_BYTES_MAX: usize = 1_000;
 ///
 /// A run of a release ref always queues behind the earlier runs of its release line, whatever the
 /// pipeline file says. A pull request's run replaces the older ones unless the file has
-/// `concurrency:`, which a fork's file cannot set.
+/// `concurrency:`, which a fork's file cannot set. The runs of a merge queue, and those that only a new
+/// champion asks for, replace no run and are not skipped.
 ///
 /// # Errors
 /// Returns a message if the group's template has no value.
@@ -37,13 +38,22 @@ pub fn concurrency_groups(submit: &SubmitRun) -> Result<Vec<ConcurrencyGroup>, S
         let name = group_name(&concurrency.group, pipeline, params, git, policy)?;
         let name = GroupName::Custom(name);
         groups.push(ConcurrencyGroup { name, if_running: concurrency.if_running });
-    } else if let Some((trigger, pull)) = policy.trigger.as_ref().zip(policy.pull_request()) {
+    } else if let Some((trigger, pull)) = policy.trigger.as_ref().zip(policy.pull_request())
+        && !pull.is_merge_queue
+    {
         let name = GroupName::PullRequest {
             repository: trigger.repository.clone(),
             file: trigger.file.clone(),
             number: pull.number,
         };
         groups.push(ConcurrencyGroup { name, if_running: IfRunning::Replace });
+    }
+
+    if policy
+        .pull_request()
+        .is_some_and(|pull| pull.is_merge_queue || pull.renews_unasked().is_some())
+    {
+        groups.iter_mut().for_each(|group| group.if_running = IfRunning::Queue);
     }
     Ok(groups)
 }

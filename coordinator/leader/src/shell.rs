@@ -70,6 +70,7 @@ pub fn host_in_stage(
 
 /// A shell must neither replace nor hold up the runs of its pipeline, nor announce its end.
 fn keep_only(pipeline: &mut Pipeline, stages: &BTreeSet<StageName>) {
+    pipeline.remove_overlap_checks();
     pipeline.retain_stages(stages);
     pipeline.concurrency = None;
     pipeline.notify.clear();
@@ -238,7 +239,7 @@ fn recorded_task(
     } else {
         (*task.env).clone()
     };
-    env.extend(stage_spec::trial_variables(run, task));
+    env.extend(stage_spec::seed_variables(run, stage, task));
     for (axis, value) in stage_spec::matrix_values(task) {
         env.insert(format!("RUNYARD_MATRIX_{}", variable_suffix(axis)), value.to_owned());
     }

@@ -62,8 +62,13 @@ pub(crate) fn matrix_values(task: &Task) -> impl Iterator<Item = (&str, &str)> {
     task.trial().is_none().then(|| task.param_values.iter()).into_iter().flatten()
 }
 
-/// Returns the variables with a trial's number and seed. Empty for any other task.
-pub(crate) fn trial_variables(run: &Run, task: &Task) -> Vec<(String, String)> {
+/// Returns the variables with a trial's number and seed, or with the seed of a stage that has
+/// `seeds:`. Empty for any other task.
+pub(crate) fn seed_variables(run: &Run, stage: &Stage, task: &Task) -> Vec<(String, String)> {
+    if let Some(seed) = stage.seed {
+        return vec![("RUNYARD_SEED".to_owned(), seed.to_string())];
+    }
+
     let Some((trial, number)) = task.trial().zip(task.key.index) else { return Vec::new() };
     let reproduced = run.policy.reproduces.as_ref().zip(task.stage.as_ref());
     let original =
@@ -221,8 +226,7 @@ pub fn include_patterns<'a>(stage: &'a Stage, input: &str) -> &'a [String] {
         Some(preparation) if ReferenceSlot::is_files_input(input) => {
             return &preparation.input.include;
         }
-        Some(_) => None,
-        None => stage.inputs.get(input),
+        _ => stage.inputs.get(input),
     };
     // The tree of a remote input has only the selected files.
     declared

@@ -76,8 +76,9 @@ fn version_root(state: &State, caller: &MlflowCaller, name: &str, number: &str) 
         return Some(version.root);
     }
 
-    let (_, run) = caller.as_pipeline_stage()?;
-    let drafts = state.registry_drafts(run).into_iter().filter(|(model, _)| *model == name);
+    let (attempt, run) = caller.as_pipeline_stage()?;
+    let drafts = state.registry_drafts(run, run.sibling_seed(&attempt.task));
+    let drafts = drafts.into_iter().filter(|(model, _)| *model == name);
     let mut versions = drafts.filter_map(|(_, change)| change.added_version());
     versions.find(|(drafted, _)| *drafted == number).map(|(_, tree)| tree.root)
 }

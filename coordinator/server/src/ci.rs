@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_ci::{CiContext, CiHost};
+use runyard_evaluation::gate::DecisionRecord;
 use runyard_proto::v1::{Git, LogRecord, LogsRequest, SubmitRequest};
 use runyard_state::entity::PinnedVersion;
 use runyard_state::{IdempotencyKey, SubmitRun};
@@ -14,8 +15,8 @@ use runyard_types::TaskKey;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use crate::api::runs;
 use crate::api::runs::submit::{BlobRequirement, validate_except_secrets, validate_with_pins};
-use crate::api::{models, runs};
 use crate::context::ServerContext;
 use crate::controllers::sweep::check_earlier_sweeps;
 
@@ -70,9 +71,10 @@ impl CiHost for ServerHost {
         check_earlier_sweeps(&self.ctx.history_context(), &run.project, &run.pipeline).await
     }
 
-    fn verdict_table(&self, gate: &TaskKey) -> Option<String> {
+    fn decision_record(&self, gate: &TaskKey) -> Option<DecisionRecord> {
         let state = &self.ctx.replicated.local_view().state;
-        Some(models::view::gate(&self.ctx, state, state.tasks.get(gate)?).markdown)
+        let digest = state.tasks.get(gate)?.gate.as_ref()?.record;
+        DecisionRecord::from_bytes(&self.ctx.store.get_blob(&gate.project, &digest).ok()?).ok()
     }
 
     async fn read_logs(&self, request: LogsRequest, sink: mpsc::Sender<Result<LogRecord, Status>>) {

@@ -24,6 +24,7 @@ mod config;
 mod context;
 mod controllers;
 mod health;
+mod leaks;
 mod metrics;
 mod mlflow;
 mod replica_readiness;

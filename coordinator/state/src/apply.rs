@@ -3,9 +3,11 @@
 mod api_key;
 mod archive;
 mod blob_move;
+mod blocked_trigger;
 mod ca_rotation;
 mod cancel;
 mod chain;
+mod changed_test;
 mod checkpoint;
 mod collection;
 mod concurrency;
@@ -34,6 +36,7 @@ mod peer;
 mod pin;
 mod placement;
 mod preempt;
+mod pull_verdict;
 mod quota;
 mod reference;
 mod register;
@@ -109,6 +112,7 @@ impl State {
 
         for event in &ctx.events {
             self.events.insert_mut(event.number, Arc::clone(event));
+            self.update_pull_verdicts(event);
             // Does nothing before version 4, which brings triggers and webhooks.
             self.fill_outbox_from_event(event);
         }

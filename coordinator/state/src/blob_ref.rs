@@ -61,6 +61,7 @@ impl fmt::Display for BlobRef<'_> {
         let owner = self.owner;
         match self.part {
             BlobPart::Content => owner.fmt(f),
+            BlobPart::Sibling(seed) => write!(f, "seed {seed} of {owner}"),
             BlobPart::Code => write!(f, "code of {owner}"),
             BlobPart::File(path) => write!(f, "file:{path} of {owner}"),
             BlobPart::Input(name) => write!(f, "input {name} of {owner}"),
@@ -134,6 +135,8 @@ impl fmt::Display for BlobOwner<'_> {
 pub enum BlobPart<'a> {
     /// The files of a version, the model of a revision, or the archive's log.
     Content,
+    /// The model of a version's further seed.
+    Sibling(u32),
     Code,
     File(&'a str),
     Input(&'a str),

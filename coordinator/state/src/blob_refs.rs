@@ -77,6 +77,10 @@ impl State {
                 let owner = BlobOwner::Model(&model.name, version.number);
                 let blob = BlobRef::new(project, owner, StorageKind::Models, version.root);
                 visit(blob);
+                for sibling in &version.siblings {
+                    let part = BlobPart::Sibling(sibling.seed);
+                    visit(BlobRef { digest: sibling.root, part, ..blob });
+                }
                 if let Some(digest) = version.gate_record {
                     visit(BlobRef {
                         digest,

@@ -178,7 +178,7 @@ commands! {
     SetApart(SetUnreachableNodes) since V3, reserve(true) => state.set_unreachable_nodes(ctx, command);
     ChangeRepository(Box<ChangeRepository>) since V4, reserve(matches!(command.change, RepositoryChange::Pause | RepositoryChange::Remove))
         => state.change_repository(ctx, *command);
-    RecordPoll(RecordPoll) since V4, reserve(false) => state.record_poll(command);
+    RecordPoll(RecordPoll) since V4, reserve(false) => state.record_poll(ctx, command);
     ApproveRun(ApproveRun) since V4, reserve(false) => state.approve_run(ctx, command);
     ApproveGateChanges(ApproveGateChanges) since V4, reserve(false) => state.approve_gate_changes(ctx, command);
     DecideStage(DecideStage) since V4, reserve(false) => state.decide_stage(ctx, command);

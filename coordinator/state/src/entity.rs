@@ -5,6 +5,7 @@ mod api_key;
 mod archive;
 mod attempt;
 mod binding;
+mod blocked_trigger;
 mod ca;
 mod checkpoint;
 mod ci;
@@ -23,6 +24,7 @@ mod node;
 mod outbox;
 mod peer;
 mod provenance;
+mod pull_verdict;
 mod quota;
 mod release;
 mod release_plan;
@@ -57,6 +59,7 @@ pub use api_key::{ApiKey, RateLimit};
 pub use archive::{Archive, DeletedRuns, PipelineArchive};
 pub use attempt::{Attempt, DeviceUse, SealProgress, StopRequest, Worker, WorkerPhase};
 pub use binding::JoinBinding;
+pub use blocked_trigger::{BlockKind, BlockedTrigger, TriggerSource};
 pub use ca::{CaBundle, StoredCa};
 pub use checkpoint::{Checkpoint, CheckpointPart, CheckpointProgress, CheckpointRef};
 pub use ci::{CiState, RunHold, SecretReservation};
@@ -75,13 +78,15 @@ pub use kept_files::{KeptFiles, KeptKind};
 pub use maintenance::{Maintenance, NodeSelector};
 pub use metric_summary::{MetricSummary, ObjectiveRun, ObjectiveSummary};
 pub use model::{
-    Alias, AliasMove, Model, ModelNotes, ModelVersion, RemovedModelVersion, VersionStatus,
+    Alias, AliasMove, Model, ModelNotes, ModelVersion, RemovedModelVersion, SiblingModel,
+    VersionStatus,
 };
 pub use model_rollback::{ModelRollback, RevisionRef};
 pub use node::{AllocatedResources, Eligibility, Liveness, Node, NodeDevice, NodeReachability};
 pub use outbox::{OutboxItem, OutboxKey, OutboxMessage};
 pub use peer::{Peer, PendingReplacement};
 pub use provenance::{Ancestor, PinnedVersion, Registration, RegistrationOutcome};
+pub use pull_verdict::{BasePosition, ComparedChampion, Rerun, RerunCause, UnreleasedChanges};
 pub use quota::{PROJECT_WEIGHT_MAX, Quota};
 pub(crate) use release::RollbackHold;
 pub use release::{

@@ -49,7 +49,10 @@ pub(crate) fn stage_uses_v5_features(stage: &Stage) -> bool {
     };
 
     !stage.if_false.is_empty()
+        || stage.seed.is_some()
+        || stage.sibling.is_some()
         || stage.tune.as_ref().is_some_and(|tune| tune.needs_whole_curve())
+        || !stage.overlap.is_empty()
         || stage.inputs.values().any(|input| input.connection.is_some())
         || stage.inputs.values().flat_map(|input| &input.checks).any(DataCheck::needs_release_0_3)
         || stage.outputs.values().any(|output| output.logged_model.is_some())

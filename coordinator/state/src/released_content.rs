@@ -28,7 +28,7 @@ impl ReleasedContent {
 
         for model in state.models.values().filter(|model| model.project == *project) {
             for removed in model.removed.values() {
-                release(removed.version.root, removed.removal.at);
+                removed.version.roots().for_each(|root| release(root, removed.removal.at));
             }
         }
         for dataset in state.datasets.values().filter(|dataset| dataset.project == *project) {

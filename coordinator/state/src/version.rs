@@ -111,9 +111,17 @@ pub(crate) const V4: u32 = 4;
 /// * A task's inputs record their patterns that match nothing. A new dataset version can require that
 ///   the one it was made from is still the latest.
 /// * Stages have `args.if-false`.
+/// * Stages run for several seeds, and a promoted version keeps the models of the further seeds.
+/// * Stages have `overlap`, which adds a built-in stage with two inputs.
+/// * A pull request's run records its base, and can replace an earlier run of its head or be for a merge
+///   queue. A new champion outdates its verdict, and the run that renews it is cancelled before it trains.
+///   The outbox holds answers to comments.
 /// * Inputs have a `connection`.
 /// * Data checks have `unique`, `values` and `drift`. A run pins the references of its `drift` checks,
 ///   which cannot be removed until it ends.
+/// * Repositories record each branch's last run and the last valid `notify:` of each file. A trigger
+///   that cannot start its run is recorded, and notifies.
+/// * A gate records that its pull request changes the test, which then needs an operator's approval.
 /// * Plain wording of the reasons, events and errors that `wording.rs` lists. Texts that are already
 ///   stored stay as they are.
 pub(crate) const V5: u32 = 5;

@@ -3,7 +3,7 @@
 use runyard_pipeline::{Pipeline, StageKind};
 use runyard_types::{DurationMs, Launch};
 
-use crate::command::{Command, RevisionUpdate, SubmitRun, WorkerStep};
+use crate::command::{Command, PollUpdate, RevisionUpdate, SubmitRun, WorkerStep};
 use crate::entity::{RetainedData, RunPolicy};
 use crate::error::CommandError;
 use crate::new_features::{stage_uses_v4_features, stage_uses_v5_features};
@@ -21,12 +21,21 @@ impl Command {
     /// Returns the state version that the command's fields need. Fields that came later than their variant are listed here.
     fn fields_version(&self) -> u32 {
         match self {
+            Self::SubmitRun(run)
+                if run.policy.pull_request().is_some_and(|pull| pull.uses_v5_features()) =>
+            {
+                V5
+            }
+            Self::RecordPoll(poll) if poll.updates.iter().any(answers_comments) => V5,
             Self::SetRetention(set) if set.periods.contains_key(&RetainedData::Partial) => V5,
+            Self::RefuseFiring(refusal) if refusal.alert.is_some() => V5,
+            Self::RecordPoll(poll) if poll.updates.iter().any(PollUpdate::tracks_triggers) => V5,
             Self::AddDatasetVersion(add) if add.base.is_some() => V5,
             Self::ResolveTasks(resolve) if resolve.items.iter().any(|(_, it)| has_warning(it)) => {
                 V5
             }
             Self::DecideGate(gate) if gate.sources.is_some() => V5,
+            Self::DecideGate(gate) if gate.changed_test.is_some() => V5,
             Self::Deploy(deploy) if deploy.sources.is_some() => V5,
             Self::ControlRollout(control) if control.expected_version.is_some() => V5,
             Self::SetAlias(set) if set.task.is_some() => V5,
@@ -173,6 +182,13 @@ fn has_warning(resolution: &crate::Resolution) -> bool {
         Queue { inputs, .. } | Restore { inputs, .. } | Begin { inputs }
             if inputs.iter().any(|input| input.warning.is_some())
     )
+}
+
+fn answers_comments(update: &crate::PollUpdate) -> bool {
+    use crate::PollUpdate::{PullRequest, Reply};
+
+    matches!(update, Reply { .. })
+        || matches!(update, PullRequest { seen, .. } if seen.last_answered.is_some())
 }
 
 fn is_idle(step: &WorkerStep) -> bool {
@@ -398,6 +414,12 @@ impl State {
         self.version >= V5
     }
 
+    /// Returns whether repositories record each branch's last run, and triggers record and notify
+    /// that they are blocked.
+    pub fn version_tracks_triggers(&self) -> bool {
+        self.version >= V5
+    }
+
     /// Returns whether workers keep partial outputs, the changes made in a shell and W&B's runs.
     pub fn version_keeps_files(&self) -> bool {
         self.version >= V5
@@ -411,6 +433,11 @@ impl State {
 
     /// Returns whether an output path that can be a pattern needs an agent that reads it so.
     pub fn version_requires_output_patterns(&self) -> bool {
+        self.version >= V5
+    }
+
+    /// Returns whether pull requests record their base and champions, and their heads can run again.
+    pub fn version_renews_pull_verdicts(&self) -> bool {
         self.version >= V5
     }
 

@@ -14,6 +14,7 @@ impl Pipeline {
     /// A gate has also changed if the `if:` or `needs` of the gate or of a stage upstream differs,
     /// or a parameter or a sweep's metric that such an `if:` reads, or the `results:`, `evaluates:`
     /// or matrix values of its evaluation. A stage whose approval was weakened counts as a changed gate.
+    /// So does an `overlap:` that was removed or weakened, under a name such as `train.overlap`.
     pub fn changed_gates(&self, base: &Pipeline) -> Vec<StageName> {
         // Stages are in topological order, so one pass carries a change downstream.
         let mut changed_preconditions = BTreeSet::new();
@@ -30,6 +31,7 @@ impl Pipeline {
             .map(|stage| &stage.name)
             .collect();
         let mut changed_gates = self.weakened_approvals(base);
+        changed_gates.extend(self.weakened_overlap_checks(base));
         changed_gates.extend(
             gates
                 .into_iter()

@@ -12,8 +12,11 @@ mod graph;
 mod launchers;
 mod links;
 mod metrics;
+mod overlap;
+mod pull_request_params;
 mod registration;
 mod secrets;
+mod seeds;
 mod sizes;
 mod sweeps;
 mod variables;
@@ -22,6 +25,7 @@ use runyard_types::PipelineName;
 
 use crate::model::{Pipeline, Stage};
 use crate::read::{PipelineDraft, ReadContext};
+use crate::seeds::expand_seeds;
 
 /// Validates the draft from the first pass and builds the pipeline. Returns `None` if the graph has
 /// a cycle or the name is missing; the diagnostics give the reason.
@@ -31,6 +35,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     expressions::check(cx, &mut draft);
     links::check(cx, &draft);
     gates::check(cx, &draft);
+    pull_request_params::check(cx, &draft);
     args::check(cx, &draft);
     collisions::check(cx, &draft);
     sweeps::check(cx, &draft);
@@ -39,15 +44,18 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     sizes::check(cx, &draft);
     variables::check(cx, &draft);
     launchers::check(cx, &draft);
+    overlap::resolve(cx, &mut draft);
 
     let order = graph::dependency_order(cx, &draft)?;
     deployments::check(cx, &draft, &order);
     drift::resolve_baselines(cx, &mut draft, &order);
+    let seed_counts = seeds::check(cx, &draft, &order);
 
     let name: PipelineName = draft.name?;
     let mut stages: Vec<Option<Stage>> =
         draft.stages.into_iter().map(|draft| Some(graph::into_stage(draft))).collect();
     let stages = order.into_iter().filter_map(|index| stages[index].take()).collect();
+    let stages = expand_seeds(stages, &seed_counts);
     let params = draft.params.into_iter().map(|(name, (param, _span))| (name, param)).collect();
     let concurrency = draft.concurrency.map(|(concurrency, _span)| concurrency);
 

@@ -174,6 +174,11 @@ codes! {
          `search.best.OUTPUT`, `search.top(3).OUTPUT` or `search.top(3)`. An expression takes \
          `search.best.value` or `search.best.params.NAME`. A gate compares and promotes one model, so it \
          cannot take `top`.";
+    Seeds = "RY0216", "evaluation cannot follow the seeds",
+        "A stage with `seeds:` runs once for each seed, and so does every stage through which its \
+         outputs reach an evaluation. These stages cannot be sweeps or exclusive, and must agree on the \
+         number of seeds. An evaluation that only `needs` the training runs once, so its gate judges \
+         one model.";
     ExpressionSyntax = "RY0301", "invalid expression",
         "Expressions are a small subset of CEL, such as `params.lr < 0.1 && git.branch == \"main\"` or \
          `train.metrics[\"val/acc\"] >= 0.9`. They also support `size`, `startsWith`, `endsWith`, \
@@ -261,6 +266,11 @@ codes! {
         "As in W&B, two integer bounds give integers, so `{ min: 0, max: 1 }` is either 0 or 1; write `max: \
          1.0` for the numbers in between. `log_uniform` takes natural logarithms, so `min: 1e-5, max: 1e-2` \
          gives values from 1.00001 to 1.01; `log_uniform_values` takes the values themselves.";
+    ParamsNotComparable = "RY0513", "pull requests train with other parameters",
+        "A gate compares a pull request's model with the champion, which was trained with the parameters of a \
+         release. With other parameters, such as fewer epochs, the verdict does not show whether the change \
+         helps.\n\nUse the same `params` under `triggers.push` and `triggers.pull_request`. To save GPU time, \
+         set `start: label`. For a short run without a verdict, give the gate `if: trigger.kind != 'pull_request'`.";
     FailureIgnored = "RY0601", "version 1 ignores a failed command",
         "Version 1 runs `run:` with `/bin/sh -c`, so only the last command of the script or of a pipe decides \
          the result. A stage whose training crashed can succeed and be cached. Version 2 uses `bash -eo \

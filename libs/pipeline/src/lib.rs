@@ -28,14 +28,18 @@ mod path_warnings;
 mod patterns;
 mod preparation;
 mod read;
+mod release_params;
 mod schedule;
 mod schema;
 mod script;
+mod seeds;
 mod select;
 mod snapshot_paths;
 mod snapshot_warnings;
 mod switches;
 mod trigger_filters;
+mod trigger_paths;
+mod trigger_warnings;
 mod upgrade;
 mod wandb;
 mod yaml;
@@ -48,15 +52,16 @@ pub use env::{
 };
 pub use include::{IncludeFilter, include_matches};
 pub use matrix::{MatrixError, Point, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix};
+pub use model::Sibling;
 pub use model::{
-    Against, Anchor, Args, Canary, Check, Checkpoint, Collect, Concurrency, Correction, CurveScore,
-    Deploy, Distribution, EarlyStop, EarlyStopKind, ErrorRows, Forks, Gate, Goal, Idle, IfNone,
-    IfRunning, Inconclusive, Input, Matrix, Missed, Missing, ModelAt, ModelRef, Notice, Notify,
-    NotifyFormat, NotifyOn, OnFail, Output, Param, ParamType, ParamValue, Pipeline, Priority,
-    Promote, Protocol, PullRequestTrigger, PushTrigger, Python, PythonSource, Ready, Results,
-    Retry, RetryOn, RungUnit, RunsScore, Schedule, SearchPoint, SecretName, SecretNameError,
-    ShellHost, Source, Stage, StageKind, Start, StartWith, Triggers, Tune, TuneMethod, TuneMetric,
-    TuneParameter, WhenIdle,
+    Against, Anchor, Args, Canary, Check, Checkout, Checkpoint, Collect, Concurrency, Correction,
+    CurveScore, Deploy, Distribution, EarlyStop, EarlyStopKind, ErrorRows, Forks, Gate, Goal, Idle,
+    IfNone, IfRunning, Inconclusive, Input, Matrix, Missed, Missing, ModelAt, ModelRef, Notice,
+    Notify, NotifyFormat, NotifyOn, OnFail, Output, Param, ParamType, ParamValue, Pipeline,
+    Priority, Promote, Protocol, PullRequestTrigger, PushTrigger, Python, PythonSource, Ready,
+    Results, Retry, RetryOn, RungUnit, RunsScore, Schedule, SearchPoint, SecretName,
+    SecretNameError, ShellHost, Source, Stage, StageKind, Start, StartWith, Triggers, Tune,
+    TuneMethod, TuneMetric, TuneParameter, WhenIdle,
 };
 pub use model::{ApproverRole, Autoscale, Hang, ReadyCheck, RolloutStep, ServingOptions, WhenHung};
 pub use model::{
@@ -64,6 +69,7 @@ pub use model::{
     RemoteSource, RemoteSourceError, ValueRange, VersionRefError,
 };
 pub use model::{DriftBaseline, DriftCheck, ReferenceSlot};
+pub use model::{OverlapCheck, OverlapMatch, OverlapSide};
 pub use model::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
 pub use params::ParamError;
 pub use parse::{Parsed, missing_secrets, parse};
@@ -76,5 +82,8 @@ pub use snapshot_paths::{fresh_paths, invoked_files, unmatched_code_patterns};
 pub use snapshot_warnings::snapshot_warnings;
 pub use switches::OmittedSwitch;
 pub use trigger_filters::{any_path_matches, check_pattern, matches_patterns, skips_ci};
+pub use trigger_warnings::{
+    PushGroup, TriggerWarning, is_pipeline_file_name, unmatched_trigger_paths,
+};
 pub use upgrade::{ChangeTopic, StageChange, UpgradedFile, upgrade, version_1_warnings};
 pub use wandb::{WandbSweep, convert_wandb_sweep};

@@ -12,12 +12,14 @@ mod gate;
 mod hang;
 mod idle;
 mod notify;
+mod overlap;
 mod param;
 mod pipeline;
 mod preparation;
 mod remote;
 mod search_space;
 mod secret;
+mod seeds;
 mod stage;
 mod triggers;
 mod tune;
@@ -37,6 +39,7 @@ pub use gate::{
 pub use hang::{Hang, WhenHung};
 pub use idle::{Idle, WhenIdle};
 pub use notify::{Notify, NotifyFormat, NotifyOn};
+pub use overlap::{OverlapCheck, OverlapMatch, OverlapSide};
 pub use param::{Param, ParamType, ParamValue};
 pub use pipeline::Pipeline;
 pub use preparation::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
@@ -44,13 +47,14 @@ pub use remote::{HubRepoKind, RemoteSource, RemoteSourceError};
 pub(crate) use search_space::step_index_range;
 pub use search_space::{Distribution, SearchPoint, TuneParameter};
 pub use secret::{SecretName, SecretNameError};
+pub use seeds::Sibling;
 pub use stage::{
     Args, ErrorRows, Matrix, Missing, Priority, Python, PythonSource, Results, Retry, RetryOn,
     ShellHost, Stage, StageKind,
 };
 pub use triggers::{
-    Concurrency, Forks, IfRunning, Missed, PullRequestTrigger, PushTrigger, Schedule, Start,
-    Triggers,
+    Checkout, Concurrency, Forks, IfRunning, Missed, PullRequestTrigger, PushTrigger, Schedule,
+    Start, Triggers,
 };
 pub use tune::{
     CurveScore, EarlyStop, EarlyStopKind, RungUnit, RunsScore, StartWith, Tune, TuneMethod,

@@ -24,6 +24,7 @@ mod image;
 mod matrix;
 mod notify;
 mod output_exclude;
+mod overlap;
 mod param;
 mod patterns;
 mod python;
@@ -32,6 +33,7 @@ mod results;
 mod root;
 mod scalar;
 mod secrets;
+mod seeds;
 mod shell;
 mod stage;
 mod top_trials;
@@ -39,7 +41,10 @@ mod triggers;
 mod tune;
 
 pub(crate) use context::ReadContext;
-pub(crate) use draft::{LinkKind, PipelineDraft, StageDraft, StageLink, StagePart, TrialReference};
+pub(crate) use draft::{
+    LinkKind, OverlapDraft, OverlapSideDraft, PipelineDraft, StageDraft, StageLink, StagePart,
+    TrialReference,
+};
 pub use gate_check::METHODS;
 pub(crate) use root::read_root;
 pub(crate) use tune::{json_text, read_tune};

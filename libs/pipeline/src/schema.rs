@@ -10,7 +10,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, transform};
 use serde_json::Value;
 
-use self::data::{Input, Output};
+use self::data::{Input, Output, Overlaps};
 use self::deploy::Deploy;
 use self::gate::{Gate, ResultsOr};
 use self::tune::Tune;
@@ -180,6 +180,7 @@ schema_keywords! {
     enum Priority { Low, Normal, High, }
     enum WhenHung { Allow, Warn, Retry, }
     enum Role { Submitter, Operator, Admin, }
+    enum Checkout { Head, Merge, }
     enum Forks { Never, Ask, Allow, }
     enum Start { Always, Label, Comment, }
     enum Missed { Once, Skip, }
@@ -255,6 +256,9 @@ schema_maps! {
         /// Patterns for files, relative to the repository's root. A run starts only if the pull
         /// request changes a matching file. Default: any change.
         paths: Option<OneOrMany>,
+        /// Whether a run gets the pull request's `head` as it is, or its `merge` into the base branch.
+        /// The status is set on the head either way. Default: `head`.
+        checkout: Option<Checkout>,
         /// Whether draft pull requests start runs. Default: false.
         drafts: Option<bool>,
         /// Whether pull requests from forks start runs. With `ask`, each commit waits for approval.
@@ -283,7 +287,7 @@ schema_maps! {
         params: Option<BTreeMap<String, Scalar>>,
     }
     struct Concurrency {
-        /// The group's name, such as `"train-${{ git.branch }}"`. Its expressions can use only
+        /// The group's name, such as `"churn-${{ git.branch }}"`. Its expressions can use only
         /// `params`, `git` and `trigger`.
         group: String,
         /// What a new run does if the group has an unfinished run: wait for it (`queue`), not start
@@ -376,6 +380,8 @@ schema_maps! {
         inputs: Option<BTreeMap<String, InputOr>>,
         /// The model inputs under evaluation, for which a gate may substitute another model.
         evaluates: Option<BTreeMap<String, InputOr>>,
+        /// Stops the stage if too many test rows are also in the training data.
+        overlap: Option<Overlaps>,
         /// The files and directories that the stage produces, by name. A missing output fails the
         /// stage.
         outputs: Option<BTreeMap<String, OutputOr>>,
@@ -396,6 +402,10 @@ schema_maps! {
         /// Makes the stage a hyperparameter sweep. Cannot be combined with `matrix`, `exclusive`,
         /// `evaluates` or `results`.
         tune: Option<Tune>,
+        /// Runs the stage once for each `$RUNYARD_SEED` from 1 to this number, at most 10. Its
+        /// evaluation follows for each seed; other stages get the first seed's outputs. Cannot be
+        /// combined with `matrix`, `tune`, `exclusive`, `evaluates` or `results`.
+        seeds: Option<u32>,
         /// The retry policy. Default: infrastructure errors are retried 3 times, and failures are
         /// not retried.
         retry: Option<RetryOr>,

@@ -34,7 +34,7 @@ pub enum SelectError {
 }
 
 /// Returns the stages whose outputs, results, metrics or values `stage` uses.
-fn data_dependencies(stage: &Stage) -> BTreeSet<StageName> {
+pub(crate) fn data_dependencies(stage: &Stage) -> BTreeSet<StageName> {
     let mut dependencies: BTreeSet<_> =
         stage.inputs.values().filter_map(|input| input.source.stage()).cloned().collect();
     if let StageKind::Gate(gate) = &stage.kind {
@@ -59,7 +59,7 @@ fn data_dependencies(stage: &Stage) -> BTreeSet<StageName> {
 
 impl Pipeline {
     /// Returns the stages of a run. Combining `--stage` and `--from` selects their intersection:
-    /// the stages between the two.
+    /// the stages between the two. A stage's name selects all its seeds.
     ///
     /// # Errors
     /// Fails on the first unknown name, or with [`SelectError::OnlyWithOthers`].
@@ -102,15 +102,37 @@ impl Pipeline {
     }
 
     /// Returns the upstream stages outside `selected` whose results the selected stages use,
-    /// directly or transitively: as inputs, in a gate or promotion, or in an expression. A run of
-    /// only `selected` must take these from the cache.
+    /// directly or transitively: as inputs, in a gate or promotion, or in an expression.
     pub fn lenders(&self, selected: &BTreeSet<StageName>) -> BTreeSet<StageName> {
+        self.upstream_of(selected, data_dependencies)
+    }
+
+    /// Returns the stages that a run of only `selected` takes from the cache: the
+    /// [lenders](Self::lenders), and the stages whose outputs an `overlap:` compares.
+    pub fn cached_upstream(&self, selected: &BTreeSet<StageName>) -> BTreeSet<StageName> {
+        self.upstream_of(selected, |stage| {
+            let mut dependencies = data_dependencies(stage);
+            dependencies
+                .extend(stage.compared_inputs().filter_map(|it| it.source.stage()).cloned());
+            dependencies
+        })
+    }
+
+    fn upstream_of(
+        &self,
+        selected: &BTreeSet<StageName>,
+        dependencies_of: impl Fn(&Stage) -> BTreeSet<StageName>,
+    ) -> BTreeSet<StageName> {
         let mut included = selected.clone();
         // Stages are in topological order, so one reverse pass finds all of them.
         for stage in self.stages.iter().rev() {
             if included.contains(&stage.name) {
+                let mut dependencies = dependencies_of(stage);
+                if matches!(stage.kind, StageKind::Gate(_)) {
+                    dependencies = self.with_siblings(dependencies);
+                }
                 // Only stages that run a command have cached results; gates and deployments do not.
-                included.extend(data_dependencies(stage).into_iter().filter(|dependency| {
+                included.extend(dependencies.into_iter().filter(|dependency| {
                     self.stage(dependency.as_str())
                         .is_some_and(|dependency| dependency.run.is_some())
                 }));
@@ -132,7 +154,18 @@ impl Pipeline {
     }
 
     fn lookup_all(&self, names: &[String]) -> Result<BTreeSet<StageName>, SelectError> {
-        names.iter().map(|name| self.lookup(name)).collect()
+        let stages = names.iter().map(|name| self.lookup(name)).collect::<Result<_, _>>()?;
+        Ok(self.with_siblings(stages))
+    }
+
+    /// Adds the stages that repeat those in `included` for further seeds.
+    fn with_siblings(&self, mut included: BTreeSet<StageName>) -> BTreeSet<StageName> {
+        for stage in &self.stages {
+            if stage.sibling.as_ref().is_some_and(|sibling| included.contains(&sibling.of)) {
+                included.insert(stage.name.clone());
+            }
+        }
+        included
     }
 
     /// Adds all transitive dependencies to `included`. Stages are in topological order, so one

@@ -25,7 +25,8 @@ pub fn snapshot_warnings(
     };
 
     let mut warnings = Vec::new();
-    for stage in pipeline.stages.iter().filter(is_selected) {
+    // A sibling would repeat the warnings of its first seed.
+    for stage in pipeline.stages.iter().filter(is_selected).filter(|it| it.sibling.is_none()) {
         let name = &stage.name;
         warnings.extend(unmatched_code_patterns(stage, paths).into_iter().map(|pattern| {
             format!(

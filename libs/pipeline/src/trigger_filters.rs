@@ -2,6 +2,7 @@
 
 use crate::model::{PullRequestTrigger, PushTrigger};
 use crate::patterns::{PathPatterns, PatternDialect, PatternError};
+use crate::trigger_paths::selects_any;
 
 impl PushTrigger {
     /// Returns whether a push to `full_ref` (`refs/heads/…` or `refs/tags/…`) starts a run.
@@ -27,9 +28,9 @@ pub fn matches_patterns(patterns: &[String], name: &str) -> bool {
 }
 
 /// Returns whether `patterns` select at least one of `paths`. An empty list accepts any change.
+/// A path that ends in `/` is a submodule, and stands for every path below it.
 pub fn any_path_matches(patterns: &[String], paths: &[String]) -> bool {
-    let matcher = PathPatterns::lenient(PatternDialect::Trigger, patterns);
-    patterns.is_empty() || paths.iter().any(|path| matcher.matches(path))
+    patterns.is_empty() || selects_any(patterns, paths)
 }
 
 /// Checks the syntax of a pattern.

@@ -8,7 +8,8 @@ mod sanitise;
 mod shell;
 
 pub use markdown::{
-    break_links, code_block, disarm_commands, escape_markdown, markdown_facts, markdown_table,
+    break_links, code_block, disarm_commands, escape_markdown, escape_markdown_keeping_code,
+    markdown_facts, markdown_table,
 };
 pub use redraws::{ScreenLine, TailScreen};
 pub use sanitise::{Sanitiser, escape_controls, join_lines, shorten};

@@ -24,6 +24,26 @@ pub fn escape_markdown(text: &str) -> String {
     out
 }
 
+/// Like [`escape_markdown`], but words in backticks, such as a key or a command, stay code.
+pub fn escape_markdown_keeping_code(text: &str) -> String {
+    let is_word = |code: &str| {
+        code.contains(|c: char| c.is_ascii_alphanumeric())
+            && code.chars().all(|c| c.is_ascii_alphanumeric() || " :_./-".contains(c))
+            && !code.contains("//")
+    };
+    let parts = Vec::from_iter(text.split('`'));
+    let is_balanced = parts.len() % 2 == 1 && !text.contains("``");
+    if !is_balanced || !parts.iter().skip(1).step_by(2).all(|code| is_word(code)) {
+        return escape_markdown(text);
+    }
+
+    let parts = parts.into_iter().enumerate().map(|(index, part)| match index % 2 {
+        0 => escape_markdown(part),
+        _ => format!("`{part}`"),
+    });
+    parts.collect()
+}
+
 /// Breaks mentions, issue references and URLs with a zero-width space. Forges find them after they
 /// have rendered Markdown, so a backslash does not help.
 pub fn break_links(text: &str) -> String {
@@ -108,6 +128,19 @@ mod tests {
             ("![a](https://b.example) WWW.c.example", r"!\[a\](https:·//b.example) WWW.·c.example"),
         ] {
             assert_eq!(escape_markdown(text).replace(ZERO_WIDTH_SPACE, "·"), escaped);
+        }
+    }
+
+    #[test]
+    fn only_plain_words_in_backticks_stay_code() {
+        for (text, escaped) in [
+            ("raise `max` <b>", "raise `max` &lt;b>"),
+            (r"\`max`", r"\\`max`"),
+            ("`<b>` `max`", r"\`&lt;b>\` \`max\`"),
+            ("`a``b`", r"\`a\`\`b\`"),
+            ("`max", r"\`max"),
+        ] {
+            assert_eq!(escape_markdown_keeping_code(text), escaped);
         }
     }
 

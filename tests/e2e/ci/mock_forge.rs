@@ -155,21 +155,28 @@ impl<'a> Repository<'a> {
     #[track_caller]
     pub(crate) fn wait_status(&self, number: u64, state: &str, part: &str) -> MockStatus {
         let (commit, context) = (self.forge.head(number), format!("runyard/{}", self.name));
-        let state =
-            if (self.kind, state) == (MockKind::GitLab, "failure") { "failed" } else { state };
+        let spellings = match (self.kind, state) {
+            (MockKind::GitLab, "pending") => ["pending", "running"],
+            (MockKind::GitLab, "failure") => ["failed"; 2],
+            (MockKind::GitLab, "error") => ["failed", "canceled"],
+            _ => [state; 2],
+        };
         wait_for(&format!("the status {state} with `{part}`"), TIMEOUT, || {
             let status = self.forge.status(&commit, &context);
-            let status = status.filter(|one| one.state == state && one.description.contains(part));
+            let status = status.filter(|one| {
+                spellings.contains(&one.state.as_str()) && one.description.contains(part)
+            });
             status.ok_or_else(|| format!("{:?}", self.forge.statuses(&commit)))
         })
     }
 
-    /// Waits until Runyard has exactly one comment on a pull request and it contains `part`.
+    /// Waits until Runyard has exactly one report on a pull request and it contains `part`.
     #[track_caller]
     pub(super) fn wait_comment(&self, number: u64, part: &str) -> String {
         wait_for(&format!("one comment with `{part}`"), TIMEOUT, || {
             let mut comments = self.forge.comments(number);
-            comments.retain(|comment| comment.author == TOKEN_USER);
+            comments
+                .retain(|it| it.author == TOKEN_USER && !it.body.starts_with("<!-- runyard-reply"));
             match comments.as_slice() {
                 [only] if only.body.contains(part) => Ok(only.body.clone()),
                 _ => Err(format!("{comments:?}")),

@@ -125,10 +125,10 @@ fn inconclusive_gate_passes_only_under_allow_and_a_changed_gate_needs_approval()
         let run = repository.run_of(pull);
         repository.wait_run(&run, "succeeded");
         let body = repository.wait_comment(pull, "succeeded, waiting for approval");
-        assert_contains(body.lines().nth(1).expect("a body"), "changes how it is judged");
+        assert_contains(body.lines().nth(1).expect("a body"), "not merge yet: the gates changed");
         repository.wait_status(pull, "pending", "");
         let statuses = repository.forge.statuses(&repository.forge.head(pull));
-        assert!(statuses.iter().all(|status| status.state == "pending"), "{statuses:?}");
+        assert!(statuses.iter().all(|status| status.state != "success"), "{statuses:?}");
         repository.cli(&["approve", &run]).exits(0);
         repository.wait_status(pull, "success", &run);
         repository.wait_comment(pull, "The change was approved by");

@@ -1,9 +1,9 @@
 //! The pipelines that simulated users submit.
 
-/// Pipelines that cover chains, gangs, matrices, retries, exclusive stages, a promoting gate, and
-/// priority classes with preemption. The command `true` usually finishes almost immediately, while
+/// Pipelines that cover chains, gangs, matrices, retries, exclusive stages, promoting gates, seeds,
+/// and priority classes with preemption. The command `true` usually finishes almost immediately, while
 /// `work` may run for a long time.
-pub(crate) const ALL: [&str; 9] = [
+pub(crate) const ALL: [&str; 10] = [
     r"
 version: 1
 name: chain
@@ -54,6 +54,19 @@ name: digits
 stages:
   train: { run: work, resources: { gpu: 1 }, outputs: { model: { path: out, type: model } } }
   eval: { evaluates: { model: train.model }, run: work, results: rows.csv }
+  gate:
+    gate:
+      results: eval
+      against: { model: digits@champion, if-none: absolute }
+      checks: { accuracy: { metric: correct, min: 0.85, margin: 2pt } }
+      promote: { model: train.model, to: digits@champion }
+",
+    r"
+version: 1
+name: digits
+stages:
+  train: { run: work, seeds: 2, resources: { gpu: 1 }, outputs: { model: { path: out, type: model } } }
+  eval: { evaluates: { model: train.model }, run: 'true', results: rows.csv }
   gate:
     gate:
       results: eval

@@ -239,6 +239,7 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
         // Only the histories with the repository's code have approvers.
         inconclusive: if run.code_root.is_some() { Inconclusive::Ask } else { Inconclusive::Block },
         champion: state.champion_of(key),
+        changed_test: None,
         promote,
         sources: gate_sources(turn.repository, state, run, stage),
     })))

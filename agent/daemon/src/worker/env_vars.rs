@@ -18,10 +18,11 @@ use crate::host;
 
 /// Prefixes of the variables that the coordinator sets as part of the stage contract, as opposed to
 /// the stage's own `env`.
-const CONTRACT_PREFIXES: [&str; 8] = [
+const CONTRACT_PREFIXES: &[&str] = &[
     "RUNYARD_PARAM_",
     "RUNYARD_MATRIX_",
     "RUNYARD_TRIAL",
+    "RUNYARD_SEED",
     "RUNYARD_COMMIT_",
     "RUNYARD_DEPLOYMENT_",
     "RUNYARD_REVISION_",

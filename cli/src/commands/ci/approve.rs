@@ -47,7 +47,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let run = escape_controls(&response.run);
     let commit = escape_controls(&response.commit.chars().take(8).collect::<String>());
     if response.approved == "gates" {
-        env.printer.note(&format!("approved the changed gates of {run} (commit {commit})"));
+        env.printer
+            .note(&format!("approved the changed gates and tests of {run} (commit {commit})"));
         return Ok(ExitOutcome::OK);
     }
 

@@ -1,5 +1,6 @@
 //! `runyard validate`: checks a pipeline file without contacting a cluster.
 
+mod triggers;
 mod upgrade;
 
 use std::path::PathBuf;
@@ -7,7 +8,7 @@ use std::path::PathBuf;
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{OutputFormat, count, escape_controls};
-use runyard_pipeline::{Diagnostic, Severity};
+use runyard_pipeline::{Code, Diagnostic, Severity};
 
 use super::pipeline_file::{self, DiagnosticFormat, PipelineFile};
 use super::ungated_deploys::ungated_deploy_warnings;
@@ -20,7 +21,8 @@ pub(crate) struct Args {
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Treat warnings as errors, except those about version 1, the code snapshot, the paths that a stage
-    /// writes, parameters that a script would not get, and a deploy stage that does not need its gate
+    /// writes, parameters that a script would not get, a deploy stage that does not need its gate, the
+    /// parameters of pull requests, and the repository's other files
     #[arg(long)]
     strict: bool,
     /// Rewrite a version 1 file as version 2, and list what changes in each stage
@@ -48,7 +50,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     let no_stage_filter: &[String] = &[];
     let missing_input_severity = Severity::Warning;
-    let mut findings = file.findings(no_stage_filter, missing_input_severity);
+    let (param_warnings, mut findings): (Vec<_>, Vec<_>) = file
+        .findings(no_stage_filter, missing_input_severity)
+        .into_iter()
+        .partition(|finding| finding.code == Code::ParamsNotComparable);
     // `--strict` does not count the warnings about format version 1, so that it keeps accepting the
     // files that it accepted before there was a version 2.
     let strict_warnings = if args.strict { findings.len() } else { 0 };
@@ -80,6 +85,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let mut advisories =
         snapshot_warnings(&file, no_stage_filter, &file.command_line("validate --upgrade"));
     advisories.extend(ungated_deploy_warnings(&file.pipeline, no_stage_filter));
+    advisories.extend(param_warnings.iter().map(|Diagnostic { message, code, .. }| {
+        format!("{message}; see `runyard explain {code}`")
+    }));
+    let trigger_findings = triggers::inspect(&file).await;
+    advisories.extend(trigger_findings.warnings);
+    if let Some(note) = trigger_findings.note {
+        env.printer.note(&escape_controls(&note));
+    }
     for warning in &advisories {
         env.printer.warn(&format!("warning: {}", escape_controls(warning)));
     }

@@ -23,6 +23,7 @@ pub(crate) use adhoc::{pipeline_name_for_dir, shell_line};
 pub(crate) use attach::{AttachOutcome, follow_until_detached};
 use failure_logs::{failed_tasks, is_failed_sweep};
 pub(crate) use file_warnings::snapshot_warnings;
+pub(crate) use git::{work_tree_paths, work_tree_root};
 pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
 pub(crate) use submission::{UploadEstimate, prepare_plan, prepare_submission};
 

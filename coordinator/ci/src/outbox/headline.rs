@@ -117,17 +117,12 @@ fn headline(report: &CheckReport) -> Headline {
 fn failure_headline(run: &RunSummary) -> Option<Headline> {
     let Some(gate) = run.gates.iter().find(|gate| gate.has_rejected()) else {
         let task = run.failures.first()?;
-        if task.is_overlap_check && task.reason.contains(" in the training data, but ") {
+        if task.is_overlap_check && OverlapCheck::is_limit_exceeded(&task.reason) {
             let cause = "test rows are in the training data";
             return Some(Headline::new(Advice::Stop, cause, sentence(&task.reason)));
         }
         let detail = sentence(&format!("Stage {} {}", task.name, task.describe_ending()));
-        let cause = if OverlapCheck::is_limit_exceeded(&task.reason) {
-            "test rows are in the training data".to_owned()
-        } else {
-            format!("{} failed", task.name)
-        };
-        return Some(Headline::new(Advice::Stop, cause, detail));
+        return Some(Headline::new(Advice::Stop, format!("{} failed", task.name), detail));
     };
 
     // With a warning, the change may not be to blame for the figures.

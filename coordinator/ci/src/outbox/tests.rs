@@ -1,5 +1,6 @@
 //! Tests of the outbox.
 
 mod comment;
+mod headline;
 mod queue;
 mod status;

@@ -7,5 +7,6 @@ mod history;
 mod http_server;
 mod lfs;
 mod limits;
+mod merge;
 mod ssh;
 mod submodules;

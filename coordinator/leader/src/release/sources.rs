@@ -134,10 +134,10 @@ pub fn changed_servers(
 }
 
 #[derive(Clone, Copy)]
-struct SourceReader<'a> {
-    snapshots: &'a dyn CodeSnapshots,
-    state: &'a State,
-    run: &'a Run,
+pub(super) struct SourceReader<'a> {
+    pub(super) snapshots: &'a dyn CodeSnapshots,
+    pub(super) state: &'a State,
+    pub(super) run: &'a Run,
 }
 
 impl SourceReader<'_> {
@@ -156,7 +156,7 @@ impl SourceReader<'_> {
 
     /// Returns the sources of the stage that made a model, and of its `lenders`: the stages whose
     /// results it used. Those results are not sources, because they may differ from run to run.
-    fn model(self, producer: &StageName) -> Option<SourceSet> {
+    pub(super) fn model(self, producer: &StageName) -> Option<SourceSet> {
         let Self { snapshots, state, run } = self;
         let producer = BTreeSet::from([producer.clone()]);
         let names = &run.pipeline.lenders(&producer) | &producer;
@@ -258,7 +258,7 @@ impl SourceReader<'_> {
     }
 
     /// Adds the settings and inputs that all kinds of stage have.
-    fn add_common(self, sources: &mut SourceSet, stage: &Stage) {
+    pub(super) fn add_common(self, sources: &mut SourceSet, stage: &Stage) {
         let command = (stage.command(), &stage.shell, &stage.args, self.run.pipeline.version);
         sources.add(Declared, "the command", &command);
         if !stage.if_false.is_empty() {
@@ -324,11 +324,11 @@ fn add_inputs(sources: &mut SourceSet, run: &Run, stage: &Stage, task: &Task) {
 #[derive(Debug, Default)]
 pub(super) struct StageFiles {
     /// The files that its command names or imports.
-    named: BTreeMap<String, String>,
+    pub(super) named: BTreeMap<String, String>,
     /// The files that its `code:` matches.
     matched: BTreeMap<String, String>,
     /// The parameter variables that the command and the named files mention.
-    variables: BTreeSet<String>,
+    pub(super) variables: BTreeSet<String>,
     /// Without `code:`, the fingerprint of all files but the pipeline file.
     whole_snapshot: Option<Fingerprint>,
 }

@@ -12,7 +12,7 @@ use crate::stage_spec::visible_params;
 /// Maximum length of a parameter's value in a point, and so in a warning.
 const VALUE_BYTES_MAX: usize = 200;
 
-/// Returns the parameters and the gang's size of a stage, by their names in messages.
+/// Returns the parameters, the gang's size and the seed of a stage, by their names in messages.
 pub(super) fn settings(run: &Run, stage: &Stage) -> BTreeMap<String, String> {
     let is_tuned = |name: &str| stage.tune.as_ref().is_some_and(|it| it.parameter(name).is_some());
     let params =
@@ -26,7 +26,8 @@ pub(super) fn settings(run: &Run, stage: &Stage) -> BTreeMap<String, String> {
     });
 
     let gang = [("nodes", stage.nodes), ("GPUs per node", stage.resources.gpu.count)];
-    params.chain(gang.map(|(name, count)| (name.to_owned(), count.to_string()))).collect()
+    let numbers = gang.into_iter().chain(stage.seed.map(|seed| ("seed", seed)));
+    params.chain(numbers.map(|(name, number)| (name.to_owned(), number.to_string()))).collect()
 }
 
 /// Returns a short hash of each input whose content is known, by the input's name.

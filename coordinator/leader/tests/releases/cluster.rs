@@ -125,6 +125,7 @@ impl Cluster {
             inconclusive: gate.inconclusive,
             promote: gate_promotion(state, run, gate).expect("a model"),
             champion: state.champion_of(&task.key),
+            changed_test: None,
             sources: gate_sources(&self.repository, state, run, stage),
         })))
     }

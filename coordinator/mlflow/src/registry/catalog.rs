@@ -111,8 +111,10 @@ impl ModelCatalog {
     ) -> Result<Self, MlflowError> {
         let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let tracking = ctx.tracking.project(&caller.project).snapshot().await?;
-        let run = caller.as_pipeline_stage().map(|(_, run)| run);
-        Ok(Self::new(Arc::clone(&view.state), tracking, &caller.project, run))
+        let stage = caller.as_pipeline_stage();
+        let run = stage.map(|(_, run)| run);
+        let sibling_seed = stage.and_then(|(attempt, run)| run.sibling_seed(&attempt.task));
+        Ok(Self::new(Arc::clone(&view.state), tracking, &caller.project, run, sibling_seed))
     }
 
     /// Returns the registry as a stage of `run` sees it, or as a user does.
@@ -121,6 +123,7 @@ impl ModelCatalog {
         tracking: TrackingSnapshot,
         project: &ProjectName,
         run: Option<&Run>,
+        sibling_seed: Option<u32>,
     ) -> Self {
         let mut catalog = Self {
             state: Arc::clone(&state),
@@ -130,7 +133,8 @@ impl ModelCatalog {
             drafted_ms: run.map_or(0, |run| run.created_at.0),
             hidden: None,
         };
-        catalog.add_drafts(run.into_iter().flat_map(|run| state.registry_drafts(run)));
+        catalog
+            .add_drafts(run.into_iter().flat_map(|run| state.registry_drafts(run, sibling_seed)));
         catalog
     }
 

@@ -144,12 +144,14 @@ pub fn describe_changed_read(
     state: &State,
     tracking: TrackingSnapshot,
     run: &Run,
+    sibling_seed: Option<u32>,
     producer: &TaskKey,
     registry_use: &RegistryUse,
 ) -> Option<String> {
     // The task may have asked before or after it made its own versions.
     let own = OwnVersions { task: producer.clone(), registered: registry_use.registered.clone() };
-    let mut after = ModelCatalog::new(Arc::new(state.clone()), tracking, &run.project, Some(run));
+    let state = Arc::new(state.clone());
+    let mut after = ModelCatalog::new(state, tracking, &run.project, Some(run), sibling_seed);
     let mut before = after.clone();
     before.hidden = Some(own.clone());
     after.add_drafts(&registry_use.drafts);

@@ -18,13 +18,16 @@ pub(super) fn recorded_attempt<'a>(
     state.version_records_mlflow_use().then_some(attempt)
 }
 
-/// Returns the calling stage's attempt if its changes become drafts, because its run may not promote.
+/// Returns the calling stage's attempt if its changes become drafts, because its run may not promote
+/// or because it is a sibling. Only the first seed's model may become a version.
 pub(crate) fn drafting_attempt<'a>(
     state: &State,
     caller: &'a MlflowCaller,
 ) -> Option<&'a AttemptKey> {
     let (_, run) = caller.as_pipeline_stage()?;
-    recorded_attempt(state, caller).filter(|_| run.policy.no_promote.is_some())
+    recorded_attempt(state, caller).filter(|attempt| {
+        run.policy.no_promote.is_some() || run.sibling_seed(&attempt.task).is_some()
+    })
 }
 
 /// Returns what the task of `attempt` has done with the registry so far.

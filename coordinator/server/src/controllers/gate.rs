@@ -3,11 +3,16 @@
 
 mod baseline;
 pub(crate) mod child_process;
+mod earlier_runs;
+mod examples_job;
+mod fairness;
 mod job;
 mod prepare;
 mod rows;
 mod settings;
+mod siblings;
 mod stored_rows;
+mod test_comparison;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,6 +36,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use self::child_process::evaluate_in_child;
+use self::fairness::{ReviewedRecord, review};
 use self::job::GateJobResult;
 use self::prepare::{GateStep, prepare};
 use self::rows::child_input;
@@ -200,9 +206,11 @@ async fn decision_command(
     key: &TaskKey,
     result: GateJobResult,
 ) -> Result<Command, Status> {
+    let ReviewedRecord { bytes, changed_test } =
+        review(ctx, state, (run, gate), key, &result.record).await?;
     let store = ctx.store.clone();
     let project = key.project.clone();
-    let record = blocking(move || store.put_blob(&project, result.record.into_bytes()))
+    let record = blocking(move || store.put_blob(&project, bytes))
         .await
         .map_err(grpc_status::task_failed("store the decision record"))?
         .map_err(grpc_status::shared_store_status)?;
@@ -233,6 +241,7 @@ async fn decision_command(
         inconclusive: gate.inconclusive,
         promote,
         champion: state.champion_of(key),
+        changed_test,
         sources,
     })))
 }

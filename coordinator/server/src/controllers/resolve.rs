@@ -336,6 +336,7 @@ fn decide_from(
     }
     if state.version_records_input_warnings() {
         selected.warn_of_unmatched_patterns(&ctx.store, (run, stage), &mut inputs)?;
+        crate::leaks::warn_of_leak(&ctx.store, (state, run, stage, task), &mut inputs);
     }
     if stage_spec::runs_on_coordinator(stage) || task.sweep().is_some() {
         // The leader drives such a task itself, so it begins without being queued.
@@ -366,10 +367,11 @@ fn decide_from(
         || *registry_mention.get_or_init(|| mentions_registry(&*ctx.store, run, stage));
     let uses_datasets =
         || *datasets_mention.get_or_init(|| mentions_datasets_library(&*ctx.store, run, stage));
+    let sibling_seed = stage.sibling.as_ref().map(|sibling| sibling.seed);
     let verdict = cached.as_ref().map(|entry| {
         match stage_cache::reason_to_distrust_data(stage, entry, &uses_datasets) {
             Some(reason) => RegistryVerdict::Run(reason),
-            None => registry.verdict(state, run, entry, &is_mentioned),
+            None => registry.verdict(state, run, sibling_seed, entry, &is_mentioned),
         }
     });
     let (cached, registry_miss) = match verdict {

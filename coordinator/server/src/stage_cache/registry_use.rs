@@ -47,12 +47,14 @@ impl RegistryCheck<'_> {
         &self,
         state: &State,
         run: &Run,
+        sibling_seed: Option<u32>,
         entry: &StageCacheEntry,
         mentions_registry: &dyn Fn() -> bool,
     ) -> RegistryVerdict {
         let unused = RegistryUse::default();
         let registry_use = entry.result.registry_use().unwrap_or(&unused);
-        let problem = reason_to_run(state, run, registry_use)
+        let makes_drafts = run.policy.no_promote.is_some() || sibling_seed.is_some();
+        let problem = reason_to_run(state, run, makes_drafts, registry_use)
             .or_else(|| reason_to_distrust_old_entry(state, run, entry, mentions_registry));
         if let Some(problem) = problem {
             return RegistryVerdict::Run(format!(
@@ -82,7 +84,7 @@ impl RegistryCheck<'_> {
             return RegistryVerdict::Run("its cached result names no attempt".to_owned());
         };
 
-        match describe_changed_read(state, snapshot, run, &producer, registry_use) {
+        match describe_changed_read(state, snapshot, run, sibling_seed, &producer, registry_use) {
             Some(change) => RegistryVerdict::Run(format!("changed: {change}")),
             None => RegistryVerdict::Restore,
         }
@@ -111,13 +113,18 @@ impl RegistryCheck<'_> {
 }
 
 /// Describes why the task must run for `run` whatever the registry holds.
-fn reason_to_run(state: &State, run: &Run, registry_use: &RegistryUse) -> Option<String> {
+fn reason_to_run(
+    state: &State,
+    run: &Run,
+    makes_drafts: bool,
+    registry_use: &RegistryUse,
+) -> Option<String> {
     if registry_use.has_more_reads {
         return Some(format!(
             "which read more from the model registry than is recorded ({REGISTRY_READS_MAX} lookups)"
         ));
     }
-    if !registry_use.drafts.is_empty() && run.policy.no_promote.is_none() {
+    if !registry_use.drafts.is_empty() && !makes_drafts {
         return Some("whose run could not change the model registry as it asked to".to_owned());
     }
     let removed = registry_use.registered.iter().find(|(name, number)| {

@@ -100,7 +100,7 @@ impl State {
         self.fire_data_triggers(ctx, project, alias, version, &causes);
     }
 
-    fn data_trigger_mut(&mut self, key: &DataTriggerKey) -> Option<&mut DataTrigger> {
+    pub(super) fn data_trigger_mut(&mut self, key: &DataTriggerKey) -> Option<&mut DataTrigger> {
         self.data_triggers.triggers.get_mut(key).map(Arc::make_mut)
     }
 
@@ -119,6 +119,9 @@ impl State {
         let Some(firing) = position.and_then(|index| trigger.pending.remove(index)) else { return };
         if position == Some(0) {
             trigger.delay_reason = None;
+        }
+        if outcome.is_ok() {
+            trigger.blocked_reason = None;
         }
 
         let pipeline = trigger.declaration.pipeline.clone();
@@ -149,8 +152,12 @@ impl State {
         ctx: &mut ApplyContext,
         command: RefuseFiring,
     ) -> Result<CommandReply, CommandError> {
-        let RefuseFiring { trigger: key, firing, reason, is_temporary } = command;
+        let RefuseFiring { trigger: key, firing, reason, is_temporary, alert } = command;
         self.check_pending(&key, Some(firing))?;
+
+        if let Some(webhooks) = alert {
+            self.block_data_trigger(ctx, &key, &reason, is_temporary, &webhooks);
+        }
 
         if !is_temporary {
             self.end_firing(ctx, &key, firing, Err(reason));
@@ -271,7 +278,14 @@ impl State {
             .map(|previous| (previous.pending.clone(), previous.recent.clone()))
             .unwrap_or_default();
         let template = template.map(Arc::new);
-        let trigger = DataTrigger { declaration, template, pending, delay_reason: None, recent };
+        let trigger = DataTrigger {
+            declaration,
+            template,
+            pending,
+            delay_reason: None,
+            recent,
+            blocked_reason: None,
+        };
         self.data_triggers.triggers.insert_mut(key.clone(), Arc::new(trigger));
     }
 

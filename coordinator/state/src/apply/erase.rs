@@ -72,7 +72,9 @@ impl State {
             version.task.as_ref().and_then(|task| task.run()) == Some(&run.name)
                 || run.names_model(&fixed)
                 || self.versions_used_by(run).contains(&ancestor)
-                || self.tasks_of(run).any(|task| task.reads_model(name, version.root))
+                || self
+                    .tasks_of(run)
+                    .any(|task| version.roots().any(|it| task.reads_model(name, it)))
         };
 
         let runs = self.runs.values().filter(|run| run.project == *project);
@@ -147,12 +149,13 @@ impl State {
     /// Names a removed model version with the files `root`, unless a remaining one has them too.
     fn describe_removed_model(&self, run: &Run, root: Digest) -> Option<String> {
         let models = || self.models.values().filter(|model| model.project == run.project);
-        if models().any(|model| model.versions.iter().any(|version| version.root == root)) {
+        let has_root = |version: &ModelVersion| version.roots().any(|kept| kept == root);
+        if models().any(|model| model.versions.iter().any(has_root)) {
             return None;
         }
 
         models().find_map(|model| {
-            let removed = model.removed.values().find(|removed| removed.version.root == root)?;
+            let removed = model.removed.values().find(|removed| has_root(&removed.version))?;
             Some(format!("{}@{} was {}", model.name, removed.version.number, removed.removal))
         })
     }

@@ -99,14 +99,20 @@ impl State {
     }
 
     /// Returns whether a newer check of the run's pull request has the commit and status name of
-    /// `check`, as after a change of the base branch. The run must not overwrite its status.
+    /// `check`, as after a change of the base branch. The run must not overwrite its status. A merge
+    /// queue's run needs no approval, so it yields to the check of any pull request.
     fn is_status_taken(&self, key: &RepositoryRef, run: &Run, check: &CommitCheck) -> bool {
-        let newer = run.policy.pull_request().and_then(|pull| {
-            self.ci.repositories.get(key)?.pull_requests.get(&pull.number)?.checks.get(&check.file)
-        });
-        newer.is_some_and(|newer| {
-            newer.commit == check.commit && newer.status_name == check.status_name
-        })
+        let (Some(origin), Some(repository)) =
+            (run.policy.pull_request(), self.ci.repositories.get(key))
+        else {
+            return false;
+        };
+
+        let pulls = repository.pull_requests.iter();
+        let pulls = pulls.filter(|(number, _)| origin.is_merge_queue || **number == origin.number);
+        pulls
+            .filter_map(|(_, pull)| pull.checks.get(&check.file))
+            .any(|newer| newer.commit == check.commit && newer.status_name == check.status_name)
     }
 
     /// Reserves the secrets of a run's webhooks, so that no stage can read them. A submitter's
@@ -158,7 +164,12 @@ impl State {
         self.queue_notifications(&webhooks, occasion, event);
     }
 
-    fn queue_notifications(&mut self, webhooks: &[Notify], occasion: NotifyOn, event: &Event) {
+    pub(super) fn queue_notifications(
+        &mut self,
+        webhooks: &[Notify],
+        occasion: NotifyOn,
+        event: &Event,
+    ) {
         for (index, target) in
             (0..).zip(webhooks).filter(|(_, target)| target.on.contains(&occasion))
         {
@@ -203,6 +214,19 @@ impl State {
 
         let message = OutboxMessage::Comment(pull.checks.values().cloned().collect());
         self.queue(OutboxKey::Comment { repository: repository.clone(), pull_request }, message);
+    }
+
+    pub(super) fn queue_reply(
+        &mut self,
+        repository: &RepositoryRef,
+        pull_request: u64,
+        comment: u64,
+        text: String,
+    ) {
+        if self.has_forge(repository) {
+            let key = OutboxKey::Reply { repository: repository.clone(), pull_request, comment };
+            self.queue(key, OutboxMessage::Reply(text));
+        }
     }
 
     fn queue(&mut self, key: OutboxKey, message: OutboxMessage) {

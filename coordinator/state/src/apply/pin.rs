@@ -21,7 +21,7 @@ use crate::state::State;
 type Pins = BTreeMap<String, PinnedVersion>;
 
 fn input_sources(pipeline: &Pipeline) -> impl Iterator<Item = &Source> {
-    pipeline.stages.iter().flat_map(|stage| stage.inputs.values()).map(|input| &input.source)
+    pipeline.stages.iter().flat_map(|stage| stage.required_inputs()).map(|input| &input.source)
 }
 
 /// Returns the model inputs that are pinned, with their stages. A version 1 file resolves a model

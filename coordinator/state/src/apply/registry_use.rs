@@ -1,6 +1,7 @@
 //! Records what a task does with the model registry through MLflow.
 //!
 //! A *draft* is a change that a run which may not promote asked for. Only that run sees it.
+//! A sibling's changes are always drafts, which only the stages of its seed see.
 
 use std::collections::BTreeSet;
 
@@ -112,16 +113,31 @@ impl Task {
 }
 
 impl State {
-    /// Returns the drafts of all tasks of `run`, those of the task that ended first at the start.
-    pub fn registry_drafts<'a>(&'a self, run: &'a Run) -> Vec<&'a (ModelName, DraftChange)> {
-        if run.policy.no_promote.is_none() {
+    /// Returns the drafts that a task of `run` with this `sibling_seed` sees. Those of the task that
+    /// ended first are at the start, and those of its own seed at the end.
+    pub fn registry_drafts<'a>(
+        &'a self,
+        run: &'a Run,
+        sibling_seed: Option<u32>,
+    ) -> Vec<&'a (ModelName, DraftChange)> {
+        if run.policy.no_promote.is_none() && sibling_seed.is_none() {
             return Vec::new();
         }
 
-        let uses = self.tasks_of(run).filter_map(|task| Some((task, task.result.registry_use()?)));
-        let mut uses: Vec<_> = uses.filter(|(_, registry)| !registry.drafts.is_empty()).collect();
-        uses.sort_by_key(|(task, _)| task.ended_at.map_or(u64::MAX, |at| at.0));
+        let uses = self.tasks_of(run).filter_map(|task| {
+            let registry = task.result.registry_use().filter(|it| !it.drafts.is_empty())?;
+            let seed = run.sibling_seed(&task.key);
+            let order = (seed, task.ended_at.map_or(u64::MAX, |at| at.0));
+            (seed.is_none() || seed == sibling_seed).then_some((order, registry))
+        });
+        let mut uses = Vec::from_iter(uses);
+        uses.sort_by_key(|(order, _)| *order);
         uses.into_iter().flat_map(|(_, registry)| &registry.drafts).collect()
+    }
+
+    fn drafts_seen_by(&self, task: &TaskKey) -> Vec<&(ModelName, DraftChange)> {
+        let run = task.run().and_then(|run| self.run(&task.project, run));
+        run.map(|run| self.registry_drafts(run, run.sibling_seed(task))).unwrap_or_default()
     }
 
     /// Applies `RecordRegistryUse`.
@@ -190,8 +206,7 @@ impl State {
         if drafts.last() == Some(&draft) {
             return Ok(reply);
         }
-        let run = task.run().and_then(|run| self.run(&task.project, run));
-        let run_drafts = run.map(|run| self.registry_drafts(run)).unwrap_or_default();
+        let run_drafts = self.drafts_seen_by(task);
         let added_bytes = encode(&draft).len();
         if encode(&drafts).len() + added_bytes > DRAFTS_BYTES_MAX
             || encode(&run_drafts).len() + added_bytes > RUN_DRAFTS_BYTES_MAX
@@ -217,9 +232,7 @@ impl State {
     /// already. Numbers rise as real ones do. They also depend on the files, because a run can
     /// restore drafts from the cached results of several others.
     fn draft_number(&self, task: &TaskKey, model: &ModelName, root: Digest) -> (u64, bool) {
-        let run = task.run().and_then(|run| self.run(&task.project, run));
-        let drafts = run.map(|run| self.registry_drafts(run)).unwrap_or_default();
-        let drafts = drafts.into_iter().filter(|(name, _)| name == model);
+        let drafts = self.drafts_seen_by(task).into_iter().filter(|(name, _)| name == model);
         let versions = drafts.filter_map(|(_, change)| change.added_version());
 
         match versions.max_by_key(|(number, _)| *number) {

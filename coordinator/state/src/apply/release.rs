@@ -28,6 +28,7 @@ mod rolled_back_model;
 mod rollout;
 mod scale;
 mod settle;
+mod siblings;
 mod skipped_revisions;
 mod stage_model;
 mod stage_release;

@@ -119,6 +119,9 @@ impl State {
             // The run that each recent event started, so that no event starts two.
             started: Default::default(),
             started_order: Default::default(),
+            last_push_runs: Default::default(),
+            blocked: Default::default(),
+            webhooks: Default::default(),
         };
         self.ci.repositories.insert_mut(key.clone(), Arc::new(repository));
         Ok(())
@@ -126,6 +129,7 @@ impl State {
 
     pub(crate) fn record_poll(
         &mut self,
+        ctx: &mut ApplyContext,
         command: RecordPoll,
     ) -> Result<CommandReply, CommandError> {
         let RecordPoll { repository: key, updates } = command;
@@ -140,9 +144,13 @@ impl State {
                 }
                 PollUpdate::Head { git_ref, commit: None } => {
                     repository.heads.remove_mut(&git_ref);
+                    repository.last_push_runs.remove_mut(&git_ref);
                 }
                 PollUpdate::PullRequest { number, seen, checks } => {
                     self.record_pull_request(&key, number, seen, checks);
+                }
+                PollUpdate::Reply { pull_request, comment, text } => {
+                    self.queue_reply(&key, pull_request, comment, text);
                 }
                 PollUpdate::PullRequestGone(number) => {
                     repository.pull_requests.remove_mut(&number);
@@ -157,6 +165,11 @@ impl State {
                         self.ci.notify_secrets.insert_mut((project.clone(), secret));
                     }
                 }
+                PollUpdate::Webhooks(webhooks) => repository.webhooks = webhooks,
+                PollUpdate::Blocked(source, blocked) => {
+                    self.block_trigger(ctx, &key, source, blocked);
+                }
+                PollUpdate::Unblocked(source) => drop(repository.blocked.remove(&source)),
                 PollUpdate::KnowsRefs => repository.knows_refs = true,
                 PollUpdate::KnowsPullRequests => repository.knows_pull_requests = true,
             }

@@ -109,6 +109,7 @@ impl State {
                 task.cache_reason = reason.into();
                 self.inherit_rungs(key);
                 self.transition_task(ctx, key, TaskState::Queued, no_reason);
+                self.cancel_unasked_training(ctx, key);
             }
             Resolution::Restore { content_key, inputs, result, reason } => {
                 let task = self.task_mut(key)?;

@@ -5,7 +5,10 @@
 use runyard_types::RunName;
 
 use crate::command::{ApproveGateChanges, ApproveRun, SubmitRun};
-use crate::entity::{Approval, CheckOutcome, CommitCheck, Run, TriggerDecision, TriggerEvent};
+use crate::entity::{
+    Approval, CheckOutcome, CommitCheck, PullRequestOrigin, Repository, Run, RunTrigger,
+    TriggerDecision, TriggerEvent,
+};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -41,6 +44,7 @@ impl State {
         let Some(trigger) = &run.policy.trigger else { return };
         let now = self.clock.wall;
         let key = (run.project.clone(), trigger.repository.clone());
+        let records_push_runs = self.version_tracks_triggers();
         let Ok(repository) = self.repository_mut(&key) else { return };
 
         if !repository.started.contains_key(&trigger.dedup_key()) {
@@ -54,27 +58,33 @@ impl State {
             repository.started.remove_mut(&oldest);
         }
 
+        if records_push_runs
+            && trigger.event == TriggerEvent::Push
+            && trigger.git_ref.starts_with("refs/heads/")
+        {
+            // Retrying an archived run must not take the branch back to an older commit.
+            let last_run = repository.last_push_run(&trigger.git_ref, &trigger.file);
+            if run.resubmits.is_none() || run.resubmits.as_ref() == last_run.map(|(name, _)| name) {
+                let runs = repository.last_push_runs.get(&trigger.git_ref);
+                let mut runs = runs.cloned().unwrap_or_default();
+                runs.insert(trigger.file.clone(), (run.name.clone(), trigger.commit.clone()));
+                repository.last_push_runs.insert_mut(trigger.git_ref.clone(), runs);
+            }
+        }
+
         if run.policy.release_trigger().is_some() && !run.policy.was_superseded {
             let newest = (run.name.clone(), trigger.commit.clone());
             repository.newest_release_runs.insert(trigger.release_line(), newest);
         }
 
-        if let Some(origin) = run.policy.pull_request() {
-            let existing = repository.pull_requests.get(&origin.number);
-            // Retrying an archived run moves the check only if it still follows that run.
-            let followed = existing.and_then(|pull| pull.checks.get(&trigger.file)?.run());
-            if run.resubmits.is_none() || run.resubmits.as_ref() == followed {
-                let mut pull = existing.cloned().unwrap_or_default();
-                pull.checks
-                    .extend(CommitCheck::for_run(run).map(|check| (check.file.clone(), check)));
-                repository.pull_requests.insert_mut(origin.number, pull);
-            }
+        if let Some(origin) = run.policy.pull_request().filter(|origin| !origin.is_merge_queue) {
+            repository.record_pull_request_run(run, trigger, origin);
         }
 
         let reason = match (&run.resubmits, &trigger.event) {
             (Some(archived), _) => format!("retry of {archived}"),
-            (None, TriggerEvent::Push) => "push".to_owned(),
-            (None, TriggerEvent::PullRequest(pull)) => format!("pull request #{}", pull.number),
+            (None, TriggerEvent::Push) => TriggerDecision::PUSH_REASON.to_owned(),
+            (None, TriggerEvent::PullRequest(pull)) => pull.describe(),
             (None, TriggerEvent::Schedule { .. }) => "schedule".to_owned(),
             (None, TriggerEvent::Data(firing)) => firing.to_string(),
         };
@@ -142,15 +152,61 @@ impl State {
     }
 }
 
+impl Repository {
+    /// Makes the check of a pull request's head follow its new run.
+    fn record_pull_request_run(
+        &mut self,
+        run: &Run,
+        trigger: &RunTrigger,
+        origin: &PullRequestOrigin,
+    ) {
+        let mut pull = self.pull_requests.get(&origin.number).cloned().unwrap_or_default();
+        let previous = pull.checks.get(&trigger.file);
+        let followed = previous.and_then(CommitCheck::run);
+        // Retrying an archived run moves the check only if it still follows that run.
+        if run.resubmits.is_some() && run.resubmits.as_ref() != followed {
+            return;
+        }
+        let Some(mut check) = CommitCheck::for_run(run) else { return };
+
+        if let Some(rerun) = &origin.rerun {
+            // An operator has approved the changes of this head, not those of one run.
+            if let Some(CheckOutcome::Run { run: earlier, gate_approver }) =
+                previous.map(|check| &check.outcome)
+                && *earlier == rerun.replaces
+            {
+                check.outcome = CheckOutcome::Run {
+                    run: run.name.clone(),
+                    gate_approver: gate_approver.clone(),
+                };
+            }
+
+            // The key of the head's first run names its newest, which the next rerun replaces.
+            let first =
+                TriggerEvent::PullRequest(PullRequestOrigin { rerun: None, ..origin.clone() });
+            let key = first.dedup_key(&trigger.file, &trigger.git_ref, &trigger.commit);
+            if let Some(newest) = self.started.get_mut(&key) {
+                newest.clone_from(&run.name);
+            }
+        }
+
+        pull.checks.insert(trigger.file.clone(), check);
+        self.pull_requests.insert_mut(origin.number, pull);
+    }
+}
+
 impl CommitCheck {
-    /// Returns a check that follows a triggered run, without an approval of its gates.
+    /// Returns a check that follows a triggered run. Only that of a merge queue has an approval of its
+    /// gates, because the pull requests in the queue have had theirs.
     pub(super) fn for_run(run: &Run) -> Option<Self> {
         let trigger = run.policy.trigger.as_ref()?;
+        let is_merge_queue = run.policy.pull_request().is_some_and(|pull| pull.is_merge_queue);
+        let gate_approver = is_merge_queue.then(|| "the merge queue".to_owned());
         Some(Self {
             file: trigger.file.clone(),
             status_name: trigger.status_name.clone(),
             commit: trigger.commit.clone(),
-            outcome: CheckOutcome::Run { run: run.name.clone(), gate_approver: None },
+            outcome: CheckOutcome::Run { run: run.name.clone(), gate_approver },
         })
     }
 }

@@ -25,6 +25,10 @@ pub struct DecideGate {
     /// inputs and images. A rollback blocks later releases by these. `None` before state version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sources: Option<ReleaseSources>,
+    /// How the run's pull request changes the gate's test, if an operator must accept that. `None`
+    /// before state version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed_test: Option<String>,
 }
 
 /// The model to register and the alias to move when a gate passes.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use runyard_pipeline::Notify;
 use runyard_types::{
     AliasName, DatasetName, Digest, ModelName, PipelineName, ProjectName, TaskKey,
 };
@@ -118,6 +119,10 @@ pub struct RefuseFiring {
     pub reason: String,
     /// Whether the firing stays pending, because the obstacle may go away.
     pub is_temporary: bool,
+    /// Set if a submitted pipeline's trigger is blocked by a fault: the webhooks to tell. A
+    /// repository's poll reports its own triggers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alert: Option<Vec<Notify>>,
 }
 
 /// Removes the data trigger of a submitted pipeline at a user's request.

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::SecretName;
+use runyard_pipeline::{Notify, SecretName};
 use runyard_types::{ProjectName, RunName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use crate::entity::{
-    CommitCheck, OutboxKey, PullRequestSeen, RepositoryRef, RepositorySettings, TriggerDecision,
+    BlockedTrigger, CommitCheck, OutboxKey, PullRequestSeen, RepositoryRef, RepositorySettings,
+    TriggerDecision, TriggerSource,
 };
 
 /// Adds, changes or removes a repository.
@@ -53,6 +54,12 @@ pub enum PollUpdate {
         seen: PullRequestSeen,
         checks: Vec<CommitCheck>,
     },
+    /// Answers the `/runyard run` comment with the ID `comment`.
+    Reply {
+        pull_request: u64,
+        comment: u64,
+        text: String,
+    },
     /// A pull request was closed, and its runs have finished.
     PullRequestGone(u64),
     /// The status of a commit that no pull request brought and that started no run.
@@ -67,6 +74,19 @@ pub enum PollUpdate {
     KnowsRefs,
     /// All pull requests that were open when the repository was added have been recorded.
     KnowsPullRequests,
+    /// Replaces [`Repository::webhooks`](crate::entity::Repository::webhooks).
+    Webhooks(BTreeMap<String, Vec<Notify>>),
+    /// A trigger cannot start its run. The webhooks are told if the cause is new.
+    Blocked(TriggerSource, BlockedTrigger),
+    /// A trigger works again, or no longer exists.
+    Unblocked(TriggerSource),
+}
+
+impl PollUpdate {
+    /// Returns whether the update concerns blocked triggers, which need state version 5.
+    pub(crate) fn tracks_triggers(&self) -> bool {
+        matches!(self, Self::Webhooks(_) | Self::Blocked(..) | Self::Unblocked(_))
+    }
 }
 
 /// Lets a fork's run start.

@@ -139,6 +139,9 @@ pub struct DataTrigger {
     pub delay_reason: Option<String>,
     /// What became of the most recent firings, oldest first.
     pub recent: VecDeque<FiringRecord>,
+    /// The fault that has kept a submitted pipeline's trigger from starting runs since its last one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked_reason: Option<String>,
 }
 
 /// A user's submission, kept so that a trigger can repeat it. Its trees must stay in the store.

@@ -158,6 +158,9 @@ pub struct ModelVersion {
     /// state version 5. It identifies the data, and does not keep it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub judged_on: Option<Vec<Ancestor>>,
+    /// The models that the same training made with further seeds, in the order of the seeds.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub siblings: Vec<SiblingModel>,
 }
 
 impl ModelVersion {
@@ -185,8 +188,26 @@ impl ModelVersion {
             mlflow_run: String::new(),
             described_at: None,
             judged_on: None,
+            siblings: Vec::new(),
         }
     }
+
+    /// Returns the trees that the version keeps: its own, and those of its siblings.
+    pub fn roots(&self) -> impl Iterator<Item = Digest> {
+        std::iter::once(self.root).chain(self.siblings.iter().map(|sibling| sibling.root))
+    }
+}
+
+/// A model that differs from its version only in the training's seed. Gates judge it with the version,
+/// and nothing serves it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiblingModel {
+    pub seed: u32,
+    /// The task that produced the artifact.
+    pub task: TaskKey,
+    pub root: Digest,
+    pub bytes: u64,
+    pub files: u64,
 }
 
 /// Changes to a model version's description and tags.

@@ -18,13 +18,16 @@ pub enum OutboxKey {
     Status { repository: RepositoryRef, commit: String, context: String },
     Comment { repository: RepositoryRef, pull_request: u64 },
     Notification { project: ProjectName, event: EventNumber, target: u32 },
+    Reply { repository: RepositoryRef, pull_request: u64, comment: u64 },
 }
 
 impl OutboxKey {
     /// Returns the repository whose forge gets the item. `None` for a notification.
     pub fn repository(&self) -> Option<&RepositoryRef> {
         match self {
-            Self::Status { repository, .. } | Self::Comment { repository, .. } => Some(repository),
+            Self::Status { repository, .. }
+            | Self::Comment { repository, .. }
+            | Self::Reply { repository, .. } => Some(repository),
             Self::Notification { .. } => None,
         }
     }
@@ -54,4 +57,6 @@ pub enum OutboxMessage {
         event: Box<Event>,
         run: Option<RunName>,
     },
+    /// The plain text that answers a `/runyard run` comment.
+    Reply(String),
 }

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rpds::{QueueSync, RedBlackTreeMapSync};
-use runyard_pipeline::SecretName;
+use runyard_pipeline::{Notify, SecretName};
 use runyard_types::{Digest, DurationMs, Name, ProjectName, RunName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use super::ReleaseLine;
+use super::ComparedChampion;
+use super::{BlockedTrigger, ReleaseLine, TriggerSource};
 
 /// Identifies a repository by project and name.
 pub type RepositoryRef = (ProjectName, Name);
@@ -43,6 +44,33 @@ pub struct Repository {
     pub started: RedBlackTreeMapSync<Digest, RunName>,
     /// The keys of `started`, oldest first.
     pub(crate) started_order: QueueSync<Digest>,
+    /// By branch and file, the run that a push started last, and its commit.
+    #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
+    pub(crate) last_push_runs: RedBlackTreeMapSync<String, BTreeMap<String, (RunName, String)>>,
+    /// The triggers that cannot start their runs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub blocked: BTreeMap<TriggerSource, BlockedTrigger>,
+    /// By file, the `notify:` of its last valid version on the default branch.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub webhooks: BTreeMap<String, Vec<Notify>>,
+}
+
+impl Repository {
+    /// Returns the run of `file` that a push to the branch `git_ref` started last, and its commit.
+    pub fn last_push_run(&self, git_ref: &str, file: &str) -> Option<(&RunName, &str)> {
+        if let Some((run, commit)) =
+            self.last_push_runs.get(git_ref).and_then(|runs| runs.get(file))
+        {
+            return Some((run, commit));
+        }
+
+        // Before state version 5 only the recent decisions have it.
+        let decisions = self.decisions.iter().rev();
+        decisions
+            .filter(|decision| decision.git_ref == git_ref && decision.file == file)
+            .filter(|decision| decision.reason == TriggerDecision::PUSH_REASON)
+            .find_map(|decision| Some((decision.run.as_ref()?, decision.commit.as_str())))
+    }
 }
 
 /// What an admin configures about a repository.
@@ -96,6 +124,9 @@ pub struct PullRequest {
     pub seen: PullRequestSeen,
     /// The result for the head commit, by pipeline file.
     pub checks: BTreeMap<String, CommitCheck>,
+    /// The champions with which the gates of the checks' runs compared.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub champions: Vec<ComparedChampion>,
 }
 
 /// A pull request as it was last handled.
@@ -111,6 +142,10 @@ pub struct PullRequestSeen {
     /// The ID of the newest comment that cannot start a run for `head`, because it was written for
     /// an earlier commit.
     pub last_comment: u64,
+    /// The ID of the newest `/runyard run` comment that needs no answer any more. `None` until the
+    /// comments have been read under state version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_answered: Option<u64>,
 }
 
 /// The result of one pipeline file for one commit, as reported to the forge.
@@ -164,4 +199,9 @@ pub struct TriggerDecision {
     pub file: String,
     pub run: Option<RunName>,
     pub reason: String,
+}
+
+impl TriggerDecision {
+    /// The reason of a run that a push started.
+    pub(crate) const PUSH_REASON: &'static str = "push";
 }

@@ -100,6 +100,11 @@ impl Run {
         self.pipeline.stage(stage.as_str())
     }
 
+    /// Returns the seed of `task`, if its stage is a sibling: one that runs for a further seed.
+    pub fn sibling_seed(&self, task: &TaskKey) -> Option<u32> {
+        Some(self.stage_of(task)?.sibling.as_ref()?.seed)
+    }
+
     /// Returns the user on whose behalf the run acts: the last to retry it, or else the submitter.
     pub fn owner(&self) -> &str {
         self.retried_by.as_deref().unwrap_or(&self.principal)

@@ -23,7 +23,8 @@ pub struct ResolvedInput {
     /// support any other.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub arch: Option<Arch>,
-    /// Names the input's `include` patterns that match none of its files.
+    /// Names the input's `include` patterns that match none of its files, or says that it holds the
+    /// training data of the model that the task tests.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }

@@ -3,7 +3,7 @@
 //!
 //! A *firing* is one occurrence of a trigger: a schedule's due time, or a change of watched data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use runyard_pipeline::{IfRunning, ModelRef, Pipeline, SecretName};
@@ -11,6 +11,7 @@ use runyard_types::{Digest, Name, StageName, TimestampMs, encode};
 use serde::{Deserialize, Serialize};
 
 use super::TriggerKind;
+use super::{BasePosition, Rerun};
 use super::{DataFiring, Reproduction, Resumption, ShellSetup, promoted_alias};
 use crate::compact_types::is_default;
 
@@ -180,6 +181,9 @@ impl TriggerEvent {
     pub fn dedup_key(&self, file: &str, git_ref: &str, commit: &str) -> Digest {
         Digest::of(&match self {
             Self::Push => encode(&("push", file, git_ref, commit)),
+            Self::PullRequest(PullRequestOrigin { base, rerun: Some(rerun), .. }) => {
+                encode(&("rerun", file, git_ref, commit, base, rerun))
+            }
             Self::PullRequest(pull) => encode(&("pull", file, git_ref, commit, &pull.base)),
             Self::Schedule { schedule, firing } => encode(&("schedule", file, schedule, firing)),
             Self::Data(firing) => encode(&("data", firing.number)),
@@ -197,6 +201,19 @@ pub struct PullRequestOrigin {
     pub approval: Approval,
     /// The gate stages that differ from the base branch.
     pub changed_gates: Vec<StageName>,
+    /// Not recorded before state version 5, or for a merge queue.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base_position: Option<BasePosition>,
+    /// Set if the head has run before.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rerun: Option<Rerun>,
+    /// Whether the run is for the commit of a merge queue, and not for the pull request's head.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_merge_queue: bool,
+    /// How the pull request changes the test of each gate that has found such a change. Empty before
+    /// state version 5.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub changed_tests: BTreeMap<StageName, String>,
 }
 
 /// Whether a run may start.

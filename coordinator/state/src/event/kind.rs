@@ -896,4 +896,10 @@ event_kinds! {
         subject: format!("dataset://{dataset}{}", version.map(|number| format!("@{number}")).unwrap_or_default()),
         message: format!("erased by {principal}"),
     }
+    /// A trigger of a repository or of a submitted pipeline has a new reason to start no run.
+    TriggerBlocked { owner: String, message: String } => {
+        name: "trigger.blocked",
+        subject: owner.clone(),
+        message: message.clone(),
+    }
 }

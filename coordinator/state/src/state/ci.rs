@@ -63,11 +63,13 @@ impl State {
         (check.run() == Some(&run.name)).then_some(check)
     }
 
-    /// Returns whether `run` is for the head of a pull request whose changes to its gates no
-    /// operator has approved.
+    /// Returns whether `run` is for the head of a pull request whose changes to its gates or their
+    /// tests no operator has approved.
     pub fn awaits_gate_approval(&self, run: &Run) -> bool {
-        let changes_gates =
-            run.policy.pull_request().is_some_and(|pull| !pull.changed_gates.is_empty());
+        let changes_gates = run
+            .policy
+            .pull_request()
+            .is_some_and(|pull| !pull.changed_gates.is_empty() || !pull.changed_tests.is_empty());
         let outcome = self.current_commit_check(run).map(|check| &check.outcome);
         changes_gates && matches!(outcome, Some(CheckOutcome::Run { gate_approver: None, .. }))
     }

@@ -1,8 +1,10 @@
 //! Tests of repositories, triggered runs and the outbox, and the commands that they share.
 
 mod approvals;
+mod blocked;
 mod concurrency;
 mod outbox;
+mod pull_verdicts;
 mod triggers;
 
 use runyard_pipeline::SecretName;

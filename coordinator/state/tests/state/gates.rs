@@ -38,6 +38,7 @@ pub(crate) fn decide(env: &TestEnv, run: &str, verdict: GateVerdict) -> DecideGa
         verdict,
         record: Digest::of(b"record"),
         summary: "0.91 against 0.90".into(),
+        changed_test: None,
         inconclusive: Inconclusive::Ask,
         promote: Some(promotion(run)),
         champion: env.state.champion_of(&task(&format!("{run}/gate"))),

@@ -35,6 +35,7 @@ mod rollbacks;
 mod rolled_back_models;
 mod runs;
 mod seals;
+mod seeds;
 mod serving;
 mod stage_approvals;
 mod upgrades;

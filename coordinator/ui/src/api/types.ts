@@ -311,6 +311,13 @@ export interface BestTrial {
   confirmed?: ConfirmedScore;
 }
 
+export interface BlockedTrigger {
+  message: string;
+  commit: string;
+  since_ms: number;
+  affects_releases: boolean;
+}
+
 export interface CacheItem {
   kind: string;
   name: string;
@@ -490,6 +497,7 @@ export interface DataTrigger {
   run: string;
   principal: string;
   firings: DataFiring[];
+  problem: string;
 }
 
 export interface Dataset {
@@ -1184,6 +1192,7 @@ export interface ModelVersion {
   files: number;
   made_from: string[];
   outdated: boolean;
+  siblings: SiblingModel[];
 }
 
 export interface MoveBlobsRequest {
@@ -1521,6 +1530,9 @@ export interface Repository {
   refs: number;
   pull_requests: number;
   polling: boolean;
+  blocked: BlockedTrigger[];
+  warnings: RepositoryProblem[];
+  problems_persist: boolean;
 }
 
 export interface RepositoryProblem {
@@ -1796,6 +1808,8 @@ export interface SecretInfo {
   set_by: string;
   set_ms: number;
   revision: number;
+  repository: string;
+  is_for_notify: boolean;
 }
 
 export interface Series {
@@ -1868,6 +1882,14 @@ export interface ShellRequest {
   script: string;
   changes_bytes_max: number;
   timeout_ms: number;
+}
+
+export interface SiblingModel {
+  seed: number;
+  task: string;
+  root: string;
+  bytes: number;
+  files: number;
 }
 
 export interface StackGroup {
@@ -2124,6 +2146,11 @@ export interface Trigger {
   data: string;
   data_version: number;
   causes: string[];
+  base_commit: string;
+  commits_behind: number;
+  merged: boolean;
+  merge_queue: boolean;
+  changed_tests: string[];
 }
 
 export interface TriggerDecision {

@@ -6,8 +6,8 @@ use runyard_types::{DurationMs, ImageRef, Launch, Name, Resources, StageName};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    ApproverRole, Checkpoint, Deploy, Gate, Hang, Idle, Input, Output, Preparation, SecretName,
-    Tune,
+    ApproverRole, Checkpoint, Deploy, Gate, Hang, Idle, Input, Output, OverlapCheck, Preparation,
+    SecretName, Sibling, Tune,
 };
 
 /// The kind of a stage, inferred from the keys that it has.
@@ -62,6 +62,9 @@ pub struct Stage {
     /// The inputs for which another model may be substituted. A subset of `inputs`.
     #[serde(default)]
     pub evaluates: BTreeSet<Name>,
+    /// The comparisons of training and test rows that must pass before the stage starts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overlap: Vec<OverlapCheck>,
     #[serde(default)]
     pub outputs: BTreeMap<Name, Output>,
     /// The resources of each worker.
@@ -79,6 +82,12 @@ pub struct Stage {
     /// The settings of a sweep, whose tasks are its trials. Only on a task stage without `matrix`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tune: Option<Box<Tune>>,
+    /// The value of `$RUNYARD_SEED`: 1 for a stage with `seeds:`, and 2 and up for its siblings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed: Option<u32>,
+    /// Set for a stage that repeats one of the file's stages for a further seed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sibling: Option<Sibling>,
     #[serde(default)]
     pub retry: Retry,
     /// The timeout for one attempt.

@@ -30,6 +30,11 @@ impl Triggers {
             && !self.watches_data()
     }
 
+    /// Returns whether there is a trigger that fires only for a connected repository.
+    pub fn need_repository(&self) -> bool {
+        self.push.is_some() || self.pull_request.is_some() || !self.schedule.is_empty()
+    }
+
     /// Returns whether a dataset or a model alias starts a run.
     pub fn watches_data(&self) -> bool {
         !self.dataset.is_empty() || !self.model.is_empty()
@@ -59,6 +64,24 @@ pub struct PullRequestTrigger {
     pub forks: Forks,
     pub start: Start,
     pub params: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Checkout::is_head")]
+    pub checkout: Checkout,
+}
+
+/// Which files the run of a pull request gets.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Checkout {
+    #[default]
+    Head,
+    /// The head, merged into the base branch.
+    Merge,
+}
+
+impl Checkout {
+    fn is_head(&self) -> bool {
+        *self == Self::Head
+    }
 }
 
 /// What happens to a pull request from a fork.

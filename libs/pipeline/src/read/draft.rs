@@ -5,7 +5,9 @@ use std::ops::Range;
 
 use runyard_types::{Name, PipelineName, StageName};
 
-use crate::model::{Concurrency, Notify, Param, SecretName, Stage, Triggers};
+use crate::model::{
+    CheckLimit, Concurrency, Notify, OverlapMatch, Param, SecretName, Stage, Triggers,
+};
 
 /// A parsed file whose references have not been resolved yet.
 #[derive(Debug, Default)]
@@ -33,7 +35,29 @@ pub(crate) struct StageDraft {
     /// The span of the stage's key.
     pub(crate) span: Range<usize>,
     pub(crate) links: Vec<StageLink>,
+    pub(crate) overlap: Vec<OverlapDraft>,
+    /// The value of `seeds:`.
+    pub(crate) seeds: Option<u32>,
     pub(crate) spans: BTreeMap<StagePart, Range<usize>>,
+}
+
+/// An `overlap:` whose inputs have not been looked up yet.
+#[derive(Debug)]
+pub(crate) struct OverlapDraft {
+    pub(crate) train: OverlapSideDraft,
+    pub(crate) test: OverlapSideDraft,
+    pub(crate) columns: Vec<String>,
+    pub(crate) max: CheckLimit,
+    pub(crate) matching: OverlapMatch,
+}
+
+/// The `train` or `test` of an `overlap:`.
+#[derive(Debug)]
+pub(crate) struct OverlapSideDraft {
+    /// The input's name, as written.
+    pub(crate) reference: String,
+    pub(crate) span: Range<usize>,
+    pub(crate) files: Vec<String>,
 }
 
 /// Identifies a part of a stage whose span the second pass needs.
@@ -47,6 +71,7 @@ pub(crate) enum StagePart {
     Resources,
     Matrix,
     Tune,
+    Seeds,
     Hyperparameter(Name),
     GateResults,
     /// A gate's `against:`, the model that it compares with.

@@ -14,8 +14,8 @@ use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::resources::DeclaredResources;
 use crate::read::{
-    approval, checkpoint, data, deploy, exclusive, gate, hang, idle, image, matrix, python,
-    resources, results, secrets, shell, tune,
+    approval, checkpoint, data, deploy, exclusive, gate, hang, idle, image, matrix, overlap,
+    python, resources, results, secrets, seeds, shell, tune,
 };
 use crate::schema;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
@@ -141,6 +141,8 @@ pub(crate) fn read_stage(
         stage: empty_stage(name),
         span: entry.key_span.clone(),
         links: Vec::new(),
+        overlap: Vec::new(),
+        seeds: None,
         spans: defaults.spans.clone(),
     };
 
@@ -213,6 +215,7 @@ pub(crate) fn read_stage(
         read_task_settings(cx, fields, &mut draft);
         exclusive::read_exclusive(cx, fields, &mut draft.stage);
         tune::read_sweep(cx, fields, &mut draft);
+        seeds::read_seeds(cx, fields, &mut draft);
     }
 
     draft.stage.shell =
@@ -233,6 +236,7 @@ fn empty_stage(name: StageName) -> Stage {
         shell: None,
         inputs: BTreeMap::new(),
         evaluates: BTreeSet::new(),
+        overlap: Vec::new(),
         outputs: BTreeMap::new(),
         resources: Resources::default(),
         nodes: 1,
@@ -240,6 +244,8 @@ fn empty_stage(name: StageName) -> Stage {
         network: None,
         matrix: None,
         tune: None,
+        seed: None,
+        sibling: None,
         retry: Retry::default(),
         timeout: None,
         cache: false,
@@ -341,6 +347,9 @@ fn read_task_settings(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &m
 
     read_stage_secrets(cx, fields, draft);
     data::read_inputs(cx, fields, draft);
+    if let Some(node) = fields.get("overlap") {
+        draft.overlap = overlap::read_overlap(cx, node);
+    }
     if let Some(node) = fields.get("outputs") {
         data::read_outputs(cx, node, draft);
     }

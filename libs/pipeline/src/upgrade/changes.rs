@@ -36,7 +36,7 @@ pub enum ChangeTopic {
 /// Returns the changes of an upgraded pipeline, grouped by stage.
 pub(super) fn stage_changes(pipeline: &Pipeline) -> Vec<StageChange> {
     let mut changes = Vec::new();
-    for stage in &pipeline.stages {
+    for stage in pipeline.stages.iter().filter(|stage| stage.sibling.is_none()) {
         let Some(command) = stage.command() else { continue };
         let mut add_change = |topic, message: String| {
             changes.push(StageChange { stage: stage.name.clone(), topic, message });

@@ -98,6 +98,7 @@ fn invalid_triggers_are_marked_and_explained() {
         ("push: { paths: ['!docs/**'] }", Code::BadGlob, "paths", "matches nothing"),
         (many.as_str(), Code::OutOfRange, "tags", "the limit is 100"),
         ("pull_request: { label: x }", Code::KeyOutOfPlace, "label", "start: label"),
+        ("pull_request: { checkout: merged }", Code::OutOfRange, "merged", "`merge`?"),
         ("pull_request: { forks: alow }", Code::OutOfRange, "alow", "`allow`?"),
         ("schedule: '0 3 * * *'", Code::WrongType, "0 3", "cron:"),
         ("schedule: { tz: UTC }", Code::MissingKey, "schedule", "`cron`"),

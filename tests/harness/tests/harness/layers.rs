@@ -44,7 +44,7 @@ const ALLOWED: &[(&str, &str)] = &[
     (
         "runyard-server",
         "backup blobs ci consensus datadir encryption evaluation forge git history leader \
-         mlflow pipeline pki proto replication requests scheduler state support telemetry \
+         mlflow pipeline pki proto replication requests scheduler state support tables telemetry \
          text tracking transport types web",
     ),
     ("runyard-git", "text transport"),
@@ -65,8 +65,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-mlflow", "blobs leader replication requests state support tracking transport types"),
     (
         "runyard-ci",
-        "blobs encryption forge git history leader pipeline pki proto replication requests \
-         state support text transport types",
+        "blobs encryption evaluation forge git history leader pipeline pki proto replication \
+         requests state support text transport types",
     ),
     ("runyard-agent-core", "planted proto types"),
     ("runyard-devices", "support types"),

@@ -78,7 +78,10 @@ impl Ledger {
             if task.state != TaskState::Succeeded {
                 run.approved.remove(stage);
                 run.has_stopped = true;
-            } else if let Some(model) = task.result.outputs.get("model") {
+            } else if let Some(model) = task.result.outputs.get("model")
+                // Only the first seed's model may be released.
+                && !stage.contains("-seed")
+            {
                 run.weights = Some(model.root);
                 self.recipes.insert(model.root, run.recipe(seen.repository));
             } else if stage == "gate" && !run.is_pull_request {

@@ -69,6 +69,7 @@ fn open_pull_request(
         fork: true,
         approval: Approval::Pending,
         changed_gates: vec![name("gate")],
+        ..Default::default()
     };
     let mut submission = repository.submission(state, ReleasePipeline::Ship, commit, now, random);
     // No simulated host may run a fork's code.

@@ -56,6 +56,7 @@ impl Printable for ModelVersionView {
         let aliases = aliases.map(|alias| format!("{}{}", alias.name, pending_alias_suffix(alias)));
         let size = (version.files > 0)
             .then(|| format!("{}, {}", count(version.files, "file"), bytes(version.bytes)));
+        let siblings = version.siblings.iter().map(|sibling| sibling.task.as_str());
 
         Some(format_fields(&[
             ("model", format!("{}@{}", model.name, version.version)),
@@ -69,6 +70,7 @@ impl Printable for ModelVersionView {
             ("by", version.principal.clone()),
             ("source", version.source.clone()),
             ("task", version.task.clone()),
+            ("other seeds", siblings.collect::<Vec<_>>().join(", ")),
             ("commit", version.commit.clone()),
             ("tuned", format_key_values(&version.tuned_params)),
             ("made from", version.made_from.join(", ")),

@@ -30,16 +30,19 @@ pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
 
     if let Some(trigger) = &run.trigger {
         facts.push(("trigger", describe_event(trigger)));
+        facts.extend(describe_base(trigger).map(|base| ("base", base)));
         facts.extend(trigger.warnings.iter().map(|warning| ("warning", warning.clone())));
-        if !trigger.changed_gates.is_empty() {
-            let mut gates = trigger.changed_gates.join(", ");
+        let changes =
+            [("changed gates", &trigger.changed_gates), ("changed test", &trigger.changed_tests)];
+        for (label, changes) in changes.into_iter().filter(|(_, changes)| !changes.is_empty()) {
+            let mut text = changes.join(", ");
             if trigger.awaits_gate_approval {
-                gates.push_str(&format!(
+                text.push_str(&format!(
                     "; the status stays pending until an operator runs `runyard approve {}`",
                     run.name
                 ));
             }
-            facts.push(("changed gates", gates));
+            facts.push((label, text));
         }
         if !trigger.withheld_secrets.is_empty() {
             let reason = if trigger.fork {
@@ -76,6 +79,21 @@ pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
         facts.push(("promotion", format!("skipped: {}", run.no_promote)));
     }
     facts
+}
+
+/// Says how a pull request's files relate to its base branch, if the run records that.
+fn describe_base(trigger: &v1::Trigger) -> Option<String> {
+    if trigger.merge_queue {
+        return Some(format!("the merge queue of {}", trigger.base_branch));
+    }
+
+    let base = format!("{} at {}", trigger.base_branch, trigger.base_commit.get(..12)?);
+    Some(match (trigger.merged, trigger.commits_behind) {
+        (true, _) => format!("merged into {base}"),
+        (false, 0) => format!("up to date with {base}"),
+        (false, 1) => format!("1 commit behind {base}"),
+        (false, count) => format!("{count} commits behind {base}"),
+    })
 }
 
 fn describe_event(trigger: &v1::Trigger) -> String {

@@ -2,7 +2,7 @@
 
 mod ci_job;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -84,6 +84,18 @@ async fn tag(folder: &Path) -> Result<Option<String>, NoGitState> {
     let list = ["tag", "--no-column", "--points-at", "HEAD"];
     let sorted = [&list[..], &["--sort=-version:refname", "--sort=-creatordate"]].concat();
     Ok(git(folder, &sorted).await?.lines().next().map(str::to_owned))
+}
+
+/// Returns the root of the work tree that holds `folder`, if there is one.
+pub(crate) async fn work_tree_root(folder: &Path) -> Option<PathBuf> {
+    let root = git(folder, &["rev-parse", "--show-toplevel"]).await.ok()?;
+    fs_err::canonicalize(root).ok()
+}
+
+/// Returns the paths below `root` that git does not ignore. A submodule is one path.
+pub(crate) async fn work_tree_paths(root: &Path) -> Option<Vec<String>> {
+    let list = ["ls-files", "-z", "--cached", "--others", "--exclude-standard"];
+    Some(git(root, &list).await.ok()?.split_terminator('\0').map(str::to_owned).collect())
 }
 
 /// Returns git's output. It is empty if a query with `-q` finds nothing.

@@ -232,7 +232,7 @@ fn check_supported(flag: &str, needed_version: u32, state_version: u32) -> Resul
 fn file_input_paths(pipeline: &Pipeline, only: &[String]) -> BTreeSet<String> {
     let is_selected = |name: &str| only.is_empty() || only.iter().any(|stage| stage == name);
     let stages = pipeline.stages.iter().filter(|stage| is_selected(stage.name.as_str()));
-    let sources = stages.flat_map(|stage| stage.inputs.values()).map(|input| &input.source);
+    let sources = stages.flat_map(|stage| stage.required_inputs()).map(|input| &input.source);
     let files = sources.filter_map(|source| match source {
         runyard_pipeline::Source::File(path) => Some(path.clone()),
         _ => None,
@@ -245,7 +245,7 @@ fn file_input_paths(pipeline: &Pipeline, only: &[String]) -> BTreeSet<String> {
 fn with_cached_upstream_stages(pipeline: &Pipeline, only: &[String]) -> Vec<String> {
     let selected = pipeline.stages.iter().map(|stage| &stage.name);
     let selected = selected.filter(|name| only.iter().any(|stage| stage == name.as_str())).cloned();
-    let cached_upstream = pipeline.lenders(&selected.collect());
+    let cached_upstream = pipeline.cached_upstream(&selected.collect());
     only.iter().cloned().chain(cached_upstream.iter().map(ToString::to_string)).collect()
 }
 

@@ -75,6 +75,7 @@ fn retry_reruns_the_gate_if_the_alias_went_back_to_another_trial() {
             inconclusive: Inconclusive::Block,
             promote,
             champion: None,
+            changed_test: None,
             sources: None,
         })));
         let (project, run) = (it.run().project.clone(), it.run().name.clone());

@@ -117,6 +117,11 @@ pub(super) fn trigger(
         pipeline: trigger.declaration.pipeline.to_string(),
         watched: trigger.declaration.watched.iter().map(ToString::to_string).collect(),
         firings: ended.chain(pending).collect(),
+        problem: trigger
+            .blocked_reason
+            .clone()
+            .or(trigger.delay_reason.clone())
+            .unwrap_or_default(),
         ..Default::default()
     };
     if let TriggerOwner::Repository { repository, file } = owner {

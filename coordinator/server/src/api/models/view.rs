@@ -44,6 +44,17 @@ pub(super) fn version(state: &State, model: &Model, version: &ModelVersion) -> v
         // Whether a newer run had already registered a version.
         outdated: version.outdated,
         made_from: version.made_from.iter().map(ToString::to_string).collect(),
+        siblings: version.siblings.iter().map(sibling).collect(),
+    }
+}
+
+fn sibling(sibling: &runyard_state::entity::SiblingModel) -> v1::SiblingModel {
+    v1::SiblingModel {
+        seed: sibling.seed,
+        task: sibling.task.to_string(),
+        root: sibling.root.to_string(),
+        bytes: sibling.bytes,
+        files: sibling.files,
     }
 }
 

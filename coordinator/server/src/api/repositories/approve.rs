@@ -1,4 +1,5 @@
-//! The `ApproveRun` RPC: lets a fork's run start, or accepts a pull request's changes to its gates.
+//! The `ApproveRun` RPC: lets a fork's run start, or accepts a pull request's changes to its gates
+//! and their tests.
 //!
 //! One request gives one approval, so starting a fork's run never also accepts its gates.
 
@@ -110,10 +111,11 @@ fn nothing_to_approve(state: &State, run: &Run) -> Status {
             pull_request.number
         ),
         (None, Some(_), None) if run.state.is_final() => {
-            "it has finished, and its pull request changes no gate".to_owned()
+            "it has finished, and its pull request changes no gate or test".to_owned()
         }
         (None, Some(_), None) => {
-            "it is already allowed to start, and its pull request changes no gate".to_owned()
+            "it is already allowed to start, and its pull request changes no gate or test"
+                .to_owned()
         }
     };
     Status::failed_precondition(format!("run {name} has nothing to approve: {reason}"))

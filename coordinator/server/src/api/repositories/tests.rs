@@ -206,6 +206,7 @@ async fn fork_that_changes_a_gate_is_explained_and_needs_two_approvals() {
             fork: true,
             approval: Approval::Pending,
             changed_gates: vec!["gate".parse().expect("a name")],
+            ..Default::default()
         }),
         status_name: "runyard/digits".into(),
         withheld_secrets: Default::default(),

@@ -412,8 +412,10 @@ fn check_placement(
     let cluster = cluster_snapshot(state);
     let mut warnings = Vec::new();
     for stage in &pipeline.stages {
-        // A built-in stage fits wherever the stages that need it do.
+        // A built-in stage fits wherever the stages that need it do, and a sibling wherever its
+        // first seed does.
         if stage.preparation.is_some()
+            || stage.sibling.as_ref().is_some_and(|it| pipeline.stage(it.of.as_str()).is_some())
             || stage_spec::runs_on_coordinator(stage) && stage.command().is_none()
         {
             continue;
@@ -542,8 +544,7 @@ pub(super) fn select_stages(
     let selection = Selection { only: stages.to_vec(), ..Selection::default() };
     let selected =
         pipeline.select(&selection).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    // The lenders are the other stages whose results the selected ones use.
-    let cached_upstream = pipeline.lenders(&selected);
+    let cached_upstream = pipeline.cached_upstream(&selected);
 
     let mut retained = &selected | &cached_upstream;
     retained.extend(pipeline.preparations_of(&retained));

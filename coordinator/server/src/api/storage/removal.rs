@@ -47,7 +47,7 @@ pub(super) fn resolve(
         && let Some(model) = state.model(project, &name)
         && let Some(record) = model.removed.get(&number)
     {
-        removed.roots.insert(record.version.root);
+        removed.roots.extend(record.version.roots());
         removed.versions.push(Ancestor::Model { name, version: number });
     } else if let Some(text) = target.strip_prefix("dataset://")
         && let Ok(DatasetRef { name, at }) = text.parse::<DatasetRef>()

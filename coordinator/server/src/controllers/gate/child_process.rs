@@ -10,12 +10,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{Stream, StreamExt as _};
 use nix::sys::signal::Signal;
+use runyard_evaluation::gate::ExampleDifferences;
 use runyard_requests::admission::child_limits::limit_own_resources;
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{decode, encode};
+use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
+use super::examples_job::compare_examples;
 use super::job::{GateJobResult, judge};
 
 /// Wall-clock timeout for the child.
@@ -27,6 +30,8 @@ const CPU_SECONDS_MAX: u64 = 240;
 /// Makes jemalloc return a freed block of 1 MiB or more at once. It would otherwise keep up to
 /// 100 MiB of freed columns during a gate on a million rows.
 const ALLOCATOR_SETTING: (&str, &str) = ("_RJEM_MALLOC_CONF", "oversize_threshold:1048576");
+/// Set for a child that compares examples instead of deciding a gate.
+const COMPARE_VARIABLE: &str = "RUNYARD_GATE_COMPARES_EXAMPLES";
 /// Maximum size of the child's stderr in a reason, in bytes.
 const STDERR_BYTES_MAX: usize = 1 << 10;
 /// The child's exit code if it cannot write its answer: `EX_IOERR` of `sysexits.h`.
@@ -40,16 +45,30 @@ pub(super) async fn evaluate_in_child(
     program: &Path,
     input: impl Stream<Item = Result<Bytes, String>>,
 ) -> Result<GateJobResult, String> {
-    let mut command = Command::new(program);
-    command.arg("__gate").env_clear().envs([ALLOCATOR_SETTING]);
+    run(&mut child_command(program), input, CHILD_TIMEOUT).await
+}
+
+/// Like [`evaluate_in_child`], for the job that compares examples.
+pub(super) async fn compare_in_child(
+    program: &Path,
+    input: impl Stream<Item = Result<Bytes, String>>,
+) -> Result<ExampleDifferences, String> {
+    let mut command = child_command(program);
+    command.env(COMPARE_VARIABLE, "1");
     run(&mut command, input, CHILD_TIMEOUT).await
 }
 
-async fn run(
+fn child_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.arg("__gate").env_clear().envs([ALLOCATOR_SETTING]);
+    command
+}
+
+async fn run<Answer: DeserializeOwned>(
     command: &mut Command,
     input: impl Stream<Item = Result<Bytes, String>>,
     timeout: Duration,
-) -> Result<GateJobResult, String> {
+) -> Result<Answer, String> {
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -86,7 +105,7 @@ async fn run(
     if !output.status.success() {
         return Err(failure_reason(&output));
     }
-    decode::<Result<GateJobResult, String>>("a gate's answer", &output.stdout)
+    decode::<Result<Answer, String>>("a gate's answer", &output.stdout)
         .map_err(|error| error.to_string())?
 }
 
@@ -124,7 +143,12 @@ fn failure_reason(output: &Output) -> String {
 /// Entry point of the gate's child process. Returns the exit code.
 pub fn gate_child_main() -> i32 {
     limit_own_resources(MEMORY_BYTES_MAX, CPU_SECONDS_MAX);
-    let answer = encode(&judge(std::io::stdin().lock()));
+    let input = std::io::stdin().lock();
+    let answer = match std::env::var_os(COMPARE_VARIABLE) {
+        Some(_) => encode(&compare_examples(input)),
+        None => encode(&judge(input)),
+    };
+
     let mut stdout = std::io::stdout();
     match stdout.write_all(&answer).and_then(|()| stdout.flush()) {
         Ok(()) => 0,
@@ -143,7 +167,7 @@ mod tests {
         let input = stream::repeat(Ok(Bytes::from(vec![0; 1 << 16]))).take(64);
         let mut command = Command::new("sh");
         command.args(["-c", &format!("ulimit -c 0; {script}")]);
-        run(&mut command, input, timeout).await.expect_err("it gives no answer")
+        run::<GateJobResult>(&mut command, input, timeout).await.expect_err("it gives no answer")
     }
 
     #[tokio::test]
@@ -166,7 +190,7 @@ mod tests {
     #[tokio::test]
     async fn failure_to_read_the_store_is_reported_instead_of_the_truncated_input() {
         let input = stream::iter([Ok(Bytes::from("x")), Err("a chunk is lost".to_owned())]);
-        let answer = run(&mut Command::new("cat"), input, CHILD_TIMEOUT).await;
+        let answer = run::<GateJobResult>(&mut Command::new("cat"), input, CHILD_TIMEOUT).await;
         assert_eq!(answer.expect_err("it has no input"), "a chunk is lost");
     }
 }

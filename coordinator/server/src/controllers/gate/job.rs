@@ -8,11 +8,13 @@ use std::io::Read;
 
 use runyard_blobs::ChunkRef;
 use runyard_evaluation::gate::{
-    Against, GateInput, GateSpec, ResultsSource, ResultsSources, Side, Verdict, decide,
+    Against, GateInput, GateSpec, ResultsSource, ResultsSources, SiblingSources, Siblings, Side,
+    Verdict, decide_with_siblings,
 };
 use runyard_evaluation::results::{ResultsError, ResultsOptions, ResultsReader};
 use runyard_state::entity::GateVerdict;
 use runyard_types::{decode, encode};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Maximum size of an encoded job, which is mostly file names.
@@ -50,6 +52,8 @@ pub(super) struct JobSide {
     /// The cache key of the evaluation, excluding the model under test.
     pub(super) evaluation_key: String,
     pub(super) parts: Vec<JobPart>,
+    /// The models that the same training made with further seeds. They have no siblings themselves.
+    pub(super) siblings: Vec<JobSide>,
 }
 
 /// The results of one task.
@@ -80,6 +84,13 @@ pub(super) struct GateJobResult {
 }
 
 impl JobBaseline {
+    fn siblings(&self) -> &[JobSide] {
+        match self {
+            Self::Model(side) => &side.siblings,
+            Self::Nothing | Self::Broken(_) => &[],
+        }
+    }
+
     fn parts(&self) -> &[JobPart] {
         match self {
             Self::Model(side) => &side.parts,
@@ -128,54 +139,84 @@ impl GateJob {
     /// Returns all files in the order in which their contents follow the job.
     pub(super) fn files(&self) -> impl Iterator<Item = &JobFile> {
         let baselines = self.champion.parts().iter().chain(self.anchor.parts());
-        self.candidate.parts.iter().chain(baselines).flat_map(|part| &part.files)
+        let siblings = self.siblings().into_iter().flatten().flat_map(|side| &side.parts);
+        self.candidate.parts.iter().chain(baselines).chain(siblings).flat_map(|part| &part.files)
+    }
+
+    /// Returns the siblings of the candidate, the champion and the anchor.
+    fn siblings(&self) -> [&[JobSide]; 3] {
+        [&self.candidate.siblings, self.champion.siblings(), self.anchor.siblings()]
+    }
+
+    fn read_siblings(&self, input: &mut impl Read) -> Result<Siblings, String> {
+        let [candidate, champion, anchor] = self.siblings().map(|sides| {
+            sides.iter().map(|side| side.read(&mut *input, self)).collect::<Result<Vec<_>, _>>()
+        });
+        Ok(Siblings { candidate: candidate?, champion: champion?, anchor: anchor? })
     }
 
     /// Returns the part of the child's input that precedes the files' contents.
     pub(super) fn to_header(&self) -> Result<Vec<u8>, String> {
-        let job = encode(self);
-        if job.len() > JOB_BYTES_MAX {
-            return Err(format!(
-                "the names of the {} results files exceed the gate's input limit of {} MiB; write the \
-                 rows to fewer files",
-                self.files().count(),
-                JOB_BYTES_MAX >> 20
-            ));
-        }
-        Ok([&(job.len() as u32).to_le_bytes()[..], &job].concat())
+        job_header(self, self.files().count())
     }
 
     fn sources(&self) -> ResultsSources {
-        let sources_of = |parts: &[JobPart]| parts.iter().map(|part| part.source.clone()).collect();
+        let sources_of = |parts: &[JobPart]| -> Vec<ResultsSource> {
+            parts.iter().map(|part| part.source.clone()).collect()
+        };
+        let [candidate, champion, anchor] = (self.siblings())
+            .map(|sides| Vec::from_iter(sides.iter().map(|side| sources_of(&side.parts))));
+
         ResultsSources {
             options: self.options.clone(),
             candidate: sources_of(&self.candidate.parts),
             champion: sources_of(self.champion.parts()),
             anchor: sources_of(self.anchor.parts()),
+            siblings: SiblingSources { candidate, champion, anchor },
         }
     }
 }
 
-/// Reads a job and its files from `input`, and decides the gate.
-pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
+/// Encodes a job that lists `file_count` files, preceded by its length.
+pub(super) fn job_header(job: &impl Serialize, file_count: usize) -> Result<Vec<u8>, String> {
+    let job = encode(job);
+    if job.len() > JOB_BYTES_MAX {
+        return Err(format!(
+            "the names of the {file_count} results files exceed the gate's input limit of {} MiB; \
+             write the rows to fewer files",
+            JOB_BYTES_MAX >> 20
+        ));
+    }
+    Ok([&(job.len() as u32).to_le_bytes()[..], &job].concat())
+}
+
+/// Reads what [`job_header`] wrote.
+pub(super) fn read_job<T: DeserializeOwned>(input: &mut impl Read) -> Result<T, String> {
     let mut length = [0; 4];
     input.read_exact(&mut length).map_err(input_error)?;
     let length = (u32::from_le_bytes(length) as usize).min(JOB_BYTES_MAX);
-    let job: GateJob = decode("a gate's job", &read_exactly(&mut input, length)?)
-        .map_err(|error| error.to_string())?;
+    decode("a gate's job", &read_exactly(input, length)?).map_err(|error| error.to_string())
+}
+
+/// Reads a job and its files from `input`, and decides the gate.
+pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
+    let job: GateJob = read_job(&mut input)?;
 
     let candidate = job.candidate.read(&mut input, &job)?;
     let champion = job.champion.read(&mut input, &job)?;
     let anchor = job.anchor.read(&mut input, &job)?;
-    let mut record = decide(&GateInput {
+    let siblings = job.read_siblings(&mut input)?;
+
+    let first_seeds = GateInput {
         spec: &job.spec,
         candidate: &candidate,
         champion: &champion,
         anchor: &anchor,
         seed: job.seed,
         set_uses: job.set_uses,
-    })
-    .map_err(|error| error.to_string())?;
+    };
+    let mut record =
+        decide_with_siblings(&first_seeds, &siblings).map_err(|error| error.to_string())?;
     record.sources = Some(job.sources());
 
     Ok(GateJobResult {
@@ -190,7 +231,7 @@ pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
     })
 }
 
-fn read_exactly(input: &mut impl Read, length: usize) -> Result<Vec<u8>, String> {
+pub(super) fn read_exactly(input: &mut impl Read, length: usize) -> Result<Vec<u8>, String> {
     let mut bytes = vec![0; length];
     input.read_exact(&mut bytes).map_err(input_error)?;
     Ok(bytes)
@@ -221,7 +262,8 @@ mod tests {
             }
         };
         let parts = vec![part("a"), part("b")];
-        JobSide { label: label.into(), model: label.into(), evaluation_key: "eval".into(), parts }
+        let (model, siblings) = (label.into(), Vec::new());
+        JobSide { label: label.into(), model, evaluation_key: "eval".into(), parts, siblings }
     }
 
     /// Returns the input for a candidate that is as good as the champion.

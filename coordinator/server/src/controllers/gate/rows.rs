@@ -9,12 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt as _};
 use runyard_blobs::store::unless_unavailable;
-use runyard_blobs::tree::ChunkSource as _;
+use runyard_blobs::tree::{ChunkSource as _, Tree};
 use runyard_blobs::{BlobStore, ChunkRef};
 use runyard_evaluation::gate::ResultsSource;
+use runyard_requests::grpc_status::{store_unavailable, task_failed};
 use runyard_state::entity::{OutputRoot, Task, TaskState};
 use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
+use tonic::Status;
 
 use super::job::{GateJob, JobFile, JobPart};
 
@@ -77,12 +79,7 @@ fn part(store: &BlobStore, task: &Task) -> Result<JobPart, String> {
 
     // Only a matrix task has a label, such as `seed=0`.
     let prefix = if task.label.is_empty() { String::new() } else { format!("{}/", task.label) };
-    let files = tree.files.iter().map(|file| JobFile {
-        name: format!("{prefix}{}", file.path),
-        size: file.chunks.iter().map(|chunk| u64::from(chunk.len)).sum(),
-        chunks: file.chunks.clone(),
-    });
-    let files = files.collect();
+    let files = job_files(&tree, &prefix);
 
     let axes = task.param_values.iter().map(|(axis, value)| (axis.to_owned(), value.to_owned()));
     let source = ResultsSource {
@@ -94,6 +91,26 @@ fn part(store: &BlobStore, task: &Task) -> Result<JobPart, String> {
     Ok(JobPart { source, files })
 }
 
+/// Lists the files of a results tree, with `prefix` before each path.
+pub(super) fn job_files(tree: &Tree, prefix: &str) -> Vec<JobFile> {
+    let files = tree.files.iter().map(|file| JobFile {
+        name: format!("{prefix}{}", file.path),
+        size: file.chunks.iter().map(|chunk| u64::from(chunk.len)).sum(),
+        chunks: file.chunks.clone(),
+    });
+    files.collect()
+}
+
+/// Runs `read` off the async runtime's threads. Fails if the store was unavailable to it.
+pub(super) async fn read_store<T: Send + 'static>(
+    store: &Arc<BlobStore>,
+    read: impl FnOnce(&BlobStore) -> T + Send + 'static,
+) -> Result<T, Status> {
+    let store = Arc::clone(store);
+    let outcome = blocking(move || unless_unavailable(|| read(&store))).await;
+    outcome.map_err(task_failed("read the blob store"))?.ok_or_else(store_unavailable)
+}
+
 /// Returns the input of the gate's child process: the job, then the contents of its files.
 /// `awaits_store` is set while the input waits for the store, and stays set if that is unavailable.
 pub(super) fn child_input<'a>(
@@ -102,7 +119,18 @@ pub(super) fn child_input<'a>(
     job: &GateJob,
     awaits_store: &'a AtomicBool,
 ) -> impl Stream<Item = Result<Bytes, String>> + use<'a> {
-    let chunks: Vec<ChunkRef> = job.files().flat_map(|file| &file.chunks).copied().collect();
+    let chunks = job.files().flat_map(|file| &file.chunks).copied().collect();
+    stream_files(store, project, job.to_header(), chunks, awaits_store)
+}
+
+/// Like [`child_input`], for any job's header and the chunks of its files.
+pub(super) fn stream_files<'a>(
+    store: &'a Arc<BlobStore>,
+    project: &'a ProjectName,
+    header: Result<Vec<u8>, String>,
+    chunks: Vec<ChunkRef>,
+    awaits_store: &'a AtomicBool,
+) -> impl Stream<Item = Result<Bytes, String>> + use<'a> {
     let contents = stream::iter(chunks).then(move |chunk| {
         let (store, project) = (Arc::clone(store), project.clone());
         async move {
@@ -116,7 +144,7 @@ pub(super) fn child_input<'a>(
         }
     });
 
-    stream::iter([job.to_header().map(Bytes::from)]).chain(contents)
+    stream::iter([header.map(Bytes::from)]).chain(contents)
 }
 
 fn read_chunk(store: &BlobStore, project: &ProjectName, chunk: ChunkRef) -> Result<Bytes, String> {

@@ -41,7 +41,8 @@ fn miss_reason_of_stage(
     let run = state.runs.values().find(|it| it.name.to_string() == run).expect("a run");
     let check =
         RegistryCheck { tracking: &ctx.tracking, soft_state: &ctx.soft_state, is_plan: false };
-    match check.verdict(state, run, entry, &|| mentions_registry) {
+    let sibling_seed = None;
+    match check.verdict(state, run, sibling_seed, entry, &|| mentions_registry) {
         RegistryVerdict::Restore => String::new(),
         RegistryVerdict::Run(reason) => reason,
         RegistryVerdict::Later => panic!("the tracking data is loaded"),
@@ -213,5 +214,28 @@ fn drafts_of_all_tasks_of_a_run_share_a_limit() {
         let outcome = env.apply(Command::RecordRegistryUse(Box::new(record))).outcome;
         assert_eq!(outcome.is_ok(), index < 10, "{index}");
         env.finish(attempt, runyard_types::Outcome::Succeeded, 0, TaskResult::default());
+    }
+}
+
+#[test]
+fn drafts_of_a_sibling_are_seen_only_by_its_own_seed() {
+    for may_promote in [true, false] {
+        let mut env = StateFixture::finalized();
+        env.node("n1", &[]);
+        env.submit("version: 2\nname: p\nstages:\n  a: { run: x, seeds: 3 }\n");
+        if !may_promote {
+            env.mark_as_fork("p-1");
+        }
+
+        env.queue("p-1/a-seed2", Vec::new());
+        let attempt = env.place("p-1/a-seed2", &["n1"]);
+        let change = DraftChange::Model { name: "churn".into(), notes: ModelNotes::default() };
+        let action = RegistryAction::Draft("churn".parse().expect("a name"), change);
+        env.ok(Command::RecordRegistryUse(Box::new(RecordRegistryUse { attempt, action })));
+
+        let run = env.state.runs.values().next().expect("a run");
+        let seen = ["p-1/a", "p-1/a-seed2", "p-1/a-seed3"]
+            .map(|key| env.state.registry_drafts(run, run.sibling_seed(&task(key))).len());
+        assert_eq!(seen, [0, 1, 0]);
     }
 }

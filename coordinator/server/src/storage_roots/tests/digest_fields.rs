@@ -25,6 +25,7 @@ const ROOTS: &[&str] = &[
     "RunTemplate.files",
     "SealProgress.manifest",
     "ShellOverlay.root",
+    "SiblingModel.root",
     "State.tracking_roots",
     "Task.variant",
 ];
@@ -32,6 +33,8 @@ const ROOTS: &[&str] = &[
 /// The fields that keep nothing, with the reason.
 const NOT_ROOTS: &[(&str, &str)] = &[
     ("ApiKey.hash", "the hash of a secret"),
+    ("ComparedChampion.candidate", "it only identifies a model"),
+    ("ComparedChampion.champion", "it only identifies a model"),
     ("GateOutcome.champion", "a model version has it"),
     ("Node.fingerprint", "the hash of a key"),
     ("PullRequestSeen.labels", "the hash of label names"),

@@ -32,6 +32,7 @@ impl State {
             promote,
             champion,
             sources,
+            changed_test,
         } = command;
         self.check_undecided(&key)?;
         self.check_champion(&key, champion, "the gate will be re-evaluated")?;
@@ -70,6 +71,7 @@ impl State {
         }));
         let promoted = None;
         self.record_judged_data(&run, &key, promoted);
+        self.record_changed_test(&run, &key, changed_test);
 
         let event = EventKind::GateDecided {
             task: key.clone(),

@@ -48,6 +48,7 @@ impl State {
             .or_else(version_of_earlier_try)
             .unwrap_or_else(|| self.register_promoted_version(ctx, run, gate, promotion));
         self.record_registering_run(run, &RegisterAs::Model(model.clone()));
+        self.record_siblings(run, gate, model, version);
         self.record_judged_data(run, gate, Some(Ancestor::Model { name: model.clone(), version }));
 
         if let Some(release) = release.and_then(|key| self.release_mut(key)) {

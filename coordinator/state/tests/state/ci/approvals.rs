@@ -1,11 +1,13 @@
 //! Tests the approval of a fork's commit and of changes to gates.
 
-use runyard_state::entity::RunHold;
-use runyard_state::{ApproveGateChanges, ApproveRun, Command};
+use runyard_state::entity::{GateVerdict, RunHold};
+use runyard_state::{ApproveGateChanges, ApproveRun, Command, DecideGate};
 use runyard_types::Outcome;
 
 use super::{ONE, PULL_REQUEST, connected, fork, pull, repository, submit, work};
 use crate::common::{project, queue, stage, task};
+use crate::gates::decide;
+use crate::pipelines::DIGITS;
 
 fn approve(run: &str) -> Command {
     let run = run.parse().expect("a run");
@@ -54,4 +56,21 @@ fn approval_of_gate_changes_holds_for_one_commit() {
     submit(&mut env, ONE, changing("c2"));
     assert!(env.refused(approve_gates("one-1")).contains("not for the current head"));
     assert!(env.state.awaits_gate_approval(env.run("one-2")));
+}
+
+#[test]
+fn changed_test_needs_an_approval_that_comes_after_the_verdict() {
+    let mut env = connected();
+    submit(&mut env, DIGITS, pull("c1", |origin| origin.changed_gates = vec![stage("gate")]));
+    env.ok(approve_gates("digits-1"));
+    work(&mut env, "digits-1/train", Outcome::Succeeded);
+    work(&mut env, "digits-1/eval", Outcome::Succeeded);
+    env.resolve();
+
+    let changed_test = Some("5 of 10 examples dropped".to_owned());
+    let verdict = decide(&env, "digits-1", GateVerdict::Pass);
+    env.ok(Command::DecideGate(Box::new(DecideGate { promote: None, changed_test, ..verdict })));
+    assert!(env.state.awaits_gate_approval(env.run("digits-1")));
+    env.ok(approve_gates("digits-1"));
+    assert!(!env.state.awaits_gate_approval(env.run("digits-1")));
 }

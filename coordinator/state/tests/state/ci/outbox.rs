@@ -28,7 +28,7 @@ fn drain(env: &mut TestEnv) -> Vec<OutboxMessage> {
 fn drain_notifications(env: &mut TestEnv) -> Vec<NotifyOn> {
     let kind = |message| match message {
         OutboxMessage::Notification { on, .. } => Some(on),
-        OutboxMessage::Status(_) | OutboxMessage::Comment(_) => None,
+        OutboxMessage::Status(_) | OutboxMessage::Comment(_) | OutboxMessage::Reply(_) => None,
     };
     drain(env).into_iter().filter_map(kind).collect()
 }

@@ -55,6 +55,7 @@ fn command(env: &mut TestEnv, (kind, a, b): Draw) -> Option<Command> {
             firing: pending(env, pipeline).first()?.number,
             reason: "no room".into(),
             is_temporary: b.is_multiple_of(2),
+            alert: None,
         }),
         18 => Command::RemoveDataTrigger(RemoveDataTrigger {
             project: project(),
@@ -116,6 +117,7 @@ fn settle(env: &mut TestEnv) {
                 firing,
                 reason,
                 is_temporary: false,
+                alert: None,
             }));
         }
     }

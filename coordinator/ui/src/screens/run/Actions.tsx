@@ -58,7 +58,7 @@ export function ApprovalRequest({ run }: { run: Run }) {
   const { trigger, name } = run;
   if (!trigger?.awaits_approval && !trigger?.awaits_gate_approval) return null;
   const commit = <code>{run.git?.commit.slice(0, 8)}</code>;
-  const gates = trigger.changed_gates.join(", ");
+  const gates = [...trigger.changed_gates, ...trigger.changed_tests.map((change) => `the test of ${change}`)].join(", ");
   const [label, title] = trigger.awaits_approval ? ["Approve run", `Approve ${name}?`] : ["Approve gate changes", `Approve the gates of ${name}?`];
   const approve = () => rpc("Repositories/ApproveRun", { run: name });
   return (

@@ -55,6 +55,7 @@ export function RunFacts({ run }: { run: Run }) {
             ["Approved by", trigger?.approver],
             ...decisionFacts(run),
             ["Changed gates", trigger?.changed_gates.join(", ")],
+            ["Changed test", trigger?.changed_tests.join(", ")],
             ["Withheld secrets", !!trigger?.withheld_secrets.length && <Message text={`${trigger.withheld_secrets.join(", ")} (${whyWithheld})`} />],
             ["Promotion", run.no_promote && <Message text={`skipped: ${run.no_promote}`} />],
             ["GPU time", formatDuration(run.device_ms)],
