@@ -22,7 +22,7 @@ pub(crate) fn warn_of_leak(
     (state, run, stage, task): (&State, &Run, &Stage, &Task),
     inputs: &mut [ResolvedInput],
 ) {
-    // The other tasks and seeds have the same data, and a variant tests another model.
+    // One warning is enough, and the gate's report covers all seeds. A variant tests another model.
     let is_first = task.key.index.is_none_or(|index| index == 0) && stage.sibling.is_none();
     if stage.kind != StageKind::Evaluation || task.variant.is_some() || !is_first {
         return;
@@ -44,9 +44,12 @@ pub(crate) fn remarks(
     run: &Run,
     evaluation: &Stage,
 ) -> Vec<Remark> {
-    let first_task = state.result_task(run, &evaluation.name);
     let run_inputs = RunInputs { store, state, run };
-    let leak = first_task.and_then(|task| leak_of(run_inputs, evaluation, &task.inputs));
+    // A stage with `seeds:` may make other data for each seed.
+    let siblings = run.pipeline.siblings_of(&evaluation.name).map(|(_, sibling)| sibling);
+    let leak = std::iter::once(evaluation)
+        .chain(siblings)
+        .find_map(|stage| leak_of(run_inputs, stage, &state.result_task(run, &stage.name)?.inputs));
     let mut remarks = Vec::from_iter(leak.map(|leak| {
         let text = as_sentence(&leak.message);
         match leak.kind {

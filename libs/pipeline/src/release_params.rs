@@ -4,18 +4,11 @@ use std::collections::BTreeMap;
 
 use runyard_types::Name;
 
-use crate::model::{Param, ParamValue, Pipeline, Triggers};
+use crate::model::{Param, ParamValue, Triggers};
 use crate::params::parse_value;
 
-impl Pipeline {
-    /// Returns the value that a release gives a parameter: that of the push trigger, without one
-    /// that of the first schedule, or else the default.
-    pub fn release_param(&self, name: &str) -> Option<ParamValue> {
-        let (name, param) = self.params.get_key_value(name)?;
-        release_value(&self.triggers, name, param)
-    }
-}
-
+/// Returns the value that a release gives a parameter: that of the push trigger, without one that of
+/// the first schedule, or else the default.
 pub(crate) fn release_value(triggers: &Triggers, name: &Name, param: &Param) -> Option<ParamValue> {
     let scheduled = || Some(&triggers.schedule.first()?.params);
     match triggers.push.as_ref().map(|push| &push.params).or_else(scheduled) {

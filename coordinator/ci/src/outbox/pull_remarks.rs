@@ -61,7 +61,9 @@ pub(super) fn stale_reason(state: &State, run: &Run) -> Option<&'static str> {
     if position.is_some_and(|position| position.has_newer_gates) {
         return Some("the base branch has changed its gates; merge or rebase");
     }
-    state.is_verdict_outdated(run).then_some("the champion has changed; comment `/runyard run`")
+    state
+        .is_verdict_outdated(run)
+        .then_some("the champion has changed; if no run follows, comment `/runyard run`")
 }
 
 /// Returns whether a gate of the run compared with the model whose short digest is `champion`. The

@@ -287,7 +287,12 @@ impl Poll<'_> {
         }
         let Some((file, status_name, seen)) = status else { return Ok(()) };
         let (commit, outcome) = (pull.head_commit.clone(), CheckOutcome::Waiting(reason));
-        let checks = vec![CommitCheck { file, status_name, commit, outcome }];
+        // The record drops every check that is not of its own head, and is not given again.
+        let recorded = self.repository.pull_requests.get(&pull.number);
+        let others = recorded.into_iter().flat_map(|recorded| recorded.checks.values());
+        let mut checks =
+            Vec::from_iter(others.filter(|it| it.commit == commit && it.file != file).cloned());
+        checks.push(CommitCheck { file, status_name, commit, outcome });
         self.record(PollUpdate::PullRequest { number: pull.number, seen: seen.clone(), checks })
             .await
     }

@@ -1,10 +1,11 @@
-//! Finds the training code of a base branch that its champion lacks, as after a rejected or withdrawn
-//! release. A pull request's model has that code too, so its verdict is not only about its own change.
+//! Finds the training code and data of a base branch that its champion lacks, as after a rejected or
+//! withdrawn release. A pull request's model has them too, so its verdict is not only about its own change.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use runyard_leader::content_key::code_files_in_listing;
-use runyard_pipeline::{Gate, ModelAt, Pipeline, Stage, StageKind, any_path_matches};
+use runyard_pipeline::{Gate, ModelAt, Pipeline, Source, Stage, StageKind, any_path_matches};
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::UnreleasedChanges;
 use runyard_support::truncate_with_ellipsis;
@@ -88,6 +89,9 @@ fn training_changes(
     for stage in stages {
         let code = code_files_in_listing(&files, stage, pipeline.version);
         paths.extend(code.keys().map(|file| format!("{folder}{file}")));
+        let data = files.iter().filter(|file| is_in_file_input(stage, &file.path));
+        paths.extend(data.map(|file| format!("{folder}{}", file.path)));
+
         if old.is_some_and(|old| {
             old.params != pipeline.params || old.stage(stage.name.as_str()) != Some(stage)
         }) {
@@ -95,6 +99,13 @@ fn training_changes(
         }
     }
     paths.into_iter().collect()
+}
+
+fn is_in_file_input(stage: &Stage, file: &str) -> bool {
+    stage.inputs.values().any(|input| {
+        matches!(&input.source, Source::File(path)
+            if Path::new(".").join(file).starts_with(Path::new(".").join(path)))
+    })
 }
 
 #[cfg(test)]
@@ -106,7 +117,7 @@ mod tests {
             "version: 2
 name: p
 stages:
-  train: {{ run: {command}, code: [train.py], outputs: {{ model: {{ path: out, type: model }} }} }}
+  train: {{ run: {command}, code: [train.py], inputs: {{ rows: 'file:data' }}, outputs: {{ model: {{ path: out, type: model }} }} }}
   eval: {{ run: e, evaluates: {{ model: train.model }}, results: rows.csv }}
   gate:
     gate: {{ results: eval, checks: {{ a: {{ metric: correct, min: 0.5 }} }}, promote: {{ model: train.model, to: m@champion }} }}
@@ -116,14 +127,17 @@ stages:
     }
 
     #[test]
-    fn only_the_code_and_the_definition_of_the_training_count() {
+    fn only_the_code_the_data_and_the_definition_of_the_training_count() {
         let (base, path) = (pipeline("fit"), "ml/runyard.yaml");
         let Some(StageKind::Gate(gate)) = base.stage("gate").map(|stage| &stage.kind) else {
             panic!("no gate")
         };
-        let changed = ["ml/README.md", "ml/train.py", "train.py", path].map(str::to_owned);
+        let changed =
+            ["ml/README.md", "ml/data/a.csv", "ml/data.md", "ml/train.py", "train.py", path]
+                .map(str::to_owned);
 
-        assert_eq!(training_changes(&base, Some(&base), gate, path, &changed), ["ml/train.py"]);
+        let paths = training_changes(&base, Some(&base), gate, path, &changed);
+        assert_eq!(paths, ["ml/data/a.csv", "ml/train.py"]);
         assert_eq!(training_changes(&base, Some(&pipeline("old")), gate, path, &[]), [path]);
     }
 }

@@ -117,8 +117,7 @@ pub fn changed_files(snapshots: &dyn CodeSnapshots, runs: [&Run; 2]) -> Option<V
 }
 
 /// Returns the parameters that make a pull request's model incomparable, as the name, its own value
-/// and the other one: that of a release of the same file, or one that the `champion`'s run was given
-/// by hand or by another trigger.
+/// and the other one: the default, or one that the `champion`'s run was given by hand or by a trigger.
 pub fn pull_request_params(
     run: &Run,
     producer: &StageName,
@@ -127,17 +126,22 @@ pub fn pull_request_params(
     if run.policy.pull_request().is_none() {
         return Vec::new();
     }
-    let released = |run: &Run, name: &str| Some(run.pipeline.release_param(name)?.to_string());
-    let overridden = |name: &str| {
-        let value = champion?.params.get(name)?;
-        (released(champion?, name).as_ref() != Some(value)).then(|| value.clone())
+    let default =
+        |run: &Run, name: &str| Some(run.pipeline.params.get(name)?.default.as_ref()?.to_string());
+    let expected = |name: &str, own: &String| {
+        let Some((champion, value)) = champion.and_then(|it| Some((it, it.params.get(name)?)))
+        else {
+            return default(run, name);
+        };
+        // A new default is the pull request's own change, which the gate is to judge.
+        let is_given = default(champion, name).as_ref() != Some(value);
+        if is_given || value == own { Some(value.clone()) } else { default(run, name) }
     };
 
     let stages = with_lenders(run, BTreeSet::from([producer.clone()]));
     let params = stages.into_iter().flat_map(|stage| visible_params(run, stage));
     let differing = BTreeMap::from_iter(params).into_iter().filter_map(|(name, value)| {
-        let others = [released(run, name.as_str()), overridden(name.as_str())];
-        let other = others.into_iter().flatten().find(|other| *other != value)?;
+        let other = expected(name.as_str(), &value).filter(|other| *other != value)?;
         Some([name.to_string(), shortened(&value), shortened(&other)])
     });
     differing.collect()
@@ -187,10 +191,8 @@ fn changed_sources(
 fn origin_of(source: &ReleaseSource, runs: [&Run; 2]) -> SourceOrigin {
     if let Some(name) = source.name.strip_prefix("parameter ") {
         // A pull request gets its trigger from the base branch, so it can change only the default.
-        let trigger = runs[0].pipeline.triggers.pull_request.as_ref();
-        let is_set = trigger.is_some_and(|trigger| trigger.params.contains_key(name));
         let [before, now] = runs.map(|run| run.pipeline.params.get(name).map(|it| &it.default));
-        return if is_set || before == now { SourceOrigin::Input } else { SourceOrigin::Commit };
+        return if before == now { SourceOrigin::Input } else { SourceOrigin::Commit };
     }
 
     match source.kind {

@@ -132,8 +132,14 @@ impl FileSearch<'_> {
         let mut is_in_list = false;
         for line in code_lines(text) {
             // Only a whole string counts, so that a docstring that mentions a file does not.
-            for string in line.split(['"', '\'']).skip(1).step_by(2) {
-                self.add_file(folder, string);
+            // Each kind of quote is taken by itself, because an f-string nests one in the other.
+            let strings = ['"', '\''].map(|quote| line.split(quote).skip(1).step_by(2));
+            // In `os.environ["RUNYARD_INPUT_MODEL"] + "/config.json"`, the file is the input's.
+            let names_input = line.contains("RUNYARD_INPUT_") || line.contains("RUNYARD_MODEL");
+            for string in strings.into_iter().flatten() {
+                if !(names_input && string.starts_with('/')) {
+                    self.add_file(folder, string);
+                }
             }
 
             let opens_list = line.starts_with("from ") && line.contains(" import (");
@@ -206,10 +212,12 @@ mod tests {
 
     use super::*;
 
-    const FILES: [(&str, &str); 12] = [
+    const FILES: [(&str, &str); 14] = [
         ("app/serve.py", "from . import codec  # not train.py\nopen('limits.json')\n"),
         ("app/codec.py", "import json, shared.text as text\n"),
         ("shared/text.py", "\"\"\"See train.py.\"\"\"\nopen('README.md')\n"),
+        ("nested.py", "print(f\"{open('limits.json').read()}\")\n"),
+        ("model.py", "open(os.environ['RUNYARD_INPUT_MODEL'] + '/limits.json')\n"),
         ("limits.json", "{}"),
         ("train.py", "from shared import (\n    text,\n)\n"),
         ("continued.py", "from shared import other, \\\n    text\n"),
@@ -237,6 +245,8 @@ mod tests {
                 "python -m tool --config=conf/big.yaml",
                 "conf/big.yaml conf/common.yaml src/tool/__main__.py",
             ),
+            ("python nested.py", "limits.json nested.py"),
+            ("python model.py", "model.py"),
             ("vllm serve model", ""),
         ] {
             let found = find(command, &[], &files.keys().copied().collect(), &read);

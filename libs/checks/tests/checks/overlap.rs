@@ -83,6 +83,10 @@ fn column_in_two_notations_is_reported() {
 
     let failure = compare(&train, &test, "on: day").outcome.expect_err("nothing can match");
     assert!(failure.contains("`day` has dates in the training data, but text in"), "{failure}");
+    let with_nulls = [[("a.csv", "n,label\n1,true\n2,\n")], [("b.csv", "n,label\n1,1\n2,\n")]];
+    compare(&with_nulls[0], &with_nulls[1], "on: [n, label]")
+        .outcome
+        .expect_err("only nulls match");
 
     let warnings = compare(&train, &test, "on: price").warnings.join("; ");
     assert!(warnings.contains("but numbers and text in the test data"), "{warnings}");

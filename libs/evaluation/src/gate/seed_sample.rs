@@ -51,12 +51,18 @@ impl<'a> SeedSample<'a> {
             Ok::<_, SampleError>(seeds)
         };
 
-        Ok(Self {
-            layout,
-            candidate: side(Some(&evidence.candidate), &evidence.candidate_siblings)?,
-            baseline: side(evidence.baseline.as_ref(), &evidence.baseline_siblings)?,
-            has_uneven_column: false,
-        })
+        let mut candidate = side(Some(&evidence.candidate), &evidence.candidate_siblings)?;
+        let mut baseline = side(evidence.baseline.as_ref(), &evidence.baseline_siblings)?;
+
+        // Copies of one model can differ in a timestamp and a latency. They show no spread, so they
+        // borrow that of the other side.
+        let varies = |seeds: &[SeedScore]| seeds.windows(2).any(|pair| pair[0] != pair[1]);
+        match (varies(&candidate), varies(&baseline)) {
+            (true, false) => baseline.truncate(1),
+            (false, true) => candidate.truncate(1),
+            _ => {}
+        }
+        Ok(Self { layout, candidate, baseline, has_uneven_column: false })
     }
 
     /// Splits the results by their `seed` columns. Returns `None` if neither side has one.

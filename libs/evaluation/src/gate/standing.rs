@@ -43,7 +43,7 @@ impl DecisionRecord {
     pub fn standing(&self) -> Option<Standing> {
         let importance = |(check, standing): &(&CheckRecord, Standing)| {
             let has_slices = check.comparisons().any(|condition| condition.slice.is_some());
-            let is_worse = matches!(standing, Standing::Worse | Standing::WorseWithinMargin);
+            let is_worse = is_worse(*standing);
             (check.on_fail == OnFail::Warn, severity_rank(check.verdict), has_slices, !is_worse)
         };
         let standings = self.checks.iter().filter_map(|check| Some((check, check.standing()?)));
@@ -69,10 +69,16 @@ impl CheckRecord {
             Standing::Worse
         } else if standings.iter().all(|(_, standing)| *standing == first) {
             first
+        } else if standings.iter().all(|(_, standing)| is_worse(*standing)) {
+            Standing::Worse
         } else {
             Standing::NoClearDifference
         })
     }
+}
+
+fn is_worse(standing: Standing) -> bool {
+    matches!(standing, Standing::Worse | Standing::WorseWithinMargin)
 }
 
 fn standing_of(condition: &ConditionRecord, goal: Goal) -> Option<Standing> {

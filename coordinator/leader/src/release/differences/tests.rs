@@ -119,3 +119,16 @@ fn champion_that_was_given_other_parameters_by_hand_is_not_comparable() {
     let expected = [["epochs", "20", "100"].map(str::to_owned)];
     assert_eq!(pull_request_params(&pull, train, Some(&by_hand)), expected);
 }
+
+#[test]
+fn pull_request_with_the_champions_parameters_is_comparable_whatever_the_default() {
+    let mut env = StateFixture::finalized();
+    env.submit(FILE);
+    env.mark_as_fork("t-1");
+    let mut pull = Run::clone(env.state.runs.values().next().expect("a run"));
+    let (_, champion) = run_with("100", "1");
+    pull.params.clone_from(&champion.params);
+
+    let train = model_stage(&pull, gate(&pull)).expect("a stage");
+    assert!(pull_request_params(&pull, train, Some(&champion)).is_empty());
+}

@@ -73,7 +73,9 @@ pub(super) async fn review(
         let evaluation = current.run.pipeline.stage(results.as_str())?;
         Some(leaks::remarks(store, &current.state, &current.run, evaluation))
     };
-    record.remarks.extend(read_store(&ctx.store, find_leaks).await?.unwrap_or_default());
+    // The first warning leads the comment, and a leak matters most.
+    let leak_remarks = read_store(&ctx.store, find_leaks).await?.unwrap_or_default();
+    record.remarks.splice(..0, leak_remarks);
 
     if champion.is_some() || test.compared_with.is_some() {
         record.differences = Some(Differences { training, test });

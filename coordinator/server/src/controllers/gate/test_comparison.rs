@@ -41,6 +41,11 @@ impl Evidence {
         self.has_outside_cause && !self.has_own_edits
     }
 
+    /// Returns whether only a file that the training uses too can have added examples.
+    fn has_unexplained_additions(self) -> bool {
+        self.examples.is_some_and(|examples| examples.added > 0) && !self.has_outside_cause
+    }
+
     fn needs_approval(self) -> bool {
         let is_altered = self.examples.map_or(self.is_set_different, |examples| {
             // An unchanged evaluation that samples also scores differently.
@@ -89,18 +94,21 @@ pub(super) async fn compare_test(
 
     let is_committed = |source: &ChangedSource| source.origin == SourceOrigin::Commit;
     let is_edit = |source: &ChangedSource| is_committed(source) && !source.is_shared;
-    let edits = own_sources.iter().flatten().filter(|source| is_edit(source));
-    let edits = Vec::from_iter(edits.map(|source| source.description.clone()));
 
     let earlier_set = &earlier_record.candidate.set_digest;
     let evidence = Evidence {
         examples: examples.as_ref().ok().copied(),
         is_set_different: earlier_set.is_some() && *earlier_set != record.candidate.set_digest,
         has_own_changes: own_sources.as_ref().is_none_or(|own| own.iter().any(is_committed)),
-        has_own_edits: own_sources.is_none() || !edits.is_empty(),
+        has_own_edits: own_sources.as_ref().is_none_or(|own| own.iter().any(is_edit)),
         has_outside_cause: sources.iter().any(|source| source.origin == SourceOrigin::Input)
             || merged_sources.iter().flatten().any(is_committed),
     };
+
+    let edits = own_sources.iter().flatten().filter(|source| {
+        is_edit(source) || is_committed(source) && evidence.has_unexplained_additions()
+    });
+    let edits = Vec::from_iter(edits.map(|source| source.description.clone()));
 
     // A merge queue holds only pull requests whose own status has succeeded.
     let is_reviewed = current.run.policy.pull_request().is_some_and(|pull| !pull.is_merge_queue);
@@ -248,8 +256,10 @@ mod tests {
     }
 
     #[test]
-    fn added_examples_need_no_approval() {
-        assert!(!own(counted(|examples| examples.added = 5)).needs_approval());
+    fn added_examples_need_no_approval_but_a_review_of_shared_files() {
+        let added = counted(|examples| examples.added = 5);
+        assert!(!own(added).needs_approval() && added.has_unexplained_additions());
+        assert!(!Evidence { has_outside_cause: true, ..added }.has_unexplained_additions());
     }
 
     #[test]

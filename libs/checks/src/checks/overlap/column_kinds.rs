@@ -42,7 +42,8 @@ pub(super) fn compare_kinds(
             describe(train),
             describe(test)
         );
-        if train & test == 0 {
+        let shares_only_nulls = train & test == NULLS && train != NULLS && test != NULLS;
+        if train & test == 0 || shares_only_nulls {
             return Err(format!(
                 "{difference}, so no rows can be equal; write it the same way in both, or remove it \
                  from `on`"

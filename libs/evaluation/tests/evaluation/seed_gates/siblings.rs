@@ -104,6 +104,22 @@ fn repeatable_training_with_the_same_scores_keeps_a_small_margin() {
 }
 
 #[test]
+fn champions_copies_that_differ_only_in_another_column_borrow_the_candidates_spread() {
+    let copy = |latency: usize| {
+        let row = |example| {
+            format!("e{example:04},{},{latency}\n", u8::from(super::is_right(example, 0, 85.0)))
+        };
+        let rows: String = (0..super::EXAMPLES).map(row).collect();
+        side(&format!("old {latency}"), &format!("id,correct,ms\n{rows}"))
+    };
+    let (candidate, champion) = (models("candidate", &[86.0, 89.0, 87.0]), [10, 11, 12].map(copy));
+
+    let lower_bound =
+        |champion: &[Side]| super::condition(&judge_seeds(&margin(0.0), &candidate, champion)).low;
+    assert_eq!(lower_bound(&champion), lower_bound(&champion[..1]));
+}
+
+#[test]
 fn unusable_sibling_is_never_left_out() {
     let mut candidate = models("candidate", &[88.0, 88.5, 87.5]);
     let sibling = candidate[2].clone();
