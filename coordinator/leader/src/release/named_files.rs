@@ -217,7 +217,7 @@ mod tests {
         ("app/codec.py", "import json, shared.text as text\n"),
         ("shared/text.py", "\"\"\"See train.py.\"\"\"\nopen('README.md')\n"),
         ("nested.py", "print(f\"{open('limits.json').read()}\")\n"),
-        ("model.py", "open(os.environ['RUNYARD_INPUT_MODEL'] + '/limits.json')\n"),
+        ("score.py", "open(os.environ['RUNYARD_INPUT_MODEL'] + '/limits.json')\n"),
         ("limits.json", "{}"),
         ("train.py", "from shared import (\n    text,\n)\n"),
         ("continued.py", "from shared import other, \\\n    text\n"),
@@ -246,7 +246,7 @@ mod tests {
                 "conf/big.yaml conf/common.yaml src/tool/__main__.py",
             ),
             ("python nested.py", "limits.json nested.py"),
-            ("python model.py", "model.py"),
+            ("python score.py", "score.py"),
             ("vllm serve model", ""),
         ] {
             let found = find(command, &[], &files.keys().copied().collect(), &read);
