@@ -37,6 +37,16 @@ fn alias_returns_if_the_release_then_stops_short() {
 }
 
 #[test]
+fn alias_does_not_return_to_a_revision_that_is_being_rolled_back() {
+    let mut cluster = Cluster::live_at_version_4();
+    cluster.train("b").train("c").require_approval().train("d");
+
+    cluster.stall("m@4").roll_back_to(Some(1)).finalize().reject("m-4/serve");
+
+    cluster.has_alias("champion", "1").resume("m@4").has_live(1);
+}
+
+#[test]
 fn earlier_rollback_holds_until_an_approval() {
     let mut cluster = Cluster { is_training_repeatable: false, ..Cluster::live_at_version_4() };
     cluster.train("b").roll_back().finalize();

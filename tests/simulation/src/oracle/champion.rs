@@ -217,6 +217,7 @@ impl ChampionCheck {
         if pending(seen.after, ledger).iter().any(|claim| claim.weights == champion)
             && let Some(production) = production_in(seen.after)
             && let Some(serving) = incumbent(production)
+                .or(production.rolling_back_from.and(production.rolling_revision()))
         {
             self.finals.push(Claim::of_revision(ledger, production, serving));
             counts.count("upgraded in mid-release");

@@ -8,8 +8,10 @@ use runyard_simulation::{
 const STEPS: u64 = 15_000;
 /// Number of seeds that always run, regardless of coverage.
 const SEEDS: u64 = 30;
-/// Every event, release case and command must have occurred within this many seeds.
+/// Every event and command must have occurred within this many seeds.
 const SEEDS_MAX: u64 = 300;
+/// Some release cases are rarer, so the histories with releases go on up to this seed.
+const RELEASE_SEEDS_MAX: u64 = 1_500;
 
 /// The cases of the release rules that must occur, or the oracle has checked little.
 const RELEASE_CASES: [&str; 21] = [
@@ -142,10 +144,11 @@ fn one_short_history_replays_identically() {
 
 /// Runs the same seeds on every machine, regardless of its speed.
 #[test]
-#[ignore = "long: 30 to 300 seeds"]
+#[ignore = "long: 30 seeds, and more until every case has occurred"]
 fn invariants_hold_under_faults_and_cluster_converges_for_many_seeds() {
     let mut total = SimSummary::default();
-    for seed in 0..SEEDS_MAX * scale() {
+    let seeds = 0..RELEASE_SEEDS_MAX * scale();
+    for seed in seeds.filter(|seed| *seed < SEEDS_MAX * scale() || has_releases(*seed)) {
         if seed >= SEEDS * scale() && gaps(&total).is_empty() {
             return;
         }

@@ -321,8 +321,10 @@ impl State {
         let (key, _) = release.alias_key().zip(release.gate.as_ref())?;
         let gate = None;
         let (_, production) = run.release_deploy_stages(&release.model, gate).pop()?;
-        let serving =
-            self.deployment(&run.project, &production.name)?.serving_or_stopped_for_capacity()?;
+        let production = self.deployment(&run.project, &production.name)?;
+        // A revision that is being rolled back serves only until the restarted one is ready.
+        let restarted = production.rolling_back_from.and(production.rolling_revision());
+        let serving = restarted.or(production.serving_or_stopped_for_capacity())?;
         let mut targets = self.alias_targets(key);
         let release_target = targets
             .settled
