@@ -17,9 +17,9 @@ fn per_gpu(command: &str) -> WorkerSpec {
 /// Starts all ranks and ends them when one fails, as torchrun does.
 fn torchrun(pipeline_version: u32, command: &str) -> WorkerSpec {
     let rank = if pipeline_version < 2 { r#"/bin/sh -c "$1""# } else { r#""$@""# };
-    let script = format!(
-        "for i in 0 1 2; do (LOCAL_RANK=$i {rank} || kill $$) & done; trap 'exit 1' TERM; wait"
-    );
+    // A second failing rank may find the launcher gone.
+    let start_rank = format!("LOCAL_RANK=$i {rank} || kill $$ 2>/dev/null");
+    let script = format!("trap 'exit 1' TERM; for i in 0 1 2; do ({start_rank}) & done; wait");
     let mut argv = ["/bin/sh", "-c", &script, "torchrun"].map(String::from).to_vec();
     argv.extend((pipeline_version < 2).then(|| command.to_owned()));
     WorkerSpec { pipeline_version, argv, per_gpu: false, ..per_gpu(command) }
