@@ -1,0 +1,277 @@
+//! Gives labels to rows, one file at a time.
+//!
+//! Memory holds the labels and one file. A file is read up to three times, each time with more
+//! columns: to see whether any label is for it, to find what changes, and to write it again.
+
+mod index;
+
+use std::ops::ControlFlow;
+
+use index::LabelIndex;
+use runyard_tables::{TableFile, first_five, quote_cell};
+
+use crate::columns::{LABEL, LABEL_TIME, REQUEST_ID, ROW, TIME};
+use crate::error::Result;
+use crate::labels::{Entry, Fate, Labels, Target};
+use crate::reader::scan;
+use crate::schema::Schema;
+use crate::value::{ColumnType, Value};
+use crate::writer::RowWriter;
+
+const EXAMPLES_MAX: usize = 5;
+
+/// A join in progress.
+#[derive(Debug)]
+pub struct Join {
+    index: LabelIndex,
+    fates: Vec<Fate>,
+    key_column: Option<String>,
+    /// The bookkeeping columns, with the type of the new labels.
+    label_schema: Schema,
+    now_ms: u64,
+    report: JoinReport,
+}
+
+/// What a join did.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct JoinReport {
+    /// Labels that found a row.
+    pub matched: u64,
+    /// All other labels.
+    pub unmatched: u64,
+    /// A few IDs of unmatched labels.
+    pub unmatched_examples: Vec<String>,
+    /// The unmatched labels that can never match: their count or `row` does not fit their request,
+    /// or they are feedback of the wrong type.
+    pub unfit: u64,
+    /// The numbers of the other unmatched labels, whose rows may still arrive.
+    pub waiting: Vec<usize>,
+    /// The numbers of the matched labels.
+    pub matched_numbers: Vec<usize>,
+    /// Rows that had no label.
+    pub rows_labelled: u64,
+    /// Rows whose label was replaced with a different one.
+    pub rows_corrected: u64,
+    /// Rows that matched a label, and kept the one that they had.
+    pub rows_unchanged: u64,
+    /// Callers must show this.
+    pub warning: Option<String>,
+}
+
+/// The columns of a row that decide its label.
+struct JoinedRow {
+    /// The position in the file.
+    number: u64,
+    key: Value,
+    time_ms: u64,
+    label: Value,
+    label_time_ms: Option<u64>,
+}
+
+/// A row that takes the label of an entry.
+struct LabelChange {
+    row_number: u64,
+    entry: usize,
+}
+
+impl Join {
+    /// Checks the labels, and widens `label` in the schema for them.
+    ///
+    /// # Errors
+    /// Fails for a table that contradicts itself, or has text where the dataset has numbers.
+    pub fn new(mut labels: Labels, schema: &mut Schema, now_ms: u64) -> Result<Self> {
+        let (label_type, warning) = labels.unify_types(schema.column_type(LABEL))?;
+        let index = LabelIndex::new(labels.entries)?;
+
+        let mut label_schema = Schema::default();
+        label_schema.widen(LABEL, label_type);
+        schema.widen(LABEL, label_type);
+
+        let key_column = labels.key_column.filter(|_| index.has_keys());
+        let report = JoinReport { warning, ..JoinReport::default() };
+        Ok(Self { index, fates: labels.fates, key_column, label_schema, now_ms, report })
+    }
+
+    /// Returns a file of rows with the new labels, or `None` if it does not change. The rows of a
+    /// file that fails are not counted.
+    pub fn apply(&mut self, file: TableFile<'_>) -> Result<Option<Vec<u8>>> {
+        let Some(schema) = self.schema_if_any_id_matches(file.clone())? else { return Ok(None) };
+
+        let report_before = self.report.clone();
+        let rewritten = self.find_changes(file.clone()).and_then(|changes| {
+            (!changes.is_empty()).then(|| self.rewrite(file, schema, &changes)).transpose()
+        });
+        rewritten.inspect_err(|_| self.report = report_before)
+    }
+
+    pub fn finish(mut self) -> JoinReport {
+        self.index.settle(&mut self.fates);
+        let count = |wanted| self.fates.iter().filter(|fate| **fate == wanted).count() as u64;
+        let (matched, unfit) = (count(Fate::Matched), count(Fate::Unfit));
+        let waiting = (0..self.fates.len()).filter(|&number| self.fates[number] == Fate::NoRow);
+
+        let mut unmatched_examples = Vec::new();
+        for entry in &self.index.entries {
+            let is_wanted = unmatched_examples.len() < EXAMPLES_MAX
+                && self.fates[entry.number as usize] != Fate::Matched;
+            if is_wanted && unmatched_examples.last().is_none_or(|last| *last != *entry.id) {
+                unmatched_examples.push(entry.id.to_string());
+            }
+        }
+
+        let reused_ids = first_five(self.index.reused_ids(), quote_cell);
+        let reuse_warning = (!reused_ids.is_empty()).then(|| {
+            format!(
+                "several requests have the same ID ({reused_ids}), and all of them got its label; \
+                 unless they are retries, make clients send a new `x-request-id` each time"
+            )
+        });
+        let warnings = self.report.warning.take().into_iter().chain(reuse_warning);
+
+        JoinReport {
+            matched,
+            unmatched: self.fates.len() as u64 - matched,
+            unmatched_examples,
+            unfit,
+            waiting: waiting.collect(),
+            matched_numbers: (0..self.fates.len())
+                .filter(|&number| self.fates[number] == Fate::Matched)
+                .collect(),
+            warning: warnings.reduce(|first, second| format!("{first}; {second}")),
+            ..self.report
+        }
+    }
+
+    /// Returns the names of the columns of request IDs and of keys. If no label needs one of them,
+    /// it is the empty name, which no file has.
+    fn id_columns(&self) -> [&str; 2] {
+        let request_id = if self.index.has_requests() { REQUEST_ID } else { "" };
+        [request_id, self.key_column.as_deref().unwrap_or_default()]
+    }
+
+    fn schema_if_any_id_matches(&self, file: TableFile<'_>) -> Result<Option<Schema>> {
+        let mut matches = false;
+        let schema = scan(file, &self.label_schema, &self.id_columns(), &mut |ids| {
+            matches = self.index.of_request(&ids[0]).or(self.index.of_key(&ids[1])).is_some();
+            Ok(if matches { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        Ok(matches.then_some(schema))
+    }
+
+    fn find_changes(&mut self, file: TableFile<'_>) -> Result<Vec<LabelChange>> {
+        let ([id_column, key_column], schema) =
+            (self.id_columns().map(str::to_owned), self.label_schema.clone());
+        let columns = [&id_column, &key_column, ROW, TIME, LABEL, LABEL_TIME];
+
+        let mut changes = Vec::new();
+        let (mut request_id, mut request_rows, mut number) = (Value::Null, Vec::new(), 0);
+        scan(file, &schema, &columns, &mut |values| {
+            let [id, key, row, time, label, label_time] = values else {
+                unreachable!("there is a value for each column");
+            };
+            if *row == Value::Int(0) {
+                self.label_request(&request_id, &request_rows, &mut changes);
+                request_rows.clear();
+                request_id = std::mem::take(id);
+            }
+
+            request_rows.push(JoinedRow {
+                number,
+                key: std::mem::take(key),
+                time_ms: time.time_ms().unwrap_or_default(),
+                label: std::mem::take(label),
+                label_time_ms: label_time.time_ms(),
+            });
+            number += 1;
+            Ok(ControlFlow::Continue(()))
+        })?;
+
+        self.label_request(&request_id, &request_rows, &mut changes);
+        Ok(changes)
+    }
+
+    fn label_request(&mut self, id: &Value, rows: &[JoinedRow], changes: &mut Vec<LabelChange>) {
+        let request_group = self.index.of_request(id);
+        request_group.iter().for_each(|group| self.index.count_request(group));
+
+        for (position, row) in (0..).zip(rows) {
+            let mut candidates = Vec::new();
+            if let Some(group) = &request_group {
+                let entries = self.index.match_row(group, position, rows.len() as u32);
+                candidates.extend(entries.into_iter().flatten());
+            }
+            if let Some(group) = self.index.of_key(&row.key) {
+                candidates.extend(self.index.match_key(&group, row.time_ms).into_iter().flatten());
+            }
+
+            if !candidates.is_empty() {
+                changes.extend(self.label_row(row, candidates));
+            }
+        }
+    }
+
+    /// Applies the entries that are for a row in their order of arrival, and counts the outcome.
+    fn label_row(&mut self, row: &JoinedRow, mut candidates: Vec<usize>) -> Option<LabelChange> {
+        let entries = &self.index.entries;
+        candidates.sort_by_key(|&entry| (entries[entry].received_ms, entries[entry].number));
+
+        let (mut label, mut label_time_ms, mut taken) = (&row.label, row.label_time_ms, None);
+        for candidate in candidates {
+            let entry = &entries[candidate];
+            if label_time_ms.is_none_or(|time_ms| replaces(entry, label, time_ms, self.now_ms)) {
+                (label, label_time_ms) = (&entry.value, Some(self.label_time_ms(entry)));
+                taken = Some(candidate);
+            }
+        }
+
+        *match &row.label {
+            Value::Null => &mut self.report.rows_labelled,
+            old if old != label => &mut self.report.rows_corrected,
+            _ => &mut self.report.rows_unchanged,
+        } += 1;
+        let has_changed = (label, label_time_ms) != (&row.label, row.label_time_ms);
+        taken.filter(|_| has_changed).map(|entry| LabelChange { row_number: row.number, entry })
+    }
+
+    fn label_time_ms(&self, entry: &Entry) -> u64 {
+        match entry.target {
+            Target::KeyUntil(time_ms) => time_ms,
+            Target::Row { .. } | Target::Key => entry.received_ms.unwrap_or(self.now_ms),
+        }
+    }
+
+    fn rewrite(
+        &self,
+        file: TableFile<'_>,
+        mut schema: Schema,
+        changes: &[LabelChange],
+    ) -> Result<Vec<u8>> {
+        let label = schema.widen(LABEL, self.label_schema.column_type(LABEL));
+        let label_time = schema.widen(LABEL_TIME, ColumnType::Time);
+
+        let mut writer = RowWriter::new(&schema)?;
+        let (mut changes, mut number) = (changes.iter().peekable(), 0);
+        scan(file, &schema, &schema.names(), &mut |row| {
+            if let Some(change) = changes.next_if(|change| change.row_number == number) {
+                let entry = &self.index.entries[change.entry];
+                row[label] = entry.value.clone();
+                row[label_time] = Value::Time(self.label_time_ms(entry));
+            }
+            number += 1;
+            writer.push(row).map(ControlFlow::Continue)
+        })?;
+        writer.finish()
+    }
+}
+
+/// Returns whether an entry replaces the label that a row has.
+fn replaces(entry: &Entry, label: &Value, label_time_ms: u64, now_ms: u64) -> bool {
+    match (entry.target, entry.received_ms) {
+        // The earliest label counts, in whichever order the tables come.
+        (Target::KeyUntil(time_ms), _) => time_ms <= label_time_ms,
+        // Feedback from different gateways may be uploaded out of order. A time in the future is
+        // not that of an arrival.
+        (_, Some(received_ms)) => received_ms >= label_time_ms || label_time_ms > now_ms,
+        (_, None) => entry.value != *label,
+    }
+}

@@ -1,0 +1,36 @@
+//! Captured traffic: the [`record`]s that gateways write, and the dataset that is made of them.
+//!
+//! [`write_period`] turns requests into a Parquet file, a [`Join`] gives labels to its rows, and
+//! [`select_rows`] copies the labelled rows of a range of time.
+//!
+//! Invariants: the crate opens no file and reads no clock; the same input gives the same bytes;
+//! every file can be cast to the [`Schema`] without an error; an answer or a label whose count
+//! differs from the count of rows goes to no row.
+
+pub mod columns;
+mod error;
+mod file_name;
+mod join;
+mod labels;
+mod period;
+mod reader;
+mod recent;
+pub mod record;
+mod schema;
+mod selection;
+mod shapes;
+mod type_votes;
+mod value;
+mod writer;
+
+pub use error::{CaptureError, Result};
+pub use file_name::{RECENT_FILE, SCHEMA_FILE, TimeSpan, file_span};
+pub use join::{Join, JoinReport};
+pub use labels::{Label, Labels};
+pub use period::{PeriodFile, write_period};
+pub use reader::{RowCounts, count_rows, read_rows};
+pub use recent::{RECENT_REQUESTS_MAX, read_recent, update_recent};
+pub use runyard_tables::{TableBytes, TableFile};
+pub use schema::Schema;
+pub use selection::{Extent, RowRange, Selection, select_rows};
+pub use value::{ColumnType, Value};

@@ -1,0 +1,181 @@
+//! Turns the requests of one period into a file of rows.
+
+use std::collections::BTreeMap;
+
+use crate::columns;
+use crate::error::Result;
+use crate::file_name::{TimeSpan, file_name};
+use crate::record::{Outcome, RequestRecord};
+use crate::schema::Schema;
+use crate::shapes::{FIELDS_MAX, Fields, rows_of};
+use crate::type_votes::TypeVotes;
+use crate::value::Value;
+use crate::writer::RowWriter;
+
+/// A numeric field becomes text only if this many requests of a period have a word in it, and most
+/// of its values are words. Anything less is taken for a mistake.
+const TYPE_CHANGE_REQUESTS_MIN: u64 = 100;
+/// Maximum number of new fields that compete for columns in one period.
+const CANDIDATES_MAX: usize = 10 * FIELDS_MAX;
+
+/// A new file of rows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeriodFile {
+    pub name: String,
+    pub bytes: Vec<u8>,
+    pub span: TimeSpan,
+    pub rows: u64,
+    /// The values that fit no column, and are in `extra`.
+    pub extra_values: u64,
+}
+
+/// Writes requests in order of time, and widens `schema` for them. Returns `None` for no requests.
+/// `key` is the field by which labels may be joined.
+pub fn write_period(
+    requests: &[RequestRecord],
+    key: Option<&str>,
+    schema: &mut Schema,
+) -> Result<Option<PeriodFile>> {
+    let Some(span) = TimeSpan::of(requests.iter().map(|request| request.time.0)) else {
+        return Ok(None);
+    };
+    let mut requests: Vec<_> = requests.iter().collect();
+    requests.sort_by_key(|request| request.time);
+
+    widen_schema(schema, &requests, key);
+    let mut writer = RowWriter::new(schema)?;
+    let (mut rows, mut extra_values) = (0, 0);
+    for request in requests {
+        for (position, fields) in rows_of(request, key).into_iter().enumerate() {
+            let mut row = bookkeeping_values(request, position);
+            extra_values += place_fields(&mut row, fields, schema);
+            writer.push(&row)?;
+            rows += 1;
+        }
+    }
+
+    let bytes = writer.finish()?;
+    Ok(Some(PeriodFile { name: file_name(span, &bytes), bytes, span, rows, extra_values }))
+}
+
+/// What a period's requests have in one column.
+#[derive(Debug, Default)]
+struct ColumnUse {
+    /// The order in which the columns first appeared.
+    order: usize,
+    votes: TypeVotes,
+    requests_with_words: u64,
+    last_request_with_word: Option<usize>,
+}
+
+fn widen_schema(schema: &mut Schema, requests: &[&RequestRecord], key: Option<&str>) {
+    let key_column = key.map(columns::of_request_field);
+    let is_essential = |column: &str| {
+        Some(column) == key_column.as_deref()
+            || matches!(column, columns::REQUEST | columns::ANSWER | columns::PREDICTION)
+    };
+    let mut uses = count_uses(schema, requests, key, &is_essential);
+
+    // If there are too many new fields, the most frequent ones get the columns.
+    uses.sort_by_key(|(_, usage)| (std::cmp::Reverse(usage.votes.total()), usage.order));
+    let room = |field_of: fn(&str) -> Option<&str>| {
+        FIELDS_MAX.saturating_sub(schema.columns().filter_map(|(name, _)| field_of(name)).count())
+    };
+    let (mut request_room, mut answer_room) =
+        (room(columns::request_field), room(columns::answer_field));
+    uses.retain(|(column, _)| {
+        let room = if columns::is_answer(column) { &mut answer_room } else { &mut request_room };
+        let is_known = schema.find(column).is_some() || is_essential(column);
+        is_known || room.checked_sub(1).map(|left| *room = left).is_some()
+    });
+
+    uses.sort_by_key(|(_, usage)| usage.order);
+    for (column, ColumnUse { votes, requests_with_words, .. }) in uses {
+        let has_changed_type =
+            requests_with_words >= TYPE_CHANGE_REQUESTS_MIN && votes.words > votes.total() / 2;
+        let current = schema.column_type(&column);
+        if Some(&column) == key_column.as_ref() || has_changed_type {
+            schema.widen(&column, votes.exact_type(current));
+        } else {
+            schema.widen(&column, votes.usual_type(current));
+        }
+    }
+}
+
+/// Counts the values of each column. A request that failed may have any fields, so only its
+/// essential ones count.
+fn count_uses(
+    schema: &Schema,
+    requests: &[&RequestRecord],
+    key: Option<&str>,
+    is_essential: &dyn Fn(&str) -> bool,
+) -> Vec<(String, ColumnUse)> {
+    let mut uses: BTreeMap<String, ColumnUse> = BTreeMap::new();
+    for (number, request) in requests.iter().enumerate() {
+        for (column, value) in rows_of(request, key).into_iter().flatten() {
+            let order = uses.len();
+            let has_room = || {
+                order < CANDIDATES_MAX
+                    || uses.contains_key(&column)
+                    || schema.find(&column).is_some()
+            };
+            let counts =
+                is_essential(&column) || (request.outcome == Outcome::Success && has_room());
+            if value == Value::Null || !counts {
+                continue;
+            }
+
+            let usage = uses.entry(column).or_insert(ColumnUse { order, ..ColumnUse::default() });
+            let words_before = usage.votes.words;
+            usage.votes.add(&value);
+            if usage.votes.words > words_before {
+                let previous = usage.last_request_with_word.replace(number);
+                usage.requests_with_words += u64::from(previous != Some(number));
+            }
+        }
+    }
+    uses.into_iter().collect()
+}
+
+/// Returns the values of [`columns::BOOKKEEPING`] that come before `label`.
+fn bookkeeping_values(request: &RequestRecord, position: usize) -> Vec<Value> {
+    vec![
+        Value::Text(request.request_id.clone()),
+        Value::Int(position as i64),
+        Value::Time(request.time.0),
+        Value::Int(request.revision.into()),
+        Value::Text(request.model.clone()),
+        Value::Text(request.path.clone()),
+        Value::Text(request.outcome.as_str().to_owned()),
+        Value::Int(request.status.into()),
+        Value::Float(request.latency_ms),
+    ]
+}
+
+/// Completes a row with its fields. Returns the number of those that went to `extra`.
+fn place_fields(row: &mut Vec<Value>, fields: Fields, schema: &Schema) -> u64 {
+    row.resize(schema.width(), Value::Null);
+    let mut extra = BTreeMap::new();
+    for (column, value) in fields {
+        let unfit = match schema.find(&column) {
+            Some((position, column_type)) => {
+                let (stored, unfit) = match value.cast(column_type) {
+                    Ok(value) => (value, Value::Null),
+                    Err(value) => (Value::Null, value),
+                };
+                row[position] = stored;
+                unfit
+            }
+            None => value,
+        };
+        if unfit != Value::Null {
+            extra.insert(column, unfit.into_json());
+        }
+    }
+
+    let count = extra.len() as u64;
+    if let Some((position, _)) = schema.find(columns::EXTRA).filter(|_| count > 0) {
+        row[position] = Value::Text(serde_json::Value::from_iter(extra).to_string());
+    }
+    count
+}

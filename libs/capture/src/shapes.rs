@@ -1,0 +1,82 @@
+//! Takes the JSON of a request and of its answer apart into rows.
+
+mod answer;
+mod request;
+
+use runyard_tables::Json;
+
+use crate::columns;
+use crate::record::RequestRecord;
+use crate::value::Value;
+
+/// Maximum number of rows of one request.
+pub(crate) const BATCH_ROWS_MAX: usize = 10_000;
+/// Maximum number of a dataset's columns for fields of requests, and also for those of answers.
+pub(crate) const FIELDS_MAX: usize = 1000;
+const NAME_BYTES_MAX: usize = 200;
+/// Limits of the fields beside a batch, which every row repeats.
+const SHARED_FIELDS_MAX: usize = 16;
+const SHARED_BYTES_MAX: usize = 1024;
+
+/// Values with the names of their columns. Of two with one name, the later counts, as in Python.
+pub(crate) type Fields = Vec<(String, Value)>;
+
+/// What is known about the number of a request's rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RequestShape {
+    Single,
+    Batch,
+    /// Kept as one row of JSON text, although it may hold several.
+    Unknown,
+}
+
+/// Returns at least one row. `key` gets its column even if the request stays JSON text.
+pub(crate) fn rows_of(record: &RequestRecord, key: Option<&str>) -> Vec<Fields> {
+    let request = parse(&record.request);
+    let (mut rows, shape) = request.and_then(request::rows).unwrap_or_else(|| {
+        let entries = request.into_iter().flat_map(Json::entries);
+        let keys = entries.filter(|(name, value)| Some(&**name) == key && is_scalar(*value));
+        let mut row: Fields = keys
+            .map(|(name, value)| (columns::of_request_field(&name), Value::of_json(value)))
+            .collect();
+        row.push((columns::REQUEST.to_owned(), Value::Text(record.request.clone())));
+        (vec![row], RequestShape::Unknown)
+    });
+
+    let Some(answer) = &record.answer else { return rows };
+    match parse(answer).and_then(|answer| answer::rows(answer, rows.len(), shape)) {
+        Some(answers) => rows.iter_mut().zip(answers).for_each(|(row, answer)| row.extend(answer)),
+        None => rows[0].push((columns::ANSWER.to_owned(), Value::Text(answer.clone()))),
+    }
+    rows
+}
+
+fn parse(text: &str) -> Option<Json<'_>> {
+    Json::parse(text.trim_start())
+}
+
+fn is_scalar(json: Json<'_>) -> bool {
+    !json.is_list() && !json.is_object()
+}
+
+fn scalar(json: Json<'_>) -> Option<Value> {
+    is_scalar(json).then(|| Value::of_json(json))
+}
+
+/// Returns the values of a list of scalars.
+fn scalars(json: Json<'_>) -> Option<Vec<Value>> {
+    json.is_list().then(|| json.items().map(scalar).collect())?
+}
+
+fn is_usable_name(name: &str) -> bool {
+    name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control)
+}
+
+fn is_small_enough_to_repeat(fields: &Fields) -> bool {
+    let text_bytes = |(_, value): &(String, Value)| value.to_string().len();
+    fields.len() <= SHARED_FIELDS_MAX
+        && fields.iter().map(text_bytes).sum::<usize>() <= SHARED_BYTES_MAX
+}
+
+#[cfg(test)]
+mod tests;

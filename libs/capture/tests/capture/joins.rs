@@ -1,0 +1,187 @@
+use runyard_capture::record::{LabelRecord, LabelTarget};
+use runyard_capture::{Join, JoinReport, Label, Labels, TableFile, Value};
+use runyard_types::TimestampMs;
+use serde_json::json;
+
+use crate::{Dataset, KEY, NOW_MS, label, request};
+
+/// Customer 7 at the times 10, 20 and 30, and a batch for the customers 8 and 9 at 40.
+fn dataset() -> Dataset {
+    let body = r#"{"customer":7}"#;
+    let mut dataset = Dataset::of(&[request("a", 10, body), request("b", 20, body)]);
+    let batch = request("batch", 40, r#"[{"customer":8},{"customer":9}]"#);
+    dataset.append(&[request("c", 30, body), batch]);
+    dataset
+}
+
+fn counts(report: &JoinReport) -> ([u64; 2], [u64; 3]) {
+    let rows = [report.rows_labelled, report.rows_corrected, report.rows_unchanged];
+    ([report.matched, report.unmatched], rows)
+}
+
+fn timed(time_ms: u64, json: &str) -> Label<'_> {
+    Label { time_ms: Some(time_ms), ..label("7", json) }
+}
+
+fn feedback(id: &str, label: serde_json::Value, received_ms: u64) -> LabelRecord {
+    let target = LabelTarget::Request { id: id.to_owned(), row: None };
+    LabelRecord { target, label, time: None, received: TimestampMs(received_ms) }
+}
+
+#[test]
+fn labels_by_request_are_counted_and_the_same_table_again_changes_nothing() {
+    let mut dataset = dataset();
+    let table = [label("a", "1"), label("a", "1.0"), label("batch", "[0,1]"), label("x", "1")];
+
+    let report = dataset.join_table(None, &table).unwrap();
+    assert_eq!(counts(&report), ([3, 1], [3, 0, 0]));
+    assert_eq!((report.waiting, report.unmatched_examples), (vec![3], vec!["x".to_owned()]));
+    assert_eq!([dataset.text("label"), dataset.text("customer")], ["1,,,0,1", "7,7,7,8,9"]);
+    assert_eq!(dataset.values("label")[0], Value::Int(1));
+
+    let before = dataset.clone();
+    assert_eq!(counts(&dataset.join_table(None, &table).unwrap()), ([3, 1], [0, 0, 3]));
+    assert_eq!(dataset, before);
+
+    let correction = Label { row: Some(1), ..label("batch", "0") };
+    assert_eq!(counts(&dataset.join_table(None, &[correction]).unwrap()), ([1, 0], [0, 1, 0]));
+    assert_eq!(dataset.text("label"), "1,,,0,0");
+}
+
+#[test]
+fn labels_that_do_not_fit_their_request_go_to_no_row() {
+    let beyond = Label { row: Some(2), ..label("batch", "1") };
+    for unfit in [label("batch", "1"), label("batch", "[1,0,1]"), label("a", "[1,0]"), beyond] {
+        let mut dataset = dataset();
+        let report = dataset.join_table(None, &[unfit]).unwrap();
+        assert_eq!((counts(&report), report.unfit), (([0, 1], [0; 3]), 1), "{unfit:?}");
+        assert_eq!((report.waiting, dataset.text("label")), (vec![], ",,,,".to_owned()));
+    }
+}
+
+#[test]
+fn a_null_label_erases_nothing() {
+    let mut dataset = dataset();
+    dataset.join_table(None, &[label("batch", "[1,1]")]).unwrap();
+    dataset.join_table(None, &[label("batch", "[null,0]")]).unwrap();
+
+    assert_eq!(dataset.text("label"), ",,,1,0");
+    assert!(dataset.join_table(None, &[label("a", "null")]).unwrap_err().is_bad_input());
+}
+
+#[test]
+fn keys_are_compared_as_text_without_a_zero_fraction() {
+    let mut dataset = dataset();
+    dataset.append(&[request("d", 50, r#"[{"customer":7.0},{"customer":7.5}]"#)]);
+    dataset.append(&[request("e", 60, r#"[{"customer":"7"},{"customer":"007"}]"#)]);
+    dataset.append(&[request("f", 70, r#"{"customer":9007199254740993}"#)]);
+
+    let table = [label("7.0", "1"), label("007", "2"), label("9007199254740992", "3")];
+    assert_eq!(counts(&dataset.join_table(Some(KEY), &table).unwrap()), ([2, 1], [6, 0, 0]));
+    assert_eq!(dataset.text("label"), "1,1,1,,,1,,1,2,");
+}
+
+#[test]
+fn a_row_takes_the_earliest_label_at_or_after_its_time_in_any_order_of_tables() {
+    let table = [timed(5, "0"), timed(10, "1"), timed(21, "2"), timed(25, "3")];
+    let mut together = dataset();
+    assert_eq!(counts(&together.join_table(Some(KEY), &table).unwrap()), ([3, 1], [2, 0, 0]));
+    assert_eq!(together.text("label"), "1,2,,,");
+
+    for order in [[0, 1, 2, 3], [3, 2, 1, 0], [2, 0, 3, 1]] {
+        let mut apart = dataset();
+        for number in order {
+            apart.join_table(Some(KEY), &[table[number]]).unwrap();
+        }
+        assert_eq!(apart, together, "{order:?}");
+    }
+}
+
+#[test]
+fn contradictory_labels_are_an_error() {
+    let second_row = Label { row: Some(1), ..label("batch", "0") };
+    for (key, table) in [
+        (None, [label("a", "1"), label("a", "0")]),
+        (None, [label("batch", "[0,1]"), second_row]),
+        (Some(KEY), [label("7", "1"), label("7.0", "0")]),
+        (Some(KEY), [timed(10, "1"), timed(10, "0")]),
+    ] {
+        let error = dataset().join_table(key, &table).unwrap_err();
+        assert!(error.is_bad_input() && error.to_string().contains("has two labels"), "{error}");
+    }
+}
+
+#[test]
+fn labels_of_another_type_are_reported() {
+    let mut numbers = dataset();
+    numbers.join_table(None, &[label("a", "1")]).unwrap();
+    let error = numbers.join_table(None, &[label("b", r#""yes""#)]).unwrap_err().to_string();
+    assert!(error.contains("“yes”, but the dataset's labels are numbers"), "{error}");
+
+    let records = [feedback("b", json!("yes"), 50), feedback("c", json!("0"), 50)];
+    let report = numbers.join(Labels::of_feedback(&records, None)).unwrap();
+    assert_eq!((report.matched, report.unfit), (1, 1));
+    assert_eq!(numbers.values("label")[..3], [Value::Int(1), Value::Null, Value::Int(0)]);
+
+    let mut texts = dataset();
+    assert_eq!(texts.join_table(None, &[label("a", r#""yes""#)]).unwrap().warning, None);
+    let warning = texts.join_table(None, &[label("c", "1")]).unwrap().warning.unwrap();
+    assert!(warning.contains("stored as text"), "{warning}");
+}
+
+#[test]
+fn the_latest_feedback_counts_in_any_order_of_uploads() {
+    let mut dataset = dataset();
+    let records = [feedback("a", json!(2), 60), feedback("a", json!(1), 50)];
+    let report = dataset.join(Labels::of_feedback(&records, None)).unwrap();
+    assert_eq!(counts(&report), ([2, 0], [1, 0, 0]));
+
+    dataset.join(Labels::of_feedback(&[feedback("a", json!(3), 55)], None)).unwrap();
+    assert_eq!(dataset.text("label"), "2,,,,");
+}
+
+#[test]
+fn feedback_by_key_reaches_only_earlier_rows_and_only_under_the_same_key() {
+    let by_key = |field: &str, value: &str| LabelRecord {
+        target: LabelTarget::Key { field: field.to_owned(), value: value.to_owned() },
+        ..feedback("", json!(1), 25)
+    };
+    let records = [by_key("order", "8"), by_key(KEY, "7"), feedback("later", json!(1), 25)];
+    let mut dataset = dataset();
+    let report = dataset.join(Labels::of_feedback(&records, Some(KEY))).unwrap();
+
+    assert_eq!(dataset.text("label"), "1,1,,,");
+    assert_eq!((report.unfit, report.waiting), (1, vec![2]));
+}
+
+#[test]
+fn a_request_id_that_was_used_twice_is_reported() {
+    let mut dataset = dataset();
+    dataset.append(&[request("a", 50, "{}")]);
+    let warning = dataset.join_table(None, &[label("a", "1")]).unwrap().warning.unwrap();
+
+    assert!(warning.contains("the same ID (“a”)"), "{warning}");
+    assert_eq!(dataset.text("label"), "1,,,,,1");
+}
+
+#[test]
+fn feedback_corrects_a_label_whose_time_is_in_the_future() {
+    let mut dataset = dataset();
+    dataset.join_table(Some(KEY), &[timed(2 * NOW_MS, "1")]).unwrap();
+    dataset.join(Labels::of_feedback(&[feedback("a", json!(0), 50)], None)).unwrap();
+
+    assert_eq!(dataset.text("label"), "0,1,1,,");
+}
+
+#[test]
+fn the_rows_of_a_damaged_file_are_not_counted() {
+    let mut dataset = Dataset::of(&[request("a", 1, r#"{"last":"column"}"#)]);
+    let mut bytes = dataset.files.pop_first().unwrap().1;
+    let zstd_frame = bytes.windows(4).rposition(|magic| magic == b"\x28\xb5\x2f\xfd").unwrap();
+    bytes[zstd_frame] = 0;
+
+    let labels = Labels::of_feedback(&[feedback("a", json!(1), 50)], None);
+    let mut join = Join::new(labels, &mut dataset.schema, NOW_MS).unwrap();
+    assert!(!join.apply(TableFile::Memory(&bytes)).unwrap_err().is_bad_input());
+    assert_eq!(join.finish().rows_labelled, 0);
+}
