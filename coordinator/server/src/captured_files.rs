@@ -1,0 +1,85 @@
+//! Reads the files of a captured dataset's version from the blob store.
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use runyard_blobs::tree::{ContentReader, read_file};
+use runyard_blobs::{BlobStore, StoreError, Tree, TreeFile};
+use runyard_requests::grpc_status::{store_status, task_failed};
+use runyard_tables::{TableBytes, TableFile};
+use runyard_transport::task::blocking;
+use runyard_types::{Digest, ProjectName};
+use tonic::Status;
+
+/// Size limit of a file that is read whole.
+const WHOLE_FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// The files of one version. Reading them blocks.
+#[derive(Debug, Clone)]
+pub(crate) struct CapturedFiles {
+    store: Arc<BlobStore>,
+    project: ProjectName,
+    pub(crate) tree: Tree,
+}
+
+/// Lists the files of the version whose tree is `root`.
+pub(crate) async fn open(
+    store: &Arc<BlobStore>,
+    project: &ProjectName,
+    root: Digest,
+) -> Result<CapturedFiles, Status> {
+    let (store, project) = (Arc::clone(store), project.clone());
+    blocking(move || CapturedFiles::open(&store, &project, root))
+        .await
+        .map_err(task_failed("open the captured dataset"))?
+        .map_err(store_status)
+}
+
+impl CapturedFiles {
+    /// Like [`open`], but blocks.
+    pub(crate) fn open(
+        store: &Arc<BlobStore>,
+        project: &ProjectName,
+        root: Digest,
+    ) -> Result<Self, StoreError> {
+        let tree = store.tree(project, root)?;
+        Ok(Self { store: Arc::clone(store), project: project.clone(), tree })
+    }
+
+    /// Reads a whole file. Returns `None` if there is none of this name.
+    pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
+        let source = self.store.chunk_source(&self.project);
+        let file = self.tree.files.iter().find(|file| file.path.as_str() == name);
+        file.map(|file| read_file(&source, file, WHOLE_FILE_BYTES_MAX)).transpose()
+    }
+}
+
+/// Returns a stored file as a table, of which only the parts that are used are read.
+pub(crate) fn table(
+    store: &Arc<BlobStore>,
+    project: &ProjectName,
+    file: &TreeFile,
+) -> TableFile<'static> {
+    let reader = Mutex::new(ContentReader::of_chunks(&file.chunks));
+    let (store, project) = (Arc::clone(store), project.clone());
+    TableFile::Shared(Arc::new(StoredTable { store, project, size: file.size, reader }))
+}
+
+struct StoredTable {
+    store: Arc<BlobStore>,
+    project: ProjectName,
+    size: u64,
+    reader: Mutex<ContentReader>,
+}
+
+impl TableBytes for StoredTable {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
+        let source = self.store.chunk_source(&self.project);
+        reader.read(&source, offset, length as u64).map_err(io::Error::other)
+    }
+}

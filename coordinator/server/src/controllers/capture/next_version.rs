@@ -1,0 +1,165 @@
+//! Makes the next version of a captured dataset, and the command that commits it. This blocks.
+
+use std::sync::Arc;
+
+use runyard_blobs::BlobStore;
+use runyard_capture::record::{LabelTarget, SkipReason};
+use runyard_capture::{JoinReport, Label, Labels, write_period};
+use runyard_proto::v1::RowLabel;
+use runyard_state::entity::{Capture, DatasetVersion};
+use runyard_state::{CommitCapture, NewCapturedVersion};
+use runyard_types::{CaptureSettings, DurationMs, TimestampMs};
+use tonic::Status;
+
+use super::pending::{self, PendingLabel, PendingRecords};
+use super::version_files::{OnDamage, VersionFiles, capture_status};
+
+/// How long after its period a segment that fails to become rows is given up, so that later ones can.
+const GIVE_UP_AFTER_MS: u64 = 86_400_000;
+/// The reason for a value that fits no column, and is in the column `extra` instead.
+const VALUE_IN_EXTRA: &str = "value_in_extra";
+
+/// The state from which a version is made.
+#[derive(Debug)]
+pub(super) struct VersionBasis {
+    pub(super) capture: Capture,
+    pub(super) latest: Option<DatasetVersion>,
+    pub(super) elapsed: DurationMs,
+    pub(super) now: TimestampMs,
+}
+
+/// The labels that a user adds in one call.
+#[derive(Debug)]
+pub(crate) struct LabelTable {
+    /// The field whose values the labels name, or `None` if they name requests.
+    pub(crate) key: Option<String>,
+    pub(crate) labels: Vec<RowLabel>,
+    pub(crate) principal: String,
+}
+
+impl LabelTable {
+    fn parse(&self) -> Result<Labels, Status> {
+        let mut labels = Labels::of_table(self.key.as_deref());
+        for RowLabel { id, label_json, row, time_ms } in &self.labels {
+            let label = Label { id, row: *row, time_ms: *time_ms, json: label_json };
+            labels.add(label).map_err(capture_status)?;
+        }
+        Ok(labels)
+    }
+}
+
+/// Stores the version that the next batch of segments and `table` make. Returns its command, and the
+/// outcome of the join with `table`.
+pub(super) fn next_version(
+    store: &Arc<BlobStore>,
+    basis: &VersionBasis,
+    table: Option<&LabelTable>,
+) -> Result<(CommitCapture, Option<JoinReport>), Status> {
+    let VersionBasis { capture, latest, now, .. } = basis;
+    let table_labels = table.map(LabelTable::parse).transpose()?;
+    let gives_up = is_overdue(basis) && store.check_reachable().is_ok();
+    let mut records = PendingRecords::read(store, capture, *now, gives_up)?;
+
+    let mut files = VersionFiles::open(store, capture, latest.as_ref())?;
+    files.remove_expired()?;
+    add_requests(&mut files, capture, &mut records, gives_up)?;
+
+    let mut waiting = join_feedback(&mut files, capture, &mut records, *now)?;
+    // Joining them again could undo the table's corrections.
+    waiting.retain(|label| table.is_none() || !label.has_matched);
+    let waiting_labels = records.store_waiting_labels(store, capture, waiting, *now)?;
+    let report = table_labels.map(|labels| files.join(labels, *now, OnDamage::Fail)).transpose()?;
+
+    let version = files.finish()?.map(|(content, current)| NewCapturedVersion {
+        content,
+        current,
+        new_rows: files.new_rows,
+        new_labels: files.new_labels,
+        principal: table.map(|table| table.principal.clone()),
+    });
+    let command = CommitCapture {
+        project: capture.project.clone(),
+        dataset: capture.settings.to.clone(),
+        commits: capture.commits,
+        base: latest.as_ref().map_or(0, |latest| latest.number),
+        dropped_fields: capture.settings.drop.clone(),
+        consumed: pending::batch(capture).iter().map(|segment| segment.blob).collect(),
+        version,
+        waiting_labels,
+        skipped: records.skipped,
+    };
+    Ok((command, report))
+}
+
+fn is_overdue(VersionBasis { capture, elapsed, .. }: &VersionBasis) -> bool {
+    let patience_ms = capture.settings.every.0.saturating_add(GIVE_UP_AFTER_MS);
+    capture
+        .pending
+        .first()
+        .is_some_and(|it| elapsed.0.saturating_sub(it.received_at.0) > patience_ms)
+}
+
+fn add_requests(
+    files: &mut VersionFiles<'_>,
+    capture: &Capture,
+    records: &mut PendingRecords,
+    gives_up: bool,
+) -> Result<(), Status> {
+    let mut requests = std::mem::take(&mut records.requests);
+    requests.sort_by_key(|request| request.time);
+    // A file expires with its newest row, so a gateway's backlog must not share one with new rows.
+    let CaptureSettings { every, keep, key, .. } = &capture.settings;
+    let span_max_ms = every.0.saturating_mul(2).max(keep.0 / 10);
+
+    let mut rest = requests.as_slice();
+    while let Some(first) = rest.first() {
+        let count = rest.partition_point(|request| request.time.0 - first.time.0 <= span_max_ms);
+        let (file_requests, later) = rest.split_at(count);
+        rest = later;
+
+        let mut schema = files.schema.clone();
+        match write_period(file_requests, key.as_deref(), &mut schema) {
+            Ok(Some(period)) => {
+                records.skip(VALUE_IN_EXTRA, period.extra_values);
+                files.schema = schema;
+                files.add_period(period)?;
+            }
+            Ok(None) => {}
+            Err(_) if gives_up => records.skip(SkipReason::Damaged.as_str(), count as u64),
+            Err(error) => return Err(Status::internal(error.to_string())),
+        }
+    }
+    files.update_recent(&requests)
+}
+
+/// Joins the feedback labels, and returns those whose rows may still arrive, oldest first.
+fn join_feedback(
+    files: &mut VersionFiles<'_>,
+    capture: &Capture,
+    records: &mut PendingRecords,
+    now: TimestampMs,
+) -> Result<Vec<PendingLabel>, Status> {
+    let mut feedback = std::mem::take(&mut records.labels);
+    if feedback.is_empty() {
+        return Ok(feedback);
+    }
+
+    // The segments of several gateways arrive in any order.
+    feedback.sort_by_key(|label| label.record.received);
+    let label_records: Vec<_> = feedback.iter().map(|label| label.record.clone()).collect();
+    let labels = Labels::of_feedback(&label_records, capture.settings.key.as_deref());
+    let report = files.join(labels, now, OnDamage::Skip)?;
+
+    if let Some(warning) = &report.warning {
+        tracing::warn!(dataset = %capture.settings.to, ?warning, "feedback labels may be wrong");
+    }
+    records.skip(SkipReason::InvalidLabel.as_str(), report.unfit);
+
+    let waiting = feedback.into_iter().enumerate().filter_map(|(number, mut label)| {
+        label.has_matched = report.matched_numbers.binary_search(&number).is_ok();
+        let is_by_key = matches!(label.record.target, LabelTarget::Key { .. });
+        let waits = label.has_matched && is_by_key || report.waiting.binary_search(&number).is_ok();
+        waits.then_some(label)
+    });
+    Ok(waiting.collect())
+}

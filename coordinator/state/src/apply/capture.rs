@@ -1,0 +1,204 @@
+//! Sets what deployments capture, receives their segments, and commits the versions made from them.
+
+use std::sync::Arc;
+
+use runyard_pipeline::{Deploy, StageKind};
+use runyard_types::{DatasetName, DeploymentName, ProjectName, TaskKey};
+
+use crate::command::{AddCaptureSegment, CommitCapture, NewCapturedVersion};
+use crate::entity::{
+    Capture, CaptureSkips, CapturedVersion, Dataset, DatasetVersion, PendingSegment, SpoolCursor,
+};
+use crate::error::CommandError;
+use crate::event::EventKind;
+use crate::state::{ApplyContext, CommandReply, State};
+
+/// The most spools whose cursors a dataset remembers. Each start of a gateway makes a new one.
+const SPOOLS_MAX: usize = 1_024;
+/// The most reasons for which skips are counted. Gateways choose the names.
+const SKIP_REASONS_MAX: usize = 32;
+
+impl State {
+    pub(crate) fn capture_mut(
+        &mut self,
+        project: &ProjectName,
+        dataset: &DatasetName,
+    ) -> Option<&mut Capture> {
+        self.captures.get_mut(&(project.clone(), dataset.clone())).map(Arc::make_mut)
+    }
+
+    /// Returns whether the deployment already captures just what `deploy` asks for.
+    pub(super) fn keeps_capture(&self, project: &ProjectName, deploy: &Deploy) -> bool {
+        let current = self.recording_capture(project, &deploy.name);
+        current.map(|capture| &capture.settings) == deploy.capture.as_deref()
+    }
+
+    /// Gives the deployment the `capture:` of the deploy stage `task`, and describes the change, if
+    /// there is one. The caller has checked [`State::check_capture_target`].
+    pub(super) fn set_capture(&mut self, ctx: &mut ApplyContext, task: &TaskKey) -> Option<String> {
+        let Some(StageKind::Deploy(deploy)) = self.stage_kind_of(task) else { return None };
+        let project = &task.project;
+        if self.keeps_capture(project, deploy) {
+            return None;
+        }
+
+        let (deployment, settings) = (deploy.name.clone(), deploy.capture.as_deref().cloned());
+        self.stop_capture(project, &deployment);
+
+        let dataset = settings.as_ref().map(|settings| settings.to.clone());
+        if let Some(settings) = settings {
+            let key = (project.clone(), settings.to.clone());
+            let mut capture = match self.captures.get(&key) {
+                Some(earlier) => Capture {
+                    deployment: deployment.clone(),
+                    settings,
+                    is_recording: true,
+                    has_traffic_since_change: false,
+                    ..Capture::clone(earlier)
+                },
+                None => Capture::new(project.clone(), deployment.clone(), settings),
+            };
+            capture.matched_drop.retain(|field| capture.settings.drop.contains(field));
+            self.captures.insert_mut(key, Arc::new(capture));
+        }
+
+        let change = dataset.map_or_else(
+            || "no longer captures its traffic".to_owned(),
+            |dataset| format!("captures to dataset {dataset} with new settings"),
+        );
+        let run = task.run().map(ToString::to_string).unwrap_or_default();
+        let event = EventKind::CaptureChanged { deployment, change: change.clone(), run };
+        self.emit(ctx, Some(project), event);
+        Some(change)
+    }
+
+    /// Ends the deployment's recording. Pending segments still become rows.
+    pub(super) fn stop_capture(&mut self, project: &ProjectName, deployment: &DeploymentName) {
+        let Some(recording) = self.recording_capture(project, deployment) else { return };
+        let dataset = recording.settings.to.clone();
+
+        if let Some(capture) = self.capture_mut(project, &dataset) {
+            capture.is_recording = false;
+        }
+    }
+
+    pub(crate) fn add_capture_segment(
+        &mut self,
+        command: AddCaptureSegment,
+    ) -> Result<CommandReply, CommandError> {
+        let AddCaptureSegment { project, deployment, dataset, spool, sequence, .. } = command;
+        let received_at = self.clock.elapsed;
+        let capture = self
+            .capture_mut(&project, &dataset)
+            .filter(|capture| capture.is_recording && capture.deployment == deployment)
+            .ok_or_else(|| CommandError::not_found("captured dataset", &dataset))?;
+
+        if capture.has_received(&spool, sequence) {
+            return Ok(CommandReply::Done);
+        }
+        if command.blob.is_some() {
+            capture.check_not_full()?;
+            capture.has_traffic_since_change = true;
+        }
+
+        capture.pending.extend(command.blob.map(|blob| PendingSegment {
+            blob,
+            bytes: command.bytes,
+            records: command.records,
+            received_at,
+        }));
+        add_skips(&mut capture.skipped, command.skipped);
+        let matched = command.matched_drop.into_iter();
+        capture.matched_drop.extend(matched.filter(|field| capture.settings.drop.contains(field)));
+
+        if !capture.spools.contains_key(&spool) && capture.spools.len() >= SPOOLS_MAX {
+            let idlest = capture.spools.iter().min_by_key(|(_, cursor)| cursor.received_at);
+            if let Some(idlest) = idlest.map(|(id, _)| id.clone()) {
+                capture.spools.remove(&idlest);
+            }
+        }
+        capture.spools.insert(spool, SpoolCursor { sequence, received_at });
+        Ok(CommandReply::Done)
+    }
+
+    pub(crate) fn commit_capture(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: CommitCapture,
+    ) -> Result<CommandReply, CommandError> {
+        let mut capture = self.capture_to_commit(&command)?.clone();
+        let CommitCapture { project, dataset, base, consumed, version, .. } = command;
+        let key = (project, dataset);
+
+        let mut latest = base;
+        if let Some(new) = version {
+            capture.rows_added = capture.rows_added.saturating_add(new.new_rows);
+            capture.labels_added = capture.labels_added.saturating_add(new.new_labels);
+            let version = self.captured_version(&capture, new);
+            let causing_pipelines = &[];
+            (latest, _) =
+                self.push_dataset_version(ctx, key.clone(), version, causing_pipelines)?;
+        }
+
+        capture.commits += 1;
+        capture.pending.drain(..consumed.len());
+        capture.waiting_labels = command.waiting_labels;
+        add_skips(&mut capture.skipped, command.skipped);
+        self.captures.insert_mut(key, Arc::new(capture));
+        Ok(CommandReply::Version(latest))
+    }
+
+    /// Returns the capture, unless something that the proposer relied on has changed.
+    fn capture_to_commit(&self, command: &CommitCapture) -> Result<&Capture, CommandError> {
+        let CommitCapture { project, dataset, consumed, .. } = command;
+        let capture = self
+            .capture(project, dataset)
+            .ok_or_else(|| CommandError::not_found("captured dataset", dataset))?;
+        let latest = self.dataset(project, dataset).and_then(Dataset::latest);
+        let first_pending = capture.pending.iter().take(consumed.len());
+
+        let is_current = capture.commits == command.commits
+            && latest.map_or(0, |latest| latest.number) == command.base
+            && first_pending.map(|segment| &segment.blob).eq(consumed)
+            && capture.settings.drop.iter().all(|field| command.dropped_fields.contains(field));
+        if is_current {
+            return Ok(capture);
+        }
+        Err(CommandError::conflict(format!(
+            "dataset `{dataset}` changed while its next version was made; try again"
+        )))
+    }
+
+    /// Returns the version, still without a number. `capture` already counts what it adds.
+    fn captured_version(&self, capture: &Capture, new: NewCapturedVersion) -> DatasetVersion {
+        let NewCapturedVersion { content, current, new_rows, new_labels, principal } = new;
+        let captured = CapturedVersion {
+            current,
+            rows_added: capture.rows_added,
+            labels_added: capture.labels_added,
+            adds_nothing: new_rows == 0 && new_labels == 0,
+        };
+        let message = format!("new rows: {new_rows}, new labels: {new_labels}");
+        let principal = principal.unwrap_or_else(|| format!("deployment {}", capture.deployment));
+
+        DatasetVersion {
+            message,
+            captured: Some(captured),
+            ..DatasetVersion::new(
+                content.root,
+                content.bytes,
+                content.files,
+                self.clock.wall,
+                principal,
+            )
+        }
+    }
+}
+
+fn add_skips(totals: &mut CaptureSkips, skipped: CaptureSkips) {
+    for (reason, count) in skipped.into_iter().filter(|(_, count)| *count > 0) {
+        let has_space = totals.len() < SKIP_REASONS_MAX || totals.contains_key(&reason);
+        let total = totals.entry(if has_space { reason } else { "other".to_owned() }).or_default();
+        *total = total.saturating_add(count);
+    }
+}

@@ -1,0 +1,172 @@
+//! Queries about captured datasets.
+
+use runyard_pipeline::{Deploy, Pipeline, RegisterAs, Source, StageKind};
+use runyard_types::{CaptureSettings, DatasetName, DeploymentName, OnAlarm, ProjectName};
+
+use super::State;
+use crate::entity::Capture;
+
+impl State {
+    /// Returns the capture of a dataset, or `None` if the dataset is an ordinary one.
+    pub fn capture(&self, project: &ProjectName, dataset: &DatasetName) -> Option<&Capture> {
+        self.captures.get(&(project.clone(), dataset.clone())).map(|capture| &**capture)
+    }
+
+    /// Returns the capture for which the deployment's gateways record.
+    pub fn recording_capture(
+        &self,
+        project: &ProjectName,
+        deployment: &DeploymentName,
+    ) -> Option<&Capture> {
+        self.captures.values().map(|capture| &**capture).find(|capture| {
+            capture.is_recording && capture.project == *project && capture.deployment == *deployment
+        })
+    }
+
+    /// Checks at submission what would otherwise fail only after the training. `selected` has the
+    /// stages of `whole` that run.
+    ///
+    /// # Errors
+    /// Returns the cause and the remedy.
+    pub fn check_captures(
+        &self,
+        project: &ProjectName,
+        selected: &Pipeline,
+        whole: &Pipeline,
+    ) -> Result<(), String> {
+        for stage in &selected.stages {
+            let in_stage = |reason: String| format!("stage {}: {reason}", stage.name);
+            if let StageKind::Deploy(deploy) = &stage.kind
+                && let Some(settings) = &deploy.capture
+            {
+                self.check_capture_target(project, &deploy.name, settings).map_err(in_stage)?;
+            }
+            for output in stage.outputs.values() {
+                if let Some(RegisterAs::Dataset(name)) = &output.register {
+                    self.check_not_captured(project, name).map_err(in_stage)?;
+                }
+            }
+            for input in stage.required_inputs().filter(|input| !input.optional) {
+                if let Source::Dataset(dataset) = &input.source {
+                    self.check_capture_has_begun(project, &dataset.name, whole)
+                        .map_err(in_stage)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that an input is not a dataset that only a deployment of the same pipeline would create.
+    fn check_capture_has_begun(
+        &self,
+        project: &ProjectName,
+        name: &DatasetName,
+        pipeline: &Pipeline,
+    ) -> Result<(), String> {
+        let has_versions = self.dataset(project, name).is_some_and(|it| it.latest().is_some());
+        if has_versions || self.capture(project, name).is_some_and(|it| it.is_recording) {
+            return Ok(());
+        }
+
+        for stage in &pipeline.stages {
+            if let StageKind::Deploy(deploy) = &stage.kind
+                && deploy.capture.as_ref().is_some_and(|settings| settings.to == *name)
+            {
+                return Err(format!(
+                    "dataset `{name}` has no rows yet, because they are the traffic of {}, which \
+                     this pipeline deploys; give the input `rows:` and `optional: true` to train the \
+                     first model on other data, or deploy an existing model with `runyard run --only \
+                     {}`",
+                    deploy.name, stage.name
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that `deployment` may record with `settings`.
+    ///
+    /// # Errors
+    /// Returns the cause and the remedy if the dataset is an ordinary one or another deployment's.
+    pub fn check_capture_target(
+        &self,
+        project: &ProjectName,
+        deployment: &DeploymentName,
+        settings: &CaptureSettings,
+    ) -> Result<(), String> {
+        let name = &settings.to;
+        let dataset = self.dataset(project, name);
+        let has_versions = dataset.is_some_and(|dataset| dataset.latest().is_some());
+
+        match self.capture(project, name) {
+            None if dataset.is_some() => Err(format!(
+                "{deployment} cannot capture to `{name}`, which is or was an ordinary dataset; \
+                 choose another name for `capture.to`"
+            )),
+            Some(capture)
+                if capture.deployment != *deployment
+                    && (capture.is_recording || has_versions || !capture.pending.is_empty()) =>
+            {
+                Err(format!(
+                    "{deployment} cannot capture to `{name}`, which holds the traffic of deployment \
+                     {}; choose another name for `capture.to`",
+                    capture.deployment
+                ))
+            }
+            None | Some(_) => Ok(()),
+        }
+    }
+
+    /// Returns a warning if `deploy` drops fields that stored rows may have.
+    pub fn describe_newly_dropped(&self, project: &ProjectName, deploy: &Deploy) -> Option<String> {
+        let CaptureSettings { to, drop, .. } = deploy.capture.as_deref()?;
+        let current = &self.capture(project, to)?.settings;
+        self.dataset(project, to)?.latest()?;
+
+        let field = drop.iter().find(|field| !current.drop.contains(field))?;
+        Some(format!(
+            "the rows that `{to}` already has keep `{field}` until they expire; to remove them \
+             sooner, use `runyard datasets rm {to} --all`"
+        ))
+    }
+
+    /// Warns of each deployment without API keys whose feedback labels can change production.
+    pub fn open_label_warnings(&self, project: &ProjectName, pipeline: &Pipeline) -> Vec<String> {
+        let warnings = pipeline.stages.iter().filter_map(|stage| {
+            let StageKind::Deploy(deploy) = &stage.kind else { return None };
+            let (name, to) = (&deploy.name, &deploy.capture.as_ref()?.to);
+            let has_keys = self.deployment(project, name).is_some_and(|it| it.api_keys.is_some());
+            let labels_act = deploy.options.watch.on_alarm != OnAlarm::Notify
+                || pipeline.triggers.dataset.contains(to)
+                || self.privileged_pipeline_watching(project, to).is_some();
+
+            (labels_act && !has_keys).then(|| {
+                format!(
+                    "stage {}: {name} has no API key, so any client of its gateways can send the labels \
+                     that get it retrained or rolled back; add one with `runyard deploy keys add`",
+                    stage.name
+                )
+            })
+        });
+        warnings.collect()
+    }
+
+    /// Checks that a user or a run may add a version to the dataset.
+    ///
+    /// # Errors
+    /// Returns the cause and the remedy if the dataset is captured.
+    pub fn check_not_captured(
+        &self,
+        project: &ProjectName,
+        dataset: &DatasetName,
+    ) -> Result<(), String> {
+        let Some(Capture { deployment, .. }) = self.capture(project, dataset) else {
+            return Ok(());
+        };
+        Err(format!(
+            "dataset `{dataset}` holds the captured traffic of deployment {deployment}, so no other \
+             version can be added; use another name, or add labels with `runyard deploy labels \
+             {deployment} FILE`"
+        ))
+    }
+}

@@ -1,0 +1,67 @@
+//! Tests of `capture:`.
+
+use runyard_types::{CaptureSettings, DurationMs};
+
+use crate::common::{accepted, deploy, only, parsed_deploy, version_2, with_stages};
+
+fn capture(keys: &str) -> String {
+    version_2(&deploy(&format!("capture: {{ to: traffic, {keys} }}")))
+}
+
+#[test]
+fn capture_is_off_by_default_and_has_defaults() {
+    assert_eq!(parsed_deploy(&deploy("replicas: 1")).capture, None);
+    let defaults = CaptureSettings::new("traffic".parse().expect("a name"));
+    assert_eq!(parsed_deploy(&capture("")).capture.as_deref(), Some(&defaults));
+
+    let keys = "sample: 0.25%, every: 1s, keep: 1m, key: id, drop: [phone, email], \
+                keep-for-models: true, columns: { y_score: p }";
+    let expected = CaptureSettings {
+        sample_ppm: 2_500,
+        every: DurationMs(1_000),
+        keep: DurationMs(60_000),
+        key: Some("id".into()),
+        drop: vec!["email".into(), "phone".into()],
+        keep_for_models: true,
+        columns: [("y_score".into(), "p".into())].into(),
+        ..defaults
+    };
+    assert_eq!(parsed_deploy(&capture(keys)).capture.as_deref(), Some(&expected));
+}
+
+#[test]
+fn contradictory_settings_are_refused() {
+    for (keys, message) in [
+        ("sample: 0%", "`sample` cannot be"),
+        ("sample: 0.1", "`sample` cannot be"),
+        ("every: 10ms", "at least 1s"),
+        ("keep: 10m", "shorter than `every`"),
+        ("key: ID, drop: id", "which `key` needs"),
+        ("columns: { y_pred: p }, drop: p", "which `y_pred` needs"),
+        ("drop: 'user*'", "takes names of fields"),
+    ] {
+        let diagnostic = only(&capture(keys));
+        assert!(diagnostic.contains(message), "{diagnostic}");
+    }
+
+    assert!(only(&deploy("capture: { to: traffic }")).contains("requires `version: 2`"));
+    for protocol in ["grpc", "none"] {
+        let source = version_2(&deploy(&format!("protocol: {protocol}, capture: {{ to: t }}")));
+        assert!(only(&source).contains("`capture` has no effect"), "{protocol}");
+    }
+    assert!(accepted(&capture("drop: user.email")).warnings[0].message.contains("not a path"));
+}
+
+#[test]
+fn captured_dataset_has_one_writer() {
+    let stage = |name: &str| {
+        format!(
+            "  {name}: {{ deploy: {{ name: {name}, model: m@1, run: x, capture: {{ to: t }} }} }}\n"
+        )
+    };
+    let with_first = |second: &str| version_2(&with_stages(&(stage("a") + second)));
+
+    assert!(only(&with_first(&stage("b"))).contains("both capture to `t`"));
+    let registers = "  b: { run: x, outputs: { rows: { path: out, register: t } } }\n";
+    assert!(only(&with_first(registers)).contains("to which `a` captures"));
+}

@@ -1,0 +1,56 @@
+//! The settings with which a deployment records its traffic in a dataset.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::DatasetName;
+use crate::units::DurationMs;
+
+/// What a deployment's gateways record, and where. The settings belong to the deployment and not to
+/// a revision, so that a rollback cannot start recording a field that has since been dropped.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CaptureSettings {
+    /// The dataset that gets the rows.
+    pub to: DatasetName,
+    /// The share of requests that is recorded, in millionths. At least 1.
+    pub sample_ppm: u32,
+    /// The period after which new rows become a version.
+    pub every: DurationMs,
+    /// The age at which rows expire.
+    pub keep: DurationMs,
+    /// The field of the request by which labels can be joined.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The fields that are never stored.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drop: Vec<String>,
+    /// Whether the rows that a model was made from outlive `keep`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_for_models: bool,
+    /// The field of the answer that holds `y_pred` or `y_score`, by those names.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<String, String>,
+}
+
+impl CaptureSettings {
+    /// The value of `sample_ppm` that records every request.
+    pub const SAMPLE_ALL: u32 = 1_000_000;
+    pub const EVERY_DEFAULT: DurationMs = DurationMs(3_600_000);
+    pub const EVERY_MIN: DurationMs = DurationMs(1_000);
+    pub const KEEP_DEFAULT: DurationMs = DurationMs(90 * 86_400_000);
+
+    /// Returns the default settings for the dataset `to`.
+    pub fn new(to: DatasetName) -> Self {
+        Self {
+            to,
+            sample_ppm: Self::SAMPLE_ALL,
+            every: Self::EVERY_DEFAULT,
+            keep: Self::KEEP_DEFAULT,
+            key: None,
+            drop: Vec::new(),
+            keep_for_models: false,
+            columns: BTreeMap::new(),
+        }
+    }
+}
