@@ -1,0 +1,63 @@
+//! Captured requests are replayed before a rollout.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+
+use serde_json::{Value, json};
+
+use super::fixture::{Shop, TIMEOUT};
+
+fn post(shop: &Shop, id: &str, body: &Value) -> String {
+    let mut stream = TcpStream::connect(shop.gateway()).expect("the gateway accepts");
+    stream.set_read_timeout(Some(TIMEOUT * 3)).expect("a timeout");
+    let body = body.to_string();
+    let request = format!(
+        "POST /shop/predict HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nx-request-id: {id}\r\n\
+         content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(request.as_bytes()).expect("the request is sent");
+
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response");
+    response
+}
+
+#[test]
+fn replay_stops_a_revision_that_fails_captured_requests_and_reports_changed_answers() {
+    let shop = Shop::start(&[
+        "capture: { to: traffic, every: 1s, drop: [secret] }",
+        "rollout: { replay: 10 }",
+    ]);
+    shop.write(&[("server.py", include_str!("replay_server.py"))]);
+    shop.deploy("one");
+
+    // The gateway may get the revision's route after the run has ended. This request has no body,
+    // so it is not captured.
+    shop.wait_for_mode("one");
+    for x in 1..=3 {
+        let response = post(&shop, &format!("r{x}"), &json!({ "x": x }));
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    }
+    shop.wait_until("the captured requests", |it| {
+        it["revisions"][0]["requests"] == 4 && it["capture"]["rows"] == 3
+    });
+
+    let failed = shop.cli(&["run", "--wait", "-p", "mode=broken"]);
+    assert!(failed.code != Some(0), "{failed}");
+    assert!(failed.to_string().contains("replay failed: 1 of 3 requests"), "{failed}");
+
+    shop.deploy("two");
+    let shown = shop.wait_until("the reports", |it| it["serving_revision"] == 3);
+    let [old, broken, new] = [0, 1, 2].map(|index| &shown["revisions"][index]);
+    assert_eq!((&old["requests"], &broken["state"]), (&json!(4), &json!("rolled_back")), "{shown}");
+    assert_eq!(broken["replay"]["details"]["failures"][0]["request_id"], "r2", "{shown}");
+
+    let report = &new["replay"];
+    assert_eq!((&report["outcome"], &report["retried"]), (&json!("passed"), &json!(1)), "{shown}");
+    let fields = &report["details"]["fields"];
+    assert_eq!(fields.as_array().map(Vec::len), Some(1), "`secret` is left out: {shown}");
+    assert_eq!((&fields[0]["name"], &fields[0]["changed"]), (&json!("large"), &json!(1)));
+    assert_eq!(fields[0]["examples"][0]["request_id"], "r2");
+    shop.stop();
+}
