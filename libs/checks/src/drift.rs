@@ -13,6 +13,7 @@ mod comparison;
 mod histogram;
 mod number_changes;
 mod repetition;
+mod requests;
 mod role;
 mod table_distribution;
 
@@ -21,5 +22,6 @@ pub use column_changes::ColumnComparison;
 pub use column_distribution::ColumnDistribution;
 pub(crate) use comparison::{ComparisonOptions, compare_all_columns};
 pub use comparison::{TableComparison, compare_tables};
+pub use requests::{COMPARED_REQUESTS_MAX, compare_requests};
 pub use role::ColumnRole;
 pub use table_distribution::TableDistribution;

@@ -16,9 +16,10 @@ pub use checks::{
     CheckReport, DriftReference, DriftReport, OverlapReport, find_overlap, run_checks,
 };
 pub use drift::{
-    Bin, ColumnComparison, ColumnDistribution, ColumnRole, TableComparison, TableDistribution,
-    compare_tables,
+    Bin, COMPARED_REQUESTS_MAX, ColumnComparison, ColumnDistribution, ColumnRole, TableComparison,
+    TableDistribution, compare_requests, compare_tables,
 };
+pub use files::{DataFile, list_data_files};
 pub use runyard_pipeline::ColumnType;
-pub use summary::{ColumnSummary, FileSummary, TableSummary, summarize};
+pub use summary::{ColumnSummary, FileSummary, TableSummary, summarize, summarize_bytes};
 pub use value::Value;

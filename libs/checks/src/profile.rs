@@ -7,7 +7,7 @@ mod sink;
 
 use std::collections::BTreeSet;
 
-use runyard_tables::{Contents, LeftOutReason, Note, TableError, TableFormat};
+use runyard_tables::{Contents, LeftOutReason, Note, RowSink, TableError, TableFormat};
 
 pub(crate) use self::column::ColumnProfile;
 pub(crate) use self::request::{ProfileRequest, is_compared, named_columns};
@@ -46,8 +46,16 @@ pub(crate) fn read_profile<'a>(
     file: &DataFile,
     request: &ProfileRequest<'a>,
 ) -> Result<FileProfile<'a>, TableError> {
+    profile_with(|sink| file.read(sink), request)
+}
+
+/// Like [`read_profile`], for the table that `read` delivers.
+pub(crate) fn profile_with<'a>(
+    read: impl FnOnce(&mut dyn RowSink) -> Result<Contents, TableError>,
+    request: &ProfileRequest<'a>,
+) -> Result<FileProfile<'a>, TableError> {
     let mut sink = ProfileSink::new(request);
-    let report = match file.read(&mut sink)? {
+    let report = match read(&mut sink)? {
         Contents::Table(report) => report,
         Contents::LeftOut(reason) => return Ok(FileProfile::LeftOut(reason)),
     };

@@ -1,13 +1,14 @@
-//! Summarizes one table for `datasets diff`.
+//! Summarizes one table, for `datasets diff` and for the drift of requests.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use runyard_pipeline::ColumnType;
-use runyard_tables::{LeftOutReason, TableError};
+use runyard_tables::{LeftOutReason, ReadOptions, TableError, TableFile};
 
 use crate::drift::TableDistribution;
 use crate::files::DataFile;
-use crate::profile::{FileProfile, ProfileRequest, read_profile};
+use crate::profile::{FileProfile, ProfileRequest, profile_with, read_profile};
 
 /// What a file holds.
 #[derive(Debug)]
@@ -39,9 +40,24 @@ pub struct ColumnSummary {
 /// Fails if the file is unreadable or malformed.
 pub fn summarize(root: &Path, name: &str) -> Result<FileSummary, TableError> {
     let file = DataFile { name: name.to_owned(), path: root.join(name) };
-    let table = match read_profile(&file, &ProfileRequest::everything())? {
+    read_profile(&file, &ProfileRequest::everything()).map(summary_of)
+}
+
+/// Like [`summarize`], for a file that is in memory.
+///
+/// # Errors
+/// Fails if the file is malformed.
+pub fn summarize_bytes(name: &str, bytes: Vec<u8>) -> Result<FileSummary, TableError> {
+    let file = TableFile::Shared(Arc::new(bytes));
+    let request = ProfileRequest::everything();
+    profile_with(|sink| runyard_tables::read(name, file, ReadOptions::DATA, sink), &request)
+        .map(summary_of)
+}
+
+fn summary_of(profile: FileProfile<'_>) -> FileSummary {
+    let table = match profile {
         FileProfile::Table(table) => table,
-        FileProfile::LeftOut(reason) => return Ok(FileSummary::LeftOut(reason)),
+        FileProfile::LeftOut(reason) => return FileSummary::LeftOut(reason),
     };
 
     let columns = table.columns.iter();
@@ -52,5 +68,5 @@ pub fn summarize(root: &Path, name: &str) -> Result<FileSummary, TableError> {
             .collect(),
         notes: table.notes.iter().map(ToString::to_string).collect(),
     };
-    Ok(FileSummary::Table(summary, table.distribution(|_| true)))
+    FileSummary::Table(summary, table.distribution(|_| true))
 }

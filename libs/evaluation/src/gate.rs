@@ -19,6 +19,7 @@ mod evaluate;
 mod figures;
 mod format;
 mod input;
+mod live;
 mod markdown;
 mod named_method;
 mod narrow;
@@ -52,6 +53,10 @@ pub use diff_report::DiffReport;
 pub use diff_slices::{SliceChange, find_column};
 pub use differences::{Differences, TestDifferences, TrainingDifferences};
 pub use input::{Against, GateInput, Side};
+pub use live::{
+    LIVE_LEVEL, LabelledAnswer, LiveEstimate, LiveRows, MetricLook, PromotedMetric,
+    TESTED_ROWS_MAX, is_confidence, look_for_falls, promoted_metrics, share_of_look,
+};
 pub use record::{
     CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, FirstSeedRecord, RECORD_FORMAT,
     RecordError, ResultsSource, ResultsSources, SeedsRecord, SiblingSources, SideRecord,

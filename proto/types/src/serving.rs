@@ -58,6 +58,11 @@ pub struct WatchSettings {
     /// default that depends on the rollout.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warm_up: Option<DurationMs>,
+    /// On by default, but like `drift` it has an effect only while traffic is captured.
+    #[serde(skip_serializing_if = "is_on_with_defaults")]
+    pub quality: Option<QualityWatch>,
+    #[serde(skip_serializing_if = "is_on_with_defaults")]
+    pub drift: Option<DriftWatch>,
 }
 
 impl Default for WatchSettings {
@@ -71,7 +76,45 @@ impl Default for WatchSettings {
             on_alarm: OnAlarm::Notify,
             cool_down: DurationMs(24 * 3_600_000),
             warm_up: None,
+            quality: Some(QualityWatch::default()),
+            drift: Some(DriftWatch::default()),
         }
+    }
+}
+
+impl WatchSettings {
+    /// Returns whether `quality` or `drift` differs from its default.
+    pub fn has_live_settings(&self) -> bool {
+        !is_on_with_defaults(&self.quality) || !is_on_with_defaults(&self.drift)
+    }
+}
+
+fn is_on_with_defaults<T: Default + PartialEq>(signal: &Option<T>) -> bool {
+    *signal == Some(T::default())
+}
+
+/// Raises an alarm if a metric of the model's gate has fallen on labelled traffic.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct QualityWatch {
+    /// The accepted fall of every metric, in its unit. `None` selects the gate's margins.
+    pub margin: Option<f64>,
+}
+
+// The parser accepts only finite margins.
+impl Eq for QualityWatch {}
+
+/// Raises an alarm if a field of the requests differs from the model's training data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DriftWatch {
+    /// The share of a column that may change, in thousandths.
+    pub tolerance_permille: u16,
+    /// The fields that are not compared.
+    pub ignore: Vec<String>,
+}
+
+impl Default for DriftWatch {
+    fn default() -> Self {
+        Self { tolerance_permille: 100, ignore: Vec::new() }
     }
 }
 

@@ -3,12 +3,14 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::wording::SHOWN_CHARS_MAX;
 
 /// Up to this many different values, all counts are exact.
 const CATEGORIES_MAX: usize = 1024;
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CategoryCounts {
     counts: BTreeMap<String, u64>,
     /// The most by which any count is too low; at most a thousandth of `total`.
@@ -50,6 +52,10 @@ impl CategoryCounts {
             *count = count.saturating_sub(amount);
             *count > 0
         });
+    }
+
+    pub(super) fn contains(&self, text: &str) -> bool {
+        self.counts.contains_key(bounded_key(text).as_ref())
     }
 
     pub(super) fn total(&self) -> u64 {

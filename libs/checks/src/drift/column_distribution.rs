@@ -1,11 +1,13 @@
 //! The summary of one column's values.
 
+use serde::{Deserialize, Serialize};
+
 use super::categories::CategoryCounts;
 use super::histogram::Histogram;
 use crate::value::{Value, ValueKind};
 
 /// The values of a column that are not null, in at most 1,024 buckets and 1,024 categories.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ColumnDistribution {
     pub(super) numbers: Histogram,
     pub(super) texts: CategoryCounts,

@@ -32,7 +32,11 @@ impl TableComparison {
 
     /// Returns the share of a column's numbers that must shift before it counts as drift.
     pub(crate) fn smallest_detectable_shift(&self) -> f64 {
-        self.tolerance + sampling_margin(self.rows, level_of_each_test(self.compared_columns))
+        self.tolerance
+            + sampling_margin(
+                self.rows,
+                level_of_each_test(FALSE_ALARMS_MAX, self.compared_columns),
+            )
     }
 }
 
@@ -61,9 +65,18 @@ pub(crate) fn compare_all_columns(
     sides: [&TableDistribution; 2],
     options: ComparisonOptions<'_>,
 ) -> TableComparison {
+    compare_at_level(sides, options, FALSE_ALARMS_MAX)
+}
+
+/// `false_alarm_rate` is the largest allowed probability that any column drifts by chance.
+pub(super) fn compare_at_level(
+    sides: [&TableDistribution; 2],
+    options: ComparisonOptions<'_>,
+    false_alarm_rate: f64,
+) -> TableComparison {
     let [reference, current] = sides;
     let ComparisonOptions { tolerance, chosen, comparisons, is_excerpt } = options;
-    let level = level_of_each_test(reference.columns.len() * comparisons);
+    let level = level_of_each_test(false_alarm_rate, reference.columns.len() * comparisons);
     let limits = TestLimits { tolerance, level, is_excerpt };
 
     let mut columns = Vec::new();
@@ -103,8 +116,8 @@ pub(crate) fn compare_all_columns(
 
 /// Shares the probability of a false alarm among all tests (Bonferroni), which holds however the columns
 /// depend on each other.
-fn level_of_each_test(columns: usize) -> f64 {
-    FALSE_ALARMS_MAX / (columns.max(1) * TESTS_PER_COLUMN) as f64
+fn level_of_each_test(false_alarm_rate: f64, columns: usize) -> f64 {
+    false_alarm_rate / (columns.max(1) * TESTS_PER_COLUMN) as f64
 }
 
 fn compare_column(

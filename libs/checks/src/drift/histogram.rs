@@ -6,9 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 const BUCKETS_MAX: usize = 1024;
 
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Histogram {
     /// Keys are in the order of the numbers. Zero has a bucket of its own.
     buckets: BTreeMap<i64, Bucket>,
@@ -17,7 +19,7 @@ pub(super) struct Histogram {
     has_fractions: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 struct Bucket {
     min: f64,
     max: f64,

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::column_distribution::ColumnDistribution;
 use crate::value::folded_name;
 
-/// The distributions of up to [`Self::COLUMNS_MAX`] columns.
-#[derive(Debug, Clone, Default, PartialEq)]
+/// The distributions of up to [`Self::COLUMNS_MAX`] columns. The coordinator stores that of a served
+/// model's training data, so its serialized form must stay readable.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct TableDistribution {
     rows: u64,
     /// The rows of files such as JSON, in which a null and an absent column are the same.
@@ -16,7 +19,7 @@ pub struct TableDistribution {
     pub(crate) has_omitted_columns: bool,
 }
 
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct TableColumn {
     pub(super) name: String,
     pub(super) values: ColumnDistribution,

@@ -6,6 +6,7 @@ mod false_alarms;
 mod keys_and_values;
 mod ordinary_tables;
 mod overlap;
+mod requests;
 mod samples;
 
 use std::collections::BTreeMap;

@@ -20,6 +20,8 @@ use tokio::process::Command;
 
 use super::examples_job::compare_examples;
 use super::job::{GateJobResult, judge};
+use super::live::run_job;
+use super::row_count_job::{RowCount, count_job_rows};
 
 /// Wall-clock timeout for the child.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(300);
@@ -32,6 +34,10 @@ const CPU_SECONDS_MAX: u64 = 240;
 const ALLOCATOR_SETTING: (&str, &str) = ("_RJEM_MALLOC_CONF", "oversize_threshold:1048576");
 /// Set for a child that compares examples instead of deciding a gate.
 const COMPARE_VARIABLE: &str = "RUNYARD_GATE_COMPARES_EXAMPLES";
+/// Set for a child that counts the rows of tables.
+const COUNT_VARIABLE: &str = "RUNYARD_GATE_COUNTS_ROWS";
+/// Set for a child that runs a job of the live controller.
+const LOOK_VARIABLE: &str = "RUNYARD_GATE_LOOKS_AT_TRAFFIC";
 /// Maximum size of the child's stderr in a reason, in bytes.
 const STDERR_BYTES_MAX: usize = 1 << 10;
 /// The child's exit code if it cannot write its answer: `EX_IOERR` of `sysexits.h`.
@@ -55,6 +61,26 @@ pub(super) async fn compare_in_child(
 ) -> Result<ExampleDifferences, String> {
     let mut command = child_command(program);
     command.env(COMPARE_VARIABLE, "1");
+    run(&mut command, input, CHILD_TIMEOUT).await
+}
+
+/// Like [`evaluate_in_child`], for the job that counts rows.
+pub(super) async fn count_in_child(
+    program: &Path,
+    input: impl Stream<Item = Result<Bytes, String>>,
+) -> Result<Vec<RowCount>, String> {
+    let mut command = child_command(program);
+    command.env(COUNT_VARIABLE, "1");
+    run(&mut command, input, CHILD_TIMEOUT).await
+}
+
+/// Like [`evaluate_in_child`], for a job of the live controller.
+pub(super) async fn look_in_child<Answer: DeserializeOwned>(
+    program: &Path,
+    input: impl Stream<Item = Result<Bytes, String>>,
+) -> Result<Answer, String> {
+    let mut command = child_command(program);
+    command.env(LOOK_VARIABLE, "1");
     run(&mut command, input, CHILD_TIMEOUT).await
 }
 
@@ -146,6 +172,8 @@ pub fn gate_child_main() -> i32 {
     let input = std::io::stdin().lock();
     let answer = match std::env::var_os(COMPARE_VARIABLE) {
         Some(_) => encode(&compare_examples(input)),
+        None if std::env::var_os(COUNT_VARIABLE).is_some() => encode(&count_job_rows(input)),
+        None if std::env::var_os(LOOK_VARIABLE).is_some() => run_job(input),
         None => encode(&judge(input)),
     };
 

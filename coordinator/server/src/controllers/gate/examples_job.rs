@@ -33,7 +33,7 @@ pub(super) struct RecordedResults {
 impl ExamplesJob {
     /// Returns all files in the order in which their contents follow the job.
     pub(super) fn files(&self) -> impl Iterator<Item = &JobFile> {
-        self.earlier.parts.iter().chain(&self.current.parts).flat_map(|part| &part.files)
+        self.earlier.files().chain(self.current.files())
     }
 }
 
@@ -53,7 +53,11 @@ impl RecordedResults {
         Some(Self { model: model.to_owned(), options: options.clone(), parts })
     }
 
-    fn read(&self, input: &mut impl Read, spec: &GateSpec) -> Result<Side, String> {
+    pub(super) fn files(&self) -> impl Iterator<Item = &JobFile> {
+        self.parts.iter().flat_map(|part| &part.files)
+    }
+
+    pub(super) fn read_whole(&self, input: &mut impl Read) -> Result<Side, String> {
         let mut reader = ResultsReader::new(&self.options);
         // The files after a faulty one are still read, because the next side's follow them.
         let mut outcome = Ok(());
@@ -65,20 +69,19 @@ impl RecordedResults {
             }
         }
 
-        let side = Side {
+        Ok(Side {
             label: String::new(),
             model: self.model.clone(),
             evaluation_key: String::new(),
             results: outcome.and_then(|()| reader.finish()).map_err(|error| error.to_string()),
-        };
-        Ok(side.narrowed_to(spec))
+        })
     }
 }
 
 /// Reads a job and its files from `input`, and compares the examples.
 pub(super) fn compare_examples(mut input: impl Read) -> Result<ExampleDifferences, String> {
     let job: ExamplesJob = read_job(&mut input)?;
-    let earlier = job.earlier.read(&mut input, &job.spec)?;
-    let current = job.current.read(&mut input, &job.spec)?;
+    let earlier = job.earlier.read_whole(&mut input)?.narrowed_to(&job.spec);
+    let current = job.current.read_whole(&mut input)?.narrowed_to(&job.spec);
     ExampleDifferences::between(&earlier, &current, &job.spec)
 }

@@ -140,7 +140,7 @@ pub(super) fn stream_files<'a>(
             awaits_store.store(bytes.is_none(), Ordering::Relaxed);
 
             let bytes = bytes.unwrap_or_else(|| Err("the blob store is unavailable".to_owned()));
-            bytes.map_err(|error| format!("failed to read the evaluation's results: {error}"))
+            bytes.map_err(|error| format!("failed to read the blob store: {error}"))
         }
     });
 

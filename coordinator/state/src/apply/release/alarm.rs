@@ -1,24 +1,26 @@
-//! Acts on an alarm that a gateway raises when it has no warm revision to roll back to.
+//! Acts on an alarm that a gateway raises when it has no warm revision to roll back to, or that the
+//! leader finds in captured traffic.
 //!
 //! An unproven revision, and one that fails nearly all requests, is rolled back whatever `on-alarm`
-//! says.
+//! says. Drift of captured requests never rolls back.
 //!
 //! A *warm* revision is an earlier one whose replicas still run. A revision's *epoch* increases
 //! when its alarm expires, which makes gateways start their tests again.
 
 use runyard_types::{DurationMs, OnAlarm};
 
-use crate::entity::{Alarm, Deployment, Revision, RevisionState, WatchedData};
+use crate::entity::{Alarm, AlarmCause, Deployment, Revision, RevisionState, WatchedData};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, State};
 
-/// What a gateway reports with an alarm.
+/// What is reported with an alarm.
 pub(super) struct AlarmReport {
     pub(super) epoch: u32,
     pub(super) reason: String,
     pub(super) affected_requests: u64,
     pub(super) fails_nearly_all: bool,
+    pub(super) cause: AlarmCause,
 }
 
 impl State {
@@ -29,7 +31,7 @@ impl State {
         revision: &Revision,
         report: AlarmReport,
     ) -> Result<(), CommandError> {
-        let AlarmReport { epoch, reason, affected_requests, fails_nearly_all } = report;
+        let AlarmReport { epoch, reason, affected_requests, fails_nearly_all, cause } = report;
         let Deployment { project, name, .. } = deployment;
         let number = revision.number;
         let progress = &revision.progress;
@@ -39,7 +41,7 @@ impl State {
         }
 
         let now = self.clock.elapsed;
-        let respond = |on_alarm| self.alarm_response(deployment, revision, on_alarm);
+        let respond = |on_alarm| self.alarm_response(deployment, revision, on_alarm, cause);
         let (response, action_text) = match respond(OnAlarm::Rollback) {
             rollback @ (OnAlarm::Rollback, _) if fails_nearly_all || progress.is_unproven => {
                 rollback
@@ -49,7 +51,7 @@ impl State {
 
         // An alarm that could not start a run gets another chance as soon as it can.
         let until = self
-            .alarm_run_blocked_until(deployment, revision)
+            .alarm_run_blocked_until(deployment, revision, cause)
             .unwrap_or_else(|| cool_down_end(revision, now));
         self.revision_progress_mut(deployment, revision)?.alarm = Some(Alarm {
             reason: reason.clone(),
@@ -57,6 +59,10 @@ impl State {
             at: self.clock.wall,
             until,
             fails_nearly_all,
+            cause: match (cause, response) {
+                (AlarmCause::Drift, OnAlarm::Run) => AlarmCause::DriftWithRun,
+                _ => cause,
+            },
         });
 
         let kind = EventKind::RevisionAlarm {
@@ -110,6 +116,7 @@ impl State {
         deployment: &Deployment,
         revision: &Revision,
         on_alarm: OnAlarm,
+        cause: AlarmCause,
     ) -> (OnAlarm, String) {
         let keeps_serving = |suffix: &str| (OnAlarm::Notify, format!("it keeps serving{suffix}"));
         let number = revision.number;
@@ -119,6 +126,14 @@ impl State {
 
         match on_alarm {
             OnAlarm::Notify => keeps_serving(""),
+            OnAlarm::Rollback if cause == AlarmCause::Drift => {
+                keeps_serving(", because drift affects every revision")
+            }
+            OnAlarm::Rollback
+                if cause == AlarmCause::Quality && deployment.kept_model_in(revision) =>
+            {
+                keeps_serving(", because the revision before it had the same model")
+            }
             // Drift in the requests affects every revision, and would unwind the whole history.
             OnAlarm::Rollback if deployment.is_restart(revision) => {
                 keeps_serving(", because it is already the last good revision")
@@ -140,7 +155,7 @@ impl State {
                     None => keeps_serving(", because there is no revision to roll back to"),
                 }
             }
-            OnAlarm::Run if self.alarm_run_blocked_until(deployment, revision).is_some() => {
+            OnAlarm::Run if self.alarm_run_blocked_until(deployment, revision, cause).is_some() => {
                 keeps_serving(", and no run starts during the cool-down of the previous one")
             }
             OnAlarm::Run => {
@@ -162,11 +177,18 @@ impl State {
 
     /// Returns the end of the cool-down after the last run that an alarm started, if that keeps
     /// this revision's alarm from starting one.
-    fn alarm_run_blocked_until(
+    pub(super) fn alarm_run_blocked_until(
         &self,
         deployment: &Deployment,
         revision: &Revision,
+        cause: AlarmCause,
     ) -> Option<DurationMs> {
+        // Drift shows before labels arrive, so its run may have had nothing to learn from.
+        let recorded = revision.progress.alarm.as_ref().map(|alarm| alarm.cause);
+        if cause == AlarmCause::Quality && recorded == Some(AlarmCause::DriftWithRun) {
+            return None;
+        }
+
         let end = cool_down_end(revision, deployment.last_alarm_run?);
         let starts_run = revision.spec.options.watch.on_alarm == OnAlarm::Run;
         (starts_run && end > self.clock.elapsed).then_some(end)
@@ -174,11 +196,22 @@ impl State {
 }
 
 impl Revision {
-    /// Returns whether an alarm would be recorded. The cool-down of a lesser one does not hide that
-    /// the revision fails nearly all requests.
+    /// Returns whether an alarm would be recorded. The cool-down of one from captured traffic hides
+    /// no gateway's, and none hides that the revision fails nearly all requests.
     pub fn takes_alarm(&self, fails_nearly_all: bool) -> bool {
         let recorded = self.progress.alarm.as_ref();
-        recorded.is_none_or(|recorded| fails_nearly_all && !recorded.fails_nearly_all)
+        recorded.is_none_or(|recorded| {
+            recorded.cause != AlarmCause::Gateway || fails_nearly_all && !recorded.fails_nearly_all
+        })
+    }
+}
+
+impl Deployment {
+    /// Returns whether the last revision that served before `revision` had the same model.
+    fn kept_model_in(&self, revision: &Revision) -> bool {
+        let mut earlier = self.current_revisions().iter().rev();
+        let previous = earlier.find(|it| it.number < revision.number && it.state.has_served());
+        previous.is_some_and(|previous| previous.spec.model_root == revision.spec.model_root)
     }
 }
 

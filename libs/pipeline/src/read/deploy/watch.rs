@@ -1,9 +1,11 @@
-//! Parses `watch:`, the signals by which gateways compare a revision with its predecessor.
+//! Parses `watch:`, the signals by which gateways compare a revision with its predecessor, and those
+//! that captured traffic gives.
 
 use std::ops::RangeInclusive;
 
 use runyard_types::{
-    DurationMs, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, Protocol, WatchSettings,
+    DriftWatch, DurationMs, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, Protocol,
+    QualityWatch, WatchSettings,
 };
 
 use super::{read_duration, read_duration_or_zero, reject_keys};
@@ -11,6 +13,8 @@ use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::model::RolloutStep;
 use crate::read::context::{MapFields, MapShape, ReadContext};
+use crate::read::data_checks::read_column_names;
+use crate::read::gate_check::read_margin;
 use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
@@ -26,6 +30,8 @@ const WATCH: MapShape = MapShape::new("`watch`", schema::deploy::Watch::KEYS);
 const LATENCY: MapShape = MapShape::new("a latency watch", schema::deploy::LatencyWatch::KEYS);
 const FEEDBACK: MapShape = MapShape::new("`feedback`", schema::deploy::FeedbackWatch::KEYS);
 const FIELD: MapShape = MapShape::new("a watched field", schema::deploy::FieldWatch::KEYS);
+const QUALITY: MapShape = MapShape::new("`quality`", schema::deploy::QualityWatch::KEYS);
+const DRIFT: MapShape = MapShape::new("`drift`", schema::deploy::DriftWatch::KEYS);
 
 /// Parses `watch:`.
 pub(super) fn read_watch(
@@ -33,6 +39,7 @@ pub(super) fn read_watch(
     node: &YamlNode,
     protocol: Protocol,
     steps: &[RolloutStep],
+    has_capture: bool,
 ) -> Option<WatchSettings> {
     const ACTIONS: &[(&str, OnAlarm)] =
         &[("notify", OnAlarm::Notify), ("rollback", OnAlarm::Rollback), ("run", OnAlarm::Run)];
@@ -54,6 +61,49 @@ pub(super) fn read_watch(
         on_alarm: on_alarm.unwrap_or(default.on_alarm),
         cool_down: read_duration(cx, fields, "cool-down").unwrap_or(default.cool_down),
         warm_up: read_warm_up(cx, fields, steps),
+        quality: read_live_signal(cx, fields, "quality", has_capture, read_quality),
+        drift: read_live_signal(cx, fields, "drift", has_capture, read_drift),
+    })
+}
+
+/// Parses a signal that comes from captured traffic, and is on unless it is `false`.
+fn read_live_signal<T: Default>(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    key: &str,
+    has_capture: bool,
+    parse_map: fn(&mut ReadContext<'_>, &YamlNode) -> Option<T>,
+) -> Option<T> {
+    let Some(node) = fields.get(key) else { return Some(T::default()) };
+    let signal = match node.value {
+        YamlValue::Bool(enabled) => enabled.then(T::default),
+        YamlValue::Map(_) => parse_map(cx, node),
+        _ => {
+            cx.report_wrong_type(node, &format!("`{key}`"), "`true`, `false` or a map");
+            cx.help("for example, `quality: { margin: 2pt }` or `drift: { tolerance: 10% }`");
+            None
+        }
+    };
+
+    if signal.is_some() && !has_capture {
+        let message = format!("`{key}` watches captured traffic, but the deployment captures none");
+        cx.error(Code::KeyOutOfPlace, &node.span, message);
+        cx.help(format!("add `capture: {{ to: DATASET }}` to `deploy`, or remove `{key}`"));
+    }
+    signal
+}
+
+fn read_quality(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<QualityWatch> {
+    let fields = cx.fields(node, &QUALITY)?;
+    Some(QualityWatch { margin: fields.get("margin").and_then(|node| read_margin(cx, node)) })
+}
+
+fn read_drift(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DriftWatch> {
+    let fields = cx.fields(node, &DRIFT)?;
+    Some(DriftWatch {
+        tolerance_permille: read_percentage(cx, fields, "tolerance", DISTRIBUTION_TOLERANCES)
+            .unwrap_or(DriftWatch::default().tolerance_permille),
+        ignore: read_column_names(cx, fields.get("ignore"), "`ignore`"),
     })
 }
 

@@ -1,0 +1,123 @@
+//! Records the leader's looks at captured traffic, and raises the alarms that they find.
+
+use super::alarm::AlarmReport;
+use crate::command::RecordLook;
+use crate::entity::{Ancestor, Deployment, LiveBasis, Revision, RevisionState};
+use crate::error::CommandError;
+use crate::state::{ApplyContext, State};
+
+/// The number of a deployment's newest models whose training summaries stay for a rollback.
+const TRAINING_SUMMARIES_MAX: usize = 10;
+
+impl State {
+    /// Returns what a look at `deployment` would now depend on, or `None` if there is nothing to look at.
+    pub fn live_basis(&self, deployment: &Deployment) -> Option<LiveBasis> {
+        let serving = deployment.serving_revision()?;
+        let watch = &serving.spec.options.watch;
+        if watch.quality.is_none() && watch.drift.is_none() {
+            return None;
+        }
+
+        let settings = &self.recording_capture(&deployment.project, &deployment.name)?.settings;
+        Some(LiveBasis {
+            revision: serving.number,
+            dataset: settings.to.clone(),
+            version: self.dataset(&deployment.project, &settings.to)?.latest()?.number,
+            key: settings.key.clone(),
+            columns: settings.columns.clone(),
+            is_training_data_erased: self.is_training_data_erased(deployment, serving),
+        })
+    }
+
+    /// Returns whether the model of `revision` was made from a dataset version that has been erased. A
+    /// summary of its training data would hold values from that version.
+    pub(crate) fn is_training_data_erased(
+        &self,
+        deployment: &Deployment,
+        revision: &Revision,
+    ) -> bool {
+        let is_erased = |ancestor: &Ancestor| {
+            let Ancestor::Dataset { name, version } = ancestor else { return false };
+            let dataset = self.dataset(&deployment.project, name);
+            dataset.and_then(|dataset| dataset.version(*version)).is_some_and(|it| it.is_erased())
+        };
+        let model = self.model(&deployment.project, &revision.spec.model);
+        let version = model.and_then(|model| model.recorded_version(revision.spec.model_version));
+        version.is_some_and(|version| version.made_from.iter().any(is_erased))
+    }
+
+    pub(super) fn record_look(
+        &mut self,
+        deployment: &Deployment,
+        revision: &Revision,
+        command: RecordLook,
+    ) -> Result<(), CommandError> {
+        let RecordLook { look, training_summary } = command;
+        // A newer dataset version does not outdate a look, or a busy deployment would never get one.
+        let is_current = self
+            .live_basis(deployment)
+            .is_some_and(|basis| LiveBasis { version: look.basis.version, ..basis } == look.basis);
+        if !is_current
+            || look.basis.revision != revision.number
+            || look.number != deployment.next_look_number()
+        {
+            return Err(CommandError::precondition("the look is already recorded, or outdated"));
+        }
+
+        let stored = self.deployment_mut(&deployment.project, &deployment.name)?;
+        stored.live = Some(Box::new(look));
+        if training_summary.is_none() {
+            return Ok(());
+        }
+
+        let mut kept = 1;
+        for other in stored.revisions.iter_mut().rev() {
+            let summary = &mut other.progress.training_summary;
+            if other.number == revision.number {
+                *summary = training_summary;
+            } else if other.spec.model_root == revision.spec.model_root
+                || kept == TRAINING_SUMMARIES_MAX
+            {
+                *summary = None;
+            } else {
+                kept += usize::from(summary.is_some());
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn forget_look(&mut self, deployment: &Deployment) -> Result<(), CommandError> {
+        if deployment.live.is_none() || self.live_basis(deployment).is_some() {
+            return Err(CommandError::precondition("there is no look, or it is still wanted"));
+        }
+        self.deployment_mut(&deployment.project, &deployment.name)?.live = None;
+        Ok(())
+    }
+
+    pub(super) fn raise_live_alarm(
+        &mut self,
+        ctx: &mut ApplyContext,
+        deployment: &Deployment,
+        revision: &Revision,
+        epoch: u32,
+    ) -> Result<(), CommandError> {
+        let finding = deployment.finding_to_raise(revision);
+        let Some(finding) = finding.filter(|_| revision.state == RevisionState::Serving) else {
+            return Err(CommandError::precondition("no live alarm is due"));
+        };
+
+        // A finding whose run has to wait raises its alarm again after the cool-down.
+        let cause = finding.cause();
+        let stays = self.alarm_run_blocked_until(deployment, revision, cause).is_some();
+        let reason = finding.reason.clone();
+        let report =
+            AlarmReport { epoch, reason, affected_requests: 0, fails_nearly_all: false, cause };
+        self.raise_alarm(ctx, deployment, revision, report)?;
+
+        let stored = self.deployment_mut(&deployment.project, &deployment.name)?;
+        if let Some(look) = stored.live.as_mut().filter(|_| !stays) {
+            look.finding = None;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,182 @@
+//! Tests looks at captured traffic, and the alarms that they raise.
+
+use std::sync::Arc;
+
+use runyard_state::entity::{
+    Capture, CapturedRows, LiveFinding, LiveLook, SubmittedFile, TriggerDeclaration,
+};
+use runyard_state::{
+    Command, CommitCapture, DataTriggerChange, NewCapturedVersion, RecordLook, RevisionStep,
+    RevisionUpdate, SubmitRun, VersionContent,
+};
+use runyard_types::{CaptureSettings, DatasetName, Digest, OnAlarm, TimestampMs};
+
+use super::{alarm, two_revisions, update};
+use crate::common::{TestEnv, project};
+use crate::deployments::{advance, remove, states};
+
+const DRIFT: Option<bool> = Some(true);
+const FALL: Option<bool> = Some(false);
+
+fn traffic() -> DatasetName {
+    "traffic".parse().expect("a name")
+}
+
+/// Returns a state in which revision 1 serves, revision 2 starts, and a row has been captured.
+fn capturing(on_alarm: OnAlarm) -> TestEnv {
+    let mut env = two_revisions(|options| options.watch.on_alarm = on_alarm);
+    let deployment = env.deployment().name.clone();
+    let capture = Capture::new(project(), deployment, CaptureSettings::new(traffic()));
+    env.state.captures.insert_mut((project(), traffic()), Arc::new(capture));
+
+    let time = Some(TimestampMs(1));
+    let version = NewCapturedVersion {
+        content: VersionContent { root: Digest::of(b"rows"), bytes: 1, files: 1 },
+        current: CapturedRows {
+            rows: 1,
+            labelled: 0,
+            oldest: time,
+            newest: time,
+            first_file_end: time,
+        },
+        new_rows: 1,
+        new_labels: 0,
+        principal: None,
+    };
+    env.ok(Command::CommitCapture(Box::new(CommitCapture {
+        project: project(),
+        dataset: traffic(),
+        commits: 0,
+        base: 0,
+        dropped_fields: Vec::new(),
+        consumed: Vec::new(),
+        version: Some(version),
+        waiting_labels: None,
+        skipped: Default::default(),
+    })));
+    env
+}
+
+/// Like [`capturing`], but revision 2 serves and revision 1 is warm.
+fn rolled_out(on_alarm: OnAlarm) -> TestEnv {
+    let mut env = capturing(on_alarm);
+    env.ok(advance(2, RevisionStep::Serving));
+    env
+}
+
+/// Returns the next look, which has found drift, a fall, or nothing.
+fn look(env: &TestEnv, found: Option<bool>) -> Command {
+    let basis = env.state.live_basis(env.deployment()).expect("traffic is watched");
+    let revision = basis.revision;
+    let look = LiveLook {
+        basis,
+        number: env.deployment().next_look_number(),
+        report: Digest::of(b"report"),
+        labelled_until: None,
+        finding: found.map(|is_drift| LiveFinding { is_drift, reason: "it changed".into() }),
+    };
+    let training_summary = Some(Digest::of(b"summary"));
+    update(revision, RevisionUpdate::RecordLook(Box::new(RecordLook { look, training_summary })))
+}
+
+fn raise(revision: u32, epoch: u32) -> Command {
+    update(revision, RevisionUpdate::RaiseLiveAlarm { epoch })
+}
+
+/// Raises the alarm of revision 2 for a new look, and returns what was done about it.
+fn action_for(env: &mut TestEnv, found: Option<bool>) -> String {
+    env.ok(look(env, found));
+    env.ok(raise(2, env.deployment().revisions[1].progress.watch_epoch));
+    env.deployment().revisions[1].progress.alarm.clone().map(|it| it.action).unwrap_or_default()
+}
+
+#[test]
+fn looks_are_counted_once_each_and_anew_for_another_model() {
+    let mut env = capturing(OnAlarm::Notify);
+    let first = look(&env, None);
+    env.ok(first.clone());
+    env.restart();
+    env.refused(first);
+    assert_eq!(env.deployment().next_look_number(), 2);
+
+    let late = look(&env, FALL);
+    env.ok(advance(2, RevisionStep::Serving));
+    env.refused(late);
+    assert_eq!(env.deployment().look_at_serving_model(), None);
+    assert_eq!(env.deployment().next_look_number(), 1);
+}
+
+#[test]
+fn finding_waits_for_a_rollout_and_is_raised_once() {
+    let mut env = capturing(OnAlarm::Notify);
+    env.ok(look(&env, FALL));
+    env.refused(raise(1, 0));
+
+    env.ok(crate::deployments::back(None));
+    env.ok(raise(1, 0));
+    env.ok(update(1, RevisionUpdate::ExpireAlarm { epoch: 0 }));
+    env.refused(raise(1, 1));
+}
+
+#[test]
+fn drift_never_rolls_back_and_does_not_hide_a_fall() {
+    let mut env = rolled_out(OnAlarm::Rollback);
+    assert!(action_for(&mut env, DRIFT).contains("drift affects every revision"));
+    assert_eq!(states(&env), ["warm", "serving"]);
+    env.ok(look(&env, DRIFT));
+    env.refused(raise(2, 0));
+
+    action_for(&mut env, FALL);
+    assert_eq!(states(&env), ["serving", "rolled_back"]);
+}
+
+#[test]
+fn live_alarm_does_not_hide_a_gateways() {
+    let mut env = rolled_out(OnAlarm::Notify);
+    action_for(&mut env, DRIFT);
+    env.ok(alarm(2, 0));
+}
+
+#[test]
+fn fall_starts_a_run_although_drift_has_just_started_one() {
+    let mut env = rolled_out(OnAlarm::Run);
+    if env.deployment().revisions[1].progress.is_unproven {
+        env.ok(update(2, RevisionUpdate::Prove));
+    }
+    let text = "version: 2\nname: again\nstages:\n  serve: { deploy: { name: digits, model: \
+                digits@champion, run: x, watch: { on-alarm: run } } }\n";
+    let submission = env.submission(text);
+    let file = SubmittedFile {
+        name: "runyard.yaml".into(),
+        text: text.into(),
+        params: Default::default(),
+    };
+    let declaration = TriggerDeclaration::from_pipeline(&submission.pipeline);
+    let data_trigger = declaration.map(|it| DataTriggerChange::Declare(it, file));
+    env.ok(Command::SubmitRun(Box::new(SubmitRun { data_trigger, ..submission })));
+
+    assert_eq!(action_for(&mut env, DRIFT), "starting pipeline again");
+    assert_eq!(action_for(&mut env, FALL), "starting pipeline again");
+
+    // A finding whose run is held back stays, and gets its run after the cool-down.
+    env.ok(update(2, RevisionUpdate::ExpireAlarm { epoch: 0 }));
+    assert!(action_for(&mut env, FALL).contains("no run starts during the cool-down"));
+    assert!(env.deployment().live.as_ref().is_some_and(|look| look.finding.is_some()));
+}
+
+#[test]
+fn report_and_summary_are_kept_until_the_deployment_is_removed() {
+    let mut env = rolled_out(OnAlarm::Notify);
+    let kept = |env: &TestEnv| {
+        let wanted = [Digest::of(b"report"), Digest::of(b"summary")];
+        let mut count = 0;
+        env.state.for_each_blob_ref(|blob| count += usize::from(wanted.contains(&blob.digest)));
+        count
+    };
+
+    env.ok(look(&env, None));
+    env.refused(update(2, RevisionUpdate::ForgetLook));
+    assert_eq!(kept(&env), 2);
+    env.ok(remove());
+    assert_eq!(kept(&env), 0);
+}
