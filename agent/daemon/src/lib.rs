@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `run` | Startup and shutdown; gives each subsystem its context |
 //! | `session`, `reconciler` | Receive desired sets and requests; execute the state machine's effects |
-//! | `health`, `diagnostics`, `cache`, `readiness`, `stacks`, `exec`, `logs`, `mlflow` | Services that act on the workers and the host |
+//! | `health`, `diagnostics`, `cache`, `readiness`, `stacks`, `exec`, `logs`, `mlflow`, `capture_upload` | Services that act on the workers and the host |
 //! | `worker` | The worker registry and each step of a worker's life cycle |
 //! | `checkpoints`, `metrics`, `python` | Save and restore checkpoints, read and merge metrics, resolve Python environments |
 //! | `config`, `upgrade`, `stores`, `input_sharing`, `containers`, `mounts`, `gpus`, `gateway_tls` | Settings and resources of the node |
@@ -22,6 +22,7 @@
 mod agent_log;
 mod built_in_stage;
 mod cache;
+mod capture_upload;
 mod checkpoints;
 mod client;
 mod config;

@@ -21,6 +21,7 @@ use components::Components;
 use host_setup::HostServices;
 
 use crate::cache::{self, CacheContext};
+use crate::capture_upload;
 use crate::client::CoordinatorClient;
 use crate::config::{AgentConfig, AgentPhase};
 use crate::containers::{self, ContainerManager, ImageTracker};
@@ -199,6 +200,10 @@ fn start_services(
     if let Some((tls, url)) = tls.zip(config.gateway_url.clone()) {
         tasks.spawn("gateway-tls", tls.keep_current(url, agent.client.clone()));
     }
+    if let Some(gateway) = &agent.gateway {
+        let uploads = capture_upload::run(gateway.capture_spools(), agent.client.clone());
+        tasks.spawn_io("capture-upload", uploads);
+    }
     tasks.spawn_io("mlflow", mlflow::serve(agent.mlflow_context(), mlflow_listener));
 
     tasks.spawn("containers", worker::remove_stray_containers(registry.clone(), paths.clone()));
@@ -211,7 +216,14 @@ async fn start_gateway(
     paths: &AgentPaths,
     tls: Option<&GatewayTls>,
 ) -> Result<Option<Gateway>, AgentError> {
-    let Some(address) = config.gateway else { return Ok(None) };
+    let Some(address) = config.gateway else {
+        // Without a gateway, nothing would upload or expire the records of an earlier one.
+        if let Err(error) = runyard_gateway::remove_capture_spools(&paths.gateway_dir()) {
+            tracing::warn!(%error, "failed to delete the captured requests of an earlier gateway");
+        }
+        return Ok(None);
+    };
+
     let mut options = GatewayOptions::new(address, paths.gateway_dir());
     options.tls = tls.map(GatewayTls::server_config);
     options.boot_id = runyard_runtime::clock::boot_id();

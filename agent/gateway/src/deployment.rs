@@ -10,15 +10,16 @@
 mod split;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use arc_swap::{ArcSwap, Guard};
+use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use http::HeaderValue;
 use runyard_types::{DeploymentName, ProjectName};
 use tokio::sync::{Semaphore, watch};
 
+use crate::capture::{CaptureQueue, CaptureTarget};
 use crate::health::HealthTiming;
 use crate::keys::KeyRing;
 use crate::latch::{LatchError, LatchStore, RollbackLatch};
@@ -43,6 +44,7 @@ pub(crate) struct GatewayContext {
     pub(crate) rng: AtomicRng,
     pub(crate) latches: LatchStore,
     pub(crate) routes: RouteStore,
+    pub(crate) capture_queue: Arc<CaptureQueue>,
     pub(crate) health_timing: HealthTiming,
     /// Applies to revisions that set no `timeout`.
     response_timeout: Duration,
@@ -57,6 +59,7 @@ impl GatewayContext {
             rng: AtomicRng::new(seed),
             latches: LatchStore::open(&options.state_dir)?,
             routes: RouteStore::open(&options.state_dir, &options.boot_id),
+            capture_queue: Arc::default(),
             health_timing: options.health_timing,
             response_timeout: options.response_timeout,
             changes: watch::Sender::new(0),
@@ -76,6 +79,10 @@ pub(crate) struct Deployment {
     recent_responses: Mutex<RecentResponses>,
     pub(crate) watch: Watch,
     pub(crate) keys: ArcSwap<KeyRing>,
+    /// `None` unless the deployment captures its traffic.
+    pub(crate) capture: ArcSwapOption<CaptureTarget>,
+    /// Feedback has had a label while there was no `capture`.
+    pub(crate) has_logged_lost_label: AtomicBool,
     /// Limits the requests that reach a replica without a key.
     pub(crate) preflight_permits: Semaphore,
     /// The current traffic split. Read by every request, and written only while `state` is locked.
@@ -149,6 +156,8 @@ impl Deployment {
             recent_responses,
             watch,
             keys,
+            capture: ArcSwapOption::empty(),
+            has_logged_lost_label: AtomicBool::new(false),
             preflight_permits: Semaphore::new(PREFLIGHTS_MAX),
             split,
             state,
@@ -189,6 +198,9 @@ impl Deployment {
             state.rolled_back_through = route.rolled_back_through;
             state.drain_timeout = Duration::from_millis(route.drain_timeout_ms);
         }
+
+        let queue = &self.gateway_context.capture_queue;
+        self.capture.store(route.and_then(|route| CaptureTarget::new(route, queue)).map(Arc::new));
 
         let specs = route.map_or(&[][..], |route| &route.revisions);
         for spec in specs {

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use http::{HeaderMap, HeaderValue, StatusCode};
 
+use crate::capture::Recording;
 use crate::deployment::Deployment;
 use crate::health::{Activity, RequestClass};
 use crate::outcome::RequestEnding;
@@ -38,6 +39,8 @@ pub(crate) struct RequestAttempt {
     pub(crate) is_connecting: bool,
     /// `None` unless the response is a stream of events, or its fields are sampled.
     body_reader: Option<Box<BodyReader>>,
+    /// Set if the request is captured, once it is clear that the client gets this response.
+    pub(crate) recording: Option<Box<Recording>>,
     pub(crate) started: Instant,
     /// When the response ended, if the clock has been read for that.
     ended: Option<Instant>,
@@ -66,6 +69,7 @@ impl RequestAttempt {
             may_be_mirrored: false,
             is_connecting: false,
             body_reader: None,
+            recording: None,
             started,
             ended: None,
             ending: RequestEnding::Abandoned,
@@ -90,6 +94,9 @@ impl RequestAttempt {
     pub(crate) fn record_data(&mut self, data: &[u8]) {
         if let Some(observation) = &mut self.observation {
             observation.record_data();
+        }
+        if let Some(recording) = &mut self.recording {
+            recording.record_data(data);
         }
 
         let Some(reader) = &mut self.body_reader else { return };
@@ -189,6 +196,9 @@ impl Drop for RequestAttempt {
         let now = self.ended.unwrap_or_else(Instant::now);
         if !self.is_recorded {
             self.record_ending(now);
+        }
+        if let Some(mut recording) = self.recording.take() {
+            recording.record_ending(self.ending);
         }
 
         let is_drained = self.revision.slots().release(&self.replica, self.ending, now);

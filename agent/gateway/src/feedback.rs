@@ -4,6 +4,11 @@
 //! With `watch.feedback`, scores are compared with the old revision's. Otherwise a score of 0 or
 //! less counts as an error, so thumbs up and down can be sent as 1 and 0, or as 1 and −1. Each
 //! response accepts one score, as long as it is among the recent responses of its deployment.
+//!
+//! A `label` goes to the captured dataset, where the leader finds its rows. It can therefore be sent
+//! at any time and to any gateway.
+
+mod message;
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -11,21 +16,20 @@ use std::time::Instant;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Body;
-use serde::Deserialize;
+use runyard_capture::record::SkipReason;
+use runyard_types::TimestampMs;
 use serde_json::json;
 
+use self::message::Feedback;
 use crate::body::ResponseBody;
 use crate::deployment::Deployment;
 use crate::recent_responses::ServedResponse;
-use crate::response;
+use crate::response::{self, Refusal};
 
 const BODY_MAX: usize = 4 * 1024;
-
-#[derive(Deserialize)]
-struct Feedback {
-    request_id: String,
-    score: f64,
-}
+/// The limit for a deployment that captures, where feedback can have a label for each row of a batch.
+const LABELLED_BODY_MAX: usize = 64 * 1024;
+const UNKNOWN_REQUEST: &str = "this request ID (the x-request-id of a response) is unknown, has expired, or already has feedback";
 
 impl Deployment {
     /// Records a score. Returns the revision that served the request, or `None` if the ID is
@@ -84,25 +88,82 @@ pub(crate) async fn handle(
         return response::json_error(StatusCode::FORBIDDEN, error);
     }
 
-    let Ok(body) = Limited::new(body, BODY_MAX).collect().await else {
-        let error = format!("feedback must be at most {BODY_MAX} bytes");
+    let body_max = if deployment.capture.load().is_some() { LABELLED_BODY_MAX } else { BODY_MAX };
+    let Ok(body) = Limited::new(body, body_max).collect().await else {
+        let error = format!("feedback must be at most {body_max} bytes");
         return response::json_error(StatusCode::PAYLOAD_TOO_LARGE, &error);
     };
-    let feedback: Feedback = match serde_json::from_slice(&body.to_bytes()) {
-        Ok(feedback) => feedback,
+
+    match Feedback::parse(&body.to_bytes()) {
+        Ok(feedback) => record(deployment, &feedback).await,
         Err(error) => {
             let error = format!(
                 "invalid feedback, expected {{\"request_id\": \"…\", \"score\": 1}}: {error}"
             );
-            return response::json_error(StatusCode::BAD_REQUEST, &error);
+            response::json_error(StatusCode::BAD_REQUEST, &error)
         }
+    }
+}
+
+/// Records the label and then the score, so that a client can repeat both after a 503.
+async fn record(deployment: &Deployment, feedback: &Feedback) -> Response<ResponseBody> {
+    let (mut answer, mut is_label_stored) = (json!({}), false);
+    if feedback.has_label() {
+        match store_label(deployment, feedback).await {
+            Ok(()) => is_label_stored = true,
+            Err(LabelError::Unavailable(reason)) => {
+                let refusal =
+                    Refusal::unavailable("failed to store the label".into(), reason.into());
+                return refusal.into_response(/* is_grpc */ false);
+            }
+            Err(LabelError::Refused(reason)) => {
+                let problem = format!("the label was not stored: {reason}");
+                if feedback.score().is_none() {
+                    return response::json_error(StatusCode::BAD_REQUEST, &problem);
+                }
+                // The score must still reach the watch, so its status stands.
+                answer["warning"] = problem.into();
+            }
+        }
+        answer["label_stored"] = is_label_stored.into();
+    }
+
+    match feedback.score().map(|(id, score)| deployment.record_score(id, score)) {
+        Some(Some(revision)) => answer["revision"] = revision.into(),
+        Some(None) if is_label_stored => {
+            answer["warning"] = format!("the score was not counted: {UNKNOWN_REQUEST}").into();
+        }
+        Some(None) => {
+            answer["error"] = UNKNOWN_REQUEST.into();
+            return response::json_response(StatusCode::NOT_FOUND, &answer);
+        }
+        None => {}
+    }
+    response::ok(&answer)
+}
+
+/// Why a label is not in the spool.
+enum LabelError {
+    Refused(String),
+    /// Sending it again may help.
+    Unavailable(&'static str),
+}
+
+async fn store_label(deployment: &Deployment, feedback: &Feedback) -> Result<(), LabelError> {
+    let Some(target) = deployment.capture.load_full() else {
+        let name = &deployment.name;
+        if !deployment.has_logged_lost_label.swap(true, Ordering::Relaxed) {
+            tracing::warn!(deployment = %name, "feedback has labels, which need `capture`");
+        }
+        let reason =
+            format!("`{name}` has no `capture`; add it to the deploy stage to keep labels");
+        return Err(LabelError::Refused(reason));
     };
 
-    match deployment.record_score(&feedback.request_id, feedback.score) {
-        Some(revision) => response::ok(&json!({ "revision": revision })),
-        None => response::json_error(
-            StatusCode::NOT_FOUND,
-            "this request ID (the x-request-id of a response) is unknown, has expired, or already has feedback",
-        ),
-    }
+    let received = TimestampMs(runyard_support::wall_ms());
+    let label = feedback.label(target.settings.key.as_deref(), received).map_err(|reason| {
+        target.count(SkipReason::InvalidLabel);
+        LabelError::Refused(reason)
+    })?;
+    target.store_label(label).await.map_err(LabelError::Unavailable)
 }

@@ -17,12 +17,14 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+use crate::capture::{CaptureSpools, CaptureWriter};
 use crate::deployment::{Deployment, GatewayContext};
 use crate::drain::ReplicasInUse;
 use crate::latch::LatchError;
 use crate::options::GatewayOptions;
 use crate::proxy::Proxy;
 use crate::readiness::ReplicaMonitor;
+use crate::replay::{self, ReplayAnswer, ReplayRequest, RevisionUnavailable};
 use crate::replica::ReplicaState;
 use crate::route::{RevisionReport, Route};
 use crate::routing::RoutingTable;
@@ -61,7 +63,9 @@ pub struct Gateway {
     runtime: tokio::runtime::Handle,
     stop: CancellationToken,
     connections: TaskTracker,
-    /// Tracks the tasks that persist rollback latches and routes.
+    capture_spools: Arc<CaptureSpools>,
+    _capture_writer: CaptureWriter,
+    /// Tracks the tasks that persist rollback latches, routes and captured records.
     writers: TaskTracker,
     writers_stop: CancellationToken,
     /// Ends the threads that serve connections.
@@ -121,6 +125,10 @@ impl Gateway {
         task::spawn("gateway latches", writers.track_future(latches));
         let routes = write_routes(Arc::clone(&inner.shared), writers_stop.clone());
         task::spawn("gateway routes", writers.track_future(routes));
+        let capture_spools = Arc::new(CaptureSpools::new(&options.state_dir));
+        let _capture_writer =
+            CaptureWriter::start(&inner.shared.capture_queue, &capture_spools, &writers)
+                .map_err(GatewayError::Threads)?;
 
         if let Some(routes) = inner.shared.routes.routes() {
             inner.set_routes(routes);
@@ -133,7 +141,18 @@ impl Gateway {
         });
 
         let runtime = tokio::runtime::Handle::current();
-        Ok(Self { inner, address, runtime, stop, connections, writers, writers_stop, _exit })
+        Ok(Self {
+            inner,
+            address,
+            runtime,
+            stop,
+            connections,
+            capture_spools,
+            _capture_writer,
+            writers,
+            writers_stop,
+            _exit,
+        })
     }
 
     /// Returns the address on which the gateway listens.
@@ -163,6 +182,20 @@ impl Gateway {
         deployments.values().flat_map(|deployment| deployment.reports()).collect()
     }
 
+    /// Sends a captured request to two revisions, and returns their answers in the same order.
+    ///
+    /// # Errors
+    /// Names a revision that has no ready replica, or whose replica accepted no connection.
+    pub async fn replay(
+        &self,
+        request: &ReplayRequest,
+    ) -> Result<[ReplayAnswer; 2], RevisionUnavailable> {
+        let key = (request.project.clone(), request.deployment.clone());
+        let deployment = self.inner.deployments().get(&key).cloned();
+        let deployment = deployment.ok_or(RevisionUnavailable(request.revisions[0]))?;
+        replay::replay(&deployment, &self.inner.proxy.upstream, request).await
+    }
+
     /// Returns a counter that changes whenever reports should be sent immediately: on readiness
     /// changes, failures and rollbacks, when the replicas in use change, and when a request waits
     /// for a replica to start.
@@ -170,8 +203,13 @@ impl Gateway {
         self.inner.shared.changes.subscribe()
     }
 
+    /// Returns the captured records that wait for their upload.
+    pub fn capture_spools(&self) -> Arc<CaptureSpools> {
+        Arc::clone(&self.capture_spools)
+    }
+
     /// Shuts down gracefully: stops accepting, waits up to `drain_timeout` for open connections to
-    /// finish, and persists the rollback latches and the routes.
+    /// finish, and persists the rollback latches, the routes and the captured records.
     pub async fn shutdown(&self, drain_timeout: Duration) {
         self.inner.proxy.leaving.cancel();
         self.stop.cancel();
@@ -185,6 +223,7 @@ impl Gateway {
 
         self.inner.replicas_in_use.stop_probing();
         self.writers_stop.cancel();
+        self.inner.shared.capture_queue.stop();
         self.writers.close();
         self.writers.wait().await;
     }
@@ -194,6 +233,7 @@ impl GatewayInner {
     fn set_routes(&self, routes: Vec<Route>) {
         let mut deployments = self.deployments();
         self.shared.routes.set_routes(&routes);
+        self.shared.capture_queue.set_routes(&routes);
         let routed: BTreeMap<DeploymentKey, Route> = routes
             .into_iter()
             .map(|route| ((route.project.clone(), route.deployment.clone()), route))

@@ -8,6 +8,7 @@
 //!
 //! A request passes `server`, `proxy` (with `routing` and `keys`), `retry`, `admission` and
 //! `upstream`. Its response returns through `tracked_body`, which reports the outcome to `watch`.
+//! If the deployment captures its traffic, `capture` follows the request along that path.
 //!
 //! Invariant: on its own the gateway only rolls back, never forward, and it needs no coordinator to
 //! do so. No client request reaches a revision before that revision has passed its readiness
@@ -15,6 +16,7 @@
 
 mod admission;
 mod body;
+mod capture;
 mod concurrency;
 mod connection_pool;
 mod decoder;
@@ -39,6 +41,7 @@ mod proxy;
 mod readiness;
 mod recent_responses;
 mod redirect;
+mod replay;
 mod replica;
 mod request_body;
 mod response;
@@ -59,11 +62,13 @@ mod warm_up;
 mod watch;
 mod websocket;
 
+pub use capture::{CaptureSpools, SegmentUpload, SpoolName, UploadResult, remove_capture_spools};
 pub use gateway::{Gateway, GatewayError};
 pub use health::HealthTiming;
 pub use latch::LatchError;
 pub use options::GatewayOptions;
 pub use outcome::Outcomes;
+pub use replay::{ReplayAnswer, ReplayRequest, RevisionUnavailable};
 pub use revision::LATENCY_BUCKETS_MS;
 pub use route::{
     RateLimit, ReadinessProbe, Replica, ReplicaReport, RevisionReport, Route, RouteKey,

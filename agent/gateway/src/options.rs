@@ -14,7 +14,8 @@ use crate::health::HealthTiming;
 pub struct GatewayOptions {
     /// The address on which to listen for clients. Port 0 picks a free port.
     pub address: SocketAddr,
-    /// The directory for this gateway's routes, baselines and own rollbacks. Created if missing.
+    /// The directory for this gateway's routes, baselines, own rollbacks and captured records.
+    /// Created if missing.
     pub state_dir: PathBuf,
     /// The kernel's boot ID. Stored routes are used only if it is known and has not changed.
     pub boot_id: String,

@@ -16,6 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::admission::RevisionSelection;
 use crate::body::{ResponseBody, full_body};
+use crate::capture::Recording;
 use crate::deployment::Deployment;
 use crate::exchange::RequestAttempt;
 use crate::grpc::{self, GrpcCall};
@@ -29,7 +30,7 @@ use crate::{feedback, max_forwards, preflight, redirect, retry, upgrade};
 
 /// Where load balancers check the gateway itself, under any host name.
 const HEALTH_PATH: &str = "/-/health";
-/// Where clients report how good an earlier response was.
+/// Where clients report how good an earlier response was, or what it should have been.
 const FEEDBACK_PATH: &str = "/-/feedback";
 const FEEDBACK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -106,8 +107,17 @@ impl Proxy {
         });
         let request = UpstreamRequest { parts, body: ReplayableBody::new(body), is_upgrade, grpc };
 
+        // A preview is a tester's request, which must not become training data.
+        let is_preview = matches!(selection, RevisionSelection::Preview(_));
+        let mut recording =
+            deployment.capture.load().as_ref().filter(|_| !is_preview).and_then(|target| {
+                let body = (!is_grpc && !is_upgrade).then_some(&request.body);
+                Recording::sample(target, &origin.rng, &request.parts, &request_id, body)
+            });
+
+        let (upstream, recorder) = (&self.upstream, recording.as_deref_mut());
         let result =
-            retry::send(&self.upstream, &deployment, &request, selection, &request_id).await;
+            retry::send(upstream, &deployment, &request, selection, &request_id, recorder).await;
         if let Some(target) = grpc_target
             && result.as_ref().is_ok_and(|(response, _)| request.failure(response).is_none())
         {
@@ -116,8 +126,16 @@ impl Proxy {
         }
 
         let mut response = match result {
-            Ok((response, attempt)) => self.to_client_response(response, attempt, &request),
-            Err(refusal) => refusal.into_response(is_grpc),
+            Ok((response, mut attempt)) => {
+                attempt.recording = recording;
+                self.to_client_response(response, attempt, &request)
+            }
+            Err(refusal) => {
+                if let Some(mut recording) = recording {
+                    recording.record_refusal(refusal.status());
+                }
+                refusal.into_response(is_grpc)
+            }
         };
         redirect::rewrite_location(response.headers_mut(), &request.parts, prefix, is_https);
         response.headers_mut().insert(headers::REQUEST_ID, request_id);
@@ -140,9 +158,13 @@ impl Proxy {
     fn to_client_response(
         &self,
         mut response: Response<UpstreamBody>,
-        attempt: RequestAttempt,
+        mut attempt: RequestAttempt,
         request: &UpstreamRequest,
     ) -> Response<ResponseBody> {
+        if let Some(recording) = &mut attempt.recording {
+            recording.record_head(response.status(), response.headers());
+        }
+
         let is_upgraded = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         let is_websocket = is_upgraded && headers::is_websocket(response.headers());
         headers::strip_hop_by_hop(response.headers_mut(), is_upgraded);

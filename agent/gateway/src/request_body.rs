@@ -90,6 +90,18 @@ impl ReplayableBody {
         receiver
     }
 
+    /// Returns a copy of the body, if it has been read to its end and has at most `bytes_max`.
+    pub(crate) fn copy_if_complete(&self, bytes_max: usize) -> Option<Vec<u8>> {
+        let Some(state) = self.lock() else { return Some(Vec::new()) };
+        let fits = state.read_bytes <= bytes_max.min(state.buffered_bytes_max);
+        (fits && state.unread.is_none()).then(|| state.buffered.concat())
+    }
+
+    /// Returns how much of the body has been read from the client.
+    pub(crate) fn read_bytes(&self) -> usize {
+        self.lock().map_or(0, |state| state.read_bytes)
+    }
+
     /// Idle timeout: completes when one side has made no progress for `timeout` since `start`, and
     /// returns that side.
     pub(crate) async fn idle_timeout(&self, start: Instant, timeout: Duration) -> AwaitedParty {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::body::{ResponseBody, full_body};
 use crate::grpc;
 
-fn json_response(status: StatusCode, body: &Value) -> Response<ResponseBody> {
+pub(crate) fn json_response(status: StatusCode, body: &Value) -> Response<ResponseBody> {
     let mut response = Response::new(full_body(format!("{body}\n")));
     *response.status_mut() = status;
     let json = HeaderValue::from_static("application/json");
@@ -57,6 +57,10 @@ impl Refusal {
 
     pub(crate) fn lacks_key(&self) -> bool {
         self.status == StatusCode::UNAUTHORIZED
+    }
+
+    pub(crate) fn status(&self) -> StatusCode {
+        self.status
     }
 
     pub(crate) fn retry_after(self, wait: Duration) -> Self {

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use http::{HeaderValue, Response, StatusCode};
 
 use crate::admission::{RevisionSelection, admit};
+use crate::capture::Recording;
 use crate::deployment::Deployment;
 use crate::exchange::RequestAttempt;
 use crate::outcome::RequestEnding;
@@ -26,6 +27,7 @@ pub(crate) async fn send(
     request: &UpstreamRequest,
     selection: RevisionSelection,
     request_id: &HeaderValue,
+    mut recording: Option<&mut Recording>,
 ) -> Result<(Response<UpstreamBody>, RequestAttempt), Refusal> {
     let mut failures = FailedAttempts::default();
     let mut retry_revision = None;
@@ -35,6 +37,9 @@ pub(crate) async fn send(
                 .await
                 .inspect_err(|_| failures.unhide_errors())?;
         attempt.spare_tries = failures.spare_tries.unwrap_or(attempt.spare_tries);
+        if let Some(recording) = &mut recording {
+            recording.record_try(&attempt.revision.spec(), attempt.class);
+        }
 
         // A shadow revision may get a copy of the request.
         mirror::copy(upstream, request, &mut attempt);

@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use runyard_types::{
-    DeploymentName, Digest, DurationMs, ProjectName, TaskKey, TrafficSettings, WatchSettings,
+    CaptureSettings, DeploymentName, Digest, DurationMs, ProjectName, TaskKey, TrafficSettings,
+    WatchSettings,
 };
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +39,9 @@ pub struct Route {
     pub is_grpc_default: bool,
     /// Entries `HOST/NAME@PROJECT`. That host name does not take the requests for that deployment.
     pub reserved_names: Vec<String>,
+    /// What to record of the deployment's traffic.
+    #[serde(default)]
+    pub capture: Option<CaptureSettings>,
 }
 
 /// An API key of a deployment.
@@ -60,6 +64,9 @@ pub struct RateLimit {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteRevision {
     pub number: u32,
+    /// The model version that it serves, for captured records.
+    #[serde(default)]
+    pub model: String,
     /// The revision's share of requests in thousandths, once it is ready.
     pub weight_permille: u32,
     pub replicas: Vec<Replica>,

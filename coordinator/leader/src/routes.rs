@@ -10,6 +10,8 @@ use runyard_state::entity::{
 use runyard_types::{DurationMs, Protocol};
 use serde::Serialize;
 
+use crate::agent_release::has_agent_before_0_3;
+
 /// The longest default for `watch.warm-up`.
 const WATCH_WARM_UP_MAX: DurationMs = DurationMs(60_000);
 
@@ -29,6 +31,19 @@ pub fn check_gateways_support(state: &State, feature: &str) -> Result<(), String
             "the gateway on {} is too old for {feature}; run `runyard nodes upgrade` first",
             node.name
         ))
+    })
+}
+
+/// Returns a warning that names the gateways that are too old to capture, if there are any.
+pub fn capture_warning(state: &State) -> Option<String> {
+    let old_gateways = gateways(state).filter(|node| has_agent_before_0_3(node));
+    let names: Vec<&str> = old_gateways.map(|node| node.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "gateways older than 0.3.0 capture no requests and discard labels: {}; run `runyard \
+             nodes upgrade`",
+            names.join(", ")
+        )
     })
 }
 
@@ -72,6 +87,9 @@ fn route(state: &State, deployment: &Deployment, gateway_count: u32) -> wire::Ro
             .default_grpc_deployment()
             .is_some_and(|default| std::ptr::eq(default, deployment)),
         reserved_names: reserved_names(state, deployment),
+        capture_json: json_unless_default(
+            &state.recording_capture(&deployment.project, &deployment.name).map(|it| &it.settings),
+        ),
     }
 }
 
@@ -102,6 +120,7 @@ fn route_revision(
     let options = &spec.options;
     wire::RouteRevision {
         number: revision.number,
+        model: format!("{}@{}", spec.model, spec.model_version),
         weight_permille: deployment.weight_of(revision),
         replicas: replicas(state, deployment, revision),
         ready_path: spec.ready_path.clone(),
@@ -153,7 +172,7 @@ fn json_unless_default<T: Serialize + Default + PartialEq>(settings: &T) -> Stri
     if *settings == T::default() {
         return String::new();
     }
-    serde_json::to_string(settings).expect("settings have no map, so they always serialize")
+    serde_json::to_string(settings).expect("the keys of maps in settings are strings")
 }
 
 fn replicas(
@@ -198,6 +217,22 @@ mod tests {
     use runyard_types::{NodeName, WorkerKey};
 
     use super::*;
+
+    #[test]
+    fn capture_warning_names_only_gateways_before_0_3() {
+        let mut env = StateFixture::new();
+        for (name, version, gateway) in
+            [("a", "0.2.0", "a:1"), ("b", "0.3.0", "b:1"), ("c", "0.2.0", "")]
+        {
+            env.node(name, &[]);
+            let name: NodeName = name.parse().expect("a name");
+            let node = std::sync::Arc::make_mut(env.state.nodes.get_mut(&name).expect("a node"));
+            (node.version, node.gateway) = (version.into(), gateway.into());
+        }
+
+        let warning = capture_warning(&env.state).expect("a warning");
+        assert!(warning.contains("labels: a; run"), "{warning}");
+    }
 
     #[test]
     fn a16_route_excludes_superseded_replica_attempt() {

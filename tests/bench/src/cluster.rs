@@ -76,6 +76,11 @@ impl BenchCluster {
         self.wait_for_nodes(self.agents.len()).await
     }
 
+    /// Returns the state directory of the gateway that `add_gateway` has started.
+    pub(crate) fn gateway_dir(&self) -> PathBuf {
+        self.root.join("gateway/gateway")
+    }
+
     /// Connects a client.
     pub(crate) async fn client(&self) -> Result<BenchClient, BenchError> {
         let ca = certificate_from_pem(&std::fs::read_to_string(self.root.join("ca.pem"))?)?;

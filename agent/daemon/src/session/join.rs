@@ -38,10 +38,12 @@ pub(crate) async fn load_or_join(
         return Ok(JoinedIdentity { addresses: addresses(config, persisted), identity });
     }
 
-    // The routes and keys of an earlier membership may be another cluster's.
+    // The routes, keys and captured requests of an earlier membership may be another cluster's.
     let gateway_dir = paths.gateway_dir();
     runyard_gateway::remove_stored_routes(&gateway_dir)
         .map_err(AgentError::io("remove the stored routes in", &gateway_dir))?;
+    runyard_gateway::remove_capture_spools(&gateway_dir)
+        .map_err(AgentError::io("remove the captured requests in", &gateway_dir))?;
 
     let identity = join(config, paths, persisted).await?;
     record_ca_pins(persisted, &identity);

@@ -44,6 +44,11 @@ fn parse_route(route: &wire::Route) -> Result<Route, String> {
         needs_project: route.needs_project,
         is_grpc_default: route.grpc_default,
         reserved_names: route.reserved_names.clone(),
+        // Unreadable settings must not stop the deployment's traffic.
+        capture: parse_settings(&route.capture_json).unwrap_or_else(|error| {
+            tracing::warn!(deployment = route.deployment, error, "ignoring malformed `capture`");
+            None
+        }),
     })
 }
 
@@ -74,6 +79,7 @@ fn parse_revision(
 
     Ok(RouteRevision {
         number: message.number,
+        model: message.model.clone(),
         weight_permille: message.weight_permille,
         replicas: replicas.collect::<Result<_, String>>()?,
         readiness_probe: ReadinessProbe {

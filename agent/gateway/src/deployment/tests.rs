@@ -43,6 +43,7 @@ fn route(canary: u32) -> Route {
         needs_project: false,
         is_grpc_default: false,
         reserved_names: Vec::new(),
+        capture: None,
     }
 }
 

@@ -1,5 +1,6 @@
 //! Integration tests of the gateway: readiness, traffic and rollback.
 
+mod capture;
 mod common;
 mod drain;
 mod grpc;
@@ -10,6 +11,7 @@ mod keys;
 mod overload;
 mod python_servers;
 mod readiness;
+mod replay;
 mod restart;
 mod rollback;
 mod routing;

@@ -1,5 +1,7 @@
 //! Benchmarks the gateway against nginx as a proxy to the same replica, with wrk.
 
+mod capture;
+
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -71,7 +73,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     goal("ratio of requests a second", ratio(1).median(), Threshold::AtLeast(0.8), 2);
     let excess = over_rounds(&|round| round[1].p99_ms - round[0].p99_ms);
     goal("p99 above nginx's, in ms", excess.median(), Threshold::Below(1.0), 2);
-    Ok(())
+    capture::measure(args, &serving, &run).await
 }
 
 async fn wait_until_key_is_required(url: &str) -> Result<(), BenchError> {

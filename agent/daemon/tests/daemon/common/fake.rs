@@ -498,6 +498,13 @@ impl Agent for Fake {
         Err(Status::failed_precondition("this group has no secrets"))
     }
 
+    async fn upload_capture(
+        &self,
+        _: Request<runyard_proto::agent::CaptureUpload>,
+    ) -> Result<Response<runyard_proto::agent::CaptureReceipt>, Status> {
+        Err(Status::unimplemented("this cluster captures nothing"))
+    }
+
     async fn certify_gateway(
         &self,
         _: Request<CertifyGatewayRequest>,

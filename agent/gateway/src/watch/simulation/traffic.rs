@@ -142,6 +142,7 @@ impl Rollout {
             needs_project: false,
             is_grpc_default: false,
             reserved_names: Vec::new(),
+            capture: None,
         };
 
         let mut rollout = Self {

@@ -1,0 +1,21 @@
+//! Records requests and labels in a spool on disk, from which the daemon uploads them.
+//!
+//! A request's [`Recording`] only copies bytes, and ends in a bounded `queue`. The `writer` thread
+//! parses the bodies, removes the dropped fields and appends to the deployment's `spool`.
+//!
+//! Invariant: no request waits for the writer or the disk, and only parsed JSON without the dropped
+//! fields is written.
+
+mod queue;
+mod raw_request;
+mod recording;
+mod segment_file;
+mod spool;
+mod spools;
+mod writer;
+
+pub(crate) use queue::{CaptureQueue, CaptureTarget};
+pub(crate) use recording::Recording;
+pub use spool::{SegmentUpload, SpoolName, UploadResult};
+pub use spools::{CaptureSpools, remove_capture_spools};
+pub(crate) use writer::CaptureWriter;

@@ -1,0 +1,86 @@
+//! A request and its answer as they passed the gateway, and how the writer makes a record of them.
+
+use std::collections::BTreeSet;
+
+use runyard_capture::record::{BODY_BYTES_MAX, CleanJson, DropFields, RequestRecord, SkipReason};
+
+use crate::decoder::Decoder;
+
+#[derive(Debug, Default)]
+pub(super) struct RawRequest {
+    /// The record without its bodies.
+    pub(super) record: RequestRecord,
+    pub(super) body: RawBody,
+    /// `None` unless the request has succeeded, because an error can quote a dropped field's value.
+    pub(super) answer: Option<RawBody>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RawBody {
+    pub(super) bytes: Vec<u8>,
+    /// The `Content-Encoding`.
+    pub(super) coding: Vec<u8>,
+    pub(super) is_oversized: bool,
+}
+
+impl RawRequest {
+    /// Returns about how much memory the request takes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let RequestRecord { request_id, method, path, .. } = &self.record;
+        let bodies = [Some(&self.body), self.answer.as_ref()].into_iter().flatten();
+        let bodies: usize = bodies.map(|body| body.bytes.capacity() + body.coding.len()).sum();
+        size_of::<Self>() + request_id.len() + method.len() + path.len() + bodies
+    }
+
+    /// Returns the record, and why it lacks its answer. Adds the dropped names that occur to
+    /// `matched`.
+    pub(super) fn into_record(
+        self,
+        drop: &DropFields,
+        matched: &mut BTreeSet<String>,
+    ) -> Result<(RequestRecord, Option<SkipReason>), SkipReason> {
+        let Self { mut record, body, answer } = self;
+        let request = body.clean(drop, matched)?;
+        (record.request, record.has_dropped_fields) = (request.text, request.has_dropped_fields);
+
+        let mut omission = None;
+        match answer.map(|answer| answer.clean(drop, matched)) {
+            Some(Ok(answer)) => record.answer = Some(answer.text),
+            Some(Err(SkipReason::Oversized)) => omission = Some(SkipReason::AnswerOversized),
+            Some(Err(_)) => omission = Some(SkipReason::AnswerNotJson),
+            None => {}
+        }
+        Ok((record, omission))
+    }
+}
+
+impl RawBody {
+    pub(super) fn append(&mut self, data: &[u8]) {
+        if self.is_oversized || self.bytes.len() + data.len() > BODY_BYTES_MAX {
+            (self.is_oversized, self.bytes) = (true, Vec::new());
+        } else {
+            self.bytes.extend_from_slice(data);
+        }
+    }
+
+    fn clean(
+        self,
+        drop: &DropFields,
+        matched: &mut BTreeSet<String>,
+    ) -> Result<CleanJson, SkipReason> {
+        if self.is_oversized {
+            return Err(SkipReason::Oversized);
+        }
+
+        let bytes = match Decoder::for_coding(&self.coding).or(Err(SkipReason::NotJson))? {
+            Some(mut decoder) => decoder.decode(&self.bytes).or(Err(SkipReason::NotJson))?,
+            None => self.bytes,
+        };
+        if bytes.len() > BODY_BYTES_MAX {
+            return Err(SkipReason::Oversized);
+        }
+
+        let text = String::from_utf8(bytes).ok();
+        text.and_then(|text| drop.clean(text, matched)).ok_or(SkipReason::NotJson)
+    }
+}

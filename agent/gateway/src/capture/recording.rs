@@ -1,0 +1,130 @@
+//! Follows one sampled request through all its tries. This runs on the request's path, so it only
+//! copies bytes.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use http::{HeaderMap, HeaderValue, StatusCode, header};
+use runyard_capture::record::{BODY_BYTES_MAX, Outcome, RequestRecord, SkipReason};
+use runyard_support::wall_ms;
+use runyard_types::{CaptureSettings, TimestampMs};
+
+use super::queue::CaptureTarget;
+use super::raw_request::{RawBody, RawRequest};
+use crate::health::RequestClass;
+use crate::outcome::RequestEnding;
+use crate::request_body::ReplayableBody;
+use crate::route::RouteRevision;
+use crate::traffic_split::AtomicRng;
+
+/// A request that is being captured. Dropping it queues the record, as abandoned unless it has got
+/// another ending.
+#[derive(Debug)]
+pub(crate) struct Recording {
+    target: Arc<CaptureTarget>,
+    /// `None` for a gRPC call or a WebSocket.
+    body: Option<ReplayableBody>,
+    raw: RawRequest,
+    started: Instant,
+    /// The request is a health check, or has been redirected and will come again.
+    is_ignored: bool,
+}
+
+impl Recording {
+    /// Starts to record a request if it falls into the sample.
+    pub(crate) fn sample(
+        target: &Arc<CaptureTarget>,
+        rng: &AtomicRng,
+        request: &http::request::Parts,
+        request_id: &HeaderValue,
+        body: Option<&ReplayableBody>,
+    ) -> Option<Box<Self>> {
+        if rng.below(CaptureSettings::SAMPLE_ALL) >= target.settings.sample_ppm {
+            return None;
+        }
+
+        let record = RequestRecord {
+            request_id: request_id.to_str().unwrap_or_default().to_owned(),
+            time: TimestampMs(wall_ms()),
+            method: request.method.as_str().to_owned(),
+            path: request.uri.path().to_owned(),
+            outcome: Outcome::Abandoned,
+            ..RequestRecord::default()
+        };
+        Some(Box::new(Self {
+            target: Arc::clone(target),
+            body: body.cloned(),
+            raw: RawRequest { record, body: empty_body(&request.headers), answer: None },
+            started: Instant::now(),
+            is_ignored: false,
+        }))
+    }
+
+    /// Records the start of a try.
+    pub(crate) fn record_try(&mut self, revision: &RouteRevision, class: RequestClass) {
+        self.raw.record.revision = revision.number;
+        self.raw.record.model.clone_from(&revision.model);
+        self.is_ignored = class == RequestClass::Trivial;
+    }
+
+    /// Records the head of the response that the client gets.
+    pub(crate) fn record_head(&mut self, status: StatusCode, headers: &HeaderMap) {
+        self.raw.record.status = status.as_u16();
+        self.raw.answer = (status.is_success() && self.body.is_some()).then(|| empty_body(headers));
+        self.is_ignored |= status.is_redirection();
+    }
+
+    pub(crate) fn record_data(&mut self, data: &[u8]) {
+        if let Some(answer) = &mut self.raw.answer {
+            answer.append(data);
+        }
+    }
+
+    pub(crate) fn record_ending(&mut self, ending: RequestEnding) {
+        self.raw.record.outcome = match ending {
+            RequestEnding::Success => Outcome::Success,
+            RequestEnding::ClientError => Outcome::ClientError,
+            _ if ending.has_client_left() => Outcome::Abandoned,
+            _ => Outcome::ServerError,
+        };
+    }
+
+    /// Records that the gateway itself has answered with an error.
+    pub(crate) fn record_refusal(&mut self, status: StatusCode) {
+        self.raw.record.status = status.as_u16();
+        self.raw.record.outcome =
+            if status.is_client_error() { Outcome::ClientError } else { Outcome::ServerError };
+    }
+
+    fn copy_request_body(&self) -> Result<Vec<u8>, SkipReason> {
+        let body = self.body.as_ref().ok_or(SkipReason::NotJson)?;
+        match body.copy_if_complete(BODY_BYTES_MAX) {
+            Some(bytes) if bytes.is_empty() => Err(SkipReason::NoBody),
+            Some(bytes) => Ok(bytes),
+            None if body.read_bytes() > BODY_BYTES_MAX => Err(SkipReason::Oversized),
+            None => Err(SkipReason::Incomplete),
+        }
+    }
+}
+
+fn empty_body(headers: &HeaderMap) -> RawBody {
+    let coding = headers.get(header::CONTENT_ENCODING).map(|coding| coding.as_bytes().to_vec());
+    RawBody { coding: coding.unwrap_or_default(), ..RawBody::default() }
+}
+
+impl Drop for Recording {
+    fn drop(&mut self) {
+        if self.is_ignored {
+            return;
+        }
+
+        let mut raw = std::mem::take(&mut self.raw);
+        raw.body.bytes = match self.copy_request_body() {
+            Ok(bytes) => bytes,
+            Err(reason) => return self.target.count(reason),
+        };
+        raw.record.latency_ms = self.started.elapsed().as_micros() as f64 / 1_000.0;
+        raw.answer.take_if(|_| raw.record.outcome != Outcome::Success);
+        self.target.push_request(raw);
+    }
+}
