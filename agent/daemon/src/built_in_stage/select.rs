@@ -1,0 +1,105 @@
+//! Writes the labelled rows that an input's `rows:` selects from a version of a captured dataset.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use runyard_capture::{Extent, RowRange, TableFile, select_rows};
+use runyard_pipeline::{Input, Preparation, RowSelector, RowSpan, SelectedRows};
+use runyard_types::TimestampMs;
+
+use super::{host_error, input_path, warn, write_output_value};
+use crate::fault::WorkerFailure;
+
+/// Runs a select stage, and returns a summary.
+pub(super) fn select(input: &Input) -> Result<String, WorkerFailure> {
+    let selector = input.rows.ok_or_else(|| WorkerFailure::system_error("no rows to select"))?;
+    let output = Path::new(Preparation::FILES);
+    let outcome = match input_path(Preparation::FILES) {
+        Some(version) => write_selection(&version, selector, output)?,
+        None => {
+            fs_err::create_dir(output).map_err(host_error)?;
+            Err("nothing has been captured to it yet".to_owned())
+        }
+    };
+
+    let source = &input.source;
+    match outcome {
+        Ok(rows) => {
+            for (key, value) in rows.to_values() {
+                write_output_value(key, &value.to_string())?;
+            }
+            Ok(format!("selected {rows}"))
+        }
+        Err(reason) if input.optional => {
+            warn(Some(format!("the optional input from {source} is an empty folder: {reason}")))?;
+            Ok("selected no rows".to_owned())
+        }
+        Err(reason) => Err(WorkerFailure::user_failure(format!(
+            "`{selector}` selects nothing from {source}: {reason}. With `optional: true`, the stage \
+             gets an empty folder instead"
+        ))),
+    }
+}
+
+/// Creates the folder `output` with the selected rows of the folder `version`. The inner error says
+/// why there are none.
+pub(super) fn write_selection(
+    version: &Path,
+    selector: RowSelector,
+    output: &Path,
+) -> Result<Result<SelectedRows, String>, WorkerFailure> {
+    let mut names = Vec::new();
+    for entry in fs_err::read_dir(version).map_err(host_error)? {
+        names.push(entry.map_err(host_error)?.file_name().to_string_lossy().into_owned());
+    }
+    fs_err::create_dir(output).map_err(host_error)?;
+
+    let range =
+        RowRange { skip_last: selector.skip_last.map(extent), last: selector.last.map(extent) };
+    let mut open = |name: &str| -> io::Result<TableFile<'static>> {
+        Ok(TableFile::Shared(Arc::new(fs_err::read(version.join(name))?)))
+    };
+    let mut write = |name: &str, bytes: &[u8]| fs_err::write(output.join(name), bytes);
+
+    match select_rows(&names, range, &mut open, &mut write) {
+        Ok(selection) => Ok(Ok(SelectedRows {
+            count: selection.rows,
+            oldest: TimestampMs(selection.span.first_ms),
+            newest: TimestampMs(selection.span.last_ms),
+        })),
+        Err(error) if error.is_empty_selection() => Ok(Err(error.to_string())),
+        Err(error) => Err(WorkerFailure::system_error(error.to_string())),
+    }
+}
+
+fn extent(span: RowSpan) -> Extent {
+    match span {
+        RowSpan::Duration(duration) => Extent::Millis(duration.0),
+        RowSpan::Share(share) => Extent::Share(f64::from(share) / f64::from(RowSpan::WHOLE)),
+        RowSpan::Count(count) => Extent::Rows(count),
+    }
+}
+
+/// Returns whether `input` is optional, and its `folder` has no rows.
+pub(super) fn is_empty_selection(input: &Input, folder: &Path) -> bool {
+    input.optional && fs_err::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none())
+}
+
+/// Returns the columns of a selection that hold neither a field of the request nor the label. They
+/// differ between any two periods or revisions, so they show no drift of the data.
+pub(super) fn bookkeeping_columns(folder: &Path) -> Result<Vec<String>, WorkerFailure> {
+    // All files of a selection have the same columns.
+    let Some(entry) = fs_err::read_dir(folder).map_err(host_error)?.next() else {
+        return Ok(Vec::new());
+    };
+    let bytes = fs_err::read(entry.map_err(host_error)?.path()).map_err(host_error)?;
+    let schema = runyard_capture::Schema::read(TableFile::Memory(&bytes))
+        .map_err(|error| WorkerFailure::system_error(error.to_string()))?;
+
+    let names = schema.columns().map(|(name, _)| name).filter(|name| {
+        *name != runyard_capture::columns::LABEL
+            && runyard_capture::columns::request_field(name).is_none()
+    });
+    Ok(names.map(str::to_owned).collect())
+}

@@ -1,0 +1,228 @@
+//! Notices that an evaluation's rows of a captured dataset are from the time of a model's training rows.
+//!
+//! Two selections share no file even if they share rows, so their times are compared instead.
+
+use std::collections::BTreeSet;
+
+use runyard_leader::resolve::model_version;
+use runyard_pipeline::{Input, Source, Stage, StageKind};
+use runyard_state::entity::{Ancestor, ModelVersion};
+use runyard_types::{DatasetName, StageName, TimestampMs};
+
+use super::comparison::{Leak, LeakKind};
+use super::file_roles::is_held_out;
+use super::inputs::RunInputs;
+
+/// The times of the rows that were read from a captured dataset.
+#[derive(Debug, Clone)]
+struct Period {
+    dataset: DatasetName,
+    oldest: TimestampMs,
+    newest: TimestampMs,
+    /// Whether `rows:` chose them. Otherwise they are a whole version.
+    is_selection: bool,
+    /// Whether `skip-last` ended them, possibly between the rows of one request.
+    is_cut: bool,
+    label: String,
+}
+
+impl Period {
+    fn overlaps(&self, other: &Self) -> bool {
+        let precedes = |a: &Self, b: &Self| a.newest < b.oldest || a.is_cut && a.newest == b.oldest;
+        // The comparison of files covers two whole versions.
+        self.dataset == other.dataset
+            && (self.is_selection || other.is_selection)
+            && (self.label == other.label || !precedes(self, other) && !precedes(other, self))
+    }
+}
+
+impl RunInputs<'_> {
+    /// Returns a leak for the model that `evaluation` tests, and one for each model that its gates
+    /// compare that one with, if their training rows overlap the test's in time.
+    pub(super) fn period_leaks(self, evaluation: &Stage) -> Vec<Leak> {
+        let (models, data): (Vec<_>, Vec<_>) = (evaluation.inputs.iter())
+            .partition(|(name, _)| self.is_tested_model(evaluation, name.as_str()));
+        let training_stages = self.stages_behind(models.iter().map(|(_, input)| *input));
+
+        let mut tests = Vec::new();
+        for (name, input) in data {
+            let direct = self.input_period(evaluation, input);
+            // A stage that serves both sides has the test's rows only under a name that says so.
+            let upstream = self.periods_of(&self.stages_behind([input]), |stage, name| {
+                !training_stages.contains(stage) || is_held_out(name)
+            });
+            tests.extend(direct.into_iter().chain(upstream).map(|period| (name.as_str(), period)));
+        }
+        if tests.is_empty() {
+            return Vec::new();
+        }
+
+        let mut candidate = self.periods_of(&training_stages, |_, name| !is_held_out(name));
+        let stages = self.run.pipeline.stages.iter();
+        let trainers = stages.filter(|stage| training_stages.contains(&stage.name));
+        let tested = models.iter().map(|(name, _)| (evaluation, *name));
+        let bases = trainers.flat_map(|stage| stage.inputs.keys().map(move |name| (stage, name)));
+        for (stage, name) in tested.chain(bases) {
+            if let Some(Ancestor::Model { name, version }) =
+                self.state.input_origin(self.run, stage, name)
+                && let Some(model) = self.state.model(&self.run.project, &name)
+                && let Some(version) = model.version(version)
+            {
+                candidate.extend(self.training_periods(version));
+            }
+        }
+
+        let mut leaks = Vec::from_iter(first_leak("the model", &tests, &candidate));
+        for (champion, training) in self.baseline_periods(evaluation) {
+            let leak = first_leak(&champion, &tests, &training);
+            leaks.extend(leak.map(|leak| Leak { kind: LeakKind::Champion, ..leak }));
+        }
+        leaks
+    }
+
+    /// Returns the name and the training periods of each champion that the evaluation's gates have.
+    fn baseline_periods(self, evaluation: &Stage) -> Vec<(String, Vec<Period>)> {
+        let champions = self.run.pipeline.stages.iter().filter_map(|stage| {
+            let StageKind::Gate(gate) = &stage.kind else { return None };
+            Some(&gate.against.as_ref().filter(|_| gate.results == evaluation.name)?.model)
+        });
+
+        let periods = BTreeSet::from_iter(champions).into_iter().filter_map(|champion| {
+            let version = model_version(self.state, &self.run.project, champion).ok()?;
+            let name = format!("the champion {}@{}", champion.name, version.number);
+            Some((name, self.training_periods(version)))
+        });
+        periods.collect()
+    }
+
+    /// Returns the stages whose results go into `inputs`.
+    fn stages_behind<'i>(self, inputs: impl IntoIterator<Item = &'i Input>) -> BTreeSet<StageName> {
+        let producers = inputs.into_iter().filter_map(|input| input.source.stage());
+        let producers = BTreeSet::from_iter(producers.cloned());
+        &self.run.pipeline.lenders(&producers) | &producers
+    }
+
+    /// Returns the periods of the inputs of `stages` that `counts` accepts by stage and name.
+    fn periods_of(
+        self,
+        stages: &BTreeSet<StageName>,
+        counts: impl Fn(&StageName, &str) -> bool,
+    ) -> Vec<Period> {
+        let mut periods = Vec::new();
+        for stage in self.run.pipeline.stages.iter().filter(|stage| stages.contains(&stage.name)) {
+            let inputs = stage.inputs.iter().filter(|(name, _)| counts(&stage.name, name.as_str()));
+            periods.extend(inputs.filter_map(|(_, input)| self.input_period(stage, input)));
+        }
+        periods
+    }
+
+    fn input_period(self, stage: &Stage, input: &Input) -> Option<Period> {
+        let Source::Dataset(dataset) = &input.source else { return None };
+        let data = if input.rows.is_some() {
+            Ancestor::Selection(Box::new(self.state.selection(self.run, stage, input)?))
+        } else if input.include.is_empty() {
+            let version = self.run.pin_for(&stage.name, &input.source)?.number;
+            Ancestor::Dataset { name: dataset.name.clone(), version }
+        } else {
+            return None;
+        };
+        self.period(&data)
+    }
+
+    /// Returns the periods from which a registered model was made, also through other versions.
+    fn training_periods(self, version: &ModelVersion) -> Vec<Period> {
+        let ancestors = self.state.all_ancestors(&self.run.project, &version.made_from);
+        let selections = Vec::from_iter(ancestors.iter().filter_map(|ancestor| match ancestor {
+            Ancestor::Selection(selection) => Some(&**selection),
+            _ => None,
+        }));
+        let selection_count = |name: &DatasetName, version: u64| {
+            selections.iter().filter(|it| it.dataset == *name && it.version == version).count()
+        };
+        let judged_on = self.state.judged_on(version).unwrap_or_default();
+
+        let training = ancestors.iter().filter(|ancestor| match ancestor {
+            Ancestor::Dataset { name, version } => selection_count(name, *version) == 0,
+            // A stage that prepared both sides has also put the test's rows into the lineage.
+            Ancestor::Selection(selection) => {
+                !judged_on.contains(ancestor)
+                    || selection_count(&selection.dataset, selection.version) == 1
+            }
+            _ => false,
+        });
+        training.filter_map(|ancestor| self.period(ancestor)).collect()
+    }
+
+    fn period(self, data: &Ancestor) -> Option<Period> {
+        let (dataset, oldest, newest, selector) = match data {
+            Ancestor::Selection(it) => {
+                (&it.dataset, it.rows.oldest, it.rows.newest, Some(it.selector))
+            }
+            Ancestor::Dataset { name, version } => {
+                let dataset = self.state.dataset(&self.run.project, name)?;
+                let rows = dataset.version(*version)?.captured?.current;
+                (name, rows.oldest?, rows.newest?, None)
+            }
+            _ => return None,
+        };
+
+        Some(Period {
+            dataset: dataset.clone(),
+            oldest,
+            newest,
+            is_selection: selector.is_some(),
+            is_cut: selector.is_some_and(|selector| selector.skip_last.is_some()),
+            label: data.to_string(),
+        })
+    }
+}
+
+fn first_leak(model: &str, tests: &[(&str, Period)], training: &[Period]) -> Option<Leak> {
+    tests.iter().find_map(|(input, test)| {
+        let trained = training.iter().find(|trained| trained.overlaps(test))?;
+        let message = format!(
+            "{model} is tested on rows from the time of its training data: input `{input}` has {}, \
+             and it was trained on {}; test on newer rows, and keep them out of the training with \
+             `skip-last`",
+            test.label, trained.label
+        );
+        Some(Leak {
+            test_input: (*input).to_owned(),
+            training_source: trained.label.clone(),
+            kind: LeakKind::Certain,
+            message,
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn period(oldest: u64, newest: u64) -> Period {
+        Period {
+            dataset: "traffic".parse().expect("a name"),
+            oldest: TimestampMs(oldest),
+            newest: TimestampMs(newest),
+            is_selection: true,
+            is_cut: false,
+            label: format!("{oldest}..{newest}"),
+        }
+    }
+
+    #[test]
+    fn periods_overlap_unless_one_ends_or_was_cut_before_the_other() {
+        let test = period(10, 20);
+        let cut = |oldest, newest| Period { is_cut: true, ..period(oldest, newest) };
+        for training in [period(0, 9), period(21, 30), cut(0, 10)] {
+            assert!(!training.overlaps(&test), "{training:?}");
+        }
+        for training in [period(0, 10), period(12, 13), period(0, 30), cut(0, 11)] {
+            assert!(training.overlaps(&test), "{training:?}");
+        }
+
+        assert!(cut(5, 5).overlaps(&cut(5, 5)), "one selection on both sides");
+        let elsewhere = Period { dataset: "other".parse().expect("a name"), ..period(0, 30) };
+        assert!(!elsewhere.overlaps(&test));
+    }
+}

@@ -1,0 +1,85 @@
+//! Checks the inputs that have `rows:`, and finds what their built-in stages have selected.
+
+use std::collections::BTreeSet;
+
+use runyard_pipeline::{DatasetAt, Input, Preparation, PreparationStep, Source, Stage};
+use runyard_types::{Digest, ProjectName};
+
+use crate::entity::{Ancestor, Run, Selection, Task};
+use crate::error::CommandError;
+use crate::state::State;
+
+impl State {
+    /// Returns whether a run may go without a version of `input`, because it is optional and nothing
+    /// has been captured yet.
+    pub(super) fn awaits_capture(&self, project: &ProjectName, input: &Input) -> bool {
+        let Source::Dataset(reference) = &input.source else { return false };
+        input.optional
+            && reference.at == DatasetAt::Latest
+            && self.dataset(project, &reference.name).and_then(|it| it.latest()).is_none()
+    }
+
+    /// Checks that an input with `rows:` names a captured dataset that has a version.
+    pub(super) fn check_selectable(
+        &self,
+        project: &ProjectName,
+        input: &Input,
+    ) -> Result<(), CommandError> {
+        let (Some(_), Source::Dataset(reference)) = (input.rows, &input.source) else {
+            return Ok(());
+        };
+        let name = &reference.name;
+
+        let has_version = self.dataset(project, name).and_then(|it| it.latest()).is_some();
+        let problem = match self.capture(project, name) {
+            None if has_version => format!(
+                "`rows` needs a dataset that a deployment captures, and `{name}` is an ordinary one; \
+                 select its files with `include`"
+            ),
+            // The version that is named gets an error of its own.
+            Some(_) if has_version || reference.at != DatasetAt::Latest => return Ok(()),
+            _ => format!(
+                "nothing has been captured to `{name}` yet; to run with an empty folder until then, \
+                 give the input `optional: true` and no version"
+            ),
+        };
+        let what = format!("cannot use the input `{}`: {problem}", input.source);
+        Err(CommandError::Invalid { what })
+    }
+
+    /// Returns the folder that was selected for `input` of `stage`, even if it is empty.
+    pub fn selected_root(&self, run: &Run, stage: &Stage, input: &Input) -> Option<Digest> {
+        Some(self.select_task(run, stage, input)?.result.outputs.get(Preparation::FILES)?.root)
+    }
+
+    /// Returns the rows that were selected for `input` of `stage`, or by `stage` itself. `None` until
+    /// then, and if there are none.
+    pub fn selection(&self, run: &Run, stage: &Stage, input: &Input) -> Option<Selection> {
+        let Source::Dataset(dataset) = &input.source else { return None };
+        Some(Selection {
+            selector: input.rows?,
+            dataset: dataset.name.clone(),
+            version: run.pinned.get(&input.source.to_string())?.number,
+            rows: self.select_task(run, stage, input)?.result.selected_rows()?,
+            root: self.selected_root(run, stage, input)?,
+        })
+    }
+
+    fn select_task(&self, run: &Run, stage: &Stage, input: &Input) -> Option<&Task> {
+        let select_stage = match &stage.preparation {
+            Some(preparation) if preparation.step == PreparationStep::Select => stage,
+            _ => run.pipeline.preparing_need(stage, input, PreparationStep::Select)?,
+        };
+        self.result_task(run, &select_stage.name).map(|task| &**task)
+    }
+}
+
+/// Adds the version of each selection, so that the rules for versions need not know selections.
+pub(super) fn add_selected_versions(ancestors: &mut BTreeSet<Ancestor>) {
+    let versions = ancestors.iter().filter_map(|ancestor| {
+        let Ancestor::Selection(selection) = ancestor else { return None };
+        Some(Ancestor::Dataset { name: selection.dataset.clone(), version: selection.version })
+    });
+    let versions = Vec::from_iter(versions);
+    ancestors.extend(versions);
+}

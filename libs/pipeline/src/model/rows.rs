@@ -1,0 +1,108 @@
+//! The `rows:` of an input, which selects labelled rows of a captured dataset by their time.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use runyard_types::{DurationMs, TimestampMs};
+use serde::{Deserialize, Serialize};
+
+use crate::model::Preparation;
+
+/// Which labelled rows an input takes. Both spans count back from the newest labelled row. The
+/// default takes all.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RowSelector {
+    /// The newest rows, which are left out.
+    pub skip_last: Option<RowSpan>,
+    /// The rows before these are left out.
+    pub last: Option<RowSpan>,
+}
+
+/// An amount of the newest labelled rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RowSpan {
+    Duration(DurationMs),
+    /// A share of the labelled rows, of which [`RowSpan::WHOLE`] is all.
+    Share(u32),
+    Count(u64),
+}
+
+impl RowSpan {
+    /// The share that stands for 100%.
+    pub const WHOLE: u32 = 1_000_000;
+}
+
+/// Formats as in a pipeline file, without rounding.
+impl fmt::Display for RowSpan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const UNITS: [(u64, &str); 4] =
+            [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1_000, "s")];
+
+        match *self {
+            Self::Duration(DurationMs(ms)) => {
+                let exact_unit = UNITS.into_iter().find(|(size, _)| ms.is_multiple_of(*size));
+                let (size, unit) = exact_unit.unwrap_or((1, "ms"));
+                write!(f, "{}{unit}", ms / size)
+            }
+            Self::Share(share) => write!(f, "{}%", f64::from(share) / f64::from(Self::WHOLE / 100)),
+            Self::Count(count) => write!(f, "{count}"),
+        }
+    }
+}
+
+/// Formats as in a pipeline file, such as `rows: { last: 7d }`.
+impl fmt::Display for RowSelector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.skip_last, self.last) {
+            (None, None) => f.write_str("rows: labelled"),
+            (None, Some(last)) => write!(f, "rows: {{ last: {last} }}"),
+            (Some(skipped), None) => write!(f, "rows: {{ skip-last: {skipped} }}"),
+            (Some(skipped), Some(last)) => {
+                write!(f, "rows: {{ skip-last: {skipped}, last: {last} }}")
+            }
+        }
+    }
+}
+
+/// What a select stage found, if it found any row.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SelectedRows {
+    pub count: u64,
+    /// The time of the oldest row's request.
+    pub oldest: TimestampMs,
+    pub newest: TimestampMs,
+}
+
+impl SelectedRows {
+    /// Returns the values with which the stage reports this.
+    pub fn to_values(self) -> [(&'static str, u64); 3] {
+        [
+            (Preparation::ROWS_VALUE, self.count),
+            (Preparation::OLDEST_VALUE, self.oldest.0),
+            (Preparation::NEWEST_VALUE, self.newest.0),
+        ]
+    }
+
+    /// Reads the values of a select stage's result.
+    pub fn from_values(values: &BTreeMap<String, String>) -> Option<Self> {
+        let number = |key: &str| values.get(key)?.parse::<u64>().ok();
+        Some(Self {
+            count: number(Preparation::ROWS_VALUE)?,
+            oldest: TimestampMs(number(Preparation::OLDEST_VALUE)?),
+            newest: TimestampMs(number(Preparation::NEWEST_VALUE)?),
+        })
+    }
+}
+
+/// Formats as `12 rows from 2026-03-01T08:00:00Z to 2026-03-08T07:59:10Z`.
+impl fmt::Display for SelectedRows {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [oldest, newest] = [self.oldest, self.newest].map(|time| {
+            let seconds = i64::try_from(time.0 / 1_000).unwrap_or(i64::MAX);
+            jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX)
+        });
+        let noun = if self.count == 1 { "row" } else { "rows" };
+        write!(f, "{} {noun} from {oldest} to {newest}", self.count)
+    }
+}
