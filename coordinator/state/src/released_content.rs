@@ -1,12 +1,13 @@
-//! The content of removed model versions and erased dataset versions, which earlier runs and
-//! revisions no longer keep in the store.
+//! The content of removed model versions, erased dataset versions and captured datasets, which earlier
+//! runs and revisions do not keep in the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::{PreparationStep, Source};
-use runyard_types::{Digest, ProjectName, TimestampMs};
+use runyard_types::{DatasetName, Digest, ProjectName, TimestampMs};
 
-use crate::entity::{Ancestor, Run, Task};
+use crate::captured_rows::{RowExpiry, dataset_named_by};
+use crate::entity::{Ancestor, ResolvedSource, Run, Task};
 use crate::state::State;
 
 /// The released content of one project.
@@ -16,6 +17,7 @@ pub(crate) struct ReleasedContent {
     released_at: BTreeMap<Digest, TimestampMs>,
     /// The tree of each erased dataset version.
     erased: BTreeMap<Ancestor, Digest>,
+    captured: BTreeMap<DatasetName, RowExpiry>,
 }
 
 impl ReleasedContent {
@@ -32,6 +34,9 @@ impl ReleasedContent {
             }
         }
         for dataset in state.datasets.values().filter(|dataset| dataset.project == *project) {
+            if let Some(expiry) = state.row_expiry(project, &dataset.name) {
+                content.captured.insert(dataset.name.clone(), expiry);
+            }
             for version in &dataset.versions {
                 if let Some(removal) = version.removed.as_ref().filter(|removal| removal.erased) {
                     release(version.root, removal.at);
@@ -50,6 +55,32 @@ impl ReleasedContent {
         self.released_at.get(&root).is_some_and(|at| reader_created_at <= *at)
     }
 
+    /// Returns whether an input's declared source is a captured dataset.
+    pub(crate) fn is_captured(&self, source: &str) -> bool {
+        !self.captured.is_empty()
+            && dataset_named_by(source).is_some_and(|name| self.captured.contains_key(&name))
+    }
+
+    /// Returns the inputs of a run that are captured rows. Their version keeps them, or the stage that
+    /// selected them.
+    fn captured_inputs(&self, run: &Run, tasks: &[&Task]) -> BTreeSet<Digest> {
+        let pins = run.pinned.iter().map(|(source, pin)| (source, pin.root));
+        let inputs = tasks.iter().flat_map(|task| &task.inputs).filter_map(|input| {
+            let ResolvedSource::Tree(root) = input.source else { return None };
+            Some((&input.declared_source, root))
+        });
+        let captured = pins.chain(inputs).filter(|(source, _)| self.is_captured(source));
+        captured.map(|(_, root)| root).collect()
+    }
+
+    /// Returns whether `task` has selected captured rows that have since expired or been erased.
+    fn is_lost_selection(&self, run: &Run, task: &Task) -> bool {
+        run.version_selected_by(task).is_some_and(|(name, number)| {
+            let expiry = self.captured.get(name);
+            expiry.and_then(|it| it.describe_loss(number, task.result.selected_rows())).is_some()
+        })
+    }
+
     /// Returns the filter for the references of `run` and of its `tasks`.
     pub(crate) fn for_run<'a>(&'a self, run: &Run, tasks: &[&Task]) -> RunRelease<'a> {
         let mut own_copies = BTreeSet::new();
@@ -60,7 +91,15 @@ impl ReleasedContent {
             let erased = fetched.filter(|(version, _)| self.erased.contains_key(version));
             own_copies.extend(erased.map(|(_, root)| root));
         }
-        RunRelease { content: self, created_at: run.created_at, own_copies }
+
+        let mut captured_inputs = BTreeSet::new();
+        if !self.captured.is_empty() {
+            captured_inputs = self.captured_inputs(run, tasks);
+            let lost =
+                tasks.iter().filter(|it| run.state.is_final() && self.is_lost_selection(run, it));
+            own_copies.extend(lost.flat_map(|task| task.result.outputs.values()).map(|it| it.root));
+        }
+        RunRelease { content: self, created_at: run.created_at, own_copies, captured_inputs }
     }
 }
 
@@ -69,15 +108,19 @@ impl ReleasedContent {
 pub(crate) struct RunRelease<'a> {
     content: &'a ReleasedContent,
     created_at: TimestampMs,
-    /// The run's outputs that became an erased version, or that it fetched from one.
+    /// The run's outputs that became an erased version, that it fetched from one, or that are
+    /// selections of rows that are gone.
     own_copies: BTreeSet<Digest>,
+    captured_inputs: BTreeSet<Digest>,
 }
 
 impl RunRelease<'_> {
     /// Returns whether the run has given up its input `root`. If the input has equal files from
     /// another source, that source's reference keeps them.
     pub(crate) fn includes_input(&self, root: Digest) -> bool {
-        self.includes_output(root) || self.content.includes(root, self.created_at)
+        self.includes_output(root)
+            || self.captured_inputs.contains(&root)
+            || self.content.includes(root, self.created_at)
     }
 
     /// Returns whether the run has given up its output `root`.

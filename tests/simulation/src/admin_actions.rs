@@ -161,7 +161,7 @@ fn restore_role(state: &State) -> Option<Command> {
 
 /// Returns the next cleanup command after the last fault. Restores the role and answers all
 /// requests, waits for all runs and rollouts to finish, then removes the deployments.
-fn tidy(state: &State, random: &mut SimRng) -> Option<Command> {
+pub(crate) fn tidy(state: &State, random: &mut SimRng) -> Option<Command> {
     restore_role(state).or_else(|| approvers::answer(state, random)).or_else(|| {
         let deployment = state.deployments.values().find(|deployment| !deployment.is_removed())?;
         let is_idle = deployment.rolling_revision().is_none()

@@ -4,7 +4,9 @@ use std::num::NonZero;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use runyard_simulation::{InvariantViolation, SimOptions, SimSummary, has_releases, run, shorten};
+use runyard_simulation::{
+    InvariantViolation, SimOptions, SimSummary, has_releases, has_traffic, run, shorten,
+};
 
 /// Interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
@@ -24,6 +26,8 @@ pub(crate) struct Campaign {
     pub(crate) jobs: usize,
     /// Whether to skip the seeds whose histories have no releases.
     pub(crate) only_releases: bool,
+    /// Whether to skip the seeds whose histories capture no traffic.
+    pub(crate) only_traffic: bool,
 }
 
 /// Results so far.
@@ -83,7 +87,8 @@ impl Campaign {
         let lock = || played.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             let Some(seed) = self.next(&mut lock()) else { return };
-            if self.only_releases && !has_releases(seed) {
+            if self.only_releases && !has_releases(seed) || self.only_traffic && !has_traffic(seed)
+            {
                 continue;
             }
             let result = run(SimOptions { seed, ..self.options });

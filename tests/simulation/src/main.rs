@@ -11,7 +11,7 @@ use runyard_simulation::{FaultKinds, SimOptions};
 
 const USAGE: &str = "usage: runyard-simulation [--seed N | --new] [--steps M] [--without KIND,…] [--fault-ms MS] [--trace]
        how many seeds: --seeds COUNT, --seconds S, or --total STEPS; on all cores, or on --jobs J
-       only the seeds whose histories have releases: --releases
+       only the seeds whose histories have releases: --releases; that capture traffic: --traffic
        does it find a bug that is put in on purpose? --planted NAME, or --planted all";
 
 /// Parsed command-line arguments.
@@ -86,6 +86,7 @@ fn arguments() -> Option<Arguments> {
         steps: u64::MAX,
         jobs: cores(),
         only_releases: false,
+        only_traffic: false,
     };
     let (mut is_one, mut planted) = (true, None);
     let mut arguments = std::env::args().skip(1);
@@ -105,6 +106,7 @@ fn arguments() -> Option<Arguments> {
                 campaign.options.without = arguments.next()?.parse::<FaultKinds>().ok()?
             }
             "--releases" => campaign.only_releases = true,
+            "--traffic" => campaign.only_traffic = true,
             "--trace" => campaign.options.trace = true,
             "--planted" => planted = Some(arguments.next()?),
             _ => return None,

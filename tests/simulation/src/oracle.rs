@@ -22,6 +22,7 @@ use self::passed::PassedCheck;
 use crate::releases::repository::SimRepository;
 use crate::state_machine::AppliedCommand;
 use crate::summary::ReleaseCounts;
+use crate::traffic::oracle::{TrafficOracle, has_begun};
 
 /// What the oracle remembers of the log so far.
 #[derive(Debug, Clone, Default)]
@@ -30,6 +31,7 @@ pub(crate) struct ReleaseOracle {
     passed: PassedCheck,
     champion: ChampionCheck,
     holds: HoldCheck,
+    traffic: TrafficOracle,
 }
 
 impl ReleaseOracle {
@@ -40,7 +42,12 @@ impl ReleaseOracle {
         repository: &SimRepository,
         counts: &mut ReleaseCounts,
     ) -> Result<(), String> {
-        let Self { ledger, passed, champion, holds } = self;
+        let Self { ledger, passed, champion, holds, traffic } = self;
+        // The checks of the six rules know only the pipelines of the release workload.
+        if has_begun(&applied.after) {
+            return traffic.check(applied, counts);
+        }
+
         let seen = &Observation::of(applied, repository);
         let rule = |number: u8| move |fault: String| format!("release rule {number}: {fault}");
 

@@ -24,7 +24,7 @@ use crate::replace::{PeerReplacement, check_strangers};
 use crate::server::{self, ProposalContinuation, SimServer};
 use crate::summary::{InvariantViolation, SimOptions, SimSummary};
 use crate::wire::{ToAgent, ToPeer, UserResponse};
-use crate::{admin_actions, invariants, researchers, secrets};
+use crate::{admin_actions, invariants, researchers, secrets, traffic};
 
 /// Each host's name and number of GPUs.
 const HOSTS: [(&str, u32); 5] = [("n1", 2), ("n2", 2), ("n3", 2), ("n4", 1), ("n5", 0)];
@@ -82,6 +82,7 @@ pub(crate) enum SimEvent {
     Client,
     People,
     Research,
+    Traffic,
     Operate,
     Fault,
 }
@@ -98,6 +99,8 @@ pub(crate) struct World {
     pub(crate) people: Option<SimRng>,
     /// The RNG of the researchers who run sweeps and share GPUs, if this history has them.
     pub(crate) researchers: Option<SimRng>,
+    /// The RNG of the workload that captures traffic, if this history has it.
+    pub(crate) traffic: Option<SimRng>,
     pub(crate) repository: SimRepository,
     pub(crate) network: SimNetwork,
     pub(crate) seats: Vec<CoordinatorHost>,
@@ -149,8 +152,9 @@ impl World {
         let mut random = SimRng::new(options.seed);
         let mut weather = NetworkConditions::draw(&mut random);
         let mut people = admin_actions::draw(options.seed);
+        let mut traffic = traffic::draw(options.seed);
         // The release rules concern sequences of releases, which need time between the faults.
-        let is_moderate = people.as_mut().is_some_and(|people| people.chance(800));
+        let is_moderate = people.as_mut().or(traffic.as_mut()).is_some_and(|own| own.chance(800));
         if is_moderate {
             weather = weather.moderated();
         }
@@ -170,7 +174,7 @@ impl World {
         });
         let mut hosts: BTreeMap<NodeName, SimAgent> = hosts.collect();
         let habits = people.as_mut().map(TeamHabits::draw).unwrap_or_default();
-        for host in hosts.values_mut().filter(|_| people.is_some()) {
+        for host in hosts.values_mut().filter(|_| people.is_some() || traffic.is_some()) {
             host.gateway = GATEWAYS.contains(&host.name.as_str()).then(SimGateway::default);
         }
         let tick_ms = *random.pick(&[50, 250, 500, 500, 500]).unwrap_or(&500);
@@ -184,6 +188,7 @@ impl World {
             random,
             researchers: researchers::draw(options.seed).filter(|_| people.is_none()),
             people,
+            traffic,
             repository: SimRepository::new(habits),
             founders: seats.iter().map(|seat| seat.id).collect(),
             seats,
@@ -228,6 +233,9 @@ impl World {
         }
         if self.researchers.is_some() {
             self.after(100, SimEvent::Research);
+        }
+        if self.traffic.is_some() {
+            self.after(100, SimEvent::Traffic);
         }
         while self.step < self.options.steps {
             self.next()?;
@@ -349,6 +357,7 @@ impl World {
             | SimEvent::Client
             | SimEvent::People
             | SimEvent::Research
+            | SimEvent::Traffic
             | SimEvent::Operate
             | SimEvent::Fault => 0,
         }
@@ -458,6 +467,10 @@ impl World {
                 self.let_researchers_act();
                 Ok(())
             }
+            SimEvent::Traffic => {
+                self.let_traffic_flow();
+                Ok(())
+            }
             SimEvent::Operate => self.operate(),
             SimEvent::Fault => {
                 if self.faults {
@@ -509,7 +522,7 @@ impl World {
         let runs = || self.history.state().runs.values();
         let mut live = runs().filter(|run| !run.state.is_final());
         // A full cluster would let few releases through.
-        let has_room = match self.people {
+        let has_room = match self.people.as_ref().or(self.traffic.as_ref()) {
             Some(_) => live.all(|run| run.principal != CLIENT_USER),
             None => live.count() < LIVE_MAX,
         };

@@ -46,11 +46,7 @@ impl State {
         let (description, tags) = Default::default();
         let removed = RemovedModelVersion {
             version: ModelVersion { description, tags, ..version.clone() },
-            removal: VersionRemoval {
-                at: self.clock.wall,
-                principal: principal.clone(),
-                erased: false,
-            },
+            removal: VersionRemoval::by_user(self.clock.wall, &principal),
         };
         let mut model = Model::clone(model);
         model.versions =
@@ -168,11 +164,18 @@ impl State {
         command: RemoveDataset,
     ) -> Result<CommandReply, CommandError> {
         let RemoveDataset { project, dataset: name, version: selected, principal } = command;
+        let is_captured = self.capture(&project, &name).is_some();
+        if selected.is_none() && is_captured && self.dataset(&project, &name).is_none() {
+            self.discard_captured_rows(&project, &name);
+            return Ok(CommandReply::Version(0));
+        }
+
         let dataset = self.dataset(&project, &name);
         let dataset = dataset.ok_or_else(|| CommandError::not_found("dataset", &name))?;
         if let Some(number) = selected.filter(|number| dataset.version(*number).is_none()) {
             return Err(CommandError::not_found("dataset version", format!("{name}@{number}")));
         }
+        self.check_captured_removal(dataset, selected)?;
         if let Some((number, reason)) = self.find_version_in_use(dataset, selected) {
             let message = format!("cannot erase dataset version {name}@{number}: {reason}");
             return Err(CommandError::precondition(message));
@@ -183,13 +186,16 @@ impl State {
             .map(|version| version.number)
             .filter(|number| selected.is_none_or(|selected| selected == *number))
             .collect();
+        let mut dataset = Dataset::clone(dataset);
+        if selected.is_none() {
+            self.discard_captured_rows(&project, &name);
+        }
         if numbers.is_empty() {
             return Ok(CommandReply::Version(0));
         }
 
-        let mut dataset = Dataset::clone(dataset);
         let removal =
-            VersionRemoval { at: self.clock.wall, principal: principal.clone(), erased: true };
+            VersionRemoval { erased: true, ..VersionRemoval::by_user(self.clock.wall, &principal) };
         for number in &numbers {
             if let Some(version) = dataset.version_mut(*number) {
                 version.removed = Some(removal.clone());
@@ -202,9 +208,13 @@ impl State {
         Ok(CommandReply::Version(numbers.len() as u64))
     }
 
-    /// Says why the run's output `root` is gone, if it is the content of an erased dataset version.
-    /// The text follows "the output has".
+    /// Says why the run's output `root` is gone, if it is the content of an erased dataset version, or
+    /// a selection of expired rows. The text follows "the output has".
     pub fn describe_erased_output(&self, run: &Run, root: Digest) -> Option<String> {
+        if let Some(reason) = self.describe_lost_selected_output(run, root) {
+            return Some(reason);
+        }
+
         run.registered.values().find_map(|output| {
             let Ancestor::Dataset { name, version: number } = output.version()? else {
                 return None;

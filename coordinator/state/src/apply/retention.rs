@@ -126,13 +126,28 @@ impl State {
         state
     }
 
-    fn advance_expiry(&mut self, project: &ProjectName, wall: TimestampMs, elapsed: DurationMs) {
-        let now = self.retention.clock.map_or(wall, |last| {
+    /// Returns the time to which the expiry clock may advance.
+    pub(super) fn expiry_time(&self, wall: TimestampMs, elapsed: DurationMs) -> TimestampMs {
+        self.retention.clock.map_or(wall, |last| {
             let max_advance_ms =
                 elapsed.0.saturating_sub(last.elapsed.0).saturating_mul(CATCH_UP_SPEED);
             wall.min(TimestampMs(last.wall.0.saturating_add(max_advance_ms)))
-        });
+        })
+    }
+
+    pub(super) fn advance_expiry_clock(
+        &mut self,
+        wall: TimestampMs,
+        elapsed: DurationMs,
+    ) -> TimestampMs {
+        let now = self.expiry_time(wall, elapsed);
         self.retention.clock = Some(ExpiryClock { wall: now, elapsed });
+        now
+    }
+
+    fn advance_expiry(&mut self, project: &ProjectName, wall: TimestampMs, elapsed: DurationMs) {
+        let now = self.advance_expiry_clock(wall, elapsed);
+        self.expire_captured_rows(project, now, wall.max(self.clock.wall));
 
         let mut project_retention =
             self.retention.projects.get(project).cloned().unwrap_or_default();

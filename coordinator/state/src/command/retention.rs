@@ -16,7 +16,8 @@ pub struct SetRetention {
     pub principal: String,
 }
 
-/// Expires the data of a project that is past its retention. Only then may it be collected.
+/// Expires the data of a project that is past its retention. Only then may it be collected. As
+/// `ExpireCaptures`, it expires only captured rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExpireData {
     pub project: ProjectName,

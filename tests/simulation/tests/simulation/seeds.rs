@@ -2,7 +2,7 @@
 //! `cargo run --profile simulation -p runyard-simulation -- --seconds 600`.
 
 use runyard_simulation::{
-    FaultKind, FaultKinds, NOT_GENERATED, SimOptions, SimSummary, has_releases, run,
+    FaultKind, FaultKinds, NOT_GENERATED, SimOptions, SimSummary, has_releases, has_traffic, run,
 };
 
 const STEPS: u64 = 15_000;
@@ -36,6 +36,18 @@ const RELEASE_CASES: [&str; 21] = [
     "superseded",
     "revert asked for approval",
     "started by new data",
+];
+
+/// The cases of the traffic workload that must occur.
+const TRAFFIC_CASES: [&str; 8] = [
+    "segment became rows",
+    "segment uploaded again",
+    "captured version expired",
+    "expiry postponed",
+    "traffic after a replay",
+    "replay stopped a rollout",
+    "alarm for drift",
+    "rolled back for live quality",
 ];
 
 fn scale() -> u64 {
@@ -102,7 +114,8 @@ fn met(total: &SimSummary) -> [(&'static str, u64); 51] {
 
 /// Describes what the histories have not covered.
 fn gaps(total: &SimSummary) -> Vec<String> {
-    let cases = RELEASE_CASES.map(|case| (case, total.releases.of(case)));
+    let cases = RELEASE_CASES.into_iter().chain(TRAFFIC_CASES);
+    let cases = cases.map(|case| (case, total.releases.of(case)));
     let missing = met(total).into_iter().chain(cases).filter(|(_, times)| *times == 0);
     missing
         .map(|(name, _)| format!("never happened: {name}"))
@@ -126,6 +139,33 @@ fn release_rules_hold_until_a_release_reaches_production() {
         summary.releases.of("reached production") > 0
     });
     assert!(is_reached);
+}
+
+#[test]
+fn captured_segments_become_rows_exactly_once() {
+    let is_reached = (0..SEEDS_MAX).filter(|seed| has_traffic(*seed)).any(|seed| {
+        let options = SimOptions { seed, steps: STEPS / 3, ..SimOptions::default() };
+        let summary = run(options).unwrap_or_else(|broken| panic!("{broken}"));
+        summary.releases.of("segment became rows") > 0
+    });
+    assert!(is_reached);
+}
+
+#[test]
+#[ignore = "long: ten seeds with traffic, and more until every case has occurred"]
+fn traffic_invariants_hold_in_every_case() {
+    let mut total = SimSummary::default();
+    let missing = |total: &SimSummary| {
+        Vec::from_iter(TRAFFIC_CASES.into_iter().filter(|case| total.releases.of(case) == 0))
+    };
+    for (seed, count) in (0..SEEDS_MAX * scale()).filter(|seed| has_traffic(*seed)).zip(0..) {
+        if count >= 10 * scale() && missing(&total).is_empty() {
+            break;
+        }
+        let options = SimOptions { seed, steps: STEPS, ..SimOptions::default() };
+        total.add(&run(options).unwrap_or_else(|broken| panic!("{broken}")));
+    }
+    assert!(missing(&total).is_empty(), "never happened: {:?}", missing(&total));
 }
 
 #[test]

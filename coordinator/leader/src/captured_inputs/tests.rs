@@ -1,0 +1,206 @@
+mod expiry;
+
+use std::sync::Arc;
+
+use runyard_pipeline::{Preparation, PreparationStep};
+use runyard_state::entity::{Capture, CapturedRows, Dataset, OutputRoot, TaskResult};
+use runyard_state::{
+    Command, CommitCapture, NewCapturedVersion, Resolution, ResolveTasks, VersionContent,
+};
+use runyard_test_state::{StateFixture, task};
+use runyard_types::{CaptureSettings, Digest, DurationMs, TimestampMs};
+
+use super::*;
+use crate::old_agents::needs_agent_0_3;
+use crate::preparation::{
+    PreparationReadiness, StageOutlooks, add_drift_references, preparation_readiness,
+};
+use crate::resolve::{ResolveFailure, TaskReadiness, task_readiness};
+
+const DAY_MS: u64 = 86_400_000;
+const WHOLE: &str = "'dataset://traffic'";
+const SELECTED: &str = "{ from: 'dataset://traffic', rows: { last: 30d } }";
+/// The selections in these tests start on this day.
+const OLDEST_SELECTED_DAY: u64 = 60;
+
+/// Day 0 is when the fixture's clock stands.
+fn day(number: u64) -> TimestampMs {
+    TimestampMs(1_767_225_600_000 + number * DAY_MS)
+}
+
+fn project() -> ProjectName {
+    ProjectName::default_project()
+}
+
+fn traffic() -> DatasetName {
+    "traffic".parse().expect("a name")
+}
+
+fn dataset(env: &StateFixture) -> &Dataset {
+    env.state.dataset(&project(), &traffic()).expect("it has a version")
+}
+
+/// Returns a cluster whose dataset `traffic` keeps rows for 90 days, and has one version that starts on
+/// day 0. Its deployment is gone.
+fn cluster(keep_for_models: bool) -> StateFixture {
+    let mut env = StateFixture::finalized();
+    env.node("n1", &[]);
+    let keep = DurationMs(90 * DAY_MS);
+    let settings = CaptureSettings { keep, keep_for_models, ..CaptureSettings::new(traffic()) };
+    let mut capture = Capture::new(project(), "churn".parse().expect("a name"), settings);
+    capture.is_recording = false;
+    env.state.captures.insert_mut((project(), traffic()), Arc::new(capture));
+
+    append(&mut env, 0);
+    env
+}
+
+/// Adds a version with rows from `oldest_day` to day 89, and returns its tree.
+fn append(env: &mut StateFixture, oldest_day: u64) -> Digest {
+    let commits = env.state.capture(&project(), &traffic()).expect("it is captured").commits;
+    let latest = env.state.dataset(&project(), &traffic()).and_then(Dataset::latest);
+    let root = Digest::of(&commits.to_le_bytes());
+    let (oldest, newest) = (Some(day(oldest_day)), Some(day(89)));
+    let command = CommitCapture {
+        project: project(),
+        dataset: traffic(),
+        commits,
+        base: latest.map_or(0, |latest| latest.number),
+        dropped_fields: Vec::new(),
+        consumed: Vec::new(),
+        version: Some(NewCapturedVersion {
+            content: VersionContent { root, bytes: 1, files: 1 },
+            current: CapturedRows { rows: 9, labelled: 9, oldest, newest, first_file_end: oldest },
+            new_rows: 1,
+            new_labels: 1,
+            principal: None,
+        }),
+        waiting_labels: None,
+        skipped: Default::default(),
+    };
+
+    env.ok(Command::CommitCapture(Box::new(command)));
+    root
+}
+
+/// Submits the pipeline `t`, whose stage `train` has this input and `output`. `report` follows it.
+fn submit(env: &mut StateFixture, input: &str, output: &str) {
+    let text = format!(
+        "version: 2\nname: t\nstages:\n  train: {{ run: x, inputs: {{ data: {input} }}, outputs: {{ out: \
+         {{ path: out, {output} }} }} }}\n  report: {{ run: x, needs: train }}\n"
+    );
+    env.submit_with(&text, |run| run.pipeline.add_preparation_stages(|_| None));
+}
+
+fn run<'a>(env: &'a StateFixture, name: &str) -> &'a Run {
+    env.state.run(&project(), &name.parse().expect("a name")).expect("it was submitted")
+}
+
+/// Resolves the inputs of a waiting stage as the leader does before it looks in the cache.
+fn inputs(state: &State, run: &Run, stage: &Stage) -> Result<Vec<ResolvedInput>, ResolveFailure> {
+    let Some(preparation) = stage.preparation.as_deref() else {
+        let task = state.result_task(run, &stage.name).expect("a task");
+        let TaskReadiness::Runs(inputs) = task_readiness(state, run, stage, task)? else {
+            panic!("{} does not run", stage.name)
+        };
+        return Ok(inputs);
+    };
+
+    let outlooks = StageOutlooks::for_run(state, run);
+    let readiness = preparation_readiness(state, run, (stage, preparation), &outlooks)?;
+    let PreparationReadiness::Runs(mut work) = readiness else { panic!("{readiness:?}") };
+    add_drift_references((state, run), &preparation.input, &mut work, |_| true)?;
+    Ok(work.inputs)
+}
+
+fn selection_root() -> Digest {
+    Digest::of(Preparation::FILES.as_bytes())
+}
+
+/// Finishes the stages of a run before `report`. Each output's digest is that of its name.
+fn train(env: &mut StateFixture, name: &str) {
+    let pipeline = Arc::clone(&run(env, name).pipeline);
+    let (built_in, own): (Vec<_>, Vec<_>) =
+        pipeline.stages.iter().partition(|stage| stage.preparation.is_some());
+
+    for stage in built_in.into_iter().chain(own).filter(|stage| stage.name.as_str() != "report") {
+        let inputs = inputs(&env.state, run(env, name), stage).expect("it may read them");
+        let selects =
+            stage.preparation.as_ref().is_some_and(|it| it.step == PreparationStep::Select);
+        let output = if selects { Preparation::FILES } else { "out" };
+        let root = Digest::of(output.as_bytes());
+        let tree = OutputRoot { root, kind: String::new(), bytes: 1, files: 1 };
+        let mut result =
+            TaskResult { outputs: [(output.to_owned(), tree)].into(), ..Default::default() };
+        if selects {
+            let values = [
+                (Preparation::ROWS_VALUE, 3),
+                (Preparation::OLDEST_VALUE, day(OLDEST_SELECTED_DAY).0),
+                (Preparation::NEWEST_VALUE, day(89).0),
+            ];
+            result.values = values.map(|(key, value)| (key.to_owned(), value.to_string())).into();
+        }
+
+        let restored =
+            Resolution::Restore { content_key: root, inputs, result, reason: String::new() };
+        let items = vec![(task(&format!("{name}/{}", stage.name)), restored)];
+        env.ok(Command::ResolveTasks(ResolveTasks { items }));
+    }
+}
+
+/// Submits a fork's run with this input, and resolves the first stage that reads it.
+fn first_inputs_of_fork(env: &mut StateFixture, input: &str) -> Result<Vec<ResolvedInput>, String> {
+    submit(env, input, "");
+    let name = format!("t-{}", env.state.runs.size());
+    env.mark_as_fork(&name);
+
+    let run = run(env, &name);
+    let stages = &run.pipeline.stages;
+    let first = stages.iter().find(|stage| stage.preparation.is_some()).or(stages.first());
+    inputs(&env.state, run, first.expect("a stage")).map_err(|(_, reason)| reason)
+}
+
+#[test]
+fn fork_reads_neither_captured_traffic_nor_what_was_derived_from_it() {
+    let mut env = cluster(false);
+    submit(&mut env, WHOLE, "register: tidy");
+    train(&mut env, "t-1");
+    submit(&mut env, "'dataset://tidy'", "register: tidier");
+    train(&mut env, "t-2");
+    env.ok(Command::AddDatasetVersion(Box::new(runyard_state::AddDatasetVersion {
+        project: project(),
+        dataset: "public".parse().expect("a name"),
+        content: VersionContent { root: Digest::of(b"public"), bytes: 1, files: 1 },
+        in_place: None,
+        base: None,
+        message: String::new(),
+        principal: "ann".into(),
+    })));
+
+    for input in [
+        WHOLE,
+        SELECTED,
+        "'dataset://tidier'",
+        "{ from: 'dataset://traffic', checks: [{ unique: [id] }] }",
+        "{ from: 'dataset://public', checks: { drift: 'dataset://traffic@1' } }",
+        "{ from: 'dataset://public', checks: { drift: 'dataset://tidy@1' } }",
+    ] {
+        let reason = first_inputs_of_fork(&mut env, input).expect_err(input);
+        assert!(reason.contains("captured traffic"), "{input}: {reason}");
+    }
+    first_inputs_of_fork(&mut env, "'dataset://public'").expect("it is no traffic");
+}
+
+#[test]
+fn nodes_cache_neither_a_captured_version_nor_a_selection() {
+    let mut env = cluster(false);
+    submit(&mut env, SELECTED, "");
+    train(&mut env, "t-1");
+
+    let tasks = env.state.tasks.values();
+    let uncached = BTreeSet::from_iter(tasks.flat_map(|task| captured_roots(&env.state, task)));
+    let version_root = dataset(&env).latest().expect("a version").root;
+    assert_eq!(uncached, [version_root.to_string(), selection_root().to_string()].into());
+    assert!(needs_agent_0_3(&env.state, &task("t-1/train")));
+    assert!(!needs_agent_0_3(&env.state, &task("t-1/report")));
+}
