@@ -281,6 +281,8 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("deploy resume", vec!["deploy", "resume", "tiny"], 6),
         ("deploy scale", vec!["deploy", "scale", "tiny", "0"], 3),
         ("deploy scale", vec!["deploy", "scale", "tiny", "1"], 0),
+        // The deployment captures nothing.
+        ("deploy labels", vec!["deploy", "labels", "tiny", "labels.csv"], 6),
         ("deploy restart", vec!["deploy", "restart", "tiny"], 0),
         ("deploy keys", vec!["deploy", "keys", "add", "tiny", "web"], 0),
         ("deploy keys", vec!["deploy", "keys", "ls", "tiny"], 0),

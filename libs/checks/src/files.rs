@@ -10,14 +10,15 @@ use runyard_tables::{Contents, FileKind, ReadOptions, RowSink, TableBytes, Table
 
 /// A file that may hold data.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct DataFile {
+pub struct DataFile {
     /// The path inside the input, which gives the format and the partition columns.
-    pub(crate) name: String,
-    pub(crate) path: PathBuf,
+    pub name: String,
+    pub path: PathBuf,
 }
 
 impl DataFile {
-    pub(crate) fn read(&self, sink: &mut dyn RowSink) -> Result<Contents, TableError> {
+    /// Reads the file as a dataset's table, like [`runyard_tables::read`].
+    pub fn read(&self, sink: &mut dyn RowSink) -> Result<Contents, TableError> {
         if let FileKind::LeftOut(reason) = FileKind::of_path(&self.name) {
             return Ok(Contents::LeftOut(reason));
         }
@@ -49,7 +50,7 @@ impl TableBytes for OpenFile {
 
 /// Returns the data files of `input`, a directory or one file, sorted by name. Links to directories
 /// are not followed, because they point into the input itself.
-pub(crate) fn list_data_files(input: &Path) -> io::Result<Vec<DataFile>> {
+pub fn list_data_files(input: &Path) -> io::Result<Vec<DataFile>> {
     let name_of = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut files = Vec::new();
     let mut add_if_data = |name: String, path: PathBuf| {

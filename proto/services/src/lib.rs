@@ -8,9 +8,11 @@ mod checks;
 mod codec;
 mod hidden;
 mod json;
+mod labels;
 mod unary;
 
 pub use json::{JsonError, JsonMethod, descriptor_set, from_json, to_json};
+pub use labels::{LABEL_BYTES_MAX, LABELS_BYTES_MAX, LABELS_MAX, label_bytes};
 
 /// The generated code, with modules nested like the proto packages.
 #[allow(

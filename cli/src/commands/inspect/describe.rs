@@ -1,5 +1,7 @@
 //! `runyard describe`: shows the details of a run, stage, task, node, dataset, model or deployment.
 
+mod capture;
+mod live;
 mod model_version;
 mod node;
 mod outcomes;
@@ -9,6 +11,7 @@ mod serving;
 mod sweep;
 mod trigger;
 
+pub(crate) use capture::{describe_rows, describe_skips, exact_duration, exact_percent};
 pub(crate) use model_version::{
     ModelVersionView, outdated_field, pending_alias_suffix, version_cell,
 };

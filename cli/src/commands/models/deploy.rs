@@ -1,6 +1,8 @@
-//! `runyard deploy`: shows and removes deployments, and controls their rollouts, replicas and keys.
+//! `runyard deploy`: shows and removes deployments, controls their rollouts, replicas and keys,
+//! and labels their captured rows.
 
 mod keys;
+mod labels;
 mod replicas;
 mod rollout;
 mod unserved_alias;
@@ -25,7 +27,7 @@ pub(crate) struct Args {
 enum DeployCommand {
     /// List deployments
     Ls,
-    /// Show a deployment's revisions, replicas, requests and errors
+    /// Show a deployment's revisions, replicas, requests and errors, and its live quality
     Get {
         /// Deployment name
         name: String,
@@ -55,6 +57,13 @@ enum DeployCommand {
         /// Deployment name
         name: String,
     },
+    /// Add labels to the rows that a deployment has captured
+    ///
+    /// The table needs the column `label`, and `request_id` or the capture's `key`. With request
+    /// IDs, `row` is the position in a batch. With a key, `time` is when the label became known.
+    /// One command takes up to 1,000,000 labels. A table with an error changes nothing, and neither
+    /// does sending the same table again.
+    Labels(labels::Args),
     /// Manage the API keys with which clients call a deployment
     #[command(subcommand)]
     Keys(keys::KeysCommand),
@@ -95,6 +104,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             replicas::scale(env, &client, &name, replicas).await?;
         }
         DeployCommand::Restart { name } => replicas::restart(env, &client, &name).await?,
+        DeployCommand::Labels(args) => Box::pin(labels::run(env, &client, args)).await?,
         DeployCommand::Keys(command) => Box::pin(keys::run(env, &client, command)).await?,
         DeployCommand::Rm { name } => {
             env.confirm(&format!("stop serving {name} and delete its revisions?"))?;

@@ -206,11 +206,16 @@ fn label(node: &LineageNode) -> String {
     let removal = node.removal.as_ref().map(|removal| {
         let verb = if removal.erased { "erased" } else { "removed" };
         let time = format_utc_minute(TimestampMs(removal.at_ms));
-        format!("{verb} by {} at {time}", removal.principal)
+        if node.state == "expired" {
+            format!("expired at {time}")
+        } else {
+            format!("{verb} by {} at {time}", removal.principal)
+        }
     });
     let state =
         removal.as_deref().unwrap_or(if node.state == "registered" { "" } else { &node.state });
-    let added_by = if node.run.is_empty() { &node.principal } else { "" };
+    let is_added = node.run.is_empty() && node.captured_from.is_empty();
+    let added_by = if is_added { &node.principal } else { "" };
     let source_prefix = if node.kind == "dataset" { "in place at " } else { "from " };
 
     for (prefix, value) in [
@@ -218,6 +223,7 @@ fn label(node: &LineageNode) -> String {
         ("run ", &node.run),
         ("commit ", &commit),
         ("added by ", added_by),
+        ("captured from deployment ", &node.captured_from),
         (source_prefix, &node.source),
     ] {
         facts.extend((!value.is_empty()).then(|| format!("{prefix}{value}")));
@@ -236,6 +242,17 @@ mod tests {
 
     fn node(id: &str) -> LineageNode {
         LineageNode { id: id.into(), ..Default::default() }
+    }
+
+    #[test]
+    fn captured_version_names_its_deployment_and_not_who_labelled_it() {
+        let captured = LineageNode {
+            id: "dataset://traffic@7".into(),
+            principal: "admin".into(),
+            captured_from: "churn".into(),
+            ..Default::default()
+        };
+        assert_eq!(label(&captured), "dataset://traffic@7  captured from deployment churn");
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! are thus never counted twice, or reported by a coordinator that has long been partitioned from
 //! the others.
 
+mod captures;
 mod deployments;
 
 use std::collections::BTreeMap;
@@ -80,6 +81,7 @@ fn encode_cluster(
     encode_connectivity(ctx, state, encoder);
     deployments::encode_traffic(ctx, encoder);
     deployments::encode_replicas(ctx, state, encoder);
+    captures::encode(state, encoder);
 
     let gpu_metrics = gpus(ctx, state);
     runyard_telemetry::encode_gpu_metrics(&gpu_metrics, encoder);

@@ -352,6 +352,33 @@ export interface CancelResponse {
   stopped: number;
 }
 
+export interface CaptureStatus {
+  dataset: string;
+  sample: number;
+  every_ms: number;
+  keep_ms: number;
+  key: string;
+  drop: string[];
+  keep_for_models: boolean;
+  version: number;
+  rows: number;
+  labelled_rows: number;
+  oldest_row_ms: number;
+  newest_row_ms: number;
+  pending_records: number;
+  pending_bytes: number;
+  skipped: Record<string, number>;
+  problem: string;
+  warnings: string[];
+}
+
+export interface CapturedRows {
+  rows: number;
+  labelled_rows: number;
+  oldest_row_ms: number;
+  newest_row_ms: number;
+}
+
 export interface Certificate {
   kind: string;
   name: string;
@@ -509,6 +536,9 @@ export interface Dataset {
   latest: number;
   next_before: number;
   triggers: string[];
+  captured_from: string;
+  is_recording: boolean;
+  expiry?: DatasetExpiry;
 }
 
 export interface DatasetAlias {
@@ -516,6 +546,12 @@ export interface DatasetAlias {
   version: number;
   moved_ms: number;
   principal: string;
+}
+
+export interface DatasetExpiry {
+  keep_ms: number;
+  expired: number[];
+  postponed: PostponedExpiry[];
 }
 
 export interface DatasetVersion {
@@ -531,6 +567,7 @@ export interface DatasetVersion {
   task: string;
   made_from: string[];
   outdated: boolean;
+  captured?: CapturedRows;
 }
 
 export interface DecideGateRequest {
@@ -571,6 +608,8 @@ export interface Deployment {
   requires_key: boolean;
   waiting_release?: WaitingRelease;
   warnings: string[];
+  capture?: CaptureStatus;
+  live?: LiveReport;
 }
 
 export interface DeploymentTraffic {
@@ -910,6 +949,7 @@ export interface LineageNode {
   unrecorded: boolean;
   judged_on: string[];
   removal?: LineageRemoval;
+  captured_from: string;
 }
 
 export interface LineageRemoval {
@@ -1081,6 +1121,61 @@ export interface ListUsersRequest {
 export interface ListUsersResponse {
   index: number;
   items: User[];
+}
+
+export interface LiveDrift {
+  unavailable_reason: string;
+  reference: string;
+  comparison_json: string;
+  has_drifted: boolean;
+  detail: string;
+}
+
+export interface LiveEstimate {
+  value: number;
+  low?: number;
+  high?: number;
+  examples: number;
+}
+
+export interface LiveMetric {
+  name: string;
+  lower_is_better: boolean;
+  is_share: boolean;
+  unavailable_reason: string;
+  at_promotion?: LiveEstimate;
+  recent?: LiveEstimate;
+  series: LivePeriod[];
+  margin: number;
+  has_fallen: boolean;
+  detail: string;
+}
+
+export interface LivePeriod {
+  start_ms: number;
+  end_ms: number;
+  rows: number;
+  labelled_rows: number;
+  estimate?: LiveEstimate;
+}
+
+export interface LiveQuality {
+  unavailable_reason: string;
+  rows: number;
+  labelled_rows: number;
+  level: number;
+  metrics: LiveMetric[];
+}
+
+export interface LiveReport {
+  computed_ms: number;
+  dataset: string;
+  dataset_version: number;
+  model: string;
+  model_version: number;
+  quality?: LiveQuality;
+  drift?: LiveDrift;
+  false_alarm_rate: number;
 }
 
 export interface LogRecord {
@@ -1348,6 +1443,11 @@ export interface Point {
   value: number;
 }
 
+export interface PostponedExpiry {
+  version: number;
+  kept_by: string;
+}
+
 export interface QueueEntry {
   position: number;
   last_position: number;
@@ -1507,6 +1607,46 @@ export interface ReplacePeerRequest {
   host: string;
 }
 
+export interface ReplayChange {
+  request_id: string;
+  old_value: string;
+  new_value: string;
+}
+
+export interface ReplayDetails {
+  failures: ReplayFailure[];
+  shared_failures: ReplayFailure[];
+  fields: ReplayField[];
+  has_more_fields: boolean;
+}
+
+export interface ReplayFailure {
+  request_id: string;
+  path: string;
+  problem: string;
+}
+
+export interface ReplayField {
+  name: string;
+  changed: number;
+  largest_difference?: number;
+  examples: ReplayChange[];
+}
+
+export interface ReplayReport {
+  outcome: string;
+  summary: string;
+  old_revision: number;
+  requests: number;
+  failed: number;
+  failed_by_both: number;
+  fixed: number;
+  changed: number;
+  uncompared: number;
+  retried: number;
+  details?: ReplayDetails;
+}
+
 export interface Replica {
   task: string;
   node: string;
@@ -1656,6 +1796,7 @@ export interface Revision {
   unproven: boolean;
   wanted_replicas: number;
   replicas_to_restart: number;
+  replay?: ReplayReport;
   outcomes: Record<string, number>;
 }
 

@@ -33,7 +33,7 @@ function pointsAt(frame: PlotFrame, all: PlotSpec["series"], cursorX: number) {
     const index = nearestIndex(series.x, cursorX);
     const [x = NaN, y = NaN] = [series.x[index], series.y[index]];
     const left = xPixel(frame, x);
-    return left < -1 || left > frame.width + 1 ? [] : [{ series, x, y, rawY: series.rawY?.[index], left, top: yPixel(frame, y) }];
+    return left < -1 || left > frame.width + 1 ? [] : [{ series, x, y, rawY: series.rawY?.[index], band: series.band?.[index], left, top: yPixel(frame, y) }];
   });
 }
 
@@ -118,6 +118,7 @@ export function ChartCursor({ label, spec, frame, xLabel, formatValue, syncKey, 
               {point.x !== closest.x && spec.xKind === "integer" && <span class="muted">at {formatCount(point.x)}</span>}
               <span class="number">{formatValue(point.y)}</span>
               {point.rawY !== undefined && <span class="number muted">({formatValue(point.rawY)})</span>}
+              {point.band?.every(Number.isFinite) && <span class="number muted">({point.band.map((end) => formatValue(end)).join(" to ")})</span>}
             </div>
           ))}
           {points.length > nearest.length && <div class="muted">and {points.length - nearest.length} more</div>}

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { formatXTick, linearTicks, logTicks, nearestIndex, padRange, xTicks } from "./axes";
-import { fitYRange, traceSeries } from "./geometry";
+import { fitYRange, traceBand, traceSeries, type ChartSeries, type PlotFrame } from "./geometry";
 import { curvePoints, gpuPanels, metricPanels, parseRange, smooth } from "./panels";
 import { testCurve, testRun } from "./testing";
 
@@ -67,4 +67,15 @@ test("a task's metrics and GPU samples share the origin of elapsed time", () => 
 
 test("an invalid zoom in the address is ignored", () => {
   assert.deepEqual(["-5..10", "5..5", "a..b", ""].map(parseRange), [[-5, 10], undefined, undefined, undefined]);
+});
+
+test("a band widens the y axis, breaks at a gap, and reaches the edge where it is unbounded", () => {
+  const series: ChartSeries = { label: "", x: [2, 5, 8], y: [5, NaN, 5], band: [[4, 6], [NaN, NaN], [2, Infinity]] };
+  const [low = NaN, high = NaN] = fitYRange([series], [0, 10], false) ?? [];
+  assert.ok(low < 2 && high > 6 && high < 7);
+
+  const frame: PlotFrame = { left: 0, top: 0, width: 100, height: 10, xRange: [0, 10], yRange: [0, 10], logY: false };
+  const outlines: number[][] = [];
+  traceBand(frame, series, { moveTo: (_, y) => outlines.push([y]), lineTo: (_, y) => outlines.at(-1)?.push(y) });
+  assert.deepEqual(outlines.map((tops) => [Math.min(...tops), Math.max(...tops)]), [[4, 6], [0, 8]]);
 });

@@ -2,6 +2,9 @@
 
 import { extent, padRange, type Range } from "./axes";
 
+/** A band is wider than its first and last point by this many pixels, so that a single point has one. */
+const BAND_OVERHANG = 5;
+
 export interface ChartSeries {
   label: string;
   /** Ascending. Each series has its own x values. */
@@ -14,6 +17,8 @@ export interface ChartSeries {
   dashed?: boolean;
   /** The values before smoothing, which are drawn faintly. */
   rawY?: number[];
+  /** Each value's interval, which is shaded. An infinite end reaches the edge, and NaN leaves a gap. */
+  band?: Range[];
   /** The name by which the chart's `highlight` selects it. */
   group?: string;
 }
@@ -50,9 +55,10 @@ export function fitXRange(series: ChartSeries[]): Range {
 
 /** Returns the range that shows all points within `xRange`, or `undefined` if none can be drawn. */
 export function fitYRange(series: ChartSeries[], [from, to]: Range, logY: boolean): Range | undefined {
-  const ends = series.flatMap(({ x, y, rawY }) => {
-    const visible = (rawY ?? y).filter((value, index) => (x[index] ?? NaN) >= from && (x[index] ?? NaN) <= to && (!logY || value > 0));
-    return extent(visible) ?? [];
+  const ends = series.flatMap(({ x, y, rawY, band = [] }) => {
+    const isVisible = (value: number, index: number) => (x[index] ?? NaN) >= from && (x[index] ?? NaN) <= to && (!logY || value > 0);
+    const lines = [rawY ?? y, band.map(([low]) => low), band.map(([, high]) => high)];
+    return lines.flatMap((values) => extent(values.filter(isVisible)) ?? []);
   });
   const range = extent(logY ? ends.map(Math.log10) : ends);
   return range && padRange(range, 0.06);
@@ -76,4 +82,24 @@ export function traceSeries(frame: PlotFrame, { x, y, shape }: ChartSeries, sink
     }
     previousTop = top;
   });
+}
+
+/** Traces the outline of each unbroken part of a series' band, in plot pixels. */
+export function traceBand(frame: PlotFrame, { x, band = [] }: ChartSeries, sink: PathSink): void {
+  const pixel = (value: number) => Math.min(frame.height, Math.max(0, yPixel(frame, value)));
+  const parts: { left: number; top: number; bottom: number }[][] = [[]];
+  band.forEach(([low, high], index) => {
+    const edge = { left: xPixel(frame, x[index] ?? NaN), top: pixel(high), bottom: pixel(low) };
+    if (Object.values(edge).every(Number.isFinite)) parts.at(-1)?.push(edge);
+    else parts.push([]);
+  });
+
+  for (const part of parts) {
+    const [first, last] = [part[0], part.at(-1)];
+    if (!first || !last) continue;
+    const edges = [{ ...first, left: first.left - BAND_OVERHANG }, ...part, { ...last, left: last.left + BAND_OVERHANG }];
+    sink.moveTo(first.left - BAND_OVERHANG, first.bottom);
+    for (const { left, top } of edges) sink.lineTo(left, top);
+    for (const { left, bottom } of edges.toReversed()) sink.lineTo(left, bottom);
+  }
 }

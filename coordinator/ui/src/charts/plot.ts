@@ -2,7 +2,7 @@
 
 import uPlot from "uplot";
 import { formatTick, formatXTick, linearTicks, logTicks, xTicks, type AxisKind, type Range } from "./axes";
-import { traceSeries, type ChartSeries, type PlotFrame } from "./geometry";
+import { traceBand, traceSeries, type ChartSeries, type PlotFrame } from "./geometry";
 
 const PADDING = { top: 8, right: 18 };
 const X_AXIS_HEIGHT = 24;
@@ -46,20 +46,23 @@ function strokesOf(all: PlotSpec["series"], plotWidth: number): Stroke[] {
   return raw.concat(all.flatMap((series) => {
     const isThin = !hasFew || (series.x.length > plotWidth / 2 && !series.rawY);
     const line = { series, color: series.color, width: isThin ? 1 : 1.6, alpha: isThin && all.length > 1 ? 0.75 : 1 };
-    const dots = { ...line, series: { ...series, shape: "points" as const, dashed: false }, width: 6.5 };
+    const dots = { ...line, series: { ...series, shape: "points" as const, dashed: false, band: series.x.length === 1 ? series.band : undefined }, width: 6.5 };
     return series.shape === "points" || series.x.length === 1 ? [dots] : series.shape === "line-points" ? [line, dots] : [line];
   }));
 }
 
 function seriesPaths(plot: uPlot, frame: PlotFrame, series: ChartSeries): uPlot.Series.Paths {
   const { left, top, width, height } = plot.bbox;
-  const line = new Path2D();
-  traceSeries(frame, series, line);
-  const stroke = new Path2D();
-  stroke.addPath(line, { a: devicePixelRatio, d: devicePixelRatio, e: left, f: top });
+  const traced = (trace: typeof traceSeries) => {
+    const [inPlot, onCanvas] = [new Path2D(), new Path2D()];
+    trace(frame, series, inPlot);
+    onCanvas.addPath(inPlot, { a: devicePixelRatio, d: devicePixelRatio, e: left, f: top });
+    return onCanvas;
+  };
+  const stroke = traced(traceSeries);
   const clip = new Path2D();
   clip.rect(left, top - 4, width, height + 8);
-  if (series.shape !== "area") return { stroke, fill: null, clip };
+  if (series.shape !== "area") return { stroke, fill: series.band ? traced(traceBand) : null, clip };
   const fill = new Path2D();
   let previous: [number, number] = [0, 0];
   const toCanvas = (x: number, y: number): [number, number] => [left + x * devicePixelRatio, top + y * devicePixelRatio];

@@ -54,18 +54,23 @@ impl DiffView<'_> {
 
     /// Returns the table of the columns that changed by more than chance explains.
     fn ranking(&self) -> Table {
-        let mut table = Table::new(["COLUMN", "CHANGED", "DRIFT", "HOW"].map(Column::new), "");
         let columns = self.comparison.iter().flat_map(|comparison| &comparison.columns);
-        for column in columns.filter(|column| !column.changes.is_empty()) {
-            table.row([
-                Cell::new(&column.name),
-                Cell::new(changed_share(column)),
-                Cell::new(if column.is_drifted { "yes" } else { "no" }),
-                Cell::new(column.changes.join("; ")),
-            ]);
-        }
-        table
+        column_ranking(columns.filter(|column| !column.changes.is_empty()))
     }
+}
+
+/// Returns a table of how `columns` changed.
+pub(crate) fn column_ranking<'a>(columns: impl Iterator<Item = &'a ColumnComparison>) -> Table {
+    let mut table = Table::new(["COLUMN", "CHANGED", "DRIFT", "HOW"].map(Column::new), "");
+    for column in columns {
+        table.row([
+            Cell::new(&column.name),
+            Cell::new(changed_share(column)),
+            Cell::new(if column.is_drifted { "yes" } else { "no" }),
+            Cell::new(column.changes.join("; ")),
+        ]);
+    }
+    table
 }
 
 fn changed_share(column: &ColumnComparison) -> String {

@@ -9,7 +9,7 @@ use runyard_proto::v1;
 use serde_json::Value;
 
 use super::model_version::{format_key_values, version_cell};
-use super::{format_fields, outcomes, rollout};
+use super::{capture, format_fields, live, outcomes, rollout};
 
 /// Printable details of a model and its versions, given its releases, newest first.
 #[derive(Debug)]
@@ -216,7 +216,7 @@ impl Printable for DeploymentView {
         };
         let waiting = deployment.waiting_release.as_ref().map(|release| release.status.clone());
 
-        let header = format_fields(&[
+        let mut fields = vec![
             ("deployment", deployment.name.clone()),
             ("state", format!("{} {}", glyph(&deployment.state), deployment.state)),
             ("follows", alias),
@@ -242,7 +242,11 @@ impl Printable for DeploymentView {
             ("addresses", deployment.addresses.join(", ")),
             ("hosts", deployment.hosts.join(", ")),
             ("API key", if deployment.requires_key { "required" } else { "" }.to_owned()),
-        ]);
+        ];
+        if let Some(status) = &deployment.capture {
+            fields.extend(capture::capture_fields(status, options));
+        }
+        let header = format_fields(&fields);
 
         let mut replicas = String::new();
         for replica in deployment.revisions.iter().flat_map(|revision| &revision.replicas) {
@@ -264,8 +268,11 @@ impl Printable for DeploymentView {
 
         let replicas_title = if replicas.is_empty() { "" } else { "\nreplicas\n" };
         let watch = rollout::render_signals(deployment, options).unwrap_or_default();
+        let live = deployment.live.as_ref().map(|report| live::render_live(report, options));
+        let live = live.unwrap_or_default();
+        let replay = capture::render_replay(deployment, options).unwrap_or_default();
         Some(format!(
-            "{header}\n{}{watch}{replicas_title}{replicas}",
+            "{header}\n{}{watch}{live}{replay}{replicas_title}{replicas}",
             self.table(options).render(options)
         ))
     }

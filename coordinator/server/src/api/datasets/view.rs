@@ -3,8 +3,8 @@
 //! A *firing* is one change of a trigger's watched data, which is to start one run.
 
 use runyard_proto::v1;
-use runyard_state::State;
 use runyard_state::entity::{DataTrigger, Dataset, DatasetVersion, TriggerOwner, WatchedData};
+use runyard_state::{FiringWait, State};
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{DatasetName, ProjectName};
 
@@ -13,6 +13,8 @@ use crate::api::version_pages::page;
 
 /// Maximum length of a message and of a location in a list, which has up to a thousand datasets.
 const LISTED_TEXT_BYTES_MAX: usize = 300;
+const EXPIRED_LISTED_MAX: usize = 20;
+const POSTPONED_LISTED_MAX: usize = 1_000;
 
 pub(super) fn version(version: &DatasetVersion) -> v1::DatasetVersion {
     let task = version.task.as_ref();
@@ -31,6 +33,12 @@ pub(super) fn version(version: &DatasetVersion) -> v1::DatasetVersion {
         run: task.and_then(|task| task.run()).map(ToString::to_string).unwrap_or_default(),
         task: task.map(ToString::to_string).unwrap_or_default(),
         made_from: version.made_from.iter().map(ToString::to_string).collect(),
+        captured: version.captured.as_ref().map(|captured| v1::CapturedRows {
+            rows: captured.current.rows,
+            labelled_rows: captured.current.labelled,
+            oldest_row_ms: captured.current.oldest.map_or(0, |time| time.0),
+            newest_row_ms: captured.current.newest.map_or(0, |time| time.0),
+        }),
     }
 }
 
@@ -56,6 +64,7 @@ pub(super) fn summary(state: &State, dataset: &Dataset) -> v1::Dataset {
         moved_ms: alias.moved_at.0,
         principal: alias.principal.clone(),
     });
+    let capture = state.capture(&dataset.project, &dataset.name);
     v1::Dataset {
         project: dataset.project.to_string(),
         name: dataset.name.to_string(),
@@ -66,7 +75,22 @@ pub(super) fn summary(state: &State, dataset: &Dataset) -> v1::Dataset {
         // The `before` of the next page, or 0 if there is none.
         next_before: 0,
         triggers: triggered_pipelines(state, &dataset.project, &dataset.name),
+        captured_from: capture.map(|capture| capture.deployment.to_string()).unwrap_or_default(),
+        is_recording: capture.is_some_and(|capture| capture.is_recording),
+        expiry: None,
     }
+}
+
+/// Describes how a captured dataset expires. `None` for any other.
+pub(super) fn expiry(state: &State, dataset: &Dataset) -> Option<v1::DatasetExpiry> {
+    let keep_ms = state.capture(&dataset.project, &dataset.name)?.settings.keep.0;
+    let expired = dataset.versions.iter().filter(|version| version.is_expired());
+    let mut expired: Vec<u64> = expired.map(|version| version.number).collect();
+    expired.drain(..expired.len().saturating_sub(EXPIRED_LISTED_MAX));
+
+    let postponed = state.postponed_expiries(dataset).into_iter().take(POSTPONED_LISTED_MAX);
+    let postponed = postponed.map(|(version, kept_by)| v1::PostponedExpiry { version, kept_by });
+    Some(v1::DatasetExpiry { keep_ms, expired, postponed: postponed.collect() })
 }
 
 /// Converts a dataset with a short form of its latest version. `None` if all were removed.
@@ -90,11 +114,28 @@ pub(super) fn with_version_page(
     let count = if limit == 0 { usize::MAX } else { limit as usize };
     let (versions, next_before) =
         page(older.map(|entry| (entry.number, version(entry))), count, PAGE_BYTES);
-    v1::Dataset { versions, next_before, ..summary(state, dataset) }
+    v1::Dataset { versions, next_before, expiry: expiry(state, dataset), ..summary(state, dataset) }
 }
 
-/// Converts a trigger whose pending firings wait because of `wait_reason`.
+/// Returns the pipelines that each new version of the dataset starts, without conditions.
+pub(super) fn started_pipelines(
+    state: &State,
+    project: &ProjectName,
+    name: &DatasetName,
+) -> Vec<String> {
+    let mut pipelines = triggered_pipelines(state, project, name);
+    for (_, DataTrigger { declaration, .. }) in state.data_triggers_of(project) {
+        if declaration.conditions.contains_key(name) {
+            pipelines.retain(|pipeline| pipeline != declaration.pipeline.as_str());
+        }
+    }
+    pipelines
+}
+
+/// Converts a trigger. Of the firings that wait for no condition, the oldest waits because of
+/// `wait_reason`.
 pub(super) fn trigger(
+    (state, project): (&State, &ProjectName),
     owner: &TriggerOwner,
     trigger: &DataTrigger,
     wait_reason: &str,
@@ -106,10 +147,16 @@ pub(super) fn trigger(
         reason: record.outcome.clone().err().unwrap_or_default(),
         at_ms: record.at.0,
     });
-    let pending = trigger.pending.iter().enumerate().map(|(position, firing)| v1::DataFiring {
+    let now = runyard_types::TimestampMs(runyard_support::wall_ms());
+    let mut wait_reason = wait_reason.to_owned();
+    let pending = trigger.pending.iter().map(|firing| v1::DataFiring {
         cause: firing.to_string(),
         state: "pending".to_owned(),
-        reason: if position == 0 { wait_reason } else { "" }.to_owned(),
+        reason: match state.firing_wait(project, trigger, firing, now) {
+            Some(FiringWait::Uncounted) => "counting its new rows".to_owned(),
+            Some(FiringWait::Conditions(reason)) => reason,
+            None => std::mem::take(&mut wait_reason),
+        },
         ..Default::default()
     });
 

@@ -79,7 +79,7 @@ pub(super) fn made_from<'a>(
             .model(project, name)
             .and_then(|model| Some(&model.recorded_version(*version)?.made_from)),
         Ancestor::Checkpoint { trained_on, .. } => Some(trained_on),
-        Ancestor::Remote { .. } | Ancestor::File { .. } => None,
+        Ancestor::Remote { .. } | Ancestor::File { .. } | Ancestor::Selection(_) => None,
     };
     inputs.map_or(&[][..], Vec::as_slice)
 }
@@ -254,6 +254,9 @@ impl ProjectRecords<'_> {
                     node.principal = version.principal.clone();
                     node.pin = version.root.to_string();
                 }
+                if let Some(capture) = self.state.capture(self.project, name) {
+                    node.captured_from = capture.deployment.to_string();
+                }
                 "dataset"
             }
             LineageItem::Data(Ancestor::Model { name, version: number }) => {
@@ -274,6 +277,15 @@ impl ProjectRecords<'_> {
                     node.unrecorded = predates_lineage(version);
                 }
                 "model"
+            }
+            LineageItem::Data(Ancestor::Selection(selection)) => {
+                node.name = selection.to_string();
+                node.version = selection.version;
+                node.pin = selection.root.to_string();
+                if self.state.describe_lost_selection(self.project, selection).is_some() {
+                    node.state = "expired".to_owned();
+                }
+                "selection"
             }
             LineageItem::Data(Ancestor::Remote { source, pin, .. }) => {
                 node.name = source.clone();
@@ -305,7 +317,7 @@ impl ProjectRecords<'_> {
         if let LineageItem::Data(data) = item
             && let Some(removal) = self.state.removal_of(self.project, data)
         {
-            node.state = "removed".to_owned();
+            node.state = if removal.expired { "expired" } else { "removed" }.to_owned();
             node.removal = Some(LineageRemoval {
                 principal: removal.principal.clone(),
                 at_ms: removal.at.0,

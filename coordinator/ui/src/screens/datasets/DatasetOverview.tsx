@@ -4,6 +4,7 @@ import { useRpc, type DataFiring, type Dataset, type DatasetVersion } from "../.
 import { Age, Card, Chip, DataTable, EmptyState, Loaded, Page, StateBadge, type Column } from "../../components";
 import { formatBytes, formatCount } from "../../format";
 import { links } from "../../router";
+import { describeRows } from "../deployments/capture";
 import { LineageCard } from "../models/Lineage";
 import { AliasChip, OutdatedChip, RunLink, SLOW_POLL, SubjectHistory, useVersionsBefore, versionPage, VersionPager } from "../models/shared";
 
@@ -13,7 +14,7 @@ export function DatasetOverview({ name }: { name: string }) {
     <a key={it.name} href={links.dataset(name, { version: it.version })}><AliasChip name={it.name} version={it.version} /></a>
   ));
   return (
-    <Page title={name} crumbs={[{ label: "Datasets", href: links.dataset() }]} badge={aliases} cli={["datasets", "get", name]}>
+    <Page title={name} crumbs={[{ label: "Datasets", href: links.dataset() }]} badge={aliases} subtitle={query.data?.captured_from && <CapturedFrom dataset={query.data} />} cli={["datasets", "get", name]}>
       <Loaded query={query}>
         {(dataset) => (
           <>
@@ -28,6 +29,16 @@ export function DatasetOverview({ name }: { name: string }) {
   );
 }
 
+function CapturedFrom({ dataset: { captured_from: deployment, is_recording: isRecording } }: { dataset: Dataset }) {
+  if (!isRecording) return <>Captured from deployment {deployment}, which no longer adds rows</>;
+  return <>Captured from deployment <a href={links.deployment(deployment)}>{deployment}</a></>;
+}
+
+/** Returns a version's message, or the rows of a captured one. */
+export function describeVersion(version: DatasetVersion | undefined): string | undefined {
+  return version?.captured ? describeRows(version.captured.rows, version.captured.labelled_rows) : version?.message;
+}
+
 export function DatasetAliases({ dataset, version }: { dataset: Dataset; version: number }) {
   const names = dataset.aliases.filter((it) => it.version === version).map((it) => it.name);
   return <span class="aliases">{[...(version === dataset.latest ? ["latest"] : []), ...names].map((name) => <AliasChip key={name} name={name} />)}<OutdatedChip list={dataset} version={version} /></span>;
@@ -37,7 +48,7 @@ function VersionTable({ dataset }: { dataset: Dataset }) {
   const columns: Column<DatasetVersion>[] = [
     { key: "version", title: "Version", render: ({ version }) => <a href={links.dataset(dataset.name, { version })}><b>{dataset.name}@{version}</b></a> },
     { key: "aliases", title: "Aliases", render: ({ version }) => <DatasetAliases dataset={dataset} version={version} /> },
-    { key: "message", title: "Message", wide: true, render: (it) => <span class="clamped">{it.in_place && <Chip title={it.in_place}>in place</Chip>} {it.message}</span> },
+    { key: "message", title: "Message", wide: true, render: (it) => <span class="clamped">{it.in_place && <Chip title={it.in_place}>in place</Chip>} {describeVersion(it)}</span> },
     { key: "files", title: "Files", numeric: true, render: (it) => formatCount(it.files) },
     { key: "size", title: "Size", numeric: true, render: (it) => formatBytes(it.bytes) },
     { key: "by", title: "Added by", render: (it) => (it.run ? <RunLink run={it.run} /> : it.principal) },

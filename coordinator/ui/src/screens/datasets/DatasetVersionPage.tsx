@@ -7,7 +7,7 @@ import { formatBytes, plural } from "../../format";
 import { links } from "../../router";
 import { LineageCard } from "../models/Lineage";
 import { RunLink, ShortHash, SLOW_POLL } from "../models/shared";
-import { DatasetAliases } from "./DatasetOverview";
+import { DatasetAliases, describeVersion } from "./DatasetOverview";
 
 /** `selector` is a number, an alias or `latest`. */
 export function DatasetVersionPage({ name, selector }: { name: string; selector: string }) {
@@ -34,6 +34,7 @@ function VersionDetails({ reference, version }: { reference: string; version: Da
             ["Message", version.message && <span class="prose">{version.message}</span>],
             ["Added", <><Age ms={version.created_ms} />{version.principal && ` by ${version.principal}`}</>],
             ["Run", version.run && <RunLink run={version.run} />],
+            ["Rows", version.captured && describeVersion(version)],
             ["Size", `${formatBytes(version.bytes)} in ${plural(version.files, "file")}`],
             ["Digest", <ShortHash hash={version.root} copy />],
           ]}

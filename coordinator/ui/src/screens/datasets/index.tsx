@@ -1,11 +1,11 @@
 // The dataset registry.
 
 import { useRpc, type Dataset } from "../../api";
-import { Age, Card, DataTable, EmptyState, Loaded, Page, SearchInput, type Column } from "../../components";
+import { Age, Card, Chip, DataTable, EmptyState, Loaded, Page, SearchInput, type Column } from "../../components";
 import { formatBytes, formatCount } from "../../format";
 import { links, useParam } from "../../router";
 import { AliasChip, SLOW_POLL, useVersionSelector } from "../models/shared";
-import { DatasetOverview } from "./DatasetOverview";
+import { DatasetOverview, describeVersion } from "./DatasetOverview";
 import { DatasetVersionPage } from "./DatasetVersionPage";
 
 export function DatasetsScreen({ name }: { name: string }) {
@@ -19,7 +19,7 @@ const latest = (dataset: Dataset) => dataset.versions.find((it) => it.version ==
 const COLUMNS: Column<Dataset>[] = [
   { key: "name", title: "Dataset", sort: (it) => it.name, render: (it) => <a href={links.dataset(it.name)}><b>{it.name}</b></a> },
   { key: "aliases", title: "Aliases", render: ({ aliases }) => <span class="aliases">{aliases.map((it) => <AliasChip key={it.name} name={it.name} version={it.version} />)}</span> },
-  { key: "message", title: "Latest message", wide: true, render: (it) => <span class="clamped">{latest(it)?.message}</span> },
+  { key: "message", title: "Latest message", wide: true, render: (it) => <span class="clamped">{it.captured_from && <Chip>captured</Chip>} {describeVersion(latest(it))}</span> },
   { key: "triggers", title: "Starts", render: (it) => it.triggers.join(", ") },
   { key: "versions", title: "Versions", numeric: true, sort: (it) => it.versions_total, render: (it) => formatCount(it.versions_total) },
   { key: "size", title: "Latest size", numeric: true, sort: (it) => latest(it)?.bytes, render: (it) => it.versions.slice(-1).map(({ bytes }) => formatBytes(bytes)) },

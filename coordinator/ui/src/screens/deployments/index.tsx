@@ -7,8 +7,11 @@ import { plural } from "../../format";
 import { links } from "../../router";
 import { Releases } from "../models/Releases";
 import { SubjectHistory } from "../models/shared";
+import { CaptureCard } from "./CaptureCard";
+import { LiveCards } from "./LiveCards";
 import { ErrorRate, ModelLink, Percentile, readyReplicas, RequestCount, SuccessRate, TrafficSplit } from "./parts";
 import { failedRollout, revisionToUndo, servingRevision } from "./rollout";
+import { ReplayCard } from "./ReplayCard";
 import { Revisions } from "./Revisions";
 import { RollbackButton } from "./Rollback";
 import { RolloutCard } from "./RolloutCard";
@@ -92,6 +95,9 @@ function DeploymentPage({ name }: { name: string }) {
             <RolloutCard deployment={shown} />
             <WatchSignals deployment={shown} />
             <TrafficCharts deployment={shown} updatedMs={query.updatedMs} />
+            <CaptureCard deployment={shown} />
+            {shown.live && <LiveCards report={shown.live} />}
+            <ReplayCard deployment={shown} />
             <Revisions deployment={shown} />
             <Releases kind="deployment" name={name} />
             <SubjectHistory subject={name} kinds={/^(release|revision|rollout|deployment)\./} />

@@ -44,7 +44,7 @@ function graphNode({ id, kind, name, version, aliases, state, pin, run }: Lineag
     case "model":
       return { id, title, href: links.model(name, { version }), detail: detail(labels || state), state: state === "rolled_back" ? state : undefined };
     case "dataset":
-      return { id, title, href: state === "removed" ? undefined : links.dataset(name, { version }), detail: detail(labels || state) };
+      return { id, title, href: state === "removed" || state === "expired" ? undefined : links.dataset(name, { version }), detail: detail(labels || state) };
     case "deployment":
       return { id, title: name, href: links.deployment(name, { revision: version }), detail: `deployment · revision ${version}`, state };
     case "checkpoint":

@@ -1,9 +1,10 @@
 // Both distributions of the columns that `drift` checks compared.
 
+import type { ComponentChildren } from "preact";
 import type { Task } from "../../api";
 import { Card, Chip, Facts } from "../../components";
 import { formatCount, formatPercent, plural } from "../../format";
-import { barPairs, parseDrift, type ColumnComparison, type DriftReport } from "./drift";
+import { barPairs, parseDrift, type ColumnComparison, type DriftReport, type TableComparison } from "./drift";
 import { Message } from "./Explanation";
 import { taskName } from "./tasks";
 
@@ -19,22 +20,36 @@ export function DriftCards({ tasks, selected }: { tasks: Task[]; selected: Task 
 }
 
 function DriftCard({ task, report }: { task: Task; report: DriftReport }) {
-  const { rows, tolerance, columns, compared_columns: compared, drifted_columns: driftedCount } = report.comparison;
+  const { rows } = report.comparison;
+  const verdict = report.is_drifted ? <Chip tone={task.state === "succeeded" ? "warn" : "bad"}>drift</Chip> : <Chip tone="good">no drift found</Chip>;
+  return (
+    <ComparisonCard
+      title={<>Comparison of {taskName(task)} {verdict}</>}
+      comparison={report.comparison}
+      facts={[
+        ["Reference", report.reference],
+        ["Files", report.files.join(", ")],
+        ["Rows", <>{formatCount(rows[0])} → {formatCount(rows[1])}{report.row_finding && <p class="warn"><Message text={report.row_finding} /></p>}</>],
+      ]}
+    />
+  );
+}
+
+interface ComparisonCardProps {
+  title: ComponentChildren;
+  comparison: TableComparison;
+  facts: [name: string, value: ComponentChildren][];
+}
+
+export function ComparisonCard({ title, comparison, facts }: ComparisonCardProps) {
+  const { tolerance, columns, compared_columns: compared, drifted_columns: driftedCount } = comparison;
   const drifted = columns.filter((column) => column.is_drifted);
   const others = columns.filter((column) => !column.is_drifted);
-  const verdict = report.is_drifted ? <Chip tone={task.state === "succeeded" ? "warn" : "bad"}>drift</Chip> : <Chip tone="good">no drift found</Chip>;
   const legend = SIDES.map((side) => <span key={side} class="drift-key"><span class={`drift-bar ${side}`} />{side}</span>);
   return (
-    <Card class="drift" title={<>Comparison of {taskName(task)} {verdict}</>} actions={legend}>
+    <Card class="drift" title={title} actions={legend}>
       <div class="stack">
-        <Facts
-          items={[
-            ["Reference", report.reference],
-            ["Files", report.files.join(", ")],
-            ["Rows", <>{formatCount(rows[0])} → {formatCount(rows[1])}{report.row_finding && <p class="warn"><Message text={report.row_finding} /></p>}</>],
-            ["Columns", `${formatCount(driftedCount)} of ${formatCount(compared)} changed by more than the tolerance of ${formatPercent(tolerance, 2)}`],
-          ]}
-        />
+        <Facts items={[...facts, ["Columns", `${formatCount(driftedCount)} of ${formatCount(compared)} changed by more than the tolerance of ${formatPercent(tolerance, 2)}`]]} />
         {drifted.length > 0 && <Distributions columns={drifted} />}
         {driftedCount > drifted.length && <p class="muted">{plural(driftedCount - drifted.length, "more changed column")} not drawn.</p>}
         {others.length > 0 && (

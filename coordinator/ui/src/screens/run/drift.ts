@@ -13,19 +13,21 @@ export interface ColumnComparison {
   bins: { label: string; shares: Pair<number> }[];
 }
 
+export interface TableComparison {
+  rows: Pair<number>;
+  tolerance: number;
+  compared_columns: number;
+  drifted_columns: number;
+  /** The most changed come first. */
+  columns: ColumnComparison[];
+}
+
 export interface DriftReport {
   reference: string;
   files: string[];
   is_drifted: boolean;
   row_finding: string | null;
-  comparison: {
-    rows: Pair<number>;
-    tolerance: number;
-    compared_columns: number;
-    drifted_columns: number;
-    /** The most changed come first. */
-    columns: ColumnComparison[];
-  };
+  comparison: TableComparison;
 }
 
 export interface BarPair {
@@ -38,14 +40,26 @@ export interface BarPair {
   lengths: Pair<number>;
 }
 
+function isComparison({ rows, columns }: TableComparison): boolean {
+  return Array.isArray(rows) && columns.every((column) => [column.changes, column.null_shares, column.bins].every(Array.isArray));
+}
+
 /** Returns no comparisons for text that is empty, damaged or of an unknown form. */
 export function parseDrift(json: string): DriftReport[] {
-  const isColumn = (column: ColumnComparison) => [column.changes, column.null_shares, column.bins].every(Array.isArray);
   try {
     const reports = JSON.parse(json) as DriftReport[];
-    return reports.filter(({ files, comparison }) => Array.isArray(files) && Array.isArray(comparison.rows) && comparison.columns.every(isColumn));
+    return reports.filter(({ files, comparison }) => Array.isArray(files) && isComparison(comparison));
   } catch {
     return [];
+  }
+}
+
+/** Returns `undefined` for text that is empty, damaged or of an unknown form. */
+export function parseComparison(json: string): TableComparison | undefined {
+  try {
+    return [JSON.parse(json) as TableComparison].find(isComparison);
+  } catch {
+    return undefined;
   }
 }
 

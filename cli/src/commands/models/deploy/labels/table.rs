@@ -1,0 +1,330 @@
+//! Reads the labels of a file, or of a directory's tables, and checks all of them before any is sent.
+
+use std::path::Path;
+
+use runyard_checks::list_data_files;
+use runyard_errors::{CliError, Result};
+use runyard_proto::{LABEL_BYTES_MAX, LABELS_BYTES_MAX, LABELS_MAX, label_bytes, v1};
+use runyard_tables::{
+    Cell, CellKind, Column, ColumnRole, Contents, LeftOutReason, Position, RowSink, Stop,
+    quote_cell,
+};
+
+use super::columns::{ColumnChooser, LabelColumns};
+use super::values;
+
+const DAY_MS: u64 = 86_400_000;
+
+/// How labels find their rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum JoinKind {
+    Request,
+    Key,
+    KeyAndTime,
+}
+
+/// The labels of a table, without repeats.
+#[derive(Debug)]
+pub(super) struct LabelTable {
+    pub(super) join: JoinKind,
+    pub(super) labels: Vec<v1::RowLabel>,
+    pub(super) rows_without_label: u64,
+    /// Rows that say the same as an earlier one.
+    pub(super) repeated_rows: u64,
+    /// What was skipped, or read in an unusual way.
+    pub(super) notes: Vec<String>,
+}
+
+/// Reads the table or the directory of tables at `path`.
+pub(super) fn read(path: &Path, chooser: &ColumnChooser) -> Result<LabelTable> {
+    let invalid = |path: &Path, problem: String| {
+        CliError::usage(format!("cannot read labels from {}: {problem}", path.display()))
+    };
+    let files = list_data_files(path).map_err(|error| invalid(path, error.to_string()))?;
+    if files.is_empty() {
+        return Err(invalid(path, "it is no CSV, TSV, JSON, Parquet or Arrow table".to_owned()));
+    }
+
+    let is_directory = path.is_dir();
+    let (mut collected, mut notes) = (CollectedLabels::default(), Vec::new());
+    for file in &files {
+        let mut sink = LabelSink::new(chooser, &file.name, &mut collected);
+        let contents = file.read(&mut sink);
+        match sink.finish(contents.map_err(|error| error.to_string())) {
+            Ok(Contents::Table(report)) => {
+                notes.extend(report.notes.iter().map(|note| format!("{}: {note}", file.name)));
+            }
+            // Such as a captured dataset's `_recent-requests`, which no loader reads.
+            Ok(Contents::LeftOut(_)) if is_directory && file.name.starts_with('_') => {}
+            Ok(Contents::LeftOut(LeftOutReason::Empty | LeftOutReason::Auxiliary))
+                if is_directory => {}
+            Ok(Contents::LeftOut(reason)) => return Err(invalid(&file.path, reason.to_string())),
+            Err(problem) => return Err(invalid(&file.path, problem)),
+        }
+    }
+
+    collected.into_table(notes, is_directory).map_err(|problem| invalid(path, problem))
+}
+
+/// A label, and where it was read.
+#[derive(Debug)]
+struct ReadLabel<'a> {
+    label: v1::RowLabel,
+    file: &'a str,
+    position: Position,
+}
+
+impl ReadLabel<'_> {
+    /// Returns what the label is for.
+    fn target(&self) -> (&str, Option<u32>, Option<u64>) {
+        (&self.label.id, self.label.row, self.label.time_ms)
+    }
+}
+
+#[derive(Debug, Default)]
+struct CollectedLabels<'a> {
+    /// Set by the first label.
+    join: Option<JoinKind>,
+    labels: Vec<ReadLabel<'a>>,
+    bytes: u64,
+    rows_without_label: u64,
+    /// The first word, such as `None`, that was read as no label.
+    null_word: Option<String>,
+}
+
+impl<'a> CollectedLabels<'a> {
+    fn add(&mut self, join: JoinKind, read: ReadLabel<'a>) -> Result<(), String> {
+        let position = read.position;
+        if *self.join.get_or_insert(join) != join {
+            return Err(format!(
+                "{position} is not joined by the same columns as the rows before it; give every \
+                 label the same ones"
+            ));
+        }
+
+        let bytes = label_bytes(&read.label);
+        if bytes > LABEL_BYTES_MAX {
+            let limit_kib = LABEL_BYTES_MAX >> 10;
+            return Err(format!("{position}: the label exceeds the limit of {limit_kib} KiB"));
+        }
+        self.bytes += bytes;
+        if self.labels.len() as u64 == LABELS_MAX || self.bytes > LABELS_BYTES_MAX {
+            return Err(format!(
+                "one command takes at most {LABELS_MAX} labels and {} MiB, which {position} \
+                 exceeds; split the table",
+                LABELS_BYTES_MAX >> 20
+            ));
+        }
+
+        self.labels.push(read);
+        Ok(())
+    }
+
+    fn into_table(
+        mut self,
+        mut notes: Vec<String>,
+        names_files: bool,
+    ) -> Result<LabelTable, String> {
+        let Some(join) = self.join else {
+            return Err(match self.rows_without_label {
+                0 => "it has no rows".to_owned(),
+                _ => "none of its rows has a label".to_owned(),
+            });
+        };
+
+        // The sort is stable, so a conflict names its rows in the order of the file.
+        self.labels.sort_by(|first, second| first.target().cmp(&second.target()));
+        let is_conflict = |pair: &&[ReadLabel<'_>]| {
+            pair[0].target() == pair[1].target() && pair[0].label != pair[1].label
+        };
+        if let Some(pair) = self.labels.windows(2).find(is_conflict) {
+            return Err(describe_conflict(&pair[0], &pair[1], join, names_files));
+        }
+
+        let rows_with_label = self.labels.len();
+        let mut labels: Vec<_> = self.labels.into_iter().map(|read| read.label).collect();
+        labels.dedup();
+        let is_midnight =
+            |label: &v1::RowLabel| label.time_ms.is_some_and(|ms| ms.is_multiple_of(DAY_MS));
+        if labels.iter().all(is_midnight) {
+            notes.push(
+                "a date means its first moment in UTC, so a label is not given to the requests of \
+                 its own day; write the end of the day to include them"
+                    .to_owned(),
+            );
+        }
+        notes.extend(self.null_word.map(|word| {
+            format!("{} is read as no label; in JSON and Parquet it is text", quote_cell(&word))
+        }));
+        Ok(LabelTable {
+            join,
+            repeated_rows: (rows_with_label - labels.len()) as u64,
+            labels,
+            rows_without_label: self.rows_without_label,
+            notes,
+        })
+    }
+}
+
+fn describe_conflict(
+    first: &ReadLabel<'_>,
+    second: &ReadLabel<'_>,
+    join: JoinKind,
+    names_files: bool,
+) -> String {
+    let describe = |read: &ReadLabel<'_>| {
+        let file = if names_files { format!(" of {}", read.file) } else { String::new() };
+        format!("{} in {}{file}", quote_cell(&read.label.label_json), read.position)
+    };
+    let remedy = match join {
+        JoinKind::Request if first.label.row.is_none() => {
+            ", or name the column with their positions in the batch with `--row-column`"
+        }
+        JoinKind::Key => ", or name the column with their times with `--time-column`",
+        JoinKind::Request | JoinKind::KeyAndTime => "",
+    };
+    let (id, first, second) = (quote_cell(&first.label.id), describe(first), describe(second));
+    format!("{id} has two labels, {first} and {second}; keep one{remedy}")
+}
+
+/// Turns the rows of one file into labels.
+struct LabelSink<'a, 'b> {
+    chooser: &'a ColumnChooser,
+    file: &'a str,
+    collected: &'b mut CollectedLabels<'a>,
+    names: Vec<String>,
+    /// `None` until a row needs them, and again when JSON adds a column.
+    columns: Option<LabelColumns>,
+    /// The current row's cells, in the columns that may be chosen.
+    cells: Vec<(usize, CellKind, String)>,
+    position: Position,
+    /// Why the read was stopped.
+    problem: Option<String>,
+}
+
+impl<'a, 'b> LabelSink<'a, 'b> {
+    fn new(
+        chooser: &'a ColumnChooser,
+        file: &'a str,
+        collected: &'b mut CollectedLabels<'a>,
+    ) -> Self {
+        Self {
+            chooser,
+            file,
+            collected,
+            names: Vec::new(),
+            columns: None,
+            cells: Vec::new(),
+            position: Position::Row(0),
+            problem: None,
+        }
+    }
+
+    fn finish(self, contents: Result<Contents, String>) -> Result<Contents, String> {
+        if let Some(problem) = self.problem {
+            return Err(problem);
+        }
+        if matches!(&contents, Ok(Contents::Table(report)) if report.rows > 0) {
+            self.chooser.choose(&self.names)?;
+        }
+        contents
+    }
+
+    fn cell_in(&self, column: usize) -> Cell<'_> {
+        let cell = self.cells.iter().find(|(number, ..)| *number == column);
+        cell.map_or(Cell::NULL, |(_, kind, text)| Cell::new(*kind, text))
+    }
+
+    /// Parses the current row's cell in `column`, if there is such a column.
+    fn parse<T>(
+        &self,
+        column: Option<usize>,
+        parse: fn(Cell<'_>) -> Result<Option<T>, &'static str>,
+    ) -> Result<Option<T>, String> {
+        let Some(column) = column else { return Ok(None) };
+        let (cell, name) = (self.cell_in(column), &self.names[column]);
+        parse(cell).map_err(|problem| {
+            format!("{}: {} in `{name}` {problem}", self.position, quote_cell(cell.text))
+        })
+    }
+
+    fn collect_row(&mut self) -> Result<(), String> {
+        let label_column = match self.columns {
+            Some(columns) => Some(columns.label),
+            None => self.chooser.find_label(&self.names)?,
+        };
+        let Some(label_json) = self.parse(label_column, values::label_json)? else {
+            let word = label_column.map_or("", |column| self.cell_in(column).text.trim());
+            if self.collected.null_word.is_none() && matches!(word, "None" | "N/A" | "n/a") {
+                self.collected.null_word = Some(word.to_owned());
+            }
+            self.collected.rows_without_label += 1;
+            return Ok(());
+        };
+
+        let columns = self.columns.map_or_else(|| self.chooser.choose(&self.names), Ok)?;
+        self.columns = Some(columns);
+        let lacks = |column: usize| {
+            format!("{} has a label, but no `{}`", self.position, self.names[column])
+        };
+
+        let id = self.cell_in(columns.id).text.trim().to_owned();
+        if id.is_empty() {
+            return Err(lacks(columns.id));
+        }
+        let row = self.parse(columns.row, values::batch_row)?;
+        let time_ms = self.parse(columns.time, values::time_ms)?;
+        let join = match (columns.is_by_key, columns.time) {
+            (false, _) => JoinKind::Request,
+            (true, None) => JoinKind::Key,
+            (true, Some(column)) if time_ms.is_none() => return Err(lacks(column)),
+            (true, Some(_)) => JoinKind::KeyAndTime,
+        };
+
+        let label = v1::RowLabel { id, label_json, row, time_ms };
+        self.collected.add(join, ReadLabel { label, file: self.file, position: self.position })
+    }
+}
+
+impl RowSink for LabelSink<'_, '_> {
+    fn add_column(&mut self, column: Column<'_>) -> Result<bool, Stop> {
+        self.names.push(column.name.to_owned());
+        self.columns = None;
+        Ok(self.chooser.may_be_chosen(column.name))
+    }
+
+    fn start_row(&mut self, position: Position) -> Result<(), Stop> {
+        self.position = position;
+        self.cells.clear();
+        Ok(())
+    }
+
+    fn cell(&mut self, column: usize, cell: Cell<'_>) -> Result<(), Stop> {
+        self.cells.push((column, cell.kind, cell.text.to_owned()));
+        Ok(())
+    }
+
+    fn end_row(&mut self) -> Result<(), Stop> {
+        self.collect_row().map_err(|problem| {
+            self.problem = Some(problem);
+            Stop
+        })
+    }
+
+    fn expects(&self, name: &str, _cell: Cell<'_>) -> bool {
+        self.chooser.may_be_label(name)
+    }
+
+    fn role(&self, name: &str) -> ColumnRole {
+        if self.chooser.may_be_id(name) {
+            ColumnRole::Key
+        } else if self.chooser.may_be_label(name) {
+            ColumnRole::Label
+        } else {
+            ColumnRole::Other
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

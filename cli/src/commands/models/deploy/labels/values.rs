@@ -1,0 +1,159 @@
+//! Interprets the cells of a table of labels. An error is the end of a sentence about the cell.
+
+use runyard_checks::Value;
+use runyard_tables::{Cell, CellKind};
+
+/// What a spreadsheet writes for a formula that failed. `#N/A` is null.
+const SPREADSHEET_ERRORS: [&str; 6] = ["#DIV/0!", "#NAME?", "#NULL!", "#NUM!", "#REF!", "#VALUE!"];
+
+/// Returns a label as JSON, or `None` for a cell that data checks count as null.
+pub(super) fn label_json(cell: Cell<'_>) -> Result<Option<String>, &'static str> {
+    let text = cell.text.trim();
+    if Value::of(cell, None).is_none() || text.is_empty() {
+        return Ok(None);
+    }
+
+    let json = match cell.kind {
+        CellKind::Number if !text.parse().is_ok_and(f64::is_finite) => {
+            return Err("is not a finite number");
+        }
+        CellKind::Number | CellKind::Bool | CellKind::Nested => text.to_owned(),
+        CellKind::Unquoted | CellKind::Quoted => untyped_json(text)?,
+        CellKind::Text | CellKind::Null => serde_json::Value::from(cell.text).to_string(),
+    };
+    Ok(Some(json))
+}
+
+/// Returns the JSON value that the text of a CSV cell stands for. `007` is a code, and stays text.
+fn untyped_json(text: &str) -> Result<String, &'static str> {
+    if ["true", "false"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
+        return Ok(text.to_ascii_lowercase());
+    }
+    if SPREADSHEET_ERRORS.contains(&text) {
+        return Err("is the error of a formula; correct or empty the cell");
+    }
+    if text.starts_with("['") {
+        return Err("is a Python list; write it as JSON, with double quotes");
+    }
+
+    // JSON has no `+1` and no `.5`.
+    let number = match text.as_bytes() {
+        [b'+', b'0'..=b'9', ..] => text[1..].to_owned(),
+        [b'.', ..] | [b'-', b'.', ..] => text.replacen('.', "0.", 1),
+        _ => text.to_owned(),
+    };
+    Ok(match serde_json::from_str(&number) {
+        Ok(serde_json::Value::Number(_)) => number,
+        Ok(nested @ (serde_json::Value::Array(_) | serde_json::Value::Object(_))) => {
+            nested.to_string()
+        }
+        _ => serde_json::Value::from(text).to_string(),
+    })
+}
+
+/// Returns a position in a batch. pandas writes `2.0` in a column that has a null.
+pub(super) fn batch_row(cell: Cell<'_>) -> Result<Option<u32>, &'static str> {
+    if Value::of(cell, None).is_none() {
+        return Ok(None);
+    }
+
+    let text = cell.text.trim();
+    let row = text.strip_suffix(".0").unwrap_or(text).parse();
+    row.map(Some).map_err(|_| "is not a position in a batch, which counts from 0")
+}
+
+/// Returns a time in milliseconds since 1970. A time without an offset is in UTC.
+pub(super) fn time_ms(cell: Cell<'_>) -> Result<Option<u64>, &'static str> {
+    if Value::of(cell, None).is_none() {
+        return Ok(None);
+    }
+
+    let text = cell.text.trim();
+    let time_ms = match text.parse() {
+        Ok(number) => unix_time_ms(number),
+        Err(_) => iso_time_ms(text.strip_suffix(" UTC").unwrap_or(text)),
+    };
+    time_ms.map(Some).ok_or("is not a time; write it like 2026-05-31 or 2026-05-31T14:00:00Z")
+}
+
+/// Reads seconds, milliseconds, microseconds or nanoseconds. From 2001 to 2286, the number of
+/// digits tells them apart.
+fn unix_time_ms(number: f64) -> Option<u64> {
+    let candidates = [number * 1e3, number, number / 1e3, number / 1e6];
+    let time_ms = candidates.into_iter().find(|time_ms| (1e12..1e13).contains(time_ms))?;
+    Some(time_ms.round() as u64)
+}
+
+fn iso_time_ms(text: &str) -> Option<u64> {
+    let instant = text.parse::<jiff::Timestamp>().or_else(|_| {
+        let time: jiff::civil::DateTime = text.parse()?;
+        jiff::tz::Offset::UTC.to_timestamp(time)
+    });
+    u64::try_from(instant.ok()?.as_millisecond()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn csv(text: &str) -> Cell<'_> {
+        Cell::new(CellKind::Unquoted, text)
+    }
+
+    #[test]
+    fn csv_label_gets_its_type_and_codes_stay_text() {
+        for (text, json) in [
+            (" 1 ", "1"),
+            ("+1", "1"),
+            ("-.5", "-0.5"),
+            ("TRUE", "true"),
+            ("[1, 0]", "[1,0]"),
+            ("007", r#""007""#),
+            (".net", r#"".net""#),
+            ("[deleted]", r#""[deleted]""#),
+            (r#"say "hi""#, r#""say \"hi\"""#),
+        ] {
+            assert_eq!(label_json(csv(text)), Ok(Some(json.to_owned())), "{text}");
+        }
+        for text in ["", " ", "NA", "nan", "null"] {
+            assert_eq!(label_json(csv(text)), Ok(None), "{text}");
+        }
+        assert!(label_json(csv("['a', 'b']")).is_err());
+        assert!(label_json(csv("#DIV/0!")).is_err());
+    }
+
+    #[test]
+    fn typed_label_keeps_its_type() {
+        let label = |kind, text| label_json(Cell::new(kind, text));
+        assert_eq!(label(CellKind::Text, "1"), Ok(Some(r#""1""#.to_owned())));
+        assert_eq!(label(CellKind::Text, "None"), Ok(Some(r#""None""#.to_owned())));
+        assert_eq!(label(CellKind::Number, "NaN"), Ok(None));
+        assert!(label(CellKind::Number, "inf").is_err());
+    }
+
+    #[test]
+    fn times_are_iso_or_unix_and_ambiguous_ones_are_refused() {
+        for text in [
+            "2023-11-14T22:13:20Z",
+            "2023-11-14 22:13:20",
+            "2023-11-14 22:13:20 UTC",
+            "2023-11-14 23:13:20+01",
+            "1700000000",
+            "1700000000000",
+            "1700000000000000000",
+        ] {
+            assert_eq!(time_ms(csv(text)), Ok(Some(1_700_000_000_000)), "{text}");
+        }
+        assert_eq!(time_ms(csv("1970-01-02")), Ok(Some(86_400_000)));
+        for text in ["01/02/2024", "45000", "20240102", "1969-01-01", "inf"] {
+            assert!(time_ms(csv(text)).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn batch_row_is_a_whole_number() {
+        assert_eq!(batch_row(csv("2.0")), Ok(Some(2)));
+        assert_eq!(batch_row(csv("")), Ok(None));
+        assert!(batch_row(csv("-1")).is_err() && batch_row(csv("1.5")).is_err());
+    }
+}
