@@ -97,3 +97,29 @@ fn new_version_repeats_the_latest_trusted_run_once_and_untrusted_results_are_nev
     cluster.cli(&code, &["triggers", "rm", "clean"]).exits(0);
     assert_eq!(json(&cluster, &["triggers", "ls"])["items"], json!([]));
 }
+
+#[test]
+fn version_starts_a_run_only_with_enough_new_rows_in_its_tables() {
+    let mut cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).start();
+    let code = cluster.folder("code");
+    let file = "version: 2\nname: count\ntriggers: { dataset: [{ name: raw, min-new-rows: 3 }] }\n\
+                stages: { a: { run: 'true', resources: { cpu: 0.1 } } }\n";
+    write_files(&code, &[("runyard.yaml", file)]);
+    add_rows(&cluster, "n\n1\n2\n3\n");
+    cluster.cli(&code, &["run", "--detach"]).exits(0);
+
+    let wait_for_outcome = |text: &str| {
+        wait_for(text, PATIENCE, || {
+            let triggers = json(&cluster, &["triggers", "ls"]).to_string();
+            if triggers.contains(text) { Ok(()) } else { Err(triggers) }
+        });
+    };
+    add_rows(&cluster, "n\n1\n2\n3\n4\n5\n");
+    wait_for_outcome("waiting for 3 new rows (has 2)");
+    add_rows(&cluster, "PK\u{3}\u{4}");
+    wait_for_outcome("cannot count its rows: rows.csv: the file is a zip archive");
+
+    add_rows(&cluster, "n\n1\n2\n3\n4\n5\n6\n");
+    wait_for_outcome("count-2");
+    cluster.stop();
+}

@@ -2,15 +2,21 @@
 
 mod alarms;
 mod autoscaling;
+mod capture;
 mod chat_example;
 mod clients;
 mod fixture;
 mod inputs;
 mod keys;
+mod live_quality;
 mod operations;
 mod presets;
 mod programs;
 mod real_servers;
+mod replay;
+mod retrain_example;
+mod row_expiry;
+mod row_selection;
 mod staging;
 mod staying_up;
 mod steps;

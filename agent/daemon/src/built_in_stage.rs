@@ -1,4 +1,5 @@
-//! The process of a built-in stage, which pins, verifies, fetches or checks an input, or compares two.
+//! The process of a built-in stage, which pins, verifies, fetches, selects or checks an input, or
+//! compares two.
 //!
 //! It runs under a shim like any stage, so its requests have a stage's user and environment, and the
 //! project's secrets are its only credentials.
@@ -8,6 +9,7 @@
 mod check;
 mod overlap;
 mod references;
+mod select;
 mod staging;
 
 use std::io::Write as _;
@@ -97,6 +99,7 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
         }
         PreparationStep::Check => check::run_checks(&preparation.input, &client, &runtime)?,
         PreparationStep::Overlap => overlap::find_overlap(&preparation)?,
+        PreparationStep::Select => select::select(&preparation.input)?,
     };
 
     log(&summary);

@@ -7,6 +7,7 @@ mod heartbeat;
 mod hello;
 mod join;
 pub(crate) mod renewal;
+mod replay;
 mod requests;
 mod routes;
 mod stream;

@@ -19,6 +19,8 @@ pub(crate) const API_KEY: HeaderName = HeaderName::from_static("x-api-key");
 pub(crate) const KEY_NAME: HeaderName = HeaderName::from_static("x-runyard-key-name");
 /// Marks a mirrored request, whose response does not reach the client.
 pub(crate) const SHADOW: HeaderName = HeaderName::from_static("x-runyard-shadow");
+/// Marks a captured request that is sent again before a rollout.
+pub(crate) const REPLAY: HeaderName = HeaderName::from_static("x-runyard-replay");
 pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -141,8 +143,8 @@ fn strip_unreadable_codings(headers: &mut HeaderMap) {
 /// Removes the headers that only the gateway sets, and other spellings of the headers that an outer
 /// proxy may set too. WSGI servers read `_` in a name as `-`.
 pub(crate) fn strip_reserved(headers: &mut HeaderMap) {
-    static RESERVED: [HeaderName; 5] =
-        [KEY_NAME, SHADOW, FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_PREFIX];
+    static RESERVED: [HeaderName; 6] =
+        [KEY_NAME, SHADOW, REPLAY, FORWARDED_HOST, FORWARDED_PROTO, FORWARDED_PREFIX];
     let is_reserved = |name: &&HeaderName| {
         let text = name.as_str();
         let dashed = text.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });

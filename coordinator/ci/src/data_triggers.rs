@@ -16,9 +16,9 @@ use runyard_requests::auth::authorization::describe_operator_stage;
 use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_state::entity::{DataFiring, DataTriggerKey, Role, RunTemplate, TriggerOwner};
 use runyard_state::{Command, DataTriggerChange, IdempotencyKey, RefuseFiring, SubmitRun};
-use runyard_support::truncate_with_ellipsis;
+use runyard_support::{truncate_with_ellipsis, wall_ms};
 use runyard_transport::task::blocking;
-use runyard_types::{Digest, Uid, encode};
+use runyard_types::{Digest, TimestampMs, Uid, encode};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
@@ -29,6 +29,8 @@ use crate::context::CiContext;
 const PASS_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// How long a firing waits after a temporary failure, such as a full quota.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How late the end of a cool-down is noticed, which changes nothing in the state.
+const COOL_DOWN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REASON_BYTES_MAX: usize = 1_000;
 
 /// Runs until `stop`.
@@ -44,17 +46,22 @@ async fn follow_state(ctx: &CiContext) {
         changes.mark_unchanged();
         let triggers = ctx.replicated.local_view().state.data_triggers.triggers.clone();
         let previously_handled_at = std::mem::take(&mut handled_at);
+        let mut has_waiting_firing = false;
         for (key, trigger) in &triggers {
             let (project, owner) = key;
-            match (owner, &trigger.template, trigger.pending.front(), trigger.pending.back()) {
+            let now = TimestampMs(wall_ms());
+            let due = ctx.replicated.local_view().state.due_firings(project, trigger, now);
+            has_waiting_firing |= due.len() < trigger.pending.len();
+
+            match (owner, &trigger.template, due.first()) {
                 // A poll handles all firings, and tries again by itself.
-                (TriggerOwner::Repository { repository, .. }, _, _, Some(newest)) => {
-                    if !previously_handled_at.contains_key(&newest.number) {
+                (TriggerOwner::Repository { repository, .. }, _, _) => {
+                    if due.iter().any(|it| !previously_handled_at.contains_key(&it.number)) {
                         ctx.repositories.request_poll(&(project.clone(), repository.clone()));
                     }
-                    handled_at.insert(newest.number, Instant::now());
+                    handled_at.extend(due.iter().map(|firing| (firing.number, Instant::now())));
                 }
-                (_, Some(template), Some(oldest), _) => {
+                (_, Some(template), Some(oldest)) => {
                     let recent_attempt = previously_handled_at
                         .get(&oldest.number)
                         .filter(|at| at.elapsed() < RETRY_INTERVAL);
@@ -72,9 +79,10 @@ async fn follow_state(ctx: &CiContext) {
 
         sleep(PASS_INTERVAL_MIN).await;
         tokio::select! {
-            // Both branches are cancel-safe.
+            // All branches are cancel-safe.
             changed = changes.changed() => if changed.is_err() { return },
             () = sleep(RETRY_INTERVAL), if !handled_at.is_empty() => {}
+            () = sleep(COOL_DOWN_CHECK_INTERVAL), if has_waiting_firing => {}
         }
     }
 }
@@ -100,7 +108,7 @@ async fn fire(
     let is_fault =
         !matches!(failure.code(), Code::AlreadyExists | Code::Unavailable | Code::Internal);
     let can_alert = ctx.replicated.local_view().state.version_tracks_triggers();
-    let alert = if is_fault && can_alert { Some(webhooks(template).await) } else { None };
+    let alert = if is_fault && can_alert { Some(template_webhooks(template).await) } else { None };
 
     let refusal =
         RefuseFiring { trigger: key.clone(), firing: firing.number, reason, is_temporary, alert };
@@ -112,7 +120,7 @@ async fn fire(
 }
 
 /// Returns the `notify:` of the submitted file, whose run may have been archived.
-async fn webhooks(template: &RunTemplate) -> Vec<Notify> {
+pub async fn template_webhooks(template: &RunTemplate) -> Vec<Notify> {
     let file = template.file.clone();
     let parsed = blocking(move || runyard_pipeline::parse(&file.name, &file.text).ok()).await;
     parsed.ok().flatten().map(|parsed| parsed.pipeline.notify).unwrap_or_default()

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use self::context::{CiContext, CiHost};
+pub use self::data_triggers::template_webhooks;
 
 /// Starts polling, data triggers and delivery. All end with `stop`.
 pub fn start(ctx: &CiContext, tracker: &TaskTracker, stop: &CancellationToken) {

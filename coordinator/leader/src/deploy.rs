@@ -105,10 +105,13 @@ fn follow_alias_command(state: &State, deployment: &Deployment) -> Option<Comman
     let version =
         state.model(&deployment.project, &serving.spec.model)?.version(alias_move.version)?;
 
-    // A restarted revision has no rollout steps, but the next model must take the original's.
+    // A restarted revision has no steps or replay, but the next model must take the original's.
     let original = if deployment.is_restart(serving) {
         let mut specs = deployment.current_revisions().iter().rev().map(|revision| &revision.spec);
-        specs.find(|spec| !spec.steps().is_empty() && spec.for_restart() == serving.spec)
+        specs.find(|spec| {
+            (!spec.steps().is_empty() || spec.options.replay.is_some())
+                && spec.for_restart() == serving.spec
+        })
     } else {
         None
     };

@@ -161,6 +161,7 @@ fn desired_worker(
     };
     spec.gpu_share = gpu_share(state, task, worker);
     spec.allows_overlay = crate::input_overlays::allows_overlay(state, task);
+    spec.uncached_roots = crate::captured_inputs::captured_roots(state, task);
 
     Some(wire::DesiredWorker {
         project: key.attempt.task.project.to_string(),

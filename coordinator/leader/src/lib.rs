@@ -15,6 +15,7 @@
 
 mod agent_release;
 pub mod cache_trust;
+mod captured_inputs;
 pub mod content_key;
 pub mod context;
 pub mod deploy;
@@ -41,6 +42,7 @@ pub mod permissions;
 pub mod preparation;
 pub mod push;
 pub mod release;
+pub mod replay;
 mod replica_drain;
 pub mod reports;
 pub mod reproduction;

@@ -11,6 +11,7 @@ use runyard_types::{Parent, TaskKey};
 
 pub(crate) use self::datasets_cache::separate_datasets_caches;
 pub use crate::agent_release::has_agent_before_0_3;
+use crate::captured_inputs::captured_roots;
 use crate::shell;
 use crate::soft_state::{AgentCapabilities, LeaderSoftState};
 
@@ -33,6 +34,13 @@ pub fn mark_old_agents(soft_state: &LeaderSoftState, fleet: &mut ClusterSnapshot
 
 /// Returns whether the task uses features that an agent of release 0.2.0 lacks.
 pub(crate) fn needs_agent_0_3(state: &State, task: &TaskKey) -> bool {
+    // Such an agent would keep captured rows in its cache.
+    let reads_captured_rows = |task: &Task| !captured_roots(state, task).is_empty();
+    if !state.captures.is_empty() && state.tasks.get(task).is_some_and(|it| reads_captured_rows(it))
+    {
+        return true;
+    }
+
     match &task.parent {
         Parent::Stage { run, .. } => {
             let found = state.run(&task.project, run).zip(state.tasks.get(task));
@@ -51,6 +59,7 @@ fn stage_task_needs_agent_0_3(state: &State, run: &Run, task: &Task) -> bool {
 
     stage.tune.as_ref().is_some_and(|tune| tune.needs_whole_curve())
         || stage.seed.is_some()
+        || stage.preparation.as_ref().is_some_and(|built_in| built_in.input.rows.is_some())
         || stage.preparation.as_ref().is_some_and(|built_in| built_in.overlap.is_some())
         || stage.preparation.as_ref().is_some_and(|built_in| built_in.input.connection.is_some())
         || stage.preparation.as_ref().is_some_and(|built_in| {
@@ -143,6 +152,15 @@ mod tests {
         env.submit_with(file, |run| run.pipeline.add_preparation_stages(|_| None));
         assert!(needs_agent_0_3(&env.state, &task("t-1/a.overlap")));
         assert!(!needs_agent_0_3(&env.state, &task("t-1/a")));
+    }
+
+    #[test]
+    fn selection_needs_a_new_agent_even_before_there_is_a_dataset() {
+        let mut env = StateFixture::finalized();
+        let file = "version: 2\nname: t\nstages:\n  a:\n    run: x\n    \
+                    inputs: { i: { from: 'dataset://d', rows: labelled, optional: true } }\n";
+        env.submit_with(file, |run| run.pipeline.add_preparation_stages(|_| None));
+        assert!(needs_agent_0_3(&env.state, &task("t-1/i.select")));
     }
 
     #[test]

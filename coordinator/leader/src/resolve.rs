@@ -57,6 +57,7 @@ pub fn task_readiness(
     if let Some(reason) = preparation::unprepared_reason(state, run, stage)? {
         return Ok(TaskReadiness::Resolved(Resolution::Skip { reason }));
     }
+    crate::captured_inputs::check_fork_inputs(state, run, stage)?;
     if run.missing_approval(stage, task).is_some() {
         return Ok(TaskReadiness::Resolved(Resolution::RequestApproval));
     }

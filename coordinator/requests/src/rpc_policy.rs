@@ -362,6 +362,13 @@ pub static RPCS: &[RpcPolicy] = &[
         .subject_field(2)
         .audited()
         .audit_fields(&[AuditField::Number(3, "replicas")]),
+    // The handler requires an operator if the labels can get production retrained or rolled back.
+    users("/runyard.v1.Models/AddLabels", Submitter, RoleScope::Project)
+        .long_running()
+        .traffic(Bulk)
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[AuditField::Text(3, "key"), AuditField::Number(4, "labels")]),
     users("/runyard.v1.Models/RestartDeployment", Operator, RoleScope::Project)
         .browser()
         .subject_field(2)
@@ -613,6 +620,7 @@ pub static RPCS: &[RpcPolicy] = &[
     RpcPolicy::new("/runyard.agent.v1.Agent/Seal", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/PlanKeptFiles", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/KeepFiles", CallerKind::Agents),
+    RpcPolicy::new("/runyard.agent.v1.Agent/UploadCapture", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/Tail", CallerKind::Agents).traffic(Stream),
     // Reports host diagnostics.
     RpcPolicy::new("/runyard.agent.v1.Agent/Checked", CallerKind::Agents),

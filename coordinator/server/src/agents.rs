@@ -1,6 +1,7 @@
 //! The coordinator's side of the agent protocol: enrolment, sessions, reports, logs, and requests that agents answer.
 
 pub(crate) mod callbacks;
+pub(crate) mod capture_upload;
 mod clone_detection;
 pub(crate) mod connectivity;
 pub(crate) mod context;

@@ -30,6 +30,7 @@ use crate::agents::connectivity::ConnectivityMonitor;
 use crate::agents::context::{LogReaderContext, SessionContext};
 use crate::agents::exec_tunnel::AgentStream;
 use crate::agents::input_lookup::FingerprintLookups;
+use crate::capture_writer::CaptureWriter;
 use crate::cluster::blob_migration::BlobMigration;
 use crate::cluster::context::ClusterContext;
 use crate::cluster::raft_transport::PeerTransport;
@@ -57,6 +58,7 @@ pub(crate) struct ServerContext {
     pub(crate) fingerprint_lookups: Arc<FingerprintLookups>,
     /// Results of connectivity probes between nodes.
     pub(crate) connectivity: Arc<ConnectivityMonitor>,
+    pub(crate) capture_writer: Arc<CaptureWriter>,
     pub(crate) read_model: Arc<ReadModel>,
     pub(crate) metric_summaries: Arc<SummaryCache>,
     pub(crate) identity: Arc<ClusterIdentity>,
@@ -172,6 +174,7 @@ impl ServerContext {
             check_reports: Arc::clone(&self.check_reports),
             fingerprint_lookups: Arc::clone(&self.fingerprint_lookups),
             connectivity: Arc::clone(&self.connectivity),
+            capture_writer: Arc::clone(&self.capture_writer),
             read_model: Arc::clone(&self.read_model),
             identity: Arc::clone(&self.identity),
             audit: Arc::clone(&self.audit),

@@ -6,14 +6,18 @@
 pub(crate) mod agent_certificates;
 mod archive;
 mod backup;
+pub(crate) mod capture;
 pub(crate) mod collect;
 pub(crate) mod context;
 mod deploy;
+mod expire_rows;
 pub(crate) mod gate;
 mod liveness;
+mod new_rows;
 mod placement;
 mod quotas;
 pub(crate) mod reencrypt;
+mod replay;
 pub(crate) mod resolve;
 pub(crate) mod sweep;
 #[cfg(test)]
@@ -40,17 +44,20 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Starts all controllers.
 pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &CancellationToken) {
     let ms = Duration::from_millis;
-    let controllers: [(&'static str, Duration, ReconcileFn); 11] = [
+    let controllers: [(&'static str, Duration, ReconcileFn); 14] = [
         ("resolve", ms(2), |ctx| Box::pin(resolve::pass(ctx))),
         ("place", ms(3), |ctx| Box::pin(placement::pass(ctx))),
         ("gate", ms(20), |ctx| Box::pin(gate::pass(ctx))),
         ("sweep", ms(20), |ctx| Box::pin(sweep::pass(ctx))),
         ("deploy", ms(20), |ctx| Box::pin(deploy::pass(ctx))),
+        ("capture", ms(100), |ctx| Box::pin(capture::pass(ctx))),
+        ("new-rows", ms(250), |ctx| Box::pin(new_rows::pass(ctx))),
         ("liveness", ms(250), |ctx| Box::pin(liveness::pass(ctx))),
         ("lost-logs", ms(250), |ctx| Box::pin(liveness::close_lost_logs(ctx))),
         ("archive", ms(1_000), |ctx| Box::pin(archive::pass(ctx))),
         ("authority", ms(1_000), |ctx| Box::pin(agent_certificates::pass(ctx))),
         ("quotas", ms(1_000), |ctx| Box::pin(quotas::pass(ctx))),
+        ("expire-rows", ms(1_000), |ctx| Box::pin(expire_rows::pass(ctx))),
         ("sealing", ms(1_000), |ctx| Box::pin(reencrypt::pass(ctx))),
     ];
     for (name, min_interval, reconcile) in controllers {
@@ -65,6 +72,10 @@ pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &Cance
     drop(task::spawn("neighbours", tracker.track_future(probes)));
     let hangs = hangs::run(ctx.connectivity_context(), stop.clone());
     drop(task::spawn("hangs", tracker.track_future(hangs)));
+    let replays = replay::run(ctx.clone(), stop.clone());
+    drop(task::spawn("replays", tracker.track_future(replays)));
+    let looks = gate::live::run(ctx.clone(), stop.clone());
+    drop(task::spawn("live-quality", tracker.track_future(looks)));
     let prefetches = wake_after_prefetches(ctx.clone(), stop.clone());
     drop(task::spawn("prefetches", tracker.track_future(prefetches)));
     let collection = collect::run(ctx.clone(), stop.clone());

@@ -6,6 +6,7 @@
 mod comparison;
 mod file_roles;
 mod inputs;
+mod periods;
 
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::Remark;
@@ -14,6 +15,7 @@ use runyard_state::State;
 use runyard_state::entity::{ResolvedInput, Run, Task};
 
 use self::comparison::{Leak, LeakKind, find_leaks};
+pub(crate) use self::file_roles::is_held_out;
 use self::inputs::RunInputs;
 
 /// Adds a warning to the input of an evaluation's task that holds its model's training data.
@@ -28,11 +30,12 @@ pub(crate) fn warn_of_leak(
         return;
     }
 
-    let leak = leak_of(RunInputs { store, state, run }, stage, inputs);
-    let Some(leak) = leak.filter(|leak| leak.kind != LeakKind::HeldOutInput) else { return };
-    if let Some(input) = inputs.iter_mut().find(|input| input.name == leak.test_input) {
-        let warnings = [leak.message].into_iter().chain(input.warning.take());
-        input.warning = warnings.reduce(|first, second| format!("{first}; {second}"));
+    let leaks = leaks_of(RunInputs { store, state, run }, stage, inputs);
+    for leak in leaks.into_iter().filter(|leak| leak.kind != LeakKind::HeldOutInput) {
+        if let Some(input) = inputs.iter_mut().find(|input| input.name == leak.test_input) {
+            let warnings = [leak.message].into_iter().chain(input.warning.take());
+            input.warning = warnings.reduce(|first, second| format!("{first}; {second}"));
+        }
     }
 }
 
@@ -47,13 +50,17 @@ pub(crate) fn remarks(
     let run_inputs = RunInputs { store, state, run };
     // A stage with `seeds:` may make other data for each seed.
     let siblings = run.pipeline.siblings_of(&evaluation.name).map(|(_, sibling)| sibling);
-    let leak = std::iter::once(evaluation)
-        .chain(siblings)
-        .find_map(|stage| leak_of(run_inputs, stage, &state.result_task(run, &stage.name)?.inputs));
-    let mut remarks = Vec::from_iter(leak.map(|leak| {
+    let leaks = std::iter::once(evaluation).chain(siblings).find_map(|stage| {
+        let leaks = leaks_of(run_inputs, stage, &state.result_task(run, &stage.name)?.inputs);
+        (!leaks.is_empty()).then_some(leaks)
+    });
+    let mut remarks = Vec::from_iter(leaks.into_iter().flatten().map(|leak| {
         let text = as_sentence(&leak.message);
         match leak.kind {
             LeakKind::Certain => Remark::warning("tested on its training data", text),
+            LeakKind::Champion => {
+                Remark::warning("the champion was trained on the test data", text)
+            }
             LeakKind::SharedSource => Remark::warning("possibly tested on its training data", text),
             LeakKind::SharedSplits | LeakKind::HeldOutInput => Remark::note(text),
         }
@@ -78,7 +85,16 @@ pub(crate) fn remarks(
     remarks
 }
 
-fn leak_of(run_inputs: RunInputs<'_>, stage: &Stage, inputs: &[ResolvedInput]) -> Option<Leak> {
+/// Returns the worst leak of the tested model, and those of the champions that it is compared with.
+fn leaks_of(run_inputs: RunInputs<'_>, stage: &Stage, inputs: &[ResolvedInput]) -> Vec<Leak> {
+    let mut leaks = run_inputs.period_leaks(stage);
+    if leaks.iter().all(|leak| leak.kind == LeakKind::Champion) {
+        leaks.splice(..0, file_leak(run_inputs, stage, inputs));
+    }
+    leaks
+}
+
+fn file_leak(run_inputs: RunInputs<'_>, stage: &Stage, inputs: &[ResolvedInput]) -> Option<Leak> {
     let test = run_inputs.test_data(stage, inputs);
     if test.is_empty() {
         return None;

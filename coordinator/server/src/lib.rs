@@ -18,6 +18,8 @@
 
 mod agents;
 mod api;
+mod capture_writer;
+mod captured_files;
 mod ci;
 mod cluster;
 mod config;

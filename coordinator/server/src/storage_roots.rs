@@ -10,6 +10,8 @@ mod sources;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use runyard_blobs::BlobStore;
 use runyard_replication::ReplicatedState;
 use runyard_state::entity::RetainedData;
@@ -37,8 +39,9 @@ pub(crate) async fn expire(
     replicated: &ReplicatedState,
     project: &ProjectName,
 ) -> Result<(), Status> {
-    let retention = replicated.local_view().state.retention.clone();
-    if RetainedData::ALL.iter().any(|data| retention.period(project, *data).duration().is_some()) {
+    let state = Arc::clone(&replicated.local_view().state);
+    let has_period = |data| state.retention.period(project, data).duration().is_some();
+    if RetainedData::ALL.into_iter().any(has_period) || !state.captures.is_empty() {
         let command = Command::ExpireData(ExpireData { project: project.clone() });
         replicated.propose(command).await.map_err(proposal_status)?;
     }

@@ -242,6 +242,7 @@ async fn coordinator_in(
         fingerprint_lookups: Arc::default(),
         login_codes: Arc::default(),
         connectivity: Arc::default(),
+        capture_writer: Arc::default(),
         read_model: Arc::new(ReadModel::open(&dir.path().join("read-model"))),
         metric_summaries: Arc::new(SummaryCache::new(dir.path().join("metric-summaries"))),
         repositories: Arc::default(),

@@ -67,6 +67,9 @@ impl fmt::Display for BlobRef<'_> {
             BlobPart::Input(name) => write!(f, "input {name} of {owner}"),
             BlobPart::Output(name) => write!(f, "output {name} of {owner}"),
             BlobPart::LoggedModel(name) => write!(f, "logged model {name:?} of {owner}"),
+            BlobPart::ReplayDetails => write!(f, "replay report of {owner}"),
+            BlobPart::LiveReport => write!(f, "live report of {owner}"),
+            BlobPart::TrainingSummary => write!(f, "summary of the training data of {owner}"),
             BlobPart::GateRecord => write!(f, "gate decision of {owner}"),
             BlobPart::Checkpoint(step) => write!(f, "checkpoint {step} of {owner}"),
             BlobPart::Kept { kind: KeptKind::Partial, name, attempt, rank } => {
@@ -104,6 +107,8 @@ pub enum BlobOwner<'a> {
     Model(&'a ModelName, u64),
     /// A version of a dataset.
     Dataset(&'a DatasetName, u64),
+    /// The traffic that has yet to become rows or labels of a dataset.
+    Capture(&'a DatasetName),
     /// A revision of a deployment.
     Deployment(&'a DeploymentName, u32),
     /// The data trigger of a submitted pipeline.
@@ -123,6 +128,7 @@ impl fmt::Display for BlobOwner<'_> {
             Self::Deployment(deployment, revision) => {
                 write!(f, "deployment {deployment}@{revision}")
             }
+            Self::Capture(dataset) => write!(f, "the pending traffic of dataset {dataset}"),
             Self::Trigger(pipeline) => write!(f, "the data trigger of {pipeline}"),
             Self::Archive => f.write_str("the archive"),
             Self::Tracking => f.write_str("the MLflow tracking data"),
@@ -137,12 +143,16 @@ pub enum BlobPart<'a> {
     Content,
     /// The model of a version's further seed.
     Sibling(u32),
+    /// The failures and changed answers of a revision's replay.
+    ReplayDetails,
     Code,
     File(&'a str),
     Input(&'a str),
     Output(&'a str),
     LoggedModel(&'a str),
     GateRecord,
+    LiveReport,
+    TrainingSummary,
     Checkpoint(&'a str),
     Kept {
         kind: KeptKind,

@@ -13,7 +13,9 @@ use runyard_types::{Digest, ProjectName};
 
 use crate::blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
 use crate::blob_ref::{BlobOwner, BlobPart, BlobRef, BlobShape, StorageKind};
-use crate::entity::{Ancestor, ResolvedSource, RetainedData, Run, Task, TaskState};
+use crate::entity::{
+    Ancestor, Deployment, ResolvedSource, RetainedData, Revision, Run, Task, TaskState,
+};
 use crate::state::State;
 
 impl State {
@@ -39,6 +41,7 @@ impl State {
         projects.extend(self.runs.keys().map(|(project, _)| project));
         projects.extend(self.models.keys().map(|(project, _)| project));
         projects.extend(self.datasets.keys().map(|(project, _)| project));
+        projects.extend(self.captures.keys().map(|(project, _)| project));
         projects.extend(self.deployments.keys().map(|(project, _)| project));
         projects.extend(self.data_triggers.triggers.keys().map(|(project, _)| project));
         projects
@@ -52,6 +55,7 @@ impl State {
     ) {
         let project = rules.project();
         self.visit_versions(project, visit);
+        self.visit_pending_traffic(project, visit);
         self.visit_deployments_and_triggers(rules, visit);
 
         for run in self.runs.values().filter(|run| run.project == *project) {
@@ -103,6 +107,33 @@ impl State {
         }
     }
 
+    fn visit_pending_traffic(&self, project: &ProjectName, visit: &mut dyn FnMut(BlobRef<'_>)) {
+        for capture in self.captures.values().filter(|capture| capture.project == *project) {
+            let owner = BlobOwner::Capture(&capture.settings.to);
+            let segments = capture.pending.iter().map(|segment| segment.blob);
+            for digest in segments.chain(capture.waiting_labels.map(|waiting| waiting.blob)) {
+                let blob = BlobRef::new(project, owner, StorageKind::Datasets, digest);
+                visit(BlobRef { shape: BlobShape::Blob, ..blob });
+            }
+        }
+    }
+
+    /// Returns the live report and the training summary that `revision` keeps.
+    fn live_blobs(
+        &self,
+        deployment: &Deployment,
+        revision: &Revision,
+    ) -> impl Iterator<Item = (BlobPart<'static>, Digest)> {
+        let look = deployment.live.as_ref().filter(|look| look.basis.revision == revision.number);
+        let summary = (revision.progress.training_summary)
+            .filter(|_| !self.is_training_data_erased(deployment, revision));
+
+        let is_removed = revision.number <= deployment.removed_up_to;
+        let report = look.map(|look| (BlobPart::LiveReport, look.report));
+        let summary = summary.map(|digest| (BlobPart::TrainingSummary, digest));
+        report.into_iter().chain(summary).filter(move |_| !is_removed)
+    }
+
     fn visit_deployments_and_triggers(
         &self,
         rules: &RetentionRules,
@@ -130,12 +161,21 @@ impl State {
                 if keeps(blob.digest) {
                     visit(blob);
                 }
+                if let Some(digest) = self.replay_details(project, revision) {
+                    let (shape, part) = (BlobShape::Blob, BlobPart::ReplayDetails);
+                    visit(BlobRef { digest, shape, part, ..blob });
+                }
+                for (part, digest) in self.live_blobs(deployment, revision) {
+                    visit(BlobRef { digest, shape: BlobShape::Blob, part, ..blob });
+                }
                 if let Some(digest) = revision.spec.code_root {
                     visit(BlobRef { digest, part: BlobPart::Code, ..blob });
                 }
                 for input in revision.spec.inputs.iter().map(|input| &input.resolved) {
                     if let ResolvedSource::Tree(digest) = input.source
                         && keeps(digest)
+                        && (deployment.can_serve(revision)
+                            || !rules.released.is_captured(&input.declared_source))
                     {
                         visit(BlobRef { digest, part: BlobPart::Input(&input.name), ..blob });
                     }
@@ -166,7 +206,9 @@ fn visit_ancestors<'a>(
             Ancestor::Remote { source, root: Some(root), .. } => (BlobPart::Input(source), *root),
             // The run that made the version has pinned the versions that it read.
             // An inherited checkpoint is an input of its task.
+            // A selection is an output of that run.
             Ancestor::Checkpoint { .. }
+            | Ancestor::Selection(_)
             | Ancestor::Remote { root: None, .. }
             | Ancestor::Dataset { .. }
             | Ancestor::Model { .. } => {

@@ -3,6 +3,7 @@
 mod access;
 mod archive;
 mod attempt;
+mod capture;
 mod cluster;
 mod collection;
 mod idempotency;
@@ -29,6 +30,7 @@ use crate::version::{V1, V2, V3, V4, V5};
 pub use access::*;
 pub use archive::*;
 pub use attempt::*;
+pub use capture::*;
 pub use cluster::*;
 pub use collection::*;
 pub use idempotency::*;
@@ -196,6 +198,7 @@ commands! {
     UpdateModelVersion(UpdateModelVersion) since V4, reserve(false) => state.update_model_version(ctx, command);
     SetRepositoryTriggers(SetRepositoryTriggers) since V4, reserve(false) => state.set_repository_triggers(ctx, command);
     RefuseFiring(RefuseFiring) since V4, reserve(false) => state.refuse_firing(ctx, command);
+    CountNewRows(CountNewRows) since V5, reserve(false) => state.count_new_rows(ctx, command);
     RemoveDataTrigger(RemoveDataTrigger) since V4, reserve(true) => state.remove_data_trigger(ctx, command);
     RecordBlobMove(RecordBlobMove) since V4, reserve(true) => state.record_blob_move(command);
     SetRetention(SetRetention) since V4, reserve(true) => state.set_retention(ctx, command);
@@ -214,4 +217,7 @@ commands! {
     KeepFiles(KeepFiles) since V5, reserve(true) => state.keep_files(command);
     RemoveModelVersion(RemoveModelVersion) since V5, reserve(true) => state.remove_model_version(ctx, command);
     EraseDataset(RemoveDataset) since V5, reserve(true) => state.erase_dataset(ctx, command);
+    AddCaptureSegment(Box<AddCaptureSegment>) since V5, reserve(false) => state.add_capture_segment(*command);
+    CommitCapture(Box<CommitCapture>) since V5, reserve(false) => state.commit_capture(ctx, *command);
+    ExpireCaptures(ExpireData) since V5, reserve(true) => Ok(state.expire_captures(&command));
 }

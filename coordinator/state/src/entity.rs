@@ -7,6 +7,7 @@ mod attempt;
 mod binding;
 mod blocked_trigger;
 mod ca;
+mod capture;
 mod checkpoint;
 mod ci;
 mod data_trigger;
@@ -16,6 +17,7 @@ mod diagnosis;
 mod drift_reference;
 mod gate;
 mod kept_files;
+mod live;
 mod maintenance;
 mod metric_summary;
 mod model;
@@ -29,6 +31,7 @@ mod quota;
 mod release;
 mod release_plan;
 mod release_sources;
+mod replay;
 mod replica_set;
 mod repository;
 mod reproduction;
@@ -40,6 +43,7 @@ mod run;
 mod run_env;
 mod run_origin;
 mod secret;
+mod selection;
 mod settings;
 mod shell;
 mod stage_approval;
@@ -61,11 +65,15 @@ pub use attempt::{Attempt, DeviceUse, SealProgress, StopRequest, Worker, WorkerP
 pub use binding::JoinBinding;
 pub use blocked_trigger::{BlockKind, BlockedTrigger, TriggerSource};
 pub use ca::{CaBundle, StoredCa};
+pub use capture::{
+    Capture, CaptureSkips, CapturedRows, CapturedVersion, PendingSegment, SpoolCursor,
+    WaitingLabels,
+};
 pub use checkpoint::{Checkpoint, CheckpointPart, CheckpointProgress, CheckpointRef};
 pub use ci::{CiState, RunHold, SecretReservation};
 pub use data_trigger::{
-    DataFiring, DataTrigger, DataTriggerKey, DataTriggers, FiringRecord, RunTemplate,
-    SubmittedFile, TriggerDeclaration, TriggerOwner, WatchedData,
+    DataFiring, DataTrigger, DataTriggerKey, DataTriggers, DatasetProgress, FiringRecord,
+    RunTemplate, SubmittedFile, TriggerDeclaration, TriggerOwner, WatchedData,
 };
 pub use dataset::{Dataset, DatasetAlias, DatasetVersion, VersionRemoval};
 pub use deployment::{
@@ -75,6 +83,7 @@ pub use diagnosis::{HangDiagnosis, HangRecord, HangStatus, RankError, StackGroup
 pub use drift_reference::DriftReference;
 pub use gate::{GateDecision, GateOutcome, GateVerdict};
 pub use kept_files::{KeptFiles, KeptKind};
+pub use live::{AlarmCause, LiveBasis, LiveFinding, LiveLook};
 pub use maintenance::{Maintenance, NodeSelector};
 pub use metric_summary::{MetricSummary, ObjectiveRun, ObjectiveSummary};
 pub use model::{
@@ -98,6 +107,7 @@ pub use release_sources::{
     Fingerprint, ReleaseSource, ReleaseSources, ServerSources, SourceKind, SourceSet,
     SuspectSources,
 };
+pub use replay::{Replay, ReplayCounts, ReplayDetailsBlob, ReplayOutcome};
 pub use replica_set::{REPLICAS_MAX, RevisionSize};
 pub use repository::{
     CheckOutcome, CommitCheck, ForgeKind, PullRequest, PullRequestSeen, Repository, RepositoryRef,
@@ -113,6 +123,7 @@ pub use run::{GitInfo, ResourceUsage, Run, RunState, StageProgress};
 pub use run_env::RunEnv;
 pub use run_origin::{CommitAncestry, RunOrigin};
 pub use secret::{Ciphertext, EncryptionKeyChain, Secret};
+pub use selection::Selection;
 pub use settings::{
     BackupSchedule, BackupStatus, BlobMoveStatus, ClusterSettings, CompletedBackup,
 };

@@ -44,8 +44,11 @@ pub(crate) fn stage_uses_v5_features(stage: &Stage) -> bool {
     let has_new_deploy_keys = |deploy: &Deploy| {
         !stage.inputs.is_empty()
             || deploy.options.min_requests.is_some()
+            || deploy.options.replay.is_some()
+            || deploy.capture.is_some()
             || deploy.options.traffic.retry_post
             || deploy.options.watch.warm_up.is_some()
+            || deploy.options.watch.has_live_settings()
     };
 
     !stage.if_false.is_empty()
@@ -53,6 +56,7 @@ pub(crate) fn stage_uses_v5_features(stage: &Stage) -> bool {
         || stage.sibling.is_some()
         || stage.tune.as_ref().is_some_and(|tune| tune.needs_whole_curve())
         || !stage.overlap.is_empty()
+        || stage.inputs.values().any(|input| input.rows.is_some())
         || stage.inputs.values().any(|input| input.connection.is_some())
         || stage.inputs.values().flat_map(|input| &input.checks).any(DataCheck::needs_release_0_3)
         || stage.outputs.values().any(|output| output.logged_model.is_some())

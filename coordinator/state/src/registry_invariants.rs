@@ -14,12 +14,12 @@ pub(crate) fn check_registry(state: &State, mut violation: impl FnMut(String)) {
     check_triggers(state, &mut violation);
 }
 
-/// Checks that version numbers rise, and that nothing needs a removed version. Only an erased
+/// Checks that version numbers rise, and that nothing needs a removed version. Only an erased or expired
 /// dataset version may be gone while another version that was made from it remains.
 fn check_versions(state: &State, violation: &mut impl FnMut(String)) {
     let is_lost = |project: &ProjectName, ancestor: &Ancestor| {
         state.is_removed_dataset_version(project, ancestor)
-            && !state.removal_of(project, ancestor).is_some_and(|removal| removal.erased)
+            && !state.removal_of(project, ancestor).is_some_and(|it| it.erased || it.expired)
     };
 
     for ((project, name), dataset) in state.datasets.iter() {
@@ -98,6 +98,7 @@ fn check_runs(state: &State, violation: &mut impl FnMut(String)) {
         }
         for input in run.pipeline.stages.iter().flat_map(|stage| stage.inputs.values()) {
             if matches!(input.source, Source::Dataset(_))
+                && !input.optional
                 && !run.pinned.contains_key(&input.source.to_string())
             {
                 violation(format!("{name} has not pinned {}", input.source));
@@ -107,6 +108,8 @@ fn check_runs(state: &State, violation: &mut impl FnMut(String)) {
             .dataset_versions()
             .iter()
             .filter(|ancestor| state.is_removed_dataset_version(&run.project, ancestor))
+            // It may go on with its selections from an expired version.
+            .filter(|ancestor| !state.has_expired_version(&run.project, ancestor))
         {
             violation(format!("{name} uses {version}, which is removed"));
         }

@@ -1,7 +1,9 @@
 //! The `State` type, its indexes, and lookups in it.
 
+mod captures;
 mod ci;
 mod data_triggers;
+mod firing_conditions;
 mod registry;
 
 use std::collections::BTreeSet;
@@ -19,7 +21,7 @@ use crate::clock::StateClock;
 use crate::compact_serde;
 use crate::compact_types::is_default;
 use crate::entity::{
-    Archive, Attempt, BackupStatus, BlobMoveStatus, CaBundle, CiState, ClusterRetention,
+    Archive, Attempt, BackupStatus, BlobMoveStatus, CaBundle, Capture, CiState, ClusterRetention,
     ClusterSettings, DataTriggers, Dataset, Deployment, EncryptionKeyChain, Liveness, Maintenance,
     Model, ModelRollback, Node, Peer, PreemptionReservation, Quota, ReleaseState, Run, Secret,
     Task, Token, Upgrade, UsageLedger, User, Worker, WorkerPhase,
@@ -27,6 +29,8 @@ use crate::entity::{
 use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
 use crate::version;
+
+pub use self::firing_conditions::FiringWait;
 
 /// Identifies a run by project and name.
 pub type RunRef = (ProjectName, RunName);
@@ -112,6 +116,9 @@ pub struct State {
     pub models: RedBlackTreeMapSync<(ProjectName, ModelName), Arc<Model>>,
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub datasets: RedBlackTreeMapSync<(ProjectName, DatasetName), Arc<Dataset>>,
+    /// The datasets that hold, or are to hold, a deployment's traffic.
+    #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
+    pub captures: RedBlackTreeMapSync<(ProjectName, DatasetName), Arc<Capture>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub data_triggers: DataTriggers,
     pub deployments: RedBlackTreeMapSync<(ProjectName, DeploymentName), Arc<Deployment>>,
@@ -246,6 +253,7 @@ impl Default for State {
             nodes: RedBlackTreeMapSync::new_sync(),
             models: RedBlackTreeMapSync::new_sync(),
             datasets: RedBlackTreeMapSync::new_sync(),
+            captures: RedBlackTreeMapSync::new_sync(),
             data_triggers: DataTriggers::default(),
             deployments: RedBlackTreeMapSync::new_sync(),
             model_rollbacks: RedBlackTreeMapSync::new_sync(),

@@ -107,6 +107,8 @@ pub(crate) const V4: u32 = 4;
 ///   its curve, and a sweep can score by it, count reports, and record that a user continued it.
 /// * Model versions can be removed, and dataset versions erased although others were made from them.
 ///   Model versions record the data on which gates judged them.
+/// * The rows and versions of captured datasets expire, and superseded versions that nothing refers to
+///   are dropped.
 /// * After a re-bootstrap, the numbers of dataset and model versions skip ahead.
 /// * A task's inputs record their patterns that match nothing. A new dataset version can require that
 ///   the one it was made from is still the latest.
@@ -116,12 +118,19 @@ pub(crate) const V4: u32 = 4;
 /// * A pull request's run records its base, and can replace an earlier run of its head or be for a merge
 ///   queue. A new champion outdates its verdict, and the run that renews it is cancelled before it trains.
 ///   The outbox holds answers to comments.
+/// * Inputs have `rows` and `optional`, which add a built-in stage, and lineage records the selections.
+/// * Dataset triggers have conditions, for which the leader proposes `CountNewRows`.
 /// * Inputs have a `connection`.
 /// * Data checks have `unique`, `values` and `drift`. A run pins the references of its `drift` checks,
 ///   which cannot be removed until it ends.
 /// * Repositories record each branch's last run and the last valid `notify:` of each file. A trigger
 ///   that cannot start its run is recorded, and notifies.
 /// * A gate records that its pull request changes the test, which then needs an operator's approval.
+/// * A rollout can wait for a replay of captured requests, whose result its revision records.
+/// * Deployments capture their traffic: uploaded segments are pending until they become versions of a
+///   captured dataset, to which users and runs cannot add.
+/// * Deployments record the leader's looks at their captured traffic, which raise alarms for a fall in
+///   quality and for drift. `watch` has settings for both.
 /// * Plain wording of the reasons, events and errors that `wording.rs` lists. Texts that are already
 ///   stored stay as they are.
 pub(crate) const V5: u32 = 5;

@@ -28,6 +28,12 @@ impl Command {
             }
             Self::RecordPoll(poll) if poll.updates.iter().any(answers_comments) => V5,
             Self::SetRetention(set) if set.periods.contains_key(&RetainedData::Partial) => V5,
+            Self::SubmitRun(run) if !run.pipeline.triggers.dataset_conditions.is_empty() => V5,
+            Self::SetRepositoryTriggers(set)
+                if set.files.values().any(|file| !file.conditions.is_empty()) =>
+            {
+                V5
+            }
             Self::RefuseFiring(refusal) if refusal.alert.is_some() => V5,
             Self::RecordPoll(poll) if poll.updates.iter().any(PollUpdate::tracks_triggers) => V5,
             Self::AddDatasetVersion(add) if add.base.is_some() => V5,
@@ -417,6 +423,11 @@ impl State {
     /// Returns whether repositories record each branch's last run, and triggers record and notify
     /// that they are blocked.
     pub fn version_tracks_triggers(&self) -> bool {
+        self.version >= V5
+    }
+
+    /// Returns whether dataset triggers can have conditions.
+    pub fn version_has_trigger_conditions(&self) -> bool {
         self.version >= V5
     }
 

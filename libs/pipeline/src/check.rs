@@ -2,6 +2,7 @@
 //! names and expressions.
 
 mod args;
+mod captures;
 mod collisions;
 mod conditions;
 mod deployments;
@@ -40,6 +41,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     collisions::check(cx, &draft);
     sweeps::check(cx, &draft);
     registration::check(cx, &draft);
+    captures::check(cx, &draft);
     secrets::check(cx, &draft);
     sizes::check(cx, &draft);
     variables::check(cx, &draft);

@@ -271,6 +271,10 @@ codes! {
          release. With other parameters, such as fewer epochs, the verdict does not show whether the change \
          helps.\n\nUse the same `params` under `triggers.push` and `triggers.pull_request`. To save GPU time, \
          set `start: label`. For a short run without a verdict, give the gate `if: trigger.kind != 'pull_request'`.";
+    TriggerOnCapture = "RY0514", "every period of captured traffic starts a run",
+        "A captured dataset gets a new version in every period with traffic or labels, by default once an \
+         hour, and a trigger without conditions starts a run for each. Give it `min-new-rows`, \
+         `min-new-labels` or `cool-down`, as in `dataset: [{ name: traffic, min-new-labels: 500 }]`.";
     FailureIgnored = "RY0601", "version 1 ignores a failed command",
         "Version 1 runs `run:` with `/bin/sh -c`, so only the last command of the script or of a pipe decides \
          the result. A stage whose training crashed can succeed and be cached. Version 2 uses `bash -eo \

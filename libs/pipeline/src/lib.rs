@@ -71,6 +71,7 @@ pub use model::{
 pub use model::{DriftBaseline, DriftCheck, ReferenceSlot};
 pub use model::{OverlapCheck, OverlapMatch, OverlapSide};
 pub use model::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
+pub use model::{RowSelector, RowSpan, SelectedRows, TriggerConditions};
 pub use params::ParamError;
 pub use parse::{Parsed, missing_secrets, parse};
 pub use patterns::{PathPatterns, PatternDialect, PatternError};

@@ -17,6 +17,7 @@ mod param;
 mod pipeline;
 mod preparation;
 mod remote;
+mod rows;
 mod search_space;
 mod secret;
 mod seeds;
@@ -44,6 +45,7 @@ pub use param::{Param, ParamType, ParamValue};
 pub use pipeline::Pipeline;
 pub use preparation::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
 pub use remote::{HubRepoKind, RemoteSource, RemoteSourceError};
+pub use rows::{RowSelector, RowSpan, SelectedRows};
 pub(crate) use search_space::step_index_range;
 pub use search_space::{Distribution, SearchPoint, TuneParameter};
 pub use secret::{SecretName, SecretNameError};
@@ -54,7 +56,7 @@ pub use stage::{
 };
 pub use triggers::{
     Checkout, Concurrency, Forks, IfRunning, Missed, PullRequestTrigger, PushTrigger, Schedule,
-    Start, Triggers,
+    Start, TriggerConditions, Triggers,
 };
 pub use tune::{
     CurveScore, EarlyStop, EarlyStopKind, RungUnit, RunsScore, StartWith, Tune, TuneMethod,

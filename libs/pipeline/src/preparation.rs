@@ -1,4 +1,4 @@
-//! Adds the built-in stages that pin, fetch, check and compare the inputs of a pipeline.
+//! Adds the built-in stages that pin, fetch, select, check and compare the inputs of a pipeline.
 
 mod overlap;
 
@@ -17,7 +17,7 @@ const RETRY_BACKOFF: DurationMs = DurationMs(2_000);
 
 impl Pipeline {
     /// Adds the built-in stages, each before the first stage that needs it. Inputs with the same
-    /// source, `include` and `connection` share them.
+    /// source, `include`, `connection` and `rows` share them.
     /// `in_place_location` returns where the data of a dataset
     /// input lies, if its version was registered in place, without a copy in the blob store.
     ///
@@ -29,6 +29,10 @@ impl Pipeline {
         if self.stages.iter().any(|stage| stage.preparation.is_some()) {
             return;
         }
+
+        let deploy_stages =
+            self.stages.iter().filter(|stage| matches!(stage.kind, StageKind::Deploy(_)));
+        let deploy_stages = Vec::from_iter(deploy_stages.cloned());
 
         let mut expansion = StageExpansion::default();
         for mut stage in std::mem::take(&mut self.stages) {
@@ -44,6 +48,13 @@ impl Pipeline {
             }
             for check in &stage.overlap {
                 needs.extend(expansion.add_overlap(&stage, check, &in_place_location));
+            }
+            // A gate records the sources of its release, among them the rows that the servers get.
+            for deploy in deploy_stages.iter().filter(|deploy| promotes_model_of(&stage, deploy)) {
+                for (name, input) in deploy.inputs.iter().filter(|(_, it)| it.rows.is_some()) {
+                    let step = PreparationStep::Select;
+                    needs.insert(expansion.get_or_add(deploy, name, input, step, &[]));
+                }
             }
             stage.needs = needs.into_iter().collect();
             expansion.stages.push(stage);
@@ -100,9 +111,18 @@ impl Pipeline {
     }
 }
 
+/// Returns whether `gate` is a gate that promotes the model which the stage `deploy` serves.
+fn promotes_model_of(gate: &Stage, deploy: &Stage) -> bool {
+    let (StageKind::Gate(gate), StageKind::Deploy(deploy)) = (&gate.kind, &deploy.kind) else {
+        return false;
+    };
+    gate.promote.as_ref().is_some_and(|promote| promote.model == deploy.model.name)
+}
+
 /// Returns the steps that `input` needs, in order.
 fn required_steps(input: &Input, in_place_location: Option<&str>) -> Vec<PreparationStep> {
     let mut steps = match in_place_location {
+        _ if input.rows.is_some() => vec![PreparationStep::Select],
         None if matches!(input.source, Source::Remote(_)) => {
             vec![PreparationStep::Pin, PreparationStep::Fetch]
         }

@@ -233,8 +233,8 @@ schema_maps! {
         pull_request as "pull_request": Option<PullRequest>,
         /// Starts runs for the head of the default branch at fixed times.
         schedule: Option<Schedules>,
-        /// Up to 16 datasets. A new version of one starts a run.
-        dataset: Option<OneOrMany>,
+        /// Up to 16 datasets. A new version of one starts a run, once its conditions hold.
+        dataset: Option<data::DatasetTriggers>,
         /// Up to 16 model aliases, as `NAME@ALIAS`. Moving one starts a run.
         model: Option<OneOrMany>,
     }

@@ -17,9 +17,9 @@ const DOCUMENTS: &str = "authors changelog citation copying dockerfile licence l
 /// Directories in which tools keep their own files.
 const AUXILIARY_DIRECTORIES: &str = ".dvc .git .hoodie .ipynb_checkpoints __macosx \
     _delta_log _spark_metadata _temporary";
-/// What Spark, the `datasets` library and operating systems write beside the data.
-const AUXILIARY_FILES: &str = ".ds_store _common_metadata _metadata _success dataset_dict.json \
-    dataset_info.json dataset_infos.json desktop.ini thumbs.db";
+/// What Spark, the `datasets` library, capture and operating systems write beside the data.
+const AUXILIARY_FILES: &str = ".ds_store _common_metadata _metadata _recent-requests _success \
+    dataset_dict.json dataset_info.json dataset_infos.json desktop.ini thumbs.db";
 /// macOS's resource forks, the locks of office programs, and the markers of Databricks.
 const AUXILIARY_PREFIXES: [&str; 5] = ["._", "~$", ".~lock.", "_committed_", "_started_"];
 

@@ -44,7 +44,7 @@ impl<'a> Json<'a> {
     }
 
     /// Returns a list's items, or an object's keys and values in turn.
-    pub(crate) fn items(self) -> impl Iterator<Item = Self> + Clone {
+    pub fn items(self) -> impl Iterator<Item = Self> + Clone {
         let mut position = if self.is_list() || self.is_object() { 1 } else { self.0.len() };
         std::iter::from_fn(move || {
             let bytes = self.0.as_bytes();

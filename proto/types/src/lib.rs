@@ -2,6 +2,7 @@
 //!
 //! Invariant: nothing in this crate reads a clock, a file, the network or a source of randomness.
 
+mod capture;
 mod codec;
 mod constraint_error;
 mod constraints;
@@ -20,6 +21,7 @@ mod serving;
 mod status;
 mod units;
 
+pub use capture::CaptureSettings;
 pub use codec::{DecodeError, decode, encode, encode_into};
 pub use constraint_error::ConstraintError;
 pub use constraints::{
@@ -39,7 +41,8 @@ pub use price::{PRICE_LABEL, Price};
 pub use quote::escape_invisible;
 pub use resources::{DeviceMemory, GpuRequest, Launch, Resources};
 pub use serving::{
-    FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, Protocol, TrafficSettings, WatchSettings,
+    DriftWatch, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, Protocol, QualityWatch,
+    TrafficSettings, WatchSettings,
 };
 pub use status::{Cause, ExitReport, Outcome};
 pub use units::{ByteSize, CpuMilli, DurationMs, GpuMilli, TimestampMs, UnitError};

@@ -9,6 +9,7 @@ use runyard_text::shorten;
 use tokio::runtime::Runtime;
 
 use super::references::References;
+use super::select::{bookkeeping_columns, is_empty_selection};
 use super::{ERROR_CHARS_MAX, input_path, log, warn, write_output_line, write_output_value};
 use crate::fault::WorkerFailure;
 
@@ -25,8 +26,20 @@ pub(super) fn run_checks(
 ) -> Result<String, WorkerFailure> {
     let files = input_path(Preparation::FILES)
         .ok_or_else(|| WorkerFailure::system_error("no files to check"))?;
+    if is_empty_selection(input, &files) {
+        let summary = "nothing was checked, because the optional input is empty";
+        write_output_value(Preparation::CHECKED_VALUE, summary)?;
+        return Ok(summary.to_owned());
+    }
+
     let references = References::load(input, client, runtime)?;
-    let (checks, references_by_check) = runnable_checks(&input.checks, &references);
+    let (mut checks, references_by_check) = runnable_checks(&input.checks, &references);
+    if input.rows.is_some() {
+        let comparisons = checks.iter_mut().filter_map(|check| check.drift.as_mut());
+        for drift in comparisons.filter(|drift| drift.columns.is_empty()) {
+            drift.ignore.extend(bookkeeping_columns(&files)?);
+        }
+    }
     let report = runyard_checks::run_checks(&files, &checks, &references_by_check);
 
     report.passed.iter().for_each(|line| log(&format!("passed: {line}")));

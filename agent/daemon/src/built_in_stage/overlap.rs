@@ -2,6 +2,7 @@
 
 use runyard_pipeline::{OverlapCheck, Preparation};
 
+use super::select::is_empty_selection;
 use super::{input_path, log, warn, write_output_value};
 use crate::fault::WorkerFailure;
 
@@ -14,6 +15,14 @@ pub(super) fn find_overlap(preparation: &Preparation) -> Result<String, WorkerFa
     ) else {
         return Err(WorkerFailure::system_error("the inputs of `overlap` were not prepared"));
     };
+    if is_empty_selection(&check.train.input, &train)
+        || is_empty_selection(&check.test.input, &test)
+    {
+        let summary = "nothing was compared, because an optional input is empty";
+        write_output_value(Preparation::CHECKED_VALUE, summary)?;
+        return Ok(summary.to_owned());
+    }
+
     let report = runyard_checks::find_overlap(&train, &test, check);
 
     report.matches.iter().for_each(|line| log(line));

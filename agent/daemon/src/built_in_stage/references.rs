@@ -9,6 +9,7 @@ use runyard_pipeline::{DriftBaseline, Input, ReferenceSlot};
 use runyard_remote::{RemoteClient, RemoteErrorKind};
 use tokio::runtime::Runtime;
 
+use super::select::write_selection;
 use super::{input_path, read_manifest_input, remote_error};
 use crate::fault::WorkerFailure;
 
@@ -46,7 +47,7 @@ impl<'a> References<'a> {
                     WorkerFailure { reason, ..failure }
                 })?
             } else {
-                ReferenceFiles::At(input_path(&slot.files_input()).ok_or_else(not_given)?)
+                select(slot, input, input_path(&slot.files_input()).ok_or_else(not_given)?)?
             };
             let path = match found {
                 ReferenceFiles::At(path) => path,
@@ -74,6 +75,22 @@ enum ReferenceFiles {
     At(PathBuf),
     /// The source no longer has them, or has none that the input includes. Holds the cause.
     Gone(String),
+}
+
+/// Applies the input's `rows:` to the reference in `folder`, if that is a whole captured version.
+fn select(
+    slot: ReferenceSlot,
+    input: &Input,
+    folder: PathBuf,
+) -> Result<ReferenceFiles, WorkerFailure> {
+    let is_unselected = std::env::var_os(slot.unselected_variable()).is_some();
+    let Some(selector) = input.rows.filter(|_| is_unselected) else {
+        return Ok(ReferenceFiles::At(folder));
+    };
+
+    let copy = PathBuf::from(slot.files_input());
+    let outcome = write_selection(&folder, selector, &copy)?;
+    Ok(outcome.map_or_else(ReferenceFiles::Gone, |_| ReferenceFiles::At(copy)))
 }
 
 /// Copies the included files of a reference that is versioned in place into the working directory.

@@ -5,14 +5,15 @@
 
 use std::sync::Arc;
 
+use runyard_gateway::Gateway;
 use runyard_proto::agent::{
-    CacheRequest, CheckRequest, EnterRequest, StacksRequest, SurveyRequest, TailRequest,
-    UpgradeOrder,
+    CacheRequest, CheckRequest, EnterRequest, ReplayRequest, StacksRequest, SurveyRequest,
+    TailRequest, UpgradeOrder,
 };
 use runyard_transport::ClusterTarget;
 
-use super::git_lookup;
 use super::renewal::{self, RenewalContext};
+use super::{git_lookup, replay};
 use crate::cache::{self, CacheContext};
 use crate::client::CoordinatorClient;
 use crate::containers::{self, ContainerManager};
@@ -107,6 +108,14 @@ impl RequestHandlers {
         let ctx = self.exec.clone();
         let work = async move { stacks::handle_stacks_request(&ctx, request).await };
         self.tasks.spawn_io("stacks", work);
+    }
+
+    /// Has the gateway send a captured request to two revisions.
+    pub(super) fn replay(&self, gateway: Option<Arc<Gateway>>, request: ReplayRequest) {
+        let client = self.client.clone();
+        self.tasks.spawn_io("replay", async move {
+            replay::handle(gateway.as_deref(), &client.channels, request).await;
+        });
     }
 
     /// Starts an upgrade of the agent's binary.

@@ -198,6 +198,9 @@ impl CoordinatorSession {
                 Some(to_agent::Message::Check(request)) => self.handlers.run_diagnostics(request),
                 Some(to_agent::Message::Cache(request)) => self.handlers.cache(request),
                 Some(to_agent::Message::Stacks(request)) => self.handlers.stacks(request),
+                Some(to_agent::Message::Replay(request)) => {
+                    self.handlers.replay(self.ctx.gateway.clone(), request);
+                }
                 Some(to_agent::Message::Survey(request)) => {
                     self.handlers.resolve_digest_or_commit(request)
                 }

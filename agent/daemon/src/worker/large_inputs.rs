@@ -44,6 +44,10 @@ impl<'a> TreePlacer<'a> {
         tree: &Tree,
         dest: &Path,
     ) -> Result<(), WorkerFailure> {
+        if self.job.spec().uncached_roots.contains(&tree.root.to_string()) {
+            self.evict_for(tree.bytes()).await?;
+            return self.copy(label, tree, dest, /* fills_cache */ false).await;
+        }
         if tree.bytes() < LARGE_TREE_BYTES_MIN {
             return self.copy(label, tree, dest, /* fills_cache */ true).await;
         }

@@ -9,7 +9,8 @@ use runyard_state::entity::{
     DataFiring, TriggerDeclaration, TriggerEvent, TriggerOwner, TriggerSource,
 };
 use runyard_state::{Command, RefuseFiring, SetRepositoryTriggers};
-use runyard_support::truncate_with_ellipsis;
+use runyard_support::{truncate_with_ellipsis, wall_ms};
+use runyard_types::TimestampMs;
 
 use super::files::{PipelineFile, PipelineFiles};
 use super::firing::FiringRequest;
@@ -30,8 +31,11 @@ impl Poll<'_> {
         let pending: Vec<(String, Vec<DataFiring>)> = {
             let view = self.ctx.replicated.local_view();
             let triggers = view.state.repository_triggers(&self.repository_key);
+            let (project, now) = (&self.repository.project, TimestampMs(wall_ms()));
             triggers
-                .map(|(path, trigger)| (path.clone(), trigger.pending.iter().cloned().collect()))
+                .map(|(path, trigger)| {
+                    (path.clone(), view.state.due_firings(project, trigger, now))
+                })
                 .collect()
         };
 
@@ -67,7 +71,11 @@ impl Poll<'_> {
             };
             Some((path.clone(), declaration?))
         });
-        let files: BTreeMap<_, _> = declared.collect();
+        let mut files: BTreeMap<_, _> = declared.collect();
+        // Each run of such a file is then refused, with the advice to finalize the upgrade.
+        if !self.ctx.replicated.local_view().state.version_has_trigger_conditions() {
+            files.values_mut().for_each(|declaration| declaration.conditions.clear());
+        }
 
         if files != recorded {
             let command = SetRepositoryTriggers { repository: self.repository_key.clone(), files };

@@ -4,7 +4,7 @@
 //! even one new replica fits beside one old one, the old revision is stopped for the new one. Both
 //! decisions come from simulating a scheduler pass over the fleet without the revision.
 
-use runyard_pipeline::RolloutStep;
+use runyard_pipeline::ServingOptions;
 use runyard_scheduler::{Availability, ClusterSnapshot, Demand, PassOptions, tasks_unblocked_by};
 use runyard_state::entity::{Deployment, Eligibility, Liveness, Revision, RevisionState};
 use runyard_state::{Command, RevisionOutcome, RevisionStep, RevisionUpdate, State};
@@ -32,8 +32,8 @@ const WARM_PROTECTION: DurationMs = DurationMs(60_000);
 /// in vain and fail.
 const OUTAGE_GRACE: DurationMs = DurationMs(5 * 60_000);
 
-pub(super) const NEEDS_BOTH_REVISIONS: &str = "not enough capacity for two revisions, which a blue-green or shadow rollout \
-    and an approval need; add capacity, or remove `rollout` to replace the old revision with downtime";
+pub(super) const NEEDS_BOTH_REVISIONS: &str = "not enough capacity for two revisions, which a blue-green or shadow rollout, \
+    a replay and an approval need; add capacity, or remove `rollout` to replace the old revision with downtime";
 
 /// Returns a command that frees capacity for queued work, if there is one. `now` is on the elapsed
 /// clock.
@@ -105,9 +105,10 @@ fn make_capacity_for_rollout(
             .rolling_revision()
             .filter(|revision| revision.state == RevisionState::Starting)?;
         let serving = deployment.revision(deployment.serving?)?;
+        let needs_serving = rolling.next_step().is_some() || deployment.awaits_replay(rolling);
         if rolling.progress.paused_by.is_some()
             || !(queue.iter().any(|demand| is_replica_of(&demand.key, deployment, rolling.number))
-                || rolling.next_step().is_some() && is_serving_unplaced(state, deployment))
+                || needs_serving && is_serving_unplaced(state, deployment))
         {
             return None;
         }
@@ -135,7 +136,7 @@ fn make_capacity_for_rollout(
             return scale_down_serving(soft_state, state, fleet, deployment, serving, &waiting);
         }
 
-        if needs_both_revisions(&rolling.spec.options.steps) {
+        if needs_both_revisions(&rolling.spec.options) {
             let failed = RevisionOutcome::Failed { reason: NEEDS_BOTH_REVISIONS.to_owned() };
             let (requests, errors) = (0, 0);
             return Some(report_command(deployment, rolling.number, failed, requests, errors));
@@ -191,8 +192,9 @@ fn expected_empty_fleet(state: &State, now: DurationMs) -> ClusterSnapshot {
 
 /// Returns whether a rollout promises that the new revision gets no traffic, or not all of it,
 /// before it has been tried or approved. Stopping the old revision first would break that promise.
-pub(super) fn needs_both_revisions(steps: &[RolloutStep]) -> bool {
-    steps.iter().any(|step| step.weight_permille == 0 || step.approval.is_some())
+pub(super) fn needs_both_revisions(options: &ServingOptions) -> bool {
+    options.replay.is_some()
+        || options.steps.iter().any(|step| step.weight_permille == 0 || step.approval.is_some())
 }
 
 #[cfg(test)]

@@ -120,8 +120,9 @@ impl ObservedRevision<'_> {
         }
 
         let has_steps = deployment.serving.is_some() && revision.next_step().is_some();
+        let awaits_replay = deployment.awaits_replay(revision);
         if revision.progress.paused_by.is_some()
-            || has_steps && autoscale::is_serving_unplaced(state, deployment)
+            || (has_steps || awaits_replay) && autoscale::is_serving_unplaced(state, deployment)
             || readiness::awaits_gateway(soft_state, now, state, deployment, revision)
             || readiness::awaits_replica_check(state, deployment, revision)
         {
@@ -132,6 +133,11 @@ impl ObservedRevision<'_> {
         }
         if autoscale::awaits_more_replicas(soft_state, state, deployment, revision, elapsed_ms) {
             return None;
+        }
+
+        if awaits_replay {
+            let start = || update_command(deployment, revision, RevisionUpdate::StartReplay);
+            return revision.progress.replay.is_none().then(start);
         }
 
         let is_gradual = has_steps || revision.progress.weight_limit.is_some();
@@ -351,7 +357,11 @@ impl ObservedRevision<'_> {
             ));
         }
 
-        let report = self.reported_alarm()?;
+        let Some(report) = self.reported_alarm() else {
+            deployment.finding_to_raise(revision)?;
+            let alarm = RevisionUpdate::RaiseLiveAlarm { epoch };
+            return Some(update_command(deployment, revision, alarm));
+        };
         let fails_nearly_all = report.fails_nearly_all && state.version_requires_evidence();
         revision.takes_alarm(fails_nearly_all).then(|| {
             let (reason, affected) = (alarm_reason(report), self.sum(failed_requests));

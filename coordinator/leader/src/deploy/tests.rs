@@ -3,6 +3,7 @@
 mod alias_following;
 mod evidence;
 mod fleet;
+mod replay;
 mod restarts;
 mod rolling;
 mod scaling;
@@ -85,6 +86,7 @@ fn deployment(latch: u32, revisions: Vec<Revision>) -> Deployment {
         approval: None,
         follow_request: None,
         needs_project_in_url: false,
+        live: None,
     }
 }
 

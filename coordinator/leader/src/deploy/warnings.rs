@@ -197,7 +197,7 @@ pub(super) fn rollout_capacity_warning(
             )
         });
     }
-    if needs_both_revisions(&deploy.options.steps) {
+    if needs_both_revisions(&deploy.options) {
         return Some(format!("stage {} will fail: {NEEDS_BOTH_REVISIONS}", stage.name));
     }
 

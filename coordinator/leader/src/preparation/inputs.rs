@@ -54,6 +54,9 @@ pub(crate) fn prepared_source(
     stage: &Stage,
     input: &Input,
 ) -> Option<ResolvedSource> {
+    if input.rows.is_some() {
+        return state.selected_root(run, stage, input).map(ResolvedSource::Tree);
+    }
     if let Some(fetch) = step_task(state, run, stage, input, PreparationStep::Fetch) {
         return output_root(fetch, Preparation::FILES).map(ResolvedSource::Tree);
     }

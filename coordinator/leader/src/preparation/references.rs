@@ -41,7 +41,7 @@ pub fn add_drift_references(
 
     for (position, baseline) in baselines.into_iter().enumerate() {
         let slot = ReferenceSlot(position);
-        let pinned = run.drift_reference(&input.source, baseline).ok_or_else(|| {
+        let pinned = run.drift_reference(input, baseline).ok_or_else(|| {
             (Cause::Error, format!("{baseline} was not pinned; submit the run again"))
         })?;
 
@@ -49,6 +49,12 @@ pub fn add_drift_references(
             Ok((reference, label, has_alternative)) => {
                 work.env.extend(credentials(state, run, input, &reference)?);
                 work.inputs.extend(resolved_inputs(slot, &reference));
+                if input.rows.is_some()
+                    && matches!(reference.data, Ancestor::Dataset { name, .. }
+                        if state.capture(&run.project, name).is_some())
+                {
+                    work.env.insert(slot.unselected_variable(), "1".to_owned());
+                }
                 if has_alternative {
                     work.env.insert(slot.warning_variable(), ambiguity_warning(baseline, &label));
                 }
@@ -141,6 +147,10 @@ fn locate<'a>(
     run: &Run,
     data: &'a Ancestor,
 ) -> Result<ReadableReference<'a>, String> {
+    if crate::captured_inputs::is_withheld(state, run, data) {
+        return Err("has captured traffic, and a fork's run may not read it".to_owned());
+    }
+
     let (root, in_place) = match data {
         Ancestor::Dataset { name, version } => {
             let dataset = state.dataset(&run.project, name);
@@ -150,6 +160,12 @@ fn locate<'a>(
                 return Err(format!("was {removal}"));
             }
             (version.root, version.in_place.as_deref())
+        }
+        Ancestor::Selection(selection) => {
+            match state.describe_lost_selection(&run.project, selection) {
+                Some(loss) => return Err(loss),
+                None => (selection.root, None),
+            }
         }
         Ancestor::Remote { root: Some(root), .. } => (*root, None),
         _ => return Err("has no copy in the store".to_owned()),

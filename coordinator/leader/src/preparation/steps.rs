@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::{
-    Pipeline, Preparation, PreparationStep, RecordedOutput, RecordedPreparation, RemoteSource,
-    Source, Stage,
+    Input, Pipeline, Preparation, PreparationStep, RecordedOutput, RecordedPreparation,
+    RemoteSource, Source, Stage,
 };
 use runyard_state::entity::{
     OutputRoot, ResolvedInput, ResolvedSource, Run, Task, TaskResult, TaskState,
@@ -78,14 +78,21 @@ pub fn preparation_readiness(
     let source = (preparation.step == PreparationStep::Pin).then_some(&preparation.input.source);
     let (include, checks) = (&preparation.input.include, &preparation.input.checks);
     let key_inputs = (preparation.step, source, content, include, checks, &env);
-    let key = Digest::of(&encode(&("built-in stage", KEY_VERSION, key_inputs)));
+    let mut key = Digest::of(&encode(&("built-in stage", KEY_VERSION, key_inputs)));
+    if let Input { rows: Some(selector), optional, source, .. } = &preparation.input {
+        // The source counts because a warning names it.
+        let is_empty = inputs.is_empty();
+        key = Digest::of(&encode(&("rows", key, selector, optional, source, is_empty)));
+    }
 
     let uses_cache = match preparation.step {
         PreparationStep::Pin | PreparationStep::Verify => {
             preparation.reuses_result || is_immutable(&preparation.input.source) && !run.no_cache
         }
         PreparationStep::Fetch => true,
-        PreparationStep::Check | PreparationStep::Overlap => !run.no_cache,
+        PreparationStep::Check | PreparationStep::Overlap | PreparationStep::Select => {
+            !run.no_cache
+        }
     };
     // Verifying a mount has no output, and must be repeated to get the mount's fingerprint.
     let recorded =
@@ -119,6 +126,9 @@ pub fn reason_not_to_run(
     }
     if let Some(reason) = unprepared_reason(state, run, stage)? {
         return skip(reason);
+    }
+    if outlook == StageOutlook::Runs {
+        crate::captured_inputs::check_fork_inputs(state, run, stage)?;
     }
 
     // A pin records the source as it is when the run starts.
@@ -163,7 +173,7 @@ fn resolve_inputs(
     state: &State,
     run: &Run,
     stage: &Stage,
-    Preparation { step, input, .. }: &Preparation,
+    Preparation { step, input, recorded, .. }: &Preparation,
 ) -> Result<Vec<ResolvedInput>, (Cause, String)> {
     let pinned = run.pinned.get(&input.source.to_string());
     // `in_place` is the location of a version that has no copy in the blob store.
@@ -195,6 +205,16 @@ fn resolve_inputs(
         PreparationStep::Fetch => (manifest, verified_mount(state, run, stage, input)),
         PreparationStep::Check => (None, prepared_source(state, run, stage, input)),
         PreparationStep::Overlap => (None, None),
+        PreparationStep::Select => {
+            // A reproduction may have pinned a dataset that did not exist for the original run.
+            let was_empty = recorded
+                .as_ref()
+                .is_some_and(|result| !result.values.contains_key(Preparation::ROWS_VALUE));
+            if input.optional && (pinned.is_none() || was_empty) {
+                return Ok(Vec::new());
+            }
+            (None, pinned.map(|version| ResolvedSource::Tree(version.root)))
+        }
     };
 
     let named_sources = [(Preparation::MANIFEST, manifest), (Preparation::FILES, files)];

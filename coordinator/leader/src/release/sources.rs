@@ -273,12 +273,12 @@ impl SourceReader<'_> {
         }
 
         if let Some(task) = self.state.result_task(self.run, &stage.name) {
-            add_inputs(sources, self.run, stage, task);
+            add_inputs(sources, (self.state, self.run), stage, task);
         }
     }
 }
 
-fn add_inputs(sources: &mut SourceSet, run: &Run, stage: &Stage, task: &Task) {
+fn add_inputs(sources: &mut SourceSet, (state, run): (&State, &Run), stage: &Stage, task: &Task) {
     for (name, input) in &stage.inputs {
         let label = match &input.source {
             Source::Output { .. } | Source::BestTrial { .. } | Source::TopTrials { .. } => continue,
@@ -294,6 +294,7 @@ fn add_inputs(sources: &mut SourceSet, run: &Run, stage: &Stage, task: &Task) {
         // A deploy stage has resolved nothing yet when its gate is decided.
         let pinned = match &input.source {
             Source::File(path) => run.files.get(path).copied(),
+            _ if input.rows.is_some() => state.selected_root(run, stage, input),
             source => run.pin_for(&stage.name, source).map(|pin| pin.root),
         };
         let pinned = pinned.map(ResolvedSource::Tree);

@@ -1,6 +1,7 @@
 //! Tests the release policy: the leader's decisions and the state machine, without processes.
 
 mod age;
+mod capture;
 mod cluster;
 mod overlapping_runs;
 mod repository;

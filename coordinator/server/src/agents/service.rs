@@ -21,7 +21,7 @@ use runyard_leader::soft_state::{AgentCapabilities, SessionHandle, SessionSender
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::agent_server::Agent;
 use runyard_proto::agent::{
-    CacheDone, CacheReport, CertifyGatewayRequest, CertifyGatewayResponse, CheckDone, CheckReport,
+    CacheDone, CacheReport, CaptureReceipt, CaptureUpload, CertifyGatewayRequest, CertifyGatewayResponse, CheckDone, CheckReport,
     EnterOutput, FromAgent, HeartbeatRequest, HeartbeatResponse, JoinResponse, KeepFilesRequest,
     KeepFilesResponse, KeepPlan, KeepPlanRequest, MeasureRequest, MeasureResponse, RenewRequest,
     Report, SealRequest, SealResponse, SecretsRequest, SecretsResponse, SurveyDone, SurveyReport,
@@ -46,7 +46,7 @@ use super::context::SessionContext;
 use super::exec_tunnel::AgentStream;
 use super::tracking_tunnel::{self, TrackResponses};
 use super::{
-    enrol, gateway_certificate, ingest, kept_files, log_sealing, lost_logs, push, secrets, takeover,
+    capture_upload, enrol, gateway_certificate, ingest, kept_files, log_sealing, lost_logs, push, secrets, takeover,
 };
 
 /// Size limit for one batch of reports. The resulting commands must fit in one log entry.
@@ -380,6 +380,16 @@ impl Agent for AgentService {
         let node = self.authenticate_node(&request)?;
         let connection = ConnectInfo::from_request(&request).cloned();
         tracking_tunnel::serve(self.mlflow_routes.clone(), node, connection, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn upload_capture(
+        &self,
+        request: Request<CaptureUpload>,
+    ) -> Result<Response<CaptureReceipt>, Status> {
+        let node = self.authenticate_node(&request)?;
+        capture_upload::receive(&self.ctx.report_context(), &node, request.into_inner())
             .await
             .map(Response::new)
     }

@@ -125,7 +125,7 @@ impl Datasets for DatasetsService {
         let triggered = if existed {
             Vec::new()
         } else {
-            view::triggered_pipelines(&view.state, &project, &name)
+            view::started_pipelines(&view.state, &project, &name)
         };
         Ok(Response::new(AddDatasetResponse {
             version: version.map(view::version),
@@ -162,7 +162,8 @@ impl Datasets for DatasetsService {
         let version = view.state.dataset_version(&project, &reference);
         let version = version.map_err(|error| Status::not_found(error.to_string()))?;
         let versions = vec![view::version(version)];
-        Ok(Response::new(Dataset { versions, ..view::summary(&view.state, dataset) }))
+        let expiry = view::expiry(&view.state, dataset);
+        Ok(Response::new(Dataset { versions, expiry, ..view::summary(&view.state, dataset) }))
     }
 
     async fn set_alias(
@@ -231,7 +232,7 @@ impl Datasets for DatasetsService {
                     pause_reason.or_else(|| Some(problems.first()?.error.clone()))
                 }
             };
-            view::trigger(owner, trigger, &wait_reason.unwrap_or_default())
+            view::trigger((&view.state, &project), owner, trigger, &wait_reason.unwrap_or_default())
         });
         Ok(Response::new(ListDataTriggersResponse { index: view.index, items: items.collect() }))
     }

@@ -1,9 +1,13 @@
 //! The `Models` service: RPCs for models, gates and deployments.
 
 mod api_keys;
+mod capture_view;
 mod deployment_view;
+mod labels;
 pub(super) mod lineage;
+mod live_view;
 mod releases;
+mod replay_view;
 mod replicas;
 mod rollback;
 mod rollout;
@@ -18,13 +22,14 @@ use runyard_leader::gate_promotion;
 use runyard_pipeline::StageKind;
 use runyard_proto::v1::models_server::Models;
 use runyard_proto::v1::{
-    AddApiKeyRequest, AddModelRequest, AddModelResponse, ApiKeys, ApiKeysRequest,
-    ControlRolloutRequest, DecideGateRequest, Deployment, DeploymentTraffic, GateView,
-    GetDeploymentRequest, GetGateRequest, GetModelRequest, ListDeploymentsRequest,
-    ListDeploymentsResponse, ListModelsRequest, ListModelsResponse, ListReleasesRequest,
-    ListReleasesResponse, Model, ModelVersion, RemoveApiKeyRequest, RemoveDeploymentRequest,
-    RemoveDeploymentResponse, RemoveModelRequest, RemoveModelResponse, RestartDeploymentRequest,
-    RollbackRequest, ScaleDeploymentRequest, SetAliasRequest, UpdateModelRequest,
+    AddApiKeyRequest, AddLabelsRequest, AddLabelsResponse, AddModelRequest, AddModelResponse,
+    ApiKeys, ApiKeysRequest, ControlRolloutRequest, DecideGateRequest, Deployment,
+    DeploymentTraffic, GateView, GetDeploymentRequest, GetGateRequest, GetModelRequest,
+    ListDeploymentsRequest, ListDeploymentsResponse, ListModelsRequest, ListModelsResponse,
+    ListReleasesRequest, ListReleasesResponse, Model, ModelVersion, RemoveApiKeyRequest,
+    RemoveDeploymentRequest, RemoveDeploymentResponse, RemoveModelRequest, RemoveModelResponse,
+    RestartDeploymentRequest, RollbackRequest, ScaleDeploymentRequest, SetAliasRequest,
+    UpdateModelRequest,
 };
 use runyard_requests::auth::authentication;
 use runyard_requests::grpc_status::proposal_status;
@@ -37,7 +42,7 @@ use runyard_state::{
 };
 use runyard_support::wall_ms;
 use runyard_types::AliasName;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::version_pages::PAGE_BYTES;
 use crate::context::ServerContext;
@@ -257,7 +262,11 @@ impl Models for ModelsService {
         authentication::request_principal(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-        self.deployment_response(&view.state, &request.project, &request.name)
+        let mut response =
+            self.deployment_response(&view.state, &request.project, &request.name)?;
+        let deployment = find_deployment(&view.state, &request.project, &request.name)?;
+        response.get_mut().live = live_view::report(&self.ctx.store, deployment).await;
+        Ok(response)
     }
 
     async fn get_deployment_traffic(
@@ -366,6 +375,14 @@ impl Models for ModelsService {
         self.control_replicas(principal, &project, &deployment, DeploymentAction::Restart).await
     }
 
+    async fn add_labels(
+        &self,
+        request: Request<Streaming<AddLabelsRequest>>,
+    ) -> Result<Response<AddLabelsResponse>, Status> {
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+        labels::add(&self.ctx, &principal, request.into_inner()).await.map(Response::new)
+    }
+
     async fn list_api_keys(
         &self,
         request: Request<ApiKeysRequest>,
@@ -413,7 +430,9 @@ impl ModelsService {
         name: &str,
     ) -> Result<Response<Deployment>, Status> {
         let deployment = find_deployment(state, project, name)?;
-        Ok(Response::new(deployment_view::deployment(&self.ctx, state, deployment)))
+        let mut view = deployment_view::deployment(&self.ctx, state, deployment);
+        replay_view::add_details(&self.ctx.store, state, deployment, &mut view);
+        Ok(Response::new(view))
     }
 
     async fn control_replicas(

@@ -16,6 +16,7 @@ use crate::agents::callbacks::PendingCallbacks;
 use crate::agents::connectivity::ConnectivityMonitor;
 use crate::agents::context::{ConnectivityContext, InputLookupContext, ReportContext};
 use crate::agents::input_lookup::FingerprintLookups;
+use crate::capture_writer::CaptureWriter;
 use crate::metrics::counters::EventCounters;
 
 /// The handles that the leader's controllers use.
@@ -32,6 +33,7 @@ pub(crate) struct ControllerContext {
     pub(crate) fingerprint_lookups: Arc<FingerprintLookups>,
     /// Results of connectivity probes between nodes.
     pub(crate) connectivity: Arc<ConnectivityMonitor>,
+    pub(crate) capture_writer: Arc<CaptureWriter>,
     pub(crate) read_model: Arc<ReadModel>,
     pub(crate) identity: Arc<ClusterIdentity>,
     /// This coordinator's audit log.

@@ -22,7 +22,7 @@ pub(super) struct DataInput {
     pub(super) name: Option<String>,
     /// Its source, as the pipeline file has it.
     pub(super) source: String,
-    /// Whether it has no `include`.
+    /// Whether it has neither `include` nor `rows`.
     pub(super) is_whole: bool,
     /// Whether `reader` is the stage that made the model, and not one before it.
     pub(super) is_direct: bool,
@@ -52,6 +52,8 @@ pub(super) struct Leak {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LeakKind {
     Certain,
+    /// The gate's champion, and not the tested model, was trained on rows from the test's time.
+    Champion,
     /// Both stages take all of one source, which their code may split.
     SharedSource,
     /// Likewise, but the source is a mount or has files such as `test.csv`.

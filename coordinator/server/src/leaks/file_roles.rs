@@ -43,7 +43,7 @@ pub(super) fn role_of(path: &str) -> FileRole {
 }
 
 /// Returns whether a path or an input's name has a word such as `test` or `val`.
-pub(super) fn is_held_out(name: &str) -> bool {
+pub(crate) fn is_held_out(name: &str) -> bool {
     name.split(|character: char| !character.is_ascii_alphabetic())
         .any(|word| has_word(HELD_OUT_WORDS, word))
 }

@@ -86,7 +86,9 @@ impl<'a> RunInputs<'a> {
                 }
                 Ancestor::File { path, root } => (format!("file:{path}"), *root),
                 Ancestor::Remote { source, root, .. } => (source.clone(), (*root)?),
-                Ancestor::Model { .. } | Ancestor::Checkpoint { .. } => return None,
+                Ancestor::Model { .. } | Ancestor::Checkpoint { .. } | Ancestor::Selection(_) => {
+                    return None;
+                }
             };
             Some(DataInput {
                 files: self.list_tree(root, &[], matches!(ancestor, Ancestor::Dataset { .. }))?,
@@ -102,7 +104,7 @@ impl<'a> RunInputs<'a> {
     }
 
     /// Without `evaluates:`, the model under test is the output that a gate promotes, or any model.
-    fn is_tested_model(self, evaluation: &Stage, name: &str) -> bool {
+    pub(super) fn is_tested_model(self, evaluation: &Stage, name: &str) -> bool {
         if !evaluation.evaluates.is_empty() {
             return evaluation.evaluates.contains(name);
         }
@@ -168,7 +170,7 @@ impl<'a> RunInputs<'a> {
             reader: stage.name.to_string(),
             name: Some(input.name.clone()),
             source: input.declared_source.clone(),
-            is_whole: declared.include.is_empty(),
+            is_whole: declared.include.is_empty() && declared.rows.is_none(),
             is_direct: true,
             made_by: made_by.iter().map(ToString::to_string).collect(),
             files,

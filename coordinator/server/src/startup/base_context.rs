@@ -120,6 +120,7 @@ impl BaseContext {
             fingerprint_lookups: Arc::default(),
             login_codes: Arc::default(),
             connectivity: Arc::default(),
+            capture_writer: Arc::default(),
             read_model: Arc::clone(&self.read_model),
             metric_summaries: Arc::clone(&self.metric_summaries),
             identity: Arc::clone(&self.identity),

@@ -106,6 +106,11 @@ impl<'a> RootSources<'a> {
                 continue;
             }
 
+            // Selected rows expire at their own time. The entry hits while a run keeps them.
+            if entry.result.selected_rows().is_some() {
+                continue;
+            }
+
             for output in entry.result.trees() {
                 visit(StorageRoot {
                     digest: output.root,

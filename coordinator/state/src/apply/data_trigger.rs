@@ -3,6 +3,7 @@
 //! A firing is one change of watched data, which starts at most one run. Its causes are the
 //! pipelines whose runs led to that change.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use runyard_types::{PipelineName, ProjectName, RunName};
@@ -20,7 +21,8 @@ use crate::state::{ApplyContext, CommandReply, State};
 
 /// Maximum number of submitted pipelines with a data trigger per project. Each keeps its file.
 const SUBMITTED_TRIGGERS_MAX: usize = 200;
-/// Maximum number of firings that wait for one trigger. Beyond it the oldest is refused.
+/// Maximum number of firings that wait for one trigger. Beyond it the oldest is refused. Those
+/// with conditions do not count, because each dataset has only one.
 const PENDING_MAX: usize = 100;
 /// Number of firings whose outcome a trigger keeps. The events have all of them.
 const RECENT_MAX: usize = 10;
@@ -51,16 +53,23 @@ impl State {
                 version,
                 causing_pipelines: causes.to_vec(),
             };
-            trigger.pending.push_back(firing);
+            // A change that is refused must not take the place of one that waits.
+            if causes.contains(&trigger.declaration.pipeline) {
+                trigger.pending.push_back(firing);
+            } else {
+                trigger.queue(firing);
+            }
 
             let pipeline = &trigger.declaration.pipeline;
+            let mut unconditional =
+                trigger.pending.iter().filter(|firing| trigger.conditions_of(firing).is_none());
             if let Some(first) = causes.iter().position(|cause| cause == pipeline) {
                 let cycle = causes.iter().skip(first).chain([pipeline]);
                 let cycle: Vec<&str> = cycle.map(PipelineName::as_str).collect();
                 let reason = format!("a pipeline does not trigger itself ({})", cycle.join(" → "));
                 self.end_firing(ctx, &key, number, Err(reason));
-            } else if let Some(oldest) = trigger.pending.front().map(|oldest| oldest.number)
-                && trigger.pending.len() > PENDING_MAX
+            } else if let Some(oldest) = unconditional.next().map(|oldest| oldest.number)
+                && unconditional.count() >= PENDING_MAX
             {
                 self.end_firing(
                     ctx,
@@ -106,7 +115,7 @@ impl State {
 
     /// Moves a pending firing to the trigger's recent ones, with the run that it started or the
     /// reason why it started none.
-    fn end_firing(
+    pub(super) fn end_firing(
         &mut self,
         ctx: &mut ApplyContext,
         key @ (project, _): &DataTriggerKey,
@@ -117,7 +126,9 @@ impl State {
         let Some(trigger) = self.data_trigger_mut(key) else { return };
         let position = trigger.pending.iter().position(|firing| firing.number == number);
         let Some(firing) = position.and_then(|index| trigger.pending.remove(index)) else { return };
-        if position == Some(0) {
+        // A firing that waits for its conditions holds up no other.
+        let mut earlier = trigger.pending.iter().take(position.unwrap_or(0));
+        if earlier.all(|firing| trigger.conditions_of(firing).is_some()) {
             trigger.delay_reason = None;
         }
         if outcome.is_ok() {
@@ -183,6 +194,8 @@ impl State {
                 self.check_pending(&(project.clone(), owner.clone()), number)
             }
             Some(DataTriggerChange::Declare(declaration, _)) => {
+                self.check_trigger_conditions(project, declaration)?;
+
                 // Only a submitted pipeline's trigger has a run template; a repository's has none.
                 let other_triggers = self.data_triggers_of(project).filter(|(_, trigger)| {
                     trigger.template.is_some()
@@ -214,8 +227,7 @@ impl State {
             (run.project.clone(), TriggerOwner::Submitted(run.name.pipeline.clone()));
         match change {
             DataTriggerChange::Fire(owner) => {
-                let number = policy.data_firing.as_ref().map_or(0, |firing| firing.number);
-                self.end_firing(ctx, &(run.project.clone(), owner), number, Ok(run.name.clone()));
+                self.record_start(ctx, &(run.project.clone(), owner), run);
             }
             // Only a user's run that may promote declares or withdraws a trigger, and a
             // repository's trigger for the same pipeline takes precedence.
@@ -274,18 +286,16 @@ impl State {
             );
         }
 
-        let (pending, recent) = previous
-            .map(|previous| (previous.pending.clone(), previous.recent.clone()))
-            .unwrap_or_default();
-        let template = template.map(Arc::new);
-        let trigger = DataTrigger {
+        let mut trigger = DataTrigger {
             declaration,
-            template,
-            pending,
+            template: template.map(Arc::new),
+            pending: VecDeque::new(),
             delay_reason: None,
-            recent,
+            recent: previous.as_ref().map(|previous| previous.recent.clone()).unwrap_or_default(),
             blocked_reason: None,
+            progress: BTreeMap::new(),
         };
+        self.continue_trigger(project, &mut trigger, previous.as_deref());
         self.data_triggers.triggers.insert_mut(key.clone(), Arc::new(trigger));
     }
 

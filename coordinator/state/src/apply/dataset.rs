@@ -40,6 +40,7 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let AddDatasetVersion { project, dataset, content, in_place, base, message, principal } =
             command;
+        self.check_not_captured(&project, &dataset).map_err(CommandError::precondition)?;
         check_length("the message", &message, MESSAGE_BYTES_MAX)?;
         check_length("the location", in_place.as_deref().unwrap_or(""), LOCATION_BYTES_MAX)?;
 
@@ -111,12 +112,13 @@ impl State {
             task: version.task.clone(),
         };
         // A version is outdated if a newer run has already registered one.
-        let is_latest = !version.outdated;
+        let fires_triggers =
+            !version.outdated && !version.captured.is_some_and(|captured| captured.adds_nothing);
         dataset.versions.push_back_mut(DatasetVersion { number, ..version });
         self.datasets.insert_mut(key, Arc::new(dataset));
 
         self.emit(ctx, Some(&project), kind);
-        if is_latest {
+        if fires_triggers {
             self.fire_data_triggers(
                 ctx,
                 &project,
@@ -211,7 +213,14 @@ impl State {
         command: RemoveDataset,
     ) -> Result<CommandReply, CommandError> {
         let RemoveDataset { project, dataset: name, version, principal } = command;
+        let has_versions = self.dataset(&project, &name).and_then(Dataset::latest).is_some();
+        if version.is_none() && !has_versions && self.capture(&project, &name).is_some() {
+            self.discard_captured_rows(&project, &name);
+            return Ok(CommandReply::Version(0));
+        }
+
         let mut dataset = self.dataset_to_change(&project, &name, version)?;
+        self.check_captured_removal(&dataset, version)?;
         let needed = self
             .find_source_of_other_version(&dataset, version)
             .or_else(|| self.find_version_in_use(&dataset, version));
@@ -220,12 +229,15 @@ impl State {
             return Err(CommandError::precondition(message));
         }
 
+        if version.is_none() {
+            self.discard_captured_rows(&project, &name);
+        }
+
         let numbers: Vec<u64> = match version {
             Some(number) => vec![number],
             None => dataset.live_versions().map(|version| version.number).collect(),
         };
-        let removal =
-            VersionRemoval { at: self.clock.wall, principal: principal.clone(), erased: false };
+        let removal = VersionRemoval::by_user(self.clock.wall, &principal);
         for number in &numbers {
             if let Some(version) = dataset.version_mut(*number) {
                 version.removed = Some(removal.clone());

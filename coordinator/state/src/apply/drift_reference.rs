@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::{DriftBaseline, ModelAt, ModelRef, Pipeline, RemoteSource, Source};
+use runyard_pipeline::{DriftBaseline, Input, ModelAt, ModelRef, Pipeline, RemoteSource, Source};
 use runyard_types::{ProjectName, RunName};
 
 use crate::entity::{Ancestor, DriftReference, ModelVersion};
@@ -15,11 +15,11 @@ use crate::state::State;
 /// The most ancestors of a model that are searched for an input's source.
 const ANCESTORS_MAX: usize = 10_000;
 
-/// Returns each input's source with each baseline that it is compared with.
-fn comparisons(pipeline: &Pipeline) -> impl Iterator<Item = (&Source, &DriftBaseline)> {
+/// Returns each input with each baseline that it is compared with.
+fn comparisons(pipeline: &Pipeline) -> impl Iterator<Item = (&Input, &DriftBaseline)> {
     let inputs = pipeline.stages.iter().flat_map(|stage| stage.inputs.values());
     inputs.flat_map(|input| {
-        input.drift_baselines().into_iter().map(move |baseline| (&input.source, baseline))
+        input.drift_baselines().into_iter().map(move |baseline| (input, baseline))
     })
 }
 
@@ -69,7 +69,7 @@ impl State {
     fn find_drift_reference(
         &self,
         project: &ProjectName,
-        input: &Source,
+        input: &Input,
         baseline: &DriftBaseline,
     ) -> DriftReference {
         match baseline {
@@ -92,51 +92,77 @@ impl State {
     fn find_data_of_model(
         &self,
         project: &ProjectName,
-        input: &Source,
+        input: &Input,
         model: &ModelRef,
         version: &ModelVersion,
     ) -> DriftReference {
         let label = format!("model {}@{}", model.name, version.number);
-        let trained_on = self.nearest_versions_of(project, input, &version.made_from);
-        if !trained_on.is_empty() {
-            let origin = format!("training data of {label}");
-            return DriftReference::Found { data: trained_on, origin };
-        }
-
         let judged_on = self.judged_on(version).unwrap_or_default();
-        match judged_on.into_iter().rfind(|data| is_version_of(data, input)) {
-            Some(data) => {
-                DriftReference::Found { data: vec![data], origin: format!("test data of {label}") }
-            }
-            None => DriftReference::Missing(format!(
-                "the lineage of {label} has no version of {input}; name one with `against: \
-                 dataset://NAME@VERSION`"
-            )),
-        }
+        let training = |is_wanted: &dyn Fn(&Ancestor) -> bool| {
+            let mut generations = self.generations(project, &version.made_from);
+            let data = generations.find_map(|generation| {
+                let wanted = generation.into_iter().filter(|data| is_wanted(data));
+                Some(Vec::from_iter(wanted.cloned())).filter(|data| !data.is_empty())
+            })?;
+            Some(DriftReference::Found { data, origin: format!("training data of {label}") })
+        };
+        let test = |is_wanted: &dyn Fn(&Ancestor) -> bool| {
+            let data = vec![judged_on.iter().rfind(|data| is_wanted(data))?.clone()];
+            Some(DriftReference::Found { data, origin: format!("test data of {label}") })
+        };
+
+        let source = &input.source;
+        let is_selection = |data: &Ancestor| {
+            matches!((data, source), (Ancestor::Selection(selection), Source::Dataset(dataset))
+                if input.rows.is_some() && selection.dataset == dataset.name)
+        };
+        let has_same_selector = |data: &Ancestor| {
+            is_selection(data)
+                && matches!(data, Ancestor::Selection(it) if Some(it.selector) == input.rows)
+        };
+        let is_version = |data: &Ancestor| is_version_of(data, source);
+
+        training(&has_same_selector)
+            .or_else(|| test(&has_same_selector))
+            .or_else(|| training(&is_selection))
+            .or_else(|| training(&is_version))
+            .or_else(|| test(&is_version))
+            .unwrap_or_else(|| {
+                DriftReference::Missing(format!(
+                    "the lineage of {label} has no version of {source}; name one with `against: \
+                     dataset://NAME@VERSION`"
+                ))
+            })
     }
 
-    /// Returns the versions of `input` in the nearest generation of ancestors that has any. Later
-    /// generations are the sources of derived datasets, of base models and of checkpoints.
-    fn nearest_versions_of<'a>(
+    /// Returns `made_from`, and what those were made from in turn.
+    pub fn all_ancestors<'a>(
         &'a self,
-        project: &ProjectName,
-        input: &Source,
+        project: &'a ProjectName,
         made_from: &'a [Ancestor],
-    ) -> Vec<Ancestor> {
+    ) -> Vec<&'a Ancestor> {
+        self.generations(project, made_from).flatten().collect()
+    }
+
+    /// Returns the generations of ancestors, nearest first. Later ones are the sources of derived
+    /// datasets, of base models and of checkpoints.
+    fn generations<'a>(
+        &'a self,
+        project: &'a ProjectName,
+        made_from: &'a [Ancestor],
+    ) -> impl Iterator<Item = BTreeSet<&'a Ancestor>> {
         let mut seen: BTreeSet<&Ancestor> = BTreeSet::new();
         let mut generation: BTreeSet<&Ancestor> = made_from.iter().collect();
-        while !generation.is_empty() && seen.len() < ANCESTORS_MAX {
-            let versions = generation.iter().copied().filter(|data| is_version_of(data, input));
-            let versions: Vec<Ancestor> = versions.cloned().collect();
-            if !versions.is_empty() {
-                return versions;
+        std::iter::from_fn(move || {
+            if generation.is_empty() || seen.len() >= ANCESTORS_MAX {
+                return None;
             }
 
             seen.extend(generation.iter().copied());
-            let parents = generation.into_iter().flat_map(|data| self.sources_of(project, data));
-            generation = parents.filter(|parent| !seen.contains(parent)).collect();
-        }
-        Vec::new()
+            let parents = generation.iter().flat_map(|&data| self.sources_of(project, data));
+            let parents = parents.filter(|parent| !seen.contains(parent)).collect();
+            Some(std::mem::replace(&mut generation, parents))
+        })
     }
 
     /// Returns what `data` was made from, even if it has been removed.
@@ -151,7 +177,7 @@ impl State {
                 .and_then(|model| model.recorded_version(*version))
                 .map(|version| &version.made_from),
             Ancestor::Checkpoint { trained_on, .. } => Some(trained_on),
-            Ancestor::Remote { .. } | Ancestor::File { .. } => None,
+            Ancestor::Remote { .. } | Ancestor::File { .. } | Ancestor::Selection(_) => None,
         };
         made_from.map_or(&[], Vec::as_slice)
     }

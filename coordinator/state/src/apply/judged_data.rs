@@ -6,6 +6,7 @@ use std::sync::Arc;
 use runyard_pipeline::{Source, StageKind};
 use runyard_types::TaskKey;
 
+use super::selection::add_selected_versions;
 use crate::entity::{Ancestor, ModelVersion, Run};
 use crate::state::State;
 
@@ -93,6 +94,7 @@ impl State {
                 evaluation.data.extend(self.made_from(run, &task.key));
             }
         }
+        add_selected_versions(&mut evaluation.data);
         Some(evaluation)
     }
 }

@@ -87,13 +87,20 @@ impl State {
         requested: &Pins,
     ) -> Result<Pins, CommandError> {
         let mut pins = Pins::new();
-        for source in input_sources(pipeline) {
+        for input in pipeline.stages.iter().flat_map(|stage| stage.required_inputs()) {
+            let source = &input.source;
             let number = || requested.get(&source.to_string()).map(|pin| pin.number);
+            if number().is_none() && self.awaits_capture(project, input) {
+                continue;
+            }
+            self.check_selectable(project, input)?;
+
             let pin = match source {
                 Source::Dataset(DatasetRef { name, at }) => {
                     let at = number().map_or_else(|| at.clone(), DatasetAt::Version);
                     let dataset = DatasetRef { name: name.clone(), at };
-                    self.dataset_version(project, &dataset).map(PinnedVersion::from)
+                    self.version_to_pin(project, (pipeline, source), &dataset)
+                        .map(PinnedVersion::from)
                 }
                 Source::Model(model) => {
                     let Some(number) = number() else { continue };
@@ -180,8 +187,11 @@ impl State {
     /// Checks that the dataset versions of a finished run still exist, before it is retried.
     pub(super) fn check_pins_remain(&self, run: &Run) -> Result<(), CommandError> {
         self.check_nothing_erased(run)?;
+        self.check_rows_remain(run)?;
         for version in run.dataset_versions() {
-            if self.is_removed_dataset_version(&run.project, &version) {
+            if self.is_removed_dataset_version(&run.project, &version)
+                && !self.has_expired_version(&run.project, &version)
+            {
                 return Err(CommandError::precondition(format!(
                     "cannot retry {}: {version} has been removed; start a new run",
                     run.name

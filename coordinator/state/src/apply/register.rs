@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use runyard_pipeline::{Preparation, PreparationStep, RegisterAs, Source, Stage};
 use runyard_types::{Digest, Name, PipelineName, TaskKey};
 
+use super::selection::add_selected_versions;
 use crate::entity::{
     Ancestor, DatasetVersion, ModelVersion, OutputRoot, Registration, RegistrationOutcome,
     ResolvedInput, ResolvedSource, Role, Run, Task,
@@ -88,6 +89,7 @@ impl State {
         let outdated = self.newer_registering_run(run, target).is_some();
         let result = match target.clone() {
             RegisterAs::Dataset(name) => {
+                self.check_not_captured(&project, &name)?;
                 let owner = run.owner().to_owned();
                 let version = DatasetVersion {
                     task: Some(task.clone()),
@@ -189,6 +191,7 @@ impl State {
             }
         }
 
+        add_selected_versions(&mut ancestors);
         ancestors.into_iter().collect()
     }
 
@@ -213,6 +216,10 @@ impl State {
         source: &Source,
         root: Option<Digest>,
     ) -> Option<Ancestor> {
+        if let Some(input) = stage.inputs.get(input).filter(|input| input.rows.is_some()) {
+            return self.selection(run, stage, input).map(Box::new).map(Ancestor::Selection);
+        }
+
         let pinned = run.pin_for(&stage.name, source).map(|pin| pin.number);
         match source {
             Source::Dataset(dataset) => {

@@ -125,6 +125,30 @@ pub struct RefuseFiring {
     pub alert: Option<Vec<Notify>>,
 }
 
+/// Records how many new rows the version of a pending firing has, for a trigger's `min-new-rows`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CountNewRows {
+    pub trigger: DataTriggerKey,
+    /// The firing's number.
+    pub firing: u64,
+    /// The version that was counted. The firing may have moved on to a newer one.
+    pub version: u64,
+    /// An error refuses the firing.
+    pub new_rows: Result<u64, String>,
+    /// The webhooks to tell of an error.
+    pub alert: Option<Vec<Notify>>,
+}
+
+impl CountNewRows {
+    /// Returns why the labels of a dataset that is not captured cannot be counted.
+    pub fn no_labels_reason(dataset: &DatasetName) -> String {
+        format!(
+            "`min-new-labels` needs a dataset that a deployment captures, and `{dataset}` is an ordinary \
+             one; use `min-new-rows`"
+        )
+    }
+}
+
 /// Removes the data trigger of a submitted pipeline at a user's request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveDataTrigger {

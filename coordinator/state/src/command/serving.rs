@@ -4,7 +4,7 @@ use runyard_types::{DeploymentName, Digest, Name, ProjectName};
 use serde::{Deserialize, Serialize};
 
 use crate::compact_types::is_default;
-use crate::entity::{MissingEvidence, RateLimit, Role};
+use crate::entity::{LiveLook, MissingEvidence, RateLimit, Replay, Role};
 
 /// Changes a revision's progress. Proposed by the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +36,12 @@ pub enum RevisionUpdate {
         #[serde(default, skip_serializing_if = "is_default")]
         fails_nearly_all: bool,
     },
+    /// The leader has computed the serving model's live quality and drift.
+    RecordLook(Box<RecordLook>),
+    /// The deployment's traffic is no longer captured or watched, so its last look is dropped.
+    ForgetLook,
+    /// Raise the alarm for what the latest look has found.
+    RaiseLiveAlarm { epoch: u32 },
     /// The alarm's cool-down is over.
     ExpireAlarm { epoch: u32 },
     /// The step cannot end, or the serving revision cannot be proven, for lack of evidence.
@@ -49,6 +55,17 @@ pub enum RevisionUpdate {
     LimitWeight { permille: Option<u16>, lacks_replicas: bool },
     /// Change the replacement of one replica.
     Replace { replica: u32, change: ReplacementChange },
+    /// The revision is ready for the replay of captured requests.
+    StartReplay,
+    /// The replay has ended.
+    FinishReplay { replay: Box<Replay> },
+}
+
+/// A look at captured traffic, with the blob that summarizes the training data if that is new.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordLook {
+    pub look: LiveLook,
+    pub training_summary: Option<Digest>,
 }
 
 /// A step in replacing one replica by another of the same revision.

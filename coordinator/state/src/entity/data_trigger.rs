@@ -10,7 +10,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync;
-use runyard_pipeline::{DatasetAt, DatasetRef, ModelAt, ModelRef, Pipeline, Source, StageKind};
+use runyard_pipeline::{
+    DatasetAt, DatasetRef, ModelAt, ModelRef, Pipeline, Source, StageKind, TriggerConditions,
+};
 use runyard_types::{
     AliasName, DatasetName, DeploymentName, Digest, ModelName, Name, OnAlarm, PipelineName,
     ProjectName, RunName, TimestampMs,
@@ -99,6 +101,9 @@ pub struct TriggerDeclaration {
     pub watched: BTreeSet<WatchedData>,
     /// Whether the pipeline promotes, deploys or registers anything.
     pub publishes: bool,
+    /// The conditions of the watched datasets that have any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub conditions: BTreeMap<DatasetName, TriggerConditions>,
 }
 
 impl TriggerDeclaration {
@@ -122,7 +127,9 @@ impl TriggerDeclaration {
                 || stage.outputs.values().any(|output| output.register.is_some())
         });
 
-        (!watched.is_empty()).then(|| Self { pipeline: pipeline.name.clone(), watched, publishes })
+        let conditions = pipeline.triggers.dataset_conditions.clone();
+        let pipeline = pipeline.name.clone();
+        (!watched.is_empty()).then_some(Self { pipeline, watched, publishes, conditions })
     }
 }
 
@@ -142,6 +149,34 @@ pub struct DataTrigger {
     /// The fault that has kept a submitted pipeline's trigger from starting runs since its last one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked_reason: Option<String>,
+    /// An entry for each dataset that has conditions.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub progress: BTreeMap<DatasetName, DatasetProgress>,
+}
+
+impl DataTrigger {
+    /// Returns the dataset of `firing` and its conditions, if it has any.
+    pub fn conditions_of<'a>(
+        &self,
+        firing: &'a DataFiring,
+    ) -> Option<(&'a DatasetName, TriggerConditions)> {
+        let WatchedData::Dataset(name) = &firing.data else { return None };
+        Some((name, *self.declaration.conditions.get(name)?))
+    }
+}
+
+/// The point from which the conditions of a dataset trigger count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatasetProgress {
+    /// The version that last started a run, or else the latest when the conditions were declared, or 0.
+    pub base_version: u64,
+    /// The rows that had ever been added to a captured dataset at that version.
+    pub base_rows: u64,
+    pub base_labels: u64,
+    /// When that run was submitted.
+    pub started_at: Option<TimestampMs>,
+    /// The new rows in the pending version of a dataset that is not captured, once they are counted.
+    pub counted_rows: Option<u64>,
 }
 
 /// A user's submission, kept so that a trigger can repeat it. Its trees must stay in the store.

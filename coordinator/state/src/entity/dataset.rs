@@ -9,8 +9,8 @@ use rpds::VectorSync;
 use runyard_types::{AliasName, DatasetName, Digest, ProjectName, TaskKey, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use super::Ancestor;
 use super::version_numbers::position_of;
+use super::{Ancestor, CapturedVersion};
 use crate::compact_types::is_default;
 
 /// A named sequence of versions. It stays in the state after its last version is removed, so that
@@ -19,7 +19,8 @@ use crate::compact_types::is_default;
 pub struct Dataset {
     pub project: ProjectName,
     pub name: DatasetName,
-    /// The versions, sorted by number, including the removed ones. The numbers can have gaps.
+    /// The versions, sorted by number, including the removed ones. The numbers can have gaps. A captured
+    /// dataset drops the superseded versions that nothing refers to.
     pub versions: VectorSync<DatasetVersion>,
     pub aliases: BTreeMap<AliasName, DatasetAlias>,
 }
@@ -75,12 +76,20 @@ pub struct DatasetVersion {
     /// Whether a newer run had already registered a version. This one then does not become the latest.
     #[serde(default, skip_serializing_if = "is_default")]
     pub outdated: bool,
+    /// Set if the version holds a deployment's captured traffic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub captured: Option<CapturedVersion>,
 }
 
 impl DatasetVersion {
     /// Returns whether an admin has erased the version.
     pub fn is_erased(&self) -> bool {
         self.removed.as_ref().is_some_and(|removal| removal.erased)
+    }
+
+    /// Returns whether the version is of a captured dataset, and has expired with its oldest row.
+    pub fn is_expired(&self) -> bool {
+        self.removed.as_ref().is_some_and(|removal| removal.expired)
     }
 
     /// Returns a version of stored data that has no number yet.
@@ -104,6 +113,7 @@ impl DatasetVersion {
             made_from: Vec::new(),
             removed: None,
             outdated: false,
+            captured: None,
         }
     }
 }
@@ -116,11 +126,27 @@ pub struct VersionRemoval {
     /// Whether an admin erased the dataset version, so that no run keeps it for what was made from it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub erased: bool,
+    /// Whether the version of a captured dataset expired, so that no user removed it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub expired: bool,
 }
 
-/// Formats as `removed by ann` or `erased by ann`.
+impl VersionRemoval {
+    pub(crate) fn by_user(at: TimestampMs, principal: &str) -> Self {
+        Self { at, principal: principal.to_owned(), erased: false, expired: false }
+    }
+
+    pub(crate) fn by_expiry(at: TimestampMs) -> Self {
+        Self { expired: true, ..Self::by_user(at, "retention") }
+    }
+}
+
+/// Formats as words that follow "was", such as `removed by ann` or `erased by ann`.
 impl fmt::Display for VersionRemoval {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.expired {
+            return f.write_str("removed because its oldest rows expired");
+        }
         write!(f, "{} by {}", if self.erased { "erased" } else { "removed" }, self.principal)
     }
 }

@@ -10,7 +10,8 @@ use runyard_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ApiKey, FollowRequest, RequiredApproval, ResolvedInput, RevisionProgress, RevisionRelease,
+    ApiKey, FollowRequest, LiveLook, RequiredApproval, ResolvedInput, RevisionProgress,
+    RevisionRelease,
 };
 use crate::compact_types::is_default;
 
@@ -56,6 +57,9 @@ pub struct Deployment {
     /// lasts beyond that deployment's removal, or its clients would reach another project's model.
     #[serde(default, skip_serializing_if = "is_default")]
     pub needs_project_in_url: bool,
+    /// The leader's latest look at the captured traffic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub live: Option<Box<LiveLook>>,
 }
 
 impl Deployment {
@@ -75,6 +79,7 @@ impl Deployment {
             approval: None,
             follow_request: None,
             needs_project_in_url: false,
+            live: None,
         }
     }
 
@@ -237,11 +242,12 @@ impl RevisionSpec {
     }
 
     /// Returns the spec for recreating a revision that has served before. It was already evaluated,
-    /// so it skips the canary phase.
+    /// so it skips the replay and the canary phase.
     pub fn for_restart(&self) -> Self {
         let mut spec =
             Self { canary_permille: 1000, canary_hold: DurationMs::ZERO, ..self.clone() };
         spec.options.steps.clear();
+        spec.options.replay = None;
         spec
     }
 }

@@ -1,6 +1,6 @@
 //! The earlier data with which the `drift` checks of a run compare its inputs.
 
-use runyard_pipeline::{DriftBaseline, Source};
+use runyard_pipeline::{DriftBaseline, Input};
 use serde::{Deserialize, Serialize};
 
 use super::{Ancestor, Run};
@@ -22,8 +22,9 @@ pub enum DriftReference {
 
 impl DriftReference {
     /// Returns the key in [`Run::drift_references`].
-    pub(crate) fn key(input: &Source, baseline: &DriftBaseline) -> String {
-        format!("{input} against {baseline}")
+    pub(crate) fn key(input: &Input, baseline: &DriftBaseline) -> String {
+        let selector = input.rows.map(|selector| format!(" {selector}")).unwrap_or_default();
+        format!("{}{selector} against {baseline}", input.source)
     }
 }
 
@@ -31,7 +32,7 @@ impl Run {
     /// Returns the pinned reference of an input. `None` until the run may start.
     pub fn drift_reference(
         &self,
-        input: &Source,
+        input: &Input,
         baseline: &DriftBaseline,
     ) -> Option<&DriftReference> {
         self.drift_references.get(&DriftReference::key(input, baseline))

@@ -7,7 +7,7 @@ use runyard_pipeline::RegisterAs;
 use runyard_types::{AttemptKey, DatasetName, Digest, ModelName};
 use serde::{Deserialize, Serialize};
 
-use super::{DatasetVersion, ModelVersion};
+use super::{DatasetVersion, ModelVersion, Selection};
 
 /// Data that a registered version was made from.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,6 +42,8 @@ pub enum Ancestor {
         pin: String,
         trained_on: Vec<Ancestor>,
     },
+    /// The rows that an input's `rows:` took from a version, which is listed beside it.
+    Selection(Box<Selection>),
 }
 
 impl fmt::Display for Ancestor {
@@ -52,6 +54,7 @@ impl fmt::Display for Ancestor {
             Self::Remote { source, pin, .. } if pin.is_empty() => f.write_str(source),
             Self::Remote { source, pin, .. } => write!(f, "{source} ({pin})"),
             Self::File { path, root } => write!(f, "file:{path} ({})", root.short()),
+            Self::Selection(selection) => selection.fmt(f),
             Self::Checkpoint { attempt, step, pin, .. } => {
                 write!(f, "checkpoint:{attempt}/{step} ({pin})")
             }

@@ -5,10 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::{ApproverRole, RolloutStep};
-use runyard_types::{DurationMs, TimestampMs};
+use runyard_types::{Digest, DurationMs, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use super::{Deployment, Revision, RevisionSize, RevisionSpec, RevisionState, Role};
+use super::{
+    AlarmCause, Deployment, Replay, Revision, RevisionSize, RevisionSpec, RevisionState, Role,
+};
 use crate::compact_types::is_default;
 
 /// The weight of a revision that gets every request.
@@ -55,6 +57,12 @@ pub struct RevisionProgress {
     /// The revision has yet to answer enough requests, so any alarm rolls it back.
     #[serde(skip_serializing_if = "is_default")]
     pub is_unproven: bool,
+    /// The blob that summarizes the model's training data, for the drift of requests.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub training_summary: Option<Digest>,
+    /// The replay of captured requests, once it has started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replay: Option<Box<Replay>>,
 }
 
 /// What the gateways have yet to see of a revision.
@@ -66,7 +74,7 @@ pub struct MissingEvidence {
 }
 
 /// A threshold that was crossed when gateways had no earlier revision still running to roll back
-/// to.
+/// to, or on captured traffic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
     pub reason: String,
@@ -77,6 +85,8 @@ pub struct Alarm {
     pub until: DurationMs,
     #[serde(default, skip_serializing_if = "is_default")]
     pub fails_nearly_all: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub cause: AlarmCause,
 }
 
 impl From<ApproverRole> for Role {
@@ -181,6 +191,9 @@ impl Deployment {
             (None, Some(request)) if revision.progress.awaits_approval => format!("; {request}"),
             (None, _) => match &revision.progress.missing_evidence {
                 Some(missing) => format!("; {}", self.describe_hold(missing)),
+                None if self.running_replay().is_some() => {
+                    "; replaying captured requests".to_owned()
+                }
                 None if revision.is_below_target_weight() => format!(
                     "; it gets {}% of the traffic until more replicas are ready",
                     f64::from(revision.rollout_weight()) / 10.0

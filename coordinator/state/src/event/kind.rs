@@ -318,6 +318,11 @@ event_kinds! {
             )
         },
     }
+    CaptureChanged { deployment: DeploymentName, change: String, run: String } => {
+        name: "deployment.capture_changed",
+        subject: deployment.to_string(),
+        message: format!("{change}, as run {run} asked"),
+    }
     DeploymentRemoved { deployment: DeploymentName, principal: String } => {
         name: "deployment.removed",
         subject: deployment.to_string(),

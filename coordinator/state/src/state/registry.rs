@@ -24,6 +24,13 @@ impl State {
     ) -> Result<&DatasetVersion, CommandError> {
         let name = &reference.name;
         let missing = || {
+            if let Some(capture) = self.capture(project, name) {
+                return CommandError::precondition(format!(
+                    "dataset `{name}` has no rows, because deployment {deployment} has captured none \
+                     yet; send it requests, and see `runyard deploy get {deployment}`",
+                    deployment = capture.deployment
+                ));
+            }
             CommandError::precondition(format!(
                 "dataset `{name}` not found in project {project}; add it with `runyard datasets add \
                  {name} PATH`"
@@ -48,8 +55,17 @@ impl State {
         };
 
         let version = dataset.version(number);
-        let version =
-            version.ok_or_else(|| unusable(format!("dataset `{name}` has no version {number}")))?;
+        let version = version.ok_or_else(|| {
+            let is_dropped = self.capture(project, name).is_some()
+                && (1..dataset.next_version_number()).contains(&number);
+            unusable(if is_dropped {
+                format!(
+                    "dataset version {name}@{number} has expired, or was superseded and dropped"
+                )
+            } else {
+                format!("dataset `{name}` has no version {number}")
+            })
+        })?;
         match &version.removed {
             None => Ok(version),
             Some(removal) => {
@@ -67,8 +83,16 @@ impl State {
             Ancestor::Model { name, version } => {
                 Some(&self.model(project, name)?.removed.get(version)?.removal)
             }
-            Ancestor::Remote { .. } | Ancestor::File { .. } | Ancestor::Checkpoint { .. } => None,
+            Ancestor::Remote { .. }
+            | Ancestor::File { .. }
+            | Ancestor::Checkpoint { .. }
+            | Ancestor::Selection(_) => None,
         }
+    }
+
+    /// Returns whether `version` is one of a captured dataset that has expired.
+    pub fn has_expired_version(&self, project: &ProjectName, version: &Ancestor) -> bool {
+        self.removal_of(project, version).is_some_and(|removal| removal.expired)
     }
 
     /// Returns a model's alias by name.

@@ -1,5 +1,6 @@
 //! Tests datasets, added models, registered outputs and data triggers.
 
+mod conditions;
 mod datasets;
 mod erasure;
 mod models;

@@ -1,5 +1,7 @@
 //! Tests rollout steps, autoscaling, alarms and API keys.
 
+mod live;
+
 use runyard_pipeline::{ApproverRole, Autoscale, RolloutStep, ServingOptions};
 use runyard_state::entity::Role;
 use runyard_state::{

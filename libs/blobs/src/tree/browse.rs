@@ -10,6 +10,7 @@ use super::content::decode_chunk_list;
 use super::node::{TreeNode, decode_large_dir, decode_node};
 use super::walk::malformed;
 use super::{ChunkSource, ContentRef, DirEntry, DirEntryKind, RelPath, TreeError};
+use crate::chunk::ChunkRef;
 
 /// Maximum encoded size of the directories that one browser holds: about two million entries.
 const LISTING_BYTES_MAX: u64 = 128 << 20;
@@ -124,6 +125,20 @@ impl ContentReader {
             list_levels => (VecDeque::from([(content.id, list_levels)]), Vec::new()),
         };
         Self { content, lists, chunks, current: (0, Bytes::new()) }
+    }
+
+    /// Creates a reader of the file that consists of `chunks`.
+    pub fn of_chunks(chunks: &[ChunkRef]) -> Self {
+        let mut size = 0;
+        let ends = chunks.iter().map(|chunk| {
+            size += u64::from(chunk.len);
+            (size, chunk.id)
+        });
+        let chunks = ends.collect();
+
+        // The ID only names the file in errors.
+        let id = Digest::of(&[]);
+        Self { chunks, ..Self::new(ContentRef { size, list_levels: 0, id }) }
     }
 
     /// Returns `length` bytes from `offset`, or fewer at the end of the file.

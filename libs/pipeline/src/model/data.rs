@@ -6,7 +6,7 @@ use std::fmt;
 use runyard_types::{AliasName, ModelName, Name, StageName};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{DataCheck, DatasetRef, DriftBaseline, RegisterAs, RemoteSource};
+use crate::model::{DataCheck, DatasetRef, DriftBaseline, RegisterAs, RemoteSource, RowSelector};
 
 /// A model version, identified by number or by alias.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -122,12 +122,26 @@ pub struct Input {
     /// The prefix of the secrets with which a remote source is read, instead of the usual ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<super::SecretName>,
+    /// The labelled rows to take from a captured dataset, instead of its files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rows: Option<RowSelector>,
+    /// Whether the input is an empty folder, and no error, while `rows` finds nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub optional: bool,
 }
 
 impl Input {
     /// Creates an input that takes all of `source`, without checks, at the default path.
     pub fn new(source: Source) -> Self {
-        Self { source, at: None, include: Vec::new(), checks: Vec::new(), connection: None }
+        Self {
+            source,
+            at: None,
+            include: Vec::new(),
+            checks: Vec::new(),
+            connection: None,
+            rows: None,
+            optional: false,
+        }
     }
 
     /// Returns what the input's `drift` checks compare it with, sorted and without duplicates.

@@ -1,7 +1,7 @@
 //! Deployment settings: the command that serves a model, its readiness probe and its rollout.
 
 pub use runyard_types::Protocol;
-use runyard_types::{DeploymentName, DurationMs, TrafficSettings, WatchSettings};
+use runyard_types::{CaptureSettings, DeploymentName, DurationMs, TrafficSettings, WatchSettings};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{ApproverRole, ModelRef};
@@ -33,6 +33,9 @@ pub struct Deploy {
     pub keep_warm: DurationMs,
     #[serde(default, skip_serializing_if = "ServingOptions::is_default")]
     pub options: Box<ServingOptions>,
+    /// What the deployment records. It is no part of a revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capture: Option<Box<CaptureSettings>>,
 }
 
 /// The readiness probe that a replica must pass before it receives traffic.
@@ -74,6 +77,9 @@ pub struct ServingOptions {
     /// The requests that the new revision must answer well in each step that gives it traffic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub min_requests: Option<u32>,
+    /// The number of captured requests that are replayed before the revision gets traffic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replay: Option<u32>,
 }
 
 impl ServingOptions {

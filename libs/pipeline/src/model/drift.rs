@@ -91,6 +91,11 @@ impl ReferenceSlot {
         format!("{}LABEL_{}", Self::VARIABLE_PREFIX, self.0)
     }
 
+    /// Returns the variable that is set if the input's `rows:` has yet to be applied to the reference.
+    pub fn unselected_variable(self) -> String {
+        format!("{}UNSELECTED_{}", Self::VARIABLE_PREFIX, self.0)
+    }
+
     /// Returns the variable with a warning about the reference, such as why there is none.
     pub fn warning_variable(self) -> String {
         format!("{}WARNING_{}", Self::VARIABLE_PREFIX, self.0)

@@ -22,6 +22,8 @@ pub enum PreparationStep {
     Check,
     /// Runs a stage's `overlap:`. Its two inputs are in [`Stage::inputs`](crate::Stage::inputs).
     Overlap,
+    /// Writes the rows of a captured dataset that the input's `rows:` selects.
+    Select,
 }
 
 impl PreparationStep {
@@ -33,6 +35,7 @@ impl PreparationStep {
             Self::Fetch => "fetch",
             Self::Check => "check",
             Self::Overlap => "overlap",
+            Self::Select => "select",
         }
     }
 }
@@ -76,7 +79,7 @@ pub struct RecordedOutput {
 impl Preparation {
     /// The name and path of a pin stage's output, and of the input that passes a manifest on.
     pub const MANIFEST: &str = "manifest";
-    /// The name and path of a fetch stage's output, and of the input of a check stage.
+    /// The name and path of a fetch or select stage's output, and of a check or select stage's input.
     pub const FILES: &str = "files";
     /// The input of a fetch stage that holds the manifest of the last fetch from the same source.
     pub const PREVIOUS_MANIFEST: &str = "previous_manifest";
@@ -89,6 +92,12 @@ impl Preparation {
     pub const CHECKED_VALUE: &str = "checked";
     /// The key under which a check stage reports the distributions that it compared, as JSON.
     pub const DRIFT_VALUE: &str = "drift";
+    /// The key under which a select stage reports the number of its rows, unless it has none.
+    pub const ROWS_VALUE: &str = "rows";
+    /// The key under which it reports the time of its oldest row, in milliseconds since 1970.
+    pub const OLDEST_VALUE: &str = "oldest_ms";
+    /// The key under which it reports the time of its newest row.
+    pub const NEWEST_VALUE: &str = "newest_ms";
 
     /// Returns whether a name in a stage's `needs` is that of a built-in stage. The stage names in
     /// a pipeline file contain no `.`.
@@ -111,7 +120,7 @@ impl Preparation {
     pub fn output(&self) -> Option<&'static str> {
         match self.step {
             PreparationStep::Pin => Some(Self::MANIFEST),
-            PreparationStep::Fetch => Some(Self::FILES),
+            PreparationStep::Fetch | PreparationStep::Select => Some(Self::FILES),
             PreparationStep::Verify | PreparationStep::Check | PreparationStep::Overlap => None,
         }
     }
@@ -122,6 +131,7 @@ impl Preparation {
             && self.input.source == input.source
             && self.input.include == input.include
             && self.input.connection == input.connection
+            && (self.input.rows, self.input.optional) == (input.rows, input.optional)
             && (self.step != PreparationStep::Check || self.input.checks == input.checks)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_types::DatasetName;
+use runyard_types::{DatasetName, DurationMs};
 use serde::{Deserialize, Serialize};
 
 use crate::model::ModelRef;
@@ -16,6 +16,9 @@ pub struct Triggers {
     /// The datasets whose new versions start a run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dataset: Vec<DatasetName>,
+    /// The conditions of those among `dataset` that have any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dataset_conditions: BTreeMap<DatasetName, TriggerConditions>,
     /// The model aliases whose moves start a run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub model: Vec<ModelRef>,
@@ -39,6 +42,16 @@ impl Triggers {
     pub fn watches_data(&self) -> bool {
         !self.dataset.is_empty() || !self.model.is_empty()
     }
+}
+
+/// What must all hold before a new version of a dataset starts a run. Each counts from the version that
+/// last started one, and 0 is no condition.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TriggerConditions {
+    pub min_new_rows: u64,
+    /// Corrected labels count too. Only a captured dataset has labels.
+    pub min_new_labels: u64,
+    pub cool_down: DurationMs,
 }
 
 /// Starts a run for the new head of a branch or tag.

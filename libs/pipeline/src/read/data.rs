@@ -16,6 +16,7 @@ use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::data_checks::{read_checks, read_file_patterns};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::output_exclude::read_exclude;
+use crate::read::rows::read_rows;
 use crate::read::scalar::{host_path, relative_path};
 use crate::read::top_trials::{is_top_trials, read_top_trials};
 use crate::schema;
@@ -94,7 +95,10 @@ fn read_input(
         }
     }
 
+    let (rows, optional) = read_rows(cx, fields, &source);
     Some(Input {
+        rows,
+        optional,
         connection: read_connection(cx, fields, &source),
         source,
         at: workspace_path,

@@ -1,5 +1,6 @@
 //! Parses a stage's `deploy:` block.
 
+mod capture;
 mod extra_args;
 mod gateway;
 mod preset;
@@ -77,12 +78,18 @@ pub(crate) fn read_deploy(
         _ => None,
     };
 
+    let capture = capture::read_capture(cx, fields, protocol);
     let readiness = ready::read_ready(cx, fields.get("ready"), protocol, preset.as_ref());
-    let rollout =
-        fields.get("rollout").and_then(|node| rollout::read_rollout(cx, node)).unwrap_or_default();
+    let rollout = fields
+        .get("rollout")
+        .and_then(|node| rollout::read_rollout(cx, node, fields.get("capture").is_some()))
+        .unwrap_or_default();
     let watch = fields
         .get("watch")
-        .and_then(|node| watch::read_watch(cx, node, protocol, &rollout.steps))
+        .and_then(|node| {
+            let has_capture = fields.get("capture").is_some();
+            watch::read_watch(cx, node, protocol, &rollout.steps, has_capture)
+        })
         .unwrap_or_default();
     let replicas = fields
         .get("replicas")
@@ -112,6 +119,7 @@ pub(crate) fn read_deploy(
         traffic: TrafficSettings { sticky_header: rollout.sticky_header, ..traffic },
         watch,
         min_requests: rollout.min_requests,
+        replay: rollout.replay,
     };
     Some(Deploy {
         name: name?,
@@ -125,6 +133,7 @@ pub(crate) fn read_deploy(
         drain,
         keep_warm,
         options: Box::new(options),
+        capture: capture.map(Box::new),
     })
 }
 

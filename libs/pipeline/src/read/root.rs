@@ -67,6 +67,10 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDr
             draft.stages.push(stage::read_stage(cx, name, entry, &defaults));
         }
     }
+
+    if let Some(node) = fields.get("triggers") {
+        super::dataset_triggers::warn_of_triggers_on_capture(cx, node, &draft);
+    }
     draft
 }
 

@@ -3,17 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use runyard_types::{DatasetName, Name};
+use runyard_types::Name;
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::model::{
     Checkout, Forks, Missed, ModelAt, ModelRef, PullRequestTrigger, PushTrigger, Schedule, Start,
-    Triggers,
+    TriggerConditions, Triggers,
 };
 use crate::params::{check_value, parse_value};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::data::read_model_ref;
+use crate::read::dataset_triggers::read_dataset_triggers;
 use crate::read::draft::PipelineDraft;
 use crate::read::patterns::read_patterns;
 use crate::schedule::{ever_fires, parse_cron, time_zone, time_zone_names};
@@ -50,6 +51,8 @@ pub(super) fn read_triggers(
 
     let schedules =
         fields.get("schedule").map(|node| cx.one_or_many(node, "`schedule`", SCHEDULES_MAX));
+    let datasets = fields.get("dataset").map(|node| cx.one_or_many(node, "`dataset`", WATCHED_MAX));
+    let datasets = read_dataset_triggers(cx, datasets.unwrap_or_default());
     Triggers {
         schedule: schedules
             .into_iter()
@@ -60,7 +63,11 @@ pub(super) fn read_triggers(
         pull_request: fields
             .entry("pull_request")
             .and_then(|entry| read_pull_request(cx, entry, draft)),
-        dataset: read_watch_list(cx, fields, "dataset", read_watched_dataset),
+        dataset: datasets.keys().cloned().collect(),
+        dataset_conditions: datasets
+            .into_iter()
+            .filter(|(_, conditions)| *conditions != TriggerConditions::default())
+            .collect(),
         model: read_watch_list(cx, fields, "model", read_watched_alias),
     }
 }
@@ -76,15 +83,6 @@ fn read_watch_list<T: Ord>(
     let items = cx.one_or_many(node, &format!("`{key}`"), WATCHED_MAX);
     let distinct: BTreeSet<T> = items.iter().filter_map(|node| parse_item(cx, node)).collect();
     distinct.into_iter().collect()
-}
-
-fn read_watched_dataset(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DatasetName> {
-    if cx.non_blank(node, "a dataset's name")?.contains(['@', ':']) {
-        cx.error(Code::BadReference, &node.span, "a dataset trigger takes only the dataset's name");
-        cx.help("every new version starts a run: `dataset: [clicks]`");
-        return None;
-    }
-    cx.name(node, "a dataset's name", DatasetName::new)
 }
 
 fn read_watched_alias(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ModelRef> {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 
 use super::gate::OnFail;
-use super::{Amount, From, OneOrMany, ScalarOrMany};
+use super::{Amount, Duration, From, OneOrMany, ScalarOrMany};
 
 schema_alternatives! {
     /// One check or a list of up to 100.
@@ -20,6 +20,12 @@ schema_alternatives! {
     enum Overlaps { One(Box<Overlap>), Many(Vec<Overlap>), }
     /// The value of `input`, or a map.
     enum OverlapSideOr { Input(String), Side(OverlapSide), }
+    /// `labelled` for all labelled rows, or a map.
+    enum RowsOr { All(String), Rows(Rows), }
+    /// One dataset or a list of up to 16.
+    enum DatasetTriggers { One(DatasetTriggerOr), Many(Vec<DatasetTriggerOr>), }
+    /// The dataset's name, or a map.
+    enum DatasetTriggerOr { Name(String), Conditions(DatasetTrigger), }
 }
 
 schema_keywords! {
@@ -52,6 +58,32 @@ schema_maps! {
         /// source or an in-place dataset, such as `LAB` for `LAB_AWS_ENDPOINT_URL`. See
         /// [Remote inputs](remote-inputs.md#several-servers-or-accounts). Default: no prefix.
         connection: Option<String>,
+        /// The labelled rows to take from a captured dataset. See [Row selection](row-selection.md).
+        /// Default: the dataset's files as they are.
+        rows: Option<RowsOr>,
+        /// Whether the input is an empty folder while `rows` finds nothing, or the dataset has no
+        /// version. Default: false.
+        optional: Option<bool>,
+    }
+    /// Each value is a duration such as `7d`, a share such as `20%`, or a number of rows. Both count
+    /// back from the newest labelled row.
+    struct Rows {
+        /// The newest rows, which are left out. Default: none.
+        skip_last: Option<Amount>,
+        /// How far back the selection goes. Default: to the oldest row.
+        last: Option<Amount>,
+    }
+    /// A new version starts a run once all conditions hold. They count from the version that last
+    /// started one. See [Conditions](datasets.md#conditions).
+    struct DatasetTrigger {
+        /// The dataset's name.
+        name: String,
+        /// The minimum number of new rows.
+        min_new_rows: Option<u32>,
+        /// The minimum number of new or corrected labels. Only for a captured dataset.
+        min_new_labels: Option<u32>,
+        /// The minimum time between two runs that this dataset starts.
+        cool_down: Option<Duration>,
     }
     /// Conditions on an input's tables. See [Data checks](data-checks.md).
     struct DataCheck {

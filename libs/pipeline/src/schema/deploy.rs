@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 
-use super::{Duration, NameText, OneOrMany, Role, Scalar};
+use super::{Amount, Duration, NameText, OneOrMany, Role, Scalar};
 
 schema_alternatives! {
     /// The HTTP path of the readiness probe, or a map.
@@ -13,6 +13,8 @@ schema_alternatives! {
     enum Steps { One(StepOr), Many(Vec<StepOr>), }
     enum LatencyOr { Enabled(bool), Watch(LatencyWatch), }
     enum FeedbackOr { Enabled(bool), Watch(FeedbackWatch), }
+    enum QualityOr { Enabled(bool), Watch(QualityWatch), }
+    enum LiveDriftOr { Enabled(bool), Watch(DriftWatch), }
     enum FieldOr { Path(String), Field(FieldWatch), }
     enum Fields { One(FieldOr), Many(Vec<FieldOr>), }
 }
@@ -52,6 +54,9 @@ schema_maps! {
         rollout: Option<Rollout>,
         /// What is compared with the previous revision. Default: only errors.
         watch: Option<Watch>,
+        /// Records requests, answers and labels in a dataset. Requires `version: 2` and `protocol:
+        /// http`. Default: nothing is recorded.
+        capture: Option<Capture>,
         /// Host names, timeouts and overload limits.
         gateway: Option<Gateway>,
         /// The protocol between the gateway and the server, or `none` for a worker that takes no
@@ -63,6 +68,33 @@ schema_maps! {
         /// How long the previous revision keeps running after a rollout, ready for a rollback.
         /// Default: 10m. Not allowed with `protocol: none`.
         keep_warm: Option<Duration>,
+    }
+    struct Capture {
+        /// The dataset that gets the rows. It holds nothing else.
+        to: NameText,
+        /// The share of requests that is recorded, chosen at random. Default: 100%.
+        sample: Option<String>,
+        /// The period after which new rows become a version, at least 1s. Default: 1h.
+        every: Option<Duration>,
+        /// The age at which rows expire, at least `every`. Default: 90d.
+        keep: Option<Duration>,
+        /// The field of the request by which labels can be joined, such as `customer_id`. Default:
+        /// labels name the request's ID.
+        key: Option<String>,
+        /// Up to 64 names of fields that are never stored, at any depth of a request or an answer.
+        /// Default: none.
+        drop: Option<OneOrMany>,
+        /// Whether the rows that a model was made from outlive `keep`. Default: `false`.
+        keep_for_models: Option<bool>,
+        /// The fields of the answer from which live metrics are computed. Default: recognized by
+        /// name.
+        columns: Option<CaptureColumns>,
+    }
+    struct CaptureColumns {
+        /// The field with the predicted class or value. Default: recognized by name.
+        y_pred as "y_pred": Option<String>,
+        /// The field with the score or probability. Default: recognized by name.
+        y_score as "y_score": Option<String>,
     }
     /// Set at most one of `path`, `service`, `exec`, `file` and `log`.
     struct Ready {
@@ -98,7 +130,8 @@ schema_maps! {
         /// all of it. `shadow` first copies requests to the new revision and discards its responses,
         /// then follows `steps`, if any. Default: `canary`.
         strategy: Option<Strategy>,
-        /// Up to 100 increasing traffic shares, such as `[5%, 25%, 100%]`. Required for `canary`.
+        /// Up to 100 increasing traffic shares, such as `[5%, 25%, 100%]`. Required for `canary`,
+        /// unless there is only a `replay`.
         steps: Option<Steps>,
         /// The share of requests that `shadow` copies. Default: 100%.
         mirror: Option<String>,
@@ -107,6 +140,9 @@ schema_maps! {
         /// The number of requests, from 1, that the new revision must answer well in each step that
         /// has traffic. A step lasts beyond its `hold` until then. Default: none.
         min_requests: Option<u32>,
+        /// The number of captured requests, from 1 to 2000, that are sent to both revisions before the
+        /// new one gets traffic. Needs `capture`. Default: none.
+        replay: Option<u32>,
         /// The role that must run `runyard deploy promote` before the revision gets all traffic.
         /// Default: no approval.
         approval: Option<Role>,
@@ -133,6 +169,12 @@ schema_maps! {
         /// Up to 8 fields of JSON responses whose distributions are compared. Requires `protocol:
         /// http`.
         fields: Option<Fields>,
+        /// Compares the metrics of the model's gate on labelled traffic with their values at
+        /// promotion. Requires `capture`. Default: true with `capture`.
+        quality: Option<QualityOr>,
+        /// Compares the fields of captured requests with the model's training data. Requires
+        /// `capture`. Default: true with `capture`.
+        drift: Option<LiveDriftOr>,
         /// The probability that any test raises an alarm for an equal revision, from 0.1% to 50%.
         /// Default: 1%.
         false_alarm_rate: Option<String>,
@@ -146,6 +188,17 @@ schema_maps! {
         /// Must be shorter than the holds of the steps with traffic together. Default: a quarter of
         /// the first step's `hold`, or of `keep-warm` without steps, and at most 1m.
         warm_up: Option<Duration>,
+    }
+    struct QualityWatch {
+        /// The accepted fall of every metric, in its unit, such as `2pt`. Default: the margin of its
+        /// check, or else 2pt for a share and 5% of any other value.
+        margin: Option<Amount>,
+    }
+    struct DriftWatch {
+        /// The share of a field's values that may change, up to 90%. Default: 10%.
+        tolerance: Option<String>,
+        /// The fields that are not compared. Default: none.
+        ignore: Option<OneOrMany>,
     }
     struct LatencyWatch {
         /// The quantile to compare, from 50% to 99%. Default: 95%.

@@ -2,6 +2,7 @@
 
 mod approvals;
 mod args;
+mod capture;
 mod changed_gates;
 mod common;
 mod data_inputs;
@@ -21,6 +22,7 @@ mod presets;
 mod pull_request_params;
 mod reference_page;
 mod results;
+mod rows;
 mod rules;
 mod schedules;
 mod search_spaces;

@@ -57,8 +57,30 @@ fn watch_takes_switches_and_maps() {
         on_alarm: OnAlarm::Run,
         cool_down: DurationMs(1_000),
         warm_up: Some(DurationMs(2_000)),
+        ..WatchSettings::default()
     };
     assert_eq!(parsed.watch, expected);
+}
+
+#[test]
+fn quality_and_drift_are_on_by_default_and_need_capture() {
+    let watch = |keys: &str| {
+        let file = version_2(&deploy(&format!("capture: {{ to: t }}, watch: {{ {keys} }}")));
+        parsed_deploy(&file).options.watch
+    };
+    assert!(!watch("quality: true").has_live_settings());
+
+    let parsed = watch("quality: { margin: 2pt }, drift: { tolerance: 5%, ignore: campaign }");
+    assert_eq!(parsed.quality.and_then(|quality| quality.margin), Some(0.02));
+    let drift = parsed.drift.expect("it is on");
+    assert_eq!((drift.tolerance_permille, drift.ignore), (50, vec!["campaign".to_owned()]));
+
+    let off = watch("drift: false");
+    let stored: WatchSettings =
+        runyard_types::decode("settings", &runyard_types::encode(&off)).expect("it decodes");
+    assert_eq!((stored.quality.is_some(), stored.drift), (true, None));
+
+    assert!(only(&deploy("watch: { drift: true }")).contains("captures none"));
 }
 
 #[test]
@@ -104,6 +126,25 @@ fn ready_selects_one_check() {
         assert_eq!(options(keys).ready_check, check);
     }
     assert_eq!(options("protocol: grpc, ready: { service: a.B }").health_service, "a.B");
+}
+
+#[test]
+fn replay_needs_capture_but_no_steps() {
+    let file = |keys| version_2(&deploy(&format!("capture: {{ to: t }}, rollout: {{ {keys} }}")));
+    let parsed = parsed_deploy(&file("replay: 2000"));
+    assert_eq!((parsed.options.replay, parsed.canary), (Some(2_000), None));
+    assert!(parsed.options.steps.is_empty());
+
+    assert!(only(&deploy("rollout: { replay: 5 }")).contains("without `capture`"));
+    for (keys, message) in [
+        ("replay: 0", "between 1"),
+        ("replay: 2001", "between 1"),
+        ("replay: 5, hold: 1m", "without `steps`"),
+        ("replay: 5, strategy: canary", "`steps`"),
+    ] {
+        let found = only(&file(keys));
+        assert!(found.contains(message), "{keys}: {found}");
+    }
 }
 
 #[test]

@@ -19,6 +19,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-remote", "pipeline s3 transport"),
     ("runyard-tables", "text"),
     ("runyard-checks", "evaluation pipeline tables text"),
+    ("runyard-capture", "tables text types"),
     ("runyard-support", "types"),
     ("runyard-state", "pipeline planted types"),
     ("runyard-scheduler", "types"),
@@ -43,8 +44,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "runyard-server",
-        "backup blobs ci consensus datadir encryption evaluation forge git history leader \
-         mlflow pipeline pki proto replication requests scheduler state support tables telemetry \
+        "backup blobs capture checks ci consensus datadir encryption evaluation forge git history \
+         leader mlflow pipeline pki proto replication requests scheduler state support tables telemetry \
          text tracking transport types web",
     ),
     ("runyard-git", "text transport"),
@@ -71,15 +72,15 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-agent-core", "planted proto types"),
     ("runyard-devices", "support types"),
     ("runyard-runtime", "text types"),
-    ("runyard-gateway", "evaluation support transport types"),
+    ("runyard-gateway", "capture evaluation support transport types"),
     (
         "runyard-daemon",
-        "agent-core blobs checks devices evaluation gateway pipeline proto remote runtime \
+        "agent-core blobs capture checks devices evaluation gateway pipeline proto remote runtime \
          support telemetry text transport types",
     ),
     (
         "runyard",
-        "blobs checks client daemon devcluster errors evaluation init output pipeline proto \
+        "blobs capture checks client daemon devcluster errors evaluation init output pipeline proto \
          remote server support tables text transport types",
     ),
     ("runyard-errors", "proto transport"),
@@ -114,6 +115,7 @@ const PURE: &[&str] = &[
     "runyard-search",
     "runyard-text",
     "runyard-tables",
+    "runyard-capture",
     "runyard-tuning",
 ];
 

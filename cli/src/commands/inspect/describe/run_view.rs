@@ -200,7 +200,10 @@ impl RunView {
         let hides_attempts = task.attempts.len() < 2 && self.part.is_empty();
         let sole_attempt = if hides_attempts { task.attempts.last() } else { None };
         let facts = format_fields(&[
-            ("  checks", escape_controls(&task.check_result)),
+            (
+                if task.key.ends_with(".select") { "  selected" } else { "  checks" },
+                escape_controls(&task.check_result),
+            ),
             ("  warning", escape_controls(&task.warning)),
             ("  checkpoints", sole_attempt.map(describe_checkpoints).unwrap_or_default()),
             ("  metrics", format_pairs(metrics)),

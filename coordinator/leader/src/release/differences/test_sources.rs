@@ -50,6 +50,10 @@ pub(super) fn test_sources(
                 &input.include,
             );
         }
+        for (name, input) in stage.inputs.iter().filter(|(_, input)| input.rows.is_some()) {
+            let selector = (input.rows, input.optional);
+            sources.own.add(SourceKind::Declared, format!("`rows` of input {name}"), &selector);
+        }
         if !stage.cache && stage.name != evaluation.name {
             let tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
             let outputs = Vec::from_iter(tasks.map(|task| &task.result.outputs));

@@ -132,3 +132,23 @@ fn pull_request_with_the_champions_parameters_is_comparable_whatever_the_default
     let train = model_stage(&pull, gate(&pull)).expect("a stage");
     assert!(pull_request_params(&pull, train, Some(&champion)).is_empty());
 }
+
+#[test]
+fn other_rows_for_the_test_are_a_committed_change() {
+    let (state, run) = run_with("20", "1");
+    let selecting = |count: u64| {
+        let mut input = runyard_pipeline::Input::new(Source::Dataset(
+            "dataset://traffic".parse().expect("a dataset"),
+        ));
+        let last = Some(runyard_pipeline::RowSpan::Count(count));
+        input.rows = Some(runyard_pipeline::RowSelector { skip_last: None, last });
+
+        let mut run = run.clone();
+        stage_mut(&mut run, "eval").inputs.insert("test".parse().expect("a name"), input);
+        run
+    };
+
+    assert_eq!(test_changes(&state, [&selecting(5), &selecting(5)]), []);
+    let changes = test_changes(&state, [&selecting(5), &selecting(6)]);
+    assert_eq!(changes, [("rows of input test".into(), true)]);
+}

@@ -72,7 +72,9 @@ pub(super) fn deployment(
                 status: state.describe_next_release(deployment).unwrap_or_default(),
             }
         }),
+        capture: super::capture_view::status(ctx, state, deployment),
         requires_key: deployment.api_keys.is_some(),
+        live: None,
         warnings: Vec::new(),
     }
 }
@@ -146,6 +148,7 @@ fn revision(
         model: revision.spec.model.to_string(),
         latency_ms: sum_by_key(reports.iter().flat_map(|report| &report.latency_ms)),
         outcomes: sum_by_key(reports.iter().flat_map(|report| &report.outcomes)),
+        replay: super::replay_view::report(revision),
         unproven: is_live && revision.progress.is_unproven,
         wanted_replicas: if is_live { revision.wanted_replicas() } else { 0 },
         replicas_to_restart: replicas().filter(|task| revision.must_restart(task)).count() as u32,

@@ -124,7 +124,10 @@ pub(super) fn producer_and_root(
             }
             version.map(|version| (version.task.clone(), version.root))
         }
-        Ancestor::Remote { .. } | Ancestor::File { .. } | Ancestor::Checkpoint { .. } => None,
+        Ancestor::Remote { .. }
+        | Ancestor::File { .. }
+        | Ancestor::Checkpoint { .. }
+        | Ancestor::Selection(_) => None,
     };
 
     match task_and_root {
@@ -144,7 +147,24 @@ pub(super) fn check_inputs_remain(
     project: &ProjectName,
     subject: &Ancestor,
 ) -> Result<(), Status> {
-    let inputs = super::graph::made_from(state, project, subject).iter();
+    let inputs = super::graph::made_from(state, project, subject);
+    let mut selected_from = Vec::new();
+    for input in inputs {
+        let Ancestor::Selection(selection) = input else { continue };
+        if let Some(loss) = state.describe_lost_selection(project, selection) {
+            return Err(Status::failed_precondition(format!(
+                "cannot reproduce {subject}: it was made from {input}, which {loss}; start a new run on \
+                 the current data"
+            )));
+        }
+        let (name, version) = (selection.dataset.clone(), selection.version);
+        selected_from.push(Ancestor::Dataset { name, version });
+    }
+
+    // A selection outlives its version. The submission is refused if a stage reads the whole version too.
+    let inputs = inputs.iter().filter(|input| {
+        !selected_from.contains(input) || !state.has_expired_version(project, input)
+    });
     let mut removed = inputs.filter_map(|input| Some((input, state.removal_of(project, input)?)));
     match removed.next() {
         Some((input, removal)) => Err(Status::failed_precondition(format!(

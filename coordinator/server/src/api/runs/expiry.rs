@@ -8,7 +8,7 @@ use tonic::Status;
 
 /// Marks the outputs and the code in `view` that are no longer kept.
 pub(super) fn mark_expired_outputs(view: &mut v1::Run, state: &State, run: &Run) {
-    if !run.registered.is_empty() {
+    if !run.registered.is_empty() || !run.pinned.is_empty() {
         let tasks = view.stages.iter_mut().flat_map(|stage| &mut stage.tasks);
         for output in tasks.flat_map(|task| &mut task.outputs) {
             let root = Digest::parse(&output.root).ok();

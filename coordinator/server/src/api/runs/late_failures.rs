@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use runyard_pipeline::{
-    Gate, IfNone, ModelAt, ModelRef, Pipeline, RegisterAs, Source, Stage, StageKind,
+    Gate, IfNone, Input, ModelAt, ModelRef, Pipeline, RegisterAs, Source, Stage, StageKind,
 };
 use runyard_state::State;
 use runyard_state::entity::promoted_alias;
@@ -23,6 +23,7 @@ pub(super) fn late_failure_warnings(
     let mut warnings = Vec::new();
     for stage in pipeline.stages.iter().filter(|stage| stage.preparation.is_none()) {
         let mut problems = Vec::from_iter(submission.unavailable_mount(stage));
+        problems.extend(stage.inputs.values().filter_map(|it| submission.uncaptured_dataset(it)));
         match &stage.kind {
             StageKind::Gate(gate) => {
                 problems.extend(submission.missing_baseline(stage, gate));
@@ -30,6 +31,7 @@ pub(super) fn late_failure_warnings(
             }
             StageKind::Deploy(deploy) if may_promote => {
                 problems.extend(submission.missing_model(stage, &deploy.model));
+                problems.extend(state.describe_newly_dropped(project, deploy));
             }
             StageKind::Deploy(_) | StageKind::Task | StageKind::Evaluation => {}
         }
@@ -53,6 +55,25 @@ struct Submission<'a> {
 }
 
 impl Submission<'_> {
+    /// Warns of an optional input that may stay empty for good, because its dataset's name is mistyped.
+    fn uncaptured_dataset(&self, input: &Input) -> Option<String> {
+        let Source::Dataset(dataset) = &input.source else { return None };
+        let captures_to_it = |stage: &Stage| {
+            matches!(&stage.kind, StageKind::Deploy(deploy)
+                if deploy.capture.as_ref().is_some_and(|capture| capture.to == dataset.name))
+        };
+
+        let is_captured = self.state.capture(self.project, &dataset.name).is_some()
+            || self.pipeline.stages.iter().any(captures_to_it);
+        (input.optional && !is_captured).then(|| {
+            format!(
+                "no deployment captures to `{}`, so its optional input is empty; check the name, or \
+                 add `capture:` to a deploy stage",
+                dataset.name
+            )
+        })
+    }
+
     /// Returns whether `model` neither exists nor is declared to come from a stage other than `user`.
     fn is_missing(&self, user: &Stage, model: &ModelRef) -> bool {
         let registered = self.state.model(self.project, &model.name);

@@ -105,7 +105,11 @@ pub(super) async fn resubmit(
 pub(crate) fn check_still_stored(ctx: &ServerContext, run: &Run) -> Result<(), Status> {
     let code = run.code_root.map(|root| ("code".to_owned(), root));
     let files = run.files.iter().map(|(path, root)| (format!("input `file:{path}`"), *root));
-    let pinned = run.pinned.iter().map(|(source, pin)| (format!("input `{source}`"), pin.root));
+    // The state decides whether the run needs a captured version, which may have expired.
+    let view = ctx.replicated.local_view();
+    let is_captured = |source: &str| view.state.is_captured_source(&run.project, source);
+    let pinned = run.pinned.iter().filter(|(source, _)| !is_captured(source));
+    let pinned = pinned.map(|(source, pin)| (format!("input `{source}`"), pin.root));
 
     let checkpoints = run.pinned_checkpoints().flat_map(|point| {
         point

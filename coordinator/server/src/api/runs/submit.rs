@@ -259,6 +259,7 @@ pub(crate) fn validate_except_secrets(
         request,
         file_name(request),
     );
+    let label_warnings = ctx.replicated.local_view().state.open_label_warnings(&project, &pipeline);
     // The run does not need the triggers, and an older state version would refuse them.
     pipeline.triggers = Default::default();
 
@@ -284,6 +285,9 @@ pub(crate) fn validate_except_secrets(
         (None, []) => (pipeline, BTreeSet::new()),
         (None, selected) => select_stages(pipeline, selected)?,
     };
+    view.state
+        .check_captures(&project, &pipeline, &full_pipeline)
+        .map_err(Status::failed_precondition)?;
     let pinned = ctx.replicated.local_view().state.resolve_pins(&project, &pipeline, pins);
     let pinned = pinned.map_err(|refusal| refusal_status(&refusal))?;
     // Adds the built-in stages that fetch remote inputs and check data.
@@ -318,6 +322,7 @@ pub(crate) fn validate_except_secrets(
     ));
     if !request.no_promote && shell.is_none() {
         warnings.extend(omitted_deploy_warnings(&pipeline, &full_pipeline));
+        warnings.extend(label_warnings);
     }
 
     let param_usage = param_usage(&ctx.store, &project, &code_files, &full_pipeline);

@@ -101,6 +101,14 @@ fn trial(
     Some(view)
 }
 
+/// Describes the rows of a select stage's task, if it has found any.
+fn describe_selection(state: &State, task: &Task) -> Option<String> {
+    task.result.selected_rows()?;
+    let run = state.run(&task.key.project, task.key.run()?)?;
+    let stage = run.stage_of(&task.key)?;
+    Some(state.selection(run, stage, &stage.preparation.as_ref()?.input)?.to_string())
+}
+
 fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
     let attempts: Vec<v1::Attempt> = task
         .attempts
@@ -135,7 +143,7 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
             .collect(),
         metrics: task.result.metrics.clone(),
         values,
-        check_result,
+        check_result: describe_selection(state, task).unwrap_or(check_result),
         drift_json,
         content_key: task.content_key.map(|key| key.to_string()).unwrap_or_default(),
         reason: match (state.replaceable_tasks.get(&task.key), last_attempt) {

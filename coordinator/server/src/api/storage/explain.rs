@@ -194,6 +194,7 @@ pub(super) fn ranked_keeper(root: &StorageRoot<'_>) -> (u64, StorageKeeper) {
             Some(BlobOwner::Tracking) => {
                 (u64::MAX, "its MLflow run or model is deleted, or `runyard rm`".to_owned(), None)
             }
+            Some(BlobOwner::Capture(_)) => (u64::MAX, "it has become rows".to_owned(), None),
             Some(BlobOwner::Trigger(_)) => {
                 (u64::MAX, "the trigger is replaced or removed".to_owned(), None)
             }

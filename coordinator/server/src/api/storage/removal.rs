@@ -63,7 +63,9 @@ pub(super) fn resolve(
         }
     }
 
-    if removed.versions.is_empty() {
+    // A captured dataset can be erased before it has a version.
+    let is_whole_capture = !target.contains('@') && state.is_captured_source(project, target);
+    if removed.versions.is_empty() && !is_whole_capture {
         return Err(Status::failed_precondition(format!(
             "`{}` is neither a removed model version nor an erased dataset version; use `runyard models \
              rm` or `runyard datasets rm --force` first",

@@ -134,17 +134,19 @@ impl BuiltInResolver {
             PreparationStep::Pin => "each run pins its remote inputs",
             PreparationStep::Verify => "each run verifies data that is versioned in place",
             PreparationStep::Fetch => "the cluster has no copy of this data",
-            PreparationStep::Check if run.no_cache => "the cache is disabled for this run",
+            PreparationStep::Check | PreparationStep::Select if run.no_cache => {
+                "the cache is disabled for this run"
+            }
+            PreparationStep::Select => "these rows have not been selected from this version before",
             PreparationStep::Check | PreparationStep::Overlap => {
                 "this data has not passed these checks before"
             }
         };
-        Ok(Some(Resolution::Queue {
-            content_key: Some(key),
-            inputs,
-            env,
-            reason: reason.to_owned(),
-        }))
+        let reason = match preparation.input.rows {
+            Some(selector) => format!("{reason} ({selector})"),
+            None => reason.to_owned(),
+        };
+        Ok(Some(Resolution::Queue { content_key: Some(key), inputs, env, reason }))
     }
 }
 

@@ -12,11 +12,15 @@ const ROOTS: &[&str] = &[
     "CheckpointPart.root",
     "DatasetVersion.root",
     "GateOutcome.record",
+    "LiveLook.report",
     "ModelVersion.gate_record",
     "ModelVersion.root",
     "OutputRoot.root",
+    "PendingSegment.blob",
     "PinnedVersion.root",
+    "ReplayDetailsBlob.digest",
     "ResolvedSource.Tree",
+    "RevisionProgress.training_summary",
     "RevisionSpec.code_root",
     "RevisionSpec.model_root",
     "Run.code_root",
@@ -28,6 +32,7 @@ const ROOTS: &[&str] = &[
     "SiblingModel.root",
     "State.tracking_roots",
     "Task.variant",
+    "WaitingLabels.blob",
 ];
 
 /// The fields that keep nothing, with the reason.
@@ -45,6 +50,7 @@ const NOT_ROOTS: &[(&str, &str)] = &[
     ("ResolvedSource.Mount", "the fingerprint of a host directory"),
     ("RollbackHold.restored_root", "a model version has it"),
     ("RollbackHold.root", "a model version has it"),
+    ("Selection.root", "it is an output of the run that made the version, until its rows expire"),
     ("State.answers", "idempotency keys"),
     ("State.model_rollbacks", "a model version has it"),
     ("SubmissionRecord.request", "the hash of a request"),

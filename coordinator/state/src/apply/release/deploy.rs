@@ -97,7 +97,8 @@ impl State {
         self.finish_deploy_without_rollout(ctx, task, number, &reason)
     }
 
-    /// Ends a deploy stage that asks for the serving revision `number`, and gives that its `size`.
+    /// Ends a deploy stage that asks for the serving revision `number`, and gives that its `size` and
+    /// the deployment its `capture:`.
     pub(super) fn finish_deploy_by_scaling(
         &mut self,
         ctx: &mut ApplyContext,
@@ -107,13 +108,15 @@ impl State {
         size: RevisionSize,
     ) -> Result<CommandReply, CommandError> {
         let run = task.run().map(ToString::to_string).unwrap_or_default();
-        match self.resize_serving_revision(ctx, (&task.project, name), size, &run) {
-            Some(action) => {
-                let reason = format!("{name} revision {number} keeps serving, {action}");
-                self.finish_deploy_without_rollout(ctx, task, number, &reason)
-            }
-            None => self.finish_unchanged_deploy(ctx, task, name, number),
+        let scaling = self.resize_serving_revision(ctx, (&task.project, name), size, &run);
+        let capture_change = self.set_capture(ctx, task).map(|change| format!("and {change}"));
+        let actions: Vec<String> = scaling.into_iter().chain(capture_change).collect();
+        if actions.is_empty() {
+            return self.finish_unchanged_deploy(ctx, task, name, number);
         }
+
+        let reason = format!("{name} revision {number} keeps serving, {}", actions.join(", "));
+        self.finish_deploy_without_rollout(ctx, task, number, &reason)
     }
 
     fn finish_deploy_without_rollout(
@@ -308,6 +311,7 @@ impl State {
         entity.rolling_back_from = None;
         entity.approval = None;
         entity.follow_request = None;
+        self.stop_capture(project, name);
 
         self.emit(
             ctx,

@@ -51,6 +51,11 @@ impl State {
             {
                 return Err(CommandError::precondition(format!("the rollout of {name} is paused")));
             }
+            _ if deployment.awaits_replay(revision) => {
+                return Err(CommandError::precondition(format!(
+                    "{name} revision {number} waits for its replay"
+                )));
+            }
             (RevisionStep::Canary, RevisionState::Starting) if previous.is_some() => {
                 let first_step = 0;
                 self.enter_step(ctx, &deployment, revision, first_step)?;
@@ -143,7 +148,10 @@ impl State {
         if let Some(task) = &revision.task
             && self.is_waiting_for_revision(task, number)
         {
-            let reason = self.wording().deploy_succeeded(name, number);
+            let mut reason = self.wording().deploy_succeeded(name, number);
+            if let Some(replay) = &revision.progress.replay {
+                reason = format!("{reason} ({})", replay.summary());
+            }
             self.transition_task(ctx, task, TaskState::Succeeded, &reason);
         }
         Ok(())

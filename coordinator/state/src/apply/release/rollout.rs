@@ -5,7 +5,7 @@
 
 use super::alarm::AlarmReport;
 use crate::command::{ControlRollout, RevisionUpdate, RolloutAction, UpdateRevision};
-use crate::entity::{Deployment, Revision, RevisionProgress, RevisionState, Role};
+use crate::entity::{AlarmCause, Deployment, Revision, RevisionProgress, RevisionState, Role};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -38,9 +38,15 @@ impl State {
                     .insert(replica, attempt);
             }
             RevisionUpdate::RaiseAlarm { epoch, reason, affected, fails_nearly_all } => {
+                let (affected_requests, cause) = (affected, AlarmCause::Gateway);
                 let report =
-                    AlarmReport { epoch, reason, affected_requests: affected, fails_nearly_all };
+                    AlarmReport { epoch, reason, affected_requests, fails_nearly_all, cause };
                 self.raise_alarm(ctx, deployment, revision, report)?;
+            }
+            RevisionUpdate::RecordLook(look) => self.record_look(deployment, revision, *look)?,
+            RevisionUpdate::ForgetLook => self.forget_look(deployment)?,
+            RevisionUpdate::RaiseLiveAlarm { epoch } => {
+                self.raise_live_alarm(ctx, deployment, revision, epoch)?;
             }
             RevisionUpdate::ExpireAlarm { epoch } => {
                 self.expire_alarm(deployment, revision, epoch)?
@@ -54,6 +60,10 @@ impl State {
             }
             RevisionUpdate::LimitWeight { permille, lacks_replicas } => {
                 self.limit_weight(ctx, deployment, revision, permille, lacks_replicas)?;
+            }
+            RevisionUpdate::StartReplay => self.start_replay(deployment, revision)?,
+            RevisionUpdate::FinishReplay { replay } => {
+                self.finish_replay(ctx, deployment, revision, replay)?;
             }
             RevisionUpdate::Replace { replica, change } => {
                 self.change_replacement(ctx, deployment, revision, replica, change)?;

@@ -82,12 +82,21 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let StageRelease { run, stage, deploy, task, ref spec, .. } = release;
         let deployment_key @ (project, name) = (&run.project, &deploy.name);
+        // Since the submission, the dataset's name may have been taken.
+        if let Some(settings) = &deploy.capture
+            && let Err(reason) = self.check_capture_target(project, name, settings)
+        {
+            self.transition_task(ctx, task, TaskState::Failed, &reason);
+            return Ok(CommandReply::Done);
+        }
+
         let deployment = self.deployment(project, name);
         let is_rolling =
             deployment.is_some_and(|deployment| deployment.rolling_revision().is_some());
         let size = spec.size();
         let serving = deployment.and_then(|deployment| deployment.serving_revision());
-        let keeps_size = serving.is_some_and(|serving| serving.size() == size);
+        let keeps_settings = serving.is_some_and(|serving| serving.size() == size)
+            && self.keeps_capture(project, deploy);
         let identical_revision = self.identical_serving_revision(
             deployment_key,
             spec,
@@ -98,13 +107,13 @@ impl State {
 
         match (self.may_serve(deployment_key, spec, cause), identical_revision) {
             (Ruling::Allow, Some(number))
-                if !self.may_confirm(&release, number) && (keeps_size || !is_rolling) =>
+                if !self.may_confirm(&release, number) && (keeps_settings || !is_rolling) =>
             {
                 self.record_required_approval(run, stage, name)?;
                 self.finish_deploy_by_scaling(ctx, task, name, number, size)
             }
             (Ruling::Allow, _) => self.serve_release(ctx, release, identical_revision),
-            (Ruling::Ask(objections), Some(number)) if !is_rolling && keeps_size => {
+            (Ruling::Ask(objections), Some(number)) if !is_rolling && keeps_settings => {
                 let mut kinds = objections.iter().map(|objection| &objection.kind);
                 let is_older = kinds.any(|kind| matches!(kind, ObjectionKind::Older(_)));
                 if !is_older && self.may_confirm(&release, number) {
@@ -113,7 +122,7 @@ impl State {
                 self.finish_unchanged_deploy(ctx, task, name, number)
             }
             (Ruling::Ask(objections), _) => self.hold_stage(ctx, &release, objections),
-            (Ruling::Skip(_), Some(number)) if !is_rolling && keeps_size => {
+            (Ruling::Skip(_), Some(number)) if !is_rolling && keeps_settings => {
                 self.finish_unchanged_deploy(ctx, task, name, number)
             }
             (Ruling::Skip(reason), _) => {
@@ -154,6 +163,7 @@ impl State {
             self.confirm_revision(release, number)?;
             self.finish_deploy_by_scaling(ctx, task, &deploy.name, number, size)?
         } else {
+            self.set_capture(ctx, task);
             let task = Some(task.clone());
             let record = Some(release.revision_record());
             CommandReply::Revision(self.start_revision(

@@ -17,6 +17,8 @@ use crate::yaml::{YamlNode, YamlValue};
 const HOLD_DEFAULT: DurationMs = DurationMs(10 * 60_000);
 const STEPS_MAX: usize = 100;
 const MIN_REQUESTS_MAX: u32 = 1_000_000_000;
+/// The number of recent requests that a captured dataset keeps.
+const REPLAY_MAX: u32 = 2_000;
 const HEADER_BYTES_MAX: usize = 128;
 /// All of the traffic, in thousandths.
 const FULL_TRAFFIC: u16 = 1_000;
@@ -39,6 +41,7 @@ pub(super) struct RolloutSettings {
     pub(super) steps: Vec<RolloutStep>,
     pub(super) sticky_header: Option<String>,
     pub(super) min_requests: Option<u32>,
+    pub(super) replay: Option<u32>,
 }
 
 impl RolloutSettings {
@@ -51,7 +54,11 @@ impl RolloutSettings {
 }
 
 /// Parses `rollout:`. A final `100%` is optional; with only that step, all traffic moves at once.
-pub(super) fn read_rollout(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<RolloutSettings> {
+pub(super) fn read_rollout(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    has_capture: bool,
+) -> Option<RolloutSettings> {
     let fields = cx.fields(node, &ROLLOUT)?;
     let strategy = fields
         .get("strategy")
@@ -91,7 +98,14 @@ pub(super) fn read_rollout(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<
     let min_requests = fields
         .get("min-requests")
         .and_then(|node| cx.integer_between(node, "`min-requests`", 1, MIN_REQUESTS_MAX));
-    Some(RolloutSettings { steps, sticky_header, min_requests })
+
+    if !has_capture && fields.get("replay").is_some() {
+        reject_keys(cx, fields, &["replay"], "without `capture`, which records the requests");
+        cx.help("add `capture: { to: DATASET }` to `deploy`");
+    }
+    let replay =
+        fields.get("replay").and_then(|node| cx.integer_between(node, "`replay`", 1, REPLAY_MAX));
+    Some(RolloutSettings { steps, sticky_header, min_requests, replay })
 }
 
 fn read_strategy(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<RolloutStrategy> {
@@ -123,7 +137,12 @@ fn read_strategy_steps(
         approval: None,
     };
 
+    let has = |key| fields.get(key).is_some();
     match strategy {
+        RolloutStrategy::Canary if has("replay") && !has("steps") && !has("strategy") => {
+            reject_keys(cx, fields, &["hold"], "without `steps`");
+            Some(Vec::new())
+        }
         RolloutStrategy::Canary => {
             let node = fields.require(cx, "steps")?;
             read_weighted_steps(cx, node, default_step)

@@ -1,0 +1,13 @@
+"""Chooses a stage's data."""
+
+import os
+from pathlib import Path
+
+import pandas as pd
+
+
+def labelled_flights() -> pd.DataFrame:
+    """Returns the selected traffic, or January's flights while there is none."""
+    traffic = Path(os.environ["RUNYARD_INPUT_TRAFFIC"])
+    has_traffic = any(traffic.glob("*.parquet"))
+    return pd.read_parquet(traffic if has_traffic else os.environ["RUNYARD_INPUT_JANUARY"])
