@@ -32,7 +32,21 @@ stages:
       traffic: { from: dataset://air-time-traffic, rows: { last: 3000 }, optional: true }
     results: rows.csv
 
+  # Wrong labels would mislead the training and its test alike, so the model must also be sane on trusted ones.
+  eval-trusted:
+    evaluates: { model: train.model }
+    run: python evaluate.py
+    code: [evaluate.py, inputs.py, model.py, requirements.txt]
+    inputs: { january: prepare.test }
+    results: rows.csv
+
+  sanity:
+    gate:
+      results: eval-trusted
+      checks: { minutes: { metric: mae, max: 25 } }
+
   gate:
+    needs: sanity
     gate:
       results: eval
       against: { model: air-time@champion, if-none: absolute }

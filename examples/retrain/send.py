@@ -46,13 +46,13 @@ def main() -> None:
     parser.add_argument("--days", type=int, default=31, help="send only the first days of each month")
     parser.add_argument("--gateway", default="http://127.0.0.1:7480")
     parser.add_argument("--shuffle", action="store_true", help="for a run with `-p shuffle=true`")
-    parser.add_argument("--corrupt-labels", action="store_true", help="give each flight another's label")
+    parser.add_argument("--corrupt-labels", action="store_true", help="add an hour to each label, as a wrong time zone would")
     args = parser.parse_args()
 
     table = flights.load(args.shuffle)
     table = table[table["date"].dt.month.isin(args.months) & (table["date"].dt.day <= args.days)]
     if args.corrupt_labels:
-        table = table.assign(label=table["label"].sample(frac=1, random_state=0).to_numpy())
+        table = table.assign(label=table["label"] + 60)
 
     for _, month in table.groupby(table["date"].dt.month):
         expected_rows = captured_rows() + len(month)

@@ -15,6 +15,9 @@ use crate::client::CoordinatorClient;
 
 /// Enough for a full segment at 25 kB/s.
 const RPC_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a stopping agent waits for its last uploads.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
+const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
 /// The failures in a row of one spool's uploads. Other spools are not held up by them.
@@ -33,6 +36,22 @@ pub(crate) async fn run(spools: Arc<CaptureSpools>, client: Arc<CoordinatorClien
             return;
         }
         while upload_round(&spools, &client, &mut failures).await {}
+    }
+}
+
+/// Waits for [`run`] to upload what a stopped gateway has left, since its node may never return.
+pub(crate) async fn finish(spools: &Arc<CaptureSpools>) {
+    let uploaded = async {
+        while on_spools(spools, CaptureSpools::upload_all).await == Some(true) {
+            tokio::time::sleep(FINISH_POLL_INTERVAL).await;
+        }
+    };
+
+    if tokio::time::timeout(FINISH_TIMEOUT, uploaded).await.is_err() {
+        tracing::warn!(
+            "captured requests and labels are not all uploaded; start this agent again with \
+             `--gateway` to upload the rest"
+        );
     }
 }
 

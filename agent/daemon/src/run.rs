@@ -218,8 +218,15 @@ async fn start_gateway(
 ) -> Result<Option<Gateway>, AgentError> {
     let Some(address) = config.gateway else {
         // Without a gateway, nothing would upload or expire the records of an earlier one.
-        if let Err(error) = runyard_gateway::remove_capture_spools(&paths.gateway_dir()) {
-            tracing::warn!(%error, "failed to delete the captured requests of an earlier gateway");
+        match runyard_gateway::remove_capture_spools(&paths.gateway_dir()) {
+            Ok(false) => {}
+            Ok(true) => tracing::warn!(
+                "started without `--gateway`; deleted any captured requests and labels that the \
+                 earlier gateway had not uploaded"
+            ),
+            Err(error) => {
+                tracing::warn!(%error, "failed to delete the captured requests of an earlier gateway");
+            }
         }
         return Ok(None);
     };
@@ -335,6 +342,7 @@ async fn shut_down(agent: &Components) {
         // The gateway's directory may be on a hung disk.
         let drained = gateway.shutdown(DRAIN_TIMEOUT);
         let _ = tokio::time::timeout(DRAIN_TIMEOUT + STOP_TIMEOUT, drained).await;
+        capture_upload::finish(&gateway.capture_spools()).await;
     }
 
     // Save the usage so far; the next agent process takes over reading the devices.

@@ -12,7 +12,10 @@ use runyard_types::{Cause, DatasetName, Parent, ProjectName};
 
 /// Returns the project's captured datasets, and those of which any version was made from one of them.
 /// All versions of those count, because `datasets add --append` carries files over without a record.
-fn datasets_with_traffic<'a>(state: &'a State, project: &ProjectName) -> BTreeSet<&'a DatasetName> {
+pub(crate) fn datasets_with_traffic<'a>(
+    state: &'a State,
+    project: &ProjectName,
+) -> BTreeSet<&'a DatasetName> {
     let captured = state.captures.keys().filter(|(owner, _)| owner == project);
     let mut found: BTreeSet<&DatasetName> = captured.map(|(_, name)| name).collect();
 

@@ -78,7 +78,7 @@ impl ReplayTally {
                 self.shared_failures.extend(has_space.then(failure));
             }
             (false, true) => counts.fixed += 1,
-            (true, true) if old.is_too_large || new.is_too_large => counts.uncompared += 1,
+            (true, true) if old.is_too_large && new.is_too_large => counts.uncompared += 1,
             (true, true) => counts.changed += u32::from(self.fields.add(request_id, old, new)),
         }
     }

@@ -368,7 +368,7 @@ pub static RPCS: &[RpcPolicy] = &[
         .traffic(Bulk)
         .subject_field(2)
         .audited()
-        .audit_fields(&[AuditField::Text(3, "key"), AuditField::Number(4, "labels")]),
+        .audit_fields(&[AuditField::Text(3, "key"), AuditField::Number(4, "total")]),
     users("/runyard.v1.Models/RestartDeployment", Operator, RoleScope::Project)
         .browser()
         .subject_field(2)

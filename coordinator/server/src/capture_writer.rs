@@ -12,6 +12,15 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 
 pub(crate) type CaptureKey = (ProjectName, DatasetName);
 
+/// What a dataset's owner should know about the making of its versions.
+#[derive(Debug, Default)]
+pub(crate) struct CaptureWarnings {
+    /// A `key` that no row has, and the warning about it.
+    pub(crate) missing_key: Option<(String, String)>,
+    /// The last warning from joining feedback.
+    pub(crate) feedback: Option<String>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct CaptureWriter {
     /// One version is made at a time, which bounds the memory.
@@ -20,6 +29,7 @@ pub(crate) struct CaptureWriter {
     label_table: tokio::sync::Mutex<()>,
     /// When and why the last try failed, for each dataset that is still due for a version.
     failures: Mutex<BTreeMap<CaptureKey, (Instant, String)>>,
+    warnings: Mutex<BTreeMap<CaptureKey, CaptureWarnings>>,
 }
 
 impl CaptureWriter {
@@ -52,6 +62,25 @@ impl CaptureWriter {
     /// Forgets the failures of all datasets but `due`.
     pub(crate) fn retain_failures(&self, due: &[CaptureKey]) {
         self.lock_failures().retain(|key, _| due.contains(key));
+    }
+
+    /// Takes the warnings of a new version. One about feedback stays until there is another.
+    pub(crate) fn update_warnings(&self, key: &CaptureKey, new: CaptureWarnings) {
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let feedback = new.feedback.or_else(|| warnings.remove(key)?.feedback);
+        warnings.insert(key.clone(), CaptureWarnings { feedback, ..new });
+    }
+
+    /// Returns the warnings for a dataset whose `capture.key` is now `key_field`.
+    pub(crate) fn warnings(&self, key: &CaptureKey, key_field: Option<&str>) -> Vec<String> {
+        let warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(CaptureWarnings { missing_key, feedback }) = warnings.get(key) else {
+            return Vec::new();
+        };
+
+        let missing_key = missing_key.iter().filter(|(field, _)| Some(field.as_str()) == key_field);
+        let feedback = feedback.iter().map(|it| format!("the last problem with feedback: {it}"));
+        missing_key.map(|(_, warning)| warning.clone()).chain(feedback).collect()
     }
 
     fn lock_failures(&self) -> MutexGuard<'_, BTreeMap<CaptureKey, (Instant, String)>> {

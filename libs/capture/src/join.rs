@@ -4,6 +4,7 @@
 //! columns: to see whether any label is for it, to find what changes, and to write it again.
 
 mod index;
+mod unusual_labels;
 
 use std::ops::ControlFlow;
 
@@ -52,8 +53,10 @@ pub struct JoinReport {
     pub rows_labelled: u64,
     /// Rows whose label was replaced with a different one.
     pub rows_corrected: u64,
-    /// Rows that matched a label, and kept the one that they had.
+    /// The other rows that matched a label, and kept the one that they had.
     pub rows_unchanged: u64,
+    /// Rows that kept an earlier label, although a table has a different one with a later time.
+    pub rows_kept_earlier: u64,
     /// Callers must show this.
     pub warning: Option<String>,
 }
@@ -78,8 +81,10 @@ impl Join {
     /// Checks the labels, and widens `label` in the schema for them.
     ///
     /// # Errors
-    /// Fails for a table that contradicts itself, or has text where the dataset has numbers.
+    /// Fails for a table that contradicts itself, has text where the dataset has numbers, or has a
+    /// time too far ahead.
     pub fn new(mut labels: Labels, schema: &mut Schema, now_ms: u64) -> Result<Self> {
+        labels.check_times(now_ms)?;
         let (label_type, warning) = labels.unify_types(schema.column_type(LABEL))?;
         let index = LabelIndex::new(labels.entries)?;
 
@@ -126,7 +131,17 @@ impl Join {
                  unless they are retries, make clients send a new `x-request-id` each time"
             )
         });
-        let warnings = self.report.warning.take().into_iter().chain(reuse_warning);
+        let kept_warning = (self.report.rows_kept_earlier > 0).then(|| {
+            format!(
+                "rows that kept an earlier, different label: {}, because a row takes the earliest \
+                 label at or after its own time; to correct one, send its label with the row's \
+                 `label_time` as `time`, or by `request_id`",
+                self.report.rows_kept_earlier
+            )
+        });
+        let unusual_warning = unusual_labels::warning(&self.index.entries).filter(|_| matched > 0);
+        let warnings = [self.report.warning.take(), reuse_warning, kept_warning, unusual_warning];
+        let warnings = warnings.into_iter().flatten();
 
         JoinReport {
             matched,
@@ -215,6 +230,11 @@ impl Join {
         let entries = &self.index.entries;
         candidates.sort_by_key(|&entry| (entries[entry].received_ms, entries[entry].number));
 
+        let table_differs = candidates
+            .iter()
+            .map(|&entry| &entries[entry])
+            .any(|entry| entry.received_ms.is_none() && entry.value != row.label);
+
         let (mut label, mut label_time_ms, mut taken) = (&row.label, row.label_time_ms, None);
         for candidate in candidates {
             let entry = &entries[candidate];
@@ -227,6 +247,7 @@ impl Join {
         *match &row.label {
             Value::Null => &mut self.report.rows_labelled,
             old if old != label => &mut self.report.rows_corrected,
+            _ if table_differs => &mut self.report.rows_kept_earlier,
             _ => &mut self.report.rows_unchanged,
         } += 1;
         let has_changed = (label, label_time_ms) != (&row.label, row.label_time_ms);

@@ -12,6 +12,19 @@ use crate::value::{ColumnType, TIME_MS_MAX, Value};
 
 /// Maximum number of labels in one join. Each item of a batch's list counts.
 const ENTRIES_MAX: usize = 2_000_000;
+/// How far a label's time may lie ahead. A later one would outrank all corrections.
+const TIME_AHEAD_MAX_MS: u64 = 86_400_000;
+
+/// Checks the `time` of a label, from a table or from the feedback route.
+///
+/// # Errors
+/// Returns the cause and the remedy.
+pub fn check_label_time(time_ms: u64, now_ms: u64) -> Result<(), &'static str> {
+    if time_ms.saturating_sub(now_ms) > TIME_AHEAD_MAX_MS {
+        return Err("`time` is more than a day ahead; send when the outcome happened");
+    }
+    Ok(())
+}
 
 /// One line of a table of labels.
 #[derive(Debug, Clone, Copy)]
@@ -154,6 +167,18 @@ impl Labels {
         if self.entries.len() > entries_before { Ok(()) } else { Err("is empty; leave it out") }
     }
 
+    /// Checks the times of a table. Those of feedback were checked when it arrived.
+    pub(crate) fn check_times(&self, now_ms: u64) -> Result<()> {
+        for entry in self.entries.iter().filter(|_| !self.is_feedback) {
+            let Target::KeyUntil(time_ms) = entry.target else { continue };
+            check_label_time(time_ms, now_ms).map_err(|problem| {
+                let (id, time) = (quote_cell(&entry.id), Value::Time(time_ms));
+                CaptureError::InvalidLabels(format!("the label of {id} at {time}: {problem}"))
+            })?;
+        }
+        Ok(())
+    }
+
     /// Converts all labels to one type, which can also hold the dataset's labels of type `current`.
     /// Returns that type, and a warning if numbers became text.
     pub(crate) fn unify_types(
@@ -197,6 +222,7 @@ fn type_error(id: &str, value: &Value, current: ColumnType) -> CaptureError {
 
 /// Returns the text by which keys are compared. pandas writes 7 as `7.0` if its column has a gap.
 pub(crate) fn canonical_key(key: &str) -> &str {
+    let key = key.trim();
     let is_run_of = |text: &str, is_allowed: fn(&u8) -> bool| {
         !text.is_empty() && text.as_bytes().iter().all(is_allowed)
     };

@@ -26,7 +26,7 @@ mod writer;
 pub use error::{CaptureError, Result};
 pub use file_name::{RECENT_FILE, SCHEMA_FILE, TimeSpan, file_span};
 pub use join::{Join, JoinReport};
-pub use labels::{Label, Labels};
+pub use labels::{Label, Labels, check_label_time};
 pub use period::{PeriodFile, write_period};
 pub use reader::{RowCounts, count_rows, read_rows};
 pub use recent::{RECENT_REQUESTS_MAX, read_recent, update_recent};

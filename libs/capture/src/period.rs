@@ -27,6 +27,8 @@ pub struct PeriodFile {
     pub rows: u64,
     /// The values that fit no column, and are in `extra`.
     pub extra_values: u64,
+    /// The requests that have no known shape, and are JSON text in `request`.
+    pub text_requests: u64,
 }
 
 /// Writes requests in order of time, and widens `schema` for them. Returns `None` for no requests.
@@ -44,10 +46,11 @@ pub fn write_period(
 
     widen_schema(schema, &requests, key);
     let mut writer = RowWriter::new(schema)?;
-    let (mut rows, mut extra_values) = (0, 0);
+    let (mut rows, mut extra_values, mut text_requests) = (0, 0, 0);
     for request in requests {
         for (position, fields) in rows_of(request, key).into_iter().enumerate() {
             let mut row = bookkeeping_values(request, position);
+            text_requests += u64::from(fields.iter().any(|(name, _)| name == columns::REQUEST));
             extra_values += place_fields(&mut row, fields, schema);
             writer.push(&row)?;
             rows += 1;
@@ -55,7 +58,14 @@ pub fn write_period(
     }
 
     let bytes = writer.finish()?;
-    Ok(Some(PeriodFile { name: file_name(span, &bytes), bytes, span, rows, extra_values }))
+    Ok(Some(PeriodFile {
+        name: file_name(span, &bytes),
+        bytes,
+        span,
+        rows,
+        extra_values,
+        text_requests,
+    }))
 }
 
 /// What a period's requests have in one column.

@@ -1,4 +1,4 @@
-//! Copies the labelled rows of a range of time.
+//! Copies the labelled rows of the successful requests in a range of time.
 //!
 //! Requests are ordered by time, and then by their place in the dataset. An [`Extent`] cuts that
 //! order between two requests, so `last: X` and `skip-last: X` have each labelled row exactly once.
@@ -9,10 +9,11 @@ use std::ops::ControlFlow;
 
 use runyard_tables::TableFile;
 
-use crate::columns::{LABEL, ROW, TIME};
+use crate::columns::{LABEL, OUTCOME, ROW, TIME};
 use crate::error::{CaptureError, Result};
 use crate::file_name::{TimeSpan, file_name, file_span};
 use crate::reader::scan;
+use crate::record::Outcome;
 use crate::schema::Schema;
 use crate::value::Value;
 use crate::writer::RowWriter;
@@ -109,14 +110,16 @@ fn add_labelled_requests(
     requests: &mut Vec<LabelledRequest>,
 ) -> Result<()> {
     let (mut number, mut first_row) = (0, 0);
-    scan(contents, &Schema::default(), &[ROW, TIME, LABEL], &mut |values| {
+    // A label by key also reaches the requests that failed, whose fields may be invalid.
+    let success = Value::Text(Outcome::Success.as_str().to_owned());
+    scan(contents, &Schema::default(), &[ROW, TIME, LABEL, OUTCOME], &mut |values| {
         if values[0] == Value::Int(0) {
             first_row = number;
         }
         number += 1;
 
         match requests.last_mut() {
-            _ if values[2] == Value::Null => {}
+            _ if values[2] == Value::Null || values[3] != success => {}
             Some(last) if (last.file, last.first_row) == (file, first_row) => {
                 last.labelled_rows += 1;
             }

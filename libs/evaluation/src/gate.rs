@@ -55,7 +55,8 @@ pub use differences::{Differences, TestDifferences, TrainingDifferences};
 pub use input::{Against, GateInput, Side};
 pub use live::{
     LIVE_LEVEL, LabelledAnswer, LiveEstimate, LiveRows, MetricLook, PromotedMetric,
-    TESTED_ROWS_MAX, is_confidence, look_for_falls, promoted_metrics, share_of_look,
+    TESTED_ROWS_MAX, UnexpectedLabels, is_confidence, look_for_falls, promoted_metrics,
+    share_of_look,
 };
 pub use record::{
     CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, FirstSeedRecord, RECORD_FORMAT,

@@ -57,3 +57,39 @@ fn requests_become_rows_that_take_labels() {
     assert!(!tables.contains("email"), "{tables}");
     shop.stop();
 }
+
+#[test]
+#[ignore = "long: starts a cluster for one step"]
+fn stopping_gateway_uploads_its_spool() {
+    let mut shop = Shop::start(&["capture: { to: traffic }"]);
+    shop.deploy("one");
+    shop.wait_for_mode("one");
+    post(&shop, "last", r#"{"age": 31}"#);
+
+    shop.cluster.terminate("node-1");
+    shop.write(&[("labels.csv", "request_id,label\nlast,yes\n")]);
+    let added = shop.cli(&["deploy", "labels", "shop", "labels.csv", "-o", "json"]).exits(0);
+    assert_eq!(added.json()["matched"], 1);
+    shop.cluster.start("node-1");
+    shop.stop();
+}
+
+#[test]
+#[ignore = "long: starts a cluster for one step"]
+fn drift_check_of_whole_versions_compares_only_the_requests() {
+    let shop = Shop::start(&["capture: { to: traffic, every: 1s }"]);
+    shop.deploy("one");
+    shop.wait_for_mode("one");
+    post(&shop, "first", r#"{"age": 31}"#);
+    shop.wait_until("the row", |it| it["capture"]["rows"] == 1);
+
+    let input = r#"{ from: "dataset://own", checks: [{ drift: "dataset://traffic@1" }] }"#;
+    shop.write(&[("rows/rows.csv", "age,label\n31,\n")]);
+    shop.cli(&["datasets", "add", "own", "rows"]).exits(0);
+    let pipeline = format!(
+        "version: 2\nname: p\nstages:\n  a: {{ run: 'true', inputs: {{ rows: {input} }} }}\n"
+    );
+    shop.write(&[("check.yaml", &pipeline)]);
+    shop.cli(&["run", "-f", "check.yaml"]).exits(0);
+    shop.stop();
+}

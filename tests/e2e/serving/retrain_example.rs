@@ -72,6 +72,11 @@ impl Example {
     }
 
     fn assert_no_alarm(&self) {
+        // A finding is recorded a moment before its alarm.
+        let live = &self.deployment()["live"];
+        assert_eq!(live["quality"]["metrics"][0]["has_fallen"], false, "{live:#}");
+        assert_eq!(live["drift"]["has_drifted"], false, "{live:#}");
+
         let events = self.cli(&["events", "air-time"]);
         assert!(!events.stdout.contains("revision.alarm"), "{events}");
     }
@@ -108,6 +113,14 @@ fn seasonal_drift_retrains_the_model_and_the_live_error_falls() {
     assert!(recent_error(&july) < 10.0, "{july:#}");
     let shown = example.deployment();
     assert!(shown["serving_revision"].as_u64() > Some(1), "{shown:#}");
+
+    // The restored model raises the alarm again, but newer rows do not undo the rollback.
+    example.cli(&["rollback", "air-time", "--yes", "--reason", "a trial"]);
+    wait_for("a retraining that waits for an operator", TIMEOUT, || {
+        example.send(&["8", "--days", "1"]);
+        let events = example.cli(&["events", "--limit", "200"]).stdout;
+        if events.contains("newer captured rows do not count") { Ok(()) } else { Err(events) }
+    });
 }
 
 #[test]

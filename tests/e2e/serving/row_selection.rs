@@ -64,6 +64,8 @@ fn pipeline_starts_without_traffic_and_retrains_on_it_once_enough_rows_have_labe
     assert!(succeeded(&shop, "retrain-1").contains("is an empty folder"));
 
     shop.deploy("one");
+    // The gateway may get the route after the run has ended.
+    shop.wait_for_mode("one");
     (0..12).for_each(|customer| send(&shop, customer));
     shop.wait_until("the rows", |deployment| deployment["capture"]["rows"] == 12);
     add_labels(&shop, 0..5);

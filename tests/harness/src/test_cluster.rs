@@ -94,6 +94,14 @@ impl Cluster {
         self.inner.kill(name).unwrap_or_else(|error| panic!("{}", chain(&error)));
     }
 
+    /// Stops a process with SIGTERM. It stays down until [`Cluster::start`].
+    ///
+    /// # Panics
+    /// Panics if it does not exit.
+    pub fn terminate(&mut self, name: &str) {
+        self.inner.terminate(name).unwrap_or_else(|error| panic!("{}", chain(&error)));
+    }
+
     /// Starts a stopped process and waits until it is serving.
     ///
     /// # Panics

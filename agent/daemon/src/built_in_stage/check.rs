@@ -34,10 +34,13 @@ pub(super) fn run_checks(
 
     let references = References::load(input, client, runtime)?;
     let (mut checks, references_by_check) = runnable_checks(&input.checks, &references);
-    if input.rows.is_some() {
-        let comparisons = checks.iter_mut().filter_map(|check| check.drift.as_mut());
-        for drift in comparisons.filter(|drift| drift.columns.is_empty()) {
-            drift.ignore.extend(bookkeeping_columns(&files)?);
+    for (index, check) in checks.iter_mut().enumerate() {
+        let Some(drift) = check.drift.as_mut().filter(|drift| drift.columns.is_empty()) else {
+            continue;
+        };
+        drift.ignore.extend(bookkeeping_columns(&files)?);
+        if let Some(reference) = references_by_check.get(&index) {
+            drift.ignore.extend(bookkeeping_columns(&reference.path)?);
         }
     }
     let report = runyard_checks::run_checks(&files, &checks, &references_by_check);

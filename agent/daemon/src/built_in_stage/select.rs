@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use runyard_capture::{Extent, RowRange, TableFile, select_rows};
+use runyard_capture::{Extent, RowRange, SCHEMA_FILE, TableFile, file_span, select_rows};
 use runyard_pipeline::{Input, Preparation, RowSelector, RowSpan, SelectedRows};
 use runyard_types::TimestampMs;
 
@@ -86,14 +86,16 @@ pub(super) fn is_empty_selection(input: &Input, folder: &Path) -> bool {
     input.optional && fs_err::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none())
 }
 
-/// Returns the columns of a selection that hold neither a field of the request nor the label. They
-/// differ between any two periods or revisions, so they show no drift of the data.
+/// Returns the columns of captured rows that hold neither a field of the request nor the label, and
+/// none for other data. They differ between any two periods or revisions, so they show no drift.
 pub(super) fn bookkeeping_columns(folder: &Path) -> Result<Vec<String>, WorkerFailure> {
-    // All files of a selection have the same columns.
-    let Some(entry) = fs_err::read_dir(folder).map_err(host_error)?.next() else {
-        return Ok(Vec::new());
-    };
-    let bytes = fs_err::read(entry.map_err(host_error)?.path()).map_err(host_error)?;
+    // The first file has every column, in a version and in a selection.
+    let entries = fs_err::read_dir(folder).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    let captured = names.filter(|name| name == SCHEMA_FILE || file_span(name).is_some());
+    let Some(first_file) = captured.min() else { return Ok(Vec::new()) };
+
+    let bytes = fs_err::read(folder.join(first_file)).map_err(host_error)?;
     let schema = runyard_capture::Schema::read(TableFile::Memory(&bytes))
         .map_err(|error| WorkerFailure::system_error(error.to_string()))?;
 

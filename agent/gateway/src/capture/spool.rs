@@ -239,7 +239,7 @@ impl Spool {
         SegmentFile::new(&self.folder, &self.id, self.last_sequence)
     }
 
-    fn close_segment(&mut self) {
+    pub(super) fn close_segment(&mut self) {
         match self.open.take() {
             Some(segment) if segment.contents.bytes == 0 => segment.delete(),
             Some(segment) => {

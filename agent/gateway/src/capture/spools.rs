@@ -25,14 +25,14 @@ pub struct CaptureSpools {
     upload_due: Notify,
 }
 
-/// Removes the records that a gateway has spooled in `state_dir`, if there are any.
+/// Removes the records that a gateway has spooled in `state_dir`, and returns whether it had spools.
 ///
 /// # Errors
 /// Fails if the files cannot be removed.
-pub fn remove_capture_spools(state_dir: &Path) -> io::Result<()> {
+pub fn remove_capture_spools(state_dir: &Path) -> io::Result<bool> {
     match fs::remove_dir_all(state_dir.join(FOLDER)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        result => result,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        result => result.map(|()| true),
     }
 }
 
@@ -55,6 +55,14 @@ impl CaptureSpools {
     /// [`Self::finish_upload`].
     pub fn next_upload(&self, name: &SpoolName) -> Option<SegmentUpload> {
         self.lock().get_mut(name)?.next_upload(Instant::now(), TimestampMs(wall_ms()))
+    }
+
+    /// Makes all records due for upload now, and returns whether there are any.
+    pub fn upload_all(&self) -> bool {
+        let mut spools = self.lock();
+        spools.values_mut().for_each(Spool::close_segment);
+        self.upload_due.notify_one();
+        spools.values().any(|spool| spool.used_bytes() > 0)
     }
 
     /// Deletes a segment that the leader has answered for good.

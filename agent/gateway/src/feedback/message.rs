@@ -1,12 +1,11 @@
 //! Reads the body of a feedback request.
 
+use runyard_capture::check_label_time;
 use runyard_capture::record::{LabelRecord, LabelTarget};
-use runyard_types::{DurationMs, TimestampMs};
+use runyard_types::TimestampMs;
 use serde_json::{Map, Value};
 
 const FIELDS: [&str; 6] = ["request_id", "score", "label", "key", "row", "time"];
-/// How far a label's time may lie ahead. A later one would outrank all corrections.
-const TIME_AHEAD_MAX: DurationMs = DurationMs(86_400_000);
 
 /// A JSON object with a valid score, a label that is not checked yet, or both.
 #[derive(Debug)]
@@ -61,8 +60,8 @@ impl Feedback {
             parse_time(time).ok_or("`time` must have a UTC offset, as in \"2026-03-01T12:00:00Z\"")
         });
         let time = time.transpose()?;
-        if time.is_some_and(|time| time.since(received) > TIME_AHEAD_MAX) {
-            return Err("`time` is more than a day ahead; send when the outcome happened".into());
+        if let Some(time) = time {
+            check_label_time(time.0, received.0)?;
         }
         Ok(LabelRecord { target, label, time, received })
     }
@@ -74,15 +73,15 @@ impl Feedback {
         });
 
         match (self.field("request_id"), self.field("key"), row.transpose()?) {
-            (Some(Value::String(id)), None, row) if !id.is_empty() => {
-                Ok(LabelTarget::Request { id: id.clone(), row })
+            (Some(Value::String(id)), None, row) if !id.trim().is_empty() => {
+                Ok(LabelTarget::Request { id: id.trim().to_owned(), row })
             }
             (Some(_), None, _) => Err("`request_id` must be the x-request-id of a response"),
             (None, Some(key), None) => {
                 let field = key_field
                     .ok_or("the deployment has no `capture.key`; set it, or send `request_id`")?;
                 let value = match key {
-                    Value::String(text) if !text.is_empty() => text.clone(),
+                    Value::String(text) if !text.trim().is_empty() => text.trim().to_owned(),
                     Value::Number(number) => number.to_string(),
                     _ => return Err("`key` must be a number or a string that is not empty"),
                 };
@@ -129,6 +128,17 @@ mod tests {
         let by_key = label(body, Some("id")).expect("a label");
         assert_eq!(by_key.target, LabelTarget::Key { field: "id".into(), value: "7".into() });
         assert_eq!(by_key.time, Some(TimestampMs(2_000)));
+    }
+
+    #[test]
+    fn ids_are_trimmed_as_in_a_table() {
+        let target = |body| label(body, Some("id")).map(|label| label.target);
+        let key = LabelTarget::Key { field: "id".into(), value: "C20".into() };
+        assert_eq!(target(r#"{"key": " C20 ", "label": 1}"#), Ok(key));
+
+        let request = LabelTarget::Request { id: "a".into(), row: None };
+        assert_eq!(target(r#"{"request_id": "a ", "label": 1}"#), Ok(request));
+        assert!(target(r#"{"key": " ", "label": 1}"#).is_err());
     }
 
     #[test]

@@ -198,7 +198,9 @@ fn origin_of(source: &ReleaseSource, runs: [&Run; 2]) -> SourceOrigin {
     match source.kind {
         SourceKind::Declared | SourceKind::Unlisted => SourceOrigin::Commit,
         SourceKind::Resolved if source.name.starts_with("the version") => SourceOrigin::Lookup,
-        SourceKind::Resolved | SourceKind::Data | SourceKind::Uncached => SourceOrigin::Input,
+        SourceKind::Resolved | SourceKind::Data | SourceKind::Uncached | SourceKind::Traffic => {
+            SourceOrigin::Input
+        }
     }
 }
 

@@ -1,13 +1,13 @@
 //! Collects the sources of a release: the settings, parameters, inputs and files of its stages.
 //! A rolled-back release is recognized by them, so that it does not go live again.
 //!
-//! Most sources are `Declared` in the commit. `Data` can change without a commit, `Resolved`
-//! sources are looked up when a stage starts, and `Unlisted` stands for too many to list.
+//! Most sources are `Declared` in the commit. `Data` and `Traffic` can change without a commit,
+//! `Resolved` sources are looked up when a stage starts, and `Unlisted` stands for too many to list.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::{Deploy, ModelRef, Pipeline, Source, Stage, StageKind, param_variable};
-use runyard_state::entity::SourceKind::{Data, Declared, Resolved, Uncached, Unlisted};
+use runyard_state::entity::SourceKind::{Data, Declared, Resolved, Traffic, Uncached, Unlisted};
 use runyard_state::entity::{
     Ancestor, Fingerprint, ModelRollback, ReleaseSources, ResolvedSource, RevisionRef, Run,
     ServerSources, SourceSet, Task, promoted_alias,
@@ -17,6 +17,7 @@ use runyard_types::{Digest, StageName, TrafficSettings};
 
 use super::named_files;
 use super::snapshots::CodeSnapshots;
+use crate::captured_inputs::datasets_with_traffic;
 use crate::expressions::TaskEnv;
 use crate::{content_key, stage_spec};
 
@@ -306,7 +307,14 @@ fn add_inputs(sources: &mut SourceSet, (state, run): (&State, &Run), stage: &Sta
             }
             _ => None,
         };
-        let kind = if matches!(input.source, Source::File(_)) { Declared } else { Data };
+        let has_traffic = |name| datasets_with_traffic(state, &run.project).contains(name);
+        let kind = match &input.source {
+            Source::File(_) => Declared,
+            Source::Dataset(dataset) if input.rows.is_some() || has_traffic(&dataset.name) => {
+                Traffic
+            }
+            _ => Data,
+        };
         sources.add(kind, label, &(content, &input.include));
     }
 

@@ -18,6 +18,7 @@ const EXAMPLES_MAX: usize = 5;
 const TEXT_BYTES_MAX: usize = 200;
 const WHOLE_ANSWER: &str = "(answer)";
 const STATUS: &str = "(status)";
+const SIZE: &str = "(size)";
 
 /// The differences of all answers so far.
 #[derive(Debug, Default)]
@@ -47,8 +48,14 @@ impl ChangedFields {
         let (old_body, new_body) = (parse(old), parse(new));
         let (old_status, new_status) = (Value::from(old.status), Value::from(new.status));
 
+        let [old_size, new_size] = [old, new].map(|answer| {
+            Value::from(if answer.is_too_large { "over 1 MiB" } else { "up to 1 MiB" })
+        });
+
         let mut changes = BTreeMap::new();
-        if old.body != new.body {
+        if old_size != new_size {
+            find_changes(SIZE, Change { old: Some(&old_size), new: Some(&new_size) }, &mut changes);
+        } else if old.body != new.body {
             find_changes(
                 "",
                 Change { old: old_body.as_ref(), new: new_body.as_ref() },

@@ -7,6 +7,10 @@ fn answer(status: u32, body: &str) -> ReplayAnswer {
     ReplayAnswer { status, failure, body: body.to_owned().into(), is_too_large: false }
 }
 
+fn too_large() -> ReplayAnswer {
+    ReplayAnswer { is_too_large: true, ..answer(200, "") }
+}
+
 /// Adds requests whose IDs are their positions.
 fn tally(answers: impl IntoIterator<Item = (ReplayAnswer, ReplayAnswer)>) -> ReplayTally {
     let mut tally = ReplayTally::default();
@@ -81,11 +85,19 @@ fn fields_that_always_change_do_not_hide_a_changed_class() {
 }
 
 #[test]
+fn answer_that_is_too_large_from_only_one_revision_has_changed() {
+    let tally = tally([(answer(200, "{}"), too_large()), (too_large(), answer(200, ""))]);
+    assert_eq!((tally.counts().changed, tally.counts().uncompared), (2, 0));
+
+    let fields = tally.into_details().fields;
+    assert_eq!((fields.len(), &*fields[0].name, fields[0].changed), (1, "(size)", 2));
+}
+
+#[test]
 fn report_is_bounded_and_quotes_only_json() {
     let changed = (0..60).map(|id| (answer(200, "{}"), answer(200, &format!(r#"{{"{id}":1}}"#))));
     let failed = (0..30).map(|_| (answer(200, "{}"), answer(500, "ann@example.com")));
-    let too_large = (answer(200, "{}"), ReplayAnswer { is_too_large: true, ..answer(200, "") });
-    let tally = tally(changed.chain(failed).chain([too_large]));
+    let tally = tally(changed.chain(failed).chain([(too_large(), too_large())]));
 
     let counts = tally.counts();
     assert_eq!((counts.changed, counts.failed, counts.uncompared, counts.retried), (60, 30, 1, 0));

@@ -23,10 +23,14 @@ use runyard_types::{DurationMs, TimestampMs};
 use tonic::Status;
 
 pub(crate) use self::next_version::LabelTable;
-use self::next_version::{VersionBasis, next_version};
+use self::next_version::{Findings, VersionBasis, next_version};
 use super::RETRY_INTERVAL;
 use super::context::ControllerContext;
 use crate::capture_writer::CaptureKey;
+
+/// The reasons for a skip that gateways never report.
+pub(crate) const LEADER_SKIP_REASONS: [&str; 3] =
+    [pending::UNMATCHED_LABEL, next_version::VALUE_IN_EXTRA, next_version::REQUEST_AS_TEXT];
 
 /// How often a version is made again because the settings or the dataset changed meanwhile.
 const CONFLICTS_MAX: u32 = 3;
@@ -104,8 +108,9 @@ pub(crate) async fn commit(
             let _turn = turn;
             next_version(&store, &basis, labels.as_deref())
         };
-        let (command, report) =
+        let (command, Findings { report, warnings }) =
             blocking(build).await.map_err(task_failed("make the version"))??;
+        ctx.capture_writer.update_warnings(key, warnings);
 
         match ctx.replicated.propose(Command::CommitCapture(Box::new(command))).await {
             Ok(CommandReply::Version(latest)) if is_last => return Ok((latest, report)),

@@ -29,6 +29,8 @@ const FIRST_DELAY: Duration = Duration::from_secs(600);
 const INTERVAL: Duration = Duration::from_secs(3600);
 /// The pause is also at least this multiple of a collection's duration.
 const PAUSE_FACTOR: u32 = 10;
+/// One in this many scheduled collections is thorough, in a project with captured data.
+const THOROUGH_ROUNDS: u64 = 24;
 
 /// The options of a requested collection.
 #[derive(Debug, Clone, Copy, Default)]
@@ -66,12 +68,14 @@ pub(super) async fn run(ctx: ControllerContext, stop: CancellationToken) {
         condemned::finish_deletions(&ctx).await;
 
         tokio::time::sleep(FIRST_DELAY).await;
-        loop {
+        for round in 0_u64.. {
             let started_at = Instant::now();
             if ctx.replicated.local_view().state.version_collects_blobs() {
                 for project in ctx.store.project_names() {
+                    let has_captures = ctx.replicated.local_view().state.has_captures(&project);
+                    let mode = scheduled_mode(round, has_captures);
                     // The failure has been logged, and does not concern other projects.
-                    let _ = collect(&ctx, &project, CollectionMode::Scheduled, DEFAULT_GRACE).await;
+                    let _ = collect(&ctx, &project, mode, DEFAULT_GRACE).await;
                 }
             }
             tokio::time::sleep(INTERVAL.max(started_at.elapsed() * PAUSE_FACTOR)).await;
@@ -80,6 +84,16 @@ pub(super) async fn run(ctx: ControllerContext, stop: CancellationToken) {
 
     // Cancel-safe: a collection may end at any step.
     stop.run_until_cancelled(schedule).await;
+}
+
+/// Expired rows must also leave the packs that are mostly live. A leader's first round is thorough,
+/// so that frequent restarts do not prevent that.
+fn scheduled_mode(round: u64, has_captures: bool) -> CollectionMode {
+    if has_captures && round.is_multiple_of(THOROUGH_ROUNDS) {
+        CollectionMode::Thorough
+    } else {
+        CollectionMode::Scheduled
+    }
 }
 
 async fn collect(

@@ -2,6 +2,7 @@
 //!
 //! A new leader starts an unfinished replay again. It never repeats one whose result is recorded.
 
+mod drop_evidence;
 mod requests;
 mod sender;
 
@@ -19,6 +20,7 @@ use runyard_transport::task;
 use runyard_types::{Digest, DurationMs, ProjectName};
 use tokio_util::sync::CancellationToken;
 
+use self::drop_evidence::DropEvidence;
 use self::requests::CapturedRequests;
 use self::sender::{ReplayKey, ReplaySender};
 use super::context::ControllerContext;
@@ -132,7 +134,7 @@ async fn send_all(
     tally: &mut ReplayTally,
 ) -> Result<String, String> {
     let total = captured.requests.len();
-    let mut notes = Vec::new();
+    let (mut notes, mut drop_evidence) = (Vec::new(), DropEvidence::default());
     for request in &captured.requests {
         if tally.has_enough_failures() {
             notes.push(format!("it stopped before the rest of {total}"));
@@ -146,14 +148,14 @@ async fn send_all(
         let (mut answers, is_second_try) = sender.send_with_second_try(request).await?;
         captured.remove_dropped_fields(&mut answers);
         tally.add(&request.request_id, &request.path, &answers, is_second_try);
+        drop_evidence.add(request.has_dropped_fields, !answers.new.failure.is_empty());
     }
 
     let is_mostly_untested = tally.is_mostly_untested();
-    let has_dropped_fields = captured.requests.iter().any(|request| request.has_dropped_fields);
-    if has_dropped_fields && (is_mostly_untested || tally.counts().failed > 0) {
-        notes.push("the requests lack the fields in `capture.drop`".to_owned());
+    if drop_evidence.may_explain_failures() && (is_mostly_untested || tally.counts().failed > 0) {
+        notes.push("one possible cause: the requests lack the fields in `capture.drop`".to_owned());
     } else if is_mostly_untested {
-        notes.push("the requests lack their headers and query".to_owned());
+        notes.push("one possible cause: the requests lack their headers and query".to_owned());
     }
     Ok(notes.join("; "))
 }

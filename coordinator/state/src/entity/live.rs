@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use runyard_types::{DatasetName, Digest, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use super::{Deployment, Revision};
+use super::{Deployment, Revision, RevisionState};
 
 /// The latest look at a deployment's serving model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +67,15 @@ impl Deployment {
         let look = self.live.as_deref().filter(|look| look.basis.revision > self.removed_up_to)?;
         let [seen, serving] = [self.revision(look.basis.revision)?, self.serving_revision()?];
         (seen.spec.model_root == serving.spec.model_root).then_some(look)
+    }
+
+    /// Returns the revisions whose rows count for a model. One that was rolled back or has failed is
+    /// left out, because its code may have given the wrong answers.
+    pub fn watched_revisions(&self, model_root: Digest) -> impl Iterator<Item = &Revision> {
+        self.current_revisions().iter().filter(move |revision| {
+            revision.spec.model_root == model_root
+                && !matches!(revision.state, RevisionState::RolledBack | RevisionState::Failed)
+        })
     }
 
     /// Returns the number of the next look at the serving model.

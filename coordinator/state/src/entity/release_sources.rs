@@ -32,6 +32,15 @@ pub enum SourceKind {
     Unlisted,
     /// The output of a stage with `cache: false`, which may differ in every run.
     Uncached,
+    /// Like `Data`, for captured traffic. New rows arrive by themselves, so they fix nothing.
+    Traffic,
+}
+
+impl SourceKind {
+    /// Returns whether the source is an input whose content can change without a commit.
+    pub fn is_data(self) -> bool {
+        matches!(self, Self::Data | Self::Traffic)
+    }
 }
 
 /// One thing that a stage depends on. The name leaves the stage out, so that renaming a stage
@@ -66,7 +75,7 @@ impl SourceSet {
     /// Returns whether the sets agree in all that a commit and its data determine.
     pub(crate) fn has_same_code_and_data(&self, other: &Self) -> bool {
         let mut differences = self.0.symmetric_difference(&other.0);
-        self.has_same_code(other) && differences.all(|source| source.kind != SourceKind::Data)
+        self.has_same_code(other) && differences.all(|source| !source.kind.is_data())
     }
 
     /// Returns whether the sets agree in all that a commit determines.
@@ -81,7 +90,7 @@ impl SourceSet {
         let is_complete = || self.0.iter().all(|listed| listed.kind != SourceKind::Unlisted);
         !self.0.contains(source)
             && match source.kind {
-                SourceKind::Declared | SourceKind::Data => {
+                SourceKind::Declared | SourceKind::Data | SourceKind::Traffic => {
                     self.has_name(&source.name) || is_complete()
                 }
                 SourceKind::Resolved => self.has_name(&source.name),
@@ -140,9 +149,41 @@ impl SuspectSources {
         self.added.iter().map(|source| &source.name).chain(&self.removed).map(String::as_str)
     }
 
+    pub(crate) fn has_traffic(&self) -> bool {
+        self.added.iter().any(|source| source.kind == SourceKind::Traffic)
+    }
+
     /// Returns whether `candidate` is known to differ from the rolled-back release in one of these.
+    /// Other rows of captured traffic do not count.
     pub(crate) fn are_changed_in(&self, candidate: &SourceSet) -> bool {
-        self.added.iter().any(|source| candidate.differs_in(source))
+        let is_changed = |source: &ReleaseSource| {
+            let reads_traffic =
+                source.kind == SourceKind::Traffic && candidate.has_name(&source.name);
+            !reads_traffic && candidate.differs_in(source)
+        };
+        self.added.iter().any(is_changed)
             || self.removed.iter().any(|name| candidate.has_name(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reading(kind: SourceKind, content: u32) -> SourceSet {
+        let mut sources = SourceSet::default();
+        sources.add(kind, "dataset rows", &content);
+        sources
+    }
+
+    #[test]
+    fn newer_traffic_is_a_suspect_but_no_fix() {
+        let suspects = |kind| SuspectSources::between(&reading(kind, 2), &reading(kind, 1));
+        let (data, traffic) = (SourceKind::Data, SourceKind::Traffic);
+
+        assert!(suspects(data).are_changed_in(&reading(data, 3)));
+        assert!(suspects(traffic).has_traffic());
+        assert!(!suspects(traffic).are_changed_in(&reading(traffic, 3)));
+        assert!(suspects(traffic).are_changed_in(&SourceSet::default()));
     }
 }

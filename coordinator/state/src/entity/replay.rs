@@ -46,7 +46,7 @@ pub struct ReplayCounts {
     pub fixed: u32,
     /// Answered by both, differently.
     pub changed: u32,
-    /// Answered by both, but an answer was too large to compare.
+    /// Answered by both, but both answers were too large to compare.
     pub uncompared: u32,
     /// Failed once by the new revision alone, but not again.
     pub retried: u32,

@@ -31,7 +31,7 @@ pub struct RevisionProgress {
     /// The attempt that passed its agent's readiness check, by replica index.
     pub ready_attempts: BTreeMap<u32, u32>,
     pub alarm: Option<Alarm>,
-    /// Increases when an alarm expires, which makes gateways start their tests again.
+    /// Increases when a gateway's alarm expires, which makes gateways start their tests again.
     pub watch_epoch: u32,
     /// Replaces the spec's size after a pipeline has changed only `replicas`.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,7 +1,9 @@
 //! Queries about captured datasets.
 
 use runyard_pipeline::{Deploy, Pipeline, RegisterAs, Source, StageKind};
-use runyard_types::{CaptureSettings, DatasetName, DeploymentName, OnAlarm, ProjectName};
+use runyard_types::{
+    CaptureSettings, DatasetName, DeploymentName, OnAlarm, ProjectName, TimestampMs,
+};
 
 use super::State;
 use crate::entity::Capture;
@@ -10,6 +12,11 @@ impl State {
     /// Returns the capture of a dataset, or `None` if the dataset is an ordinary one.
     pub fn capture(&self, project: &ProjectName, dataset: &DatasetName) -> Option<&Capture> {
         self.captures.get(&(project.clone(), dataset.clone())).map(|capture| &**capture)
+    }
+
+    /// Returns whether the project has a captured dataset.
+    pub fn has_captures(&self, project: &ProjectName) -> bool {
+        self.captures.keys().any(|(owner, _)| owner == project)
     }
 
     /// Returns the capture for which the deployment's gateways record.
@@ -130,6 +137,19 @@ impl State {
         ))
     }
 
+    /// Returns a warning if `deploy` lowers `keep` so far that stored rows expire at once.
+    pub fn describe_newly_expired(
+        &self,
+        project: &ProjectName,
+        deploy: &Deploy,
+        now: TimestampMs,
+    ) -> Option<String> {
+        let settings = deploy.capture.as_deref()?;
+        let current = &self.capture(project, &settings.to)?.settings;
+        let oldest = self.dataset(project, &settings.to)?.latest()?.captured?.current.oldest?;
+        describe_shorter_keep(current, settings, oldest, now)
+    }
+
     /// Warns of each deployment without API keys whose feedback labels can change production.
     pub fn open_label_warnings(&self, project: &ProjectName, pipeline: &Pipeline) -> Vec<String> {
         let warnings = pipeline.stages.iter().filter_map(|stage| {
@@ -168,5 +188,42 @@ impl State {
              version can be added; use another name, or add labels with `runyard deploy labels \
              {deployment} FILE`"
         ))
+    }
+}
+
+fn describe_shorter_keep(
+    current: &CaptureSettings,
+    CaptureSettings { to, keep, .. }: &CaptureSettings,
+    oldest_row: TimestampMs,
+    now: TimestampMs,
+) -> Option<String> {
+    (keep.0 < current.keep.0 && now.since(oldest_row).0 > keep.0).then(|| {
+        format!(
+            "`{to}` has rows that are older than the lower `keep`; they and their labels are \
+             deleted for good once this stage starts its rollout. To keep them, cancel the run and \
+             restore `keep`, or save them with `runyard datasets pull {to}`"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_types::DurationMs;
+
+    use super::*;
+
+    #[test]
+    fn lower_keep_warns_only_if_stored_rows_expire_at_once() {
+        let settings = |keep_ms| CaptureSettings {
+            keep: DurationMs(keep_ms),
+            ..CaptureSettings::new("traffic".parse().expect("a name"))
+        };
+        let warns = |current_ms, new_ms| {
+            let (oldest, now) = (TimestampMs(100), TimestampMs(150));
+            describe_shorter_keep(&settings(current_ms), &settings(new_ms), oldest, now).is_some()
+        };
+
+        assert!(warns(90, 40));
+        assert!(!warns(90, 60) && !warns(40, 40));
     }
 }

@@ -6,6 +6,7 @@ use super::{
     Fields, RequestShape, is_scalar, is_small_enough_to_repeat, is_usable_name, scalar, scalars,
 };
 use crate::columns;
+use crate::value::Value;
 
 /// The fields in which model servers return one answer for each row.
 const PREDICTION_FIELDS: [&str; 2] = ["predictions", "outputs"];
@@ -26,7 +27,7 @@ pub(super) fn rows(answer: Json<'_>, count: usize, shape: RequestShape) -> Optio
 
 fn object_of_columns(object: Json<'_>, count: usize) -> Option<Vec<Fields>> {
     let mut answers = vec![Fields::new(); count];
-    let mut shared = Fields::new();
+    let (mut shared, mut has_nested_field) = (Fields::new(), false);
     for (name, value) in object.entries() {
         let column = if PREDICTION_FIELDS.contains(&&*name) {
             // As for a batch, a list here has one entry for each row.
@@ -34,7 +35,12 @@ fn object_of_columns(object: Json<'_>, count: usize) -> Option<Vec<Fields>> {
         } else if let Some(column) = one_for_each_row(Some(&name), value, count) {
             column
         } else if is_scalar(value) || count == 1 {
-            shared.extend(row_fields(Some(&name), value)?);
+            let fields = row_fields(Some(&name), value);
+            has_nested_field |= fields.is_none();
+            shared.extend(fields.into_iter().flatten());
+            continue;
+        } else if value.is_object() || value.items().count() == count {
+            has_nested_field = true;
             continue;
         } else {
             return None;
@@ -45,6 +51,9 @@ fn object_of_columns(object: Json<'_>, count: usize) -> Option<Vec<Fields>> {
     // Scalars alone are one answer, which cannot be that of several rows.
     if count > 1 && (answers[0].is_empty() || !is_small_enough_to_repeat(&shared)) {
         return None;
+    }
+    if has_nested_field {
+        answers[0].push(whole_text(object));
     }
     Some(answers.into_iter().map(|answer| shared.iter().cloned().chain(answer).collect()).collect())
 }
@@ -61,7 +70,9 @@ fn row_fields(name: Option<&str>, json: Json<'_>) -> Option<Fields> {
     }
     if json.is_object() && name.is_none() {
         let fields = json.entries().map(|(name, value)| row_fields(Some(&name), value));
-        return Some(fields.collect::<Option<Vec<_>>>()?.concat());
+        let fields: Vec<_> = fields.collect();
+        let text = fields.contains(&None).then(|| whole_text(json));
+        return Some(fields.into_iter().flatten().flatten().chain(text).collect());
     }
 
     let values = scalar(json).map(|value| vec![value]).or_else(|| scalars(json))?;
@@ -73,4 +84,10 @@ fn row_fields(name: Option<&str>, json: Json<'_>) -> Option<Fields> {
         (Some(name), _) => columns::of_answer_field(&format!("{name}.{position}")),
     };
     (1..=LIST_ITEMS_MAX).contains(&count).then(|| (0..count).map(column).zip(values).collect())
+}
+
+/// Keeps an object of which a field has no columns. In a column of its own, the text of a nested
+/// `prediction` would be taken for a class.
+fn whole_text(object: Json<'_>) -> (String, Value) {
+    (columns::ANSWER.to_owned(), Value::of_json(object))
 }

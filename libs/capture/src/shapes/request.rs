@@ -3,8 +3,8 @@
 use runyard_tables::Json;
 
 use super::{
-    BATCH_ROWS_MAX, FIELDS_MAX, Fields, RequestShape, is_small_enough_to_repeat, is_usable_name,
-    scalar, scalars,
+    BATCH_ROWS_MAX, FIELDS_MAX, Fields, RequestShape, is_scalar, is_small_enough_to_repeat,
+    is_usable_name, scalar, scalars,
 };
 use crate::columns;
 use crate::value::Value;
@@ -14,7 +14,9 @@ const BATCH_FIELDS: [&str; 4] = ["dataframe_records", "dataframe_split", "instan
 
 /// Returns a request's rows, or `None` if it has no known shape.
 pub(super) fn rows(request: Json<'_>) -> Option<(Vec<Fields>, RequestShape)> {
-    if let Some(row) = flat_object(request) {
+    let has_batch =
+        request.entries().any(|(name, value)| BATCH_FIELDS.contains(&&*name) && !is_scalar(value));
+    if !has_batch && let Some(row) = single_object(request) {
         return Some((vec![row], RequestShape::Single));
     }
 
@@ -35,21 +37,39 @@ fn wrapped_batch(request: Json<'_>) -> Option<Vec<Fields>> {
     } else if batch.is_list() {
         list_of_rows(*batch).or_else(|| list_of_texts(name, *batch))?
     } else {
-        flat_object(*batch).map(|row| vec![row]).or_else(|| object_of_columns(*batch))?
+        single_object(*batch).map(|row| vec![row]).or_else(|| object_of_columns(*batch))?
     };
     Some(rows.into_iter().map(|row| shared.iter().cloned().chain(row).collect()).collect())
 }
 
-fn flat_object(json: Json<'_>) -> Option<Fields> {
-    let fields = json.entries().map(|(name, value)| Some((column(&name)?, scalar(value)?)));
+/// Reads an object outside a list. One that has only lists and objects may hold several rows.
+fn single_object(json: Json<'_>) -> Option<Fields> {
+    let is_one_row =
+        json.entries().next().is_none() || json.entries().any(|(_, value)| is_scalar(value));
+    is_one_row.then(|| object_fields(json))?
+}
+
+/// Returns a column for each field. A list or an object in it becomes JSON text.
+fn object_fields(json: Json<'_>) -> Option<Fields> {
+    let fields = json.entries().map(|(name, value)| Some((column(&name)?, Value::of_json(value))));
     let fields = fields.collect::<Option<Fields>>()?;
     (json.is_object() && fields.len() <= FIELDS_MAX).then_some(fields)
 }
 
 fn list_of_rows(list: Json<'_>) -> Option<Vec<Fields>> {
     let items = batch_items(list)?;
-    let objects: Option<_> = items.iter().copied().map(flat_object).collect();
+    if items.iter().copied().any(is_tensor) {
+        return None;
+    }
+
+    let objects: Option<_> = items.iter().copied().map(object_fields).collect();
     objects.or_else(|| matrix(&items, None))
+}
+
+/// In the Open Inference Protocol, an item of `inputs` is a tensor for all rows.
+fn is_tensor(item: Json<'_>) -> bool {
+    let has = |wanted: &str| item.entries().any(|(name, _)| name == wanted);
+    has("datatype") && has("shape") && has("data")
 }
 
 /// A list of numbers is no batch, because it may as well be the features of one row.
@@ -81,9 +101,13 @@ fn matrix(rows: &[Json<'_>], names: Option<Vec<String>>) -> Option<Vec<Fields>> 
         return None;
     }
 
+    // Without names, deeper lists are a tensor, such as an image.
+    let has_names = names.is_some();
+    let cell = |json: Json<'_>| (has_names || is_scalar(json)).then(|| Value::of_json(json));
     let names = names.unwrap_or_else(|| (0..width).map(|number| number.to_string()).collect());
     let named = |row: &Json<'_>| {
-        let values = scalars(*row).filter(|values| values.len() == names.len())?;
+        let values: Option<Vec<_>> = row.items().map(cell).collect();
+        let values = values.filter(|values| row.is_list() && values.len() == names.len())?;
         Some(names.iter().cloned().zip(values).collect())
     };
     rows.iter().map(named).collect()

@@ -37,6 +37,9 @@ fn other_requests_stay_text_and_keep_their_key() {
     for request in [
         "7",
         "[]",
+        r#"{"features":{"a":1}}"#,
+        r#"{"inputs":[{"name":"x","shape":[2],"datatype":"FP32","data":[1,2]}]}"#,
+        r#"{"instances":[[[1]],[[2]]]}"#,
         r#"{"inputs":[1,2,3]}"#,
         r#"{"instances":[[1,2],[3]]}"#,
         r#"{"inputs":{"a":[1,2],"b":[1]}}"#,
@@ -49,7 +52,7 @@ fn other_requests_stay_text_and_keep_their_key() {
         assert_eq!(rows(request, None), format!("request={request}"));
     }
 
-    let nested = r#"{"id":7,"features":[1,2]}"#;
+    let nested = r#"{"id":7,"inputs":[1,2]}"#;
     assert_eq!(rows(nested, Some("1")), format!("id=7 request={nested} prediction=1"));
 }
 
@@ -116,4 +119,37 @@ fn an_answer_with_another_count_is_never_paired() {
 fn a_batch_of_one_may_be_answered_like_a_single_row() {
     let answer = r#"{"class":1,"p":[0.1,0.9]}"#;
     assert_eq!(rows(r#"[{"a":1}]"#, Some(answer)), rows(r#"{"a":1}"#, Some(answer)));
+}
+
+#[test]
+fn a_nested_field_is_json_text_beside_the_other_columns() {
+    let object = r#"{"a":1,"tags":["x"],"contact":{}}"#;
+    for request in [
+        object.to_owned(),
+        format!("[{object}]"),
+        format!(r#"{{"inputs":{object}}}"#),
+        format!(r#"{{"instances":[{object}]}}"#),
+        r#"{"dataframe_split":{"columns":["a","tags","contact"],"data":[[1,["x"],{}]]}}"#.into(),
+    ] {
+        assert_eq!(rows(&request, None), r#"a=1 tags=["x"] contact={}"#, "{request}");
+    }
+}
+
+#[test]
+fn an_answer_with_a_nested_field_keeps_its_prediction() {
+    let entry = r#"{"prediction":1,"why":{"a":2}}"#;
+    let expected = format!("a=1 answer.prediction=1 answer={entry}");
+    assert_eq!(rows(r#"{"a":1}"#, Some(entry)), expected);
+
+    let batch = r#"[{"a":1},{"a":1}]"#;
+    assert_eq!(
+        rows(batch, Some(&format!("[{entry},{entry}]"))),
+        format!("{expected} | {expected}")
+    );
+
+    for why in ["{}", "[{},{}]"] {
+        let answer = format!(r#"{{"predictions":[5,6],"why":{why}}}"#);
+        let expected = format!("a=1 prediction=5 answer={answer} | a=1 prediction=6");
+        assert_eq!(rows(batch, Some(&answer)), expected);
+    }
 }

@@ -185,3 +185,48 @@ fn the_rows_of_a_damaged_file_are_not_counted() {
     assert!(!join.apply(TableFile::Memory(&bytes)).unwrap_err().is_bad_input());
     assert_eq!(join.finish().rows_labelled, 0);
 }
+
+#[test]
+fn rows_that_keep_an_earlier_different_label_are_not_reported_as_unchanged() {
+    let mut dataset = dataset();
+    dataset.join_table(Some(KEY), &[timed(25, "0")]).unwrap();
+
+    let report = dataset.join_table(Some(KEY), &[timed(26, "1")]).unwrap();
+    assert_eq!(counts(&report), ([1, 0], [0, 0, 0]));
+    assert!(report.warning.unwrap().contains("kept an earlier, different label: 2"));
+
+    let report = dataset.join_table(Some(KEY), &[timed(26, "0")]).unwrap();
+    assert_eq!((report.rows_unchanged, report.warning), (2, None));
+    assert_eq!(dataset.join_table(Some(KEY), &[timed(25, "1")]).unwrap().rows_corrected, 2);
+}
+
+#[test]
+fn a_table_with_very_rare_labels_or_only_one_value_gets_a_warning() {
+    let warning = |classes: &[(&str, usize)]| {
+        let labels = classes.iter().flat_map(|&(json, count)| std::iter::repeat_n(json, count));
+        let ids: Vec<_> = (0..200).map(|number| number.to_string()).collect();
+        let table: Vec<_> = ids.iter().zip(labels).map(|(id, json)| label(id, json)).collect();
+        dataset().join_table(Some(KEY), &table).unwrap().warning.unwrap_or_default()
+    };
+
+    assert!(warning(&[("0", 80), ("1", 20), ("-1", 1)]).contains("101 labels are “-1” (1)"));
+    assert!(warning(&[("1", 50)]).contains("all 50 labels are “1”"));
+    assert_eq!(warning(&[("1", 49)]), "");
+    assert_eq!(warning(&[("0", 199), ("1", 1)]), "");
+    assert_eq!(warning(&[("0", 80), ("1", 20), ("2", 5)]), "");
+}
+
+#[test]
+fn a_table_may_not_have_a_time_more_than_a_day_ahead() {
+    let join = |time_ms| dataset().join_table(Some(KEY), &[timed(time_ms, "1")]);
+    assert!(join(NOW_MS + 86_400_000).is_ok());
+
+    let error = join(NOW_MS + 86_400_001).unwrap_err();
+    assert!(error.is_bad_input() && error.to_string().contains("a day ahead"), "{error}");
+}
+
+#[test]
+fn space_around_a_key_does_not_count() {
+    let mut dataset = Dataset::of(&[request("a", 1, r#"{"customer":" C20 "}"#)]);
+    assert_eq!(dataset.join_table(Some(KEY), &[label("C20", "1")]).unwrap().matched, 1);
+}

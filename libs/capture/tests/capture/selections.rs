@@ -1,3 +1,4 @@
+use runyard_capture::record::{Outcome, RequestRecord};
 use runyard_capture::{Extent, RowRange};
 
 use crate::{Dataset, label, request};
@@ -78,4 +79,14 @@ fn an_empty_selection_is_an_error_with_a_remedy() {
         "`rows:` selects none of the 7 labelled rows, which are from 1970-01-01T00:00:00.01Z to \
          1970-01-01T00:00:00.04Z; make `skip-last` smaller or `last` larger, or wait for more labels"
     );
+}
+
+#[test]
+fn labelled_request_that_failed_is_not_selected() {
+    let refused = RequestRecord { outcome: Outcome::ClientError, ..request("b", 20, r#"{"n":2}"#) };
+    let mut dataset = Dataset::of(&[request("a", 10, r#"{"n":1}"#), refused]);
+    dataset.join_table(None, &[label("a", "1"), label("b", "1")]).unwrap();
+
+    assert_eq!(selected(&dataset, None, None), "1");
+    assert_eq!(selected(&dataset, None, Some(Extent::Rows(1))), "1");
 }

@@ -54,6 +54,13 @@ impl CategoryCounts {
         });
     }
 
+    /// Forgets the other values, as if they had been null.
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&str) -> bool) {
+        let removed = self.counts.iter().filter(|(text, _)| !is_kept(text));
+        self.total = self.total.saturating_sub(removed.map(|(_, count)| count).sum());
+        self.counts.retain(|text, _| is_kept(text));
+    }
+
     pub(super) fn contains(&self, text: &str) -> bool {
         self.counts.contains_key(bounded_key(text).as_ref())
     }

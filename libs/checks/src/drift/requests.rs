@@ -11,8 +11,6 @@ use crate::value::{Value, folded_name};
 pub const COMPARED_REQUESTS_MAX: usize = 5000;
 /// The numbers of newest requests that are tested. Few show a large change early, and many a small one.
 const WINDOWS: [usize; 2] = [1000, COMPARED_REQUESTS_MAX];
-/// A field that fewer than one in this many requests have is a stray one, and is not compared.
-const STRAY_FIELD_RATIO: usize = 100;
 
 impl TableDistribution {
     /// Returns the table with only those columns to which `rename` gives a name.
@@ -33,7 +31,8 @@ impl TableDistribution {
 
 /// Compares the newest of `requests`, each of which has a cell for every one of `fields`, with the
 /// columns of `training` that they share. The oldest request comes first. Returns `None` if they share
-/// none. `false_alarm_rate` is the largest allowed probability that any column drifts by chance.
+/// none, or if there are no requests. A field that no request has a value for is compared too.
+/// `false_alarm_rate` is the largest allowed probability that any column drifts by chance.
 pub fn compare_requests(
     training: &TableDistribution,
     fields: &[&str],
@@ -44,18 +43,23 @@ pub fn compare_requests(
     let newest = |count: usize| &requests[requests.len().saturating_sub(count)..];
     let requests = newest(COMPARED_REQUESTS_MAX);
 
+    // Whether `NA` is text or null depends on a file's format, so here it is null on both sides.
+    let mut training = training.clone();
+    for column in training.columns.values_mut() {
+        column.values.texts.retain(|text| as_csv(text).is_some());
+    }
+
     let mut shared: Vec<(usize, &TableColumn)> = Vec::new();
     for (index, field) in fields.iter().enumerate() {
         let Some(column) = training.columns.get(&folded_name(field)) else { continue };
-        let present = cells_of(requests, index).filter(|cell| cell.kind != CellKind::Null).count();
         // Captured lists and objects are text, so they would look like another type.
         let is_comparable = column.values.main_class() != ValueClass::Other;
         let is_new = shared.iter().all(|(_, other)| other.name != column.name);
-        if is_comparable && is_new && present * STRAY_FIELD_RATIO >= requests.len().max(1) {
+        if is_comparable && is_new {
             shared.push((index, column));
         }
     }
-    if shared.is_empty() {
+    if shared.is_empty() || requests.is_empty() {
         return None;
     }
 
@@ -83,6 +87,10 @@ fn cells_of<'a>(requests: &'a [Vec<Cell<'a>>], index: usize) -> impl Iterator<It
     requests.iter().filter_map(move |request| request.get(index).copied())
 }
 
+fn as_csv(text: &str) -> Option<Value<'_>> {
+    Value::of(Cell::new(CellKind::Unquoted, text), None)
+}
+
 fn distribution<'a>(
     cells: impl Iterator<Item = Cell<'a>>,
     training: &ColumnDistribution,
@@ -92,7 +100,7 @@ fn distribution<'a>(
     for cell in cells {
         // Text that the training data does not have is read as in CSV, where `"12"` is a number and
         // `""` is null.
-        let as_csv = Value::of(Cell::new(CellKind::Unquoted, cell.text), None);
+        let as_csv = as_csv(cell.text);
         let is_untyped = cell.kind == CellKind::Text
             && !training.texts.contains(cell.text)
             && (has_numbers || as_csv.is_none_or(|value| value.number.is_none()));

@@ -62,11 +62,44 @@ fn only_shared_columns_of_the_newest_requests_are_compared() {
 }
 
 #[test]
-fn field_of_a_stray_request_is_not_compared() {
-    let training = training(&draw(&mut ChaCha8Rng::seed_from_u64(1), 2000, 0.0));
-    let mut requests = vec![vec![Cell::NULL]; 500];
-    requests.push(vec![Cell::new(CellKind::Number, "1")]);
-    assert!(compare_requests(&training, &["churned"], &requests, 0.1, RATE).is_none());
+fn field_that_is_gone_stays_compared_and_has_drifted() {
+    let random = &mut ChaCha8Rng::seed_from_u64(1);
+    let training = training(&draw(random, 2000, 0.0));
+    let mut requests = draw(random, 5000, 0.0);
+    for [_, plan, _] in &mut requests {
+        plan.clear();
+    }
+
+    let gone = compare(&training, &requests, 0.1, 1).expect("shared columns");
+    assert_eq!((gone.compared_columns, gone.drifted_columns), (2, 1));
+
+    let nulls = vec![vec![Cell::NULL]; 500];
+    let gone = compare_requests(&training, &["plan"], &nulls, 0.1, RATE);
+    assert_eq!(gone.map(|it| it.drifted_columns), Some(1));
+}
+
+#[test]
+fn text_that_is_null_in_csv_is_no_drift_with_any_reference() {
+    let plans = || ["free", "pro", "NA"].into_iter().cycle().take(3000);
+    let table = |name: &str, text: String| match summarize_bytes(name, text.into_bytes()) {
+        Ok(FileSummary::Table(_, table)) => table,
+        _ => panic!("it is a table"),
+    };
+    let rows: String = plans().map(|plan| format!("{plan},1\n")).collect();
+    let csv = table("a.csv", format!("plan,churned\n{rows}"));
+    let typed =
+        table("a.jsonl", plans().map(|plan| format!("{{\"plan\": \"{plan}\"}}\n")).collect());
+    let mut pooled = csv.clone();
+    pooled.merge(&typed);
+
+    for training in [csv, typed, pooled] {
+        for missing in [Cell::new(CellKind::Text, "NA"), Cell::NULL] {
+            let cell = |plan| if plan == "NA" { missing } else { Cell::new(CellKind::Text, plan) };
+            let requests: Vec<_> = plans().map(|plan| vec![cell(plan)]).collect();
+            let comparison = compare_requests(&training, &["plan"], &requests, 0.0, RATE);
+            assert_eq!(comparison.map(|it| it.drifted_columns), Some(0));
+        }
+    }
 }
 
 /// Adds `step` requests before each of 200 looks. Returns their number at the first alarm.

@@ -3,6 +3,7 @@
 //! A *look* is one test of the newest rows. docs/reference/live-quality.md describes the method.
 
 mod answers;
+mod classes;
 mod promoted;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 pub use self::answers::{LabelledAnswer, LiveRows, is_confidence};
+pub use self::classes::UnexpectedLabels;
 pub use self::promoted::{PromotedMetric, promoted_metrics};
 use super::default_method::default_estimator;
 use super::estimator::Estimator;

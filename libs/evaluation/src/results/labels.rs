@@ -71,6 +71,14 @@ impl LabelKind {
     }
 }
 
+/// Returns whether `text` names one of the sorted `classes` of a ground truth.
+pub(crate) fn is_among_classes(text: &str, classes: &[String]) -> bool {
+    let cell = Cell::new(CellKind::Untyped, text);
+    let mut labels =
+        [LabelKind::Numbers, LabelKind::Text].into_iter().filter_map(|kind| kind.label(cell));
+    labels.any(|label| classes.binary_search_by(|class| class.as_str().cmp(&label)).is_ok())
+}
+
 fn is_missing(cell: Cell<'_>) -> bool {
     cell.number().is_some_and(f64::is_nan)
 }

@@ -33,6 +33,25 @@ pub(super) fn render_live(report: &v1::LiveReport, options: &RenderOptions) -> S
     text
 }
 
+/// Returns whether a look raised `alarm`, which only its reason tells, and a later one has measured the
+/// same thing and found it well.
+pub(super) fn no_longer_finds(report: &v1::LiveReport, alarm: &v1::RevisionAlarm) -> bool {
+    let reason = &alarm.reason;
+    let mut metrics = report.quality.iter().flat_map(|quality| &quality.metrics);
+    let is_fall_over = reason.contains("labelled rows")
+        && metrics.any(|metric| {
+            reason.contains(&format!("`{}` was ", metric.name))
+                && metric.recent.is_some()
+                && !metric.has_fallen
+        });
+    let is_drift_over = reason.contains("drifted from the training data")
+        && report
+            .drift
+            .as_ref()
+            .is_some_and(|it| !it.has_drifted && it.unavailable_reason.is_empty());
+    report.computed_ms > alarm.at_ms && (is_fall_over || is_drift_over)
+}
+
 fn render_quality(model: &str, quality: &v1::LiveQuality, options: &RenderOptions) -> String {
     let title = format!("\nlive quality of {model}");
     if !quality.unavailable_reason.is_empty() {
@@ -106,7 +125,14 @@ fn metric_table(metrics: &[v1::LiveMetric], options: &RenderOptions) -> Table {
         table.row(cells);
     }
 
-    table.row(summary_row("newest labels", |metric| metric.recent.as_ref()));
+    // A fall is shown on the rows that reveal it, which may be far fewer than usual.
+    let counts = metrics.iter().filter_map(|metric| Some(metric.recent.as_ref()?.examples));
+    let newest = match counts.clone().min().zip(counts.max()) {
+        Some((least, most)) if least < most => format!("newest {least} to {most} labels"),
+        Some((rows, _)) => format!("newest {}", count(rows, "label")),
+        None => "newest labels".to_owned(),
+    };
+    table.row(summary_row(&newest, |metric| metric.recent.as_ref()));
     table
 }
 
@@ -181,6 +207,7 @@ mod tests {
             is_share: true,
             at_promotion: estimate(0.9),
             series: (1..20).map(period).collect(),
+            recent: estimate(0.7),
             has_fallen: true,
             detail: "it fell".into(),
             ..Default::default()
@@ -200,10 +227,28 @@ mod tests {
             "1970-01-02T00:00:00Z",
             "80.00% (79.00% to 81.00%)",
             "25%",
+            "newest 9 labels",
             "! it fell",
         ] {
             assert!(text.contains(part), "`{part}` is missing in {text}");
         }
+    }
+
+    #[test]
+    fn alarm_is_over_only_if_a_later_look_measured_its_metric_as_well() {
+        let is_over = |reason: &str, computed_ms, recent, has_fallen| {
+            let metric =
+                v1::LiveMetric { name: "f1".into(), recent, has_fallen, ..Default::default() };
+            let quality = Some(v1::LiveQuality { metrics: vec![metric], ..Default::default() });
+            let alarm = v1::RevisionAlarm { reason: reason.into(), at_ms: 5, ..Default::default() };
+            no_longer_finds(&v1::LiveReport { computed_ms, quality, ..Default::default() }, &alarm)
+        };
+
+        let fall = "`f1` was 50.00 % on the newest 250 labelled rows";
+        assert!(is_over(fall, 6, estimate(0.9), false));
+        assert!(!is_over(fall, 6, estimate(0.5), true) && !is_over(fall, 6, None, false));
+        assert!(!is_over(fall, 4, estimate(0.9), false));
+        assert!(!is_over("the error rate rose", 6, estimate(0.9), false));
     }
 
     #[test]

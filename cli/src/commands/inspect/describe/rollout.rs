@@ -42,7 +42,15 @@ pub(super) fn describe_alarm(
     options: &RenderOptions,
 ) -> Option<String> {
     let alarm = revision(deployment, deployment.serving_revision)?.alarm.as_ref()?;
-    Some(format!("{}; {} ({})", alarm.reason, alarm.action, age(options.now_ms, alarm.at_ms)))
+    let is_over =
+        deployment.live.as_ref().is_some_and(|it| super::live::no_longer_finds(it, alarm));
+    let status = if is_over { "the latest look no longer finds this: " } else { "" };
+    Some(format!(
+        "{status}{}; {} ({})",
+        alarm.reason,
+        alarm.action,
+        age(options.now_ms, alarm.at_ms)
+    ))
 }
 
 pub(super) fn describe_autoscaling(deployment: &v1::Deployment) -> Option<String> {

@@ -71,7 +71,7 @@ pub(super) fn test_sources(
     for stage in with_lenders(run, trainers) {
         reader.add_common(&mut of_trainers, stage);
     }
-    sources.own.0.extend(of_trainers.0.into_iter().filter(|it| it.kind == SourceKind::Data));
+    sources.own.0.extend(of_trainers.0.into_iter().filter(|it| it.kind.is_data()));
 
     for stage in with_lenders(run, trainer.into_iter().cloned().collect()) {
         if test_stages.iter().all(|other| other.name != stage.name) {

@@ -22,6 +22,10 @@ pub(super) fn status(
     let current = current.unwrap_or_default();
     let pending_records = capture.pending.iter().map(|segment| segment.records);
 
+    let capture_key = (capture.project.clone(), settings.to.clone());
+    let mut warnings = ctx.capture_writer.warnings(&capture_key, settings.key.as_deref());
+    warnings.extend(capture_warning(state).into_iter().chain(unmatched_drop(capture)));
+
     Some(v1::CaptureStatus {
         dataset: settings.to.to_string(),
         sample: f64::from(settings.sample_ppm) / f64::from(CaptureSettings::SAMPLE_ALL),
@@ -39,7 +43,7 @@ pub(super) fn status(
         pending_bytes: capture.pending_bytes(),
         skipped: capture.skipped.clone().into_iter().collect(),
         problem: problem(ctx, capture).unwrap_or_default(),
-        warnings: capture_warning(state).into_iter().chain(unmatched_drop(capture)).collect(),
+        warnings,
     })
 }
 

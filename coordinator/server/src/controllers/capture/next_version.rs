@@ -13,11 +13,14 @@ use tonic::Status;
 
 use super::pending::{self, PendingLabel, PendingRecords};
 use super::version_files::{OnDamage, VersionFiles, capture_status};
+use crate::capture_writer::CaptureWarnings;
 
 /// How long after its period a segment that fails to become rows is given up, so that later ones can.
 const GIVE_UP_AFTER_MS: u64 = 86_400_000;
 /// The reason for a value that fits no column, and is in the column `extra` instead.
-const VALUE_IN_EXTRA: &str = "value_in_extra";
+pub(super) const VALUE_IN_EXTRA: &str = "value_in_extra";
+/// The reason for a request whose fields have no columns, and whose text is in `request` instead.
+pub(super) const REQUEST_AS_TEXT: &str = "request_as_text";
 
 /// The state from which a version is made.
 #[derive(Debug)]
@@ -48,13 +51,20 @@ impl LabelTable {
     }
 }
 
-/// Stores the version that the next batch of segments and `table` make. Returns its command, and the
-/// outcome of the join with `table`.
+/// What making a version has shown.
+#[derive(Debug)]
+pub(super) struct Findings {
+    /// The outcome of the join with the table, if there is one.
+    pub(super) report: Option<JoinReport>,
+    pub(super) warnings: CaptureWarnings,
+}
+
+/// Stores the version that the next batch of segments and `table` make, and returns its command.
 pub(super) fn next_version(
     store: &Arc<BlobStore>,
     basis: &VersionBasis,
     table: Option<&LabelTable>,
-) -> Result<(CommitCapture, Option<JoinReport>), Status> {
+) -> Result<(CommitCapture, Findings), Status> {
     let VersionBasis { capture, latest, now, .. } = basis;
     let table_labels = table.map(LabelTable::parse).transpose()?;
     let gives_up = is_overdue(basis) && store.check_reachable().is_ok();
@@ -64,7 +74,14 @@ pub(super) fn next_version(
     files.remove_expired()?;
     add_requests(&mut files, capture, &mut records, gives_up)?;
 
-    let mut waiting = join_feedback(&mut files, capture, &mut records, *now)?;
+    let key = capture.settings.key.as_deref();
+    let missing_key = key.and_then(|key| Some((key.to_owned(), files.describe_missing_key(key)?)));
+    let table_key = table.and_then(|table| table.key.as_deref());
+    if let Some(problem) = table_key.and_then(|key| files.describe_missing_key(key)) {
+        return Err(Status::failed_precondition(problem));
+    }
+
+    let (mut waiting, feedback) = join_feedback(&mut files, capture, &mut records, *now)?;
     // Joining them again could undo the table's corrections.
     waiting.retain(|label| table.is_none() || !label.has_matched);
     let waiting_labels = records.store_waiting_labels(store, capture, waiting, *now)?;
@@ -88,7 +105,7 @@ pub(super) fn next_version(
         waiting_labels,
         skipped: records.skipped,
     };
-    Ok((command, report))
+    Ok((command, Findings { report, warnings: CaptureWarnings { missing_key, feedback } }))
 }
 
 fn is_overdue(VersionBasis { capture, elapsed, .. }: &VersionBasis) -> bool {
@@ -121,6 +138,7 @@ fn add_requests(
         match write_period(file_requests, key.as_deref(), &mut schema) {
             Ok(Some(period)) => {
                 records.skip(VALUE_IN_EXTRA, period.extra_values);
+                records.skip(REQUEST_AS_TEXT, period.text_requests);
                 files.schema = schema;
                 files.add_period(period)?;
             }
@@ -132,16 +150,16 @@ fn add_requests(
     files.update_recent(&requests)
 }
 
-/// Joins the feedback labels, and returns those whose rows may still arrive, oldest first.
+/// Joins the feedback labels. Returns those whose rows may still arrive, oldest first, and a warning.
 fn join_feedback(
     files: &mut VersionFiles<'_>,
     capture: &Capture,
     records: &mut PendingRecords,
     now: TimestampMs,
-) -> Result<Vec<PendingLabel>, Status> {
+) -> Result<(Vec<PendingLabel>, Option<String>), Status> {
     let mut feedback = std::mem::take(&mut records.labels);
     if feedback.is_empty() {
-        return Ok(feedback);
+        return Ok((feedback, None));
     }
 
     // The segments of several gateways arrive in any order.
@@ -155,11 +173,16 @@ fn join_feedback(
     }
     records.skip(SkipReason::InvalidLabel.as_str(), report.unfit);
 
+    // Joined again, a label by key and time would undo its corrections, so later labels wait with it.
+    let is_by_key = |label: &PendingLabel| matches!(label.record.target, LabelTarget::Key { .. });
+    let first_timed = feedback.iter().position(|it| is_by_key(it) && it.record.time.is_some());
+
     let waiting = feedback.into_iter().enumerate().filter_map(|(number, mut label)| {
         label.has_matched = report.matched_numbers.binary_search(&number).is_ok();
-        let is_by_key = matches!(label.record.target, LabelTarget::Key { .. });
-        let waits = label.has_matched && is_by_key || report.waiting.binary_search(&number).is_ok();
+        let is_needed_again = is_by_key(&label) || first_timed.is_some_and(|first| first < number);
+        let waits =
+            label.has_matched && is_needed_again || report.waiting.binary_search(&number).is_ok();
         waits.then_some(label)
     });
-    Ok(waiting.collect())
+    Ok((waiting.collect(), report.warning))
 }

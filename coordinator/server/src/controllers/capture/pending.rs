@@ -20,7 +20,7 @@ const LABEL_WAIT_MS: u64 = 3_600_000;
 /// Size limit of the waiting labels. The newest stay.
 const WAITING_BYTES_MAX: usize = 8 << 20;
 /// The reason for a skipped feedback label whose row has not arrived in time.
-const UNMATCHED_LABEL: &str = "unmatched_label";
+pub(super) const UNMATCHED_LABEL: &str = "unmatched_label";
 
 /// Returns the first pending segments, as many as one version takes.
 pub(super) fn batch(capture: &Capture) -> &[PendingSegment] {

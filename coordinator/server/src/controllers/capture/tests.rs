@@ -328,3 +328,58 @@ async fn feedback_by_key_reaches_earlier_rows_that_arrive_after_its_first_match(
     assert_eq!(fixture.counts().await, (3, 2));
     assert_eq!(fixture.basis().await.capture.labels_added, 2);
 }
+
+#[tokio::test]
+async fn waiting_feedback_by_key_and_time_does_not_undo_its_correction() {
+    let fixture = Fixture::start(|capture| capture.settings.key = Some("customer".into())).await;
+    let timed = Record::Label(LabelRecord {
+        target: LabelTarget::Key { field: "customer".into(), value: "7".into() },
+        label: 0.into(),
+        time: Some(TimestampMs(15)),
+        received: TimestampMs(20),
+    });
+    fixture.upload(1, &[request("a", 10), timed, feedback(by_request("a"), 30)]).await;
+
+    for _ in 0..2 {
+        assert_eq!(fixture.commit(None).await.expect("committed"), 1);
+    }
+    assert_eq!(fixture.basis().await.capture.labels_added, 1);
+}
+
+#[tokio::test]
+async fn request_that_stays_text_is_counted() {
+    let fixture = Fixture::start(|_| {}).await;
+    let text = Record::Request(RequestRecord { request: "[1,2]".into(), ..Default::default() });
+    fixture.upload(1, &[text, request("a", 10)]).await;
+    fixture.commit(None).await.expect("committed");
+
+    assert_eq!(fixture.basis().await.capture.skipped["request_as_text"], 1);
+}
+
+#[tokio::test]
+async fn key_that_no_row_has_is_named_in_the_status_and_to_a_table() {
+    let fixture = Fixture::start(|capture| capture.settings.key = Some("Customer".into())).await;
+    fixture.upload(1, &[request("a", 10)]).await;
+    fixture.commit(None).await.expect("committed");
+
+    let warnings = |field| fixture.0.ctx.capture_writer.warnings(&key(), Some(field)).concat();
+    assert!(warnings("Customer").contains("change it to “customer”"));
+    assert_eq!(warnings("customer"), "");
+
+    let table =
+        LabelTable { key: Some("Customer".into()), labels: Vec::new(), principal: "ada".into() };
+    let refusal = fixture.commit(Some(Arc::new(table))).await.expect_err("refused");
+    assert!(refusal.message().contains("no captured row has that field"), "{refusal}");
+}
+
+#[tokio::test]
+async fn last_warning_about_feedback_outlasts_later_versions() {
+    let fixture = Fixture::start(|_| {}).await;
+    fixture.upload(1, &[request("a", 10), request("a", 11), feedback(by_request("a"), 20)]).await;
+    fixture.commit(None).await.expect("committed");
+    fixture.upload(2, &[request("b", 30)]).await;
+    fixture.commit(None).await.expect("committed");
+
+    let warnings = fixture.0.ctx.capture_writer.warnings(&key(), None);
+    assert!(warnings.concat().contains("the same ID"), "{warnings:?}");
+}

@@ -9,13 +9,14 @@ use runyard_blobs::{BlobStore, Chunk, RelPath, TreeFile};
 use runyard_capture::record::{DropFields, RequestRecord, filter_segment};
 use runyard_capture::{
     CaptureError, Join, JoinReport, Labels, PeriodFile, RECENT_FILE, RowCounts, SCHEMA_FILE,
-    Schema, TableFile, count_rows, file_span, update_recent,
+    Schema, TableFile, columns, count_rows, file_span, update_recent,
 };
 use runyard_requests::grpc_status::{
     internal, shared_store_status, store_status, with_available_store,
 };
 use runyard_state::VersionContent;
 use runyard_state::entity::{Capture, CapturedRows, DatasetVersion};
+use runyard_tables::quote_cell;
 use runyard_types::TimestampMs;
 use tonic::Status;
 
@@ -123,7 +124,7 @@ impl<'a> VersionFiles<'a> {
         let mut schema = self.schema.clone();
         let mut join = Join::new(labels, &mut schema, now.0).map_err(capture_status)?;
 
-        let mut has_changed = false;
+        let (mut has_changed, mut damage) = (false, None);
         for file in self.row_files() {
             let name = file.path.as_str();
             match with_available_store(|| join.apply(self.table(&file)))? {
@@ -134,6 +135,10 @@ impl<'a> VersionFiles<'a> {
                 Ok(None) => {}
                 Err(error) if on_damage == OnDamage::Skip => {
                     tracing::error!(file = name, %error, "failed to add labels to captured rows");
+                    damage = Some(format!(
+                        "the rows of {name} got no labels, because it cannot be read; run \
+                         `runyard storage check`"
+                    ));
                 }
                 Err(error) if error.is_bad_input() => return Err(capture_status(error)),
                 Err(error) => {
@@ -145,7 +150,9 @@ impl<'a> VersionFiles<'a> {
             }
         }
 
-        let report = join.finish();
+        let mut report = join.finish();
+        let warnings = damage.into_iter().chain(report.warning.take());
+        report.warning = warnings.reduce(|first, second| format!("{first}; {second}"));
         // Labels that change nothing must not decide the type of the column.
         if has_changed {
             self.has_rewritten_files = true;
@@ -154,6 +161,24 @@ impl<'a> VersionFiles<'a> {
         self.labelled += report.rows_labelled;
         self.new_labels += report.rows_labelled + report.rows_corrected;
         Ok(report)
+    }
+
+    /// Returns the cause and the remedy if there are rows, and none has had the field `key`.
+    pub(super) fn describe_missing_key(&self, key: &str) -> Option<String> {
+        let fields = || self.schema.columns().filter_map(|(name, _)| columns::request_field(name));
+        if self.rows == 0 || fields().any(|field| field == key) {
+            return None;
+        }
+
+        let letters = |name: &str| name.to_lowercase().replace(['_', '-', ' '], "");
+        let remedy = match fields().find(|field| letters(field) == letters(key)) {
+            Some(field) => format!("change it to {}", quote_cell(field)),
+            None => "set it to a field at the top level of the requests".to_owned(),
+        };
+        Some(format!(
+            "`key` names `{key}`, but no captured row has that field, so no label by key can \
+             match; {remedy}"
+        ))
     }
 
     /// Adds `requests` to the recent ones, and takes out what has expired or is now dropped.

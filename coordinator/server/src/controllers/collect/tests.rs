@@ -71,3 +71,15 @@ async fn new_leader_finishes_deletions_and_earlier_term_cannot_condemn() {
     condemned::finish_deletions(&ctx).await;
     assert!(!path.exists() && ctx.replicated.local_view().state.condemned_packs.is_empty());
 }
+
+#[test]
+fn project_with_captured_data_is_collected_thoroughly_once_a_day() {
+    let thorough_rounds = |has_captures| {
+        let thorough = runyard_blobs::store::CollectionMode::Thorough;
+        Vec::from_iter(
+            (0..50).filter(|round| super::scheduled_mode(*round, has_captures) == thorough),
+        )
+    };
+    assert_eq!(thorough_rounds(true), [0, 24, 48]);
+    assert!(thorough_rounds(false).is_empty());
+}

@@ -71,7 +71,7 @@ impl<'a> Evaluation<'a> {
         );
 
         // Stored results have a row for each example, which may be captured traffic.
-        let has_captures = state.captures.keys().any(|(project, _)| *project == run.project);
+        let has_captures = state.has_captures(&run.project);
         let stored = stored_in
             .filter(|_| !(has_captures && run.policy.is_fork()))
             .and_then(|state| stored_results(store, state, &run.project, model, root, &label));

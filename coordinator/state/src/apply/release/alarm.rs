@@ -5,7 +5,7 @@
 //! says. Drift of captured requests never rolls back.
 //!
 //! A *warm* revision is an earlier one whose replicas still run. A revision's *epoch* increases
-//! when its alarm expires, which makes gateways start their tests again.
+//! when a gateway's alarm expires, which makes gateways start their tests again.
 
 use runyard_types::{DurationMs, OnAlarm};
 
@@ -105,8 +105,10 @@ impl State {
         }
 
         let progress = self.revision_progress_mut(deployment, revision)?;
-        progress.alarm = None;
-        progress.watch_epoch = epoch.wrapping_add(1);
+        // Otherwise lasting drift would discard the gateways' evidence, and renew their false-alarm rate.
+        if progress.alarm.take().is_some_and(|alarm| alarm.cause == AlarmCause::Gateway) {
+            progress.watch_epoch = epoch.wrapping_add(1);
+        }
         Ok(())
     }
 

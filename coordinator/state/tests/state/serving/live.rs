@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use runyard_state::entity::{
-    Capture, CapturedRows, LiveFinding, LiveLook, SubmittedFile, TriggerDeclaration,
+    Capture, CapturedRows, Deployment, LiveFinding, LiveLook, RevisionState, SubmittedFile,
+    TriggerDeclaration,
 };
 use runyard_state::{
     Command, CommitCapture, DataTriggerChange, NewCapturedVersion, RecordLook, RevisionStep,
@@ -115,7 +116,7 @@ fn finding_waits_for_a_rollout_and_is_raised_once() {
     env.ok(crate::deployments::back(None));
     env.ok(raise(1, 0));
     env.ok(update(1, RevisionUpdate::ExpireAlarm { epoch: 0 }));
-    env.refused(raise(1, 1));
+    env.refused(raise(1, 0));
 }
 
 #[test]
@@ -135,6 +136,39 @@ fn live_alarm_does_not_hide_a_gateways() {
     let mut env = rolled_out(OnAlarm::Notify);
     action_for(&mut env, DRIFT);
     env.ok(alarm(2, 0));
+}
+
+#[test]
+fn only_the_end_of_a_gateways_alarm_starts_the_gateways_tests_again() {
+    let mut env = rolled_out(OnAlarm::Notify);
+    if env.deployment().revisions[1].progress.is_unproven {
+        env.ok(update(2, RevisionUpdate::Prove));
+    }
+    let expire = |env: &mut TestEnv| {
+        env.ok(update(2, RevisionUpdate::ExpireAlarm { epoch: 0 }));
+        env.deployment().revisions[1].progress.watch_epoch
+    };
+
+    action_for(&mut env, DRIFT);
+    assert_eq!(expire(&mut env), 0);
+    env.ok(alarm(2, 0));
+    assert_eq!(expire(&mut env), 1);
+}
+
+#[test]
+fn rows_of_a_revision_that_was_rolled_back_do_not_count_for_its_model() {
+    let env = rolled_out(OnAlarm::Notify);
+    let mut deployment = Deployment::clone(env.deployment());
+    let model_root = deployment.revisions[0].spec.model_root;
+    let watched = |deployment: &Deployment| {
+        Vec::from_iter(deployment.watched_revisions(model_root).map(|revision| revision.number))
+    };
+    assert_eq!(watched(&deployment), [1]);
+
+    deployment.revisions[1].spec.model_root = model_root;
+    assert_eq!(watched(&deployment), [1, 2]);
+    deployment.revisions[1].state = RevisionState::RolledBack;
+    assert_eq!(watched(&deployment), [1]);
 }
 
 #[test]

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::classes::true_classes;
 use super::{LiveEstimate, Measurement, PromotedMetric};
 use crate::gate::sample::SampleError;
-use crate::results::{Missing, Results, ResultsOptions, Table, parse};
+use crate::results::{Missing, Results, ResultsOptions, Table, parse, quote_cells};
 
 /// The share of the rows that may lack a value which a metric needs.
 const MISSING_SHARE_MAX: f64 = 0.01;
@@ -115,6 +116,17 @@ impl LiveRows {
 
         let table = self.table.as_ref().map_err(String::clone)?;
         let newest = self.len.saturating_sub(count)..self.len;
+        if metric.classes.len() > 1
+            && let [class] = true_classes(table, newest.clone())[..]
+        {
+            return Err(format!(
+                "the newest {} labelled rows all have the class {}, but the gate's test had several; \
+                 the other outcomes need labels too",
+                newest.len(),
+                quote_cells([class])
+            ));
+        }
+
         let measured = Measurement::of(table, (&metric.metric, metric.stat, metric.goal), newest);
         measured.map_err(|error| match error {
             SampleError::TooFew(reason) => format!("{reason}; wait for more labels"),

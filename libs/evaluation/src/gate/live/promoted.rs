@@ -3,6 +3,7 @@
 use runyard_types::SetMetric;
 use serde::{Deserialize, Serialize};
 
+use super::classes::tested_classes;
 use super::{LiveEstimate, Measurement};
 use crate::gate::sample::SampleError;
 use crate::gate::spec::{CheckSpec, GateSpec, Goal, OnFail, Stat};
@@ -36,6 +37,8 @@ pub struct PromotedMetric {
     pub name: String,
     pub(super) metric: String,
     pub(super) stat: Stat,
+    /// The sorted classes of the gate's test. Empty unless the metric judges a choice among a few.
+    pub(super) classes: Vec<String>,
     pub goal: Goal,
     pub is_share: bool,
     /// The value on all of the gate's examples.
@@ -79,7 +82,12 @@ fn promoted_metric(
 ) -> PromotedMetric {
     let CheckSpec { metric: name, stat, goal, .. } = checks[0];
     let mut metric = PromotedMetric {
-        name: if *stat == Stat::Mean { name.clone() } else { format!("{name} {stat}") },
+        name: match stat {
+            Stat::Mean if name == "correct" => "accuracy".to_owned(),
+            Stat::Mean => name.clone(),
+            _ => format!("{name} {stat}"),
+        },
+        classes: Vec::new(),
         metric: name.clone(),
         stat: *stat,
         goal: *goal,
@@ -117,6 +125,7 @@ fn promoted_metric(
     });
     metric.unavailable_reason = unavailable_reason(table, name, &measured);
     if metric.unavailable_reason.is_none() {
+        metric.classes = tested_classes(table, name);
         metric.limit = limit(checks, &measured, metric.margin, tail);
     }
     metric

@@ -151,6 +151,38 @@ fn metric_that_traffic_cannot_give_has_a_reason_and_no_value() {
 }
 
 #[test]
+fn labels_of_one_class_give_no_value() {
+    let positive: Vec<_> = answers(1000, 83).into_iter().filter(|it| it.y_true == 1).collect();
+    let metrics = promote(vec![check("f1")], &csv_of(&answers(2000, 83)), None);
+    let reason = look(&metrics, &positive, 1).recent.expect_err("no value");
+    assert!(reason.contains("the other outcomes need labels too"), "{reason}");
+
+    let metrics = promote(vec![check("accuracy")], &csv_of(&positive), None);
+    assert!(look(&metrics, &positive, 1).recent.is_ok(), "the gate had one class too");
+}
+
+#[test]
+fn only_new_classes_are_unexpected_labels() {
+    let is_unexpected = |metric: &str, label: Value| {
+        let metrics = promote(vec![check(metric)], &csv_of(&answers(200, 83)), None);
+        UnexpectedLabels::find(&metrics, &[answer(label, 1)]).is_some()
+    };
+    for label in [json!(1), json!(0.0), json!("1"), json!(true)] {
+        assert!(!is_unexpected("f1", label));
+    }
+    assert!(is_unexpected("f1", json!(-1)) && is_unexpected("accuracy", json!("unknown")));
+    assert!(!is_unexpected("mae", json!(2)) && !is_unexpected("rmse", json!(2)));
+}
+
+#[test]
+fn mean_of_correct_is_called_accuracy() {
+    assert_eq!(
+        promote(vec![check("correct")], &csv_of(&answers(200, 83)), None)[0].name,
+        "accuracy"
+    );
+}
+
+#[test]
 fn confidence_in_the_prediction_is_told_from_the_probability_of_class_1() {
     let looks_confident = |pairs: &[(Value, f64)]| {
         let scored = |(class, score): &(Value, f64)| LabelledAnswer {

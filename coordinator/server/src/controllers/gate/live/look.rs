@@ -144,7 +144,7 @@ impl<'a> Look<'a> {
             number: deployment.next_look_number(),
             report: self.put_blob(report.encode_to_vec()).await?,
             labelled_until,
-            finding: finding(&report).filter(|found| !found.is_drift || has_rows_for_drift_alarm),
+            finding: finding(&report, has_rows_for_drift_alarm),
             basis: self.basis,
         };
         Ok(RecordLook { look, training_summary })
@@ -182,10 +182,7 @@ impl<'a> Look<'a> {
             return Ok(Err(format!("the dataset has no {SCHEMA_FILE}")));
         };
 
-        let model = self.revision.spec.model_root;
-        let revisions = || {
-            self.deployment.current_revisions().iter().filter(move |it| it.spec.model_root == model)
-        };
+        let revisions = || self.deployment.watched_revisions(self.revision.spec.model_root);
         let created_ms = revisions().map(|revision| revision.created_at.0).min().unwrap_or(0);
         let since_ms = created_ms.saturating_sub(CLOCK_SKEW_MS).max(self.capture.expired_before.0);
         let previous = self.deployment.look_at_serving_model().and_then(|look| look.labelled_until);
@@ -245,11 +242,14 @@ impl<'a> Look<'a> {
     }
 }
 
-/// Returns the gravest thing that `report` has found.
-fn finding(report: &v1::LiveReport) -> Option<LiveFinding> {
+/// Returns the gravest thing in `report` that raises an alarm.
+pub(super) fn finding(
+    report: &v1::LiveReport,
+    has_rows_for_drift_alarm: bool,
+) -> Option<LiveFinding> {
     let mut metrics = report.quality.iter().flat_map(|quality| &quality.metrics);
     let fall = metrics.find(|metric| metric.has_fallen).map(|metric| (false, &metric.detail));
-    let drift = report.drift.as_ref().filter(|drift| drift.has_drifted);
+    let drift = report.drift.as_ref().filter(|drift| drift.has_drifted && has_rows_for_drift_alarm);
     let (is_drift, reason) = fall.or(drift.map(|drift| (true, &drift.detail)))?;
     Some(LiveFinding { is_drift, reason: truncate_with_ellipsis(reason, REASON_BYTES_MAX) })
 }

@@ -10,6 +10,7 @@ use runyard_types::{CaptureSettings, TimestampMs, decode, encode};
 
 use super::answers::{AnswerColumns, input_fields};
 use super::files::{Budget, choose_traffic, spread};
+use super::look::finding;
 use super::traffic::{DriftTask, QualityTask, TrafficJob};
 use super::training::{SharedTables, TrainingJob, TrainingSummary};
 use crate::controllers::gate::job::JobFile;
@@ -34,6 +35,15 @@ struct Traffic {
 impl Traffic {
     /// Captures one request a second, and gives the first `labelled` of them the label `NUMBER % 2`.
     fn new(count: u64, labelled: u64, request: impl Fn(u64) -> RequestRecord) -> Self {
+        Self::with_labels(count, labelled, request, |number| (number % 2).to_string())
+    }
+
+    fn with_labels(
+        count: u64,
+        labelled: u64,
+        request: impl Fn(u64) -> RequestRecord,
+        label: impl Fn(u64) -> String,
+    ) -> Self {
         let requests: Vec<RequestRecord> = (0..count)
             .map(|number| RequestRecord {
                 request_id: format!("r{number}"),
@@ -46,7 +56,7 @@ impl Traffic {
 
         let mut labels = Labels::of_table(None);
         for number in 0..labelled {
-            let (id, json) = (format!("r{number}"), (number % 2).to_string());
+            let (id, json) = (format!("r{number}"), label(number));
             labels.add(Label { id: &id, row: None, time_ms: None, json: &json }).expect("a label");
         }
         let mut join = Join::new(labels, &mut schema, START_MS).expect("valid labels");
@@ -54,8 +64,12 @@ impl Traffic {
         Self { schema, name: period.name, bytes: joined.unwrap_or(period.bytes) }
     }
 
-    /// Looks at the model of revisions 1 and 3.
-    fn look(&self, quality: Option<QualityTask>, drift: Option<DriftTask>) -> v1::LiveReport {
+    /// Looks at the model of revisions 1 and 3. Returns the report, and whether it raises an alarm.
+    fn look(
+        &self,
+        quality: Option<QualityTask>,
+        drift: Option<DriftTask>,
+    ) -> (v1::LiveReport, bool) {
         let schema = self.schema.to_file().expect("it writes");
         let job = TrafficJob {
             schema: file(SCHEMA_FILE, schema.len()),
@@ -71,8 +85,9 @@ impl Traffic {
 
         let job: TrafficJob = decode("a job", &encode(&job)).expect("the child can read it");
         let answer = job.run(&mut &[&schema[..], &self.bytes].concat()[..]).expect("an answer");
-        assert!(!answer.has_rows_for_drift_alarm, "no test here compares a full window");
-        v1::LiveReport::decode(&answer.report[..]).expect("a report")
+        let report = v1::LiveReport::decode(&answer.report[..]).expect("a report");
+        let raises_alarm = finding(&report, answer.has_rows_for_drift_alarm).is_some();
+        (report, raises_alarm)
     }
 
     /// Returns the quality of a model that was nearly perfect at promotion.
@@ -87,7 +102,7 @@ impl Traffic {
             metrics: promoted_metrics(&spec, &results.expect("results"), None, 0.005),
             answers: AnswerColumns::of(&self.schema, &Default::default()).expect("an answer field"),
         };
-        self.look(Some(task), None).quality.expect("quality")
+        self.look(Some(task), None).0.quality.expect("quality")
     }
 }
 
@@ -183,13 +198,74 @@ fn drift_covers_the_inputs_that_requests_and_training_data_share() {
     let training =
         TrainingSummary { reference: "train".into(), fields: BTreeSet::new(), table: shared.table };
     let task = DriftTask { training, fields, tolerance: 0.1 };
-    let drift = traffic.look(None, Some(task)).drift.expect("drift");
+    let drift = traffic.look(None, Some(task)).0.drift.expect("drift");
     let expected = "`age` drifted from the training data in the newest 600 rows";
     assert!(drift.detail.starts_with(expected), "{drift:?}");
 
     // As training data, the capture's own `status` and `time` are not fields of the requests.
     let captured = summarize(&[("0/rows.parquet", &traffic.bytes)], &["age", "status", "time"]);
     assert_eq!(captured.shared_fields, 2);
+}
+
+#[test]
+fn drift_is_shown_but_raises_no_alarm_below_1000_rows() {
+    let ages: String = (0..1000).map(|row| format!("{},1\n", row % 50)).collect();
+    let train = format!("age,label\n{ages}");
+
+    for (rows, expects_alarm) in [(999, false), (1000, true)] {
+        let traffic = Traffic::new(rows, 0, |number| {
+            answered(1, format!(r#"{{"age": {}}}"#, number % 50 + 100), "1".into())
+        });
+        let table = summarize(&[("0/train.csv", train.as_bytes())], &["age"]).table;
+        let training =
+            TrainingSummary { reference: "train".into(), fields: BTreeSet::new(), table };
+        let task = DriftTask { training, fields: vec!["age".to_owned()], tolerance: 0.1 };
+
+        let (report, raises_alarm) = traffic.look(None, Some(task));
+        assert!(report.drift.expect("drift").has_drifted, "{rows} rows");
+        assert_eq!(raises_alarm, expects_alarm, "{rows} rows");
+    }
+}
+
+#[test]
+fn recent_requests_without_any_field_are_drift() {
+    let ages: String = (0..1000).map(|row| format!("{},1\n", row % 50)).collect();
+    let table =
+        summarize(&[("0/train.csv", format!("age,label\n{ages}").as_bytes())], &["age"]).table;
+    let training = TrainingSummary { reference: "train".into(), fields: BTreeSet::new(), table };
+    let task = DriftTask { training, fields: vec!["age".to_owned()], tolerance: 0.1 };
+    let traffic = Traffic::new(1300, 0, |number| {
+        let request = if number < 300 {
+            format!(r#"{{"age": {}}}"#, number % 50)
+        } else {
+            r#""text""#.into()
+        };
+        answered(1, request, "1".into())
+    });
+
+    let (report, raises_alarm) = traffic.look(None, Some(task));
+    assert!(raises_alarm, "{report:?}");
+}
+
+#[test]
+fn labels_of_an_unknown_class_are_left_out_while_rare_and_always_named() {
+    for stray in [r#""unknown""#, "2", "-1"] {
+        let metric_with = |strays: u64| {
+            let request =
+                |it: u64| answered(1, "{}".into(), format!(r#"{{"y_score": {}}}"#, it % 2));
+            let label = |it: u64| if it < strays { stray.to_owned() } else { (it % 2).to_string() };
+            Traffic::with_labels(400, 400, request, label).quality("roc_auc").metrics.remove(0)
+        };
+        let names_it = |text: &str| {
+            text.contains(stray.trim_matches('"')) && text.contains("runyard deploy labels")
+        };
+
+        let rare = metric_with(1);
+        assert_eq!(rare.recent.map(|it| (it.value, it.examples)), Some((1.0, 399)), "{rare:?}");
+        assert!(names_it(&rare.detail) && rare.series[0].estimate.is_some(), "{rare:?}");
+        let frequent = metric_with(4);
+        assert!(names_it(&frequent.unavailable_reason), "{frequent:?}");
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use runyard_capture::{Schema, TableFile, Value, columns, file_span, read_rows};
 use runyard_checks::{TableComparison, compare_requests};
 use runyard_evaluation::gate::{
     Goal, LIVE_LEVEL, LabelledAnswer, LiveEstimate, LiveRows, MetricLook, PromotedMetric,
-    is_confidence, look_for_falls, share_of_look,
+    UnexpectedLabels, is_confidence, look_for_falls, share_of_look,
 };
 use runyard_proto::v1;
 use runyard_tables::{Cell, CellKind};
@@ -139,9 +139,7 @@ impl TrafficJob {
             *rows_read += 1;
             let order = (*time_ms, *rows_read);
             let (request, answer) = rest.split_at(inputs.len());
-            if has_value(request) {
-                sample.newest_requests.offer(order, || request.to_vec());
-            }
+            sample.newest_requests.offer(order, || request.to_vec());
 
             let has_label = *label != Value::Null;
             match answers.filter(|_| has_value(answer)) {
@@ -161,7 +159,10 @@ impl TrafficJob {
     fn quality(&self, task: &QualityTask, sample: &TrafficSample) -> v1::LiveQuality {
         let has_confidence =
             task.answers.is_score_guessed && is_confidence(sample.newest_labelled.items());
+        let unexpected = UnexpectedLabels::find(&task.metrics, sample.newest_labelled.items());
         let rows_of = |answers: &mut dyn Iterator<Item = &LabelledAnswer>| {
+            let answers = answers
+                .filter(|answer| !unexpected.as_ref().is_some_and(|it| it.leaves_out(answer)));
             if !has_confidence {
                 return LiveRows::new(answers);
             }
@@ -174,7 +175,15 @@ impl TrafficJob {
         let looks = look_for_falls(&task.metrics, &newest, self.false_alarm_rate, self.look);
         let metrics = task.metrics.iter().zip(looks);
         let mut metrics: Vec<v1::LiveMetric> = metrics
-            .map(|(metric, look)| metric_view(metric, look, sample.unanswered_rows, has_confidence))
+            .map(|(metric, look)| {
+                let mut view = metric_view(metric, look, sample.unanswered_rows, has_confidence);
+                if let Some(unexpected) = &unexpected
+                    && metric.unavailable_reason.is_none()
+                {
+                    mention_labels(&mut view, unexpected);
+                }
+                view
+            })
             .collect();
 
         for (start_ms, period) in &sample.periods {
@@ -271,6 +280,16 @@ fn metric_view(
     }
 }
 
+/// A fall's sentence stays as it is, because it becomes an alarm's reason, which outlives the rows.
+fn mention_labels(view: &mut v1::LiveMetric, unexpected: &UnexpectedLabels<'_>) {
+    if view.recent.is_none() && !unexpected.are_left_out {
+        view.unavailable_reason = unexpected.describe();
+    } else if !view.has_fallen {
+        let separator = if view.detail.is_empty() { "" } else { "; " };
+        view.detail = format!("{}{separator}{}", view.detail, unexpected.describe());
+    }
+}
+
 fn estimate_view(estimate: LiveEstimate) -> v1::LiveEstimate {
     let LiveEstimate { value, low, high, examples } = estimate;
     v1::LiveEstimate { value, low, high, examples }
@@ -297,7 +316,7 @@ fn describe_drift(comparison: &TableComparison) -> Option<String> {
     (!names.is_empty()).then(|| {
         format!(
             "{}{others} drifted from the training data in the newest {requests} rows (list a field that \
-             follows the clock in `watch.drift.ignore`)",
+             follows the clock, or is no longer sent, in `watch.drift.ignore`)",
             names.join(", ")
         )
     })

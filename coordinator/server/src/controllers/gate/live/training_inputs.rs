@@ -28,6 +28,8 @@ pub(super) struct TrainingInput {
     is_held_out: bool,
     /// Whether its captured rows have expired, although the store may still have them.
     is_expired: bool,
+    /// Whether it is a selection of captured rows. An empty one is not, because it has no origin.
+    is_selection: bool,
 }
 
 /// The files that are read of some inputs.
@@ -47,8 +49,21 @@ pub(super) fn training_inputs(
     project: &ProjectName,
     version: &ModelVersion,
 ) -> Vec<Vec<TrainingInput>> {
-    inputs_in_run(state, version)
-        .unwrap_or_else(|| vec![recorded_inputs(state, project, &version.made_from)])
+    let groups = inputs_in_run(state, version)
+        .unwrap_or_else(|| vec![recorded_inputs(state, project, &version.made_from)]);
+    prefer_selections(groups)
+}
+
+/// Keeps only the selected traffic, if there is any. A script may not read the other inputs, and with
+/// them the traffic that a model was trained on would still be drift.
+fn prefer_selections(mut groups: Vec<Vec<TrainingInput>>) -> Vec<Vec<TrainingInput>> {
+    let is_traffic = |input: &TrainingInput| input.is_selection && !input.is_held_out;
+    if groups.iter().flatten().any(is_traffic) {
+        for inputs in &mut groups {
+            inputs.retain(is_traffic);
+        }
+    }
+    groups
 }
 
 fn inputs_in_run(state: &State, version: &ModelVersion) -> Option<Vec<Vec<TrainingInput>>> {
@@ -62,6 +77,7 @@ fn inputs_in_run(state: &State, version: &ModelVersion) -> Option<Vec<Vec<Traini
             let ResolvedSource::Tree(root) = input.source else { return None };
             let origin = state.input_origin(run, stage, name);
             let is_expired = origin.as_ref().is_some_and(|it| has_expired(state, &run.project, it));
+            let is_selection = matches!(origin, Some(Ancestor::Selection(_)));
             let label = match origin {
                 _ if matches!(declared.source, Source::Model(_)) => return None,
                 Some(origin @ (Ancestor::Dataset { .. } | Ancestor::Selection(_))) => {
@@ -71,7 +87,7 @@ fn inputs_in_run(state: &State, version: &ModelVersion) -> Option<Vec<Vec<Traini
             };
             let include = include_patterns(stage, &input.name).to_vec();
             let is_held_out = is_held_out(&input.name);
-            Some(TrainingInput { label, root, include, is_held_out, is_expired })
+            Some(TrainingInput { label, root, include, is_held_out, is_expired, is_selection })
         });
         inputs.collect()
     };
@@ -111,7 +127,15 @@ fn recorded_inputs(
             _ => return None,
         };
         let (label, is_expired) = (ancestor.to_string(), has_expired(state, project, ancestor));
-        Some(TrainingInput { label, root, include: Vec::new(), is_held_out: false, is_expired })
+        let is_selection = matches!(ancestor, Ancestor::Selection(_));
+        Some(TrainingInput {
+            label,
+            root,
+            include: Vec::new(),
+            is_held_out: false,
+            is_expired,
+            is_selection,
+        })
     });
     inputs.collect()
 }
@@ -176,4 +200,28 @@ pub(super) fn list_tables(
         ));
     }
     Ok(TrainingFiles { is_sample: files.len() < count, files, labels })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn selected_traffic_alone_is_the_reference_unless_it_is_held_out() {
+        let input = |is_selection, is_held_out| TrainingInput {
+            label: String::new(),
+            root: Digest::of(b"rows"),
+            include: Vec::new(),
+            is_held_out,
+            is_expired: false,
+            is_selection,
+        };
+        let (original, traffic, test) =
+            (input(false, false), input(true, false), input(true, true));
+
+        let retrained = vec![vec![original.clone(), traffic.clone()], vec![original.clone()]];
+        assert_eq!(prefer_selections(retrained), [vec![traffic], vec![]]);
+        let tested = vec![vec![original, test]];
+        assert_eq!(prefer_selections(tested.clone()), tested);
+    }
 }
