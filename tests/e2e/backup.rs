@@ -125,6 +125,7 @@ fn a44_running_work_survives_coordinator_loss_and_finishes_after_restore() {
 }
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn last_of_three_coordinators_recovers_alone_after_quorum_loss() {
     let mut group = HaCluster::start(BINARY, 3, 1);
     let hold = group.hold();

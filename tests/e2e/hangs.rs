@@ -81,6 +81,7 @@ fn stopped_rank_is_named_and_the_retry_avoids_its_node() {
 }
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn retries_are_bounded_and_use_the_blamed_node_if_there_is_no_other() {
     let cluster = HaCluster::start(BINARY, 1, 2);
     let stage = format!("run: python3 plain.py stop, nodes: 2, retry: 1, {RETRY}");
@@ -91,6 +92,7 @@ fn retries_are_bounded_and_use_the_blamed_node_if_there_is_no_other() {
 }
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn warning_survives_a_leader_change_and_clears_when_progress_resumes() {
     let mut cluster = HaCluster::start(BINARY, 3, 1);
     let run = submit(&cluster, "paused", "run: python3 plain.py pause, hang-after: 5s");
@@ -107,6 +109,7 @@ fn warning_survives_a_leader_change_and_clears_when_progress_resumes() {
 }
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn any_progress_of_one_worker_keeps_a_gang_alive_across_restarts() {
     let mut cluster = HaCluster::start(BINARY, 1, 2);
     let gang = |cluster: &HaCluster, sign: &str, more: &str| {

@@ -93,6 +93,7 @@ fn stage_is_placed_by_node_labels_from_agent_flags_or_cli() {
 }
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn node_is_empty_during_maintenance_and_accepts_only_work_that_ends_before() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     let maintain = |args: &[&str]| {

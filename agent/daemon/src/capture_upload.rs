@@ -17,7 +17,6 @@ use crate::client::CoordinatorClient;
 const RPC_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a stopping agent waits for its last uploads.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
-const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
 
 /// The failures in a row of one spool's uploads. Other spools are not held up by them.
@@ -39,15 +38,16 @@ pub(crate) async fn run(spools: Arc<CaptureSpools>, client: Arc<CoordinatorClien
     }
 }
 
-/// Waits for [`run`] to upload what a stopped gateway has left, since its node may never return.
-pub(crate) async fn finish(spools: &Arc<CaptureSpools>) {
-    let uploaded = async {
-        while on_spools(spools, CaptureSpools::upload_all).await == Some(true) {
-            tokio::time::sleep(FINISH_POLL_INTERVAL).await;
-        }
+/// Uploads what a stopped gateway has left, since its node may never return. [`run`] has ended by then.
+pub(crate) async fn finish(spools: &Arc<CaptureSpools>, client: &CoordinatorClient) {
+    let upload_all = async {
+        on_spools(spools, CaptureSpools::close_segments).await;
+        let mut failures = BTreeMap::new();
+        while upload_round(spools, client, &mut failures).await {}
+        failures.is_empty()
     };
 
-    if tokio::time::timeout(FINISH_TIMEOUT, uploaded).await.is_err() {
+    if tokio::time::timeout(FINISH_TIMEOUT, upload_all).await != Ok(true) {
         tracing::warn!(
             "captured requests and labels are not all uploaded; start this agent again with \
              `--gateway` to upload the rest"

@@ -342,7 +342,7 @@ async fn shut_down(agent: &Components) {
         // The gateway's directory may be on a hung disk.
         let drained = gateway.shutdown(DRAIN_TIMEOUT);
         let _ = tokio::time::timeout(DRAIN_TIMEOUT + STOP_TIMEOUT, drained).await;
-        capture_upload::finish(&gateway.capture_spools()).await;
+        capture_upload::finish(&gateway.capture_spools(), &agent.client).await;
     }
 
     // Save the usage so far; the next agent process takes over reading the devices.

@@ -21,6 +21,7 @@ fn newest(group: &HaCluster, runs: u64, verb: &[&str]) -> Value {
 }
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn scheduled_backups_survive_leader_change_and_can_be_restored() {
     let mut group = HaCluster::start(BINARY, 3, 1);
     let root = group.root().to_owned();

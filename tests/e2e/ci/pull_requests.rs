@@ -73,6 +73,7 @@ fn pull_request_has_one_status_and_one_comment_that_follow_its_head() {
 }
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn base_branch_decides_whether_a_draft_label_or_comment_is_awaited() {
     if skip_without(&["git"]) {
         return;

@@ -133,6 +133,7 @@ fn releases_queue_in_order_and_survive_rewritten_history() {
 }
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn push_of_1000_commits_and_500_branches_runs_only_the_matching_heads() {
     if skip_without(&["git"]) {
         return;

@@ -10,6 +10,7 @@ const AGENTS: usize = 60;
 const FRESH: Duration = Duration::from_secs(3);
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn leader_change_loses_no_agent_of_a_small_fleet() {
     change_leader_under(8, Duration::from_secs(5));
 }

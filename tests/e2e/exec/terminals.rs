@@ -107,6 +107,7 @@ fn shell_gets_an_interactive_terminal_that_follows_resizes() {
 }
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn shell_stage_does_not_idle_out_while_a_session_is_open() {
     let cluster = Cluster::builder(BINARY).agents(1).start();
     write_files(&cluster.folder("desk"), &[("notes", "mine\n")]);

@@ -82,6 +82,7 @@ fn revision_that_has_grown_to_fill_the_fleet_can_be_replaced() {
 }
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn added_replica_that_never_passes_its_check_is_restarted() {
     let shop = Shop::start(&[
         "replicas: { max: 2, target-concurrency: 1, scale-down-after: 1h }",

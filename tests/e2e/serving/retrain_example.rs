@@ -104,7 +104,7 @@ fn seasonal_drift_retrains_the_model_and_the_live_error_falls() {
 
     example.send(&["6"]);
     let run = example.wait_for_retraining("air-time-2");
-    assert_eq!(run["outcome"], "succeeded", "{run:#}");
+    assert_eq!(run["state"], "succeeded", "{run:#}");
     let lineage = example.cli(&["lineage", "air-time@champion"]);
     assert!(lineage.stdout.contains("air-time-traffic"), "{lineage}");
 

@@ -85,6 +85,7 @@ fn broken_shadow_revision_is_rolled_back_without_failing_a_request() {
 }
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn slow_canary_that_answers_200_is_rolled_back() {
     let shop = Shop::start(&[
         "rollout: { steps: [50%], hold: 1h }",

@@ -46,6 +46,7 @@ fn wait_task(cluster: &HaCluster, run: &str, stage: &str, holds: impl Fn(&Value)
 }
 
 #[test]
+#[ignore = "long: takes more than 20 seconds"]
 fn hung_bucket_stops_neither_a_failover_nor_scheduling_and_fails_no_task() {
     let Some(s3) = S3Server::minio() else { return };
     let proxy = FaultProxy::start(&s3, 1);

@@ -57,12 +57,9 @@ impl CaptureSpools {
         self.lock().get_mut(name)?.next_upload(Instant::now(), TimestampMs(wall_ms()))
     }
 
-    /// Makes all records due for upload now, and returns whether there are any.
-    pub fn upload_all(&self) -> bool {
-        let mut spools = self.lock();
-        spools.values_mut().for_each(Spool::close_segment);
-        self.upload_due.notify_one();
-        spools.values().any(|spool| spool.used_bytes() > 0)
+    /// Makes all records due for upload now.
+    pub fn close_segments(&self) {
+        self.lock().values_mut().for_each(Spool::close_segment);
     }
 
     /// Deletes a segment that the leader has answered for good.

@@ -3,14 +3,14 @@
 //! No external restart is needed: a service manager, Slurm job or pod sees one process that keeps
 //! running.
 
-use std::os::unix::process::CommandExt as _;
+use std::ffi::CString;
+use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::wait::waitpid;
-use nix::unistd::Pid;
+use nix::unistd::{Pid, execvp};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_transport::task;
 use tokio::signal::unix::{SignalKind, signal};
@@ -63,7 +63,14 @@ impl ReexecRequest {
 
 /// Replaces this process with `program`, passing the same arguments. Returns only on failure.
 pub(crate) fn exec_binary(program: &Path) -> CliError {
-    let error = Command::new(program).args(std::env::args_os().skip(1)).exec();
+    let words = std::iter::once(program.as_os_str().to_owned()).chain(std::env::args_os().skip(1));
+    // Paths and arguments from the kernel contain no NUL.
+    let argv: Vec<_> = words.filter_map(|word| CString::new(word.into_vec()).ok()).collect();
+
+    // `Command::exec` would first restore the default action of SIGPIPE, so that another thread's
+    // write to a closed socket could kill the process.
+    let Err(errno) = execvp(argv.first().map_or(c"", CString::as_c_str), &argv);
+    let error = std::io::Error::from(errno);
     CliError::failed(format!("failed to re-execute `{}`", program.display())).because(error)
 }
 
