@@ -21,11 +21,12 @@ use runyard_leader::soft_state::{AgentCapabilities, SessionHandle, SessionSender
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::agent_server::Agent;
 use runyard_proto::agent::{
-    CacheDone, CacheReport, CaptureReceipt, CaptureUpload, CertifyGatewayRequest, CertifyGatewayResponse, CheckDone, CheckReport,
-    EnterOutput, FromAgent, HeartbeatRequest, HeartbeatResponse, JoinResponse, KeepFilesRequest,
-    KeepFilesResponse, KeepPlan, KeepPlanRequest, MeasureRequest, MeasureResponse, RenewRequest,
-    Report, SealRequest, SealResponse, SecretsRequest, SecretsResponse, SurveyDone, SurveyReport,
-    TailChunk, TailDone, ToAgent, TrackRequest, Welcome, WorkerReport, from_agent, to_agent,
+    CacheDone, CacheReport, CaptureReceipt, CaptureUpload, CertifyGatewayRequest,
+    CertifyGatewayResponse, CheckDone, CheckReport, EnterOutput, FromAgent, HeartbeatRequest,
+    HeartbeatResponse, JoinResponse, KeepFilesRequest, KeepFilesResponse, KeepPlan,
+    KeepPlanRequest, MeasureRequest, MeasureResponse, RenewRequest, Report, SealRequest,
+    SealResponse, SecretsRequest, SecretsResponse, SurveyDone, SurveyReport, TailChunk, TailDone,
+    ToAgent, TrackRequest, Welcome, WorkerReport, from_agent, to_agent,
 };
 use runyard_proto::v1::WorkerInput;
 use runyard_replication::ReplicatedState;
@@ -46,7 +47,8 @@ use super::context::SessionContext;
 use super::exec_tunnel::AgentStream;
 use super::tracking_tunnel::{self, TrackResponses};
 use super::{
-    capture_upload, enrol, gateway_certificate, ingest, kept_files, log_sealing, lost_logs, push, secrets, takeover,
+    capture_upload, enrol, gateway_certificate, ingest, kept_files, log_sealing, lost_logs, push,
+    secrets, takeover,
 };
 
 /// Size limit for one batch of reports. The resulting commands must fit in one log entry.

@@ -174,7 +174,7 @@ pub(super) fn list_tables(
         let tree = store.tree(project, input.root).map_err(|_| {
             format!("the model's training data ({label}) is no longer stored; train it again")
         })?;
-        let filter = IncludeFilter::new(&input.include).map_err(|error| error.to_string())?;
+        let filter = IncludeFilter::new(&input.include)?;
 
         for file in &tree.files {
             let path = file.path.as_str();
