@@ -63,6 +63,7 @@ pub mod sweep;
 #[cfg(test)]
 mod tests;
 pub mod triggers;
+pub mod untrusted_labels;
 pub mod upgrade;
 
 pub use context::LeaderContext;

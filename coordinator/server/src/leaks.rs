@@ -124,7 +124,7 @@ fn overlap_stages<'a>(run: &'a Run, evaluation: &Stage) -> Vec<(&'a Stage, &'a O
         .collect()
 }
 
-fn as_sentence(message: &str) -> String {
+pub(crate) fn as_sentence(message: &str) -> String {
     let mut characters = message.chars();
     let first = characters.next().map(|first| first.to_ascii_uppercase());
     first.into_iter().chain(characters).chain(['.']).collect()

@@ -40,6 +40,7 @@ mod switches;
 mod trigger_filters;
 mod trigger_paths;
 mod trigger_warnings;
+mod untrusted_labels;
 mod upgrade;
 mod wandb;
 mod yaml;

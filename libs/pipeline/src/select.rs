@@ -170,7 +170,7 @@ impl Pipeline {
 
     /// Adds all transitive dependencies to `included`. Stages are in topological order, so one
     /// reverse pass is enough.
-    fn with_needs(&self, mut included: BTreeSet<StageName>) -> BTreeSet<StageName> {
+    pub(crate) fn with_needs(&self, mut included: BTreeSet<StageName>) -> BTreeSet<StageName> {
         for stage in self.stages.iter().rev() {
             if included.contains(&stage.name) {
                 included.extend(stage.needs.iter().cloned());

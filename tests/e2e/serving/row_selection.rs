@@ -73,6 +73,11 @@ fn pipeline_starts_without_traffic_and_retrains_on_it_once_enough_rows_have_labe
     add_labels(&shop, 5..12);
 
     assert!(!succeeded(&shop, "retrain-2").contains("is tested on"));
+    for command in [&["gate", "show", "retrain-2"][..], &["validate", "--strict", "-f", FILE]] {
+        shop.assert_prints(command, "consistently");
+    }
+    shop.cli(&["validate", "--strict", "-f", FILE]).exits(0);
+    shop.assert_prints(&["plan", "-f", FILE], "stage gate: the model is trained on captured rows");
     for selection in ["rows: { skip-last: 4 } (8 rows from", "rows: { last: 4 } (4 rows from"] {
         shop.assert_prints(&["describe", "retrain-2", "-o", "json"], selection);
         shop.assert_prints(&["lineage", "churn@champion"], selection);

@@ -3,6 +3,7 @@
 mod triggers;
 mod upgrade;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use runyard_client::CommandContext;
@@ -21,8 +22,8 @@ pub(crate) struct Args {
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Treat warnings as errors, except those about version 1, the code snapshot, the paths that a stage
-    /// writes, parameters that a script would not get, a deploy stage that does not need its gate, the
-    /// parameters of pull requests, and the repository's other files
+    /// writes, parameters that a script would not get, a deploy stage that does not need its gate,
+    /// captured labels, the parameters of pull requests, and the repository's other files
     #[arg(long)]
     strict: bool,
     /// Rewrite a version 1 file as version 2, and list what changes in each stage
@@ -85,6 +86,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let mut advisories =
         snapshot_warnings(&file, no_stage_filter, &file.command_line("validate --upgrade"));
     advisories.extend(ungated_deploy_warnings(&file.pipeline, no_stage_filter));
+    advisories.extend(file.pipeline.untrusted_label_warnings(&BTreeSet::new()));
     advisories.extend(param_warnings.iter().map(|Diagnostic { message, code, .. }| {
         format!("{message}; see `runyard explain {code}`")
     }));

@@ -16,10 +16,12 @@ use crate::preparation::{
     PreparationReadiness, StageOutlooks, add_drift_references, preparation_readiness,
 };
 use crate::resolve::{ResolveFailure, TaskReadiness, task_readiness};
+use crate::untrusted_labels::{submission_warnings, verdict_warning};
 
 const DAY_MS: u64 = 86_400_000;
 const WHOLE: &str = "'dataset://traffic'";
 const SELECTED: &str = "{ from: 'dataset://traffic', rows: { last: 30d } }";
+const OPTIONAL: &str = "{ from: 'dataset://traffic', rows: { last: 30d }, optional: true }";
 /// The selections in these tests start on this day.
 const OLDEST_SELECTED_DAY: u64 = 60;
 
@@ -119,6 +121,10 @@ fn selection_root() -> Digest {
 
 /// Finishes the stages of a run before `report`. Each output's digest is that of its name.
 fn train(env: &mut StateFixture, name: &str) {
+    train_on_selections(env, name, true);
+}
+
+fn train_on_selections(env: &mut StateFixture, name: &str, has_rows: bool) {
     let pipeline = Arc::clone(&run(env, name).pipeline);
     let (built_in, own): (Vec<_>, Vec<_>) =
         pipeline.stages.iter().partition(|stage| stage.preparation.is_some());
@@ -132,7 +138,7 @@ fn train(env: &mut StateFixture, name: &str) {
         let tree = OutputRoot { root, kind: String::new(), bytes: 1, files: 1 };
         let mut result =
             TaskResult { outputs: [(output.to_owned(), tree)].into(), ..Default::default() };
-        if selects {
+        if selects && has_rows {
             let values = [
                 (Preparation::ROWS_VALUE, 3),
                 (Preparation::OLDEST_VALUE, day(OLDEST_SELECTED_DAY).0),
@@ -203,4 +209,28 @@ fn nodes_cache_neither_a_captured_version_nor_a_selection() {
     assert_eq!(uncached, [version_root.to_string(), selection_root().to_string()].into());
     assert!(needs_agent_0_3(&env.state, &task("t-1/train")));
     assert!(!needs_agent_0_3(&env.state, &task("t-1/report")));
+}
+
+#[test]
+fn verdict_warns_of_captured_labels_only_if_the_model_has_learned_some_and_may_be_promoted() {
+    for (input, has_rows) in [(WHOLE, true), (OPTIONAL, true), (OPTIONAL, false)] {
+        let mut env = cluster(false);
+        let text = format!(
+            "version: 2\nname: t\nstages:\n  \
+             train: {{ run: x, inputs: {{ data: {input} }}, outputs: {{ out: out }} }}\n  \
+             eval: {{ run: x, evaluates: {{ model: train.out }}, inputs: {{ data: {input} }} }}\n  \
+             report: {{ gate: {{ results: eval, checks: {{ acc: {{ metric: correct, min: 0.5 }} }}, \
+             promote: {{ model: train.out, to: m@live }} }} }}\n"
+        );
+        env.submit_with(&text, |run| run.pipeline.add_preparation_stages(|_| None));
+        train_on_selections(&mut env, "t-1", has_rows);
+
+        let mut run = run(&env, "t-1").clone();
+        let gate = run.pipeline.stage("report").expect("a stage").clone();
+        assert_eq!(submission_warnings(&env.state, &project(), &run.pipeline).len(), 1, "{input}");
+        assert_eq!(verdict_warning(&env.state, &run, &gate).is_some(), has_rows, "{input}");
+
+        run.policy.no_promote = Some("it is a pull request's".to_owned());
+        assert_eq!(verdict_warning(&env.state, &run, &gate), None);
+    }
 }

@@ -206,7 +206,7 @@ fn resolve_inputs(
         PreparationStep::Check => (None, prepared_source(state, run, stage, input)),
         PreparationStep::Overlap => (None, None),
         PreparationStep::Select => {
-            // A reproduction may have pinned a dataset that did not exist for the original run.
+            // A reproduction may have pinned the dataset for another input.
             let was_empty = recorded
                 .as_ref()
                 .is_some_and(|result| !result.values.contains_key(Preparation::ROWS_VALUE));

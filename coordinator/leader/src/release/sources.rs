@@ -228,7 +228,7 @@ impl SourceReader<'_> {
         // An input that the run makes, such as an index, stands for what it is made from.
         for input in stage.inputs.values() {
             if let Some(producer) = input.source.stage() {
-                sources.add(Declared, format!("input {}", input.source), &self.model(producer)?);
+                add_made_input(&mut sources, &input.source, self.model(producer)?);
             }
         }
 
@@ -277,6 +277,15 @@ impl SourceReader<'_> {
             add_inputs(sources, (self.state, self.run), stage, task);
         }
     }
+}
+
+/// Adds an input that was made from `made_from`. Traffic stays a source of its own, because newer rows
+/// would otherwise count as a change of the commit, and so lift a rollback.
+fn add_made_input(sources: &mut SourceSet, input: &Source, made_from: SourceSet) {
+    let (traffic, others): (BTreeSet<_>, BTreeSet<_>) =
+        made_from.0.into_iter().partition(|source| source.kind == Traffic);
+    sources.add(Declared, format!("input {input}"), &SourceSet(others));
+    sources.0.extend(traffic);
 }
 
 fn add_inputs(sources: &mut SourceSet, (state, run): (&State, &Run), stage: &Stage, task: &Task) {
@@ -420,6 +429,21 @@ mod tests {
 
     use super::super::snapshots::NoSnapshots;
     use super::*;
+
+    #[test]
+    fn newer_traffic_behind_a_servers_input_changes_only_a_traffic_source() {
+        let (stage, output) = ("train".parse().expect("a name"), "index".parse().expect("a name"));
+        let input = Source::Output { stage, output };
+        let [old, new] = [1, 2].map(|rows| {
+            let (mut made_from, mut server) = (SourceSet::default(), SourceSet::default());
+            made_from.add(Traffic, "dataset traffic", &rows);
+            add_made_input(&mut server, &input, made_from);
+            server
+        });
+
+        let changed = old.0.symmetric_difference(&new.0).map(|source| source.kind);
+        assert_eq!(Vec::from_iter(changed), [Traffic, Traffic]);
+    }
 
     #[test]
     fn version_that_was_read_through_mlflow_is_a_source() {

@@ -13,6 +13,7 @@ use runyard_pipeline::{DatasetAt, DatasetRef, ModelAt, ModelRef, Pipeline, Sourc
 use runyard_types::{ProjectName, RunName, StageName};
 
 use super::retry::depends_on;
+use super::selection::inputs_with_data;
 use crate::entity::{Ancestor, DataFiring, ModelVersion, PinnedVersion, Run, WatchedData};
 use crate::error::CommandError;
 use crate::state::State;
@@ -87,7 +88,7 @@ impl State {
         requested: &Pins,
     ) -> Result<Pins, CommandError> {
         let mut pins = Pins::new();
-        for input in pipeline.stages.iter().flat_map(|stage| stage.required_inputs()) {
+        for input in inputs_with_data(pipeline) {
             let source = &input.source;
             let number = || requested.get(&source.to_string()).map(|pin| pin.number);
             if number().is_none() && self.awaits_capture(project, input) {

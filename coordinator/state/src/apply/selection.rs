@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{DatasetAt, Input, Preparation, PreparationStep, Source, Stage};
+use runyard_pipeline::{DatasetAt, Input, Pipeline, Preparation, PreparationStep, Source, Stage};
 use runyard_types::{Digest, ProjectName};
 
 use crate::entity::{Ancestor, Run, Selection, Task};
@@ -72,6 +72,20 @@ impl State {
         };
         self.result_task(run, &select_stage.name).map(|task| &**task)
     }
+}
+
+/// Returns the pipeline's inputs, except those whose selection was empty in the run that it reproduces.
+/// Those stay empty, so they need no version.
+pub(super) fn inputs_with_data(pipeline: &Pipeline) -> impl Iterator<Item = &Input> {
+    let was_empty = |stage: &Stage, input: &Input| {
+        let select_stage = pipeline.preparing_need(stage, input, PreparationStep::Select);
+        let recorded = select_stage.and_then(|it| it.preparation.as_ref()?.recorded.as_ref());
+        recorded.is_some_and(|result| !result.values.contains_key(Preparation::ROWS_VALUE))
+    };
+
+    pipeline.stages.iter().flat_map(move |stage| {
+        stage.required_inputs().filter(move |input| !(input.optional && was_empty(stage, input)))
+    })
 }
 
 /// Adds the version of each selection, so that the rules for versions need not know selections.

@@ -125,6 +125,29 @@ fn selection_outlives_its_version_until_its_own_oldest_row_expires() {
 }
 
 #[test]
+fn empty_selection_is_reproduced_after_its_version_was_dropped() {
+    let mut env = cluster(false);
+    submit(&mut env, OPTIONAL, MODEL);
+    train_on_selections(&mut env, "t-1", false);
+    cancel(&mut env);
+    append(&mut env, 1);
+    let model = Ancestor::Model { name: "churn".parse().expect("a name"), version: 1 };
+    let producer = &env.state.tasks[&task("t-1/train")];
+    let rerun = reproducing_run(&env.state, run(&env, "t-1"), producer, model).expect("a run");
+
+    // An archived run does not keep the version's record.
+    let mut later = env.state.clone();
+    later.runs = Default::default();
+    let at = EntryTimestamp { wall: day(1), delta: DurationMs(DAY_MS) };
+    let command = Command::ExpireCaptures(ExpireData { project: project() });
+    later.apply(1_000, at, command).outcome.expect("it is applied");
+    assert!(later.dataset(&project(), &traffic()).is_some_and(|it| it.version(1).is_none()));
+
+    let pins = later.resolve_pins(&project(), &rerun.pipeline, &rerun.pinned);
+    assert!(pins.expect("it needs no version").is_empty());
+}
+
+#[test]
 fn erasing_an_expired_version_releases_its_selections() {
     let mut env = trained(SELECTED, false);
     expire_on(&mut env, 91);
@@ -239,6 +262,7 @@ fn removing_all_discards_what_was_recorded_before_the_first_version() {
             blob,
             bytes: 1,
             records: 1,
+            newest: day(0),
             received_at,
         });
         assert!(is_kept(&env, blob));
@@ -247,4 +271,20 @@ fn removing_all_discards_what_was_recorded_before_the_first_version() {
         assert!(!is_kept(&env, blob));
         assert_eq!(env.state.rows_expired_before(&project(), &traffic()), day(0));
     }
+}
+
+#[test]
+fn pending_segment_makes_its_own_expiry_due() {
+    let mut env = cluster(false);
+    env.state.datasets = Default::default();
+    let capture = env.state.captures.get_mut(&(project(), traffic())).expect("it is captured");
+    let (blob, received_at) = (Digest::of(b"segment"), DurationMs::ZERO);
+    let segment = PendingSegment { blob, bytes: 1, records: 1, newest: day(0), received_at };
+    Arc::make_mut(capture).pending.push(segment);
+
+    let due =
+        |number| env.state.projects_with_rows_to_expire(day(number), DurationMs(200 * DAY_MS));
+    assert_eq!((due(90).len(), due(91).len()), (0, 1));
+    expire_on(&mut env, 91);
+    assert!(!is_kept(&env, blob));
 }

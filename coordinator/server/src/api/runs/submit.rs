@@ -7,7 +7,7 @@ use runyard_leader::deploy::warnings::deploy_stage_warnings;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster_snapshot;
 use runyard_leader::shell::{host_in_stage, limit_time, shell_policy};
-use runyard_leader::{content_key, git_requirements, stage_spec};
+use runyard_leader::{content_key, git_requirements, stage_spec, untrusted_labels};
 use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
 use runyard_requests::admission::storage_quota;
@@ -323,6 +323,7 @@ pub(crate) fn validate_except_secrets(
     if !request.no_promote && shell.is_none() {
         warnings.extend(omitted_deploy_warnings(&pipeline, &full_pipeline));
         warnings.extend(label_warnings);
+        warnings.extend(untrusted_labels::submission_warnings(&view.state, &project, &pipeline));
     }
 
     let param_usage = param_usage(&ctx.store, &project, &code_files, &full_pipeline);

@@ -12,6 +12,7 @@ use runyard_leader::release::{
     SourcePart, changed_files, changed_model_sources, model_stage, pull_request_params,
 };
 use runyard_leader::resolve::model_version;
+use runyard_leader::untrusted_labels;
 use runyard_pipeline::Gate;
 use runyard_state::State;
 use runyard_state::entity::{ModelVersion, Run};
@@ -67,6 +68,10 @@ pub(super) async fn review(
         training = Some(compare_training(ctx, &current, gate, (champion, earlier), &test).await?);
     }
     record.remarks.extend(test_warning(run, &test, is_unheld, champion.is_some()));
+    if let Some(warning) = untrusted_labels::verdict_warning(state, run, stage) {
+        let text = leaks::as_sentence(&warning);
+        record.remarks.push(Remark::warning("tested only on captured labels", text));
+    }
 
     let results = gate.results.clone();
     let find_leaks = move |store: &BlobStore| {

@@ -77,7 +77,8 @@ impl RollbackHold {
             }
         };
 
-        let has_traffic = candidate.root != self.root && self.model_suspects.has_traffic();
+        let has_traffic = self.server_suspects.has_traffic()
+            || candidate.root != self.root && self.model_suspects.has_traffic();
         let remark = if has_traffic { " (newer captured rows do not count)" } else { "" };
         format!(
             "{model}@{version} (deployment {deployment}, revision {revision}) was rolled back at {} \
