@@ -83,7 +83,7 @@ pub use diagnosis::{HangDiagnosis, HangRecord, HangStatus, RankError, StackGroup
 pub use drift_reference::DriftReference;
 pub use gate::{GateDecision, GateOutcome, GateVerdict};
 pub use kept_files::{KeptFiles, KeptKind};
-pub use live::{AlarmCause, LiveBasis, LiveFinding, LiveLook};
+pub use live::{AlarmCause, LiveBasis, LiveFinding, LiveLook, PastLiveAlarms};
 pub use maintenance::{Maintenance, NodeSelector};
 pub use metric_summary::{MetricSummary, ObjectiveRun, ObjectiveSummary};
 pub use model::{

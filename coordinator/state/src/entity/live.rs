@@ -2,12 +2,12 @@
 //!
 //! A *look* computes the model's live quality and the drift of its requests, once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{DatasetName, Digest, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use super::{Deployment, Revision, RevisionState};
+use super::{Deployment, Fingerprint, Revision};
 
 /// The latest look at a deployment's serving model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,8 +19,14 @@ pub struct LiveLook {
     pub report: Digest,
     /// The time of the newest labelled row, around which the next look reads.
     pub labelled_until: Option<TimestampMs>,
-    /// What has yet to raise an alarm.
-    pub finding: Option<LiveFinding>,
+    /// The request fields that this look or an earlier one, at any model, has found in use.
+    pub used_fields: BTreeSet<Fingerprint>,
+    /// The rows ever added to the dataset, up to the version that was read.
+    pub rows_added: u64,
+    /// The labels ever set or corrected, up to the version that was read.
+    pub labels_added: u64,
+    /// The gravest first.
+    pub findings: Vec<LiveFinding>,
 }
 
 /// What a look depends on. Another is due when this changes.
@@ -42,6 +48,17 @@ pub struct LiveFinding {
     /// The requests have drifted. Otherwise a metric has fallen.
     pub is_drift: bool,
     pub reason: String,
+}
+
+/// What the alarms that looks have raised for a revision leave behind after their cool-down.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PastLiveAlarms {
+    /// Whether one of them was for a fall in quality.
+    pub has_fall: bool,
+    /// [`LiveLook::rows_added`] at the last alarm, by dataset.
+    pub rows_added: BTreeMap<DatasetName, u64>,
+    /// [`LiveLook::labels_added`] at the last alarm for a fall, by dataset.
+    pub labels_added: BTreeMap<DatasetName, u64>,
 }
 
 /// What raised an alarm. During its cool-down, only a cause that is later in this list raises another.
@@ -69,13 +86,13 @@ impl Deployment {
         (seen.spec.model_root == serving.spec.model_root).then_some(look)
     }
 
-    /// Returns the revisions whose rows count for a model. One that was rolled back or has failed is
-    /// left out, because its code may have given the wrong answers.
-    pub fn watched_revisions(&self, model_root: Digest) -> impl Iterator<Item = &Revision> {
-        self.current_revisions().iter().filter(move |revision| {
-            revision.spec.model_root == model_root
-                && !matches!(revision.state, RevisionState::RolledBack | RevisionState::Failed)
-        })
+    /// Returns the revisions that have the model of `revision`, including itself.
+    pub(crate) fn revisions_with_model_of(
+        &self,
+        revision: &Revision,
+    ) -> impl Iterator<Item = &Revision> {
+        let model_root = revision.spec.model_root;
+        self.current_revisions().iter().filter(move |other| other.spec.model_root == model_root)
     }
 
     /// Returns the number of the next look at the serving model.
@@ -87,16 +104,28 @@ impl Deployment {
     /// for a rollout, which may well replace the model.
     pub fn finding_to_raise(&self, revision: &Revision) -> Option<&LiveFinding> {
         let look = self.live.as_deref().filter(|look| look.basis.revision == revision.number)?;
-        let finding = look.finding.as_ref()?;
+        let finding = look.findings.iter().find(|it| !self.is_repeat(revision, look, it))?;
         let recorded = revision.progress.alarm.as_ref();
         let is_graver = recorded.is_none_or(|recorded| finding.cause() > recorded.cause);
         (is_graver && self.rolling_revision().is_none()).then_some(finding)
     }
 
+    /// Returns whether the model has had an alarm since the last new labels, for a fall, or since the
+    /// last new rows, for drift. Another would tell nothing new, and retrain on the same data.
+    fn is_repeat(&self, revision: &Revision, look: &LiveLook, finding: &LiveFinding) -> bool {
+        self.revisions_with_model_of(revision).any(|other| {
+            let past = &other.progress.past_live_alarms;
+            let (at_alarm, now) = if finding.is_drift {
+                (&past.rows_added, look.rows_added)
+            } else {
+                (&past.labels_added, look.labels_added)
+            };
+            at_alarm.get(&look.basis.dataset).is_some_and(|at_alarm| *at_alarm >= now)
+        })
+    }
+
     /// Returns the stored summary of the data on which the model of `revision` was trained.
     pub fn training_summary(&self, revision: &Revision) -> Option<Digest> {
-        let revisions = self.current_revisions().iter();
-        let mut same = revisions.filter(|other| other.spec.model_root == revision.spec.model_root);
-        same.find_map(|other| other.progress.training_summary)
+        self.revisions_with_model_of(revision).find_map(|other| other.progress.training_summary)
     }
 }

@@ -9,7 +9,8 @@ use runyard_types::{Digest, DurationMs, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AlarmCause, Deployment, Replay, Revision, RevisionSize, RevisionSpec, RevisionState, Role,
+    AlarmCause, Deployment, PastLiveAlarms, Replay, Revision, RevisionSize, RevisionSpec,
+    RevisionState, Role,
 };
 use crate::compact_types::is_default;
 
@@ -60,6 +61,8 @@ pub struct RevisionProgress {
     /// The blob that summarizes the model's training data, for the drift of requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub training_summary: Option<Digest>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub past_live_alarms: PastLiveAlarms,
     /// The replay of captured requests, once it has started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replay: Option<Box<Replay>>,

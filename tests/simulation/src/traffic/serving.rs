@@ -86,12 +86,16 @@ pub(super) fn look_at_traffic(state: &State, random: &mut SimRng) -> Option<Comm
     let basis = state.live_basis(deployment)?;
     let (revision, number) = (basis.revision, deployment.next_look_number());
     let finding = LiveFinding { is_drift: random.chance(800), reason: "it has changed".to_owned() };
+    let capture = state.capture(&deployment.project, &basis.dataset)?;
     let look = LiveLook {
         basis,
         number,
         report: Digest::of(&number.to_le_bytes()),
         labelled_until: None,
-        finding: random.chance(400).then_some(finding),
+        used_fields: Default::default(),
+        rows_added: capture.rows_added,
+        labels_added: capture.labels_added,
+        findings: Vec::from_iter(random.chance(400).then_some(finding)),
     };
 
     let record = RecordLook { look, training_summary: None };

@@ -15,6 +15,7 @@ mod tests;
 mod traffic;
 mod training;
 mod training_inputs;
+mod used_fields;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;

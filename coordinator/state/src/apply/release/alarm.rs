@@ -9,6 +9,7 @@
 
 use runyard_types::{DurationMs, OnAlarm};
 
+use super::rollback::{GATEWAY_WATCH, QUALITY_WATCH, RollbackDetails};
 use crate::entity::{Alarm, AlarmCause, Deployment, Revision, RevisionState, WatchedData};
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -76,13 +77,9 @@ impl State {
         match response {
             OnAlarm::Notify => {}
             OnAlarm::Rollback => {
-                self.record_gateway_rollback(
-                    ctx,
-                    (project, name),
-                    number,
-                    &reason,
-                    affected_requests,
-                )?;
+                let by = if cause == AlarmCause::Gateway { GATEWAY_WATCH } else { QUALITY_WATCH };
+                let details = RollbackDetails { by, reason: &reason, affected_requests };
+                self.roll_back_automatically(ctx, (project, name), number, details)?;
             }
             OnAlarm::Run => {
                 self.deployment_mut(project, name)?.last_alarm_run = Some(now);

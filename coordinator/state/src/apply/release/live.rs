@@ -29,6 +29,47 @@ impl State {
         })
     }
 
+    /// Returns the revisions whose rows count for the model of `serving`.
+    ///
+    /// One that was rolled back or is rolling out is left out, because its server may give wrong
+    /// answers. Those with another server count until they have had a part in an alarm for a fall.
+    /// Without their rows, a bad model would never be found if servers change faster than labels arrive.
+    pub fn watched_revisions<'a>(
+        &self,
+        deployment: &'a Deployment,
+        serving: &Revision,
+    ) -> Vec<&'a Revision> {
+        let revisions = Vec::from_iter(deployment.revisions_with_model_of(serving));
+        let fallen =
+            Vec::from_iter(revisions.iter().filter(|it| it.progress.past_live_alarms.has_fall));
+        let is_suspect = |revision: &Revision| {
+            fallen.iter().any(|fallen| {
+                revision.number <= fallen.number
+                    || self.has_same_server(deployment, revision, fallen)
+            })
+        };
+
+        let counts = |revision: &&Revision| {
+            revision.state.has_served()
+                && (!is_suspect(revision) || self.has_same_server(deployment, revision, serving))
+        };
+        revisions.iter().copied().filter(counts).collect()
+    }
+
+    /// Returns whether two revisions of one model are known to run it in the same way.
+    fn has_same_server(&self, deployment: &Deployment, one: &Revision, other: &Revision) -> bool {
+        let sources = |revision| Some(self.revision_sources(deployment, revision)?.1);
+        match sources(one).zip(sources(other)) {
+            // The sources have an image's tag, and a spec has its digest.
+            Some((first, second)) => {
+                first == second
+                    && one.spec.image == other.spec.image
+                    && one.spec.python == other.spec.python
+            }
+            None => one.spec.for_restart() == other.spec.for_restart(),
+        }
+    }
+
     /// Returns whether the model of `revision` was made from a dataset version that has been erased. A
     /// summary of its training data would hold values from that version.
     pub(crate) fn is_training_data_erased(
@@ -101,23 +142,27 @@ impl State {
         revision: &Revision,
         epoch: u32,
     ) -> Result<(), CommandError> {
-        let finding = deployment.finding_to_raise(revision);
-        let Some(finding) = finding.filter(|_| revision.state == RevisionState::Serving) else {
+        let due = deployment.live.as_deref().zip(deployment.finding_to_raise(revision));
+        let Some((look, finding)) = due.filter(|_| revision.state == RevisionState::Serving) else {
             return Err(CommandError::precondition("no live alarm is due"));
         };
 
-        // A finding whose run has to wait raises its alarm again after the cool-down.
         let cause = finding.cause();
-        let stays = self.alarm_run_blocked_until(deployment, revision, cause).is_some();
+        let mut past = revision.progress.past_live_alarms.clone();
+        past.has_fall |= !finding.is_drift;
+        // A finding whose run has to wait raises its alarm again after the cool-down.
+        if self.alarm_run_blocked_until(deployment, revision, cause).is_none() {
+            past.rows_added.insert(look.basis.dataset.clone(), look.rows_added);
+            if !finding.is_drift {
+                past.labels_added.insert(look.basis.dataset.clone(), look.labels_added);
+            }
+        }
+
         let reason = finding.reason.clone();
         let report =
             AlarmReport { epoch, reason, affected_requests: 0, fails_nearly_all: false, cause };
         self.raise_alarm(ctx, deployment, revision, report)?;
-
-        let stored = self.deployment_mut(&deployment.project, &deployment.name)?;
-        if let Some(look) = stored.live.as_mut().filter(|_| !stays) {
-            look.finding = None;
-        }
+        self.revision_progress_mut(deployment, revision)?.past_live_alarms = past;
         Ok(())
     }
 }

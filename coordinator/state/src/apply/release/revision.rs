@@ -8,7 +8,7 @@ use runyard_pipeline::StageKind;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
 use super::DeploymentKey;
-use super::rollback::RollbackDetails;
+use super::rollback::{GATEWAY_WATCH, RollbackDetails};
 use crate::command::{AdvanceRevision, ReportRevision, RevisionOutcome, RevisionStep};
 use crate::entity::{Deployment, Revision, RevisionState, TaskState, VersionStatus};
 use crate::error::CommandError;
@@ -225,7 +225,12 @@ impl State {
                 )?;
             }
             RevisionOutcome::RolledBack { reason, affected } => {
-                self.record_gateway_rollback(ctx, (&project, &name), number, &reason, affected)?;
+                let details = RollbackDetails {
+                    by: GATEWAY_WATCH,
+                    reason: &reason,
+                    affected_requests: affected,
+                };
+                self.roll_back_automatically(ctx, (&project, &name), number, details)?;
             }
         }
         Ok(CommandReply::Done)

@@ -1,4 +1,4 @@
-//! Rolls deployments back, either at a user's request or after a gateway's automatic rollback.
+//! Rolls deployments back, either at a user's request or automatically.
 //!
 //! A *warm* revision is an earlier one whose replicas still run. A *rolling* one is being rolled
 //! out. A revision's *successor* is the running one that takes its traffic in a rollback. A *hold*
@@ -13,6 +13,11 @@ use crate::entity::{Revision, RevisionState, VersionStatus};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
+
+/// Who rolls back when a gateway's test crosses its threshold.
+pub(super) const GATEWAY_WATCH: &str = "the gateway's watch";
+/// Who rolls back when a metric falls on labelled traffic.
+pub(super) const QUALITY_WATCH: &str = "the watch on live quality";
 
 /// Who rolls a deployment back, and why.
 #[derive(Debug, Clone, Copy)]
@@ -149,20 +154,18 @@ impl State {
         Ok(CommandReply::Revision(from))
     }
 
-    /// Records that a gateway has automatically rolled back from revision `from`. If the gateway
-    /// was partitioned, its fallback may have been stopped since; an earlier revision is then
-    /// recreated.
-    pub(super) fn record_gateway_rollback(
+    /// Rolls back from revision `from` for an alarm, or records that a gateway has done so. If the
+    /// fallback has been stopped, as it may be while a gateway is partitioned, an earlier revision
+    /// is recreated.
+    pub(super) fn roll_back_automatically(
         &mut self,
         ctx: &mut ApplyContext,
         deployment_key: DeploymentKey<'_>,
         from: u32,
-        reason: &str,
-        affected_requests: u64,
+        details: RollbackDetails<'_>,
     ) -> Result<(), CommandError> {
         let (project, name) = deployment_key;
-        let by = "the gateway's watch";
-        let details = RollbackDetails { by, reason, affected_requests };
+        let RollbackDetails { by, reason, .. } = details;
 
         // With a running fallback, the gateway has already chosen the target.
         if self

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use runyard_state::entity::{
-    Capture, CapturedRows, Deployment, LiveFinding, LiveLook, RevisionState, SubmittedFile,
-    TriggerDeclaration,
+    Capture, CapturedRows, LiveFinding, LiveLook, ReleaseSources, ServerSources, SourceKind,
+    SubmittedFile, TriggerDeclaration,
 };
 use runyard_state::{
     Command, CommitCapture, DataTriggerChange, NewCapturedVersion, RecordLook, RevisionStep,
@@ -14,7 +14,7 @@ use runyard_types::{CaptureSettings, DatasetName, Digest, OnAlarm, TimestampMs};
 
 use super::{alarm, two_revisions, update};
 use crate::common::{TestEnv, project};
-use crate::deployments::{advance, remove, states};
+use crate::deployments::{advance, back, deploy, remove, states};
 
 const DRIFT: Option<bool> = Some(true);
 const FALL: Option<bool> = Some(false);
@@ -65,8 +65,14 @@ fn rolled_out(on_alarm: OnAlarm) -> TestEnv {
     env
 }
 
-/// Returns the next look, which has found drift, a fall, or nothing.
+/// Returns the next look, which has read new rows and labels, and found drift, a fall, or nothing.
 fn look(env: &TestEnv, found: Option<bool>) -> Command {
+    let added = env.deployment().next_look_number();
+    look_at(env, [added, added], found.as_slice())
+}
+
+/// Returns the next look, for which each of `found` says whether it is drift.
+fn look_at(env: &TestEnv, [rows_added, labels_added]: [u64; 2], found: &[bool]) -> Command {
     let basis = env.state.live_basis(env.deployment()).expect("traffic is watched");
     let revision = basis.revision;
     let look = LiveLook {
@@ -74,7 +80,13 @@ fn look(env: &TestEnv, found: Option<bool>) -> Command {
         number: env.deployment().next_look_number(),
         report: Digest::of(b"report"),
         labelled_until: None,
-        finding: found.map(|is_drift| LiveFinding { is_drift, reason: "it changed".into() }),
+        used_fields: Default::default(),
+        rows_added,
+        labels_added,
+        findings: found
+            .iter()
+            .map(|&is_drift| LiveFinding { is_drift, reason: "it changed".into() })
+            .collect(),
     };
     let training_summary = Some(Digest::of(b"summary"));
     update(revision, RevisionUpdate::RecordLook(Box::new(RecordLook { look, training_summary })))
@@ -113,7 +125,7 @@ fn finding_waits_for_a_rollout_and_is_raised_once() {
     env.ok(look(&env, FALL));
     env.refused(raise(1, 0));
 
-    env.ok(crate::deployments::back(None));
+    env.ok(back(None));
     env.ok(raise(1, 0));
     env.ok(update(1, RevisionUpdate::ExpireAlarm { epoch: 0 }));
     env.refused(raise(1, 0));
@@ -129,6 +141,30 @@ fn drift_never_rolls_back_and_does_not_hide_a_fall() {
 
     action_for(&mut env, FALL);
     assert_eq!(states(&env), ["serving", "rolled_back"]);
+    let rollbacks = format!("{:?}", env.state.model_rollbacks);
+    assert!(rollbacks.contains("by the watch on live quality: it changed"), "{rollbacks}");
+}
+
+#[test]
+fn fall_is_repeated_only_with_new_labels_and_drift_only_with_new_rows() {
+    let mut env = capturing(OnAlarm::Notify);
+    env.ok(back(None));
+    // Returns the cause of the alarm for a look that finds both, and ends its cool-down.
+    let mut alarm_for = |rows: u64, labels: u64| {
+        env.ok(look_at(&env, [rows, labels], &[false, true]));
+        let deployment = env.deployment();
+        let is_drift = deployment.finding_to_raise(&deployment.revisions[0])?.is_drift;
+        env.ok(raise(1, 0));
+        env.ok(update(1, RevisionUpdate::ExpireAlarm { epoch: 0 }));
+        env.restart();
+        Some(is_drift)
+    };
+
+    assert_eq!(alarm_for(10, 5), FALL);
+    assert_eq!(alarm_for(10, 5), None);
+    assert_eq!(alarm_for(11, 5), DRIFT);
+    assert_eq!(alarm_for(11, 5), None);
+    assert_eq!(alarm_for(11, 6), FALL);
 }
 
 #[test]
@@ -155,20 +191,66 @@ fn only_the_end_of_a_gateways_alarm_starts_the_gateways_tests_again() {
     assert_eq!(expire(&mut env), 1);
 }
 
-#[test]
-fn rows_of_a_revision_that_was_rolled_back_do_not_count_for_its_model() {
-    let env = rolled_out(OnAlarm::Notify);
-    let mut deployment = Deployment::clone(env.deployment());
-    let model_root = deployment.revisions[0].spec.model_root;
-    let watched = |deployment: &Deployment| {
-        Vec::from_iter(deployment.watched_revisions(model_root).map(|revision| revision.number))
-    };
-    assert_eq!(watched(&deployment), [1]);
+/// Starts a revision with the serving model, another code snapshot and this `serve.py`.
+fn start_server(env: &mut TestEnv, code: &str) -> u32 {
+    let deployment = env.deployment();
+    let number = deployment.newest_revision_number() + 1;
+    let mut server = ServerSources::default();
+    server.sources.add(SourceKind::Declared, "file serve.py", &code);
+    let servers = [(deployment.name.clone(), server)].into();
 
-    deployment.revisions[1].spec.model_root = model_root;
-    assert_eq!(watched(&deployment), [1, 2]);
-    deployment.revisions[1].state = RevisionState::RolledBack;
-    assert_eq!(watched(&deployment), [1]);
+    let spec = deployment.serving_revision().expect("one serves").spec.clone();
+    let run = env.submit(
+        "version: 2\nname: server\nstages:\n  serve: { deploy: { name: digits, model: \
+         digits@champion, run: x, capture: { to: traffic } } }\n",
+    );
+    env.resolve();
+
+    let mut command = deploy(spec.model_version, Some(&format!("{run}/serve")));
+    let Command::Deploy(new) = &mut command else { unreachable!() };
+    new.spec = spec;
+    new.spec.code_root = Some(Digest::of(&number.to_le_bytes()));
+    new.sources = Some(ReleaseSources { servers, ..Default::default() });
+    env.ok(command);
+    number
+}
+
+fn watched(env: &TestEnv) -> Vec<u32> {
+    let serving = env.deployment().serving_revision().expect("one serves");
+    let revisions = env.state.watched_revisions(env.deployment(), serving);
+    revisions.iter().map(|revision| revision.number).collect()
+}
+
+#[test]
+fn rows_of_a_revision_that_rolls_out_or_was_rolled_back_do_not_count_for_its_model() {
+    let mut env = rolled_out(OnAlarm::Notify);
+    start_server(&mut env, "other");
+    assert_eq!(watched(&env), [2]);
+
+    env.ok(advance(3, RevisionStep::Serving));
+    assert_eq!(watched(&env), [2, 3]);
+    env.ok(back(None));
+    assert_eq!(watched(&env), [2]);
+}
+
+#[test]
+fn rows_of_another_server_count_until_they_have_shown_a_fall() {
+    let mut env = rolled_out(OnAlarm::Notify);
+    let serve = |env: &mut TestEnv, code: &str| {
+        let number = start_server(env, code);
+        env.ok(advance(number, RevisionStep::Serving));
+        watched(env)
+    };
+
+    assert_eq!(serve(&mut env, "faulty"), [2, 3]);
+    env.ok(look(&env, FALL));
+    env.ok(raise(3, 0));
+
+    assert_eq!(serve(&mut env, "faulty"), [3, 4]);
+    assert_eq!(serve(&mut env, "fixed"), [5]);
+    assert_eq!(serve(&mut env, "faster"), [5, 6]);
+    // The false-alarm rate is not renewed.
+    assert_eq!(env.deployment().next_look_number(), 2);
 }
 
 #[test]
@@ -195,7 +277,8 @@ fn fall_starts_a_run_although_drift_has_just_started_one() {
     // A finding whose run is held back stays, and gets its run after the cool-down.
     env.ok(update(2, RevisionUpdate::ExpireAlarm { epoch: 0 }));
     assert!(action_for(&mut env, FALL).contains("no run starts during the cool-down"));
-    assert!(env.deployment().live.as_ref().is_some_and(|look| look.finding.is_some()));
+    env.ok(update(2, RevisionUpdate::ExpireAlarm { epoch: 0 }));
+    assert!(env.deployment().finding_to_raise(&env.deployment().revisions[1]).is_some());
 }
 
 #[test]

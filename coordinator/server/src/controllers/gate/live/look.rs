@@ -12,7 +12,7 @@ use runyard_evaluation::gate::PromotedMetric;
 use runyard_proto::v1;
 use runyard_requests::grpc_status::{shared_store_status, store_status, task_failed};
 use runyard_state::entity::{
-    Capture, Deployment, LiveBasis, LiveFinding, LiveLook, ModelVersion, Revision,
+    Capture, Deployment, Fingerprint, LiveBasis, LiveFinding, LiveLook, ModelVersion, Revision,
 };
 use runyard_state::{RecordLook, State};
 use runyard_support::{truncate_with_ellipsis, wall_ms};
@@ -104,12 +104,14 @@ impl<'a> Look<'a> {
         let mut report = v1::LiveReport::default();
         let mut labelled_until = None;
         let mut has_rows_for_drift_alarm = false;
+        let mut used_fields = self.used_fields();
         if quality.is_some() || drift.is_some() {
             match self.read_traffic(&tree, quality, drift).await? {
                 Ok(answer) => {
                     report = v1::LiveReport::decode(&answer.report[..]).unwrap_or_default();
                     labelled_until = answer.labelled_until_ms.map(TimestampMs);
                     has_rows_for_drift_alarm = answer.has_rows_for_drift_alarm;
+                    used_fields = answer.used_fields;
                 }
                 Err(failure) => {
                     for reason in quality_reason.iter_mut().chain(&mut drift_reason) {
@@ -144,10 +146,20 @@ impl<'a> Look<'a> {
             number: deployment.next_look_number(),
             report: self.put_blob(report.encode_to_vec()).await?,
             labelled_until,
-            finding: finding(&report, has_rows_for_drift_alarm),
+            used_fields,
+            rows_added: self.capture.rows_added,
+            labels_added: self.capture.labels_added,
+            findings: findings(&report, has_rows_for_drift_alarm),
             basis: self.basis,
         };
         Ok(RecordLook { look, training_summary })
+    }
+
+    /// Returns the fields that earlier looks have found in use. A new model has the same clients.
+    fn used_fields(&self) -> BTreeSet<Fingerprint> {
+        let previous = self.deployment.live.as_deref();
+        let previous = previous.filter(|look| look.basis.dataset == self.basis.dataset);
+        previous.map(|look| look.used_fields.clone()).unwrap_or_default()
     }
 
     fn false_alarm_rate(&self) -> f64 {
@@ -182,17 +194,18 @@ impl<'a> Look<'a> {
             return Ok(Err(format!("the dataset has no {SCHEMA_FILE}")));
         };
 
-        let revisions = || self.deployment.watched_revisions(self.revision.spec.model_root);
-        let created_ms = revisions().map(|revision| revision.created_at.0).min().unwrap_or(0);
+        let revisions = self.state.watched_revisions(self.deployment, self.revision);
+        let created_ms = revisions.iter().map(|revision| revision.created_at.0).min().unwrap_or(0);
         let since_ms = created_ms.saturating_sub(CLOCK_SKEW_MS).max(self.capture.expired_before.0);
         let previous = self.deployment.look_at_serving_model().and_then(|look| look.labelled_until);
 
         let job = TrafficJob {
             schema: job_file(schema),
             files: traffic_files(tree, since_ms, previous.map_or(created_ms, |time| time.0)),
-            revisions: revisions().map(|revision| revision.number.into()).collect(),
+            revisions: revisions.iter().map(|revision| revision.number.into()).collect(),
             since_ms,
             key: self.basis.key.clone(),
+            used_fields: self.used_fields(),
             look: self.deployment.next_look_number(),
             false_alarm_rate: self.signal_rate(),
             quality,
@@ -242,14 +255,20 @@ impl<'a> Look<'a> {
     }
 }
 
-/// Returns the gravest thing in `report` that raises an alarm.
-pub(super) fn finding(
+/// Returns what in `report` raises an alarm, the gravest first.
+pub(super) fn findings(
     report: &v1::LiveReport,
     has_rows_for_drift_alarm: bool,
-) -> Option<LiveFinding> {
+) -> Vec<LiveFinding> {
     let mut metrics = report.quality.iter().flat_map(|quality| &quality.metrics);
     let fall = metrics.find(|metric| metric.has_fallen).map(|metric| (false, &metric.detail));
     let drift = report.drift.as_ref().filter(|drift| drift.has_drifted && has_rows_for_drift_alarm);
-    let (is_drift, reason) = fall.or(drift.map(|drift| (true, &drift.detail)))?;
-    Some(LiveFinding { is_drift, reason: truncate_with_ellipsis(reason, REASON_BYTES_MAX) })
+
+    let found = fall.into_iter().chain(drift.map(|drift| (true, &drift.detail)));
+    found
+        .map(|(is_drift, reason)| LiveFinding {
+            is_drift,
+            reason: truncate_with_ellipsis(reason, REASON_BYTES_MAX),
+        })
+        .collect()
 }

@@ -51,6 +51,15 @@ impl<T, const LIMIT: usize> Highest<T, LIMIT> {
     }
 }
 
+/// The inputs of one row.
+#[derive(Debug)]
+pub(super) struct RequestRow {
+    /// Whether it is a later row of a batch.
+    pub(super) continues_batch: bool,
+    /// The values of the watched fields.
+    pub(super) values: Vec<Value>,
+}
+
 /// The answered rows of one period.
 #[derive(Debug, Default)]
 pub(super) struct Period {
@@ -65,8 +74,7 @@ pub(super) struct TrafficSample {
     /// By their starts.
     pub(super) periods: BTreeMap<u64, Period>,
     pub(super) newest_labelled: Highest<LabelledAnswer, TESTED_ROWS_MAX>,
-    /// The values of the watched fields.
-    pub(super) newest_requests: Highest<Vec<Value>, COMPARED_REQUESTS_MAX>,
+    pub(super) newest_requests: Highest<RequestRow, COMPARED_REQUESTS_MAX>,
     /// The labelled rows whose answers have no recognized field.
     pub(super) unanswered_rows: u64,
 }

@@ -6,11 +6,12 @@ use runyard_capture::{Join, Label, Labels, SCHEMA_FILE, Schema, TableFile, write
 use runyard_evaluation::gate::{CheckSpec, GateSpec, promoted_metrics};
 use runyard_evaluation::results::{ResultsOptions, parse};
 use runyard_proto::v1;
+use runyard_state::entity::Fingerprint;
 use runyard_types::{CaptureSettings, TimestampMs, decode, encode};
 
 use super::answers::{AnswerColumns, input_fields};
 use super::files::{Budget, choose_traffic, spread};
-use super::look::finding;
+use super::look::findings;
 use super::traffic::{DriftTask, QualityTask, TrafficJob};
 use super::training::{SharedTables, TrainingJob, TrainingSummary};
 use crate::controllers::gate::job::JobFile;
@@ -70,6 +71,16 @@ impl Traffic {
         quality: Option<QualityTask>,
         drift: Option<DriftTask>,
     ) -> (v1::LiveReport, bool) {
+        self.next_look(quality, drift, &mut BTreeSet::new())
+    }
+
+    /// Like [`Self::look`], after looks that have found `used_fields`, which it updates.
+    fn next_look(
+        &self,
+        quality: Option<QualityTask>,
+        drift: Option<DriftTask>,
+        used_fields: &mut BTreeSet<Fingerprint>,
+    ) -> (v1::LiveReport, bool) {
         let schema = self.schema.to_file().expect("it writes");
         let job = TrafficJob {
             schema: file(SCHEMA_FILE, schema.len()),
@@ -77,6 +88,7 @@ impl Traffic {
             revisions: [1, 3].into(),
             since_ms: 0,
             key: None,
+            used_fields: used_fields.clone(),
             look: 1,
             false_alarm_rate: 0.005,
             quality,
@@ -86,7 +98,8 @@ impl Traffic {
         let job: TrafficJob = decode("a job", &encode(&job)).expect("the child can read it");
         let answer = job.run(&mut &[&schema[..], &self.bytes].concat()[..]).expect("an answer");
         let report = v1::LiveReport::decode(&answer.report[..]).expect("a report");
-        let raises_alarm = finding(&report, answer.has_rows_for_drift_alarm).is_some();
+        let raises_alarm = !findings(&report, answer.has_rows_for_drift_alarm).is_empty();
+        *used_fields = answer.used_fields;
         (report, raises_alarm)
     }
 
@@ -245,6 +258,34 @@ fn recent_requests_without_any_field_are_drift() {
 
     let (report, raises_alarm) = traffic.look(None, Some(task));
     assert!(raises_alarm, "{report:?}");
+}
+
+#[test]
+fn missing_field_is_drift_only_if_it_was_in_use() {
+    const USUAL: &str = r#"{"age": 1}"#;
+    const WITH_PLAN: &str = r#"{"age": 1, "plan": 2}"#;
+    let train = format!("age,plan\n{}", "1,2\n".repeat(1000));
+    let table = summarize(&[("0/train.csv", train.as_bytes())], &["age", "plan"]).table;
+    let training = TrainingSummary { reference: "train".into(), fields: BTreeSet::new(), table };
+
+    // Looks at `count` requests, of which the first `special` have `body`.
+    let mut used_fields = BTreeSet::new();
+    let mut raises_alarm = |count: u64, special: u64, body: &str| {
+        let traffic = Traffic::new(count, 0, |number| {
+            answered(1, if number < special { body } else { USUAL }.into(), "1".into())
+        });
+        let fields = vec!["age".to_owned(), "plan".to_owned()];
+        let task = DriftTask { training: training.clone(), fields, tolerance: 0.1 };
+        traffic.next_look(None, Some(task), &mut used_fields).1
+    };
+
+    let batch = format!(r#"{{"instances": [{}]}}"#, [WITH_PLAN; 200].join(","));
+    assert!(!raises_alarm(2, 1, WITH_PLAN));
+    assert!(!raises_alarm(1000, 1, WITH_PLAN));
+    assert!(!raises_alarm(1000, 1, &batch));
+
+    assert!(!raises_alarm(1000, 1000, WITH_PLAN));
+    assert!(raises_alarm(1000, 0, WITH_PLAN));
 }
 
 #[test]

@@ -11,12 +11,14 @@ use runyard_evaluation::gate::{
     UnexpectedLabels, is_confidence, look_for_falls, share_of_look,
 };
 use runyard_proto::v1;
+use runyard_state::entity::Fingerprint;
 use runyard_tables::{Cell, CellKind};
 use serde::{Deserialize, Serialize};
 
 use super::answers::AnswerColumns;
-use super::sample::TrafficSample;
+use super::sample::{RequestRow, TrafficSample};
 use super::training::TrainingSummary;
+use super::used_fields::{field_id, fields_in_use};
 use crate::controllers::gate::job::{JobFile, read_exactly};
 
 /// Drift raises no alarm with fewer rows. A model's first few are those of one hour of the day.
@@ -35,6 +37,8 @@ pub(super) struct TrafficJob {
     /// The earliest time of a row that counts.
     pub(super) since_ms: u64,
     pub(super) key: Option<String>,
+    /// The request fields that earlier looks have found in use.
+    pub(super) used_fields: BTreeSet<Fingerprint>,
     /// The number of this look.
     pub(super) look: u64,
     /// The false-alarm rate of each of `quality` and `drift`, over all looks.
@@ -63,6 +67,8 @@ pub(super) struct TrafficAnswer {
     pub(super) labelled_until_ms: Option<u64>,
     /// Whether enough rows were compared for drift to raise an alarm.
     pub(super) has_rows_for_drift_alarm: bool,
+    /// The job's `used_fields`, and those that it has found in use.
+    pub(super) used_fields: BTreeSet<Fingerprint>,
 }
 
 impl TrafficJob {
@@ -80,18 +86,27 @@ impl TrafficJob {
             self.read_file(&file.name, &bytes, &schema, &mut sample, &mut rows_read)?;
         }
 
+        let rows = Vec::from_iter(sample.newest_requests.items());
+        let mut used_fields = self.used_fields.clone();
+        used_fields.extend(self.drift.iter().flat_map(|task| fields_in_use(&task.fields, &rows)));
+
         let report = v1::LiveReport {
             quality: self.quality.as_ref().map(|task| self.quality(task, &sample)),
-            drift: self.drift.as_ref().map(|task| self.drift(task, &sample)),
+            drift: self.drift.as_ref().map(|task| self.drift(task, &rows, &used_fields)),
             ..Default::default()
         };
         let labelled_until_ms = sample.newest_labelled.highest_rank().map(|(time_ms, _)| time_ms);
-        let has_rows_for_drift_alarm =
-            sample.newest_requests.items().count() >= DRIFT_ALARM_ROWS_MIN;
+        let has_rows_for_drift_alarm = rows.len() >= DRIFT_ALARM_ROWS_MIN;
         Ok(TrafficAnswer {
             report: report.encode_to_vec(),
             labelled_until_ms,
             has_rows_for_drift_alarm,
+            // Among a model's first few rows, even a stray request is a large share.
+            used_fields: if has_rows_for_drift_alarm {
+                used_fields
+            } else {
+                self.used_fields.clone()
+            },
         })
     }
 
@@ -111,8 +126,14 @@ impl TrafficJob {
 
         let key = self.key.as_deref().map(columns::of_request_field).unwrap_or_default();
         let answers = self.quality.as_ref().map(|task| &task.answers);
-        let mut names =
-            vec![columns::TIME, columns::REVISION, columns::OUTCOME, columns::LABEL, &key];
+        let mut names = vec![
+            columns::TIME,
+            columns::REVISION,
+            columns::OUTCOME,
+            columns::ROW,
+            columns::LABEL,
+            &key,
+        ];
         names.extend(inputs.iter().map(String::as_str));
         names.extend(answers.iter().flat_map(|answers| answers.names()));
 
@@ -122,6 +143,7 @@ impl TrafficJob {
                 Value::Time(time_ms),
                 Value::Int(revision),
                 Value::Text(outcome),
+                position,
                 label,
                 key,
                 rest @ ..,
@@ -139,7 +161,10 @@ impl TrafficJob {
             *rows_read += 1;
             let order = (*time_ms, *rows_read);
             let (request, answer) = rest.split_at(inputs.len());
-            sample.newest_requests.offer(order, || request.to_vec());
+            let continues_batch = matches!(position, Value::Int(1..));
+            sample
+                .newest_requests
+                .offer(order, || RequestRow { continues_batch, values: request.to_vec() });
 
             let has_label = *label != Value::Null;
             match answers.filter(|_| has_value(answer)) {
@@ -208,17 +233,26 @@ impl TrafficJob {
         }
     }
 
-    fn drift(&self, task: &DriftTask, sample: &TrafficSample) -> v1::LiveDrift {
-        let texts: Vec<Vec<(CellKind, String)>> = (sample.newest_requests.items())
-            .map(|request| {
-                request.iter().map(|value| (kind_of(value), value.to_string())).collect()
+    fn drift(
+        &self,
+        task: &DriftTask,
+        rows: &[&RequestRow],
+        used_fields: &BTreeSet<Fingerprint>,
+    ) -> v1::LiveDrift {
+        let fields = task.fields.iter().map(String::as_str).enumerate();
+        let (indexes, fields): (Vec<usize>, Vec<&str>) =
+            fields.filter(|(_, field)| used_fields.contains(&field_id(field))).unzip();
+
+        let texts: Vec<Vec<(CellKind, String)>> = (rows.iter())
+            .map(|row| {
+                let values = indexes.iter().filter_map(|index| row.values.get(*index));
+                values.map(|value| (kind_of(value), value.to_string())).collect()
             })
             .collect();
         let requests: Vec<Vec<Cell<'_>>> = (texts.iter())
             .map(|request| request.iter().map(|(kind, text)| Cell::new(*kind, text)).collect())
             .collect();
 
-        let fields: Vec<&str> = task.fields.iter().map(String::as_str).collect();
         let rate = self.false_alarm_rate * share_of_look(self.look);
         let TrainingSummary { reference, table, .. } = &task.training;
         let view = v1::LiveDrift { reference: reference.clone(), ..Default::default() };
