@@ -123,7 +123,7 @@ async fn send(client: &CoordinatorClient, upload: &SegmentUpload) -> Result<Uplo
     let answer = rpc.upload_capture(retry::request_with_timeout(request, RPC_TIMEOUT)).await;
 
     match answer.map(tonic::Response::into_inner) {
-        Ok(receipt) if receipt.is_unwanted => Ok(UploadResult::Refused),
+        Ok(receipt) if receipt.is_unwanted => Ok(UploadResult::Unwanted),
         Ok(receipt) if receipt.is_duplicate => Ok(UploadResult::Duplicate),
         Ok(_) => Ok(UploadResult::Accepted),
         Err(status) if status.code() == Code::InvalidArgument => {

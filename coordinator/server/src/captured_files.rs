@@ -1,14 +1,15 @@
 //! Reads the files of a captured dataset's version from the blob store.
 
-use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use runyard_blobs::tree::{ContentReader, read_file};
+use bytes::Bytes;
+use runyard_blobs::tree::{ChunkSource, ContentReader, read_file};
 use runyard_blobs::{BlobStore, StoreError, Tree, TreeFile};
 use runyard_requests::grpc_status::{store_status, task_failed};
-use runyard_tables::{TableBytes, TableFile};
+use runyard_tables::TableFile;
 use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName};
+use runyard_web::stored_table;
 use tonic::Status;
 
 /// Size limit of a file that is read whole.
@@ -60,26 +61,20 @@ pub(crate) fn table(
     project: &ProjectName,
     file: &TreeFile,
 ) -> TableFile<'static> {
-    let reader = Mutex::new(ContentReader::of_chunks(&file.chunks));
-    let (store, project) = (Arc::clone(store), project.clone());
-    TableFile::Shared(Arc::new(StoredTable { store, project, size: file.size, reader }))
+    let source = ProjectChunks { store: Arc::clone(store), project: project.clone() };
+    let reader = ContentReader::of_chunks(&file.chunks);
+    TableFile::Shared(stored_table(Arc::new(source), reader, file.size))
 }
 
-struct StoredTable {
+struct ProjectChunks {
     store: Arc<BlobStore>,
     project: ProjectName,
-    size: u64,
-    reader: Mutex<ContentReader>,
 }
 
-impl TableBytes for StoredTable {
-    fn size(&self) -> u64 {
-        self.size
-    }
+impl ChunkSource for ProjectChunks {
+    type Error = StoreError;
 
-    fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
-        let source = self.store.chunk_source(&self.project);
-        reader.read(&source, offset, length as u64).map_err(io::Error::other)
+    fn chunk(&self, id: &Digest) -> Result<Bytes, StoreError> {
+        self.store.chunk_source(&self.project).chunk(id)
     }
 }

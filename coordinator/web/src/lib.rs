@@ -20,6 +20,7 @@ mod previews;
 mod rpc;
 mod sources;
 pub mod sse;
+mod stored_table;
 mod utf8;
 
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use runyard_requests::auth::middleware::guard_route;
 
 pub use self::context::{DynFleet, DynRuns, WebContext, WebHost};
 pub use self::previews::preview_child_main;
+pub use self::stored_table::stored_table;
 
 /// Maximum request body size in bytes. Except for webhooks and RPCs, which have their own limits, the
 /// only body is a login.

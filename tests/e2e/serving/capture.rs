@@ -1,36 +1,21 @@
 //! Requests through a real gateway become a dataset, which takes labels.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::sync::Arc;
 
 use runyard_harness::wait_for;
 
 use super::fixture::{Shop, TIMEOUT};
-
-/// Sends a JSON request with this ID.
-fn post(shop: &Shop, id: &str, body: &str) {
-    let mut stream = TcpStream::connect(shop.gateway()).expect("the gateway accepts");
-    stream.set_read_timeout(Some(TIMEOUT * 3)).expect("a timeout");
-    let request = format!(
-        "POST /shop/predict HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nx-request-id: {id}\r\n\
-         content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).expect("the request is sent");
-
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("a response");
-    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
-}
+use super::traffic::predict;
 
 #[test]
 fn requests_become_rows_that_take_labels() {
     let shop = Shop::start(&["capture: { to: traffic, every: 1s, drop: email }"]);
     shop.deploy("one");
     shop.wait_for_mode("one");
-    post(&shop, "first", r#"{"age": 31, "email": "ada@example.org"}"#);
-    post(&shop, "second", r#"{"age": 45, "email": "bob@example.org"}"#);
+    predict(shop.gateway(), "first", r#"{"age": 31, "email": "ada@example.org"}"#)
+        .expect("an answer");
+    predict(shop.gateway(), "second", r#"{"age": 45, "email": "bob@example.org"}"#)
+        .expect("an answer");
 
     shop.write(&[("labels.csv", "request_id,label\nfirst,yes\nsecond,no\nthird,no\n")]);
     wait_for("both rows to match", TIMEOUT, || {
@@ -64,7 +49,7 @@ fn stopping_gateway_uploads_its_spool() {
     let mut shop = Shop::start(&["capture: { to: traffic }"]);
     shop.deploy("one");
     shop.wait_for_mode("one");
-    post(&shop, "last", r#"{"age": 31}"#);
+    predict(shop.gateway(), "last", r#"{"age": 31}"#).expect("an answer");
 
     shop.cluster.terminate("node-1");
     shop.write(&[("labels.csv", "request_id,label\nlast,yes\n")]);
@@ -80,7 +65,7 @@ fn drift_check_of_whole_versions_compares_only_the_requests() {
     let shop = Shop::start(&["capture: { to: traffic, every: 1s }"]);
     shop.deploy("one");
     shop.wait_for_mode("one");
-    post(&shop, "first", r#"{"age": 31}"#);
+    predict(shop.gateway(), "first", r#"{"age": 31}"#).expect("an answer");
     shop.wait_until("the row", |it| it["capture"]["rows"] == 1);
 
     let input = r#"{ from: "dataset://own", checks: [{ drift: "dataset://traffic@1" }] }"#;

@@ -1,11 +1,9 @@
 //! Captured traffic raises an alarm for drift, and then, with labels, for a fall in quality.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-
 use runyard_harness::{Cluster, wait_for};
 
 use super::fixture::{BINARY, HEADER, Shop, TIMEOUT};
+use super::traffic::predict;
 
 const STAGES: &str = r#"  train:
     run: cp server.py out
@@ -59,18 +57,7 @@ fn lines(line: impl Fn(u32) -> String) -> Vec<String> {
 fn post_batch(shop: &Shop) -> Result<(), String> {
     let people = lines(|row| format!(r#"{{"age": {}}}"#, 100 + row % 40));
     let body = format!(r#"{{"instances": [{}]}}"#, people.join(","));
-    let mut stream = TcpStream::connect(shop.gateway()).expect("the gateway accepts");
-    stream.set_read_timeout(Some(TIMEOUT * 3)).expect("a timeout");
-    let request = format!(
-        "POST /shop/predict HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nx-request-id: batch\r\n\
-         content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
-        body.len()
-    );
-
-    let mut response = String::new();
-    let sent =
-        stream.write_all(request.as_bytes()).and_then(|()| stream.read_to_string(&mut response));
-    if sent.is_ok() && response.starts_with("HTTP/1.1 200") { Ok(()) } else { Err(response) }
+    predict(shop.gateway(), "batch", &body)
 }
 
 #[test]

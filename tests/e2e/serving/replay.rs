@@ -1,27 +1,9 @@
 //! Captured requests are replayed before a rollout.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use serde_json::json;
 
-use serde_json::{Value, json};
-
-use super::fixture::{Shop, TIMEOUT};
-
-fn post(shop: &Shop, id: &str, body: &Value) -> String {
-    let mut stream = TcpStream::connect(shop.gateway()).expect("the gateway accepts");
-    stream.set_read_timeout(Some(TIMEOUT * 3)).expect("a timeout");
-    let body = body.to_string();
-    let request = format!(
-        "POST /shop/predict HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nx-request-id: {id}\r\n\
-         content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).expect("the request is sent");
-
-    let mut response = String::new();
-    stream.read_to_string(&mut response).expect("a response");
-    response
-}
+use super::fixture::Shop;
+use super::traffic::predict;
 
 #[test]
 fn replay_stops_a_revision_that_fails_captured_requests_and_reports_changed_answers() {
@@ -36,8 +18,8 @@ fn replay_stops_a_revision_that_fails_captured_requests_and_reports_changed_answ
     // so it is not captured.
     shop.wait_for_mode("one");
     for x in 1..=3 {
-        let response = post(&shop, &format!("r{x}"), &json!({ "x": x }));
-        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        let body = json!({ "x": x }).to_string();
+        predict(shop.gateway(), &format!("r{x}"), &body).expect("an answer");
     }
     shop.wait_until("the captured requests", |it| {
         it["revisions"][0]["requests"] == 4 && it["capture"]["rows"] == 3

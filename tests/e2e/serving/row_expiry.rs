@@ -1,11 +1,9 @@
 //! Captured rows expire without traffic, and what needs them says so.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-
 use runyard_harness::wait_for;
 
 use super::fixture::{Shop, TIMEOUT};
+use super::traffic::predict;
 
 const TRAIN: &str = r#"version: 2
 name: retrain
@@ -16,15 +14,6 @@ stages:
     outputs: { model: { path: out, type: model, register: churn } }
     run: mkdir out; echo weights > out/weights
 "#;
-
-fn send(shop: &Shop) {
-    let body = r#"{"customer": 7}"#;
-    let mut stream = TcpStream::connect(shop.gateway()).expect("the gateway accepts");
-    let head = "POST /shop/predict HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
-                content-type: application/json";
-    write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).expect("it is sent");
-    stream.read_to_end(&mut Vec::new()).expect("a response");
-}
 
 fn wait_for_text(shop: &Shop, command: &[&str], text: &str) {
     wait_for(text, TIMEOUT, || {
@@ -39,7 +28,7 @@ fn alias_postpones_expiry_and_the_lineage_then_shows_it() {
     shop.deploy("one");
     shop.wait_for_mode("one");
     wait_for("a row", TIMEOUT, || {
-        send(&shop);
+        predict(shop.gateway(), "any", r#"{"customer": 7}"#)?;
         let found = shop.cli(&["datasets", "get", "traffic"]);
         if found.code == Some(0) { Ok(()) } else { Err(found.to_string()) }
     });

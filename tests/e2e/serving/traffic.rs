@@ -71,7 +71,21 @@ pub(super) fn post(
     headers: &str,
     patience: Duration,
 ) -> Result<(), String> {
-    let body = r#"{"inputs": [[1]]}"#;
+    post_body(gateway, path, headers, r#"{"inputs": [[1]]}"#, patience)
+}
+
+/// Sends a JSON request with this ID to `/predict`, and expects status 200.
+pub(super) fn predict(gateway: SocketAddr, id: &str, body: &str) -> Result<(), String> {
+    post_body(gateway, "predict", &format!("x-request-id: {id}\r\n"), body, TIMEOUT * 3)
+}
+
+fn post_body(
+    gateway: SocketAddr,
+    path: &str,
+    headers: &str,
+    body: &str,
+    patience: Duration,
+) -> Result<(), String> {
     let request = format!(
         "POST /shop/{path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{headers}\
          content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",

@@ -1,9 +1,10 @@
-//! The segments of one deployment that wait for their upload.
+//! The segments of one deployment for one dataset that wait for their upload.
 //!
 //! The leader recognizes a repeated upload by the spool's ID and the segment's sequence number. A
 //! spool takes a new ID whenever it is opened, so after its folder was restored or copied, old
 //! segments are still recognized and new ones are not mistaken for them.
 
+mod ending;
 mod scrub;
 #[cfg(test)]
 mod tests;
@@ -64,6 +65,10 @@ pub(super) struct Spool {
     id: String,
     last_sequence: u64,
     bytes_max: u64,
+    /// The size of the deployment's other spools, which count towards `bytes_max` too.
+    pub(super) sibling_bytes: u64,
+    /// Since when the routes no longer name this spool.
+    ended_at: Option<Instant>,
     state: SpoolState,
     /// What the state file holds, if this spool has written it.
     saved_state: Option<SpoolState>,
@@ -112,6 +117,8 @@ impl Spool {
             id: random_id(),
             last_sequence: closed.last().map_or(0, |segment| segment.sequence),
             bytes_max,
+            sibling_bytes: 0,
+            ended_at: None,
             drop: DropFields::new(&settings.drop),
             state: SpoolState { name, settings, skipped, matched },
             saved_state: None,
@@ -135,7 +142,7 @@ impl Spool {
     }
 
     pub(super) fn add_request(&mut self, request: RawRequest) {
-        if self.used_bytes() >= self.bytes_max {
+        if self.used_bytes() + self.sibling_bytes >= self.bytes_max {
             return self.count(SkipReason::SpoolFull, 1);
         }
 
@@ -152,7 +159,9 @@ impl Spool {
 
     /// Adds a label. Its receipt is sent by the next flush.
     pub(super) fn add_label(&mut self, label: LabelRecord, receipt: LabelReceipt) {
-        if self.used_bytes() >= self.bytes_max.saturating_add(LABEL_RESERVE_BYTES) {
+        if self.used_bytes() + self.sibling_bytes
+            >= self.bytes_max.saturating_add(LABEL_RESERVE_BYTES)
+        {
             let _ = receipt.send(Err("the gateway's spool is full until a coordinator empties it"));
         } else if scrub::fits_key(&label, &self.state.settings) {
             self.receipts.push(receipt);

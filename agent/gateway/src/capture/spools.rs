@@ -1,8 +1,12 @@
 //! All spools of a gateway, each a folder under `capture/` in its state directory. The writer
 //! thread fills them, and the daemon empties them.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -15,6 +19,7 @@ use tokio::sync::Notify;
 use super::spool::{SegmentUpload, Spool, SpoolName, UploadResult};
 
 const FOLDER: &str = "capture";
+/// Size limit of all spools of one deployment.
 const SPOOL_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The records that wait for their upload. Methods that are not async may wait for the disk.
@@ -62,11 +67,21 @@ impl CaptureSpools {
         self.lock().values_mut().for_each(Spool::close_segment);
     }
 
-    /// Deletes a segment that the leader has answered for good.
+    /// Deletes a segment that the leader has answered for good, or the whole of an ended spool that
+    /// it does not want.
     pub fn finish_upload(&self, upload: &SegmentUpload, result: UploadResult) {
-        if let Some(spool) = self.lock().get_mut(&upload.name) {
-            spool.finish_upload(upload, result);
+        let (mut spools, name) = (self.lock(), &upload.name);
+        let Some(spool) = spools.get_mut(name) else { return };
+        if result != UploadResult::Unwanted || !spool.has_ended() {
+            return spool.finish_upload(upload, result);
         }
+
+        tracing::info!(
+            deployment = %name.deployment, dataset = %name.dataset, bytes = spool.used_bytes(),
+            "the deployment or its captured rows were removed; deleting what was not uploaded"
+        );
+        spools.remove(name);
+        delete_folder(&self.folder_of(name));
     }
 
     /// Opens the spools of earlier gateways with their stored settings, so that their records
@@ -84,27 +99,25 @@ impl CaptureSpools {
         }
     }
 
-    /// Applies the settings of all deployments that capture, and deletes every other spool.
+    /// Applies the settings of all deployments that capture, and ends every other spool. Only the
+    /// leader can tell whether the records of such a spool are still wanted.
     pub(super) fn set_settings(&self, wanted: BTreeMap<SpoolName, CaptureSettings>) {
         let mut spools = self.lock();
-        for (name, spool) in spools.iter().filter(|(name, _)| !wanted.contains_key(name)) {
-            tracing::info!(
-                deployment = %name.deployment, dataset = %name.dataset, bytes = spool.used_bytes(),
-                "capture has ended; deleting the records that were not uploaded"
-            );
+        for (name, spool) in spools.iter_mut().filter(|(name, _)| !wanted.contains_key(name)) {
+            let later = wanted.iter().find(|(other, _)| are_siblings(name, other));
+            spool.end(later.map(|(_, settings)| settings), Instant::now());
         }
-        spools.retain(|name, _| wanted.contains_key(name));
 
-        let kept_folders: Vec<PathBuf> = wanted.keys().map(|name| self.folder_of(name)).collect();
-        for folder in self.subfolders().filter(|folder| !kept_folders.contains(folder)) {
-            if let Err(error) = fs::remove_dir_all(folder) {
-                tracing::warn!(%error, "failed to delete a capture spool that is no longer wanted");
-            }
+        // Without its settings, a folder could neither be uploaded nor expire.
+        let names = spools.keys().chain(wanted.keys());
+        let known_folders: Vec<PathBuf> = names.map(|name| self.folder_of(name)).collect();
+        for folder in self.subfolders().filter(|folder| !known_folders.contains(folder)) {
+            delete_folder(&folder);
         }
 
         for (name, settings) in wanted {
             match spools.get_mut(&name) {
-                Some(spool) => spool.set_settings(settings),
+                Some(spool) => spool.resume(settings),
                 None => {
                     let folder = self.folder_of(&name);
                     spools
@@ -114,14 +127,18 @@ impl CaptureSpools {
         }
     }
 
-    /// Expires records, and wakes the daemon if an upload is due.
+    /// Expires records, wakes the daemon if an upload is due, and deletes the finished spools.
     pub(super) fn maintain(&self, now: Instant, wall_time: TimestampMs) {
-        for spool in self.lock().values_mut() {
+        self.lock().retain(|name, spool| {
             spool.maintain(now, wall_time);
-            if spool.is_upload_due(now) {
+            let is_finished = spool.is_finished(now);
+            if is_finished {
+                delete_folder(&self.folder_of(name));
+            } else if spool.is_upload_due(now) {
                 self.upload_due.notify_one();
             }
-        }
+            !is_finished
+        });
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<SpoolName, Spool>> {
@@ -134,5 +151,35 @@ impl CaptureSpools {
 
     fn subfolders(&self) -> impl Iterator<Item = PathBuf> {
         fs::read_dir(&self.folder).into_iter().flatten().flatten().map(|entry| entry.path())
+    }
+}
+
+/// Returns a spool that is about to get a record, and tells it how much of its limit is taken by others.
+pub(super) fn spool_to_fill<'a>(
+    spools: &'a mut BTreeMap<SpoolName, Spool>,
+    name: &SpoolName,
+) -> Option<&'a mut Spool> {
+    let is_sibling = |(other, _): &(&SpoolName, &Spool)| are_siblings(name, other);
+    let before = spools.range::<SpoolName, _>(..name).rev().take_while(is_sibling);
+    let after = spools.range::<SpoolName, _>((Bound::Excluded(name), Bound::Unbounded));
+    let siblings = before.chain(after.take_while(is_sibling));
+    let sibling_bytes = siblings.map(|(_, spool)| spool.used_bytes()).sum();
+
+    let spool = spools.get_mut(name)?;
+    spool.sibling_bytes = sibling_bytes;
+    Some(spool)
+}
+
+/// Returns whether two spools belong to one deployment.
+fn are_siblings(first: &SpoolName, second: &SpoolName) -> bool {
+    first.deployment == second.deployment && first.project == second.project
+}
+
+fn delete_folder(folder: &Path) {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            tracing::warn!(%error, "failed to delete a capture spool that is no longer wanted");
+        }
+        _ => {}
     }
 }

@@ -9,7 +9,7 @@ use runyard_types::TimestampMs;
 use tokio_util::task::TaskTracker;
 
 use super::queue::{Batch, CaptureQueue};
-use super::spools::CaptureSpools;
+use super::spools::{CaptureSpools, spool_to_fill};
 
 /// The longest time between two looks at the spools.
 const TICK: Duration = Duration::from_millis(250);
@@ -59,7 +59,7 @@ fn run(queue: &CaptureQueue, spools: &CaptureSpools) {
     }
 }
 
-/// Writes a batch. Records of a deployment that no longer captures have no spool, and are discarded.
+/// Writes a batch. Records whose spool has been deleted are discarded.
 fn write(batch: Batch, spools: &CaptureSpools) {
     if let Some(settings) = batch.settings {
         spools.set_settings(settings);
@@ -72,12 +72,12 @@ fn write(batch: Batch, spools: &CaptureSpools) {
         }
     }
     for (name, request) in batch.requests {
-        if let Some(spool) = spools.get_mut(&*name) {
+        if let Some(spool) = spool_to_fill(&mut spools, &name) {
             spool.add_request(request);
         }
     }
     for (name, label, receipt) in batch.labels {
-        if let Some(spool) = spools.get_mut(&*name) {
+        if let Some(spool) = spool_to_fill(&mut spools, &name) {
             spool.add_label(label, receipt);
         }
     }

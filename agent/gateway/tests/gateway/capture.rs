@@ -219,7 +219,8 @@ async fn sample_takes_some_requests() {
 }
 
 #[tokio::test]
-async fn restarted_gateway_captures_without_a_coordinator_until_capture_is_removed() {
+async fn restarted_gateway_captures_without_a_coordinator_and_keeps_labels_when_capture_is_removed()
+{
     let backend = model().await;
     let start = |folder| Env::start_with(folder, |it| GatewayOptions { boot_id: "1".into(), ..it });
     let first = start(tempfile::tempdir().expect("a folder")).await;
@@ -237,9 +238,8 @@ async fn restarted_gateway_captures_without_a_coordinator_until_capture_is_remov
     let third = start(second.folder).await;
     assert_eq!(third.post(FEEDBACK, r#"{"key": 7, "label": 1}"#).await.status, 200);
     third.gateway.set_routes(vec![Route { capture: None, ..capturing(&backend) }]);
-    assert_eq!(stop(&third).await.labels, 0);
-    let spools = fs_err::read_dir(third.folder.path().join("gateway/capture"));
-    assert_eq!(spools.expect("a folder").count(), 0);
+    assert_eq!(third.post(FEEDBACK, r#"{"key": 8, "label": 1}"#).await.status, 400);
+    assert_eq!(stop(&third).await.labels, 1);
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Tests which releases change what a deployment captures.
 
-use runyard_state::{Command, RemoveDeployment};
+use runyard_state::{Command, RemoveDataset, RemoveDeployment};
 
 use crate::cluster::Cluster;
 use crate::team::{name, project};
@@ -30,6 +30,31 @@ fn change_of_capture_alone_keeps_the_revision() {
     cluster.edit_pipeline("      capture: { to: other }\n", "").push().has_revisions(1);
     assert_eq!(recording(&cluster), None);
     assert_eq!(cluster.env.state.captures.size(), 2, "both stay captured");
+}
+
+#[test]
+fn earlier_dataset_takes_uploads_under_the_latest_drop_until_it_or_the_deployment_is_removed() {
+    let (project, dataset, principal) = (project(), name("traffic"), "ann".to_owned());
+    let rows = RemoveDataset { project: project.clone(), dataset, version: None, principal };
+    let deployment = RemoveDeployment {
+        project: project.clone(),
+        deployment: name("m"),
+        principal: "ann".into(),
+    };
+
+    for removal in [Command::RemoveDataset(rows), Command::RemoveDeployment(deployment)] {
+        let mut cluster = capturing();
+        cluster.edit_pipeline("to: traffic", "to: other, drop: email").push();
+        cluster.edit_pipeline("      capture: { to: other, drop: email }\n", "").push();
+        let earlier = |cluster: &Cluster| {
+            cluster.env.state.capture(&project, &name("traffic")).cloned().expect("it is captured")
+        };
+        assert!(earlier(&cluster).takes_uploads());
+        assert_eq!(Vec::from_iter(earlier(&cluster).dropped_fields()), ["email"]);
+
+        cluster.apply(removal);
+        assert!(!earlier(&cluster).takes_uploads());
+    }
 }
 
 #[test]

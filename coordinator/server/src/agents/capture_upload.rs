@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-use runyard_capture::record::{DropFields, SEGMENT_BYTES_MAX, append_record, read_segment};
+use runyard_capture::record::{
+    DropFields, Record, SEGMENT_BYTES_MAX, SkipReason, append_record, read_segment,
+};
 use runyard_proto::agent::{CaptureReceipt, CaptureUpload};
 use runyard_requests::admission::storage_quota::check_storage_quota;
 use runyard_requests::grpc_status::{
@@ -14,8 +15,9 @@ use runyard_requests::grpc_status::{
 use runyard_requests::names;
 use runyard_state::entity::Capture;
 use runyard_state::{AddCaptureSegment, Command};
+use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
-use runyard_types::{DatasetName, NodeName};
+use runyard_types::{DatasetName, NodeName, TimestampMs};
 use tonic::Status;
 
 use super::context::ReportContext;
@@ -23,6 +25,9 @@ use super::context::ReportContext;
 /// Maximum length of a spool's ID and of a reason for skips.
 const NAME_BYTES_MAX: usize = 64;
 const SKIP_REASONS_MAX: usize = 32;
+/// For how long after the end of a recording its requests are taken. This covers the way of the new
+/// settings to the gateways, and the difference between clocks.
+const LATE_REQUESTS_MS: u64 = 60_000;
 
 pub(crate) async fn receive(
     ctx: &ReportContext,
@@ -42,7 +47,8 @@ pub(crate) async fn receive(
             "node {node} runs no gateway, so it cannot upload captured traffic"
         )));
     }
-    let is_wanted = |it: &&Capture| it.is_recording && it.deployment.as_str() == upload.deployment;
+    let is_wanted =
+        |it: &&Capture| it.takes_uploads() && it.deployment.as_str() == upload.deployment;
     let Some(capture) = view.state.capture(&project, &dataset).filter(is_wanted).cloned() else {
         return Ok(CaptureReceipt { is_duplicate: false, is_unwanted: true });
     };
@@ -61,6 +67,7 @@ pub(crate) async fn receive(
         blob: None,
         bytes: 0,
         records: 0,
+        newest: TimestampMs(0),
         skipped: std::mem::take(&mut upload.skipped).into_iter().collect(),
         matched_drop: std::mem::take(&mut upload.matched_drop),
     };
@@ -100,7 +107,7 @@ fn store_segment(
     ctx: &ReportContext,
     capture: &Capture,
     upload: CaptureUpload,
-    command: AddCaptureSegment,
+    mut command: AddCaptureSegment,
 ) -> Result<AddCaptureSegment, Status> {
     if upload.segment.is_empty() {
         return Ok(command);
@@ -108,31 +115,62 @@ fn store_segment(
     capture.check_not_full().map_err(|refusal| refusal_status(&refusal))?;
     check_storage_quota(&ctx.replicated, &ctx.store, &capture.project)?;
 
-    let (segment, records) = permitted_records(capture, upload);
+    let segment = permitted_records(capture, &upload, &mut command);
     if segment.is_empty() {
         return Ok(command);
     }
 
     let bytes = segment.len() as u64;
     let blob = ctx.store.put_blob(&capture.project, segment).map_err(shared_store_status)?;
-    Ok(AddCaptureSegment { blob: Some(blob), bytes, records, ..command })
+    // A gateway's clock that is ahead must not postpone the expiry.
+    let newest = command.newest.min(TimestampMs(wall_ms()));
+    Ok(AddCaptureSegment { blob: Some(blob), bytes, newest, ..command })
 }
 
-/// Returns the segment as the current settings allow it, and the number of its records. The gateway
-/// may have had older settings.
-fn permitted_records(capture: &Capture, upload: CaptureUpload) -> (Bytes, u64) {
-    let dropped = DropFields::new(&capture.settings.drop);
-    if DropFields::new(&upload.applied_drop).covers(&dropped) {
-        return (upload.segment, upload.requests.saturating_add(upload.labels));
+/// Returns the segment as the current settings allow it, and counts its records in `command`. The
+/// gateway may have had older settings.
+fn permitted_records(
+    capture: &Capture,
+    upload: &CaptureUpload,
+    command: &mut AddCaptureSegment,
+) -> Vec<u8> {
+    let applied = DropFields::new(&upload.applied_drop);
+    let dropped = DropFields::new(capture.dropped_fields().filter(|name| !applied.matches(name)));
+    let mut skip = |reason: SkipReason, count: u64| {
+        let total = command.skipped.entry(reason.as_str().to_owned()).or_default();
+        *total = total.saturating_add(count);
+    };
+
+    let mut segment = Vec::with_capacity(upload.segment.len());
+    let mut lost_count = upload.requests.saturating_add(upload.labels);
+    for record in read_segment(&upload.segment).flatten() {
+        lost_count = lost_count.saturating_sub(1);
+        match permitted_record(capture, &dropped, record) {
+            Ok(record) => {
+                append_record(&mut segment, &record);
+                command.records += 1;
+                command.newest = command.newest.max(record.time());
+            }
+            Err(reason) => skip(reason, 1),
+        }
     }
 
-    let (mut segment, mut records) = (Vec::new(), 0);
-    let permitted = read_segment(&upload.segment)
-        .flatten()
-        .filter_map(|record| dropped.apply(record, &mut BTreeSet::new()));
-    for record in permitted {
-        append_record(&mut segment, &record);
-        records += 1;
+    if lost_count > 0 {
+        skip(SkipReason::Damaged, lost_count);
     }
-    (segment.into(), records)
+    segment
+}
+
+fn permitted_record(
+    capture: &Capture,
+    dropped: &DropFields,
+    record: Record,
+) -> Result<Record, SkipReason> {
+    let is_late = capture.ended_at.is_some_and(|end| record.time().since(end).0 > LATE_REQUESTS_MS);
+    match record {
+        _ if record.time() < capture.expired_before => Err(SkipReason::Expired),
+        // A late label stays, because its client was told that it is stored.
+        Record::Request(_) if is_late => Err(SkipReason::Refused),
+        _ => dropped.apply(record, &mut BTreeSet::new()).ok_or(SkipReason::Refused),
+    }
 }

@@ -17,6 +17,8 @@ use crate::state::{ApplyContext, CommandReply, State};
 const SPOOLS_MAX: usize = 1_024;
 /// The most reasons for which skips are counted. Gateways choose the names.
 const SKIP_REASONS_MAX: usize = 32;
+/// The reason for a record that became older than `keep` before it became a row.
+const EXPIRED: &str = "expired";
 
 impl State {
     pub(crate) fn capture_mut(
@@ -43,7 +45,15 @@ impl State {
         }
 
         let (deployment, settings) = (deploy.name.clone(), deploy.capture.as_deref().cloned());
-        self.stop_capture(project, &deployment);
+        let now = self.clock.unadjusted_wall;
+        self.change_captures_of(project, &deployment, |earlier| {
+            if std::mem::take(&mut earlier.is_recording) {
+                earlier.ended_at = Some(now);
+            }
+            if let Some(settings) = &settings {
+                earlier.later_drop.clone_from(&settings.drop);
+            }
+        });
 
         let dataset = settings.as_ref().map(|settings| settings.to.clone());
         if let Some(settings) = settings {
@@ -53,6 +63,8 @@ impl State {
                     deployment: deployment.clone(),
                     settings,
                     is_recording: true,
+                    ended_at: None,
+                    later_drop: Vec::new(),
                     has_traffic_since_change: false,
                     ..Capture::clone(earlier)
                 },
@@ -72,13 +84,26 @@ impl State {
         Some(change)
     }
 
-    /// Ends the deployment's recording. Pending segments still become rows.
+    /// Ends the recording and the uploads of a removed deployment. Pending segments still become rows.
     pub(super) fn stop_capture(&mut self, project: &ProjectName, deployment: &DeploymentName) {
-        let Some(recording) = self.recording_capture(project, deployment) else { return };
-        let dataset = recording.settings.to.clone();
+        self.change_captures_of(project, deployment, |capture| {
+            (capture.is_recording, capture.ended_at) = (false, None);
+        });
+    }
 
-        if let Some(capture) = self.capture_mut(project, &dataset) {
-            capture.is_recording = false;
+    fn change_captures_of(
+        &mut self,
+        project: &ProjectName,
+        deployment: &DeploymentName,
+        change: impl Fn(&mut Capture),
+    ) {
+        for capture in self.captures.clone().values() {
+            if capture.project == *project
+                && capture.deployment == *deployment
+                && let Some(capture) = self.capture_mut(project, &capture.settings.to)
+            {
+                change(capture);
+            }
         }
     }
 
@@ -90,7 +115,7 @@ impl State {
         let received_at = self.clock.elapsed;
         let capture = self
             .capture_mut(&project, &dataset)
-            .filter(|capture| capture.is_recording && capture.deployment == deployment)
+            .filter(|capture| capture.takes_uploads() && capture.deployment == deployment)
             .ok_or_else(|| CommandError::not_found("captured dataset", &dataset))?;
 
         if capture.has_received(&spool, sequence) {
@@ -105,8 +130,10 @@ impl State {
             blob,
             bytes: command.bytes,
             records: command.records,
+            newest: command.newest,
             received_at,
         }));
+        expire_pending(capture);
         add_skips(&mut capture.skipped, command.skipped);
         let matched = command.matched_drop.into_iter();
         capture.matched_drop.extend(matched.filter(|field| capture.settings.drop.contains(field)));
@@ -160,7 +187,7 @@ impl State {
         let is_current = capture.commits == command.commits
             && latest.map_or(0, |latest| latest.number) == command.base
             && first_pending.map(|segment| &segment.blob).eq(consumed)
-            && capture.settings.drop.iter().all(|field| command.dropped_fields.contains(field));
+            && capture.dropped_fields().all(|field| command.dropped_fields.contains(field));
         if is_current {
             return Ok(capture);
         }
@@ -192,6 +219,21 @@ impl State {
                 principal,
             )
         }
+    }
+}
+
+/// Drops and counts the segments and waiting labels that have only expired records. This reads no
+/// blob, so it also happens while no version can be made.
+pub(super) fn expire_pending(capture: &mut Capture) {
+    let cutoff = capture.expired_before;
+    let segments = capture.pending.extract_if(.., |segment| segment.newest < cutoff);
+    let labels = capture.waiting_labels.take_if(|waiting| waiting.newest < cutoff);
+    let counts = segments.map(|it| it.records).chain(labels.map(|it| it.unmatched));
+
+    if let Some(count) = counts.reduce(u64::saturating_add) {
+        add_skips(&mut capture.skipped, [(EXPIRED.to_owned(), count)].into());
+        // A version that is being made would count them again.
+        capture.commits += 1;
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use runyard_types::{DatasetName, DurationMs, ProjectName, TimestampMs};
 
+use super::capture::expire_pending;
 use crate::command::ExpireData;
 use crate::entity::{Ancestor, Capture, Dataset, DatasetVersion, VersionRemoval, WatchedData};
 use crate::error::CommandError;
@@ -60,6 +61,11 @@ fn has_row_before(version: &DatasetVersion, cutoff: TimestampMs) -> bool {
     version.captured.and_then(|it| it.current.oldest).is_some_and(|oldest| oldest < cutoff)
 }
 
+fn has_pending_before(capture: &Capture, cutoff: TimestampMs) -> bool {
+    capture.pending.iter().any(|segment| segment.newest < cutoff)
+        || capture.waiting_labels.is_some_and(|waiting| waiting.newest < cutoff)
+}
+
 fn cutoff_at(capture: &Capture, now: TimestampMs) -> TimestampMs {
     TimestampMs(now.0.saturating_sub(capture.settings.keep.0)).max(capture.expired_before)
 }
@@ -85,15 +91,14 @@ impl State {
     ) -> BTreeSet<&ProjectName> {
         let now = self.expiry_time(wall, elapsed);
         let is_due = |capture: &Capture| {
-            let Some(dataset) = self.dataset(&capture.project, &capture.settings.to) else {
-                return false;
-            };
+            let dataset = self.dataset(&capture.project, &capture.settings.to);
+            let (cutoff, wall) = (cutoff_at(capture, now), wall.max(self.clock.wall));
 
-            let cutoff = cutoff_at(capture, now);
-            let is_lagging = cutoff.0 - capture.expired_before.0 > slack_ms(capture)
-                && dataset.latest().is_some_and(|latest| has_row_before(latest, cutoff));
+            let has_expired = has_pending_before(capture, cutoff)
+                || dataset.and_then(Dataset::latest).is_some_and(|it| has_row_before(it, cutoff));
+            let is_lagging = has_expired && cutoff.0 - capture.expired_before.0 > slack_ms(capture);
             is_lagging
-                || self.after_expiry(capture, dataset, cutoff, wall.max(self.clock.wall)).is_some()
+                || dataset.is_some_and(|it| self.after_expiry(capture, it, cutoff, wall).is_some())
         };
         self.captures.values().filter(|it| is_due(it)).map(|it| &it.project).collect()
     }
@@ -123,6 +128,7 @@ impl State {
     fn move_cutoff(&mut self, project: &ProjectName, name: &DatasetName, cutoff: TimestampMs) {
         if let Some(capture) = self.capture_mut(project, name) {
             capture.expired_before = capture.expired_before.max(cutoff);
+            expire_pending(capture);
         }
     }
 
@@ -281,6 +287,7 @@ impl State {
         let Some(capture) = self.capture_mut(project, name) else { return };
         capture.pending.clear();
         capture.waiting_labels = None;
+        capture.ended_at = None;
 
         // The cutoff keeps out the earlier requests that gateways have yet to upload. It follows the expiry
         // clock, so that a leader's clock that is ahead does not keep out all later ones.

@@ -1,6 +1,6 @@
 //! Commands that receive captured traffic and turn it into dataset versions.
 
-use runyard_types::{DatasetName, DeploymentName, Digest, ProjectName};
+use runyard_types::{DatasetName, DeploymentName, Digest, ProjectName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use super::VersionContent;
@@ -19,6 +19,8 @@ pub struct AddCaptureSegment {
     pub blob: Option<Digest>,
     pub bytes: u64,
     pub records: u64,
+    /// The time of the newest record.
+    pub newest: TimestampMs,
     /// What the gateway has skipped since its previous segment.
     pub skipped: CaptureSkips,
     /// The names in `drop` that have occurred since then.

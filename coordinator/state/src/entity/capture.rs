@@ -21,9 +21,14 @@ pub struct Capture {
     pub settings: CaptureSettings,
     /// Whether gateways record for this dataset. True for at most one dataset of a deployment.
     pub is_recording: bool,
+    /// When a change of the settings ended the recording. Gateways still upload what they have, until
+    /// the deployment or all rows are removed, which clears this.
+    pub ended_at: Option<TimestampMs>,
+    /// The `drop` of the deployment's later settings, which name another dataset.
+    pub later_drop: Vec<String>,
     /// The rows before this time have expired. It never goes back.
     pub expired_before: TimestampMs,
-    /// The segments that have yet to become rows, in the order of their arrival.
+    /// The segments that have yet to become rows, in the order of their arrival. None has expired.
     pub pending: Vec<PendingSegment>,
     /// How far each gateway's spool has been received, by the spool's ID.
     pub spools: BTreeMap<String, SpoolCursor>,
@@ -32,7 +37,7 @@ pub struct Capture {
     pub matched_drop: BTreeSet<String>,
     /// Whether records have arrived since the settings last changed.
     pub has_traffic_since_change: bool,
-    /// The number of `CommitCapture` commands applied so far.
+    /// The number of `CommitCapture` commands applied so far, and of expiries of what they read.
     pub commits: u64,
     /// The rows ever added, including those that have expired or were removed.
     pub rows_added: u64,
@@ -58,6 +63,8 @@ impl Capture {
             deployment,
             settings,
             is_recording: true,
+            ended_at: None,
+            later_drop: Vec::new(),
             expired_before: TimestampMs(0),
             pending: Vec::new(),
             spools: BTreeMap::new(),
@@ -69,6 +76,16 @@ impl Capture {
             labels_added: 0,
             skipped: CaptureSkips::default(),
         }
+    }
+
+    /// Returns whether gateways may upload segments for this dataset.
+    pub fn takes_uploads(&self) -> bool {
+        self.is_recording || self.ended_at.is_some()
+    }
+
+    /// Returns the names of the fields that new rows must not have.
+    pub fn dropped_fields(&self) -> impl Iterator<Item = &String> {
+        self.settings.drop.iter().chain(&self.later_drop)
     }
 
     /// Returns the size of the pending segments.
@@ -107,6 +124,8 @@ pub struct PendingSegment {
     pub bytes: u64,
     /// The number of requests and labels in it.
     pub records: u64,
+    /// The time of its newest record, with which it expires.
+    pub newest: TimestampMs,
     /// When it arrived, on the elapsed clock.
     pub received_at: DurationMs,
 }
@@ -125,6 +144,10 @@ pub struct WaitingLabels {
     pub blob: Digest,
     /// When the last of them stops waiting.
     pub until: TimestampMs,
+    /// When a gateway got the newest of them, with which they expire.
+    pub newest: TimestampMs,
+    /// How many of them have found no row.
+    pub unmatched: u64,
 }
 
 /// The numbers of requests, answers and labels that are not in the dataset, by reason.

@@ -112,7 +112,7 @@ impl State {
             )),
             Some(capture)
                 if capture.deployment != *deployment
-                    && (capture.is_recording || has_versions || !capture.pending.is_empty()) =>
+                    && (capture.takes_uploads() || has_versions || !capture.pending.is_empty()) =>
             {
                 Err(format!(
                     "{deployment} cannot capture to `{name}`, which holds the traffic of deployment \

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use runyard_blobs::tree::{ChunkSource, ContentReader, ContentRef};
 use runyard_requests::admission::child_limits::limit_own_resources;
 use runyard_requests::http_error::API_VERSION;
-use runyard_tables::TableBytes;
 use runyard_types::{Digest, decode, encode};
 use serde_json::{Value, json};
 
 use super::job::{ANSWER_BYTES_MAX, ChildMessage, PreviewFailure, PreviewJob, TableJob};
+use crate::stored_table::stored_table;
 
 /// `EX_IOERR` of `sysexits.h`.
 const EXIT_IO_ERROR: i32 = 74;
@@ -62,7 +62,7 @@ fn table(parent: Arc<ParentPipes>, job: &TableJob) -> Result<Value, PreviewFailu
     // `id` names a chunk, or the top of `list_levels` nested lists of chunks.
     let reader =
         ContentReader::new(ContentRef { size: job.size, list_levels: job.list_levels, id: job.id });
-    let file = Arc::new(StoredTable { parent, size: job.size, reader: Mutex::new(reader) });
+    let file = stored_table(parent, reader, job.size);
 
     let table =
         runyard_tables::preview(&job.path, file).map_err(|error| failure(error.to_string()))?;
@@ -105,24 +105,5 @@ impl ChunkSource for ParentPipes {
     fn chunk(&self, id: &Digest) -> Result<Bytes, PreviewFailure> {
         let chunk = self.send(&ChildMessage::Chunk(*id)).and_then(|()| self.receive());
         chunk.map(Bytes::from).map_err(|error| PreviewFailure(error.to_string()))
-    }
-}
-
-/// A table's file in the blob store.
-struct StoredTable {
-    parent: Arc<ParentPipes>,
-    size: u64,
-    reader: Mutex<ContentReader>,
-}
-
-impl TableBytes for StoredTable {
-    fn size(&self) -> u64 {
-        self.size
-    }
-
-    fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
-        let read = reader.read(&*self.parent, offset, length as u64);
-        read.map_err(|failure| io::Error::other(failure.0))
     }
 }

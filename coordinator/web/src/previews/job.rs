@@ -51,6 +51,12 @@ impl From<TreeError> for PreviewFailure {
     }
 }
 
+impl From<PreviewFailure> for Box<dyn std::error::Error + Send + Sync> {
+    fn from(failure: PreviewFailure) -> Self {
+        failure.0.into()
+    }
+}
+
 /// The limits on one kind of job.
 #[derive(Debug)]
 pub(super) struct PreviewLimits {

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use runyard_state::entity::{Dataset, ReplayOutcome, RevisionState};
 use runyard_state::{Command, EventKind, RevisionUpdate, State};
-use runyard_types::{Digest, ProjectName};
+use runyard_types::{Digest, ProjectName, TimestampMs};
 
 use super::serving::deployment;
 use super::{CHURN, TRAFFIC};
@@ -17,8 +17,9 @@ use crate::summary::ReleaseCounts;
 pub(crate) struct TrafficOracle {
     /// The segments that were ever accepted.
     received: BTreeSet<Digest>,
-    /// Those that have neither become rows nor been discarded, with their numbers of records.
-    pending: VecDeque<(Digest, u64)>,
+    /// Those that have neither become rows nor been discarded, with their numbers of records and the
+    /// time of the newest.
+    pending: VecDeque<(Digest, u64, TimestampMs)>,
     rows_added: u64,
     highest_version: u64,
     /// The revisions whose replay has ended without stopping their rollout.
@@ -49,16 +50,21 @@ impl TrafficOracle {
         self.check_alarms(applied, counts)
     }
 
-    /// Checks that every segment becomes rows exactly once, unless a user removes all rows.
+    /// Checks that every segment becomes rows exactly once, unless it expires or a user removes all rows.
     fn check_segments(
         &mut self,
         applied: &AppliedCommand,
         counts: &mut ReleaseCounts,
     ) -> Result<(), String> {
         match applied.change() {
+            Command::AddCaptureSegment(_)
+                if deployment(&applied.before).is_none_or(|it| it.is_removed()) =>
+            {
+                return Err("a segment was accepted for a removed deployment".to_owned());
+            }
             Command::AddCaptureSegment(add) => match add.blob {
                 Some(blob) if self.received.insert(blob) => {
-                    self.pending.push_back((blob, add.records))
+                    self.pending.push_back((blob, add.records, add.newest))
                 }
                 _ => counts.count("segment uploaded again"),
             },
@@ -71,7 +77,7 @@ impl TrafficOracle {
                     ));
                 }
                 for blob in &commit.consumed {
-                    let first = self.pending.pop_front().filter(|(first, _)| first == blob);
+                    let first = self.pending.pop_front().filter(|(first, ..)| first == blob);
                     self.rows_added +=
                         first.ok_or("a segment became rows twice, or out of turn")?.1;
                     counts.count("segment became rows");
@@ -86,9 +92,10 @@ impl TrafficOracle {
         }
 
         let capture = applied.after.captures.values().next();
+        self.pending.retain(|(.., newest)| capture.is_none_or(|it| *newest >= it.expired_before));
         let pending = capture.iter().flat_map(|capture| &capture.pending);
         let rows_added = capture.map_or(0, |capture| capture.rows_added);
-        if !pending.map(|it| (it.blob, it.records)).eq(self.pending.iter().copied())
+        if !pending.map(|it| (it.blob, it.records, it.newest)).eq(self.pending.iter().copied())
             || rows_added != self.rows_added
         {
             return Err(format!("a segment was lost or counted twice: {capture:?}, not {self:?}"));
@@ -194,7 +201,7 @@ impl TrafficOracle {
     ) -> Result<(), String> {
         let Command::UpdateRevision(command) = applied.change() else { return Ok(()) };
         if let RevisionUpdate::RecordLook(record) = &command.update {
-            self.has_drift = record.look.finding.as_ref().is_some_and(|finding| finding.is_drift);
+            self.has_drift = record.look.findings.first().is_some_and(|finding| finding.is_drift);
         }
         if !matches!(command.update, RevisionUpdate::RaiseLiveAlarm { .. }) {
             return Ok(());

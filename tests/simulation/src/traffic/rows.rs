@@ -6,7 +6,7 @@ use runyard_state::{
     FiringWait, NewCapturedVersion, RefuseFiring, RemoveDataset, SetDatasetAlias, State,
     VersionContent,
 };
-use runyard_types::{Digest, ProjectName, encode};
+use runyard_types::{Digest, ProjectName, TimestampMs, encode};
 
 use super::{EXPORTS, TRAFFIC};
 use crate::client::submission_of;
@@ -48,6 +48,8 @@ pub(super) fn upload_segment(state: &State, random: &mut SimRng) -> Option<Comma
         sequence,
         bytes: 100,
         records: 1 + sequence % 5,
+        // A backlog, which may expire before it becomes rows.
+        newest: TimestampMs(state.clock.unadjusted_wall.0.saturating_sub(sequence % 4 * 5_000)),
         skipped: Default::default(),
         matched_drop: Vec::new(),
     })))

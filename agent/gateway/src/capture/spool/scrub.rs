@@ -21,7 +21,7 @@ pub(super) fn fits_key(label: &LabelRecord, settings: &CaptureSettings) -> bool 
 }
 
 impl Spool {
-    pub(in crate::capture) fn set_settings(&mut self, settings: CaptureSettings) {
+    pub(super) fn set_settings(&mut self, settings: CaptureSettings) {
         if settings == self.state.settings {
             return;
         }

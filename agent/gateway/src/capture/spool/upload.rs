@@ -37,6 +37,8 @@ pub enum UploadResult {
     Duplicate,
     /// It will never take this segment.
     Refused,
+    /// It takes no segments for this dataset, because the deployment or all rows were removed.
+    Unwanted,
 }
 
 impl Spool {
@@ -116,7 +118,7 @@ impl Spool {
                 self.id = random_id();
                 self.count(SkipReason::Refused, upload.requests + upload.labels);
             }
-            UploadResult::Refused => {
+            UploadResult::Refused | UploadResult::Unwanted => {
                 self.count(SkipReason::Refused, upload.requests + upload.labels)
             }
         }

@@ -99,7 +99,7 @@ pub(super) fn next_version(
         dataset: capture.settings.to.clone(),
         commits: capture.commits,
         base: latest.as_ref().map_or(0, |latest| latest.number),
-        dropped_fields: capture.settings.drop.clone(),
+        dropped_fields: capture.dropped_fields().cloned().collect(),
         consumed: pending::batch(capture).iter().map(|segment| segment.blob).collect(),
         version,
         waiting_labels,

@@ -69,7 +69,7 @@ impl PendingRecords {
         store.check_caught_up().map_err(store_status)?;
 
         let read = |blob| read_blob(store, capture, blob, gives_up).map_err(store_status);
-        let dropped = DropFields::new(&capture.settings.drop);
+        let dropped = DropFields::new(capture.dropped_fields());
         let mut records = Self::default();
 
         if let Some(waiting) = capture.waiting_labels {
@@ -106,7 +106,7 @@ impl PendingRecords {
             Some(Record::Label(record)) => {
                 self.labels.push(PendingLabel { record, until, has_matched: false });
             }
-            None => self.skip(SkipReason::Damaged.as_str(), 1),
+            None => self.skip(SkipReason::Refused.as_str(), 1),
         }
     }
 
@@ -126,7 +126,8 @@ impl PendingRecords {
         now: TimestampMs,
     ) -> Result<Option<WaitingLabels>, Status> {
         let (mut lines, mut bytes, mut until) = (Vec::new(), 0, now);
-        let mut unmatched_count = labels.iter().filter(|label| !label.has_matched).count() as u64;
+        let (mut newest, mut unmatched) = (TimestampMs(0), 0);
+        let unmatched_count = labels.iter().filter(|label| !label.has_matched).count() as u64;
         for label in labels.iter().rev().filter(|label| label.until >= now) {
             let line = serde_json::to_vec(label).map_err(|error| internal(&error))?;
             bytes += line.len() + 1;
@@ -134,11 +135,12 @@ impl PendingRecords {
                 break;
             }
             lines.push(line);
-            unmatched_count -= u64::from(!label.has_matched);
+            unmatched += u64::from(!label.has_matched);
+            newest = newest.max(label.record.received.min(now));
             until = until.max(label.until);
         }
 
-        self.skip(UNMATCHED_LABEL, unmatched_count);
+        self.skip(UNMATCHED_LABEL, unmatched_count - unmatched);
         if lines.is_empty() {
             return Ok(None);
         }
@@ -146,7 +148,7 @@ impl PendingRecords {
         lines.reverse();
         let blob =
             store.put_blob(&capture.project, lines.join(&b'\n')).map_err(shared_store_status)?;
-        Ok(Some(WaitingLabels { blob, until }))
+        Ok(Some(WaitingLabels { blob, until, newest, unmatched }))
     }
 }
 

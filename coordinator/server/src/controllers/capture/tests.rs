@@ -5,7 +5,7 @@ use runyard_capture::{RECENT_FILE, TableFile, count_rows, file_span};
 use runyard_proto::agent::{CaptureReceipt, CaptureUpload};
 use runyard_proto::v1::RowLabel;
 use runyard_state::entity::{CapturedRows, PendingSegment};
-use runyard_state::{AddDatasetVersion, VersionContent};
+use runyard_state::{AddDatasetVersion, ExpireData, VersionContent};
 use runyard_types::{CaptureSettings, Digest, ProjectName};
 use tonic::Code;
 
@@ -193,6 +193,7 @@ async fn pending_segments_are_roots_and_bounded_and_lost_ones_are_counted() {
         blob: Digest::of(b"lost"),
         bytes: 1,
         records: 2,
+        newest: TimestampMs(0),
         received_at: DurationMs(0),
     };
     let fixture =
@@ -242,11 +243,47 @@ async fn pending_records_obey_the_current_settings() {
 }
 
 #[tokio::test]
-async fn segment_is_unwanted_after_the_recording_has_ended() {
+async fn segment_is_unwanted_after_the_deployment_was_removed() {
     let fixture = Fixture::start(|capture| capture.is_recording = false).await;
 
     assert!(fixture.upload(1, &[request("late", 20)]).await.is_unwanted);
     assert_eq!(fixture.basis().await.capture.pending, []);
+}
+
+#[tokio::test]
+async fn ended_recording_takes_earlier_requests_and_all_labels_without_fields_dropped_since() {
+    let fixture = Fixture::start(|capture| {
+        (capture.is_recording, capture.ended_at) = (false, Some(TimestampMs(20)));
+        capture.later_drop = vec!["email".into()];
+    })
+    .await;
+
+    let records = [request("a", 10), request("late", 99_000), feedback(by_request("a"), 99_000)];
+    assert!(!fixture.upload(1, &records).await.is_unwanted);
+    let capture = fixture.basis().await.capture;
+    let stored = fixture.0.ctx.store.get_blob(&key().0, &capture.pending[0].blob);
+    assert!(!String::from_utf8_lossy(&stored.expect("it is stored")).contains("example.org"));
+
+    fixture.commit(None).await.expect("committed");
+    assert_eq!((fixture.counts().await, capture.skipped["refused"]), ((1, 1), 1));
+}
+
+#[tokio::test]
+async fn pending_segments_and_waiting_labels_expire_while_the_latest_version_is_unreadable() {
+    let fixture = Fixture::start(|_| {}).await;
+    fixture.upload(1, &[request("a", 10), feedback(by_request("unknown"), 10)]).await;
+    let (mut command, _) =
+        next_version(&fixture.0.ctx.store, &fixture.basis().await, None).expect("a version");
+    command.version.as_mut().expect("it has rows").content.root = Digest::of(b"lost");
+    fixture.0.propose(Command::CommitCapture(Box::new(command))).await;
+    fixture.upload(2, &[request("fresh", wall_ms())]).await;
+    fixture.upload(3, &[request("b", 11), request("c", 12)]).await;
+    fixture.commit(None).await.expect_err("the latest version is lost");
+
+    fixture.0.propose(Command::ExpireCaptures(ExpireData { project: key().0 })).await;
+
+    let Capture { pending, waiting_labels, skipped, .. } = fixture.basis().await.capture;
+    assert_eq!((pending.len(), waiting_labels, skipped["expired"]), (1, None, 3));
 }
 
 #[tokio::test]

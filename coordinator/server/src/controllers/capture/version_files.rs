@@ -190,7 +190,7 @@ impl<'a> VersionFiles<'a> {
         // They only serve replays, so they start afresh if they are damaged.
         let previous = with_available_store(|| self.read_base_file(RECENT_FILE))?;
         let previous = previous.ok().flatten().unwrap_or_default();
-        let dropped = DropFields::new(&self.capture.settings.drop);
+        let dropped = DropFields::new(self.capture.dropped_fields());
         let cutoff = self.capture.expired_before;
         let previous = filter_segment(&previous, &dropped, cutoff, &mut BTreeSet::new());
 
