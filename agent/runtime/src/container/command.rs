@@ -23,8 +23,8 @@ const CAPABILITIES: [&str; 8] =
     ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SYS_CHROOT"];
 /// The container's entry script. It reads the environment variables from the client's stdin
 /// ([`crate::WorkerSpec::container_env`]), creates a file to signal that it has started, and executes the
-/// command.
-const ENTRY_SCRIPT: &str = r#"eval "$(cat)"; : >"$0"; exec "$@" </dev/null"#;
+/// command. If the variables cannot be read, it runs nothing.
+const ENTRY_SCRIPT: &str = r#"eval "$(cat || echo exit 127)"; : >"$0"; exec "$@" </dev/null"#;
 /// The option that sets the user of a container's processes.
 const USER_OPTION: &str = "--user=";
 /// The option that publishes a container port on the host.
@@ -533,5 +533,15 @@ mod tests {
             container.binds.push(BindMount { path, read_only: true });
         });
         assert!(arguments.expect_err("refused").contains("comma"));
+    }
+
+    #[test]
+    fn image_without_cat_does_not_run_the_stage_without_its_variables() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let start_marker = dir.path().join("begun");
+        let mut shell = std::process::Command::new("/bin/sh");
+        shell.args(["-c", ENTRY_SCRIPT]).arg(&start_marker).args(["/bin/sh", "-c", ":"]);
+        let output = shell.env("PATH", dir.path()).output().expect("the shell runs");
+        assert_eq!((output.status.code(), start_marker.exists()), (Some(127), false));
     }
 }
