@@ -19,7 +19,6 @@ use crate::context::ServerContext;
 
 /// Default limit on the points returned per series.
 const SERIES_POINTS_DEFAULT: usize = 10_000;
-const SERIES_POINTS_MAX: usize = 20_000;
 /// Limit on the total points in a response. The more series there are, the fewer points each gets.
 const POINTS_MAX: usize = 1_000_000;
 /// Maximum number of series in one response.
@@ -48,6 +47,7 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
         tasks.iter().any(|task| !task.attempts.is_empty() && expiry(task).is_none());
 
     let mut response = MetricsResponse::default();
+    let mut downsampled_count = 0;
     for task in &tasks {
         response.devices.extend(device_series(&target.ctx, task));
         response.used.extend(device_usage(task));
@@ -67,7 +67,9 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
         }
         response.notes.extend(note);
 
-        let mut series = select_points(target, &curves, request, POINTS_MAX / tasks.len())?;
+        let limit = PointLimit::new(&curves, request, POINTS_MAX / tasks.len());
+        downsampled_count += limit.downsampled_count;
+        let mut series = select_points(target, &curves, request, limit.per_series)?;
         add_last_values(&mut series, task, selection);
         series.retain(|name, _| is_requested(request, name));
         if response.series.len() + series.len() > RESPONSE_SERIES_MAX {
@@ -82,6 +84,13 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
             response.series.push(Series { task: task.key.to_string(), name, points, label });
         }
     }
+
+    if downsampled_count > 0 {
+        response.notes.push(format!(
+            "{downsampled_count} of the series are downsampled, because one response has at most \
+             {POINTS_MAX} points; request one task, or select metrics by name"
+        ));
+    }
     Ok(response)
 }
 
@@ -89,20 +98,39 @@ fn is_requested(request: &MetricsRequest, name: &String) -> bool {
     request.names.is_empty() || request.names.contains(name)
 }
 
-/// Returns the requested curves, with `points_max` points in all. Their series are parsed only if
+/// How many points each requested series of a task may have.
+struct PointLimit {
+    per_series: usize,
+    /// The number of series that get fewer points than the request asks for.
+    downsampled_count: usize,
+}
+
+impl PointLimit {
+    /// Divides `points_max` equally among the requested series.
+    fn new(curves: &TaskCurves, request: &MetricsRequest, points_max: usize) -> Self {
+        let requested = || curves.metrics.iter().filter(|(name, _)| is_requested(request, name));
+        let wanted = match request.points_max as usize {
+            0 => SERIES_POINTS_DEFAULT,
+            limit => limit,
+        };
+        let per_series = wanted.min(points_max / requested().count().max(1));
+
+        // The caller knows of its own limit, unless that asks for everything.
+        let is_own_limit = per_series == wanted && wanted < POINTS_MAX;
+        let longer = requested().filter(|(_, curve)| curve.sample.count() > per_series as u64);
+        Self { per_series, downsampled_count: if is_own_limit { 0 } else { longer.count() } }
+    }
+}
+
+/// Returns the requested curves, with up to `limit` points each. Their series are parsed only if
 /// more points are wanted than their summaries have.
 fn select_points(
     target: &CurveTarget,
     curves: &TaskCurves,
     request: &MetricsRequest,
-    points_max: usize,
+    limit: usize,
 ) -> Result<BTreeMap<String, Vec<Point>>, Status> {
     let requested = || curves.metrics.iter().filter(|(name, _)| is_requested(request, name));
-    let limit = match request.points_max as usize {
-        0 => SERIES_POINTS_DEFAULT,
-        limit => limit.min(SERIES_POINTS_MAX),
-    };
-    let limit = limit.min(points_max / requested().count().max(1));
 
     // A curve's `sample` is the subset of its points that its summary keeps.
     let coarse_names =
@@ -207,6 +235,25 @@ mod tests {
     use super::*;
     use crate::api::runs::plan::plan;
     use crate::testing::coordinator;
+
+    #[test]
+    fn only_downsampling_that_the_caller_did_not_ask_for_is_counted() {
+        let mut curves = TaskCurves::default();
+        for (name, count) in [("long", 1_100_000), ("medium", 600_000), ("short", 10)] {
+            let curve = curves.metrics.entry(name.to_owned()).or_default();
+            (0..count).for_each(|_| curve.sample.push(None, 0, 1.0, 1_024));
+        }
+        let limit = |points_max: u32, names: &[&str]| {
+            let names = names.iter().map(|name| (*name).to_owned()).collect();
+            let request = MetricsRequest { points_max, names, ..Default::default() };
+            let limit = PointLimit::new(&curves, &request, POINTS_MAX);
+            (limit.per_series, limit.downsampled_count)
+        };
+        assert_eq!(limit(400, &[]), (400, 0));
+        assert_eq!(limit(1_000_000, &[]), (333_333, 2));
+        assert_eq!(limit(1_000_000, &["medium"]), (1_000_000, 0));
+        assert_eq!(limit(1_000_000, &["long"]), (1_000_000, 1));
+    }
 
     #[tokio::test]
     async fn f12_partitioned_coordinator_rejects_metrics_and_plan_requests() {
