@@ -1,0 +1,153 @@
+//! Runs examples/hardware-check, with simulated GPUs and with stand-ins for NVIDIA's software.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use runyard_fake_driver::{DriverScenario, FakeGpu, SCENE_VARIABLE, library};
+use runyard_harness::{CliOutput, ProcessSweeper, exclusive_host, scaled_timeout, skip};
+use tempfile::TempDir;
+
+use crate::containers::podman::{IMAGE, Podman};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
+const LIBCUDA: &str = include_str!("hardware_check/libcuda.c");
+
+/// A machine on which the check runs.
+struct Machine {
+    _sweeper: ProcessSweeper,
+    dir: TempDir,
+    podman: Podman,
+}
+
+impl Machine {
+    fn new() -> Option<Self> {
+        let podman = Podman::here()?;
+        let dir = tempfile::tempdir_in(crate::target_tmpdir()).expect("a directory");
+        fs_err::create_dir(dir.path().join("tmp")).expect("created");
+        Some(Self { _sweeper: ProcessSweeper::of(dir.path()), dir, podman })
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn check(&self, flags: &[&str]) -> Command {
+        let script =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/hardware-check/check.py");
+        let timeout = scaled_timeout(Duration::from_secs(180)).as_secs().to_string();
+        let mut command = self.podman.told(Command::new("python3"));
+        command.arg("-B").arg(script).args(["--runyard", BINARY, "--timeout", &timeout]);
+        command.args(flags).env("TMPDIR", self.path("tmp"));
+        command.env("RUNYARD_CONTAINER_ENGINE", "podman");
+        command
+    }
+
+    /// Returns a check whose agent finds `gpus` GPUs, and whose `nvidia-smi` prints `values` for each.
+    fn check_with_driver(&self, gpus: u32, values: &str, flags: &[&str]) -> Command {
+        let scenario = DriverScenario::of((0..gpus).map(FakeGpu::new));
+        scenario.write(&self.path("scene.json"));
+        let lines: Vec<_> =
+            scenario.gpus.iter().map(|gpu| format!("echo '{}, {values}'", gpu.uuid)).collect();
+        let smi = self.path("nvidia-smi");
+        fs_err::write(&smi, format!("#!/bin/sh\n{}\n", lines.join("\n"))).expect("written");
+        fs_err::set_permissions(&smi, std::fs::Permissions::from_mode(0o755)).expect("changed");
+
+        // The agent loads the fake driver, and the stages a smaller library that has their calls.
+        symlink(library(), self.path("driver.so")).expect("linked");
+        fs_err::write(self.path("libcuda.c"), LIBCUDA).expect("written");
+        let mut compiler = Command::new("cc");
+        compiler.args(["-shared", "-fPIC", "-o", "libcuda.so.1", "libcuda.c"]);
+        assert!(compiler.current_dir(self.dir.path()).status().expect("cc runs").success());
+
+        let mut command = self.check(flags);
+        let path = std::env::var("PATH").expect("a PATH");
+        command.env("PATH", format!("{}:{path}", self.dir.path().display()));
+        command.env("LD_LIBRARY_PATH", self.dir.path());
+        command.env("RUNYARD_NVML_LIB", self.path("driver.so"));
+        command.env("RUNYARD_CUDA_LIB", self.path("driver.so"));
+        command.env(SCENE_VARIABLE, self.path("scene.json"));
+        command
+    }
+
+    /// Runs a check, and returns the result and details of each row of its table.
+    #[track_caller]
+    fn table(&self, mut check: Command, code: i32) -> BTreeMap<String, String> {
+        let output = CliOutput::new("check.py".into(), check.output().expect("python3 runs"));
+        let table = output.exits(code).stdout.replace(&format!("\n{:25}", ""), " ");
+        let leftovers: Vec<_> = fs_err::read_dir(self.path("tmp")).expect("listed").collect();
+        assert!(leftovers.is_empty(), "{leftovers:?}");
+
+        let rows = table.lines().filter_map(|line| line.split_once(' ')).skip(1);
+        rows.map(|(name, rest)| (name.to_owned(), rest.trim().to_owned())).collect()
+    }
+}
+
+#[track_caller]
+fn assert_rows(table: &BTreeMap<String, String>, expected: &[(&str, &str, &str)]) {
+    for (name, result, words) in expected {
+        assert!(table[*name].starts_with(result) && table[*name].contains(words), "{table:#?}");
+    }
+}
+
+#[test]
+#[ignore = "long: starts a cluster and PyTorch"]
+fn hardware_check_passes_nothing_that_was_simulated() {
+    let _host = exclusive_host();
+    let Some(machine) = Machine::new() else { return };
+    let Ok(python) = std::env::var("RUNYARD_TEST_MLFLOW3_PYTHON") else {
+        return skip("RUNYARD_TEST_MLFLOW3_PYTHON names no environment with PyTorch");
+    };
+
+    let venv = python.trim_end_matches("/bin/python");
+    let check = machine.check(&["--simulate", "2", "--image", IMAGE, "--venv", venv]);
+    assert_rows(
+        &machine.table(check, 3),
+        &[
+            ("devices", "not checked", "stages with 0, 1, 2 GPUs"),
+            ("telemetry", "not checked", "simulated"),
+            ("container", "not checked", "has no python3"),
+            ("all-reduce", "not checked", "over 2 ranks"),
+            ("resume", "not checked", "and its checkpoint"),
+            ("serve", "not checked", "freed the GPU"),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "long: starts a cluster and samples a GPU"]
+fn hardware_check_passes_with_one_gpu_that_agrees_with_nvidia_smi() {
+    let _host = exclusive_host();
+    let Some(machine) = Machine::new() else { return };
+
+    let flags = ["--only=devices", "--only=telemetry", "--only=resume", "--only=serve"];
+    assert_rows(
+        &machine.table(machine.check_with_driver(1, "4, 0, 35, 70.12", &flags), 3),
+        &[
+            ("devices", "passed", "stages with 0, 1 GPUs"),
+            ("telemetry", "passed", "temperature 34/35 C, power 68/70 W"),
+            ("container", "not checked", "--only"),
+            ("resume", "passed", ""),
+            ("serve", "passed", ""),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "long: starts a cluster and samples a GPU"]
+fn hardware_check_goes_on_after_a_failure_and_gives_its_remedy() {
+    let _host = exclusive_host();
+    let Some(machine) = Machine::new() else { return };
+
+    let flags = ["--only=devices", "--only=telemetry", "--only=resume"];
+    assert_rows(
+        &machine.table(machine.check_with_driver(2, "4, 0, 80, [N/A]", &flags), 1),
+        &[
+            ("devices", "passed", "stages with 0, 1, 2 GPUs"),
+            ("telemetry", "FAILED", "differ: temperature 34/80 C remedy: "),
+            ("resume", "passed", ""),
+        ],
+    );
+}
