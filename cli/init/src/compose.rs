@@ -14,6 +14,7 @@ use runyard_pipeline::WandbSweep;
 pub(super) use dvc::compose as from_dvc;
 
 use crate::gap::PipelineGap;
+use crate::job::Job;
 use crate::options::ScriptOption;
 use crate::repository::Repository;
 
@@ -32,9 +33,15 @@ pub(crate) struct GeneratedPipeline {
 }
 
 /// Generates the pipeline file. `root` is the repository's absolute path, used for mounts.
-pub(super) fn compose(repository: &Repository, name: &str, root: &Path) -> GeneratedPipeline {
+/// `job` is the training command, if the user or the project names one.
+pub(super) fn compose(
+    repository: &Repository,
+    job: Option<&Job>,
+    name: &str,
+    root: &Path,
+) -> GeneratedPipeline {
     let mut composer = stages::PipelineComposer::new(repository, name, root);
-    composer.write_stages();
+    composer.write_stages(job);
     let is_sweep = false;
     assemble(composer, repository, name, is_sweep)
 }
@@ -65,6 +72,7 @@ fn assemble(
         name,
         uploads: composer.uploads(),
         params: composer.params(),
+        secrets: &composer.secrets,
         needs_python: is_sweep || repository.train.is_some(),
         has_triggers: !is_sweep,
     };
@@ -76,8 +84,7 @@ fn assemble(
 
 /// The stage of a pipeline for which none could be generated. It fails, so that a run of the
 /// unfinished file does not look like a success.
-const PLACEHOLDER_STAGE: &str =
-    "  todo:\n    run: echo \"put your command in runyard.yaml\" >&2 && exit 1\n";
+const PLACEHOLDER_STAGE: &str = "  todo:\n    run: echo \"no training command; run runyard init --force -- COMMAND\" >&2 && exit 1\n";
 
 /// The part of the file before the stages.
 struct PipelineHeader<'a> {
@@ -86,6 +93,7 @@ struct PipelineHeader<'a> {
     /// The paths of the `file:` inputs.
     uploads: &'a BTreeSet<String>,
     params: &'a [ScriptOption],
+    secrets: &'a [String],
     needs_python: bool,
     /// False for a sweep, which is too costly to run on every push.
     has_triggers: bool,
@@ -96,7 +104,9 @@ impl PipelineHeader<'_> {
     fn text(&self, gaps: &mut Vec<PipelineGap>) -> String {
         let name = self.name;
         let environment = &self.repository.environment;
-        if self.needs_python && environment.dependency_file.is_none() {
+        let is_incomplete =
+            environment.dependency_file.is_none() || environment.conversion_advice.is_some();
+        if self.needs_python && is_incomplete {
             let message = environment.conversion_advice.as_deref().unwrap_or(
                 "no dependency file was found, so stages use the packages of the node's Python: list them in \
                  requirements.txt and set `defaults: { python: requirements.txt }`",
@@ -120,7 +130,16 @@ impl PipelineHeader<'_> {
             text.push_str(&triggers::block(self.repository, self.uploads, self.params));
         }
         text.push_str(&yaml::params(self.params));
-        if let Some(python) = &environment.dependency_file {
+        if !self.secrets.is_empty() {
+            text.push_str(&format!("\nsecrets: {}\n", yaml::list(self.secrets)));
+        }
+        if let Some(file) = environment.dependency_file.as_deref().map(yaml::string) {
+            let python = match &environment.version {
+                Some(version) => {
+                    format!("{{ {}: {file}, version: \"{version}\" }}", environment.key())
+                }
+                None => file,
+            };
             text.push_str(&format!(
                 "\n# The environment for all stages. It is built once per node and reused until the file \
                  changes.\ndefaults:\n  python: {python}\n"

@@ -13,7 +13,7 @@ use std::path::Path;
 
 pub(crate) use stage::DvcStage;
 pub(crate) use template::{CommandPart, DvcVariable};
-pub(crate) use value::DvcValue;
+pub(crate) use value::{DvcValue, load as load_document};
 
 use crate::repository::{RepositoryFiles, folder_of, is_auxiliary_file, read_text};
 use template::{FlagStyle, VariableScope};

@@ -22,7 +22,7 @@ pub(super) fn text(root: &Path, repository: &Repository, pipeline: &str) -> Opti
 
     let literals = || repository.scripts().flat_map(|script| &script.literals);
     // The scripts of an imported pipeline are not analysed, so any notebook may be in use.
-    let is_analysed = repository.scripts().next().is_some();
+    let is_analysed = repository.scripts().next().is_some() && !repository.has_job;
     for (pattern, word) in [("/README.md", "README.md"), ("*.ipynb", ".ipynb")] {
         if is_analysed && !pipeline.contains(word) && !literals().any(|text| text.contains(word)) {
             text.push_str(&format!("{pattern}\n"));

@@ -3,34 +3,43 @@
 //! `repository` finds the scripts, the Python environment and the data. `python`, `options`,
 //! `argv`, `dataclass` and `subcommands` extract each script's command-line options, and `role`
 //! classifies them. `switches` finds the defaults of its booleans, `saving` finds its checkpoints,
-//! and `dvc` reads DVC's files. `compose` turns the result into YAML.
+//! and `dvc` reads DVC's files. `job` interprets a command that the user names or the project
+//! declares, with `shell`, and `candidates` lists such commands. `compose` turns the result into YAML.
 //!
 //! Invariant: this crate never executes the repository's code and writes no file. What it cannot
 //! determine is a [`PipelineGap`].
 
 mod argv;
+mod candidates;
 mod compose;
 mod dataclass;
 mod dvc;
 mod gap;
 mod ignore;
+mod job;
 mod options;
 mod paths;
 mod python;
 mod repository;
 mod role;
 mod saving;
+mod shell;
 mod subcommands;
 mod switches;
 
 use std::path::Path;
 
-use runyard_pipeline::WandbSweep;
+use runyard_pipeline::{Severity, WandbSweep};
 
+pub use candidates::Candidates;
 pub use gap::PipelineGap;
 pub use ignore::NAME as IGNORE_FILE_NAME;
 pub use repository::DataPath;
+pub use shell::command_from_arguments;
 pub use switches::{ScriptSwitches, SwitchDefault};
+
+use job::{Job, MlProject};
+use repository::{Environment, Repository};
 
 /// The files generated for a repository, and what the analysis detected in it.
 #[derive(Debug)]
@@ -62,23 +71,80 @@ pub struct DetectedScript {
 
 /// Generates a pipeline called `name` for the repository at the absolute path `root`.
 ///
-/// The stages come from `dvc.yaml` if it has any, and otherwise from the repository's scripts.
+/// The stages come from `dvc.yaml` if it has any, then from a command that the project declares,
+/// and otherwise from the repository's scripts.
 pub fn generate(root: &Path, name: &str) -> GeneratedPipeline {
-    let mut repository = repository::list(root);
-    let composed = match dvc::read(root, &repository.files) {
-        Some(project) => compose::from_dvc(&project, &repository, name, root),
-        None => {
-            repository.find_scripts(root);
-            compose::compose(&repository, name, root)
+    let mut repository = list_repository(root);
+    if let Some(project) = dvc::read(root, &repository.files) {
+        let composed = compose::from_dvc(&project, &repository, name, root);
+        return with_findings(root, repository, composed);
+    }
+
+    repository.find_scripts(root, None);
+    if let Some(command) = candidates::declared_command(root, &repository) {
+        match generate_from_command(root, name, &command) {
+            Ok(mut generated) => {
+                generated.notes.insert(0, format!("the stage `train` comes from `{command}`"));
+                return generated;
+            }
+            Err(reason) => repository.ambiguities.push(format!("cannot use `{command}`: {reason}")),
         }
-    };
+    }
+
+    if repository.train.is_none() {
+        repository.suggested_commands = candidates::list(root, &repository).others;
+    }
+    let composed = compose::compose(&repository, None, name, root);
     with_findings(root, repository, composed)
+}
+
+/// Generates a pipeline called `name` whose stage `train` runs the shell code `command` in the
+/// repository at the absolute path `root`.
+///
+/// # Errors
+/// Fails, with the cause and the remedy, if the command or a file that it names cannot be read.
+pub fn generate_from_command(
+    root: &Path,
+    name: &str,
+    command: &str,
+) -> Result<GeneratedPipeline, String> {
+    let mut repository = list_repository(root);
+    for (runner, lock) in [("uv run ", "uv.lock"), ("poetry run ", "poetry.lock")] {
+        if command.contains(runner) && repository.files.has(lock) {
+            repository.environment = Environment::from_file(root, lock);
+        }
+    }
+
+    let job = Job::read(root, &repository, command)?;
+    repository.find_scripts(root, Some(job.script.clone()));
+    let composed = compose::compose(&repository, Some(&job), name, root);
+    if let Err(diagnostics) = runyard_pipeline::parse("runyard.yaml", &composed.text) {
+        let errors = diagnostics.iter().filter(|found| found.severity == Severity::Error);
+        let reasons: Vec<&str> = errors.map(|error| error.message.as_str()).collect();
+        return Err(format!(
+            "its stage would be invalid ({}): put the command in a script, and name that",
+            reasons.join("; ")
+        ));
+    }
+    Ok(with_findings(root, repository, composed))
+}
+
+/// Lists the commands that may train the model of the repository at the absolute path `root`.
+/// Returns `None` if it has a DVC pipeline, which leaves nothing to ask.
+pub fn candidates(root: &Path) -> Option<Candidates> {
+    let mut repository = list_repository(root);
+    if dvc::read(root, &repository.files).is_some() {
+        return None;
+    }
+
+    repository.find_scripts(root, None);
+    Some(candidates::list(root, &repository))
 }
 
 /// Generates a pipeline called `name` that runs a W&B sweep in the repository at the absolute path
 /// `root`.
 pub fn generate_from_wandb(root: &Path, name: &str, sweep: &WandbSweep) -> GeneratedPipeline {
-    let mut repository = repository::list(root);
+    let mut repository = list_repository(root);
     if let Some(program) = &sweep.program {
         repository.use_training_script(root, program);
     }
@@ -86,15 +152,27 @@ pub fn generate_from_wandb(root: &Path, name: &str, sweep: &WandbSweep) -> Gener
     with_findings(root, repository, composed)
 }
 
+/// Lists a repository's files. The environment of an `MLproject` replaces the detected one.
+fn list_repository(root: &Path) -> Repository {
+    let mut repository = repository::list(root);
+    let project = MlProject::read(root, &repository.files).ok();
+    if let Some(declared) = project.and_then(|project| project.environment(root, &repository.files))
+    {
+        repository.environment = declared;
+    }
+    repository
+}
+
 /// Adds the ignore file, and the scripts and data that the analysis found.
 fn with_findings(
     root: &Path,
-    repository: repository::Repository,
+    repository: Repository,
     composed: compose::GeneratedPipeline,
 ) -> GeneratedPipeline {
     let ignore_text = ignore::text(root, &repository, &composed.text);
     let scripts = repository
         .scripts()
+        .filter(|script| repository.files.has(&script.path))
         .map(|script| DetectedScript {
             path: script.path.clone(),
             option_count: script.options.len(),

@@ -33,6 +33,23 @@ pub(super) struct ScriptOption {
     pub(super) is_default_from_invocation: bool,
 }
 
+impl ScriptOption {
+    /// Returns an optional positional argument without a default.
+    pub(super) fn named(name: &str, kind: OptionType) -> Self {
+        Self {
+            flag: String::new(),
+            name: name.to_owned(),
+            kind,
+            default: None,
+            required: false,
+            choices: Vec::new(),
+            help: String::new(),
+            is_switch: false,
+            is_default_from_invocation: false,
+        }
+    }
+}
+
 /// Returns the options that a script declares, in order and without duplicates.
 pub(super) fn options(text: &str) -> Vec<ScriptOption> {
     let mut options: Vec<ScriptOption> = Vec::new();
@@ -90,7 +107,9 @@ pub(super) fn parse_argparse_option(call: &PyCall) -> Option<ScriptOption> {
     // Without `type`, a value from the command line stays a string, and `type=bool` makes "false"
     // true. Passing such an option its own default would change the script's behaviour.
     let is_unconverted = call.keyword("type").is_none() && option.kind != OptionType::Text;
-    if !is_switch && (is_unconverted || option.kind == OptionType::Bool) {
+    // The same holds for `type=str, default=False`.
+    let has_boolean_default = matches!(option.default, Some(PyValue::Bool(_)));
+    if !is_switch && (is_unconverted || has_boolean_default || option.kind == OptionType::Bool) {
         option.default = None;
     }
     Some(option)

@@ -18,11 +18,11 @@ pub(super) use config::MODEL_EXTENSIONS;
 pub(super) use data::is_within;
 pub(super) use environment::Environment;
 pub(super) use files::{RepositoryFiles, folder_of};
-pub(super) use find::is_auxiliary_file;
+pub(super) use find::{ScriptFinder, is_auxiliary_file, is_training_name};
 pub(super) use launch::quote_path_for_shell;
 pub(super) use script::{Script, read_text};
 
-use find::{ScriptFinder, ScriptPurpose};
+use find::ScriptPurpose;
 
 /// A data file or directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,10 +57,12 @@ pub(super) struct Repository {
     pub(super) partly_tracked_folders: Vec<(String, usize)>,
     /// Data that the code snapshot contains but git does not track.
     pub(super) untracked_data: Vec<String>,
+    /// Whether the training is a command of the user, which may read any file.
+    pub(super) has_job: bool,
     pub(super) in_git: bool,
     pub(super) default_branch: Option<String>,
-    /// Whether the repository has notebooks, which are not analysed.
-    pub(super) has_notebooks: bool,
+    /// Commands that may train the model, if no training script was detected.
+    pub(super) suggested_commands: Vec<String>,
     /// Why a script was not chosen although there were candidates, with the remedy.
     pub(super) ambiguities: Vec<String>,
     /// The paths that git ignores; directories end in `/`.
@@ -76,7 +78,6 @@ pub(super) fn list(root: &Path) -> Repository {
         in_git: ignored.is_some(),
         git_ignored: ignored.unwrap_or_default(),
         default_branch: git::default_branch(root),
-        has_notebooks: files.has_notebooks(),
         environment: Environment::read(root, &files),
         files,
         ..Repository::default()
@@ -84,9 +85,11 @@ pub(super) fn list(root: &Path) -> Repository {
 }
 
 impl Repository {
-    /// Finds and analyses the scripts and their data, skipping unreadable files.
-    pub(super) fn find_scripts(&mut self, root: &Path) {
+    /// Finds and analyses the scripts and their data, skipping unreadable files. `train` is the
+    /// training script, if it is known.
+    pub(super) fn find_scripts(&mut self, root: &Path, train: Option<Script>) {
         if let projects @ [first, _, _, ..] = environment::separate_projects(&self.files).as_slice()
+            && train.is_none()
         {
             self.ambiguities.push(format!(
                 "this directory holds {} projects with their own dependencies: run `runyard init` in one of \
@@ -96,12 +99,13 @@ impl Repository {
             return;
         }
 
-        let finder = ScriptFinder::new(root, &self.files, &self.environment);
+        self.has_job = train.is_some();
+        let finder = self.script_finder(root);
         let mut undecided = Vec::new();
         let mut find =
             |purpose| finder.find(purpose).map_err(|reason| undecided.push(reason)).ok().flatten();
         let prepare = find(ScriptPurpose::Prepare);
-        let train = find(ScriptPurpose::Train);
+        let train = train.or_else(|| find(ScriptPurpose::Train));
         let eval = find(ScriptPurpose::Eval);
         let serve = find(ScriptPurpose::Serve);
 
@@ -112,25 +116,14 @@ impl Repository {
 
     /// Analyses the file at `path` as the training script, if there is one, and finds its data.
     pub(super) fn use_training_script(&mut self, root: &Path, path: &str) {
-        let path = path.trim_start_matches("./");
-        let Some(text) = self.files.has(path).then(|| read_text(root, path)).flatten() else {
-            return;
-        };
+        self.train = self.script_finder(root).read_script(path.trim_start_matches("./"), &[]);
+        if self.train.is_some() {
+            self.find_data(root);
+        }
+    }
 
-        let finder = ScriptFinder::new(root, &self.files, &self.environment);
-        // The sweep supplies the command, so only the script's source matters.
-        let (launch_command, subcommand) = (String::new(), None);
-        let (arguments, is_example) = ([], false);
-        self.train = Some(Script::read(
-            &finder,
-            path,
-            text,
-            launch_command,
-            subcommand,
-            &arguments,
-            is_example,
-        ));
-        self.find_data(root);
+    pub(super) fn script_finder<'a>(&'a self, root: &'a Path) -> ScriptFinder<'a> {
+        ScriptFinder::new(root, &self.files, &self.environment)
     }
 
     fn find_data(&mut self, root: &Path) {

@@ -66,9 +66,22 @@ pub(super) fn is_path_option(option: &ScriptOption) -> bool {
     })
 }
 
-/// Returns whether an option's name suggests an output path.
-pub(super) fn is_output_option_name(name: &str) -> bool {
-    name.split(['-', '_']).any(|part| OUTPUT_WORDS.contains(&part))
+/// Returns whether an option's name says that it is where a training writes: `output_dir`, but not
+/// `save_strategy`.
+pub(super) fn is_output_path_name(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    let mut parts = name.rsplit(['-', '_', '.']);
+    let (last, before) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    match last {
+        "out" | "output" => matches!(before, "" | "model"),
+        "outdir" | "outfile" | "savedir" | "workdir" => true,
+        "dir" if matches!(before, "work" | "run") => true,
+        "dir" | "path" | "folder" | "file" => {
+            matches!(before, "out" | "output" | "outputs" | "save" | "export" | "results")
+                || name.starts_with("output") && before == "model"
+        }
+        _ => false,
+    }
 }
 
 /// Words in the names of output options.

@@ -1,5 +1,7 @@
 //! Tests that generate pipelines for sample repositories.
 
+mod commands;
+mod declared;
 mod dvc_import;
 mod gaps;
 mod switches;
@@ -57,11 +59,17 @@ pub(crate) fn git_init(dir: &Path) {
 /// Generates the pipeline for `dir` and asserts that it parses without warnings.
 /// The notes and gaps are appended to its text.
 pub(crate) fn written(dir: &Path) -> GeneratedPipeline {
-    let mut composed = generate(dir, "wine");
+    checked(generate(dir, "wine"))
+}
+
+/// Like [`written`], for a pipeline that is already generated.
+pub(crate) fn checked(mut composed: GeneratedPipeline) -> GeneratedPipeline {
     match runyard_pipeline::parse("runyard.yaml", &composed.text) {
         Ok(parsed) => {
-            let warnings: Vec<String> =
+            let mut warnings: Vec<String> =
                 parsed.warnings.iter().map(|warning| warning.render(&composed.text)).collect();
+            // A launcher in the user's own command stays, although `launch:` could replace it.
+            warnings.retain(|warning| !warning.contains("can start these processes itself"));
             assert!(warnings.is_empty(), "{}\n{}", composed.text, warnings.join("\n"));
         }
         Err(found) => {
@@ -124,7 +132,7 @@ fn a_repository_without_scripts_gets_a_stage_to_edit() {
     let dir = repository_with(&[("README.md", "hello")]);
     let text = written(dir.path()).text;
     assert!(
-        text.contains("todo:") && text.contains("exit 1") && text.contains("there is no train.py"),
+        text.contains("todo:") && text.contains("exit 1") && text.contains("training is missing"),
         "{text}"
     );
 }

@@ -97,6 +97,7 @@ fn render(
         name,
         uploads: &uploads,
         params: &params,
+        secrets: &[],
         needs_python,
         has_triggers: true,
     };

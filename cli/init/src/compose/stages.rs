@@ -2,6 +2,7 @@
 
 mod eval;
 mod inputs;
+mod job;
 mod metric;
 mod model_dir;
 mod release;
@@ -15,6 +16,7 @@ use std::path::Path;
 
 use super::{PLACEHOLDER_STAGE, yaml};
 use crate::gap::PipelineGap;
+use crate::job::Job;
 use crate::options::ScriptOption;
 use crate::python::PyValue;
 use crate::repository::{CodeIndex, Repository, Script, is_within};
@@ -27,6 +29,7 @@ pub(super) struct PipelineComposer<'a> {
     name: &'a str,
     root: &'a Path,
     params: Vec<ScriptOption>,
+    pub(super) secrets: Vec<String>,
     /// The paths of the `file:` inputs.
     uploads: BTreeSet<String>,
     text: String,
@@ -84,6 +87,7 @@ impl<'a> PipelineComposer<'a> {
             name,
             root,
             params: Vec::new(),
+            secrets: Vec::new(),
             uploads: BTreeSet::new(),
             text: String::new(),
             notes: Vec::new(),
@@ -112,15 +116,20 @@ impl<'a> PipelineComposer<'a> {
     }
 
     /// Writes all stages.
-    pub(super) fn write_stages(&mut self) {
+    pub(super) fn write_stages(&mut self, job: Option<&Job>) {
         let repository = self.repository;
         repository.ambiguities.iter().for_each(|message| self.add_pipeline_todo(message));
         let Some(train) = &repository.train else { return self.write_placeholder() };
 
+        // The job's parameters come first, so that a script of another stage cannot change their defaults.
+        if let Some(job) = job {
+            self.params.clone_from(&job.params);
+            self.secrets.clone_from(&job.secrets);
+        }
         if let Some(prepare) = &repository.prepare {
             self.write_prepare(prepare);
         }
-        let train_command = self.write_train(train);
+        let train_command = self.write_train(train, job);
         if let Some(eval) = &repository.eval {
             match self.model_folder {
                 Some(_) => {
@@ -142,7 +151,9 @@ impl<'a> PipelineComposer<'a> {
             (None, _) => {}
         }
 
-        self.pass_switches_with_args(train, &train_command);
+        if job.is_none() {
+            self.pass_switches_with_args(train, &train_command);
+        }
 
         for (folder, files) in &repository.partly_tracked_folders {
             self.add_pipeline_todo(&format!(
@@ -177,20 +188,16 @@ impl<'a> PipelineComposer<'a> {
     }
 
     fn write_placeholder(&mut self) {
-        if self.repository.ambiguities.is_empty() {
-            self.add_pipeline_todo(
-                "no training script was found: there is no train.py, and no command or make target named \
-                 `train`; put your command in the stage `todo` and declare its outputs",
-            );
-        }
-
+        self.add_pipeline_todo(
+            "training is missing, because no single training script was found: name the command that you \
+             run, as in `runyard init --force -- python train.py --lr 0.1`",
+        );
         self.text.push_str(PLACEHOLDER_STAGE);
-        self.write_line("    # outputs: { model: { path: out, type: model } }");
-        if self.repository.has_notebooks {
-            self.notes.push(
-                "notebooks are ignored; convert them with `jupyter nbconvert --to script`".into(),
-            );
-        }
+
+        let commands = self.repository.suggested_commands.iter();
+        self.notes.extend(
+            commands.map(|command| format!("a candidate: runyard init --force -- {command}")),
+        );
     }
 
     /// Writes a `prepare` stage for missing data that `script` generates.
@@ -262,8 +269,8 @@ impl<'a> PipelineComposer<'a> {
         self.add_todo(
             STAGE_INDENT,
             &format!(
-                "{} needs the model: declare its path under `outputs:` of `train`, check how the command \
-                 receives it, then uncomment the stage `eval`",
+                "{} needs the model: declare its path under `outputs:` of `train` if it is missing, check \
+                 how the command receives it, then uncomment the stage `eval`",
                 script.path
             ),
         );

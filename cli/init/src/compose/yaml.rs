@@ -146,10 +146,27 @@ pub(super) fn command(command: &str) -> String {
     if is_plain { command.to_owned() } else { serde_json::Value::from(command).to_string() }
 }
 
+/// Formats shell code as a YAML string: plain, or else as a block indented by `indent` spaces.
+pub(super) fn script(code: &str, indent: usize) -> String {
+    let one_line = command(code);
+    let needs_escapes = code.contains(|c: char| c.is_control() && c != '\n' && c != '\t');
+    if one_line == code || needs_escapes {
+        return one_line;
+    }
+
+    let lines = code
+        .lines()
+        .map(|line| format!("\n{:1$}{line}", "", if line.is_empty() { 0 } else { indent }));
+    std::iter::once("|-".to_owned()).chain(lines).collect()
+}
+
+pub(super) fn list(items: &[String]) -> String {
+    format!("[{}]", items.iter().map(|item| string(item)).collect::<Vec<_>>().join(", "))
+}
+
 /// Formats `code:`, with a reminder that the list must stay complete.
 pub(super) fn code_line(patterns: &[String]) -> String {
-    let patterns: Vec<String> = patterns.iter().map(|pattern| string(pattern)).collect();
-    format!("code: [{}]   # add new files that the stage uses", patterns.join(", "))
+    format!("code: {}   # add new files that the stage uses", list(patterns))
 }
 
 /// Replaces control characters so that `text` fits in a one-line comment.

@@ -1,4 +1,5 @@
-//! Loads DVC's YAML, JSON and TOML files into one tree type, within limits of size and depth.
+//! Loads the YAML, JSON and TOML files of DVC, MLflow and Kedro into one tree type,
+//! within limits of size and depth.
 
 use std::fmt;
 use std::path::Path;
@@ -26,7 +27,7 @@ pub(crate) enum DvcValue {
 }
 
 /// Loads the file at `path` in the repository. The error names the file and the cause.
-pub(super) fn load(root: &Path, path: &str) -> Result<DvcValue, String> {
+pub(crate) fn load(root: &Path, path: &str) -> Result<DvcValue, String> {
     parse(root, path).map_err(|cause| format!("cannot read {path}: {cause}"))
 }
 
@@ -77,12 +78,12 @@ impl DvcValue {
     }
 
     /// Like `get`, but a missing value is `Null`.
-    pub(super) fn field(&self, key: &str) -> &Self {
+    pub(crate) fn field(&self, key: &str) -> &Self {
         self.get(key).unwrap_or(&Self::Null)
     }
 
     /// Returns a map's entries; `Null` has none. `label` names the value in the error.
-    pub(super) fn as_map(&self, label: &str) -> Result<&[(String, Self)], String> {
+    pub(crate) fn as_map(&self, label: &str) -> Result<&[(String, Self)], String> {
         match self {
             Self::Null => Ok(&[]),
             Self::Map(entries) => Ok(entries),
@@ -91,7 +92,7 @@ impl DvcValue {
     }
 
     /// Returns a list's elements; `Null` has none. `label` names the value in the error.
-    pub(super) fn as_list(&self, label: &str) -> Result<&[Self], String> {
+    pub(crate) fn as_list(&self, label: &str) -> Result<&[Self], String> {
         match self {
             Self::Null => Ok(&[]),
             Self::List(items) => Ok(items),

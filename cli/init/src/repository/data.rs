@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::config::MODEL_EXTENSIONS;
 use super::files::folder_of;
 use super::{DataPath, MissingData, Repository};
-use crate::paths::is_plain_relative;
+use crate::paths::{is_plain_relative, normalize};
 use crate::python::PyValue;
 use crate::role::{OptionRole, WRITES_NO_MODEL, is_path_option, role};
 
@@ -74,10 +74,31 @@ pub(super) fn find(
         None => DATA_NAMES.iter().map(|name| (*name).to_owned()).collect(),
     };
 
+    // A data directory that a script also writes to is no input, but what it reads there is.
+    let is_written = |folder: &str| {
+        let mut writes = repository.train.iter().flat_map(|script| &script.writes);
+        writes.any(|write| is_within(write, folder))
+    };
+    let literals = repository.scripts().flat_map(|script| &script.literals);
+    let read_inside: Vec<String> = (literals
+        .filter(|path| is_plain_relative(path))
+        .map(|path| normalize(path)))
+    .filter(|path| is_in_data_dir(path))
+    .filter(|path| candidates.iter().any(|folder| is_within(path, folder) && is_written(folder)))
+    .collect();
+
+    candidates.extend(read_inside);
     candidates.extend(links.iter().cloned());
     candidates.sort();
     candidates.dedup();
-    candidates.into_iter().filter_map(|path| inspect_data_path(root, path, repository)).collect()
+
+    let mut found: Vec<DataPath> = Vec::new();
+    for path in candidates {
+        if !found.iter().any(|outer| outer.is_folder && is_within(&path, &outer.path)) {
+            found.extend(inspect_data_path(root, path, repository));
+        }
+    }
+    found
 }
 
 /// Removes from `data` the files of directories that have too many for one input each. Returns

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::files::{RepositoryFiles, folder_of};
+use super::script::read_text;
 
 /// The value for `python:`, and what that environment provides.
 #[derive(Debug, Clone, Default)]
@@ -13,7 +14,10 @@ pub(crate) struct Environment {
     sources: Vec<String>,
     /// Whether the dependencies include a GPU library.
     pub(crate) uses_gpu: bool,
-    /// How to convert a dependency file that is not supported.
+    pub(crate) has_papermill: bool,
+    /// The Python version that the project asks for, such as `3.11`.
+    pub(crate) version: Option<String>,
+    /// What a stage's environment would lack, and what to do about it.
     pub(crate) conversion_advice: Option<String>,
 }
 
@@ -44,54 +48,90 @@ impl Environment {
         Self { dependency_file: Some(file.into()), sources, ..Self::default() }
     }
 
+    /// Describes the environment of the dependency file at `path`.
+    pub(crate) fn from_file(root: &Path, path: &str) -> Self {
+        let read_file = |name: &str| read_text(root, name).unwrap_or_default();
+        let is_lock = path.ends_with(".lock");
+        let text = read_file(if is_lock { "pyproject.toml" } else { path });
+        let installs_project = path == "pyproject.toml"
+            || text.lines().any(|line| matches!(line.trim(), "-e ." | "." | "--editable ."));
+        let source_dir = if root.join("src").is_dir() { "src" } else { "" };
+
+        let chooses_by_extra = text.split_once("[tool.uv.sources]").is_some_and(|(_, sources)| {
+            sources.split("\n[").next().is_some_and(|table| table.contains("extra ="))
+        });
+        let environment = Self {
+            dependency_file: Some(path.to_owned()),
+            // Without a source directory, commands set `PYTHONPATH` themselves where they need it.
+            sources: installs_project.then(|| source_dir.to_owned()).into_iter().collect(),
+            uses_gpu: has_gpu_package(&text),
+            has_papermill: text.contains("papermill"),
+            version: None,
+            conversion_advice: chooses_by_extra.then(|| {
+                "pyproject.toml chooses a package's index by an extra, but a stage installs no extras: to use one, \
+                 set `python:` to a requirements file with the line `-e .[EXTRA]`"
+                    .into()
+            }),
+        };
+
+        // A conda file names its own version.
+        if environment.key() == "conda" {
+            environment
+        } else {
+            environment.with_version(&read_file(".python-version"))
+        }
+    }
+
+    /// Describes an environment that the project declares in a way that a stage cannot use.
+    pub(crate) fn unusable(advice: String) -> Self {
+        Self { conversion_advice: Some(advice), ..Self::default() }
+    }
+
+    /// Takes the version from the first line of `text` that is not a comment. pyenv also allows the
+    /// name of a virtual environment there, which is ignored.
+    pub(crate) fn with_version(mut self, text: &str) -> Self {
+        // Without its zero bytes and its byte order mark, ASCII text in UTF-16 is readable too.
+        let text = text.replace(['\0', '\u{feff}', '\u{fffd}', '"', '\''], "");
+        let mut lines = text
+            .split(['\n', '\r'])
+            .filter_map(|line| line.split('#').next()?.split_whitespace().next());
+        let version = lines
+            .next()
+            .unwrap_or_default()
+            .trim_start_matches("cpython")
+            .trim_start_matches("python");
+        let version =
+            version.trim_start_matches(['-', '@']).split(['-', '/']).next().unwrap_or_default();
+
+        if version.starts_with('3') && version.split('.').all(|number| number.parse::<u8>().is_ok())
+        {
+            self.version = Some(version.to_owned());
+        }
+        self
+    }
+
+    /// Returns the key under `python:` for the dependency file.
+    pub(crate) fn key(&self) -> &'static str {
+        match self.dependency_file.as_deref().and_then(|file| file.rsplit('.').next()) {
+            Some("lock") => "lock",
+            Some("toml") => "project",
+            Some("yml" | "yaml") => "conda",
+            _ => "requirements",
+        }
+    }
+
     pub(super) fn read(root: &Path, files: &RepositoryFiles) -> Self {
-        let read_file = |name: &str| fs_err::read_to_string(root.join(name)).unwrap_or_default();
+        let read_file = |name: &str| read_text(root, name).unwrap_or_default();
         let pyproject = read_file("pyproject.toml");
         let is_project = pyproject.lines().any(|line| line.trim() == "[project]");
-        let requirements_file = REQUIREMENTS_FILES.iter().find(|name| files.has(name));
-        let source_dir = if files.has_folder("src") { "src" } else { "" };
 
-        if let Some(requirements_file) = requirements_file {
-            let text = read_file(requirements_file);
-            let installs_project =
-                text.lines().any(|line| matches!(line.trim(), "-e ." | "." | "--editable ."));
-            let sources = if installs_project { vec![source_dir.to_owned()] } else { Vec::new() };
-            return Self {
-                dependency_file: Some((*requirements_file).into()),
-                sources,
-                uses_gpu: has_gpu_package(&text),
-                conversion_advice: None,
-            };
-        }
-
-        let exists_with_pyproject = |name: &&str| files.has(name) && files.has("pyproject.toml");
-        if let Some(lock) = ["uv.lock", "poetry.lock"].into_iter().find(exists_with_pyproject) {
-            // Without a source directory, commands set `PYTHONPATH` themselves where they need it.
-            return Self {
-                dependency_file: Some(lock.into()),
-                uses_gpu: has_gpu_package(&pyproject),
-                ..Self::default()
-            };
-        }
-
-        if let Some(conda) =
-            ["environment.yml", "environment.yaml"].into_iter().find(|name| files.has(name))
-        {
-            return Self {
-                dependency_file: Some(conda.into()),
-                uses_gpu: has_gpu_package(&read_file(conda)),
-                ..Self::default()
-            };
-        }
-
-        if is_project {
-            let file = Some("pyproject.toml".into());
-            return Self {
-                dependency_file: file,
-                sources: vec![source_dir.into()],
-                uses_gpu: has_gpu_package(&pyproject),
-                conversion_advice: None,
-            };
+        let locks = ["uv.lock", "poetry.lock"].into_iter().filter(|_| files.has("pyproject.toml"));
+        let mut names = (REQUIREMENTS_FILES.iter().copied())
+            .chain(locks)
+            .chain(["environment.yml", "environment.yaml", "conda.yaml", "conda.yml"])
+            .chain(is_project.then_some("pyproject.toml"));
+        if let Some(name) = names.find(|name| files.has(name)) {
+            return Self::from_file(root, name);
         }
 
         let (name, note) = if pyproject.contains("[tool.poetry") {

@@ -62,10 +62,6 @@ impl RepositoryFiles {
         python_files
     }
 
-    pub(crate) fn has_notebooks(&self) -> bool {
-        self.paths.iter().any(|path| path.ends_with(".ipynb"))
-    }
-
     /// Resolves a script path as written in a command.
     pub(crate) fn resolve_script(&self, path: &str) -> Option<String> {
         let path = path.trim_start_matches("./");

@@ -29,7 +29,9 @@ impl ScriptPurpose {
             Self::Prepare => {
                 &["prepare", "preprocess", "prepare_data", "make_data", "make_dataset"]
             }
-            Self::Train => &["train", "training", "fit", "train_model"],
+            Self::Train => {
+                &["train", "training", "fit", "train_model", "finetune", "fine_tune", "pretrain"]
+            }
             Self::Eval => &["eval", "evaluate", "evaluation", "evaluate_model", "eval_model"],
             Self::Serve => &["serve", "server", "serving", "app", "api"],
         }
@@ -39,7 +41,7 @@ impl ScriptPurpose {
     fn words(self) -> &'static [&'static str] {
         match self {
             Self::Prepare => &["prepare", "preprocess", "data", "dataset"],
-            Self::Train => &["train", "fit", "training"],
+            Self::Train => &["train", "fit", "training", "finetune", "finetuning", "pretrain"],
             Self::Eval => &["eval", "evaluate", "evaluation", "score"],
             Self::Serve => &["serve", "server"],
         }
@@ -87,10 +89,10 @@ const CANDIDATES_MAX: usize = 5;
 
 /// The context needed to find and analyse scripts.
 #[derive(Debug)]
-pub(super) struct ScriptFinder<'a> {
+pub(crate) struct ScriptFinder<'a> {
     pub(super) root: &'a Path,
-    pub(super) files: &'a RepositoryFiles,
-    pub(super) environment: &'a Environment,
+    pub(crate) files: &'a RepositoryFiles,
+    pub(crate) environment: &'a Environment,
     invocations: Vec<DocumentedCommand>,
 }
 
@@ -192,8 +194,12 @@ impl<'a> ScriptFinder<'a> {
             let mut scripts: Vec<Script> = scripts.take(CANDIDATES_MAX).collect();
             if scripts.len() > 1 {
                 let paths: Vec<&str> = scripts.iter().map(|script| script.path.as_str()).collect();
+                let remedy = match purpose {
+                    ScriptPurpose::Train => "name the command of",
+                    _ => "add a stage for",
+                };
                 return Err(format!(
-                    "several scripts may {} ({}): add a stage for the one that you use",
+                    "several scripts may {} ({}): {remedy} the one that you use",
                     purpose.activity(),
                     paths.join(", ")
                 ));
@@ -284,40 +290,69 @@ impl<'a> ScriptFinder<'a> {
         Some(format!("{python} -c \"from {module} import {function}; {function}()\""))
     }
 
-    /// Analyses a script with the given `arguments`. If there are none, uses those of its shortest
-    /// documented invocation as an example.
+    /// Analyses a script that is started with `arguments`, the first of which is any subcommand.
     fn analyse(
         &self,
         path: &str,
         text: String,
         mut launch: String,
         command: Option<ScriptSubcommand>,
-        arguments: &[String],
+        mut arguments: &[String],
     ) -> Script {
-        let name =
-            command.as_ref().map(|command| command.name.clone()).filter(|name| !name.is_empty());
-        let is_usable_example = |invocation: &&DocumentedCommand| {
-            invocation.script == path
-                && (name.is_none() || invocation.arguments.first() == name.as_ref())
-                && !invocation.arguments.iter().any(|word| matches!(word.as_str(), "--help" | "-h"))
-        };
-        let invocations = self
-            .invocations
-            .iter()
-            .filter(is_usable_example)
-            .map(|invocation| invocation.arguments.as_slice());
-
-        let is_example = arguments.is_empty();
-        let mut arguments = match arguments {
-            [] => invocations.min_by_key(|arguments| arguments.len()).unwrap_or_default(),
-            explicit => explicit,
-        };
-        if let Some(name) = &name {
-            launch = format!("{launch} {name}");
+        if let Some(command) = command.as_ref().filter(|command| !command.name.is_empty()) {
+            launch = format!("{launch} {}", command.name);
             arguments = arguments.get(1..).unwrap_or_default();
         }
-        Script::read(self, path, text, launch, command, arguments, is_example)
+        Script::read(self, path, text, launch, command, arguments)
     }
+}
+
+/// What the interpretation of a user's command needs to know.
+impl ScriptFinder<'_> {
+    pub(crate) fn read_source(&self, path: &str) -> Option<String> {
+        self.files.has(path).then(|| read_text(self.root, path)).flatten()
+    }
+
+    /// Analyses a script whose command is known, and so need not be worked out.
+    pub(crate) fn read_script(&self, path: &str, arguments: &[String]) -> Option<Script> {
+        let text = self.read_source(path)?;
+        let command =
+            subcommands(&text).into_iter().find(|command| arguments.first() == Some(&command.name));
+        Some(self.analyse(path, text, String::new(), command, arguments))
+    }
+
+    /// Returns the interpreter, with any `PYTHONPATH=` that a script needs, and the script's module.
+    pub(crate) fn interpreter_and_module(&self, path: &str, text: &str) -> (String, String) {
+        let launch = launch(path, text, self.files, self.environment);
+        (launch.python, launch.module)
+    }
+
+    pub(crate) fn make_target(&self, name: &str) -> Option<&DocumentedCommand> {
+        self.invocations.iter().rfind(|command| command.name == name && command.function.is_none())
+    }
+
+    pub(crate) fn console_script(&self, name: &str) -> Option<&DocumentedCommand> {
+        self.invocations.iter().find(|command| command.name == name && command.function.is_some())
+    }
+
+    /// Returns the commands of the scripts that are named for training, shallowest first.
+    pub(crate) fn training_commands(&self) -> Vec<String> {
+        let paths = self
+            .files
+            .python_files()
+            .into_iter()
+            .filter(|path| !is_auxiliary_file(path) && is_training_name(path));
+        let commands = paths
+            .take(SCRIPTS_READ_MAX)
+            .filter_map(|path| self.launch(path, &self.read_source(path)?, None));
+        commands.collect()
+    }
+}
+
+/// Returns whether the name of a file suggests that it trains a model.
+pub(crate) fn is_training_name(path: &str) -> bool {
+    ScriptPurpose::Train.names().contains(&stem(path))
+        || ScriptPurpose::Train.matches_name(stem(path))
 }
 
 fn stem(path: &str) -> &str {

@@ -1,43 +1,33 @@
-//! Extracts the commands that a repository documents in its Makefile, README and `pyproject.toml`
+//! Extracts the commands that a repository documents in its Makefile and `pyproject.toml`
 //! scripts. They show which scripts are run, and with which arguments.
 
 use std::path::Path;
 
 use super::files::RepositoryFiles;
+use super::script::read_text;
+use crate::shell;
 
 /// A documented invocation of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct DocumentedCommand {
+pub(crate) struct DocumentedCommand {
     /// The script's path, relative to the repository.
-    pub(super) script: String,
+    pub(crate) script: String,
     /// The entry point function, for a script declared in `pyproject.toml`.
-    pub(super) function: Option<String>,
-    pub(super) arguments: Vec<String>,
-    /// The make target or the project script's name. Empty for a command from the README.
+    pub(crate) function: Option<String>,
+    pub(crate) arguments: Vec<String>,
+    /// The make target or the project script's name.
     pub(super) name: String,
 }
 
-/// Files larger than this many bytes are not read.
-const TEXT_BYTES_MAX: u64 = 1 << 20;
-
-/// Returns all documented commands, named ones first.
+/// Returns all documented commands.
 pub(super) fn invocations(root: &Path, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
-    let read = |names: &[&str]| {
-        let path = names.iter().map(|name| root.join(name)).find(|path| path.is_file())?;
-        let is_small = path.metadata().is_ok_and(|metadata| metadata.len() <= TEXT_BYTES_MAX);
-        is_small.then(|| fs_err::read(&path).ok()).flatten()
-    };
     let text = |names: &[&str]| {
-        String::from_utf8_lossy(&read(names).unwrap_or_default()).replace("\\\n", " ")
+        names.iter().find_map(|name| read_text(root, name)).unwrap_or_default().replace("\\\n", " ")
     };
 
     let mut invocations =
         parse_makefile_commands(&text(&["Makefile", "makefile", "GNUmakefile"]), files);
     invocations.extend(parse_pyproject_scripts(&text(&["pyproject.toml"]), files));
-    invocations.extend(parse_readme_commands(
-        &text(&["README.md", "README.rst", "README.txt", "README"]),
-        files,
-    ));
     invocations
 }
 
@@ -46,9 +36,14 @@ fn parse_makefile_commands(text: &str, files: &RepositoryFiles) -> Vec<Documente
     let mut target = "";
     for line in text.lines() {
         match line.strip_prefix('\t') {
-            Some(recipe) => invocations.extend(recipe.split("&&").filter_map(|part| {
-                parse_python_command(part.trim_start_matches(['@', '-', ' ']), target, files)
-            })),
+            Some(recipe) => {
+                let code =
+                    shell::parse(recipe.trim_start_matches(['@', '-', ' '])).unwrap_or_default();
+                invocations.extend(code.commands.into_iter().filter_map(|words| {
+                    let words: Vec<String> = words.into_iter().map(|word| word.text).collect();
+                    parse_python_command(&words, target, files)
+                }));
+            }
             None if line.contains(':') && !line.contains('=') => {
                 target = line.split(':').next().unwrap_or_default().trim();
             }
@@ -75,23 +70,12 @@ fn parse_pyproject_scripts(text: &str, files: &RepositoryFiles) -> Vec<Documente
     invocations.collect()
 }
 
-/// Extracts commands from the lines and backtick spans of a README.
-fn parse_readme_commands(text: &str, files: &RepositoryFiles) -> Vec<DocumentedCommand> {
-    let pieces = text.lines().flat_map(|line| line.split('`'));
-    pieces
-        .filter_map(|piece| {
-            parse_python_command(piece.trim().trim_start_matches(['$', '>', ' ']), "", files)
-        })
-        .collect()
-}
-
 /// Parses `… python [-m MODULE | FILE] ARGUMENTS`.
 fn parse_python_command(
-    line: &str,
+    words: &[String],
     name: &str,
     files: &RepositoryFiles,
 ) -> Option<DocumentedCommand> {
-    let words = words(line);
     let is_interpreter = |word: &String| {
         let word = word.rsplit('/').next().unwrap_or_default();
         ["python", "$(PY", "${PY", "$PY"].iter().any(|prefix| word.starts_with(prefix))
@@ -106,34 +90,8 @@ fn parse_python_command(
         file => files.resolve_script(file)?,
     };
 
-    let is_argument = |word: &&str| {
-        !matches!(*word, "&&" | "||" | "|" | ";" | ">" | ">>" | "#" | "&")
-            && !word.starts_with("2>")
-    };
-    let arguments = rest.take_while(is_argument).map(str::to_owned).collect();
+    let arguments = rest.map(str::to_owned).collect();
     Some(DocumentedCommand { script, function: None, arguments, name: name.to_owned() })
-}
-
-/// Splits a shell line into words, removing quotes.
-fn words(line: &str) -> Vec<String> {
-    let mut words = Vec::new();
-    let mut word = None::<String>;
-    let mut quote = None;
-    for c in line.chars() {
-        match quote {
-            Some(open) if c == open => quote = None,
-            Some(_) => word.get_or_insert_default().push(c),
-            None if c == '"' || c == '\'' => {
-                quote = Some(c);
-                word.get_or_insert_default();
-            }
-            None if c.is_whitespace() => words.extend(word.take()),
-            None => word.get_or_insert_default().push(c),
-        }
-    }
-
-    words.extend(word);
-    words
 }
 
 #[cfg(test)]
@@ -174,15 +132,10 @@ mod tests {
     }
 
     #[test]
-    fn script_invocations_are_found_in_pyproject_and_readme() {
+    fn script_invocations_are_found_in_pyproject() {
         let text = "[project.scripts]\nchurn-train = 'churn.train:main'\nother = 'numpy:x'\n";
         let invocations = parse_pyproject_scripts(text, &files());
         assert_eq!(shown(&invocations), ["churn-train:src/churn/train.py "]);
         assert_eq!(invocations[0].function.as_deref(), Some("main"));
-        let text = "Run `python train.py lr=1` or\n\n    $ python3 tools/eval.py --x 1 # slow\n\npython is nice\n";
-        assert_eq!(
-            shown(&parse_readme_commands(text, &files())),
-            [":train.py lr=1", ":tools/eval.py --x,1"]
-        );
     }
 }

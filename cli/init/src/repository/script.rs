@@ -9,9 +9,9 @@ use super::files::{RepositoryFiles, folder_of, join_path};
 use super::find::ScriptFinder;
 use crate::argv::positional_options;
 use crate::options::{OptionType, ScriptOption};
-use crate::paths::is_plain_relative;
+use crate::paths::{is_plain_relative, normalize};
 use crate::python::{PyCall, PyValue, calls, constants, evaluate_path, strings};
-use crate::role::is_output_option_name;
+use crate::role::is_output_path_name;
 use crate::saving::trainer_output_dir;
 use crate::subcommands::{ScriptSubcommand, function_source, top_level_options};
 
@@ -53,7 +53,7 @@ pub(crate) fn read_text(root: &Path, path: &str) -> Option<String> {
 
 impl Script {
     /// Analyses a script, or one of its subcommands. `documented_args` holds the arguments of a documented
-    /// invocation. If that is only an example, they just fill in the required options.
+    /// invocation.
     pub(super) fn read(
         finder: &ScriptFinder<'_>,
         path: &str,
@@ -61,7 +61,6 @@ impl Script {
         base_command: String,
         subcommand: Option<ScriptSubcommand>,
         documented_args: &[String],
-        is_example: bool,
     ) -> Self {
         let command_source = subcommand
             .as_ref()
@@ -82,23 +81,12 @@ impl Script {
             options = positional_options(&text);
         }
 
-        let declared = options.clone();
-        let mut passthrough_args = apply_arguments(&mut options, documented_args);
-        if is_example {
-            passthrough_args.clear();
-            for (option, declared) in
-                options.iter_mut().zip(declared).filter(|(_, declared)| !declared.required)
-            {
-                *option = declared;
-            }
-        }
-        let documented_args = if is_example { &[] } else { documented_args };
-
+        let passthrough_args = apply_arguments(&mut options, documented_args);
         let output_arguments = passthrough_args.windows(2).filter(|pair| {
-            pair[0].strip_prefix("--").is_some_and(is_output_option_name)
+            pair[0].strip_prefix("--").is_some_and(is_output_path_name)
                 && is_plain_relative(&pair[1])
         });
-        let indirect_writes = output_arguments.map(|pair| pair[1].clone()).collect();
+        let indirect_writes = output_arguments.map(|pair| normalize(&pair[1])).collect();
         let mut script = Self {
             path: path.to_owned(),
             launch_command: [vec![base_command], passthrough_args].concat().join(" "),
@@ -309,8 +297,8 @@ fn paths_written(text: &str, path_constants: &BTreeMap<String, String>) -> Vec<S
             }
             _ => argument.and_then(|argument| evaluate_path(argument, path_constants)),
         };
-        if let Some(path) = written
-            && is_plain_relative(&path)
+        if let Some(path) =
+            written.filter(|path| is_plain_relative(path)).map(|path| normalize(&path))
             && !paths.contains(&path)
         {
             paths.push(path);

@@ -31,20 +31,6 @@ fn python_config_file_is_not_a_script() {
 }
 
 #[test]
-fn readme_examples_fill_in_only_required_options() {
-    let readme = ("README.md", "    python train.py small.py --epochs 1\n");
-    assert_eq!(
-        commands(&[("train.py", SAVE), readme], &["train"]).0,
-        ["mkdir -p out && python3 train.py"]
-    );
-    let train = format!(
-        "p.add_argument('config')\np.add_argument('--epochs', type=int, default=9)\n{SAVE}"
-    );
-    let text = pipeline(&[("train.py", &train), readme]).1;
-    assert!(text.contains("default: small.py") && text.contains("default: 9"), "{text}");
-}
-
-#[test]
 fn equally_likely_scripts_and_collections_of_projects_are_gaps() {
     let (parsed, text) = pipeline(&[("a/train.py", SAVE), ("b/train.py", SAVE)]);
     assert!(parsed.stage("train").is_none() && text.contains("(a/train.py, b/train.py)"), "{text}");
@@ -57,6 +43,7 @@ fn equally_likely_scripts_and_collections_of_projects_are_gaps() {
 #[test]
 fn options_that_a_value_cannot_set_are_not_parameters() {
     let train = "p.add_argument('--amp', type=bool, default=False)\np.add_argument('--n', default=8)\n\
+                 p.add_argument('--load', type=str, default=False)\n\
                  p.add_argument('data', nargs='?', default='images', help='path to the data')\n\
                  p.add_argument('--save-model', action='store_true')\ntorch.save(net, 'out/net.pt')\n";
     let (found, text) = commands(&[("train.py", train)], &["train"]);
@@ -80,10 +67,17 @@ fn data_at_a_joined_path_is_an_input_or_a_gap() {
 
 #[test]
 fn directory_with_code_is_never_an_output() {
-    let train = "from models import net\ntorch.save(net, 'models/net.pt')\n";
-    let (parsed, text) = pipeline(&[("train.py", train), ("models/net.py", "")]);
-    assert!(parsed.stage("train").is_some_and(|stage| stage.outputs.is_empty()), "{text}");
-    assert!(text.contains("`models`, which also holds code"), "{text}");
+    for (save, source, output) in [
+        ("torch.save(net, './src/models/net.pt')", "src/models/net.py", Some("src/models/net.pt")),
+        ("torch.save(net, 'models/net.pt')", "models/kernel.cu", Some("models/net.pt")),
+        ("a = TrainingArguments('./models/')", "models/net.py", None),
+        ("net.save_pretrained('./')", "net.py", None),
+    ] {
+        let (parsed, text) = pipeline(&[("train.py", save), (source, "")]);
+        let outputs = &parsed.stage("train").expect("a training").outputs;
+        assert_eq!(outputs.values().next().map(|output| output.path.as_str()), output, "{text}");
+        assert_eq!(text.contains("which also holds code"), output.is_none(), "{text}");
+    }
 }
 
 #[test]
@@ -189,4 +183,11 @@ fn trainer_output_directory_is_the_checkpoint_and_the_model() {
     let stage = parsed.stage("train").expect("a training");
     assert_eq!(stage.checkpoint.as_ref().map(|checkpoint| checkpoint.path.as_str()), Some("run"));
     assert!(text.contains("path: run,") && text.contains("get_last_checkpoint(\"run\")"), "{text}");
+}
+
+#[test]
+fn dvc_stage_whose_output_holds_code_is_commented_out() {
+    let stages = "stages: { fit: { cmd: python models/fit.py, outs: [models] } }";
+    let (parsed, text) = pipeline(&[("dvc.yaml", stages), ("models/fit.py", "")]);
+    assert!(parsed.stage("fit").is_none() && text.contains("holds models/fit.py"), "{text}");
 }

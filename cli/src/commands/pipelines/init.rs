@@ -1,5 +1,7 @@
 //! `runyard init`: scans a repository and generates a pipeline file, with its gaps marked.
 
+mod ask;
+
 use std::path::{Path, PathBuf};
 
 use runyard_client::{CommandContext, files};
@@ -32,6 +34,9 @@ pub(crate) struct Args {
     /// Exit with status 3 if the file has gaps to fill in; it is still written
     #[arg(long)]
     strict: bool,
+    /// The command that trains the model, as you run it in DIR [default: ask on a terminal, or detect it]
+    #[arg(last = true, value_name = "COMMAND", conflicts_with = "from_wandb")]
+    command: Vec<String>,
 }
 
 /// Runs `runyard init`.
@@ -56,7 +61,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     let generated = match &args.from_wandb {
         Some(path) => runyard_init::generate_from_wandb(&root, &name, &wandb_sweep(env, path)?),
-        None => runyard_init::generate(&root, &name),
+        None => match ask::training_command(env, &root, &args.command)? {
+            Some(command) => {
+                runyard_init::generate_from_command(&root, &name, &command).map_err(|reason| {
+                    CliError::usage(format!("cannot use the command: {}", escape_controls(&reason)))
+                        .help("nothing was written")
+                })?
+            }
+            None => runyard_init::generate(&root, &name),
+        },
     };
     validate_generated(&generated.text)?;
     let is_complete = generated.gaps.is_empty();

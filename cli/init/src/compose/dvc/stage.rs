@@ -8,6 +8,7 @@ use super::command;
 use crate::dvc::{DvcProject, DvcStage, DvcVariable};
 use crate::gap::PipelineGap;
 use crate::options::ScriptOption;
+use crate::paths::is_source_file;
 use crate::repository::{CodeIndex, Repository, is_within, read_text};
 use crate::saving::{self, CheckpointAdvice};
 
@@ -187,6 +188,17 @@ impl<'a> DvcImporter<'a> {
                 }
                 _ => format!("  {name}: {path}"),
             });
+
+            // A notebook in an output directory is a report.
+            let is_code = |file: &&str| is_source_file(file) && !file.ends_with(".ipynb");
+            let mut code = self.repository.files.paths().filter(is_code);
+            if let Some(file) =
+                code.find(|file| *file != output.path && is_within(file, &output.path))
+            {
+                imported.disable(&format!(
+                    "its output {path} holds {file}, and a stage starts with its outputs empty"
+                ));
+            }
         }
     }
 }

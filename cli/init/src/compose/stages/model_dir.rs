@@ -3,7 +3,7 @@
 
 use super::{DEFAULT_MODEL_DIR, KEY_INDENT, PipelineComposer, last_component, looks_like_file};
 use crate::options::ScriptOption;
-use crate::paths::is_plain_relative;
+use crate::paths::{is_plain_relative, normalize};
 use crate::python::{PyValue, calls};
 use crate::repository::{MODEL_EXTENSIONS, Script};
 use crate::role::{OptionRole, WRITES_MODEL, WRITES_NO_MODEL, role};
@@ -36,7 +36,29 @@ impl ModelLocation {
         }
     }
 
-    fn with_argument(mut self, option: &ScriptOption, value: String) -> Self {
+    /// Returns the location of a model at a path that the script decides. A file without a directory is
+    /// moved into one.
+    pub(super) fn at(path: &str) -> Self {
+        let path = normalize(path);
+        match (looks_like_file(&path) && path != ".", path.rsplit_once('/')) {
+            (true, Some((folder, name))) => Self::with_mkdir(folder, Some(name)),
+            (true, None) => Self::moved(&path),
+            (false, _) => Self::with_mkdir(&path, None),
+        }
+    }
+
+    fn moved(path: &str) -> Self {
+        Self {
+            folder: Some(DEFAULT_MODEL_DIR.into()),
+            file: looks_like_file(path).then(|| path.to_owned()),
+            command_suffix: format!(
+                " && mkdir -p {DEFAULT_MODEL_DIR} && mv {path} {DEFAULT_MODEL_DIR}/"
+            ),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn with_argument(mut self, option: &ScriptOption, value: String) -> Self {
         self.argument = Some((option.clone(), value));
         self
     }
@@ -71,7 +93,7 @@ impl PipelineComposer<'_> {
         location
     }
 
-    fn infer_model_location_from_paths(&mut self, script: &Script) -> ModelLocation {
+    pub(super) fn infer_model_location_from_paths(&mut self, script: &Script) -> ModelLocation {
         let is_model = |path: &&String| {
             path.rsplit_once('.')
                 .is_some_and(|(_, extension)| MODEL_EXTENSIONS.contains(&extension))
@@ -92,14 +114,8 @@ impl PipelineComposer<'_> {
                 Some((folder, name)) => {
                     ModelLocation::with_mkdir(folder, looks_like_file(path).then_some(name))
                 }
-                None => ModelLocation {
-                    folder: Some(DEFAULT_MODEL_DIR.into()),
-                    file: looks_like_file(path).then(|| path.clone()),
-                    command_suffix: format!(
-                        " && mkdir -p {DEFAULT_MODEL_DIR} && mv {path} {DEFAULT_MODEL_DIR}/"
-                    ),
-                    ..ModelLocation::default()
-                },
+                None if path == "." || path == DEFAULT_MODEL_DIR => ModelLocation::at(path),
+                None => ModelLocation::moved(path),
             };
         }
 
@@ -124,19 +140,7 @@ impl PipelineComposer<'_> {
             }
         };
 
-        let path = path.trim_end_matches('/');
-        match (looks_like_file(path), path.rsplit_once('/')) {
-            (true, Some((folder, name))) => ModelLocation::with_mkdir(folder, Some(name)),
-            (true, None) => ModelLocation {
-                folder: Some(DEFAULT_MODEL_DIR.into()),
-                file: Some(path.to_owned()),
-                command_suffix: format!(
-                    " && mkdir -p {DEFAULT_MODEL_DIR} && mv {path} {DEFAULT_MODEL_DIR}/"
-                ),
-                ..ModelLocation::default()
-            },
-            (false, _) => ModelLocation::with_mkdir(path, None),
-        }
+        ModelLocation::at(&path)
     }
 
     /// Returns the path from which the evaluation script reads the model by default, and that
