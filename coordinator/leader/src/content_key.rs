@@ -172,7 +172,9 @@ pub fn code_files_in_listing(
             let path = file.path.as_str();
             // The pipeline file is excluded by default: the parts that affect a stage (command,
             // variables, outputs) are separate components.
-            let is_pipeline_file = path == "runyard.yaml" || path.ends_with(".runyard.yaml");
+            let is_pipeline_file = path == "runyard.yaml"
+                || path.ends_with(".runyard.yaml")
+                || stage.imported_files.contains(path);
             patterns.is_empty() && !is_pipeline_file
                 || globs.matches(path)
                 || reads_uv_settings && path.rsplit('/').next() == Some("uv.toml")

@@ -15,8 +15,8 @@ use crate::preparation::{credential_names, hub_snapshot};
 
 /// Returns the parameters that a stage receives and that are part of its cache key.
 ///
-/// A parameter that some stages reference (in their command, variables, arguments or condition)
-/// goes only to those stages and to stages whose code reads it, so that changing it does not
+/// A parameter that some stages reference (in their command, variables, arguments, condition,
+/// input versions or resources) goes only to those stages and to stages whose code reads it, so that changing it does not
 /// invalidate the other stages' cached results. A parameter that no stage references could be read
 /// by any script, and goes to all stages. A run that reproduces a version has no such parameters:
 /// it lists every stage that receives one.
@@ -106,7 +106,7 @@ pub(crate) fn set_metric_sources(state: &State, stage: &Stage, spec: &mut Worker
 
 /// Returns whether the stage's definition in the pipeline file references the parameter.
 pub fn mentions_param(stage: &Stage, name: &Name) -> bool {
-    if stage.args.is_some() {
+    if stage.args.is_some() || stage.chosen_by.contains(name) {
         return true;
     }
 

@@ -62,12 +62,17 @@ pub struct Change<'a> {
     /// The pipeline file. A change to it always counts, or `paths` would let a change to a gate
     /// pass unseen.
     pub pipeline_file: &'a str,
+    /// The files that it imports, which count in the same way.
+    pub imported_files: &'a [String],
 }
 
 impl Change<'_> {
     fn matches(&self, patterns: &[String]) -> bool {
         self.paths.is_none_or(|paths| {
-            paths.iter().any(|path| path == self.pipeline_file) || any_path_matches(patterns, paths)
+            paths
+                .iter()
+                .any(|path| path == self.pipeline_file || self.imported_files.contains(path))
+                || any_path_matches(patterns, paths)
         })
     }
 }

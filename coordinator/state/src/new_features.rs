@@ -54,6 +54,8 @@ pub(crate) fn stage_uses_v5_features(stage: &Stage) -> bool {
     !stage.if_false.is_empty()
         || stage.seed.is_some()
         || stage.sibling.is_some()
+        || !stage.chosen_by.is_empty()
+        || !stage.imported_files.is_empty()
         || stage.tune.as_ref().is_some_and(|tune| tune.needs_whole_curve())
         || !stage.overlap.is_empty()
         || stage.inputs.values().any(|input| input.rows.is_some())

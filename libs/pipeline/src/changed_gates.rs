@@ -1,19 +1,29 @@
 //! Finds the gates that differ between two versions of a pipeline, so that a pull request cannot
 //! weaken the gate that judges it without anyone noticing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_types::StageName;
+use runyard_types::{Name, StageName};
 
 use crate::expr::{Expr, Reference};
-use crate::model::{Pipeline, Stage, StageKind};
+use crate::model::{ParamValue, Pipeline, Stage, StageKind};
+
+/// The values that a pipeline file gives one parameter.
+#[derive(Debug, PartialEq)]
+struct DeclaredValues<'a> {
+    default: Option<&'a ParamValue>,
+    on_push: Option<&'a String>,
+    on_pull_request: Option<&'a String>,
+    scheduled: Vec<&'a String>,
+}
 
 impl Pipeline {
     /// Returns the gates that were added, removed or changed since `base`, sorted by name.
     ///
     /// A gate has also changed if the `if:` or `needs` of the gate or of a stage upstream differs,
     /// or a parameter or a sweep's metric that such an `if:` reads, or the `results:`, `evaluates:`
-    /// or matrix values of its evaluation. A stage whose approval was weakened counts as a changed gate.
+    /// or matrix values of its evaluation, or the default or a trigger's value of a parameter that
+    /// chooses the version of its test data. A stage whose approval was weakened counts as a changed gate.
     /// So does an `overlap:` that was removed or weakened, under a name such as `train.overlap`.
     pub fn changed_gates(&self, base: &Pipeline) -> Vec<StageName> {
         // Stages are in topological order, so one pass carries a change downstream.
@@ -82,5 +92,33 @@ impl Pipeline {
                 .evaluates
                 .iter()
                 .all(|name| new_evaluation.inputs.get(name) == old_evaluation.inputs.get(name))
+            && self.test_data_params(new_evaluation) == base.test_data_params(old_evaluation)
+    }
+
+    /// Returns the parameters that choose versions for `evaluation` and the stages that make its data.
+    /// A pull request's run cannot show their changes, because it gets the base branch's trigger.
+    fn test_data_params<'a>(
+        &'a self,
+        evaluation: &'a Stage,
+    ) -> BTreeMap<&'a Name, DeclaredValues<'a>> {
+        let data =
+            evaluation.inputs.iter().filter(|(name, _)| !evaluation.evaluates.contains(*name));
+        let mut producers: BTreeSet<StageName> =
+            data.filter_map(|(_, input)| input.source.stage().cloned()).collect();
+        producers.extend(self.lenders(&producers));
+
+        let stages = self.stages.iter().filter(|stage| producers.contains(&stage.name));
+        let names = stages.chain([evaluation]).flat_map(|stage| &stage.chosen_by.versions);
+        names.map(|name| (name, self.declared_values(name))).collect()
+    }
+
+    fn declared_values(&self, name: &Name) -> DeclaredValues<'_> {
+        let (triggers, name) = (&self.triggers, name.as_str());
+        DeclaredValues {
+            default: self.params.get(name).and_then(|param| param.default.as_ref()),
+            on_push: triggers.push.as_ref().and_then(|trigger| trigger.params.get(name)),
+            on_pull_request: triggers.pull_request.as_ref().and_then(|it| it.params.get(name)),
+            scheduled: triggers.schedule.iter().filter_map(|it| it.params.get(name)).collect(),
+        }
     }
 }

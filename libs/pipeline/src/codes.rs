@@ -108,9 +108,9 @@ codes! {
          the name of a secret. Store the value with `runyard secrets set SLACK_URL` and write `url: \
          SLACK_URL`. If the value was already committed, replace the webhook or key.";
     NeedsNewerVersion = "RY0120", "key requires a newer file version",
-        "`shell:` and `if-false:` require `version: 2`, because version 1 runs every command with \
-         `/bin/sh -c`, and passes a boolean with its value. `runyard \
-         validate --upgrade` rewrites the file and lists what else changes.";
+        "`import:` requires `version: 2`. So do `shell:` and `if-false:`, because version 1 runs every \
+         command with `/bin/sh -c`, and passes a boolean with its value. `runyard validate --upgrade` \
+         rewrites the file and lists what else changes.";
     ArgsMisplaced = "RY0121", "`args` may not reach the program",
         "`args:` appends the parameters to the end of `run:`, so `run:` must end in its only program. \
          Comments and setup commands such as `cd` and `export` may come first, and redirections are \
@@ -118,6 +118,14 @@ codes! {
          Move the commands into a script that passes on `\"$@\"`, or set `args: none` and write \
          `\"$RUNYARD_PARAM_NAME\"` where each value belongs. With an interpreter other than a shell, read \
          those variables from the environment.";
+    BadImport = "RY0122", "file cannot be imported",
+        "`import:` names files of the same repository, relative to the file that imports them. Each must \
+         be a regular file, reached without a symlink. Imports cannot form a cycle. A pipeline can import \
+         32 files, nested 4 deep, and all its files together are limited to 1 MiB.";
+    TriggerOnChosenVersion = "RY0123", "a trigger's new version would not be read",
+        "A `dataset` or `model` trigger starts a run for each new version, but a parameter makes the \
+         pipeline read another one. Make `latest`, or the watched alias, the parameter's default. A run \
+         that is submitted with another value leaves the pipeline's trigger as it is.";
     UnknownStage = "RY0201", "unknown stage",
         "A `needs` entry or a reference names a stage that is not defined in the file.";
     Cycle = "RY0202", "dependency cycle",
@@ -198,8 +206,9 @@ codes! {
          to float when the two are mixed. `if:` requires a bool.";
     Interpolation = "RY0304", "`${{ }}` not allowed here",
         "`${{ … }}` is substituted only in `env:` values and `concurrency.group`, and the result is never \
-         expanded again. In `run:` it would allow shell injection; use `$RUNYARD_PARAM_NAME`, \
-         `$RUNYARD_INPUT_NAME` or a variable under `env:` instead.";
+         expanded again. `${{ params.NAME }}` can also stand in `resources:`, and for the version of a \
+         `dataset://` or `model://` input. In `run:` it would allow shell injection; use \
+         `$RUNYARD_PARAM_NAME`, `$RUNYARD_INPUT_NAME` or a variable under `env:` instead.";
     ExpressionLimit = "RY0305", "expression too large",
         "An expression is limited to 4 KiB and 32 levels of nesting.";
     BadParameter = "RY0306", "invalid parameter declaration",

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use crate::bundle::{BundledFile, bundled_files, main_file_text, resolve_import_path};
 use crate::codes::Code;
 
 /// The severity of a diagnostic.
@@ -20,7 +21,7 @@ pub enum Severity {
 /// A source location with an optional annotation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Label {
-    /// Byte range in the source.
+    /// Byte range in its file.
     pub span: Range<usize>,
     /// The 1-based line number.
     pub line: u32,
@@ -29,6 +30,19 @@ pub struct Label {
     /// The annotation for this location; may be empty if the message is enough.
     #[serde(default)]
     pub text: String,
+    /// The name of its file. Set only if the pipeline imports files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file: Option<String>,
+    /// Where its file starts in the parsed [text](crate::PipelineText); 0 for the main file.
+    #[serde(skip)]
+    pub file_offset: usize,
+}
+
+impl Label {
+    /// Returns the text of the label's file, given the whole text that was parsed.
+    pub fn file_text<'s>(&self, source: &'s str) -> &'s str {
+        main_file_text(source.get(self.file_offset..).unwrap_or_default())
+    }
 }
 
 /// An error or warning. The first label is its primary location; any others are related locations.
@@ -43,7 +57,7 @@ pub struct Diagnostic {
     /// The suggested fix, as one sentence.
     #[serde(default)]
     pub help: Option<String>,
-    /// The file name, as given by the caller.
+    /// The file name, as given by the caller, or that of the imported file with the first label.
     #[serde(default)]
     pub file: String,
 }
@@ -54,6 +68,11 @@ const LINE_CHARS_MAX: usize = 100;
 const CONTEXT_CHARS: usize = 20;
 
 impl Diagnostic {
+    /// Returns the key that sorts diagnostics by file, and by location within a file.
+    pub fn position(&self) -> Option<usize> {
+        self.labels.first().map(|label| label.file_offset + label.span.start)
+    }
+
     /// Returns whether the source lines may be shown. They may not if they contain a secret.
     pub fn shows_source(&self) -> bool {
         self.code != Code::LiteralSecret
@@ -77,12 +96,12 @@ impl Diagnostic {
                 out,
                 "{:width$} {arrow} {}:{}:{}",
                 "",
-                sanitize(&self.file),
+                sanitize(label.file.as_ref().unwrap_or(&self.file)),
                 label.line,
                 label.column
             );
             if self.shows_source() {
-                render_line(&mut out, source, label, width);
+                render_line(&mut out, label.file_text(source), label, width);
             }
         }
 
@@ -146,14 +165,17 @@ fn sanitize(text: &str) -> String {
 #[derive(Debug)]
 pub(crate) struct SourceFile<'a> {
     pub(crate) name: &'a str,
+    /// A bundle: the file, followed by its `imports`.
     pub(crate) text: &'a str,
+    pub(crate) imports: Vec<BundledFile<'a>>,
     line_starts: Vec<usize>,
 }
 
 impl<'a> SourceFile<'a> {
     pub(crate) fn new(name: &'a str, text: &'a str) -> Self {
         let starts = text.bytes().enumerate().filter(|(_, b)| *b == b'\n').map(|(i, _)| i + 1);
-        Self { name, text, line_starts: std::iter::once(0).chain(starts).collect() }
+        let line_starts = std::iter::once(0).chain(starts).collect();
+        Self { name, text, imports: bundled_files(text), line_starts }
     }
 
     /// Creates a label for the byte range `span`, clamped to the source.
@@ -164,11 +186,21 @@ impl<'a> SourceFile<'a> {
         let line_start = self.line_starts.get(line - 1).copied().unwrap_or(0);
         let column = self.text.get(line_start..start).map_or(0, |prefix| prefix.chars().count());
 
+        let import = self.imports.iter().rfind(|file| file.range.start <= start);
+        let file_offset = import.map_or(0, |file| file.range.start);
+        let lines_before_file = self.line_starts.partition_point(|&offset| offset < file_offset);
+        let file = match import {
+            Some(file) => Some(resolve_import_path(self.name, file.path)),
+            None => (!self.imports.is_empty()).then(|| self.name.to_owned()),
+        };
+
         Label {
-            span: start..end,
-            line: to_u32(line),
+            span: start - file_offset..end - file_offset,
+            line: to_u32(line.saturating_sub(lines_before_file).max(1)),
             column: to_u32(column + 1),
             text: text.into(),
+            file,
+            file_offset,
         }
     }
 

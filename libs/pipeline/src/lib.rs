@@ -9,6 +9,7 @@
 //! costs bounded time and stack.
 
 mod approvals;
+mod bundle;
 mod changed_gates;
 mod check;
 mod codes;
@@ -16,6 +17,7 @@ mod diagnostic;
 mod env;
 pub mod expr;
 pub mod git_requirements;
+mod imports;
 mod include;
 mod lookalikes;
 mod matrix;
@@ -45,15 +47,16 @@ mod upgrade;
 mod wandb;
 mod yaml;
 
+pub use bundle::{main_file_text, resolve_import_path};
 pub use codes::{Code, codes, explain};
 pub use diagnostic::{Diagnostic, Label, Severity};
 pub use env::{
     command_line, command_with_args, deployment_variable, input_variable, matrix_variable,
     param_variable, params_env, variable_suffix,
 };
+pub use imports::PipelineText;
 pub use include::{IncludeFilter, include_matches};
 pub use matrix::{MatrixError, Point, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix};
-pub use model::Sibling;
 pub use model::{
     Against, Anchor, Args, Canary, Check, Checkout, Checkpoint, Collect, Concurrency, Correction,
     CurveScore, Deploy, Distribution, EarlyStop, EarlyStopKind, ErrorRows, Forks, Gate, Goal, Idle,
@@ -69,12 +72,13 @@ pub use model::{
     CheckLimit, ColumnType, DataCheck, DatasetAt, DatasetRef, HubRepoKind, RegisterAs,
     RemoteSource, RemoteSourceError, ValueRange, VersionRefError,
 };
+pub use model::{ChoosingParams, Sibling};
 pub use model::{DriftBaseline, DriftCheck, ReferenceSlot};
 pub use model::{OverlapCheck, OverlapMatch, OverlapSide};
 pub use model::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
 pub use model::{RowSelector, RowSpan, SelectedRows, TriggerConditions};
 pub use params::ParamError;
-pub use parse::{Parsed, missing_secrets, parse};
+pub use parse::{Parsed, missing_secrets, parse, parse_with_params};
 pub use patterns::{PathPatterns, PatternDialect, PatternError};
 pub use read::METHODS;
 pub use schema::schema;

@@ -55,7 +55,8 @@ pub(crate) fn find_character_errors(
     for (line, offset, c) in suspects {
         let Some((name, replacement)) = lookalike(c) else { continue };
         if badness(&diagnose(&replace_lookalikes(source, Some(line)))) > repaired_badness {
-            let message = format!("line {} contains {name} (U+{:04X})", line + 1, u32::from(c));
+            let line_in_file = cx.source.label(offset..offset, "").line;
+            let message = format!("line {line_in_file} contains {name} (U+{:04X})", u32::from(c));
             cx.error(Code::Syntax, &(offset..offset + c.len_utf8()), message);
             cx.help(match replacement {
                 "" => "delete it".to_owned(),

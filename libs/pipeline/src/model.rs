@@ -41,7 +41,7 @@ pub use hang::{Hang, WhenHung};
 pub use idle::{Idle, WhenIdle};
 pub use notify::{Notify, NotifyFormat, NotifyOn};
 pub use overlap::{OverlapCheck, OverlapMatch, OverlapSide};
-pub use param::{Param, ParamType, ParamValue};
+pub use param::{ChoosingParams, Param, ParamType, ParamValue};
 pub use pipeline::Pipeline;
 pub use preparation::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
 pub use remote::{HubRepoKind, RemoteSource, RemoteSourceError};

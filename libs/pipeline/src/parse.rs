@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::check;
 use crate::codes::Code;
 use crate::diagnostic::{Diagnostic, Label, SourceFile};
+use crate::imports::load_files;
 use crate::lookalikes;
 use crate::model::{Pipeline, SecretName};
 use crate::read::{self, ReadContext};
-use crate::yaml;
 
 /// A successfully parsed pipeline file.
 #[derive(Debug, Clone, PartialEq)]
@@ -24,30 +24,56 @@ pub struct Parsed {
 
 /// Parses and validates `source`. Diagnostics refer to it as `file_name`.
 ///
+/// A file with `import:` must be completed as a [`PipelineText`](crate::PipelineText). Parameters that
+/// choose versions or resources have their defaults, so a run needs [`parse_with_params`].
+///
 /// # Errors
 /// Returns all errors and warnings in file order; at least one is a
 /// [`Severity::Error`](crate::Severity::Error). If the text is not valid YAML, only that error is
 /// reported. If characters such as a no-break space cause errors, only they are reported.
 pub fn parse(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
-    parse_verbatim(file_name, source).map_err(|diagnostics| {
-        let diagnose = |text: &str| parse_verbatim(file_name, text).err().unwrap_or_default();
+    let parsed = parse_with_params(file_name, source, &BTreeMap::new())?;
+
+    // A trigger's values fail here, and not only when it fires.
+    let choosing_params = parsed.pipeline.choosing_params();
+    let chooses = |name: &String| choosing_params.iter().any(|param| param.as_str() == name);
+    for params in parsed.pipeline.triggers.param_sets() {
+        if params.keys().any(chooses) {
+            parse_verbatim(file_name, source, params)?;
+        }
+    }
+    Ok(parsed)
+}
+
+/// Like [`parse`], with `params` instead of the defaults where they choose versions or resources.
+/// [`Pipeline::resolve_params`] checks the others.
+///
+/// # Errors
+/// Fails like [`parse`]. An error that a value causes names the parameter and the value.
+pub fn parse_with_params(
+    file_name: &str,
+    source: &str,
+    params: &BTreeMap<String, String>,
+) -> Result<Parsed, Vec<Diagnostic>> {
+    parse_verbatim(file_name, source, params).map_err(|diagnostics| {
+        let diagnose =
+            |text: &str| parse_verbatim(file_name, text, params).err().unwrap_or_default();
         let lookalike_errors =
             lookalikes::find_character_errors(file_name, source, &diagnostics, diagnose);
         if lookalike_errors.is_empty() { diagnostics } else { lookalike_errors }
     })
 }
 
-fn parse_verbatim(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
+fn parse_verbatim(
+    file_name: &str,
+    source: &str,
+    params: &BTreeMap<String, String>,
+) -> Result<Parsed, Vec<Diagnostic>> {
     let mut cx = ReadContext::new(SourceFile::new(file_name, source));
-    let node = match yaml::read(source) {
-        Ok(node) => node,
-        Err(error) => {
-            cx.error(error.code, &error.span, error.message);
-            return Err(cx.finish());
-        }
-    };
+    cx.choices.overrides.clone_from(params);
+    let Some(trees) = load_files(&mut cx) else { return Err(cx.finish()) };
 
-    let draft = read::read_root(&mut cx, &node);
+    let draft = read::read_root(&mut cx, &trees);
     let pipeline = check::check(&mut cx, draft);
 
     let has_errors = cx.has_errors();
@@ -66,8 +92,9 @@ pub fn missing_secrets(
     source: &str,
     missing: &BTreeSet<SecretName>,
 ) -> Vec<Diagnostic> {
-    let Ok(node) = yaml::read(source) else { return Vec::new() };
-    let draft = read::read_root(&mut ReadContext::new(SourceFile::new(file_name, source)), &node);
+    let mut first_pass = ReadContext::new(SourceFile::new(file_name, source));
+    let Some(trees) = load_files(&mut first_pass) else { return Vec::new() };
+    let draft = read::read_root(&mut first_pass, &trees);
 
     let mut cx = ReadContext::new(SourceFile::new(file_name, source));
     let mut secret_spans = draft.notify_secrets;

@@ -279,6 +279,8 @@ fn built_in_stage(
         priority: consumer.priority,
         preparation: Some(Box::new(preparation)),
         shell_host: None,
+        chosen_by: Default::default(),
+        imported_files: Default::default(),
         tracks_mlflow: false,
         if_false: Default::default(),
     }

@@ -27,6 +27,7 @@ mod notify;
 mod output_exclude;
 mod overlap;
 mod param;
+mod param_choices;
 mod patterns;
 mod python;
 mod resources;
@@ -48,5 +49,5 @@ pub(crate) use draft::{
     TrialReference,
 };
 pub use gate_check::METHODS;
-pub(crate) use root::read_root;
+pub(crate) use root::{FileTrees, read_root};
 pub(crate) use tune::{json_text, read_tune};

@@ -123,6 +123,12 @@ pub(crate) struct Signal(#[schemars(regex(pattern = r"^(USR1|USR2|HUP|INT|TERM)$
 #[expect(dead_code, reason = "only used to generate the schema")]
 pub(crate) struct Arch(#[schemars(regex(pattern = r"^(x86_64|aarch64|amd64|arm64)$"))] String);
 
+/// A parameter, as `${{ params.NAME }}`.
+#[derive(JsonSchema)]
+#[schemars(transparent)]
+#[expect(dead_code, reason = "only used to generate the schema")]
+pub(crate) struct ParamReference(#[schemars(regex(pattern = r"\$\{\{ *params\."))] String);
+
 /// The version of the file format.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
@@ -144,6 +150,8 @@ schema_alternatives! {
     enum OutputOr { Path(String), Output(Output), }
     /// `1`, `0.5`, `H100:4`, `24GB:2`, or a map.
     enum GpuOr { Count(f64), Text(String), Gpu(Gpu), }
+    enum CountOr { Count(u32), Param(ParamReference), }
+    enum ArchOr { Arch(Arch), Param(ParamReference), }
     /// The number of retries for both errors and failures, or a map.
     enum RetryOr { Max(u32), Retry(Retry), }
     /// The checkpoint directory, relative to the working directory, or a map.
@@ -219,8 +227,11 @@ schema_maps! {
         /// `env` is merged.
         defaults: Option<Defaults>,
         /// The stages by name, in any order. Their dependencies determine the order in which they
-        /// run.
-        stages: BTreeMap<String, Stage>,
+        /// run. Required unless the file has `import`.
+        stages: Option<BTreeMap<String, Stage>>,
+        /// Files of the same repository whose stages are added, relative to this file. Requires
+        /// version 2. See [Imports](imports.md).
+        import: Option<OneOrMany>,
     }
     /// In `branches`, `tags` and `paths`, `*` and `?` do not match `/`, but `**` does. A pattern
     /// that starts with `!` excludes what it matches, and the last matching pattern decides. Each
@@ -464,6 +475,8 @@ schema_maps! {
         /// any value.
         tolerations: Option<OneOrMany>,
     }
+    /// Any value can contain `${{ params.NAME }}`, and `gpu` from a parameter can be 0. See
+    /// [Parameters that choose](imports.md#parameters-that-choose-a-version-or-resources).
     struct Resources {
         /// The GPUs to request for each worker, or a part of one. Default: none.
         gpu: Option<GpuOr>,
@@ -473,8 +486,8 @@ schema_maps! {
         /// The memory for each worker, such as `32GB`. Enforced as a limit on hosts with a memory
         /// cgroup. Default: no limit.
         memory: Option<Amount>,
-        /// The required CPU architecture. Default: any.
-        arch: Option<Arch>,
+        /// The required CPU architecture: `x86_64` (`amd64`) or `aarch64` (`arm64`). Default: any.
+        arch: Option<ArchOr>,
         /// The required node labels (see `runyard nodes ls -o wide`), such as
         /// `{ disk: nvme, rack: [a, b] }`.
         labels: Option<BTreeMap<String, ScalarOrMany>>,
@@ -484,7 +497,7 @@ schema_maps! {
         /// the model name, and version 1 any part of it. Default: any model.
         any: Option<OneOrMany>,
         /// The number of GPUs for each worker, from 1 to 1024. Default: 1.
-        count: Option<u32>,
+        count: Option<CountOr>,
         /// A part of one GPU, which other tasks may use too: a fraction such as `0.25`, or device
         /// memory such as `10GB`. Default: whole GPUs.
         share: Option<Amount>,

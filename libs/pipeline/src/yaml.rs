@@ -64,12 +64,25 @@ pub(crate) struct YamlError {
 /// Parses one YAML document. Duplicate keys are kept in the tree, so that the caller can report all
 /// of them at once.
 pub(crate) fn read(source: &str) -> Result<YamlNode, YamlError> {
+    read_part(source, 0..source.len(), &mut TreeSize::default())
+}
+
+/// Like [`read`], for the file at `range` of `bundle`, to which the spans refer. `size` is the part
+/// of the budget that its files have used.
+pub(crate) fn read_part(
+    bundle: &str,
+    range: Range<usize>,
+    size: &mut TreeSize,
+) -> Result<YamlNode, YamlError> {
+    let start = range.start;
+    let in_bundle = |span: Range<usize>| start + span.start..start + span.end;
+    let source = bundle.get(range).unwrap_or_default();
     if source.len() > FILE_BYTES_MAX {
         let message = format!(
             "the file is {} bytes; the limit for a pipeline file is {FILE_BYTES_MAX} (1 MiB)",
             source.len()
         );
-        return Err(YamlError { code: Code::FileTooLarge, message, span: 0..0 });
+        return Err(YamlError { code: Code::FileTooLarge, message, span: start..start });
     }
 
     let options = granit_parser::options! {
@@ -77,14 +90,19 @@ pub(crate) fn read(source: &str) -> Result<YamlNode, YamlError> {
         flow_nesting_limit: DEPTH_MAX + 1,
         block_nesting_limit: DEPTH_MAX + 1,
     };
-    let mut builder = YamlTreeBuilder::default();
+    let mut builder = YamlTreeBuilder { size: *size, ..YamlTreeBuilder::default() };
     for event in Parser::new_from_str_with_options(source, options) {
-        let (event, span) = event.map_err(|error| scan_error(source, &error))?;
-        let span = offset(source, &span.start)..offset(source, &span.end);
-        builder.handle_event(event, span)?;
+        let (event, span) = event.map_err(|error| {
+            let error = scan_error(source, &error);
+            YamlError { span: in_bundle(error.span), ..error }
+        })?;
+        let span = in_bundle(offset(source, &span.start)..offset(source, &span.end));
+        let result = builder.handle_event(event, span);
+        *size = builder.size;
+        result?;
     }
 
-    Ok(builder.root.unwrap_or(YamlNode { span: 0..0, value: YamlValue::Null }))
+    Ok(builder.root.unwrap_or(YamlNode { span: start..start, value: YamlValue::Null }))
 }
 
 /// Returns the byte offset of a marker.
@@ -108,6 +126,9 @@ fn scan_error(source: &str, error: &ScanError) -> YamlError {
         sentence if sentence.starts_with("mapping values are not allowed") => {
             "a value contains `: `; quote the whole value, or use a `|` block"
         }
+        _ if source.get(start.saturating_sub(1)..).is_some_and(|rest| rest.starts_with("${{")) => {
+            "inside `{ }` or `[ ]`, a value with `${{ }}` needs quotes"
+        }
         sentence => sentence,
     };
     syntax_error(span, format!("invalid YAML: {}", excerpt(sentence)))
@@ -127,7 +148,7 @@ fn too_complex_error(span: Range<usize>) -> YamlError {
 
 /// The amount of the budget that a subtree uses.
 #[derive(Debug, Clone, Copy, Default)]
-struct TreeSize {
+pub(crate) struct TreeSize {
     nodes: usize,
     bytes: usize,
 }

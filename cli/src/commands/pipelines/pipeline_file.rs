@@ -2,6 +2,7 @@
 
 mod clip;
 mod diagnostics;
+mod imports;
 mod referenced_files;
 mod version_1;
 
@@ -13,6 +14,7 @@ use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_pipeline::{Diagnostic, Label, Parsed, Pipeline, Severity};
 
 pub(crate) use diagnostics::{DiagnosticFormat, diagnostics_json};
+pub(crate) use imports::with_imports;
 
 /// Default name of the pipeline file.
 pub(crate) const DEFAULT_NAME: &str = "runyard.yaml";
@@ -21,6 +23,7 @@ pub(crate) const DEFAULT_NAME: &str = "runyard.yaml";
 #[derive(Debug)]
 pub(crate) struct PipelineFile {
     pub(crate) path: PathBuf,
+    /// The file's text, followed by the files that it imports.
     pub(crate) text: String,
     pub(crate) pipeline: Pipeline,
     pub(crate) warnings: Vec<Diagnostic>,
@@ -32,6 +35,32 @@ impl PipelineFile {
     pub(crate) fn new(path: PathBuf, text: String, parsed: Parsed) -> Self {
         let Parsed { pipeline, warnings, files } = parsed;
         Self { path, text, pipeline, warnings, files }
+    }
+
+    /// Parses the file again if some of `params`, each `NAME=VALUE`, choose a version or resources.
+    /// Prints the errors that their values cause.
+    pub(crate) fn with_params(self, env: &CommandContext, params: &[String]) -> Result<Self> {
+        let choosing_params = self.pipeline.choosing_params();
+        let chosen: BTreeMap<String, String> = params
+            .iter()
+            .filter_map(|param| param.split_once('='))
+            .filter(|(name, _)| choosing_params.iter().any(|param| param.as_str() == *name))
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
+        if chosen.is_empty() {
+            return Ok(self);
+        }
+
+        let name = self.name();
+        match runyard_pipeline::parse_with_params(&name, &self.text, &chosen) {
+            Ok(parsed) => Ok(Self::new(self.path, self.text, parsed)),
+            Err(findings) => {
+                let errors =
+                    print_errors(env, DiagnosticFormat::Human, &name, &self.text, &findings)?;
+                Err(CliError::usage(format!("with these parameters, `{name}` has {errors}"))
+                    .help("correct the value of `-p`"))
+            }
+        }
     }
 
     /// Returns the directory that the pipeline's paths are relative to.
@@ -78,7 +107,7 @@ impl PipelineFile {
     pub(crate) fn findings(&self, only: &[String], input_severity: Severity) -> Vec<Diagnostic> {
         let mut findings = self.warnings.clone();
         findings.extend(referenced_files::missing(self, only, input_severity));
-        findings.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
+        findings.sort_by_key(Diagnostic::position);
         findings
     }
 
@@ -126,7 +155,7 @@ pub(crate) fn load(
     parse(env, path, text, format)
 }
 
-/// Returns the path and text of a pipeline file.
+/// Returns the path of a pipeline file, and its text with that of its imports.
 ///
 /// Without a `path`, uses `runyard.yaml` in the current directory, or else the nearest one in a
 /// parent directory of the same Git repository.
@@ -154,7 +183,7 @@ pub(crate) fn read(env: &CommandContext, path: Option<&Path>) -> Result<(PathBuf
         (CliErrorKind::NotFound, None) => error.help("create one with `runyard init`, or specify another file with -f"),
         _ => error,
     })?;
-    Ok((path.to_owned(), text))
+    Ok((path.to_owned(), with_imports(path, &text)))
 }
 
 /// A pipeline file found in an ancestor of a directory.

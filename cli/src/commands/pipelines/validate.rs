@@ -76,7 +76,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         _ => {
             findings.extend(version_1_warnings);
-            findings.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
+            findings.sort_by_key(Diagnostic::position);
             file.report_findings(env, format, &findings)?;
         }
     }

@@ -28,11 +28,16 @@ impl Poll<'_> {
         git_ref: &str,
         head: &Commit,
         file: &str,
+        imported_files: &[String],
     ) -> Result<(), Failure> {
         let push = PushFacts { git_ref, is_release: self.is_release_ref(git_ref) };
         let decide = |commit: &Commit, paths: Option<Vec<String>>| {
-            let change =
-                Change { message: &commit.message, paths: paths.as_deref(), pipeline_file: file };
+            let change = Change {
+                message: &commit.message,
+                paths: paths.as_deref(),
+                pipeline_file: file,
+                imported_files,
+            };
             decide_push(on_push, push, change)
         };
 

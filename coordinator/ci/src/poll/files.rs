@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use runyard_pipeline::{Parsed, Pipeline, Severity, parse};
+use runyard_pipeline::{Parsed, Pipeline, PipelineText, Severity, parse, resolve_import_path};
 use runyard_state::PollUpdate;
 use runyard_support::truncate_with_ellipsis;
 use runyard_transport::task::blocking;
@@ -28,6 +28,7 @@ pub(super) enum PipelineFile {
 /// A pipeline file that parses.
 #[derive(Debug)]
 pub(super) struct ValidFile {
+    /// The file's text, followed by the files that it imports.
     pub(super) text: String,
     pub(super) parsed: Parsed,
 }
@@ -55,10 +56,7 @@ impl PipelineFile {
         }
     }
 
-    fn parse(path: &str, bytes: Vec<u8>) -> Self {
-        let Ok(text) = String::from_utf8(bytes) else {
-            return Self::Invalid(format!("{path} is not UTF-8 text; save it as UTF-8"));
-        };
+    fn parse(path: &str, text: String) -> Self {
         match parse(path, &text) {
             Ok(parsed) => Self::Valid(Arc::new(ValidFile { text, parsed })),
             Err(diagnostics) => {
@@ -70,6 +68,12 @@ impl PipelineFile {
             }
         }
     }
+}
+
+/// Returns the files that the pipeline file `path` imports at either of two commits.
+pub(super) fn imported_paths(commits: [&PipelineFiles; 2], path: &str) -> Vec<String> {
+    let pipelines = commits.into_iter().filter_map(|files| files.get(path)?.pipeline());
+    pipelines.flat_map(|pipeline| pipeline.imported_paths(path)).collect()
 }
 
 /// Returns the name of each file's commit status: `runyard/NAME` and `suffix`. The name is that of
@@ -145,18 +149,50 @@ impl Poll<'_> {
         Ok(Arc::new(files))
     }
 
-    /// Reads one pipeline file of a commit that is in the mirror.
+    /// Reads one pipeline file of a commit that is in the mirror, and the files that it imports.
     pub(super) async fn file_at(&self, commit: &str, path: &str) -> Result<PipelineFile, Problem> {
-        match self.mirror.read_file(commit, path, FILE_BYTES_MAX).await {
-            Ok(None) => Ok(PipelineFile::Missing),
-            Ok(Some(bytes)) => {
-                let path = path.to_owned();
-                // A hostile file takes a bounded but significant time.
-                let parsed = blocking(move || PipelineFile::parse(&path, bytes));
-                parsed.await.map_err(Problem::transient)
+        let mut text = match self.text_at(commit, path).await? {
+            None => return Ok(PipelineFile::Missing),
+            Some(Err(reason)) => return Ok(PipelineFile::Invalid(reason)),
+            Some(Ok(text)) => PipelineText::new(path, &text),
+        };
+
+        // A hostile file takes a bounded but significant time.
+        loop {
+            let search = blocking(move || (text.missing_imports(), text));
+            let missing;
+            (missing, text) = search.await.map_err(Problem::transient)?;
+            if missing.is_empty() {
+                break;
             }
+            for import in missing {
+                let import_path = resolve_import_path(path, &import);
+                let imported = if import_path.split('/').next() == Some("..") {
+                    Some(Err("it is outside the repository".to_owned()))
+                } else {
+                    self.text_at(commit, &import_path).await?
+                };
+                let absent = || Err("it is not in this commit, or only in a submodule".to_owned());
+                text.add(&import, imported.unwrap_or_else(absent));
+            }
+        }
+
+        let path = path.to_owned();
+        let parsed = blocking(move || PipelineFile::parse(&path, text.into_string()));
+        parsed.await.map_err(Problem::transient)
+    }
+
+    /// Returns a file's text, or why it is unusable. `None` if the commit has no such file.
+    async fn text_at(
+        &self,
+        commit: &str,
+        path: &str,
+    ) -> Result<Option<Result<String, String>>, Problem> {
+        let not_text = |_| format!("{path} is not UTF-8 text; save it as UTF-8");
+        match self.mirror.read_file(commit, path, FILE_BYTES_MAX).await {
+            Ok(bytes) => Ok(bytes.map(|bytes| String::from_utf8(bytes).map_err(not_text))),
             Err(error) if error.is_permanent() => {
-                Ok(PipelineFile::Invalid(format!("{error}; {}", error.remedy())))
+                Ok(Some(Err(format!("{error}; {}", error.remedy()))))
             }
             Err(error) => Err(error.into()),
         }

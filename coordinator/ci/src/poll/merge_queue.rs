@@ -11,7 +11,7 @@ use runyard_state::PollUpdate;
 use runyard_state::entity::{CheckOutcome, CommitCheck, ForgeKind, PullRequestOrigin};
 use runyard_types::StageName;
 
-use super::files::{PipelineFiles, commit_status_names};
+use super::files::{PipelineFiles, commit_status_names, imported_paths};
 use super::pass::{ALL_FILES, Failure, Poll, reason_of, short_id};
 use super::pull_base::FileVersions;
 use super::pull_start::{base_trigger, file_in, status_suffix};
@@ -119,7 +119,8 @@ impl Poll<'_> {
             PullRequestFacts { base, fork: is_fork, draft: false, labels: &[], requested_by: None };
         let without_message = Commit { message: String::new(), ..commit.clone() };
         let commits = (entry.base_commit.as_str(), &without_message);
-        self.apply_pull_trigger(&pull_trigger, facts, commits, path).await?;
+        let imported_files = imported_paths([base_files, files], path);
+        self.apply_pull_trigger(&pull_trigger, facts, commits, path, &imported_files).await?;
 
         let file = versions.judged.valid(path).map_err(Failure::invalid)?;
         let changed_gates = versions.gate_changes(&file.parsed.pipeline).own;

@@ -15,7 +15,7 @@ use runyard_state::entity::{
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::StageName;
 
-use super::files::{PipelineFile, PipelineFiles};
+use super::files::{PipelineFile, PipelineFiles, imported_paths};
 use super::pass::{Failure, Poll, TEXT_BYTES_MAX, short_id};
 use super::pull_base::FileVersions;
 use super::submit::RunRequest;
@@ -152,14 +152,19 @@ impl Poll<'_> {
         facts: PullRequestFacts<'_>,
         (base_commit, head): (&str, &Commit),
         path: &str,
+        imported_files: &[String],
     ) -> Result<Approval, Failure> {
         let paths = if trigger.paths.is_empty() {
             None
         } else {
             self.changed_paths_since(base_commit, &head.id).await?
         };
-        let change =
-            Change { message: &head.message, paths: paths.as_deref(), pipeline_file: path };
+        let change = Change {
+            message: &head.message,
+            paths: paths.as_deref(),
+            pipeline_file: path,
+            imported_files,
+        };
         Ok(decide_pull_request(trigger, facts, change)?)
     }
 
@@ -198,7 +203,9 @@ impl Poll<'_> {
             head.message.clear();
         }
         let commits = (base_commit, &head);
-        origin.approval = self.apply_pull_trigger(&pull_trigger, facts, commits, path).await?;
+        let imported_files = imported_paths([&fetched.base_files, &fetched.head_files], path);
+        origin.approval =
+            self.apply_pull_trigger(&pull_trigger, facts, commits, path, &imported_files).await?;
 
         let is_merged = pull_trigger.checkout == Checkout::Merge;
         let (id, files) = if is_merged {

@@ -279,7 +279,8 @@ impl Poll<'_> {
         })?;
         let on_push = file.parsed.pipeline.triggers.push.as_ref();
         let on_push = on_push.ok_or_else(|| Failure::ignored("the file has no `triggers.push`"))?;
-        self.check_push(on_push, &git_ref, commit, &trigger.file).await?;
+        let imported_files = file.parsed.pipeline.imported_paths(&trigger.file);
+        self.check_push(on_push, &git_ref, commit, &trigger.file, &imported_files).await?;
 
         let branch = git_ref.strip_prefix("refs/heads/").unwrap_or_default().to_owned();
         let params = &on_push.params;

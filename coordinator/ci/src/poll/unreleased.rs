@@ -85,6 +85,12 @@ fn training_changes(
         .map(|file| CodeFile { path: file.to_owned(), ..Default::default() });
     let files: Vec<CodeFile> = files.collect();
 
+    let mut changed_pipeline_files = pipeline.imported_paths(path);
+    changed_pipeline_files.retain(|file| changed.contains(file));
+    if changed_pipeline_files.is_empty() || changed.iter().any(|file| file == path) {
+        changed_pipeline_files.push(path.to_owned());
+    }
+
     let mut paths = BTreeSet::new();
     for stage in stages {
         let code = code_files_in_listing(&files, stage, pipeline.version);
@@ -95,7 +101,7 @@ fn training_changes(
         if old.is_some_and(|old| {
             old.params != pipeline.params || old.stage(stage.name.as_str()) != Some(stage)
         }) {
-            paths.insert(path.to_owned());
+            paths.extend(changed_pipeline_files.iter().cloned());
         }
     }
     paths.into_iter().collect()

@@ -2,7 +2,8 @@ use super::*;
 
 const HEAD: &str = "0123456789abcdef0123456789abcdef01234567";
 const HOUR_MS: u64 = 3_600_000;
-const CHANGE: Change<'_> = Change { message: "tune", paths: None, pipeline_file: "runyard.yaml" };
+const CHANGE: Change<'_> =
+    Change { message: "tune", paths: None, pipeline_file: "runyard.yaml", imported_files: &[] };
 const MAIN: PushFacts<'_> = PushFacts { git_ref: "refs/heads/main", is_release: true };
 const PULL: PullRequestFacts<'_> =
     PullRequestFacts { base: "main", fork: false, draft: false, labels: &[], requested_by: None };
@@ -51,6 +52,9 @@ fn paths_skip_a_commit_unless_it_changes_the_pipeline_file() {
     assert_eq!(decide(&["README.md"]), Err(no_matching_path()));
     assert_eq!(decide(&["README.md", "src/a/b.py"]), Ok(()));
     assert_eq!(decide(&["runyard.yaml"]), Ok(()));
+    let gate = strings(&["gate.yaml"]);
+    let imported = Change { paths: Some(&gate), imported_files: &gate, ..CHANGE };
+    assert_eq!(decide_push(&trigger, MAIN, imported), Ok(()));
     assert_eq!(decide_push(&trigger, MAIN, CHANGE), Ok(()), "unknown changes run");
 }
 

@@ -107,7 +107,7 @@ fn check_condition(
         cx.error(
             Code::Interpolation,
             span,
-            "`if` is already an expression; `${{ }}` is only allowed in `env:`",
+            "`if` is already an expression, so it takes no `${{ }}`",
         );
         cx.help("remove `${{` and `}}`");
         return;

@@ -77,5 +77,7 @@ fn training_stages<'a>(draft: &'a PipelineDraft, gate: &'a Gate) -> BTreeSet<&'a
 fn names_param(stage: &Stage, name: &Name) -> bool {
     let spellings = [param_variable(name), format!("params.{name}")];
     let mut texts = stage.command().into_iter().chain(stage.env.values().map(String::as_str));
-    stage.args.is_some() || texts.any(|text| spellings.iter().any(|it| text.contains(it)))
+    stage.args.is_some()
+        || stage.chosen_by.contains(name)
+        || texts.any(|text| spellings.iter().any(|it| text.contains(it)))
 }

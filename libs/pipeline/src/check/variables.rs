@@ -52,6 +52,10 @@ fn warn_unused_parameters(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     for (name, span) in
         draft.param_names.iter().filter(|(name, _)| !group_params.contains(name.as_str()))
     {
+        if cx.choices.referenced.contains(name) {
+            continue;
+        }
+
         let variable = param_variable(name);
         let using_stages = || usages.iter().filter(|(_, usage)| usage.includes(name, &variable));
         if using_stages().any(|(stage, _)| !is_overridden(&stage.stage, name)) {

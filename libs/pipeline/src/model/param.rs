@@ -1,7 +1,9 @@
 //! Parameters of a pipeline and their values.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
+use runyard_types::Name;
 use serde::{Deserialize, Serialize};
 
 /// The type of a parameter.
@@ -78,4 +80,28 @@ pub struct Param {
     pub choices: Vec<ParamValue>,
     #[serde(default)]
     pub help: Option<String>,
+}
+
+/// The parameters that choose a stage's input versions and resources.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChoosingParams {
+    /// Those that choose the version of a dataset or model.
+    #[serde(default)]
+    pub versions: BTreeSet<Name>,
+    #[serde(default)]
+    pub resources: BTreeSet<Name>,
+}
+
+impl ChoosingParams {
+    pub fn is_empty(&self) -> bool {
+        self.versions.is_empty() && self.resources.is_empty()
+    }
+
+    pub fn contains(&self, name: &Name) -> bool {
+        self.versions.contains(name) || self.resources.contains(name)
+    }
+
+    pub fn names(&self) -> impl Iterator<Item = &Name> {
+        self.versions.union(&self.resources)
+    }
 }

@@ -1,10 +1,11 @@
 //! The top-level type of a parsed pipeline, and its canonical JSON form.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{Name, PipelineName};
 use serde::{Deserialize, Serialize};
 
+use crate::bundle::resolve_import_path;
 use crate::model::{Concurrency, Notify, Param, Stage, Triggers};
 
 /// A pipeline whose references, names and graph have been validated.
@@ -33,6 +34,19 @@ impl Pipeline {
     /// Returns the stage with the given name.
     pub fn stage(&self, name: &str) -> Option<&Stage> {
         self.stages.iter().find(|stage| stage.name.as_str() == name)
+    }
+
+    /// Returns the parameters that chose a version or resources. Other values for them need the
+    /// file to be parsed again.
+    pub fn choosing_params(&self) -> BTreeSet<&Name> {
+        self.stages.iter().flat_map(|stage| stage.chosen_by.names()).collect()
+    }
+
+    /// Returns the paths of the imported files, given the path of the main file.
+    pub fn imported_paths(&self, main_path: &str) -> Vec<String> {
+        let files: BTreeSet<_> =
+            self.stages.iter().flat_map(|stage| &stage.imported_files).collect();
+        files.into_iter().map(|file| resolve_import_path(main_path, file)).collect()
     }
 
     /// Serializes the pipeline as JSON with sorted keys and no whitespace, so that equal pipelines

@@ -6,8 +6,8 @@ use runyard_types::{DurationMs, ImageRef, Launch, Name, Resources, StageName};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
-    ApproverRole, Checkpoint, Deploy, Gate, Hang, Idle, Input, Output, OverlapCheck, Preparation,
-    SecretName, Sibling, Tune,
+    ApproverRole, Checkpoint, ChoosingParams, Deploy, Gate, Hang, Idle, Input, Output,
+    OverlapCheck, Preparation, SecretName, Sibling, Tune,
 };
 
 /// The kind of a stage, inferred from the keys that it has.
@@ -151,6 +151,13 @@ pub struct Stage {
     /// Whether the stage gets a tracking URI although its file has version 1. Set for ad hoc commands.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tracks_mlflow: bool,
+    /// The parameters whose values went into `inputs` and `resources` when the file was parsed.
+    #[serde(default, skip_serializing_if = "ChoosingParams::is_empty")]
+    pub chosen_by: ChoosingParams,
+    /// The files that the stage's pipeline imports, relative to the main file's directory. Like that
+    /// file, they count as code only if `code` matches them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub imported_files: BTreeSet<String>,
 }
 
 /// The settings of a stage that hosts a shell.

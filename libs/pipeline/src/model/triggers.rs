@@ -25,6 +25,13 @@ pub struct Triggers {
 }
 
 impl Triggers {
+    /// Returns the `params` of the push trigger, the pull request trigger and each schedule.
+    pub(crate) fn param_sets(&self) -> impl Iterator<Item = &BTreeMap<String, String>> {
+        let push = self.push.iter().map(|trigger| &trigger.params);
+        let pull_request = self.pull_request.iter().map(|trigger| &trigger.params);
+        push.chain(pull_request).chain(self.schedule.iter().map(|schedule| &schedule.params))
+    }
+
     /// Returns whether no event starts a run.
     pub fn is_empty(&self) -> bool {
         self.push.is_none()

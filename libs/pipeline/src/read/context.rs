@@ -9,6 +9,7 @@ use runyard_types::IdError;
 use crate::codes::Code;
 use crate::diagnostic::{Diagnostic, Label, Severity, SourceFile, closest_match, excerpt};
 use crate::model::Pipeline;
+use crate::read::param_choices::ParamChoices;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
 /// Maximum number of diagnostics kept. More are not useful, and a malicious file must not be able
@@ -48,6 +49,7 @@ pub(crate) struct ReadContext<'a> {
     last_index: Option<usize>,
     /// The local files that the pipeline refers to, each with the location of its first mention.
     pub(crate) required_files: BTreeMap<String, Label>,
+    pub(crate) choices: ParamChoices,
 }
 
 /// The entries of a map whose keys were checked against a [`MapShape`].
@@ -92,14 +94,13 @@ impl<'a> ReadContext<'a> {
             diagnostics: Vec::new(),
             last_index: None,
             required_files: BTreeMap::new(),
+            choices: ParamChoices::default(),
         }
     }
 
     /// Returns the collected diagnostics in file order, without duplicates.
     pub(crate) fn finish(mut self) -> Vec<Diagnostic> {
-        self.diagnostics.sort_by_key(|diagnostic| {
-            (diagnostic.labels.first().map(|label| label.span.start), diagnostic.code)
-        });
+        self.diagnostics.sort_by_key(|diagnostic| (diagnostic.position(), diagnostic.code));
         self.diagnostics.dedup();
         self.diagnostics
     }
@@ -124,9 +125,11 @@ impl<'a> ReadContext<'a> {
     }
 
     fn push(&mut self, severity: Severity, code: Code, span: &Range<usize>, message: String) {
-        let labels = vec![self.source.label(span.clone(), "")];
-        let file = self.source.name.to_owned();
-        let diagnostic = Diagnostic { code, severity, message, labels, help: None, file };
+        let label = self.source.label(span.clone(), "");
+        let file = label.file.clone().unwrap_or_else(|| self.source.name.to_owned());
+        let message = self.choices.with_values(message, span, severity);
+        let diagnostic =
+            Diagnostic { code, severity, message, labels: vec![label], help: None, file };
 
         self.last_index = None;
         if self.diagnostics.len() < DIAGNOSTICS_MAX {

@@ -16,6 +16,7 @@ use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::data_checks::{read_checks, read_file_patterns};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::output_exclude::read_exclude;
+use crate::read::param_choices::choose_version;
 use crate::read::rows::read_rows;
 use crate::read::scalar::{host_path, relative_path};
 use crate::read::top_trials::{is_top_trials, read_top_trials};
@@ -51,6 +52,7 @@ pub(crate) fn read_inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft
             }
         }
     }
+    draft.stage.chosen_by.versions = std::mem::take(&mut cx.choices.version_params);
 }
 
 fn read_input(
@@ -120,12 +122,25 @@ fn read_source(
         cx.report_unimplemented(Code::RemoteInputNotBuilt, &node.span, &format!("`{scheme}`"));
         return None;
     }
-    if text.contains("${{") {
-        let message = "`${{ }}` is only allowed in `env:`";
-        cx.error(Code::Interpolation, &node.span, message);
-        return None;
+    if !text.contains("${{") {
+        return parse_source(cx, node, text, hashes_mount_contents, sha256, links);
     }
 
+    let text = choose_version(cx, &node.span, text)?;
+    let source = parse_source(cx, node, &text, hashes_mount_contents, sha256, links)?;
+    cx.choices.sources.insert(source.to_string(), node.span.clone());
+    Some(source)
+}
+
+/// Parses `text`, which is the source at `node` with its parameters substituted.
+fn parse_source(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    text: &str,
+    hashes_mount_contents: bool,
+    sha256: Option<&str>,
+    links: &mut Vec<StageLink>,
+) -> Option<Source> {
     if RemoteSource::has_remote_scheme(text) {
         let remote = RemoteSource::parse_with_sha256(text, sha256);
         let report = |error: RemoteSourceError| {

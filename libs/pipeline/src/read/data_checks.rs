@@ -31,7 +31,7 @@ pub(super) fn read_file_patterns(
     for item in cx.one_or_many(node, subject, PATTERNS_MAX) {
         let Some(text) = cx.non_blank(item, &format!("a pattern in {subject}")) else { continue };
         if text.contains("${{") {
-            cx.error(Code::Interpolation, &item.span, "`${{ }}` is only allowed in `env:`");
+            cx.error(Code::Interpolation, &item.span, "`${{ }}` is not allowed here");
         } else if let Err(message) = IncludeFilter::new(&[text.to_owned()]) {
             cx.error(Code::BadGlob, &item.span, message);
             cx.help("write patterns relative to the input, such as `train/` or `\"*.parquet\"`");

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{
-    Arch, ByteSize, Constraints, CpuMilli, DeviceMemory, GpuMilli, GpuRequest, GpuShare, Resources,
-    Taint, VersionRange,
+    Arch, ByteSize, Constraints, CpuMilli, DeviceMemory, GpuMilli, GpuRequest, GpuShare, Name,
+    Resources, Taint, VersionRange,
 };
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::gpu_share;
+use crate::read::param_choices::choose_resources;
 use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
@@ -39,6 +40,8 @@ const REPLICA_CPU: CpuMilli = CpuMilli(100);
 pub(crate) struct DeclaredResources {
     resources: Resources,
     has_explicit_cpu: bool,
+    /// The parameters that chose some of them.
+    pub(crate) params: BTreeSet<Name>,
 }
 
 impl DeclaredResources {
@@ -57,7 +60,8 @@ pub(crate) fn read_resources(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
 ) -> Option<DeclaredResources> {
-    let fields = cx.fields(node, &RESOURCES)?;
+    let (node, params) = choose_resources(cx, node)?;
+    let fields = cx.fields(&node, &RESOURCES)?;
     let mut resources = Resources::default();
     let mut constraints = Constraints::default();
 
@@ -86,7 +90,7 @@ pub(crate) fn read_resources(
         resources.memory = memory;
     }
 
-    Some(DeclaredResources { resources, has_explicit_cpu: fields.get("cpu").is_some() })
+    Some(DeclaredResources { resources, has_explicit_cpu: fields.get("cpu").is_some(), params })
 }
 
 /// Parses `gpu:`, which is `2`, `0.5`, `H100`, `H100:4`, `24GB:2` or `{ any, count, memory, … }`. The

@@ -1,5 +1,7 @@
 //! Parses the top level of a pipeline file.
 
+use std::collections::BTreeMap;
+
 use runyard_types::{Name, PipelineName, StageName};
 
 use crate::codes::Code;
@@ -7,16 +9,26 @@ use crate::diagnostic::excerpt;
 use crate::model::Pipeline;
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::draft::PipelineDraft;
-use crate::read::{concurrency, notify, param, secrets, stage, triggers};
+use crate::read::{concurrency, notify, param, param_choices, secrets, stage, triggers};
 use crate::schema;
-use crate::yaml::{YamlNode, YamlValue};
+use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
 const ROOT: MapShape = MapShape::new("the file", schema::File::KEYS);
 
-/// Parses the whole YAML tree into a draft.
-pub(crate) fn read_root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDraft {
+const IMPORTED_ROOT: MapShape = MapShape::new("an imported file", &["version", "import", "stages"]);
+
+/// The YAML trees of a pipeline's files.
+#[derive(Debug)]
+pub(crate) struct FileTrees {
+    pub(crate) main: YamlNode,
+    /// Each with its path relative to the main file's directory.
+    pub(crate) imported: Vec<(String, YamlNode)>,
+}
+
+/// Parses the YAML trees into a draft.
+pub(crate) fn read_root(cx: &mut ReadContext<'_>, trees: &FileTrees) -> PipelineDraft {
     let mut draft = PipelineDraft::default();
-    let Some(fields) = cx.fields(node, &ROOT) else { return draft };
+    let Some(fields) = cx.fields(&trees.main, &ROOT) else { return draft };
 
     if let Some(node) = fields.require(cx, "version") {
         read_version(cx, node);
@@ -35,6 +47,7 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDr
             }
         }
     }
+    cx.choices.declare(&draft);
     if let Some(node) = fields.get("secrets") {
         draft.secrets = secrets::read_secrets(cx, node);
     }
@@ -53,25 +66,81 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDr
         Some(node) => stage::read_defaults(cx, node),
         None => stage::StageDefaults::default(),
     };
-    if let Some(node) = fields.require(cx, "stages") {
-        let stage_entries = cx.named_entries(node, "`stages`", StageName::new);
-        if matches!(&node.value, YamlValue::Map(entries) if entries.is_empty()) {
-            cx.error(Code::NoStages, &node.span, "the pipeline has no stages");
-        }
-        for (name, entry) in stage_entries {
-            if name.as_str().contains('.') {
-                let message = format!("stage name `{name}` must not contain `.`");
-                cx.error(Code::BadName, &entry.key_span, message);
-                cx.help("outputs are referenced as `stage.output`; use `-` or `_` instead");
-            }
-            draft.stages.push(stage::read_stage(cx, name, entry, &defaults));
-        }
+    if let Some(entry) = fields.entry("import").filter(|_| cx.file_version < 2) {
+        cx.error(Code::NeedsNewerVersion, &entry.key_span, "`import` needs `version: 2`");
+        cx.help("run `runyard validate --upgrade`");
+    }
+    let has_imports = !trees.imported.is_empty();
+    let own_stages = if has_imports { fields.get("stages") } else { fields.require(cx, "stages") };
+    let mut stage_maps = Vec::from_iter(own_stages);
+    stage_maps.extend(trees.imported.iter().filter_map(|(_, root)| read_imported_root(cx, root)));
+    for (name, entry) in stage_entries(cx, &stage_maps) {
+        let mut stage = stage::read_stage(cx, name, entry, &defaults);
+        stage.stage.imported_files = trees.imported.iter().map(|(path, _)| path.clone()).collect();
+        draft.stages.push(stage);
     }
 
     if let Some(node) = fields.get("triggers") {
         super::dataset_triggers::warn_of_triggers_on_capture(cx, node, &draft);
     }
+    param_choices::check(cx, &draft);
     draft
+}
+
+/// Checks the top level of an imported file, and returns its `stages:`.
+fn read_imported_root<'n>(cx: &mut ReadContext<'_>, root: &'n YamlNode) -> Option<&'n YamlNode> {
+    if let YamlValue::Map(entries) = &root.value
+        && let Some(entry) = entries.iter().find(|entry| {
+            let key = entry.key.as_str();
+            ROOT.keys.contains(&key) && !IMPORTED_ROOT.keys.contains(&key)
+        })
+    {
+        let message = format!("`{}` is not allowed in an imported file", entry.key);
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+        cx.help("an imported file has only stages; the main file's settings apply to them");
+        return entries.iter().find(|entry| entry.key == "stages").map(|entry| &entry.node);
+    }
+
+    let fields = cx.fields(root, &IMPORTED_ROOT)?;
+    if let Some(node) = fields.get("version")
+        && cx.text(node, "`version`").is_some_and(|version| version != "2")
+    {
+        cx.error(Code::UnsupportedVersion, &node.span, "an imported file must have version 2");
+        cx.help("write `version: 2`, or remove the key");
+    }
+    if fields.get("import").is_some() { fields.get("stages") } else { fields.require(cx, "stages") }
+}
+
+/// Returns the stages of each file's `stages:`, in order.
+fn stage_entries<'n>(
+    cx: &mut ReadContext<'_>,
+    stage_maps: &[&'n YamlNode],
+) -> Vec<(StageName, &'n MapEntry)> {
+    let mut stages = Vec::new();
+    let mut spans = BTreeMap::new();
+    for &node in stage_maps {
+        if matches!(&node.value, YamlValue::Map(entries) if entries.is_empty()) {
+            let subject = if stage_maps.len() == 1 { "the pipeline" } else { "the file" };
+            cx.error(Code::NoStages, &node.span, format!("{subject} has no stages"));
+        }
+
+        for (name, entry) in cx.named_entries(node, "`stages`", StageName::new) {
+            if let Some(first) = spans.insert(name.clone(), &entry.key_span) {
+                let message = format!("stage `{name}` is defined in two files");
+                cx.error(Code::DuplicateKey, &entry.key_span, message);
+                cx.related(first, "also defined here");
+                cx.help("rename or remove one; a stage cannot replace an imported one");
+                continue;
+            }
+            if name.as_str().contains('.') {
+                let message = format!("stage name `{name}` must not contain `.`");
+                cx.error(Code::BadName, &entry.key_span, message);
+                cx.help("outputs are referenced as `stage.output`; use `-` or `_` instead");
+            }
+            stages.push((name, entry));
+        }
+    }
+    stages
 }
 
 fn read_version(cx: &mut ReadContext<'_>, node: &YamlNode) {

@@ -153,6 +153,7 @@ pub(crate) fn read_stage(
     let stage = &mut draft.stage;
     let declared_resources =
         explicit.resources.or_else(|| inherited.resources.clone()).unwrap_or_default();
+    stage.chosen_by.resources.clone_from(&declared_resources.params);
     stage.resources = match fields.get("deploy") {
         Some(_) => declared_resources.replica_resources(),
         None => declared_resources.task_resources(),
@@ -227,6 +228,8 @@ fn empty_stage(name: StageName) -> Stage {
     Stage {
         preparation: None,
         shell_host: None,
+        chosen_by: Default::default(),
+        imported_files: Default::default(),
         tracks_mlflow: false,
         name,
         kind: StageKind::Task,

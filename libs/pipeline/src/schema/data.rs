@@ -37,7 +37,8 @@ schema_maps! {
     struct Input {
         /// The source: `stage.output`, `file:PATH`, `mount:/PATH`, `dataset://NAME@VERSION`,
         /// `model://NAME@ALIAS`, `s3://BUCKET/KEY`, `https://…` or `hf://ORG/NAME@REVISION`. For a
-        /// sweep: `stage.best.output`, `stage.top(3)` or `stage.top(3).output`.
+        /// sweep: `stage.best.output`, `stage.top(3)` or `stage.top(3).output`. The version of a dataset
+        /// or model can be `${{ params.NAME }}`.
         from: String,
         /// Where to place the input, relative to the working directory. Default: `inputs/NAME`, or
         /// the host path for a mount.

@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use super::changes::{StageChange, stage_changes};
+use crate::bundle::main_file_text;
 use crate::codes::Code;
 use crate::diagnostic::{Diagnostic, SourceFile};
 use crate::parse::{Parsed, parse};
@@ -26,7 +27,7 @@ pub struct UpgradedFile {
 /// # Errors
 /// Returns the diagnostics of the result if it is invalid. Their locations also apply to `source`.
 pub fn upgrade(file_name: &str, source: &str) -> Result<UpgradedFile, Vec<Diagnostic>> {
-    let root = yaml::read(source).ok();
+    let root = yaml::read(main_file_text(source)).ok();
     let Some((root, span)) = root.and_then(|root| version_1_span(&root).map(|span| (root, span)))
     else {
         let parsed = parse(file_name, source)?;

@@ -25,7 +25,8 @@ pub fn version_1_warnings(
 ) -> Vec<Diagnostic> {
     let Ok(node) = yaml::read(source) else { return Vec::new() };
     let mut first_pass = ReadContext::new(SourceFile::new(file_name, source));
-    let draft = read::read_root(&mut first_pass, &node);
+    let draft =
+        read::read_root(&mut first_pass, &read::FileTrees { main: node, imported: Vec::new() });
     if first_pass.file_version != 1 {
         return Vec::new();
     }

@@ -77,16 +77,20 @@ fn render_annotated(
     color: bool,
     width: usize,
 ) -> String {
-    if !diagnostic.shows_source() {
+    // The graphical report can show only one file.
+    let is_in_one_file = diagnostic.labels.windows(2).all(|pair| pair[0].file == pair[1].file);
+    if !diagnostic.shows_source() || !is_in_one_file {
         return diagnostic.render(text);
     }
 
+    let name = file_name(name, diagnostic);
+    let file_text = diagnostic.labels.first().map_or(text, |label| label.file_text(text));
     let spans: Vec<_> = diagnostic.labels.iter().map(|label| label.span.clone()).collect();
     let last_line_number = diagnostic.labels.iter().map(|label| label.line + 1).max().unwrap_or(1);
     // Leave space for the gutter: the line number, a vertical rule and padding.
     let columns = width.saturating_sub(last_line_number.to_string().len() + 6);
     let source =
-        ClippedSource::new(&escape_controls(name), &mask_control_chars(text), &spans, columns);
+        ClippedSource::new(&escape_controls(name), &mask_control_chars(file_text), &spans, columns);
     let labels: Vec<LabeledSpan> = diagnostic
         .labels
         .iter()
@@ -155,10 +159,15 @@ fn format_github_annotation(name: &str, diagnostic: &Diagnostic) -> String {
     let property = |text: &str| escaped(text).replace(':', "%3A").replace(',', "%2C");
     format!(
         "::{level} file={},line={line},col={column},title={}::{}\n",
-        property(name),
+        property(file_name(name, diagnostic)),
         diagnostic.code,
         escaped(&message)
     )
+}
+
+/// Returns the name of the file that a diagnostic is about: `main_file`, or an imported one.
+fn file_name<'a>(main_file: &'a str, diagnostic: &'a Diagnostic) -> &'a str {
+    diagnostic.labels.first().and_then(|label| label.file.as_deref()).unwrap_or(main_file)
 }
 
 fn line_and_column(diagnostic: &Diagnostic) -> (u32, u32) {
@@ -178,7 +187,7 @@ fn build_sarif_report(name: &str, diagnostics: &[Diagnostic]) -> Value {
                 },
                 "message": { "text": diagnostic.message },
                 "locations": [{ "physicalLocation": {
-                    "artifactLocation": { "uri": name },
+                    "artifactLocation": { "uri": file_name(name, diagnostic) },
                     "region": { "startLine": line, "startColumn": column },
                 }}],
             })

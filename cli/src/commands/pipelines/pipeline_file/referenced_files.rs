@@ -26,6 +26,7 @@ pub(super) fn missing(
             {
                 continue;
             }
+            let imported_file = file.files.get(path).and_then(|label| label.file.clone());
             diagnostics.push(Diagnostic {
                 code: Code::MissingFile,
                 severity,
@@ -37,9 +38,12 @@ pub(super) fn missing(
                 labels: file.files.get(path).cloned().into_iter().collect(),
                 help: Some(match folder.join(path).symlink_metadata() {
                     Ok(_) => "it is a broken symlink".into(),
+                    Err(_) if imported_file.is_some() => {
+                        format!("paths are relative to {}", file.name())
+                    }
                     Err(_) => "paths are relative to the pipeline file".into(),
                 }),
-                file: file.name(),
+                file: imported_file.unwrap_or_else(|| file.name()),
             });
         }
     }

@@ -7,7 +7,7 @@ use runyard_pipeline::{
     Pipeline, PushGroup, TriggerWarning, is_pipeline_file_name, unmatched_trigger_paths,
 };
 
-use crate::commands::pipelines::pipeline_file::{DEFAULT_NAME, PipelineFile};
+use crate::commands::pipelines::pipeline_file::{DEFAULT_NAME, PipelineFile, with_imports};
 use crate::commands::runs::run::{work_tree_paths, work_tree_root};
 
 /// Maximum number of other pipeline files whose concurrency groups are compared.
@@ -62,7 +62,7 @@ fn shared_groups(
 
     let others = paths.iter().filter(|path| is_pipeline_file_name(path) && *path != own_path);
     let shared = others.take(OTHER_FILES_MAX).filter_map(|path| {
-        let text = files::read_text(&root.join(path)).ok()?;
+        let text = with_imports(&root.join(path), &files::read_text(&root.join(path)).ok()?);
         let other = runyard_pipeline::parse(path, &text).ok()?.pipeline;
         group.shared_with(&PushGroup::of(&other, same_repository, path)?)
     });

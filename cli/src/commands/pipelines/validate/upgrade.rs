@@ -65,7 +65,8 @@ impl PendingUpgrade {
                 .help("make it writable, then upgrade it again"));
         }
 
-        files::write_file_atomically(&target, &file.text, original.permissions().mode() & 0o777)?;
+        let text = runyard_pipeline::main_file_text(&file.text);
+        files::write_file_atomically(&target, text, original.permissions().mode() & 0o777)?;
         // Only root may give a file away. Other users become its owner, as they do with an editor.
         let _ = std::os::unix::fs::chown(&target, Some(original.uid()), Some(original.gid()));
         // The umask applied when the new file was created.

@@ -195,7 +195,7 @@ impl RunSourceArgs {
     pub(crate) fn load_pipeline(&self, env: &CommandContext) -> Result<PipelineFile> {
         let human = DiagnosticFormat::Human;
         let file = if self.command.is_empty() {
-            pipeline_file::load(env, self.file.as_deref(), human)?
+            pipeline_file::load(env, self.file.as_deref(), human)?.with_params(env, &self.params)?
         } else {
             self.pipeline_for_command(env)?
         };

@@ -8,7 +8,9 @@ use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster_snapshot;
 use runyard_leader::shell::{host_in_stage, limit_time, shell_policy};
 use runyard_leader::{content_key, git_requirements, stage_spec, untrusted_labels};
-use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
+use runyard_pipeline::{
+    Code, Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse_with_params,
+};
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
 use runyard_requests::admission::storage_quota;
 use runyard_requests::auth::authentication::Principal;
@@ -248,11 +250,13 @@ pub(crate) fn validate_except_secrets(
     pins: &BTreeMap<String, PinnedVersion>,
 ) -> Result<ValidatedSubmission, Status> {
     let project = names::parse_project(&request.project)?;
-    let Parsed { mut pipeline, warnings, .. } = parse(file_name(request), &request.pipeline)
-        .map_err(|diagnostics| {
-            Status::invalid_argument(render_diagnostics(&diagnostics, &request.pipeline))
-        })?;
-    let data_trigger = data_trigger::requested_change(
+    let Parsed { mut pipeline, warnings, .. } =
+        parse_with_params(file_name(request), &request.pipeline, &request.params).map_err(
+            |diagnostics| {
+                Status::invalid_argument(render_diagnostics(&diagnostics, &request.pipeline))
+            },
+        )?;
+    let mut data_trigger = data_trigger::requested_change(
         &ctx.replicated.local_view().state,
         &project,
         &pipeline,
@@ -263,8 +267,18 @@ pub(crate) fn validate_except_secrets(
     // The run does not need the triggers, and an older state version would refuse them.
     pipeline.triggers = Default::default();
 
+    let reads_other_version =
+        warnings.iter().any(|warning| warning.code == Code::TriggerOnChosenVersion);
     let mut warnings: Vec<String> =
         warnings.iter().map(|warning| warning.message.clone()).collect();
+    // A trigger repeats the run's parameters, so its runs would never read the new data.
+    if reads_other_version && data_trigger.take().is_some() {
+        warnings.push(format!(
+            "a parameter replaces the version that the data trigger of {} watches, so this run \
+             neither sets nor changes that trigger",
+            pipeline.name
+        ));
+    }
     let mut params = resolve_params(&pipeline, request)?;
 
     let view = ctx.replicated.local_view();
@@ -488,7 +502,7 @@ pub(super) fn describe_uncached_upstream(
 }
 
 /// Rejects a priority so large that it would outweigh the priority classes in the pipeline file.
-pub(super) fn check_priority(priority: i32) -> Result<(), Status> {
+pub(in crate::api) fn check_priority(priority: i32) -> Result<(), Status> {
     if priority.unsigned_abs() <= PRIORITY_MAX {
         return Ok(());
     }
@@ -500,7 +514,10 @@ pub(super) fn check_priority(priority: i32) -> Result<(), Status> {
 
 /// Checks that each worker's specification and the run's log entry fit their size limits. Checking
 /// here lets the error name the oversized part.
-fn check_size(pipeline: &Pipeline, params: &BTreeMap<String, String>) -> Result<(), Status> {
+pub(in crate::api) fn check_size(
+    pipeline: &Pipeline,
+    params: &BTreeMap<String, String>,
+) -> Result<(), Status> {
     let params_bytes = encode(params).len();
     let sizes = pipeline.stages.iter().map(|stage| (stage, encode(stage).len()));
     let Some((largest, bytes)) = sizes.max_by_key(|(_, bytes)| *bytes) else { return Ok(()) };

@@ -60,7 +60,7 @@ fn read_settings(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DriftCheck
 fn read_baseline(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DriftBaseline> {
     let text = cx.non_blank(node, "`against`")?;
     if text.contains("${{") {
-        cx.error(Code::Interpolation, &node.span, "`${{ }}` is only allowed in `env:`");
+        cx.error(Code::Interpolation, &node.span, "`${{ }}` is not allowed here");
         return None;
     }
 
