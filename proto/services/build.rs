@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-const FILES: [&str; 14] = [
+const FILES: [&str; 15] = [
     "runyard/v1/common.proto",
     "runyard/v1/runs.proto",
     "runyard/v1/sweeps.proto",
@@ -14,6 +14,7 @@ const FILES: [&str; 14] = [
     "runyard/v1/datasets.proto",
     "runyard/v1/provenance.proto",
     "runyard/v1/repositories.proto",
+    "runyard/v1/pipelines.proto",
     "runyard/v1/blobs.proto",
     "runyard/v1/storage.proto",
     "runyard/v1/workers.proto",
@@ -31,6 +32,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `src/hidden.rs`.
     let hidden = [
         ".runyard.v1.SetSecretRequest",
+        ".runyard.v1.SetSsoRequest",
         ".runyard.v1.RotateAuthorityRequest",
         ".runyard.agent.v1.Secret",
     ];

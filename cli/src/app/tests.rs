@@ -132,7 +132,8 @@ fn a41_no_flag_takes_a_token() {
             // These take the name of a stored secret, never its value.
             let takes_name = matches!(name, "secret" | "webhook-secret" | "branch-secret");
             assert!(!name.contains("password"), "--{name}");
-            assert!(!name.contains("secret") || takes_name, "--{name}");
+            let takes_nothing = !argument.get_action().takes_values();
+            assert!(!name.contains("secret") || takes_name || takes_nothing, "--{name}");
         }
         command.get_subcommands().for_each(check);
     }

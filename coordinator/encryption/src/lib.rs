@@ -2,10 +2,12 @@
 //!
 //! This crate does no file or network I/O.
 
+mod client_secret;
 mod reencrypt;
 mod sealing_key;
 mod secrets;
 
+pub use client_secret::{decrypt_client_secret, encrypt_client_secret, reencrypted_client_secret};
 pub use reencrypt::{reencrypt_ca_bundle, reencrypt_state};
 pub use sealing_key::{EncryptionKey, EncryptionKeyError};
 pub use secrets::{

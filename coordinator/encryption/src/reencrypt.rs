@@ -1,9 +1,12 @@
 //! Re-encrypts stored secrets with the current key after a key rotation.
 
+use std::sync::Arc;
+
 use runyard_state::State;
 use runyard_state::entity::{CaBundle, Ciphertext, Secret, StoredCa};
 use tonic::Status;
 
+use crate::client_secret::reencrypted_client_secret;
 use crate::sealing_key::EncryptionKey;
 use crate::secrets;
 
@@ -50,6 +53,12 @@ pub fn reencrypt_state(key: &EncryptionKey, cluster_id: &str, mut state: State) 
         bundle.map(|bundle| reencrypt_ca_bundle(bundle, cluster_id, key, key))
     {
         state.authorities = Some(reencrypted.into());
+    }
+
+    if let Some(secret) = reencrypted_client_secret(key, &state)
+        && let Some(sso) = &mut state.sso
+    {
+        Arc::make_mut(sso).settings.client_secret = Some(secret);
     }
 
     let secrets = state.secrets.iter().filter_map(|(secret_id, secret)| {

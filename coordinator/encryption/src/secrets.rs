@@ -60,7 +60,16 @@ pub fn encrypt_secret_with_nonce(
     name: &SecretName,
     value: &[u8],
 ) -> Result<Ciphertext, EncryptError> {
-    let payload = Payload { msg: value, aad: &associated_data(project, name) };
+    encrypt(nonce, key, &associated_data(project, name), value)
+}
+
+pub(crate) fn encrypt(
+    nonce: Nonce,
+    key: &EncryptionKey,
+    associated_data: &[u8],
+    value: &[u8],
+) -> Result<Ciphertext, EncryptError> {
+    let payload = Payload { msg: value, aad: associated_data };
     let cipher = ciphers(key).next().ok_or(EncryptError)?;
     let ciphertext = cipher.encrypt(&XNonce::from(nonce), payload).map_err(|_| EncryptError)?;
     Ok(Ciphertext([nonce.as_slice(), &ciphertext].concat()))
@@ -74,9 +83,16 @@ pub fn decrypt_secret(
     name: &SecretName,
     ciphertext: &Ciphertext,
 ) -> Option<Vec<u8>> {
+    decrypt(key, &associated_data(project, name), ciphertext)
+}
+
+pub(crate) fn decrypt(
+    key: &EncryptionKey,
+    associated_data: &[u8],
+    ciphertext: &Ciphertext,
+) -> Option<Vec<u8>> {
     let (nonce, ciphertext) = ciphertext.0.split_first_chunk::<NONCE_BYTES>()?;
-    let associated_data = associated_data(project, name);
-    let payload = || Payload { msg: ciphertext, aad: &associated_data };
+    let payload = || Payload { msg: ciphertext, aad: associated_data };
     ciphers(key).find_map(|cipher| cipher.decrypt(&XNonce::from(*nonce), payload()).ok())
 }
 

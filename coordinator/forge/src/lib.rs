@@ -14,7 +14,7 @@ mod rate_limit;
 mod signature;
 mod text;
 mod tls;
-mod transport;
+pub mod transport;
 mod wire;
 
 pub use error::ForgeError;

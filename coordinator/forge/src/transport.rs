@@ -4,7 +4,7 @@ use std::error::Error;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use http::{HeaderMap, Method, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use reqwest::Client;
 use url::{Host, Url};
 
@@ -16,17 +16,18 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// A page of 100 comments of GitHub's maximum length takes 26 MB in four-byte characters.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
-pub(crate) const NETWORK_REMEDY: &str = "check that the server is up and that the coordinator can \
+pub const NETWORK_REMEDY: &str = "check that the server is up and that the coordinator can \
      reach it; set HTTPS_PROXY for a proxy, or SSL_CERT_FILE to a file that holds the system's CAs and \
      the server's CA or self-signed certificate";
 
 /// The clients, by whether the host is loopback and whether the URL is https.
 static CLIENTS: Mutex<[Option<Client>; 4]> = Mutex::new([const { None }; 4]);
 
-pub(crate) struct HttpResponse {
-    pub(crate) status: StatusCode,
-    pub(crate) headers: HeaderMap,
-    pub(crate) body: Vec<u8>,
+#[derive(Debug)]
+pub struct HttpResponse {
+    pub status: StatusCode,
+    pub headers: HeaderMap,
+    pub body: Vec<u8>,
 }
 
 impl HttpResponse {
@@ -35,17 +36,30 @@ impl HttpResponse {
     }
 }
 
-/// Sends one request and follows no redirect. The error can name the host, but not the URL.
+/// Like [`send_bytes`], with an optional JSON body.
 pub(crate) async fn send(
     method: Method,
     url: Url,
-    headers: HeaderMap,
+    mut headers: HeaderMap,
     json: Option<String>,
+) -> Result<HttpResponse, String> {
+    if json.is_some() {
+        headers.insert("content-type", HeaderValue::from_static("application/json"));
+    }
+    send_bytes(method, url, headers, json.map(String::into_bytes)).await
+}
+
+/// Sends one request and follows no redirect. The error can name the host, but not the URL.
+pub async fn send_bytes(
+    method: Method,
+    url: Url,
+    headers: HeaderMap,
+    body: Option<Vec<u8>>,
 ) -> Result<HttpResponse, String> {
     let slot = client_slot(&url);
     let mut request = client_for(&url)?.request(method, url).headers(headers);
-    if let Some(json) = json {
-        request = request.header("content-type", "application/json").body(json);
+    if let Some(body) = body {
+        request = request.body(body);
     }
     let mut response = request.send().await.map_err(|error| {
         if error.is_connect() {
@@ -98,7 +112,8 @@ fn client_slot(url: &Url) -> usize {
     usize::from(is_loopback(url)) * 2 + usize::from(url.scheme() == "https")
 }
 
-fn is_loopback(url: &Url) -> bool {
+/// Returns whether the URL names this machine.
+pub fn is_loopback(url: &Url) -> bool {
     match url.host() {
         Some(Host::Domain(name)) => name == "localhost",
         Some(Host::Ipv4(address)) => address.is_loopback(),

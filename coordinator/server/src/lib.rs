@@ -30,6 +30,7 @@ mod leaks;
 mod metrics;
 mod mlflow;
 mod replica_readiness;
+mod sso;
 mod stage_cache;
 mod startup;
 mod storage_roots;

@@ -3,6 +3,8 @@
 
 mod metrics;
 mod probes;
+mod sso_login;
+mod sso_page;
 #[cfg(test)]
 mod tests;
 
@@ -43,6 +45,7 @@ pub(crate) fn metrics_only_router(ctx: &ServerContext) -> Router {
 /// Returns all routes except those of gRPC and MLflow.
 pub(crate) fn routes(ctx: &ServerContext, services: Router) -> Vec<HttpRoute> {
     let mut routes = runyard_web::routes(&context(ctx), services);
+    routes.extend(sso_login::routes(ctx));
     // An unguarded route skips the checks of the `Host` and `Origin` headers.
     routes.extend([
         metrics_route(ctx),

@@ -55,6 +55,7 @@ mod retry;
 mod secret;
 mod selection;
 mod settings;
+mod sso;
 mod stage_approval;
 mod submit;
 mod sweep;

@@ -15,6 +15,7 @@ mod repository;
 mod retention;
 mod run;
 mod serving;
+mod sso;
 mod sweep;
 mod tracking;
 mod upgrade;
@@ -42,6 +43,7 @@ pub use repository::*;
 pub use retention::*;
 pub use run::*;
 pub use serving::*;
+pub use sso::*;
 pub use sweep::*;
 pub use tracking::*;
 pub use upgrade::*;
@@ -220,4 +222,7 @@ commands! {
     AddCaptureSegment(Box<AddCaptureSegment>) since V5, reserve(false) => state.add_capture_segment(*command);
     CommitCapture(Box<CommitCapture>) since V5, reserve(false) => state.commit_capture(ctx, *command);
     ExpireCaptures(ExpireData) since V5, reserve(true) => Ok(state.expire_captures(&command));
+    ChangeSso(ChangeSso) since V5, reserve(command.change == SsoChange::Remove) => state.change_sso(ctx, command);
+    // Without a login, its user could not free the disk.
+    RecordSsoLogin(Box<RecordSsoLogin>) since V5, reserve(true) => state.record_sso_login(ctx, *command);
 }

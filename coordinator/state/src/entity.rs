@@ -19,6 +19,7 @@ mod gate;
 mod kept_files;
 mod live;
 mod maintenance;
+mod manual_start;
 mod metric_summary;
 mod model;
 mod model_rollback;
@@ -46,6 +47,7 @@ mod secret;
 mod selection;
 mod settings;
 mod shell;
+mod sso;
 mod stage_approval;
 mod sweep;
 mod task;
@@ -85,6 +87,7 @@ pub use gate::{GateDecision, GateOutcome, GateVerdict};
 pub use kept_files::{KeptFiles, KeptKind};
 pub use live::{AlarmCause, LiveBasis, LiveFinding, LiveLook, PastLiveAlarms};
 pub use maintenance::{Maintenance, NodeSelector};
+pub use manual_start::ManualStart;
 pub use metric_summary::{MetricSummary, ObjectiveRun, ObjectiveSummary};
 pub use model::{
     Alias, AliasMove, Model, ModelNotes, ModelVersion, RemovedModelVersion, SiblingModel,
@@ -128,6 +131,7 @@ pub use settings::{
     BackupSchedule, BackupStatus, BlobMoveStatus, ClusterSettings, CompletedBackup,
 };
 pub use shell::{RecordedTask, ShellOverlay, ShellSetup};
+pub use sso::{Sso, SsoAccount, SsoClientSecret, SsoSettings};
 pub use stage_approval::{ApprovalDecision, StageApproval};
 pub use sweep::{
     BestTrial, EarlierTrial, MetricRungs, RungValues, Sweep, SweepOrigin, SweepRole, SweepStop,

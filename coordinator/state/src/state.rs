@@ -23,7 +23,7 @@ use crate::compact_types::is_default;
 use crate::entity::{
     Archive, Attempt, BackupStatus, BlobMoveStatus, CaBundle, Capture, CiState, ClusterRetention,
     ClusterSettings, DataTriggers, Dataset, Deployment, EncryptionKeyChain, Liveness, Maintenance,
-    Model, ModelRollback, Node, Peer, PreemptionReservation, Quota, ReleaseState, Run, Secret,
+    Model, ModelRollback, Node, Peer, PreemptionReservation, Quota, ReleaseState, Run, Secret, Sso,
     Task, Token, Upgrade, UsageLedger, User, Worker, WorkerPhase,
 };
 use crate::error::CommandError;
@@ -129,6 +129,9 @@ pub struct State {
     /// Users by name. Empty in a state that predates users; see [`State::migrate_legacy_token_holders`].
     #[serde(default)]
     pub users: RedBlackTreeMapSync<String, User>,
+    /// Single sign-on, if it is set up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sso: Option<Arc<Sso>>,
     /// All current and former coordinators. Empty if the cluster has only ever had one.
     #[serde(default)]
     pub peers: RedBlackTreeMapSync<u64, Peer>,
@@ -259,6 +262,7 @@ impl Default for State {
             model_rollbacks: RedBlackTreeMapSync::new_sync(),
             tokens: RedBlackTreeMapSync::new_sync(),
             users: RedBlackTreeMapSync::new_sync(),
+            sso: None,
             peers: RedBlackTreeMapSync::new_sync(),
             secrets: RedBlackTreeMapSync::new_sync(),
             quotas: RedBlackTreeMapSync::new_sync(),

@@ -65,7 +65,7 @@ pub(crate) async fn login(
         &format!("Bearer {token}"),
     )?;
     let body = Json(json!({ "api_version": API_VERSION, "principal": user.name }));
-    Ok(([(SET_COOKIE, cookie(token, COOKIE_SECONDS)?)], body).into_response())
+    Ok(([(SET_COOKIE, session_cookie(token, COOKIE_SECONDS)?)], body).into_response())
 }
 
 /// Returns the token behind a one-time code. Invalid codes are rate-limited like invalid tokens.
@@ -84,10 +84,11 @@ fn redeem(ctx: &WebContext, extensions: &Extensions, code: &str) -> Result<Strin
 
 /// Clears the session cookie. The token itself stays valid.
 pub(crate) async fn logout() -> Result<Response, ApiError> {
-    Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, cookie("", 0)?)]).into_response())
+    Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, session_cookie("", 0)?)]).into_response())
 }
 
-fn cookie(token: &str, seconds: u32) -> Result<HeaderValue, Status> {
+/// Returns the `Set-Cookie` value that logs a browser in with `token`.
+pub fn session_cookie(token: &str, seconds: u32) -> Result<HeaderValue, Status> {
     let text = format!(
         "{COOKIE_NAME}={token}; Path=/; Max-Age={seconds}; Secure; HttpOnly; SameSite=Strict"
     );

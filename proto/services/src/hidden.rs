@@ -11,6 +11,12 @@ impl fmt::Debug for v1::SetSecretRequest {
     }
 }
 
+impl fmt::Debug for v1::SetSsoRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "SetSsoRequest({:?}, {:?}, ..)", self.issuer, self.client_id)
+    }
+}
+
 impl fmt::Debug for v1::RotateAuthorityRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { finish, force, certificates_pem, key_pem } = self;

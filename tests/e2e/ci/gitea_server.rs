@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 /// The programs that [`Gitea`] needs.
-pub(super) const PROGRAMS: [&str; 4] = ["gitea", "git", "curl", "setpriv"];
-const PASSWORD: &str = "a-test-password";
+pub(crate) const PROGRAMS: [&str; 4] = ["gitea", "git", "curl", "setpriv"];
+pub(crate) const PASSWORD: &str = "a-test-password";
 const NOBODY: u32 = 65_534;
 
 /// `{dir}` and `{port}` are replaced. Webhooks go to a coordinator, whose CA Gitea does not know.
@@ -42,7 +42,7 @@ ENABLED = false
 ";
 
 /// The server, which is killed on drop. If the test panics, its directory is kept.
-pub(super) struct Gitea {
+pub(crate) struct Gitea {
     process: Child,
     dir: TempDir,
     address: SocketAddr,
@@ -50,7 +50,7 @@ pub(super) struct Gitea {
 }
 
 impl Gitea {
-    pub(super) fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let dir = tempfile::Builder::new().prefix("runyard-gitea-").tempdir().expect("a directory");
         let (home, address) = (dir.path(), free_address());
         let config = CONFIG
@@ -82,13 +82,18 @@ impl Gitea {
             }
             server.request("GET", "/version", &Value::Null)
         });
-        let scopes = ["write:repository", "write:issue", "write:user"];
+        let scopes = ["write:repository", "write:issue", "write:user", "write:organization"];
         let token = json!({ "name": "test", "scopes": scopes });
         let token = server.request("POST", "/users/owner/tokens", &token).expect("a token");
         server.token = token["sha1"].as_str().expect("the token's value").to_owned();
         let repository = json!({ "name": "ml", "default_branch": "main", "private": true });
         server.request("POST", "/user/repos", &repository).expect("a repository");
         server
+    }
+
+    /// Returns the issuer of its ID tokens.
+    pub(crate) fn issuer(&self) -> String {
+        format!("http://{}", self.address)
     }
 
     /// Returns the repository's URL, without credentials.
@@ -111,7 +116,8 @@ impl Gitea {
         self.request("POST", &format!("/repos/owner/ml/{path}"), body)
     }
 
-    fn request(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
+    /// Calls `path` below the API's root.
+    pub(crate) fn request(&self, method: &str, path: &str, body: &Value) -> Result<Value, String> {
         let password = if self.token.is_empty() { PASSWORD } else { &self.token };
         let mut curl = Command::new("curl");
         curl.args(["-qsS", "--noproxy", "*", "--max-time", "120", "-w", "\n%{http_code}"]);
@@ -142,12 +148,12 @@ impl Drop for Gitea {
 }
 
 /// Returns a loopback address on which nothing listens, for a server that cannot report its port.
-pub(super) fn free_address() -> SocketAddr {
+pub(crate) fn free_address() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a free port")
 }
 
 /// Runs a command that must succeed, and returns its trimmed output.
-pub(super) fn output_of(command: &mut Command) -> String {
+pub(crate) fn output_of(command: &mut Command) -> String {
     let output = command.output().expect("the program starts");
     assert!(output.status.success(), "{command:?} failed: {output:?}");
     String::from_utf8_lossy(&output.stdout).trim().to_owned()

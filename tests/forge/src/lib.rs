@@ -1,4 +1,4 @@
-//! Strict local mocks of GitHub and GitLab, and a webhook receiver.
+//! Strict local mocks of GitHub, GitLab and an identity provider, and a webhook receiver.
 //!
 //! [`MockForge`] serves one private repository, by API and by git, and enforces the limits that the
 //! real forge documents. It shares no code with the clients that it tests. Every method blocks and
@@ -8,6 +8,7 @@ mod git;
 mod github;
 mod gitlab;
 mod gitlab_pipelines;
+mod identity_provider;
 mod mock;
 mod receiver;
 mod routing;
@@ -15,6 +16,7 @@ mod server;
 mod state;
 
 pub use gitlab_pipelines::MockPipelineKind;
+pub use identity_provider::MockIdentityProvider;
 pub use mock::MockForge;
 pub use receiver::WebhookReceiver;
 pub use server::RecordedRequest;

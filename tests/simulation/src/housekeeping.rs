@@ -18,6 +18,7 @@ use runyard_state::{
 use runyard_types::{ByteSize, Digest, DurationMs, ProjectName};
 
 use crate::client::submission_of;
+use crate::logins::use_sso;
 use crate::random::SimRng;
 use crate::releases::developers::add_data;
 use crate::releases::repository::SimRepository;
@@ -96,10 +97,11 @@ fn keep_files(state: &State, random: &mut SimRng) -> Option<Command> {
 
 /// Builds a random administrative command.
 pub(crate) fn administer(state: &State, now: u64, random: &mut SimRng) -> Option<Command> {
-    match random.below(4) {
+    match random.below(5) {
         0 => Some(change_access(now, random)),
         1 => change_registry(state, now, random),
         2 => change_node(state, random),
+        3 => use_sso(state, now, random),
         _ => Some(change_cluster(state, random)),
     }
 }

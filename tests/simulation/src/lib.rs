@@ -23,6 +23,7 @@ mod history;
 mod housekeeping;
 mod invariants;
 mod leader;
+mod logins;
 mod network;
 mod node;
 mod operator;

@@ -122,10 +122,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 .await?;
 
             let next_command = format!("runyard token create user {}", user.name);
-            let has_access = !user.disabled && !user.grants.is_empty();
+            let can_get_token =
+                !user.disabled && !user.grants.is_empty() && user.sso_subject.is_empty();
             // The response to a write has no Raft index.
             env.printer.show(&IndexedList { raft_index: 0, items: vec![user] })?;
-            if has_access {
+            if can_get_token {
                 env.printer.suggest_command(&next_command);
             }
         }
@@ -154,8 +155,14 @@ impl ListItem for v1::User {
     }
 
     fn table(items: &[Self], options: &RenderOptions) -> Table {
-        let columns =
-            [Column::new("NAME"), Column::new("STATE"), Column::new("ROLES"), Column::new("AGE")];
+        let has_no_sso_user = items.iter().all(|user| user.sso_subject.is_empty());
+        let columns = [
+            Column::new("NAME"),
+            Column::new("STATE"),
+            Column::new("ROLES"),
+            Column::new("AGE"),
+            Column::wide_only_if("LAST SSO LOGIN", has_no_sso_user),
+        ];
         let mut table = Table::new(columns, "No users.");
         for user in items {
             let roles = match format_grants(&user.grants) {
@@ -167,6 +174,7 @@ impl ListItem for v1::User {
                 Cell::state(if user.disabled { "disabled" } else { "open" }),
                 Cell::new(roles),
                 Cell::age(options, user.created_ms),
+                Cell::time(options, user.sso_login_ms),
             ]);
         }
         table

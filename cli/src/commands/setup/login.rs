@@ -14,58 +14,65 @@ use runyard_proto::v1;
 use runyard_transport::token::UserToken;
 use runyard_transport::{CaPin, ContextStore, CredentialsFile};
 use runyard_types::Name;
+use rustls::pki_types::CertificateDer;
 
+use super::sso_login::SsoLogin;
 use crate::commands::stdin;
 
 /// Flags of `login`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Coordinator addresses, HOST:PORT[,HOST:PORT…]
+    /// Coordinator addresses, HOST:PORT[,HOST:PORT…]; without them, logs in to a saved context again
     #[arg(value_name = "ADDRESS")]
-    addresses: String,
+    addresses: Option<String>,
     /// Fingerprint of the cluster's CA, as printed by `runyard server init`
-    #[arg(
-        long,
-        value_name = "SHA256",
-        required_unless_present = "ca_file",
-        conflicts_with = "ca_file"
-    )]
+    #[arg(long, value_name = "SHA256", requires = "addresses", conflicts_with = "ca_file")]
     pin: Option<String>,
     /// The cluster's CA certificate (PEM), instead of its fingerprint
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", requires = "addresses")]
     ca_file: Option<PathBuf>,
-    /// Name of the context
-    #[arg(long, value_name = "NAME", default_value = "default")]
-    name: String,
+    /// Name of the context; without this and ADDRESS, the current context is used [default: default]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Use single sign-on even if RUNYARD_TOKEN is set or stdin is not a terminal
+    #[arg(long)]
+    sso: bool,
 }
 
-/// Runs `runyard login`. The token comes from `RUNYARD_TOKEN`, stdin or a prompt, never from argv.
+/// Runs `runyard login`. The token comes from `RUNYARD_TOKEN`, stdin, a prompt or single sign-on, never
+/// from argv.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let name =
-        Name::new(&args.name).map_err(|error| CliError::usage(format!("--name: {error}")))?;
-    let addresses = split_addresses(&args.addresses)?;
-    let ca = match (&args.ca_file, &args.pin) {
-        (Some(file), _) => read_ca(file)?,
-        (None, Some(pin)) => {
-            let pin: CaPin = pin
-                .parse()
-                .context(CliErrorKind::Usage, || "--pin is not a valid fingerprint".into())?;
-            // The pin is verified in the TLS handshake, before the token is read or sent.
-            vec![runyard_transport::fetch_ca(&addresses, pin).await?]
-        }
-        (None, None) => return Err(CliError::usage("either --pin or --ca-file is required")),
+    let contexts = ContextStore::at(&env.paths.config);
+    let parse_name =
+        |text: &str| Name::new(text).map_err(|error| CliError::usage(format!("--name: {error}")));
+    let (name, addresses, ca) = if let Some(addresses) = &args.addresses {
+        let name = parse_name(args.name.as_deref().unwrap_or("default"))?;
+        let addresses = split_addresses(addresses)?;
+        let ca = trusted_ca(&args, &addresses).await?;
+        (name, addresses, ca)
+    } else {
+        let name = match &args.name {
+            Some(name) => parse_name(name)?,
+            None => contexts.current()?.ok_or_else(|| {
+                CliError::usage("the first login needs the cluster's address")
+                    .help("run `runyard login HOST:PORT --pin SHA256`")
+            })?,
+        };
+        let saved = contexts.load(&name)?;
+        (name, saved.addresses, saved.ca)
     };
 
-    let token = obtain_token(env)?;
-    let connection = ConnectionConfig {
+    let mut connection = ConnectionConfig {
         addresses: addresses.clone(),
         ca: ca.clone(),
-        token: Some(token.clone()),
+        token: None,
         origin: "the command line".into(),
         context: None,
         is_dev: false,
         is_stopped_dev: false,
     };
+    let token = obtain_token(env, &connection, args.sso).await?;
+    connection.token = Some(token.clone());
     let client = Client::connect(&connection, &env.project).await?;
     let status = retry(|| {
         let mut fleet = client.fleet();
@@ -73,7 +80,6 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     })
     .await?;
 
-    let contexts = ContextStore::at(&env.paths.config);
     let addresses = updated_addresses(&addresses, &status.peers);
     let ca = updated_authorities(&ca, &status.authorities_der);
     contexts.save(&name, &CredentialsFile { addresses, ca, token: Some(token) })?;
@@ -93,12 +99,46 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-fn obtain_token(env: &CommandContext) -> Result<UserToken> {
+async fn trusted_ca(args: &Args, addresses: &[String]) -> Result<Vec<CertificateDer<'static>>> {
+    match (&args.ca_file, &args.pin) {
+        (Some(file), _) => read_ca(file),
+        (None, Some(pin)) => {
+            let pin: CaPin = pin
+                .parse()
+                .context(CliErrorKind::Usage, || "--pin is not a valid fingerprint".into())?;
+            // The pin is verified in the TLS handshake, before the token is read or sent.
+            Ok(vec![runyard_transport::fetch_ca(addresses, pin).await?])
+        }
+        (None, None) => Err(CliError::usage("either --pin or --ca-file is required")
+            .help("`runyard cert ls` shows the fingerprint to anyone who is logged in")),
+    }
+}
+
+async fn obtain_token(
+    env: &CommandContext,
+    connection: &ConnectionConfig,
+    requires_sso: bool,
+) -> Result<UserToken> {
+    let begin_sso = || {
+        Box::pin(
+            async move { SsoLogin::begin(Client::connect(connection, &env.project).await?).await },
+        )
+    };
+    if requires_sso {
+        return begin_sso().await?.finish(env).await;
+    }
+
     let text = match std::env::var("RUNYARD_TOKEN") {
         Ok(token) if !token.is_empty() => token,
-        _ if std::io::stdin().is_terminal() => stdin::prompt_hidden(env, "the token")?,
+        _ if std::io::stdin().is_terminal() => match begin_sso().await {
+            Ok(login) => return login.finish(env).await,
+            Err(error) if error.kind == CliErrorKind::Unreachable => return Err(error),
+            // The cluster has no single sign-on, or is too old for it.
+            Err(_) => stdin::prompt_hidden(env, "the token")?,
+        },
         _ => stdin::text()?,
     };
-    parse_user_token(&text)
-        .map_err(|error| error.help("user tokens have the form runyard_ID_SECRET"))
+    parse_user_token(&text).map_err(|error| {
+        error.help("user tokens have the form runyard_ID_SECRET; for single sign-on, add --sso")
+    })
 }

@@ -86,9 +86,10 @@ pub(super) fn missing_token_error() -> Status {
 pub fn authenticate_header(state: &State, header: &str) -> Result<Principal, Status> {
     // Use one message for every failure, so as not to reveal whether a token exists.
     let invalid_token = || {
-        Status::unauthenticated(
-            "the token is unknown, expired or revoked, or its user is disabled; get a new one from an admin",
-        )
+        Status::unauthenticated(format!(
+            "the token is unknown, expired or revoked, or its user is disabled; {}",
+            authorization::renewal_hint(state)
+        ))
     };
 
     let token = UserToken::from_authorization(header).ok_or_else(invalid_token)?;

@@ -57,6 +57,15 @@ pub(super) fn is_token_valid(state: &State, token: &Token) -> bool {
         && state.users.get(&token.name).is_some_and(|user| !user.disabled)
 }
 
+/// Says how to replace a token that is no longer valid.
+pub(super) fn renewal_hint(state: &State) -> &'static str {
+    if state.sso.is_some() {
+        "log in again with `runyard login`, or get a new token from an admin"
+    } else {
+        "get a new one from an admin"
+    }
+}
+
 impl AuthzContext {
     /// Checks that the request may start or continue.
     ///
@@ -66,9 +75,10 @@ impl AuthzContext {
     pub fn authorize(&self, state: &State) -> Result<(), Status> {
         let token = state.tokens.get(&self.token_id).filter(|token| is_token_valid(state, token));
         let token = token.ok_or_else(|| {
-            Status::unauthenticated(
-                "the token was revoked or expired during the request; get a new one from an admin",
-            )
+            Status::unauthenticated(format!(
+                "the token was revoked or expired during the request; {}",
+                renewal_hint(state)
+            ))
         })?;
 
         match self.role {
@@ -135,10 +145,15 @@ impl AuthzContext {
             AuthzScope::AnyProject => "--project PROJECT".to_owned(),
         };
         let other_projects_hint = self.other_projects_hint(&state.grants_of(token), role);
+        let command = if state.is_sso_user(name) {
+            "sso map GROUP".to_owned()
+        } else {
+            format!("user set {name}")
+        };
 
         Status::permission_denied(format!(
             "this requires the {role_name} role {scope}, and {name} has {token_role} there{other_projects_hint}; {} can \
-             grant it: `runyard user set {name} --role {role_name} {flag}`",
+             grant it: `runyard {command} --role {role_name} {flag}`",
             admins.join(" or ")
         ))
     }
@@ -152,6 +167,7 @@ pub fn may_see_event(grants: &Grants, event: &Event) -> bool {
         | EventKind::TokenRevoked { .. }
         | EventKind::TokenAlarm { .. }
         | EventKind::UserChanged { .. }
+        | EventKind::SsoChanged { .. }
         | EventKind::UserRemoved { .. } => Role::Admin,
         EventKind::SecretSet { .. } | EventKind::SecretRemoved { .. } => Role::Submitter,
         _ => Role::Viewer,

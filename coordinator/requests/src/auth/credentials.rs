@@ -17,17 +17,21 @@ pub fn credentials(headers: &HeaderMap) -> Result<String, Status> {
         return Ok(text.to_owned());
     }
 
-    let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let login_cookie = cookies
-        .flat_map(|line| line.split(';'))
-        .filter_map(|pair| pair.trim().split_once('='))
-        .find(|(name, _)| *name == COOKIE_NAME);
-    match login_cookie {
-        Some((_, token)) => Ok(format!("Bearer {token}")),
+    match cookie_value(headers, COOKIE_NAME) {
+        Some(token) => Ok(format!("Bearer {token}")),
         None => Err(Status::unauthenticated(
             "log in to the web UI, or send `Authorization: Bearer` with a token",
         )),
     }
+}
+
+/// Returns the value of the request's first cookie with this name.
+pub fn cookie_value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    let lines = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
+    lines
+        .flat_map(|line| line.split(';'))
+        .filter_map(|pair| pair.trim().split_once('='))
+        .find_map(|(key, value)| (key == name).then_some(value))
 }
 
 #[cfg(test)]

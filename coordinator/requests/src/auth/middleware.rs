@@ -37,6 +37,10 @@ const PROJECT_FIELD: u32 = 1;
 #[derive(Debug, Clone, Copy)]
 pub struct AuditedAsRpc;
 
+/// Marks the response to a failed login, whose reason the audit log records.
+#[derive(Debug, Clone)]
+pub struct FailedLogin(pub Status);
+
 /// Wraps the gRPC services so that each request is checked against its policy, and open requests
 /// end when the caller loses access.
 pub fn guard_services(ctx: &AuthContext, services: Router) -> Router {
@@ -175,11 +179,17 @@ async fn guard_http_request(
         return response;
     }
 
-    if let Some(principal) = login_cookie_user(&ctx, response.headers()) {
+    // A handler that logs a user in names the user in an extension or sets the login cookie.
+    let named_user = response.extensions().get::<Principal>().cloned();
+    if let Some(principal) = named_user.or_else(|| login_cookie_user(&ctx, response.headers())) {
         audit_record.user = principal.name;
         audit_record.token_id = principal.token_id;
     }
-    audit_record.finish(&ctx.audit, &AuditOutcome::for_http_status(response.status()));
+    let outcome = match response.extensions().get::<FailedLogin>() {
+        Some(FailedLogin(status)) => AuditOutcome::for_status(status),
+        None => AuditOutcome::for_http_status(response.status()),
+    };
+    audit_record.finish(&ctx.audit, &outcome);
     response
 }
 
@@ -209,7 +219,9 @@ fn apply_admission_control(
     let is_limited = match policy.callers {
         CallerKind::Users(_) | CallerKind::JoiningHosts => true,
         CallerKind::UsersAndAgents(_) => !is_agent(extensions),
-        CallerKind::Everybody | CallerKind::Agents | CallerKind::Peers => false,
+        // An RPC's message can be large and arrive slowly.
+        CallerKind::Everybody => policy.path.starts_with("/runyard."),
+        CallerKind::Agents | CallerKind::Peers => false,
     };
 
     if !is_limited {

@@ -5,25 +5,28 @@ use std::sync::Arc;
 use runyard_proto::v1::fleet_server::Fleet;
 use runyard_proto::v1::{
     AddPeerRequest, AddPeerResponse, AuditEntry, AuditRequest, BackupChunk, BackupRequest,
-    BackupSchedule, CancelMaintenanceRequest, CancelMaintenanceResponse, CheckNodeRequest,
-    CheckNodeResponse, CreateLoginCodeRequest, CreateLoginCodeResponse, CreateTokenRequest,
-    CreateTokenResponse, FinalizeRequest, GetNodeRequest, GetUpgradeRequest, LabelNodeRequest,
-    ListBackupsRequest, ListBackupsResponse, ListCertificatesRequest, ListCertificatesResponse,
-    ListMaintenanceRequest, ListMaintenanceResponse, ListNodesRequest, ListNodesResponse,
-    ListQuotasRequest, ListQuotasResponse, ListSecretsRequest, ListSecretsResponse,
-    ListTokensRequest, ListTokensResponse, ListUsersRequest, ListUsersResponse, Maintenance,
-    MoveBlobsRequest, MoveBlobsResponse, Node, NodeCacheRequest, NodeCacheResponse, NodesUpgrade,
-    PlanMaintenanceRequest, QueueRequest, QueueResponse, Quota, RemoveNodeRequest,
-    RemoveNodeResponse, RemovePeerRequest, RemoveSecretRequest, RemoveSecretResponse,
-    RemoveUserRequest, RemoveUserResponse, ReplacePeerRequest, RevokeTokenRequest,
-    RevokeTokenResponse, RotateAuthorityRequest, RotateAuthorityResponse, RotateCertificateRequest,
+    BackupSchedule, BeginLoginRequest, BeginLoginResponse, CancelMaintenanceRequest,
+    CancelMaintenanceResponse, CheckNodeRequest, CheckNodeResponse, CreateLoginCodeRequest,
+    CreateLoginCodeResponse, CreateTokenRequest, CreateTokenResponse, FinalizeRequest,
+    FinishLoginRequest, FinishLoginResponse, GetNodeRequest, GetSsoRequest, GetUpgradeRequest,
+    LabelNodeRequest, ListBackupsRequest, ListBackupsResponse, ListCertificatesRequest,
+    ListCertificatesResponse, ListMaintenanceRequest, ListMaintenanceResponse, ListNodesRequest,
+    ListNodesResponse, ListQuotasRequest, ListQuotasResponse, ListSecretsRequest,
+    ListSecretsResponse, ListTokensRequest, ListTokensResponse, ListUsersRequest,
+    ListUsersResponse, Maintenance, MapSsoGroupRequest, MoveBlobsRequest, MoveBlobsResponse, Node,
+    NodeCacheRequest, NodeCacheResponse, NodesUpgrade, PlanMaintenanceRequest, QueueRequest,
+    QueueResponse, Quota, RemoveNodeRequest, RemoveNodeResponse, RemovePeerRequest,
+    RemoveSecretRequest, RemoveSecretResponse, RemoveSsoRequest, RemoveUserRequest,
+    RemoveUserResponse, ReplacePeerRequest, RevokeTokenRequest, RevokeTokenResponse,
+    RotateAuthorityRequest, RotateAuthorityResponse, RotateCertificateRequest,
     RotateCertificateResponse, RotateSealingKeyRequest, RotateSealingKeyResponse,
     ScheduleBackupsRequest, SecretInfo, SetEligibilityRequest, SetQuotaRequest, SetSecretRequest,
-    SetUserRequest, StatusRequest, StatusResponse, SteerUpgradeRequest, StopOrphanRequest,
-    TaintNodeRequest, TransferLeaderRequest, UpgradeNodesRequest, UsageRequest, UsageResponse,
-    User,
+    SetSsoRequest, SetUserRequest, Sso, StatusRequest, StatusResponse, SteerUpgradeRequest,
+    StopOrphanRequest, TaintNodeRequest, TransferLeaderRequest, UpgradeNodesRequest, UsageRequest,
+    UsageResponse, User,
 };
 use runyard_requests::auth::authentication;
+use runyard_state::SsoChange;
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -31,7 +34,7 @@ use tonic::{Request, Response, Status};
 use super::admin::backups::{self, CONCURRENT_BACKUPS_MAX};
 use super::admin::{audit, certificates, cluster, invitations, key_rotation};
 use super::nodes::{self, maintenance, upgrades};
-use super::{login_codes, queue, quotas, secrets, usage, users};
+use super::{login_codes, queue, quotas, secrets, sso, usage, users};
 use crate::cluster::blob_migration;
 use crate::context::ServerContext;
 
@@ -327,6 +330,45 @@ impl Fleet for FleetService {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         cluster::cluster_status(&self.ctx, request).await.map(Response::new)
+    }
+
+    async fn get_sso(&self, _: Request<GetSsoRequest>) -> Result<Response<Sso>, Status> {
+        sso::get(&self.ctx).await.map(Response::new)
+    }
+
+    async fn set_sso(&self, request: Request<SetSsoRequest>) -> Result<Response<Sso>, Status> {
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+        sso::set(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn map_sso_group(
+        &self,
+        request: Request<MapSsoGroupRequest>,
+    ) -> Result<Response<Sso>, Status> {
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+        sso::map_group(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn remove_sso(
+        &self,
+        request: Request<RemoveSsoRequest>,
+    ) -> Result<Response<Sso>, Status> {
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+        sso::change(&self.ctx, principal, SsoChange::Remove).await.map(Response::new)
+    }
+
+    async fn begin_login(
+        &self,
+        request: Request<BeginLoginRequest>,
+    ) -> Result<Response<BeginLoginResponse>, Status> {
+        sso::begin_login(&self.ctx, request.get_ref()).map(Response::new)
+    }
+
+    async fn finish_login(
+        &self,
+        request: Request<FinishLoginRequest>,
+    ) -> Result<Response<FinishLoginResponse>, Status> {
+        sso::finish_login(&self.ctx, &request).map(Response::new)
     }
 
     async fn create_login_code(

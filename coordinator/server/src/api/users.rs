@@ -36,7 +36,7 @@ pub(super) async fn remove_user(
 /// Maximum lifetime of a join token.
 const JOIN_TTL_MS_MAX: u64 = 3_600_000;
 
-fn role(text: &str) -> Result<Role, Status> {
+pub(super) fn role(text: &str) -> Result<Role, Status> {
     Role::parse(text).ok_or_else(|| {
         let role_names: Vec<_> = Role::ALL.iter().map(|role| role.as_str()).collect();
         Status::invalid_argument(format!(
@@ -47,7 +47,7 @@ fn role(text: &str) -> Result<Role, Status> {
 }
 
 /// Parses an optional project name. An empty string means no particular project.
-fn optional_project(text: &str) -> Result<Option<ProjectName>, Status> {
+pub(super) fn optional_project(text: &str) -> Result<Option<ProjectName>, Status> {
     if text.is_empty() { Ok(None) } else { names::parse_project(text).map(Some) }
 }
 
@@ -75,6 +75,8 @@ fn user_message(user: &entity::User, project: Option<&ProjectName>) -> User {
         grants: visible_grants,
         disabled: user.disabled,
         created_ms: user.created_at.0,
+        sso_subject: user.sso.as_ref().map(|account| account.subject.clone()).unwrap_or_default(),
+        sso_login_ms: user.sso.as_ref().map_or(0, |account| account.last_login_at.0),
     }
 }
 

@@ -1,9 +1,9 @@
 //! The controller that re-encrypts secrets after a key rotation.
 
-use runyard_encryption::{decrypt_secret, encrypt_secret};
+use runyard_encryption::{decrypt_secret, encrypt_secret, reencrypted_client_secret};
 use runyard_leader::requeue::Requeue;
 use runyard_requests::grpc_status::{internal, proposal_status};
-use runyard_state::{Command, ReencryptSecret};
+use runyard_state::{ChangeSso, Command, ReencryptSecret, SsoChange};
 use tonic::Status;
 
 use super::context::ControllerContext;
@@ -16,7 +16,10 @@ pub(crate) const BATCH_SIZE: usize = 64;
 pub(crate) async fn reencrypt_next_batch(ctx: &ControllerContext) -> Result<bool, Status> {
     let view = ctx.replicated.local_view();
     let state = &view.state;
-    if state.secrets_with_old_key().next().is_none() {
+    let client_secret = state.sso.as_ref().and_then(|sso| sso.settings.client_secret.as_ref());
+    let has_old_client_secret =
+        client_secret.is_some_and(|secret| secret.key_number < state.encryption_key_number());
+    if !has_old_client_secret && state.secrets_with_old_key().next().is_none() {
         return Ok(false);
     }
 
@@ -33,7 +36,11 @@ pub(crate) async fn reencrypt_next_batch(ctx: &ControllerContext) -> Result<bool
             key_number: state.encryption_key_number(),
         }))
     });
-    let commands: Vec<Command> = commands.take(BATCH_SIZE).collect();
+    let mut commands: Vec<Command> = commands.take(BATCH_SIZE).collect();
+    if let Some(secret) = reencrypted_client_secret(&encryption_key, state) {
+        let (change, principal) = (SsoChange::Reencrypt(secret), String::new());
+        commands.push(Command::ChangeSso(ChangeSso { change, principal }));
+    }
     if commands.is_empty() {
         return Ok(false);
     }

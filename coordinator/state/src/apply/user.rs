@@ -72,6 +72,12 @@ impl State {
             if is_new && grant.role.is_none() {
                 return Err(CommandError::not_found("user", &name));
             }
+            if user.sso.is_some() {
+                return Err(CommandError::precondition(format!(
+                    "{name} logs in with single sign-on, and has the roles of their groups; change those at the \
+                     identity provider or with `runyard sso map`, or disable the user"
+                )));
+            }
             let (previous_role, scope) = match &grant.project {
                 Some(project) => {
                     let replaced = match grant.role {
@@ -161,6 +167,7 @@ impl State {
         self.check_requester_is_admin(&requester, project.as_ref())?;
         let owner = self.users.get(&user).ok_or_else(|| CommandError::not_found("user", &user))?;
         check_may_issue_token_for(&requester, owner, project.as_ref())?;
+        self.check_token_outlasts_no_login(&requester.name, &user)?;
 
         let token = self.new_token(id, TokenKind::User, user, hash, ttl)?;
         // The flag lets the token be purged once invalid, and older state versions do not store it.
@@ -220,13 +227,14 @@ impl State {
         survives: impl Fn(&Token) -> bool,
     ) -> Result<(), CommandError> {
         // A requester identified by name still has a token, and keeps it unless the change is about
-        // that requester.
-        if !requester.by_token && requester.name != user {
+        // that requester. A login by single sign-on does not count.
+        if !requester.by_token && requester.name != user && !self.is_sso_user(&requester.name) {
             return Ok(());
         }
 
         let is_cluster_admin = |token: &&Token| {
             token.expires_at.is_none_or(|at| at > self.clock.wall)
+                && !self.is_sso_user(&token.name)
                 && self.grants_of(token).role_in(ALL_PROJECTS) == Some(Role::Admin)
         };
         let (remaining, lost): (Vec<&Token>, Vec<&Token>) =
@@ -243,9 +251,13 @@ impl State {
 
     fn check_not_last_admin(&self, name: &str) -> Result<(), CommandError> {
         let is_admin = self.users.get(name).is_some_and(User::is_admin);
-        if is_admin && !self.users.values().any(|user| user.name != name && user.is_admin()) {
+        let can_take_over =
+            |user: &User| user.name != name && user.is_admin() && user.sso.is_none();
+        if is_admin && !self.users.values().any(can_take_over) {
+            let besides =
+                if self.sso.is_some() { " who does not depend on single sign-on" } else { "" };
             return Err(CommandError::precondition(format!(
-                "{name} is the last admin of all projects; first add another with `runyard user set NAME \
+                "{name} is the last admin of all projects{besides}; first add another with `runyard user set NAME \
                  --role admin --all-projects`"
             )));
         }
@@ -292,6 +304,7 @@ fn check_may_issue_token_for(
 /// Checks the user invariants: there is an admin of all projects, and every unrevoked user token
 /// belongs to an existing user.
 pub(crate) fn check_users(state: &State, mut violation: impl FnMut(String)) {
+    super::sso::check_sso_users(state, &mut violation);
     if !state.users.is_empty() && !state.users.values().any(User::is_admin) {
         violation("no user is an admin of all projects".to_owned());
     }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use runyard_types::{ProjectName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
+use super::SsoAccount;
+
 /// A level of access to a project. Each role includes the permissions of the roles before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -97,12 +99,15 @@ pub struct User {
     /// enabled again.
     pub disabled: bool,
     pub created_at: TimestampMs,
+    /// `None` for a user who was created by hand.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sso: Option<SsoAccount>,
 }
 
 impl User {
     /// Creates a user with no roles.
     pub fn new(name: String, created_at: TimestampMs) -> Self {
-        Self { name, grants: Grants::default(), disabled: false, created_at }
+        Self { name, grants: Grants::default(), disabled: false, created_at, sso: None }
     }
 
     /// Returns whether the user is enabled and an admin of all projects.

@@ -907,4 +907,9 @@ event_kinds! {
         subject: owner.clone(),
         message: message.clone(),
     }
+    SsoChanged { change: String, principal: String } => {
+        name: "sso.changed",
+        subject: "single sign-on".to_owned(),
+        message: format!("{change}, by {principal}"),
+    }
 }

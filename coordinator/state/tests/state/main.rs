@@ -37,6 +37,7 @@ mod runs;
 mod seals;
 mod seeds;
 mod serving;
+mod sso;
 mod stage_approvals;
 mod upgrades;
 mod usage;

@@ -1,4 +1,4 @@
-// Logging in with a token or a one-time link, and loading the session.
+// Logging in with a token, a one-time link or single sign-on, and loading the session.
 
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { postJson, send, useQuery } from "../api";
@@ -23,6 +23,11 @@ export function SessionLoader() {
   return <main class="login">{error ? <ErrorBox error={error} onRetry={refresh} /> : <Loading />}</main>;
 }
 
+/** Returns where a login by single sign-on begins, or `null` if it is not set up. */
+async function loadSsoUrl(): Promise<string | null> {
+  return ((await (await send("api/v1/sso")).json()) as { url: string | null }).url;
+}
+
 export function Login({ route }: { route: Route }) {
   const [error, setError] = useState<Error>();
   const [isPending, setPending] = useState(false);
@@ -30,6 +35,8 @@ export function Login({ route }: { route: Route }) {
   const code = route.screen === "login" ? route.params.get("code") : null;
   const next = route.params.get("next") ?? "";
   const destination = next.startsWith("/") && !next.startsWith("/login") ? `#${next}` : links.runs();
+  const ssoUrl = useQuery(["sso"], loadSsoUrl, { isSettled: () => true }).data;
+  const afterSso = location.search + (route.screen === "login" ? destination : location.hash);
 
   const logIn = async (credentials: { token: string } | { code: string }) => {
     setPending(true);
@@ -64,12 +71,13 @@ export function Login({ route }: { route: Route }) {
       <form id="login" class="card stack" onSubmit={submit}>
         <img src="icon.svg" width={36} height={36} alt="" />
         <h1>Log in to Runyard</h1>
+        {ssoUrl && <a id="sso" class="button primary" href={`${ssoUrl}?next=${encodeURIComponent(afterSso)}`}>Log in with single sign-on</a>}
         <label class="field">
           Token
           <input ref={field} id="token" type="password" autocomplete="current-password" placeholder="runyard_…" required disabled={isPending} />
         </label>
         {error && <ErrorBox error={error} />}
-        <button type="submit" class="primary" disabled={isPending}>{isPending ? "Logging in…" : "Log in"}</button>
+        <button type="submit" class={ssoUrl ? undefined : "primary"} disabled={isPending}>{isPending ? "Logging in…" : "Log in"}</button>
         <p class="muted">
           Or run <code>runyard open</code>, which opens this page logged in. An admin creates tokens with <code>runyard token create user NAME</code>.
         </p>

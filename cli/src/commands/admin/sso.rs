@@ -1,0 +1,202 @@
+//! `runyard sso`: sets up single sign-on, and maps the provider's groups to roles.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, escape_controls, json_of};
+use runyard_proto::v1;
+use serde_json::Value;
+
+use super::user::{RoleArg, explicit_project_flag, format_grants};
+use crate::commands::stdin;
+use crate::commands::value_parsers::parse_duration;
+
+/// Arguments of `runyard sso`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: SsoCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum SsoCommand {
+    /// Show the settings and the mapped groups
+    Get,
+    /// Set up an OpenID Connect provider, or change the settings that are given
+    Set(SetArgs),
+    /// Give the members of a group a role
+    Map {
+        /// The group's name, exactly as the provider sends it
+        group: String,
+        /// Role in the project given by --project, or in all projects; `none` removes the role
+        #[arg(long, value_enum)]
+        role: RoleArg,
+        /// Grant the role in all projects, including future ones
+        #[arg(long)]
+        all_projects: bool,
+    },
+    /// Turn single sign-on off; its users lose their roles and logins
+    Off,
+}
+
+#[derive(Debug, clap::Args)]
+struct SetArgs {
+    /// The provider's issuer URL
+    #[arg(long, value_name = "URL")]
+    issuer: Option<String>,
+    /// The ID under which Runyard is registered with the provider
+    #[arg(long, value_name = "ID")]
+    client_id: Option<String>,
+    /// Read the client secret from stdin or a prompt
+    #[arg(long, conflicts_with = "no_client_secret")]
+    client_secret_stdin: bool,
+    /// Use no client secret, as a public client does
+    #[arg(long)]
+    no_client_secret: bool,
+    /// Where browsers reach the cluster, as `https://HOST:PORT` [default: the leader's address]
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// The claim that lists a user's groups [default: groups]
+    #[arg(long, value_name = "NAME")]
+    groups_claim: Option<String>,
+    /// Scopes to request besides openid, separated by commas [default: profile, email, and groups if
+    /// the provider offers it]
+    #[arg(long, value_name = "SCOPES")]
+    scopes: Option<String>,
+    /// How long a login lasts, at most 30d [default: 12h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    expires: Option<Duration>,
+}
+
+/// Runs a `runyard sso` subcommand.
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let sso = match args.verb {
+        SsoCommand::Get => {
+            let client = env.read_only_client().await?;
+            let read = client.read(|client| {
+                let mut fleet = client.fleet();
+                async move { fleet.get_sso(v1::GetSsoRequest {}).await }
+            });
+            read.await?
+        }
+        SsoCommand::Set(args) => {
+            let request = set_request(args, env)?;
+            let client = env.client().await?;
+            let write = client.write(|client| {
+                let (mut fleet, request) = (client.fleet(), request.clone());
+                async move { fleet.set_sso(request).await }
+            });
+            write.await?
+        }
+        SsoCommand::Map { group, role, all_projects } => {
+            let in_project = explicit_project_flag(env);
+            if all_projects != in_project.is_empty() {
+                return Err(CliError::usage("--role requires exactly one of --project and --all-projects").help(
+                    "use --project NAME for one project, or --all-projects for all current and future projects",
+                ));
+            }
+
+            let request = v1::MapSsoGroupRequest { group, in_project, role: role.as_str().into() };
+            let client = env.client().await?;
+            let write = client.write(|client| {
+                let (mut fleet, request) = (client.fleet(), request.clone());
+                async move { fleet.map_sso_group(request).await }
+            });
+            write.await?
+        }
+        SsoCommand::Off => {
+            env.confirm("turn single sign-on off, end its logins, and hold its users' runs?")?;
+            let client = env.client().await?;
+            let write = client.write(|client| {
+                let mut fleet = client.fleet();
+                async move { fleet.remove_sso(v1::RemoveSsoRequest {}).await }
+            });
+            write.await?
+        }
+    };
+
+    let needs_groups = !sso.issuer.is_empty() && sso.groups.is_empty();
+    env.printer.show(&SsoView(sso))?;
+    if needs_groups {
+        env.printer.note("nobody can log in until a group has a role");
+        env.printer.suggest_command("runyard sso map GROUP --role submitter --all-projects");
+    }
+    Ok(ExitOutcome::OK)
+}
+
+fn set_request(args: SetArgs, env: &CommandContext) -> Result<v1::SetSsoRequest> {
+    let client_secret = if args.client_secret_stdin {
+        Some(read_client_secret(env)?)
+    } else {
+        args.no_client_secret.then(String::new)
+    };
+    Ok(v1::SetSsoRequest {
+        issuer: args.issuer,
+        client_id: args.client_id,
+        client_secret,
+        url: args.url,
+        groups_claim: args.groups_claim,
+        scopes: args.scopes,
+        login_ttl_ms: args.expires.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+    })
+}
+
+fn read_client_secret(env: &CommandContext) -> Result<String> {
+    let text = if std::io::stdin().is_terminal() {
+        stdin::prompt_hidden(env, "the client secret")?
+    } else {
+        stdin::text()?
+    };
+
+    match text.trim() {
+        "" => Err(CliError::usage("the client secret is empty")
+            .help("pass it with `< FILE`, or use --no-client-secret for a public client")),
+        secret => Ok(secret.to_owned()),
+    }
+}
+
+struct SsoView(v1::Sso);
+
+impl Printable for SsoView {
+    fn json(&self) -> Result<Value> {
+        json_of("Sso", &self.0)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.groups.iter().map(|group| group.name.clone()).collect()
+    }
+
+    fn table(&self, _options: &RenderOptions) -> Table {
+        let mut table = Table::new([Column::new("GROUP"), Column::untruncated("ROLES")], "");
+        for group in &self.0.groups {
+            table.row([Cell::new(&group.name), Cell::new(format_grants(&group.grants))]);
+        }
+        table
+    }
+
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let sso = &self.0;
+        if sso.issuer.is_empty() {
+            return Some("Single sign-on is off.\n".to_owned());
+        }
+
+        let login_ttl = humantime::format_duration(Duration::from_millis(sso.login_ttl_ms));
+        let facts = [
+            ("Issuer", sso.issuer.clone()),
+            ("Client ID", sso.client_id.clone()),
+            ("Client secret", if sso.has_client_secret { "set" } else { "none" }.to_owned()),
+            ("Redirect URL", format!("{} (register it with the provider)", sso.redirect_url)),
+            ("Scopes", format!("openid {}", sso.scopes.join(" "))),
+            ("Groups claim", sso.groups_claim.clone()),
+            ("A login lasts", login_ttl.to_string()),
+        ];
+        let lines = facts.map(|(label, value)| format!("{label:<15}{}\n", escape_controls(&value)));
+        let mut text = lines.concat();
+        if !sso.groups.is_empty() {
+            text = format!("{text}\n{}", self.table(options).render(options));
+        }
+        Some(text)
+    }
+}

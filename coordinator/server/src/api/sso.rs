@@ -1,0 +1,235 @@
+//! The RPCs that set up single sign-on, and those with which `runyard login` uses it.
+
+use std::time::Instant;
+
+use axum::http::uri::Authority;
+use runyard_encryption::encrypt_client_secret;
+use runyard_proto::v1::{
+    BeginLoginRequest, BeginLoginResponse, FinishLoginRequest, FinishLoginResponse,
+    MapSsoGroupRequest, SetSsoRequest, Sso, SsoGroup,
+};
+use runyard_requests::admission::client_ip;
+use runyard_requests::audit::pending_record::AuditDetails;
+use runyard_requests::auth::authentication::Principal;
+use runyard_requests::grpc_status::{internal, proposal_status, refusal_status};
+use runyard_requests::proposals::propose_idempotent;
+use runyard_state::entity::SsoSettings;
+use runyard_state::{ChangeSso, Command, Grant, SsoChange, State};
+use runyard_types::{Digest, DurationMs};
+use tonic::{Request, Status};
+
+use super::users::{grant_messages, optional_project, role};
+use crate::context::ServerContext;
+use crate::sso;
+
+const DEFAULT_LOGIN_TTL: DurationMs = DurationMs(12 * 3_600_000);
+/// From a second to 30 days.
+const LOGIN_TTL_MS: std::ops::RangeInclusive<u64> = 1_000..=30 * 86_400_000;
+/// Maximum length of a setting or a group's name.
+const TEXT_BYTES_MAX: usize = 1_024;
+
+pub(super) async fn get(ctx: &ServerContext) -> Result<Sso, Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+    Ok(sso_message(&view.state))
+}
+
+fn sso_message(state: &State) -> Sso {
+    let Some(stored) = &state.sso else { return Sso::default() };
+    let settings = &stored.settings;
+    let groups = stored
+        .groups
+        .iter()
+        .map(|(name, grants)| SsoGroup { name: name.clone(), grants: grant_messages(grants) });
+    Sso {
+        issuer: settings.issuer.clone(),
+        client_id: settings.client_id.clone(),
+        has_client_secret: settings.client_secret.is_some(),
+        redirect_url: sso::redirect_url(settings),
+        groups_claim: settings.groups_claim.clone(),
+        scopes: settings.scopes.clone(),
+        login_ttl_ms: settings.login_ttl.0,
+        groups: groups.collect(),
+    }
+}
+
+/// Changes the settings that the request has, if the provider can be discovered with them.
+pub(super) async fn set(
+    ctx: &ServerContext,
+    principal: Principal,
+    mut request: SetSsoRequest,
+) -> Result<Sso, Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+    let state = &view.state;
+    let current = state.sso.as_ref().map(|stored| &stored.settings);
+    let has_default_scopes = current.is_none() && request.scopes.is_none();
+    let new_secret = request.client_secret.take();
+    let mut settings = changed_settings(current, &ctx.identity.web_url, request)?;
+
+    let secret = match (new_secret, current) {
+        (Some(secret), _) => Some(secret).filter(|secret| !secret.is_empty()),
+        (None, Some(current)) if current.client_secret.is_some() => {
+            // One provider's secret must never be sent to another.
+            if current.issuer != settings.issuer || current.client_id != settings.client_id {
+                return Err(Status::invalid_argument(
+                    "a new issuer or client ID needs `--client-secret-stdin` or `--no-client-secret`",
+                ));
+            }
+            sso::client_secret(ctx, state, current)?
+        }
+        (None, _) => None,
+    };
+    if let Some(secret) = &secret {
+        check_text("the client secret", secret)?;
+        let key = ctx.identity.encryption_key_for_state(state).map_err(|error| internal(&error))?;
+        let encrypted = encrypt_client_secret(&key, state, secret);
+        settings.client_secret = Some(encrypted.map_err(|error| internal(&error))?);
+    }
+
+    let provider = sso::discover(&settings, secret).await?;
+    // Some providers refuse a scope that they do not know.
+    if has_default_scopes && provider.offers_scope("groups") {
+        settings.scopes.push("groups".to_owned());
+    }
+    principal.audit_details.set_subject(settings.issuer.clone());
+    change(ctx, principal, SsoChange::Set(Box::new(settings))).await
+}
+
+/// Returns `current` with the request's changes, and without a client secret.
+fn changed_settings(
+    current: Option<&SsoSettings>,
+    web_url: &str,
+    request: SetSsoRequest,
+) -> Result<SsoSettings, Status> {
+    let base = current.cloned().unwrap_or_else(|| SsoSettings {
+        issuer: String::new(),
+        client_id: String::new(),
+        client_secret: None,
+        url: web_url.to_owned(),
+        groups_claim: "groups".to_owned(),
+        scopes: vec!["profile".to_owned(), "email".to_owned()],
+        login_ttl: DEFAULT_LOGIN_TTL,
+    });
+    let split_scopes = |text: String| {
+        let scopes = text.split([' ', ',']).filter(|scope| !matches!(*scope, "" | "openid"));
+        scopes.map(str::to_owned).collect::<Vec<_>>()
+    };
+    let settings = SsoSettings {
+        issuer: request.issuer.unwrap_or(base.issuer),
+        client_id: request.client_id.unwrap_or(base.client_id),
+        client_secret: None,
+        url: request.url.unwrap_or(base.url).trim_end_matches('/').to_owned(),
+        groups_claim: request.groups_claim.unwrap_or(base.groups_claim),
+        scopes: request.scopes.map_or(base.scopes, split_scopes),
+        login_ttl: request.login_ttl_ms.map_or(base.login_ttl, DurationMs),
+    };
+
+    check_text("`--issuer`", &settings.issuer)?;
+    check_text("`--client-id`", &settings.client_id)?;
+    check_text("`--url`", &settings.url)?;
+    check_text("`--groups-claim`", &settings.groups_claim)?;
+    check_text("`--scopes`", &format!("openid {}", settings.scopes.join(" ")))?;
+    let host = settings.url.strip_prefix("https://").filter(|host| !host.contains('@'));
+    if host.is_none_or(|host| host.parse::<Authority>().is_err()) {
+        return Err(Status::invalid_argument(
+            "`--url` must be https://HOST or https://HOST:PORT, without a path",
+        ));
+    }
+    if !LOGIN_TTL_MS.contains(&settings.login_ttl.0) {
+        return Err(Status::invalid_argument("`--expires` must be between 1s and 30d"));
+    }
+    Ok(settings)
+}
+
+fn check_text(label: &str, text: &str) -> Result<(), Status> {
+    if text.is_empty() || text.len() > TEXT_BYTES_MAX || text.contains(char::is_control) {
+        return Err(Status::invalid_argument(format!(
+            "{label} is required, as one line of at most {TEXT_BYTES_MAX} bytes"
+        )));
+    }
+    Ok(())
+}
+
+pub(super) async fn map_group(
+    ctx: &ServerContext,
+    principal: Principal,
+    request: MapSsoGroupRequest,
+) -> Result<Sso, Status> {
+    check_text("the group", &request.group)?;
+    let project = optional_project(&request.in_project)?;
+    let role = if request.role == "none" { None } else { Some(role(&request.role)?) };
+    let grant = Grant { project, role };
+    change(ctx, principal, SsoChange::MapGroup { group: request.group, grant }).await
+}
+
+pub(super) async fn change(
+    ctx: &ServerContext,
+    principal: Principal,
+    change: SsoChange,
+) -> Result<Sso, Status> {
+    let command = Command::ChangeSso(ChangeSso { change, principal: principal.token_id });
+    propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await?;
+    Ok(sso_message(&ctx.replicated.local_view().state))
+}
+
+/// Returns the link with which a browser logs in for the holder of the challenge's verifier.
+pub(super) fn begin_login(
+    ctx: &ServerContext,
+    request: &BeginLoginRequest,
+) -> Result<BeginLoginResponse, Status> {
+    let view = ctx.replicated.local_view();
+    let stored = view.state.require_sso().map_err(|refusal| refusal_status(&refusal))?;
+    let challenge = Digest::parse(&request.challenge)
+        .map_err(|_| Status::invalid_argument("the challenge must be 64 hexadecimal digits"))?;
+    Ok(BeginLoginResponse { url: format!("{}?cli={challenge}", sso::start_url(&stored.settings)) })
+}
+
+/// Returns the token behind the code that the browser showed.
+pub(super) fn finish_login(
+    ctx: &ServerContext,
+    request: &Request<FinishLoginRequest>,
+) -> Result<FinishLoginResponse, Status> {
+    let (failures, address) = (ctx.auth_context().auth_failures, client_ip(request.extensions()));
+    let no_token_id = "";
+    failures.check_not_blocked(address, no_token_id)?;
+
+    let FinishLoginRequest { code, verifier } = request.get_ref();
+    let challenge = Digest::of(verifier.as_bytes());
+    let token = ctx.login_codes.redeem_for_cli(code, challenge, Instant::now()).ok_or_else(|| {
+        failures.record_failure(address, no_token_id);
+        Status::unauthenticated(
+            "the code is wrong, used or expired, belongs to another `runyard login`, or was lost in a change of \
+             leader; run `runyard login` again and open its new link",
+        )
+    })?;
+
+    if let Some(details) = request.extensions().get::<AuditDetails>() {
+        details.set_text(format!("token {}", token.id));
+    }
+    let view = ctx.replicated.local_view();
+    let expires_at = view.state.tokens.get(token.id.as_str()).and_then(|it| it.expires_at);
+    Ok(FinishLoginResponse { token: token.expose(), expires_ms: expires_at.map_or(0, |at| at.0) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_keep_what_is_not_given_and_refuse_bad_values() {
+        let text = |text: &str| Some(text.to_owned());
+        let empty = SetSsoRequest::default;
+        let first = SetSsoRequest { issuer: text("https://id"), client_id: text("c"), ..empty() };
+        let current = changed_settings(None, "https://gpu:7443/", first).expect("valid");
+        assert_eq!(sso::redirect_url(&current), "https://gpu:7443/sso/callback");
+        changed_settings(None, "https://gpu:7443/", empty()).expect_err("no issuer");
+
+        let change = |request| changed_settings(Some(&current), "https://other/", request);
+        let changed = change(SetSsoRequest { scopes: text("openid, a b"), ..empty() });
+        let scopes = vec!["a".to_owned(), "b".to_owned()];
+        assert_eq!(changed.expect("valid"), SsoSettings { scopes, ..current.clone() });
+        for url in ["http://gpu", "https://gpu/path", "https://a@gpu", "https://"] {
+            change(SetSsoRequest { url: text(url), ..empty() }).expect_err(url);
+        }
+        change(SetSsoRequest { login_ttl_ms: Some(u64::MAX), ..empty() }).expect_err("too long");
+    }
+}

@@ -1,0 +1,63 @@
+//! Single sign-on (SSO): the identity provider, the roles of its groups, and its users' identities.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_types::{DurationMs, TimestampMs};
+use serde::{Deserialize, Serialize};
+
+use super::{Ciphertext, Grants};
+
+/// The cluster's single sign-on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sso {
+    pub settings: SsoSettings,
+    /// The roles of each mapped group. No entry is empty.
+    pub groups: BTreeMap<String, Grants>,
+}
+
+/// How the cluster uses its OpenID Connect provider.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SsoSettings {
+    pub issuer: String,
+    pub client_id: String,
+    pub client_secret: Option<SsoClientSecret>,
+    /// Where browsers reach the cluster: `https://HOST[:PORT]`.
+    pub url: String,
+    pub groups_claim: String,
+    /// The scopes to request besides `openid`.
+    pub scopes: Vec<String>,
+    /// How long a login's token is valid.
+    pub login_ttl: DurationMs,
+}
+
+/// The client secret, encrypted with the cluster's encryption key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SsoClientSecret {
+    pub ciphertext: Ciphertext,
+    pub key_number: u64,
+}
+
+/// Who a user is at an identity provider. Only logins give such a user roles and tokens.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SsoAccount {
+    pub issuer: String,
+    pub subject: String,
+    /// The groups of the last login that have been mapped ever since.
+    pub groups: BTreeSet<String>,
+    pub last_login_at: TimestampMs,
+}
+
+impl Sso {
+    /// Returns the highest role that any of `groups` has in each scope.
+    pub(crate) fn grants_of_groups(&self, groups: &BTreeSet<String>) -> Grants {
+        let mut combined = Grants::default();
+        for grants in groups.iter().filter_map(|group| self.groups.get(group)) {
+            combined.everywhere = combined.everywhere.max(grants.everywhere);
+            for (project, role) in &grants.projects {
+                let highest = combined.projects.entry(project.clone()).or_insert(*role);
+                *highest = (*highest).max(*role);
+            }
+        }
+        combined
+    }
+}

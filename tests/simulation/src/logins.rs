@@ -1,0 +1,45 @@
+//! Generates changes to single sign-on, and logins of people whose groups change.
+
+use runyard_state::entity::{Role, SsoSettings};
+use runyard_state::{ChangeSso, Command, Grant, RecordSsoLogin, SsoChange, State};
+use runyard_types::{Digest, DurationMs};
+
+use crate::random::SimRng;
+use crate::releases::ADMIN;
+
+const ISSUERS: [&str; 2] = ["https://id.example", "https://other.example"];
+const GROUPS: [&str; 2] = ["ml", "ops"];
+
+/// Builds a random step of single sign-on.
+pub(crate) fn use_sso(state: &State, now: u64, random: &mut SimRng) -> Option<Command> {
+    let group = (*random.pick(&GROUPS)?).to_owned();
+    let change = match (&state.sso, random.below(10)) {
+        (None, _) | (_, 0) => SsoChange::Set(Box::new(SsoSettings {
+            issuer: (*random.pick(&ISSUERS)?).to_owned(),
+            client_id: "runyard".to_owned(),
+            client_secret: None,
+            url: "https://gpu.example".to_owned(),
+            groups_claim: "groups".to_owned(),
+            scopes: Vec::new(),
+            login_ttl: DurationMs(random.between(1, 60) * 1_000),
+        })),
+        (_, 1) => SsoChange::Remove,
+        (_, 2..=5) => {
+            let role = random.pick(&Role::ALL).copied();
+            let role = role.filter(|_| random.chance(800));
+            SsoChange::MapGroup { group, grant: Grant { project: None, role } }
+        }
+        (Some(sso), _) => {
+            return Some(Command::RecordSsoLogin(Box::new(RecordSsoLogin {
+                issuer: sso.settings.issuer.clone(),
+                subject: random.below(2).to_string(),
+                // A name that a user already has.
+                preferred_name: ADMIN.to_owned(),
+                groups: [group].into(),
+                token_id: format!("login-{now}"),
+                token_hash: Digest::of(&now.to_le_bytes()),
+            })));
+        }
+    };
+    Some(Command::ChangeSso(ChangeSso { change, principal: ADMIN.to_owned() }))
+}
