@@ -9,6 +9,7 @@ mod data_triggers;
 mod delays;
 mod files;
 mod firing;
+pub(crate) mod manual;
 mod merge_queue;
 mod pass;
 mod pull_base;
@@ -16,6 +17,7 @@ mod pull_requests;
 mod pull_reruns;
 mod pull_start;
 mod pushes;
+mod ref_names;
 mod run_requests;
 mod schedules;
 mod snapshot;
@@ -25,7 +27,6 @@ mod warnings;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -33,7 +34,6 @@ use runyard_state::entity::RepositoryRef;
 use runyard_support::wall_ms;
 use runyard_transport::task::{self, blocking};
 use runyard_types::TimestampMs;
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -42,8 +42,6 @@ use self::pass::{Poll, PollCache};
 use crate::context::CiContext;
 use crate::repositories::problem::Problem;
 
-/// Maximum number of fetches and checkouts at a time, over all repositories.
-const TRANSFERS_MAX: usize = 8;
 /// Minimum time between the starts of two polls of a repository, however many webhooks arrive.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// Minimum time between two comparisons of the loops with the state, which changes often.
@@ -64,7 +62,6 @@ impl Drop for Poller {
 
 /// Starts and stops the loops as repositories are added and removed.
 pub(crate) async fn run(ctx: CiContext, stop: CancellationToken) {
-    let transfers = Arc::new(Semaphore::new(TRANSFERS_MAX));
     let mut pollers: BTreeMap<RepositoryRef, Poller> = BTreeMap::new();
     let mut changes = ctx.replicated.watch();
     let mut is_first_pass = true;
@@ -87,7 +84,7 @@ pub(crate) async fn run(ctx: CiContext, stop: CancellationToken) {
         for (key, repository) in &repositories {
             pollers.entry(key.clone()).or_insert_with(|| Poller {
                 added_at: repository.added_at,
-                task: task::spawn("poll", poll_loop(ctx.clone(), key.clone(), transfers.clone())),
+                task: task::spawn("poll", poll_loop(ctx.clone(), key.clone())),
             });
         }
 
@@ -102,12 +99,13 @@ pub(crate) async fn run(ctx: CiContext, stop: CancellationToken) {
 }
 
 /// Polls a repository at its interval, when a schedule fires, and on request.
-async fn poll_loop(ctx: CiContext, key: RepositoryRef, transfers: Arc<Semaphore>) {
+async fn poll_loop(ctx: CiContext, key: RepositoryRef) {
     let status = ctx.repositories.status_channel(&key);
     let mut requests = status.subscribe();
     let mut cache = PollCache::default();
 
     loop {
+        let turn = ctx.repositories.take_turn(&key).await;
         let started_at = Instant::now();
         let requested = status.borrow().polls_requested;
         let current = ctx.replicated.local_view().state.ci.repositories.get(&key).cloned();
@@ -115,7 +113,7 @@ async fn poll_loop(ctx: CiContext, key: RepositoryRef, transfers: Arc<Semaphore>
 
         let mut wait = Duration::from_millis(repository.settings.poll_interval.0);
         if !repository.paused {
-            let poll = Box::pin(Poll::run(&ctx, repository, &mut cache, &transfers));
+            let poll = Box::pin(Poll::run(&ctx, repository, &mut cache));
             let problems = AssertUnwindSafe(poll).catch_unwind().await.unwrap_or_else(|panic| {
                 vec![Problem::transient(format!(
                     "the poll panicked: {}",
@@ -136,6 +134,7 @@ async fn poll_loop(ctx: CiContext, key: RepositoryRef, transfers: Arc<Semaphore>
                 wait = wait.min(Duration::from_millis(next_schedule_ms.saturating_sub(wall_ms())));
             }
         }
+        drop(turn);
 
         tokio::select! {
             // Both branches are cancel-safe.

@@ -81,6 +81,27 @@ impl BareRepository {
         Ok(commits.collect())
     }
 
+    /// Returns the ID of the only commit that starts with `digits`, if one of `heads` contains it.
+    pub(crate) async fn find_contained_commit(
+        &self,
+        digits: &str,
+        heads: &[&str],
+    ) -> Result<Option<String>, GitError> {
+        if !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Ok(None);
+        }
+        let Some(id) = self.present_commits(&[digits]).await?.pop_first() else { return Ok(None) };
+
+        // This lists the commit unless a head contains it. A head that is not fetched contains nothing.
+        let exclusions = self.present_commits(heads).await?;
+        let revisions =
+            exclusions.iter().fold(format!("{id}\n"), |text, head| text + "^" + head + "\n");
+        let command = self.git_command(format!("find commit {id} in the branches and tags"));
+        let command = command.args(["rev-list", "--max-count=1", "--stdin"]).stdin(revisions);
+        let output = self.run_reading_commits(&[id.as_str()], command).await?;
+        Ok(output.is_empty().then_some(id))
+    }
+
     pub(crate) async fn merge_base(&self, a: &str, b: &str) -> Result<Option<String>, GitError> {
         let command = self.git_command(format!("find the merge base of {a} and {b}"));
         match self

@@ -115,6 +115,16 @@ impl Mirror {
         self.read(&[id], self.repository.commit(id)).await
     }
 
+    /// Returns the ID of the only commit that starts with `digits`, if it is one of the fetched `heads`
+    /// or an ancestor of one.
+    pub async fn find_contained_commit(
+        &self,
+        digits: &str,
+        heads: &[&str],
+    ) -> Result<Option<String>, GitError> {
+        self.read(heads, self.repository.find_contained_commit(digits, heads)).await
+    }
+
     /// Returns up to `limit` commits of `old..new`, newest first. Fails if either is absent.
     pub async fn commits_between(
         &self,

@@ -7,6 +7,7 @@ pub mod archive;
 pub mod context;
 pub mod curves;
 pub mod event_filter;
+pub mod gate_results;
 pub mod lookup;
 pub mod read_model;
 pub mod read_model_updater;

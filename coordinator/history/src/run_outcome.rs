@@ -102,6 +102,8 @@ mod tests {
             let (run, gate) = failed_run(failed, decision);
             let summary = archived_run_summary(&run, &[gate]);
             assert_eq!((&*summary.state, &*summary.outcome), ("failed", expected), "{failed:?}");
+            let record = summary.gate.map(|gate| gate.record);
+            assert_eq!(record, decision.map(|_| Digest::of(b"record").to_string()));
         }
     }
 

@@ -11,6 +11,7 @@ use runyard_state::entity::{
 };
 use runyard_types::StageName;
 
+use crate::gate_results::gate_result;
 use crate::run_outcome::{failed_stages, run_outcome};
 use crate::run_trigger::{trigger_view, waiting_for};
 use crate::stage_approval::{approval_view, describe_awaited_approval};
@@ -53,9 +54,10 @@ pub(crate) fn archived_run_summary(run: &Run, tasks: &[Arc<Task>]) -> v1::Run {
         tasks.iter().find(|task| task.stage.as_ref() == Some(stage)).map(Arc::as_ref)
     };
 
-    // Only the outcome needs a task: a finished run's cost is recorded in its stages.
+    // Only the outcome and the gate need a task: a finished run's cost is recorded in its stages.
     let summary = run_summary(&State::default(), run);
-    v1::Run { outcome: run_outcome(run, first_task).to_owned(), ..summary }
+    let gate = gate_result(run, first_task);
+    v1::Run { outcome: run_outcome(run, first_task).to_owned(), gate, ..summary }
 }
 
 /// Describes the wait if `stage` is a gate that is waiting for manual approval.
@@ -145,6 +147,10 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
         again: run.resubmits.as_ref().map(ToString::to_string).unwrap_or_default(),
         resumed_from: run.policy.resumes.as_ref().map(|it| it.run.to_string()).unwrap_or_default(),
         resume_command: String::new(),
+        repeats: (run.policy.manual.as_ref())
+            .and_then(|manual| Some(manual.repeats.as_ref()?.to_string()))
+            .unwrap_or_default(),
+        gate: gate_result(run, first_task),
         trigger: trigger_view(run),
         pinned: run.pinned.iter().map(|(source, pin)| (source.clone(), pin.number)).collect(),
         // What became of each output that has `register:`.

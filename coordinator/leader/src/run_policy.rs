@@ -20,7 +20,7 @@ const GROUP_BYTES_MAX: usize = 1_000;
 /// A run of a release ref always queues behind the earlier runs of its release line, whatever the
 /// pipeline file says. A pull request's run replaces the older ones unless the file has
 /// `concurrency:`, which a fork's file cannot set. The runs of a merge queue, and those that only a new
-/// champion asks for, replace no run and are not skipped.
+/// champion asks for, replace no run and are not skipped. Nor is a user's run at a ref, or a repeat.
 ///
 /// # Errors
 /// Returns a message if the group's template has no value.
@@ -38,7 +38,7 @@ pub fn concurrency_groups(submit: &SubmitRun) -> Result<Vec<ConcurrencyGroup>, S
         let name = group_name(&concurrency.group, pipeline, params, git, policy)?;
         let name = GroupName::Custom(name);
         groups.push(ConcurrencyGroup { name, if_running: concurrency.if_running });
-    } else if let Some((trigger, pull)) = policy.trigger.as_ref().zip(policy.pull_request())
+    } else if let Some((trigger, pull)) = policy.automatic_trigger().zip(policy.pull_request())
         && !pull.is_merge_queue
     {
         let name = GroupName::PullRequest {
@@ -49,9 +49,10 @@ pub fn concurrency_groups(submit: &SubmitRun) -> Result<Vec<ConcurrencyGroup>, S
         groups.push(ConcurrencyGroup { name, if_running: IfRunning::Replace });
     }
 
-    if policy
-        .pull_request()
-        .is_some_and(|pull| pull.is_merge_queue || pull.renews_unasked().is_some())
+    if policy.manual.is_some()
+        || policy
+            .pull_request()
+            .is_some_and(|pull| pull.is_merge_queue || pull.renews_unasked().is_some())
     {
         groups.iter_mut().for_each(|group| group.if_running = IfRunning::Queue);
     }
@@ -107,7 +108,7 @@ pub fn may_get_secret(
     secret: &SecretName,
 ) -> bool {
     match &policy.trigger {
-        Some(trigger) if policy.release_trigger().is_none() => {
+        Some(trigger) if !policy.has_release_code() => {
             let repository = state.repository(project, &trigger.repository);
             !policy.is_fork()
                 && repository

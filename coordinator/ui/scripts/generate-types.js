@@ -4,7 +4,7 @@
 import fs from "node:fs";
 import path from "node:path";
 
-const SERVICES = ["Datasets", "Experiments", "Fleet", "Models", "Provenance", "Repositories", "Runs", "Sweeps"];
+const SERVICES = ["Datasets", "Experiments", "Fleet", "Models", "Pipelines", "Provenance", "Repositories", "Runs", "Sweeps"];
 const HEADER = "// Generated from the protobuf files by `npm run generate`. Do not edit.\n";
 
 const root = path.resolve(import.meta.dirname, "..");

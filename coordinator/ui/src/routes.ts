@@ -42,6 +42,7 @@ export const links = {
   /** `target` is the key of a task, an attempt or a worker. */
   logs: (target: string) => href("runs", runOf(target), { tab: "logs", task: target }),
   gate: (task: string) => href("gates", task),
+  pipelines: () => href("pipelines"),
   /** `stage` is RUN/STAGE. */
   sweep: (stage: string) => href("sweeps", stage),
   compare: (targets: string[]) => href("compare", "", { runs: joinList(targets) }),

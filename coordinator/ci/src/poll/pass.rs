@@ -103,12 +103,31 @@ pub(super) struct Poll<'a> {
 }
 
 impl<'a> Poll<'a> {
+    pub(super) fn new(
+        ctx: &'a CiContext,
+        repository: Arc<Repository>,
+        mirror: Mirror,
+        cache: &'a mut PollCache,
+    ) -> Self {
+        Self {
+            ctx,
+            repository_key: (repository.project.clone(), repository.name.clone()),
+            repository,
+            mirror,
+            cache,
+            transfer_permits: &ctx.repository_access.transfer_permits,
+            stale_head_problem: None,
+            updates: Vec::new(),
+            update_bytes: 0,
+            problems: Vec::new(),
+        }
+    }
+
     /// Polls `repository`, and returns what went wrong. A part that fails does not stop the others.
     pub(super) async fn run(
         ctx: &'a CiContext,
         repository: Arc<Repository>,
         cache: &'a mut PollCache,
-        transfers: &'a Semaphore,
     ) -> Vec<Problem> {
         cache.next_firing_ms = None;
         let key = (repository.project.clone(), repository.name.clone());
@@ -123,19 +142,7 @@ impl<'a> Poll<'a> {
             }
         };
 
-        let mut poll = Self {
-            ctx,
-            repository_key: key,
-            repository,
-            mirror,
-            cache,
-            transfer_permits: transfers,
-            stale_head_problem: None,
-            updates: Vec::new(),
-            update_bytes: 0,
-            problems: Vec::new(),
-        };
-
+        let mut poll = Self::new(ctx, repository, mirror, cache);
         match poll.mirror.list_refs().await {
             Ok(remote) => {
                 let result = poll.handle_pushes(&remote).await;
@@ -183,12 +190,24 @@ impl<'a> Poll<'a> {
     /// Updates the webhooks, the blocked triggers and the warnings from the default branch's files.
     async fn review_default_branch(&mut self) -> Result<(), Problem> {
         let files = self.default_branch_files().await?;
+        self.publish_triggers(&files);
         // A newer commit that is still being handled may already have recorded its webhooks.
         if self.stale_head_problem.is_none() || self.repository.webhooks.is_empty() {
             self.record_webhooks(&files).await?;
         }
         self.unblock_removed_triggers(&files).await?;
         self.update_warnings(&files).await
+    }
+
+    /// Publishes the name and the triggers of each of the default branch's files.
+    fn publish_triggers(&self, files: &PipelineFiles) {
+        let declared = files.iter().map(|(path, file)| {
+            let pipeline = file.valid(path).map(|file| &file.parsed.pipeline);
+            let pipeline = pipeline.map_err(|reason| summarize_reason(&reason));
+            (path.clone(), pipeline.map(|it| (it.name.clone(), it.triggers.clone())))
+        });
+        let status = self.ctx.repositories.status_channel(&self.repository_key);
+        status.send_modify(|status| status.files = declared.collect());
     }
 
     /// Keeps the error of `result`, if any, for `runyard repos get`.
@@ -307,7 +326,7 @@ impl<'a> Poll<'a> {
         format!("repository:{}", self.repository.name)
     }
 
-    /// Returns the repository's unfinished runs that `predicate` selects.
+    /// Returns the unfinished runs that the repository's events started, and that `predicate` selects.
     pub(super) fn unfinished_runs(
         &self,
         predicate: impl Fn(&Run, &RunTrigger) -> bool,
@@ -316,7 +335,7 @@ impl<'a> Poll<'a> {
         let runs = view.state.runs.values();
         runs.filter(|run| run.project == self.repository.project && !run.state.is_final())
             .filter(|run| {
-                let trigger = run.policy.trigger.as_deref();
+                let trigger = run.policy.automatic_trigger();
                 trigger.is_some_and(|trigger| {
                     trigger.repository == self.repository.name && predicate(run, trigger)
                 })

@@ -10,7 +10,7 @@ use runyard_proto::v1;
 use runyard_replication::ProposalError;
 use runyard_requests::admission::storage_quota;
 use runyard_state::entity::{
-    CheckOutcome, CommitAncestry, RunPolicy, RunTrigger, TriggerEvent, TriggerOwner,
+    CheckOutcome, CommitAncestry, ManualStart, RunPolicy, RunTrigger, TriggerEvent, TriggerOwner,
 };
 use runyard_state::{Command, CommandError, DataTriggerChange, IdempotencyKey, State, SubmitRun};
 use runyard_support::truncate_with_ellipsis;
@@ -55,7 +55,40 @@ impl Poll<'_> {
 
         // Protects the commit's files from garbage collection until the run refers to them.
         let _guard = self.ctx.store.guard_against_collection();
+        let mut command = self.prepare(request, no_promote_reason, None).await?;
+        command.policy.groups = concurrency_groups(&command).map_err(Failure::invalid)?;
+
+        let is_pull_request = command.policy.pull_request().is_some();
+        match self.ctx.replicated.propose(Command::SubmitRun(Box::new(command))).await {
+            Ok(_) => Ok(self.flush_updates().await?),
+            // Another run of the concurrency group is unfinished, and the file has `if-running: skip`.
+            // The skip must not pass a pull request's required check.
+            Err(ProposalError::Refused(CommandError::Conflict { what: conflict })) => {
+                if is_pull_request {
+                    let reason = format!("{conflict}; push again when it has");
+                    Err(NoRun::Reported(CheckOutcome::Waiting(reason)).into())
+                } else {
+                    Err(Failure::ignored(conflict))
+                }
+            }
+            Err(
+                error @ (ProposalError::Refused(CommandError::Invalid { .. })
+                | ProposalError::TooLarge { .. }),
+            ) => Err(Failure::invalid(error.to_string())),
+            Err(error) => Err(Failure::Retry(error.into())),
+        }
+    }
+
+    /// Builds the submission, and limits what its run may do. The caller holds the store's collection
+    /// guard, and adds the concurrency groups.
+    pub(super) async fn prepare(
+        &mut self,
+        request: RunRequest<'_>,
+        no_promote_reason: Option<String>,
+        manual: Option<ManualStart>,
+    ) -> Result<SubmitRun, Failure> {
         let (mut command, warnings) = self.build(&request).await?;
+        let trigger = &request.trigger;
         // Set if a data trigger started the run.
         let firing = trigger.event.firing().cloned().map(Box::new);
         command.data_trigger = firing.is_some().then(|| {
@@ -82,30 +115,11 @@ impl Poll<'_> {
             trigger,
             no_promote: no_promote_reason,
             data_firing: firing,
+            manual: manual.map(Box::new),
             ..RunPolicy::default()
         };
         limit_secrets(&self.ctx.replicated.local_view().state, &mut command)?;
-        command.policy.groups = concurrency_groups(&command).map_err(Failure::invalid)?;
-
-        let is_pull_request = command.policy.pull_request().is_some();
-        match self.ctx.replicated.propose(Command::SubmitRun(Box::new(command))).await {
-            Ok(_) => Ok(self.flush_updates().await?),
-            // Another run of the concurrency group is unfinished, and the file has `if-running: skip`.
-            // The skip must not pass a pull request's required check.
-            Err(ProposalError::Refused(CommandError::Conflict { what: conflict })) => {
-                if is_pull_request {
-                    let reason = format!("{conflict}; push again when it has");
-                    Err(NoRun::Reported(CheckOutcome::Waiting(reason)).into())
-                } else {
-                    Err(Failure::ignored(conflict))
-                }
-            }
-            Err(
-                error @ (ProposalError::Refused(CommandError::Invalid { .. })
-                | ProposalError::TooLarge { .. }),
-            ) => Err(Failure::invalid(error.to_string())),
-            Err(error) => Err(Failure::Retry(error.into())),
-        }
+        Ok(command)
     }
 
     /// Starts no run for an ancestor of the commit of the newest release run, as after a force push that

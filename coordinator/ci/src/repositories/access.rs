@@ -13,8 +13,12 @@ use runyard_state::State;
 use runyard_state::entity::{ForgeKind, RepositoryRef, RepositorySettings};
 use runyard_support::error_chain;
 use runyard_types::{Digest, ProjectName, encode};
+use tokio::sync::Semaphore;
 
 use super::problem::Problem;
+
+/// Maximum number of fetches and checkouts at a time, over all repositories.
+const TRANSFERS_MAX: usize = 8;
 
 /// Opens repositories with their current credentials.
 pub struct RepositoryAccess {
@@ -23,6 +27,7 @@ pub struct RepositoryAccess {
     identity: Arc<ClusterIdentity>,
     /// Forge clients keep caches, so each is reused while the digest of its settings is the same.
     forges: Mutex<BTreeMap<RepositoryRef, (Digest, Arc<Forge>)>>,
+    pub(crate) transfer_permits: Semaphore,
 }
 
 impl std::fmt::Debug for RepositoryAccess {
@@ -33,7 +38,8 @@ impl std::fmt::Debug for RepositoryAccess {
 
 impl RepositoryAccess {
     pub fn new(dir: PathBuf, identity: Arc<ClusterIdentity>) -> Self {
-        Self { dir, identity, forges: Mutex::default() }
+        let transfer_permits = Semaphore::new(TRANSFERS_MAX);
+        Self { dir, identity, forges: Mutex::default(), transfer_permits }
     }
 
     /// Returns the value of a secret, without surrounding whitespace.
@@ -65,7 +71,7 @@ impl RepositoryAccess {
         self.dir.join("mirrors")
     }
 
-    /// Returns the repository's mirror. Only its poller may do more with it than list refs.
+    /// Returns the repository's mirror. To do more with it than list refs, take the repository's turn.
     pub fn mirror(
         &self,
         state: &State,

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use runyard_pipeline::PushGroup;
+use runyard_pipeline::{PushGroup, Triggers};
 use runyard_state::entity::RepositoryRef;
-use tokio::sync::watch;
+use runyard_types::PipelineName;
+use tokio::sync::{OwnedMutexGuard, watch};
 
 use super::problem::Problem;
 
@@ -23,6 +24,10 @@ pub struct RepositoryStatus {
     pub warnings: Vec<Problem>,
     /// The concurrency groups of the default branch's pipelines.
     pub push_groups: Vec<PushGroup>,
+    /// By path, the name and the triggers of each file on the default branch, or why it is invalid.
+    pub files: BTreeMap<String, Result<(PipelineName, Triggers), String>>,
+    /// Held by a poll, or by a user's request that reads the mirror.
+    turn: Arc<tokio::sync::Mutex<()>>,
     /// How many polls have been requested.
     pub polls_requested: u64,
     /// How many requests had been made when the last finished poll began.
@@ -49,6 +54,12 @@ impl RepositoryMonitor {
 
     pub fn status(&self, key: &RepositoryRef) -> RepositoryStatus {
         self.lock().get(key).map(|status| status.borrow().clone()).unwrap_or_default()
+    }
+
+    /// Waits until no poll or request works on the repository, and keeps others waiting.
+    pub(crate) async fn take_turn(&self, key: &RepositoryRef) -> OwnedMutexGuard<()> {
+        let turn = Arc::clone(&self.status_channel(key).borrow().turn);
+        turn.lock_owned().await
     }
 
     /// Asks for a poll now, and returns the request's number. Requests that arrive during a poll

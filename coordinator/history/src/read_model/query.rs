@@ -194,10 +194,18 @@ pub(super) fn archive_position(
     project: &ProjectName,
     run: &str,
 ) -> Result<Option<(u64, u64)>, ReadModelError> {
+    let Some(row) = run_by_name(db, project, run)? else { return Ok(None) };
+    Ok(row.archived.map(|archived| (archived.offset, row.created_ms)))
+}
+
+pub(super) fn run_by_name(
+    db: &sled::Db,
+    project: &ProjectName,
+    run: &str,
+) -> Result<Option<RunRow>, ReadModelError> {
     let Some(key) = db.get(keys::run_name(project, run))? else { return Ok(None) };
     let Some(bytes) = db.get(&key)? else { return Ok(None) };
-    let row: RunRow = decode("a run in the read model", &bytes)?;
-    Ok(row.archived.map(|archived| (archived.offset, row.created_ms)))
+    Ok(Some(decode("a run in the read model", &bytes)?))
 }
 
 /// Returns the names of runs whose unique ID starts with `prefix`. Two suffice to show ambiguity.

@@ -305,6 +305,16 @@ let quarantine_dir = quarantine_path(&self.dir);
         self.read(|db| query::archive_position(db, project, run))
     }
 
+    /// Returns a run's summary, or `None` if it is not indexed as archived yet.
+    pub fn archived_summary(
+        &self,
+        project: &ProjectName,
+        run: &str,
+    ) -> Result<Option<runyard_proto::v1::Run>, ReadModelError> {
+        let row = self.read(|db| query::run_by_name(db, project, run))?;
+        Ok(row.and_then(|row| row.summary()))
+    }
+
     /// Returns the names of up to two runs whose UID starts with `prefix`.
     pub(crate) fn runs_by_uid(
         &self,

@@ -24,7 +24,7 @@ pub(super) fn check(
 
     let mut warning = None;
     for run in savers.map(|run| &**run).chain([earlier]) {
-        let is_release = run.policy.release_trigger().is_some();
+        let is_release = run.policy.has_release_code();
         let Some(trigger) = run.policy.trigger.as_ref().filter(|_| !is_release) else { continue };
         let origin =
             format!("{} ran unreleased code of {}", run.name, trigger.git_ref.escape_debug());

@@ -19,7 +19,7 @@ impl State {
 
         let project = &run.project;
         // A triggered run acts for its repository until a user retries it.
-        if let Some(trigger) = &run.policy.trigger
+        if let Some(trigger) = run.policy.automatic_trigger()
             && run.retried_by.is_none()
             && run.resubmits.is_none()
         {

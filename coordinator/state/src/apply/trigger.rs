@@ -26,7 +26,7 @@ impl State {
         &self,
         command: &SubmitRun,
     ) -> Result<Option<RunName>, CommandError> {
-        let (Some(trigger), None) = (&command.policy.trigger, &command.resubmits) else {
+        let (Some(trigger), None) = (command.policy.automatic_trigger(), &command.resubmits) else {
             return Ok(None);
         };
 
@@ -46,6 +46,16 @@ impl State {
         let key = (run.project.clone(), trigger.repository.clone());
         let records_push_runs = self.version_tracks_triggers();
         let Ok(repository) = self.repository_mut(&key) else { return };
+
+        if run.policy.release_trigger().is_some() && !run.policy.was_superseded {
+            let newest = (run.name.clone(), trigger.commit.clone());
+            repository.newest_release_runs.insert(trigger.release_line(), newest);
+        }
+
+        // A user's run stands for no event: the commit's own run still starts, and keeps its check.
+        if run.policy.manual.is_some() {
+            return;
+        }
 
         if !repository.started.contains_key(&trigger.dedup_key()) {
             repository.started_order.enqueue_mut(trigger.dedup_key());
@@ -72,11 +82,6 @@ impl State {
             }
         }
 
-        if run.policy.release_trigger().is_some() && !run.policy.was_superseded {
-            let newest = (run.name.clone(), trigger.commit.clone());
-            repository.newest_release_runs.insert(trigger.release_line(), newest);
-        }
-
         if let Some(origin) = run.policy.pull_request().filter(|origin| !origin.is_merge_queue) {
             repository.record_pull_request_run(run, trigger, origin);
         }
@@ -87,6 +92,7 @@ impl State {
             (None, TriggerEvent::PullRequest(pull)) => pull.describe(),
             (None, TriggerEvent::Schedule { .. }) => "schedule".to_owned(),
             (None, TriggerEvent::Data(firing)) => firing.to_string(),
+            (None, TriggerEvent::Manual) => trigger.event.kind().to_owned(),
         };
         let decision = TriggerDecision {
             at: now,
@@ -199,7 +205,7 @@ impl CommitCheck {
     /// Returns a check that follows a triggered run. Only that of a merge queue has an approval of its
     /// gates, because the pull requests in the queue have had theirs.
     pub(super) fn for_run(run: &Run) -> Option<Self> {
-        let trigger = run.policy.trigger.as_ref()?;
+        let trigger = run.policy.automatic_trigger()?;
         let is_merge_queue = run.policy.pull_request().is_some_and(|pull| pull.is_merge_queue);
         let gate_approver = is_merge_queue.then(|| "the merge queue".to_owned());
         Some(Self {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::TriggerKind;
 use super::{BasePosition, Rerun};
-use super::{DataFiring, Reproduction, Resumption, ShellSetup, promoted_alias};
+use super::{DataFiring, ManualStart, Reproduction, Resumption, ShellSetup, promoted_alias};
 use crate::compact_types::is_default;
 
 /// The rules for a run that do not come from its stages. The default is a run started by hand.
@@ -48,6 +48,9 @@ pub struct RunPolicy {
     /// Set for a run that `runyard shell` started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shell: Option<Arc<ShellSetup>>,
+    /// Set for a run that a user started at a ref or as a repeat.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manual: Option<Box<ManualStart>>,
 }
 
 impl RunPolicy {
@@ -70,8 +73,23 @@ impl RunPolicy {
     pub fn pull_request(&self) -> Option<&PullRequestOrigin> {
         match &self.trigger.as_ref()?.event {
             TriggerEvent::PullRequest(pull) => Some(pull),
-            TriggerEvent::Push | TriggerEvent::Schedule { .. } | TriggerEvent::Data(_) => None,
+            TriggerEvent::Push
+            | TriggerEvent::Schedule { .. }
+            | TriggerEvent::Data(_)
+            | TriggerEvent::Manual => None,
         }
+    }
+
+    /// Returns the trigger if its event started the run, and no user. Only such a run acts for the
+    /// repository, and has a commit status.
+    pub fn automatic_trigger(&self) -> Option<&RunTrigger> {
+        if self.manual.is_none() { self.trigger.as_deref() } else { None }
+    }
+
+    /// Returns whether the run has the code of a repository's release ref.
+    pub fn has_release_code(&self) -> bool {
+        self.release_trigger().is_some()
+            || self.manual.as_ref().is_some_and(|manual| manual.has_release_code)
     }
 
     /// Returns the trigger if the run is for a release ref.
@@ -155,6 +173,8 @@ pub enum TriggerEvent {
         firing: TimestampMs,
     },
     Data(DataFiring),
+    /// A user started the run at a ref.
+    Manual,
 }
 
 impl TriggerEvent {
@@ -165,6 +185,7 @@ impl TriggerEvent {
             Self::PullRequest(_) => TriggerKind::PullRequest.name(),
             Self::Schedule { .. } => TriggerKind::Schedule.name(),
             Self::Data(firing) => firing.data.kind(),
+            Self::Manual => TriggerKind::Manual.name(),
         }
     }
 
@@ -172,7 +193,7 @@ impl TriggerEvent {
     pub fn firing(&self) -> Option<&DataFiring> {
         match self {
             Self::Data(firing) => Some(firing),
-            Self::Push | Self::PullRequest(_) | Self::Schedule { .. } => None,
+            Self::Push | Self::PullRequest(_) | Self::Schedule { .. } | Self::Manual => None,
         }
     }
 
@@ -187,6 +208,7 @@ impl TriggerEvent {
             Self::PullRequest(pull) => encode(&("pull", file, git_ref, commit, &pull.base)),
             Self::Schedule { schedule, firing } => encode(&("schedule", file, schedule, firing)),
             Self::Data(firing) => encode(&("data", firing.number)),
+            Self::Manual => encode(&("manual", file, git_ref, commit)),
         })
     }
 }

@@ -45,6 +45,12 @@ export interface RpcMethods {
   "Fleet/SteerUpgrade": { request: SteerUpgradeRequest; response: NodesUpgrade };
   "Fleet/Status": { request: StatusRequest; response: StatusResponse };
   "Fleet/CreateLoginCode": { request: CreateLoginCodeRequest; response: CreateLoginCodeResponse };
+  "Fleet/GetSso": { request: GetSsoRequest; response: Sso };
+  "Fleet/SetSso": { request: SetSsoRequest; response: Sso };
+  "Fleet/MapSsoGroup": { request: MapSsoGroupRequest; response: Sso };
+  "Fleet/RemoveSso": { request: RemoveSsoRequest; response: Sso };
+  "Fleet/BeginLogin": { request: BeginLoginRequest; response: BeginLoginResponse };
+  "Fleet/FinishLogin": { request: FinishLoginRequest; response: FinishLoginResponse };
   "Fleet/MoveBlobs": { request: MoveBlobsRequest; response: { items: MoveBlobsResponse[] } };
   "Fleet/AddPeer": { request: AddPeerRequest; response: AddPeerResponse };
   "Fleet/ReplacePeer": { request: ReplacePeerRequest; response: AddPeerResponse };
@@ -75,6 +81,10 @@ export interface RpcMethods {
   "Models/AddApiKey": { request: AddApiKeyRequest; response: ApiKeys };
   "Models/RemoveApiKey": { request: RemoveApiKeyRequest; response: ApiKeys };
   "Models/DisableApiKeys": { request: ApiKeysRequest; response: ApiKeys };
+  "Pipelines/List": { request: ListPipelinesRequest; response: ListPipelinesResponse };
+  "Pipelines/GetParameters": { request: GetParametersRequest; response: GetParametersResponse };
+  "Pipelines/Start": { request: StartRunRequest; response: SubmitResponse };
+  "Pipelines/Repeat": { request: RepeatRunRequest; response: SubmitResponse };
   "Provenance/Trace": { request: TraceRequest; response: LineageGraph };
   "Provenance/Reproduce": { request: ReproduceRequest; response: ReproduceResponse };
   "Provenance/CompareReproduction": { request: CompareReproductionRequest; response: ReproductionReport };
@@ -294,6 +304,14 @@ export interface BackupSchedule {
   keep: number;
   saved_ms: number;
   trouble: string;
+}
+
+export interface BeginLoginRequest {
+  challenge: string;
+}
+
+export interface BeginLoginResponse {
+  url: string;
 }
 
 export interface BestSoFar {
@@ -800,11 +818,29 @@ export interface FinalizeRequest {
   oldest_agent?: string;
 }
 
+export interface FinishLoginRequest {
+  code: string;
+  verifier: string;
+}
+
+export interface FinishLoginResponse {
+  token: string;
+  expires_ms: number;
+}
+
 export interface FirstFailure {
   worker: string;
   node: string;
   rank?: number;
   lines: string[];
+}
+
+export interface GateResult {
+  stage: string;
+  verdict: string;
+  decision: string;
+  record: string;
+  metric?: GatedMetric;
 }
 
 export interface GateView {
@@ -820,6 +856,13 @@ export interface GateView {
   no_promote: string;
   objections: string[];
   not_promoted: string;
+}
+
+export interface GatedMetric {
+  name: string;
+  value: number;
+  champion?: number;
+  is_share: boolean;
 }
 
 export interface GetDatasetRequest {
@@ -851,9 +894,27 @@ export interface GetNodeRequest {
   name: string;
 }
 
+export interface GetParametersRequest {
+  project: string;
+  repository: string;
+  file: string;
+  ref: string;
+  run: string;
+}
+
+export interface GetParametersResponse {
+  pipeline: string;
+  commit: string;
+  parameters: Parameter[];
+  no_promote: string;
+}
+
 export interface GetRunRequest {
   project: string;
   run: string;
+}
+
+export interface GetSsoRequest {
 }
 
 export interface GetSweepRequest {
@@ -1053,6 +1114,17 @@ export interface ListNodesResponse {
   items: Node[];
 }
 
+export interface ListPipelinesRequest {
+  project: string;
+}
+
+export interface ListPipelinesResponse {
+  index: number;
+  items: PipelineSummary[];
+  repositories: Repository[];
+  notes: string[];
+}
+
 export interface ListQuotasRequest {
 }
 
@@ -1222,6 +1294,12 @@ export interface Maintenance {
   every_ms: number;
 }
 
+export interface MapSsoGroupRequest {
+  group: string;
+  in_project: string;
+  role: string;
+}
+
 export interface MetricCurve {
   name: string;
   key: string;
@@ -1382,6 +1460,17 @@ export interface Output {
   expired?: string;
 }
 
+export interface Parameter {
+  name: string;
+  kind: string;
+  value?: string;
+  choices: string[];
+  min?: number;
+  max?: number;
+  help: string;
+  fixed: boolean;
+}
+
 export interface ParameterImportance {
   name: string;
   share: number;
@@ -1409,6 +1498,17 @@ export interface PeerView {
   blobs_disk?: DiskRoom;
   successor?: string;
   waits_for: string;
+}
+
+export interface PipelineSummary {
+  name: string;
+  repository: string;
+  file: string;
+  triggers: string[];
+  next_firing_ms: number;
+  problem: string;
+  data_trigger?: DataTrigger;
+  runs: Run[];
 }
 
 export interface PlanMaintenanceRequest {
@@ -1595,11 +1695,23 @@ export interface RemoveSecretRequest {
 export interface RemoveSecretResponse {
 }
 
+export interface RemoveSsoRequest {
+}
+
 export interface RemoveUserRequest {
   name: string;
 }
 
 export interface RemoveUserResponse {
+}
+
+export interface RepeatRunRequest {
+  project: string;
+  run: string;
+  params: Record<string, string>;
+  no_cache: boolean;
+  priority: number;
+  idempotency_key: string;
 }
 
 export interface ReplacePeerRequest {
@@ -1897,6 +2009,8 @@ export interface Run {
   resumed_from: string;
   resume_command: string;
   code_expired?: string;
+  repeats: string;
+  gate?: GateResult;
 }
 
 export interface RunChanges {
@@ -2010,6 +2124,16 @@ export interface SetSecretRequest {
   value: string;
 }
 
+export interface SetSsoRequest {
+  issuer?: string;
+  client_id?: string;
+  client_secret?: string;
+  url?: string;
+  groups_claim?: string;
+  scopes?: string;
+  login_ttl_ms?: number;
+}
+
 export interface SetUserRequest {
   project: string;
   name: string;
@@ -2031,6 +2155,22 @@ export interface SiblingModel {
   root: string;
   bytes: number;
   files: number;
+}
+
+export interface Sso {
+  issuer: string;
+  client_id: string;
+  has_client_secret: boolean;
+  redirect_url: string;
+  groups_claim: string;
+  scopes: string[];
+  login_ttl_ms: number;
+  groups: SsoGroup[];
+}
+
+export interface SsoGroup {
+  name: string;
+  grants: Grant[];
 }
 
 export interface StackGroup {
@@ -2058,6 +2198,18 @@ export interface StageApproval {
   decided_ms: number;
   reason: string;
   objections: string[];
+}
+
+export interface StartRunRequest {
+  project: string;
+  repository: string;
+  file: string;
+  ref: string;
+  params: Record<string, string>;
+  no_promote: boolean;
+  no_cache: boolean;
+  priority: number;
+  idempotency_key: string;
 }
 
 export interface StatusRequest {
@@ -2354,6 +2506,8 @@ export interface User {
   grants: Grant[];
   disabled: boolean;
   created_ms: number;
+  sso_subject: string;
+  sso_login_ms: number;
 }
 
 export interface WaitingRelease {

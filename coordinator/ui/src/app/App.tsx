@@ -14,6 +14,7 @@ import { FleetScreen } from "../screens/fleet";
 import { GateScreen } from "../screens/gate";
 import { MlflowScreen } from "../screens/mlflow";
 import { ModelsScreen } from "../screens/models";
+import { PipelinesScreen } from "../screens/pipelines";
 import { RunScreen } from "../screens/run";
 import { RunsScreen } from "../screens/runs";
 import { SweepScreen } from "../screens/sweep";
@@ -25,6 +26,7 @@ import { Login, SessionLoader } from "./Login";
 function screenOf({ screen, name }: Route): ComponentChildren {
   switch (screen) {
     case "runs": return name ? <RunScreen name={name} /> : <RunsScreen />;
+    case "pipelines": return <PipelinesScreen />;
     case "gates": return <GateScreen task={name} />;
     case "sweeps": return <SweepScreen stage={name} />;
     case "compare": return <CompareScreen />;

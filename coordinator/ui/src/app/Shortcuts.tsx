@@ -8,6 +8,7 @@ import { toggleTheme } from "../theme";
 /** The entries of the navigation. `g` and then `key` goes to one, and `screens` are those within it. */
 export const SECTIONS = [
   { label: "Runs", key: "r", screens: ["runs", "gates", "sweeps", "compare"] },
+  { label: "Pipelines", key: "p", screens: ["pipelines"] },
   { label: "MLflow", key: "l", screens: ["mlflow"] },
   { label: "Models", key: "m", screens: ["models"] },
   { label: "Datasets", key: "a", screens: ["datasets"] },

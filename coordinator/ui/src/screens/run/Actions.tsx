@@ -3,11 +3,9 @@
 import { rpc, type Run } from "../../api";
 import { ActionButton, Notice } from "../../components";
 import { links, navigate } from "../../router";
-import { createStore, useStore } from "../../store";
+import { useStore } from "../../store";
+import { startWarnings } from "./startWarnings";
 import { isFinal } from "./tasks";
-
-/** The last retry's warnings. They outlast the screen, because an archived run is retried as a new run. */
-const retryWarnings = createStore<{ run: string; warnings: string[] }>({ run: "", warnings: [] });
 
 export function RunActions({ run }: { run: Run }) {
   // The keys close an open dialog when its action is replaced by the other.
@@ -37,7 +35,7 @@ export function RetryButton({ run, stage = "" }: { run: Run; stage?: string }) {
   const retry = async () => {
     const response = await rpc("Runs/Retry", { run: run.name, stage });
     const name = response.run || run.name;
-    retryWarnings.set({ run: name, warnings: response.warnings });
+    startWarnings.set({ run: name, warnings: response.warnings });
     navigate(links.run(name), { replace: name === run.name });
   };
   return (
@@ -49,7 +47,7 @@ export function RetryButton({ run, stage = "" }: { run: Run; stage?: string }) {
 }
 
 export function RetryWarnings({ run }: { run: Run }) {
-  const last = useStore(retryWarnings);
+  const last = useStore(startWarnings);
   return <>{last.run === run.name && last.warnings.map((warning) => <Notice key={warning}>{warning}</Notice>)}</>;
 }
 

@@ -52,6 +52,7 @@ export function RunFacts({ run }: { run: Run }) {
             ["Tag", git?.tag],
             ["Code", run.code_root && <a href={links.run(run.name, { tab: "artifacts", source: CODE_SOURCE })}>Browse the files</a>],
             ["Retry of", run.again && <a href={links.run(run.again)}>{run.again}</a>],
+            ["Repeat of", run.repeats && <a href={links.run(run.repeats)}>{run.repeats}</a>],
             ["Approved by", trigger?.approver],
             ...decisionFacts(run),
             ["Changed gates", trigger?.changed_gates.join(", ")],

@@ -5,6 +5,7 @@ import { getJson, rpc, useQuery, type Event, type Query, type Run } from "../../
 import { Card, EventTable, Loaded, Page, StateBadge, Tabs } from "../../components";
 import { LogViewer } from "../../logs/LogViewer";
 import { links, useParam, useRoute } from "../../router";
+import { RepeatButton } from "../pipelines/StartButtons";
 import { RunActions } from "./Actions";
 import { ArtifactsTab } from "./ArtifactsTab";
 import { Headline } from "./Headline";
@@ -43,7 +44,7 @@ function RunPage({ name }: { name: string }) {
       badge={run && <StateBadge state={run.outcome || run.state} />}
       subtitle={run && <Headline run={run} />}
       cli={[...cli, name]}
-      actions={run && <RunActions run={run} />}
+      actions={run && <><RepeatButton run={run.name} /><RunActions run={run} /></>}
     >
       <Loaded query={query}>
         {(loaded) => (

@@ -11,6 +11,7 @@ import { hrefWith, setParams, useParam, useRoute } from "../../router";
 import { joinList, splitList } from "../../routes";
 import { ColumnPicker } from "./ColumnPicker";
 import { defaultFields, parseField, withComparison } from "./fields";
+import { PipelinePicker } from "./PipelinePicker";
 import { CompareButton, useSelection } from "./Selection";
 
 /** The value of `cols` for a table without parameters and metrics. */
@@ -67,7 +68,7 @@ function FilterInput({ example }: { example: string }) {
 interface RunSearchProps {
   title: string;
   mlflow: boolean;
-  /** The columns before and after those of the parameters and metrics. */
+  /** The columns before and after those of the parameters and metrics. One with the key `gate` is left out if no run has a verdict. */
   leading: Column<ExperimentRun>[];
   trailing: Column<ExperimentRun>[];
   /** Shown if the project has no such runs. */
@@ -76,7 +77,9 @@ interface RunSearchProps {
 
 export function RunSearch({ title, mlflow, leading, trailing, empty }: RunSearchProps) {
   const { params } = useRoute();
-  const [text = "", filter = "", order = "", show = "", chosen = ""] = ["q", "filter", "sort", "show", "cols"].map((name) => params.get(name) ?? "");
+  const [text = "", typedFilter = "", order = "", show = "", chosen = ""] = ["q", "filter", "sort", "show", "cols"].map((name) => params.get(name) ?? "");
+  const pipeline = mlflow ? null : params.get("pipeline");
+  const filter = pipeline ? withComparison(typedFilter, "pipeline", pipeline) : typedFilter;
   const search = { text, filter, order_by: order ? [order] : [], active_only: show === "active", mlflow };
   // A page token is valid only for the search that returned it.
   const searchKey = [text, filter, order, show].join("|");
@@ -87,11 +90,12 @@ export function RunSearch({ title, mlflow, leading, trailing, empty }: RunSearch
   const fields = chosen ? splitList(chosen).filter(parseField) : response ? defaultFields(response) : [];
   const sortedField = order.replace(/^-/, "");
   const shownFields = parseField(sortedField) && !fields.includes(sortedField) ? [...fields, sortedField] : fields;
-  const columns = [selection.column, ...leading, ...shownFields.flatMap((field) => fieldColumns(field, response?.items ?? [])), ...trailing];
+  const hasVerdicts = response?.items.some(({ run }) => run?.gate);
+  const columns = [selection.column, ...leading.filter(({ key }) => key !== "gate" || hasVerdicts), ...shownFields.flatMap((field) => fieldColumns(field, response?.items ?? [])), ...trailing];
 
   const metric = fields.find((field) => field.startsWith("metrics."));
   const example = `Filter, such as: ${metric ? `${metric} < 0.5 and ` : ""}${mlflow ? "age < 7d" : "branch = main"}`;
-  const clear = () => setParams({ q: undefined, filter: undefined, show: undefined });
+  const clear = () => setParams({ q: undefined, filter: undefined, pipeline: undefined, show: undefined });
   const noMatch = <EmptyState title="No runs match"><button type="button" onClick={clear}>Show all runs</button></EmptyState>;
   const flag = (name: string, value: string) => (value.startsWith("-") ? [`${name}=${value}`] : value ? [name, value] : []);
   const cli = ["ps", search.active_only ? "--active" : "-a", ...(mlflow ? ["--mlflow"] : []), ...flag("--search", text), ...flag("--where", filter), ...flag("--sort", order)];
@@ -99,6 +103,7 @@ export function RunSearch({ title, mlflow, leading, trailing, empty }: RunSearch
     <Page title={title} cli={cli}>
       <div class="row">
         <SearchInput label="Search runs" value={text} onChange={(q) => setParams({ q })} />
+        {!mlflow && <PipelinePicker runs={response?.items ?? []} />}
         <FilterInput example={example} />
         <Segmented label="Runs to show" options={[["", "All"], ["active", "Active"]]} value={show} onChange={(value) => setParams({ show: value })} />
         <ColumnPicker response={response} fields={fields} onChange={(next) => setParams({ cols: next && (joinList(next) || NO_FIELDS) })} />

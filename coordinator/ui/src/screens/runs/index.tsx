@@ -4,6 +4,7 @@ import type { ExperimentRun, Run, Stage } from "../../api";
 import { Age, Elapsed, EmptyState, Icon, StateBadge, toneOf, type Column } from "../../components";
 import { formatNumber } from "../../format";
 import { links } from "../../router";
+import { GateCell } from "./GateCell";
 import { FilterLink, RunSearch } from "./RunSearch";
 
 const STAGE_MARKS_MAX = 16;
@@ -57,11 +58,11 @@ function BranchCell({ run: { git, trigger } }: { run: Run }) {
   );
 }
 
-function TriggerCell({ run: { trigger, principal } }: { run: Run }) {
+function TriggerCell({ run: { trigger, principal, repeats } }: { run: Run }) {
   const kind = trigger?.kind ?? "manual";
   return (
     <div class="two-lines">
-      <FilterLink field="trigger" value={kind}>{kind.replace("_", " ")}{trigger?.fork && " (fork)"}</FilterLink>
+      <FilterLink field="trigger" value={kind}>{kind.replace("_", " ")}{repeats && " (repeat)"}{trigger?.fork && " (fork)"}</FilterLink>
       <div class="second-line"><FilterLink field="user" value={principal} /></div>
     </div>
   );
@@ -72,6 +73,7 @@ const LEADING: Column<ExperimentRun>[] = [
   { key: "name", title: "Run", sort: "server", class: "run-cell", render: ({ run }) => run && <RunCell run={run} /> },
   { key: "branch", title: "Branch", sort: "server", render: ({ run }) => run && <BranchCell run={run} /> },
   { key: "trigger", title: "Trigger", sort: "server", render: ({ run }) => run && <TriggerCell run={run} /> },
+  { key: "gate", title: "Gate", render: ({ run }) => run && <GateCell run={run} /> },
 ];
 
 const TRAILING: Column<ExperimentRun>[] = [

@@ -1,0 +1,130 @@
+//! The verdict and the gated metric that lists show for a run.
+//!
+//! A run's summary names the decision record. The metric is read from that blob, so that the runs of
+//! earlier releases have one too.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use runyard_blobs::BlobStore;
+use runyard_evaluation::gate::{CheckRecord, ConditionKind, DecisionRecord, OnFail, Verdict};
+use runyard_pipeline::StageKind;
+use runyard_proto::v1;
+use runyard_state::entity::{GateDecision, GateVerdict, Run, Task};
+use runyard_types::{Digest, ProjectName, StageName};
+
+/// Maximum number of records whose metrics are remembered.
+const CACHED_RECORDS_MAX: usize = 20_000;
+/// How often, and for how long each time, a list waits for records that a bucket has not sent yet.
+const WAITS_MAX: u32 = 20;
+const WAIT: Duration = Duration::from_millis(50);
+
+/// Returns the result of the run's first gate that did not pass, or else of its last one with a verdict.
+pub(crate) fn gate_result<'a>(
+    run: &Run,
+    first_task: impl Fn(&StageName) -> Option<&'a Task>,
+) -> Option<v1::GateResult> {
+    let gates = run.pipeline.stages.iter().filter(|it| matches!(it.kind, StageKind::Gate(_)));
+    let outcomes: Vec<_> = gates
+        .filter_map(|stage| Some((&stage.name, first_task(&stage.name)?.gate.as_deref()?)))
+        .collect();
+    let not_passed = outcomes.iter().find(|(_, outcome)| outcome.verdict != GateVerdict::Pass);
+    let (stage, outcome) = not_passed.or(outcomes.last())?;
+
+    let decision = match outcome.decision {
+        GateDecision::Passed => "passed",
+        GateDecision::Rejected => "rejected",
+        GateDecision::Waiting => "waiting",
+        GateDecision::Approved => "approved",
+        GateDecision::Refused => "refused",
+    };
+    Some(v1::GateResult {
+        stage: stage.to_string(),
+        verdict: outcome.verdict.as_str().to_owned(),
+        decision: decision.to_owned(),
+        record: outcome.record.to_string(),
+        metric: None,
+    })
+}
+
+/// Remembers the metric of each decision record. A record never changes.
+#[derive(Debug, Default)]
+pub struct GatedMetricCache {
+    by_record: Mutex<BTreeMap<Digest, Option<v1::GatedMetric>>>,
+}
+
+impl GatedMetricCache {
+    /// Fills in the metrics of the runs' gates. Blocks, for about a second if a bucket is slow.
+    /// Returns a note if some are still missing.
+    pub fn add_metrics<'a>(
+        &self,
+        store: &Arc<BlobStore>,
+        project: &ProjectName,
+        runs: impl Iterator<Item = &'a mut v1::Run>,
+    ) -> Option<String> {
+        let mut unread: Vec<&mut v1::GateResult> =
+            runs.filter_map(|run| run.gate.as_mut()).collect();
+        for _ in 0..WAITS_MAX {
+            store.without_waiting(|| unread.retain_mut(|gate| !self.fill(store, project, gate)));
+            if unread.is_empty() {
+                return None;
+            }
+            std::thread::sleep(WAIT);
+        }
+        Some("some gated metrics are missing, because the blob store has not answered yet".into())
+    }
+
+    /// Returns `false` if the record may be readable later.
+    fn fill(&self, store: &BlobStore, project: &ProjectName, gate: &mut v1::GateResult) -> bool {
+        let Ok(digest) = Digest::parse(&gate.record) else { return true };
+        if let Some(metric) = self.lock().get(&digest) {
+            gate.metric.clone_from(metric);
+            return true;
+        }
+
+        let record = match store.get_blob(project, &digest) {
+            Ok(bytes) => DecisionRecord::from_bytes(&bytes).ok(),
+            Err(error) => return !error.is_transient(),
+        };
+        gate.metric = record.and_then(|record| gated_metric(&record.checks));
+
+        let mut by_record = self.lock();
+        if by_record.len() >= CACHED_RECORDS_MAX {
+            by_record.pop_first();
+        }
+        by_record.insert(digest, gate.metric.clone());
+        true
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Digest, Option<v1::GatedMetric>>> {
+        self.by_record.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the value of the first check that did not pass, or else of the first. Checks that only
+/// warn come last.
+fn gated_metric(checks: &[CheckRecord]) -> Option<v1::GatedMetric> {
+    let mut checks: Vec<&CheckRecord> = checks.iter().collect();
+    checks.sort_by_key(|check| {
+        (check.on_fail == OnFail::Warn, matches!(check.verdict, None | Some(Verdict::Pass)))
+    });
+    checks.into_iter().find_map(whole_set_value)
+}
+
+/// Returns a check's value on all examples, with the champion's if it compares them.
+fn whole_set_value(check: &CheckRecord) -> Option<v1::GatedMetric> {
+    let whole_set =
+        check.conditions.iter().filter(|it| it.slice.is_none() && it.candidate.is_some());
+    let condition = whole_set.min_by_key(|condition| condition.kind != ConditionKind::Margin)?;
+
+    Some(v1::GatedMetric {
+        name: match check.stat.as_str() {
+            "mean" | "set" => check.metric.clone(),
+            stat => format!("{stat} {}", check.metric),
+        },
+        value: condition.candidate?,
+        champion: condition.champion.filter(|_| condition.kind == ConditionKind::Margin),
+        is_share: condition.is_share,
+    })
+}

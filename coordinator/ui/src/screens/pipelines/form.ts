@@ -1,0 +1,20 @@
+// The values of the form that starts a run.
+
+import type { Parameter } from "../../api/types";
+
+/** What the user has entered, by parameter. */
+export type Edits = ReadonlyMap<string, string>;
+
+/** Returns the entered values that differ from the declared ones. Those of parameters that another ref had are left out. */
+export function changedParams(parameters: Parameter[], edits: Edits): [name: string, value: string][] {
+  return parameters.flatMap(({ name, value }) => {
+    const edited = edits.get(name);
+    return edited === undefined || edited === value ? [] : [[name, edited]];
+  });
+}
+
+/** Says what a parameter accepts. */
+export function describeParameter({ kind, min, max, help, fixed }: Parameter): string {
+  const limits = [kind, min !== undefined && `at least ${min}`, max !== undefined && `at most ${max}`].filter(Boolean).join(", ");
+  return [help, fixed ? "It chose a version or resources, so a repeat keeps it" : limits].filter(Boolean).join(" · ");
+}

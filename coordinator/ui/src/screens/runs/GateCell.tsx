@@ -1,0 +1,21 @@
+import type { Run } from "../../api";
+import { StateIcon } from "../../components";
+import { links } from "../../router";
+import { formatDifference, formatValue } from "../gate/figures";
+
+/** A run's verdict with the gated metric, as a link to the gate. */
+export function GateCell({ run: { name, gate } }: { run: Run }) {
+  if (!gate) return null;
+  const { metric, verdict, decision } = gate;
+  const outcome = [verdict.replace("_", " "), ["passed", "rejected"].includes(decision) ? "" : decision].filter(Boolean).join(", ");
+  const change = metric?.champion === undefined ? "" : `${formatDifference(metric.value - metric.champion, metric.is_share)} on the champion`;
+  return (
+    <a class="gate-cell two-lines" href={links.gate(`${name}/${gate.stage}`)} title={`${gate.stage}: ${outcome}`}>
+      <span class="gate-figure">
+        <StateIcon state={verdict} />
+        {metric && <><span class="truncate">{metric.name}</span><b class="number">{formatValue(metric.value, metric.is_share)}</b></>}
+      </span>
+      <span class="second-line">{[outcome, change].filter(Boolean).join(" · ")}</span>
+    </a>
+  );
+}
