@@ -39,6 +39,7 @@ stages:
       printf x >>data/appended; mv data/appended out; rm data/deleted; ln data/linked out/linked
       chmod 400 data/renamed; mv data/part data/renamed out; rm -r data
       test "$inodes" = "$(stat -c %i out/part out/renamed)"
+      echo x >left.bin
 "#;
 
 /// Starts a cluster of one node, which has the dataset `rows`.
@@ -110,6 +111,7 @@ fn finish(cluster: &Cluster, run: &str, trials: usize) {
     cluster.hold().release();
     let over = cluster.wait_over(run, OVER);
     assert_eq!(over["state"], "succeeded", "{}", cluster.cli(cluster.root(), &["logs", run]));
+    assert_eq!(over.to_string().matches("not kept: `left.bin` (2 B). ").count(), 1, "{over}");
 
     cluster.cli(cluster.root(), &["artifacts", "get", run, "--into", "got"]).exits(0);
     let files = files_below(&cluster.root().join("got"));

@@ -30,6 +30,7 @@ use std::sync::{Mutex, PoisonError};
 
 use runyard_proto::agent::{WorkerReport, WorkerSpec};
 
+pub(crate) use discovery::is_event_file;
 pub(crate) use latest::MergedSummary;
 pub(crate) use merger::{MERGED_POINTS_FILE, MetricMerger};
 pub(crate) use mlflow_inbox::{MlflowPoint, MlflowRecord};

@@ -10,6 +10,7 @@ mod hidden;
 mod json;
 mod labels;
 mod unary;
+pub mod unkept_notice;
 
 pub use json::{JsonError, JsonMethod, descriptor_set, from_json, to_json};
 pub use labels::{LABEL_BYTES_MAX, LABELS_BYTES_MAX, LABELS_MAX, label_bytes};

@@ -126,7 +126,8 @@ pub(super) fn is_wandb_file(path: &str) -> bool {
     name.starts_with("run-") && name.ends_with(".wandb")
 }
 
-fn is_event_file(name: &str) -> bool {
+/// Returns whether a file with this name is read as metrics.
+pub(crate) fn is_event_file(name: &str) -> bool {
     is_wandb_file(name) || is_tensorboard_file(name)
 }
 

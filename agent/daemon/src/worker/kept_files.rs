@@ -10,9 +10,11 @@ mod selection;
 mod sources;
 #[cfg(test)]
 mod tests;
+mod unkept;
 mod wandb_runs;
 
 pub(super) use baseline::record_baseline;
+pub(super) use unkept::{has_no_unkept_files, record_start_paths, unkept_files_notice};
 
 use std::sync::Arc;
 

@@ -139,6 +139,7 @@ async fn materialise_workspace(
     if needs_fetching(&spec) {
         let earlier_changes = std::mem::take(&mut prepared.earlier_changes);
         kept_files::record_baseline(&ctx.paths, job, earlier_changes).await?;
+        kept_files::record_start_paths(&ctx.paths, job).await;
     }
 
     if let Some(image) = container::image(&spec)? {

@@ -67,6 +67,9 @@ pub(crate) fn try_publish_inline(
     }
     let end = WorkerEnd { has_succeeded: outcome == Outcome::Succeeded, was_stop_requested };
     report.has_files_to_keep = kept_files::check_quickly(&ctx.paths, worker, end)?;
+    if end.has_succeeded && !kept_files::has_no_unkept_files(&ctx.paths, worker) {
+        return None;
+    }
     if !metric_merge::has_nothing_to_merge(&ctx.paths, worker) {
         return None;
     }
@@ -225,6 +228,10 @@ async fn collect_result(
         add_warning(report, verification.reason);
     }
 
+    // This comes before the upload, because it often explains a missing output.
+    if let Some(notice) = kept_files::unkept_files_notice(&ctx.paths, worker).await {
+        add_warning(report, notice);
+    }
     if has_outputs(&ctx.paths, worker, &spec) {
         report.outputs = upload_outputs(ctx, worker, &spec, report).await?;
     }

@@ -96,8 +96,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         ReposCommand::Set { name, url, settings } => set(env, name, url, settings).await,
         ReposCommand::Ls => list(env).await,
         ReposCommand::Get { name, limit } => {
-            let repository = get(&env.client().await?, &name).await?;
-            env.printer.show(&RepositoryView { repository: &repository, decision_limit: limit })
+            let client = env.client().await?;
+            let repository = get(&client, &name).await?;
+            env.printer.show(&RepositoryView { repository: &repository, decision_limit: limit })?;
+            super::schedules::note_next_runs(&client, env, Some(&name)).await;
+            Ok(())
         }
         ReposCommand::Poll { name } => return poll(env, &name).await,
         ReposCommand::Pause { name } => set_paused(env, &name, true).await,

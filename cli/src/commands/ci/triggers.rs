@@ -37,6 +37,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             });
             let v1::ListDataTriggersResponse { index, items } = response.await?;
             env.printer.show(&IndexedList { raft_index: index, items })?;
+            super::schedules::note_next_runs(&client, env, None).await;
         }
         TriggersCommand::Rm { pipeline } => {
             let client = env.client().await?;

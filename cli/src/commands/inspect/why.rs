@@ -288,7 +288,9 @@ impl TaskExplanation {
         } else if !self.last_lines.is_empty() {
             out.push_str(&format!("  last log lines of {}:\n", escape_controls(&response.log)));
             for line in &self.last_lines {
-                out.push_str(&format!("  │ {}\n", escape_controls(line)));
+                // As in `logs`, colours are dropped.
+                let line = runyard_output::Sanitiser::default().push(line.as_bytes());
+                out.push_str(&format!("  │ {}\n", escape_controls(&line)));
             }
         }
 

@@ -13,7 +13,8 @@ pub(crate) use wait::suggest_partial_outputs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use runyard_client::{Client, CommandContext, RunTarget};
+use runyard_blobs::files::check_name_clashes;
+use runyard_client::{Client, CommandContext, RunTarget, data_transfer_error};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_output::{
     Cell, Column, Printable, Progress, RenderOptions, Table, bytes, count, escape_controls, json_of,
@@ -104,7 +105,7 @@ async fn list(client: &Client, env: &CommandContext, target: &str) -> Result<()>
     let (mut items, mut kept) = (list_outputs(&run, &target), kept::list(&run, &target));
     if let Some(output) = output {
         let names = [output.to_owned()];
-        items = select_outputs(items, &target, &names, kept::hint(&kept, &target, &names))?;
+        items = select_outputs(items, &run, &target, &names, kept::hint(&kept, &target, &names))?;
         kept.retain(|entry| entry.files.name == output);
     }
 
@@ -139,7 +140,8 @@ async fn choose(
     // A shell's run may also have the outputs of the stages that it needs.
     let has_changes = kept.iter().any(|entry| entry.is(KeptKind::Changes));
     let Some(kind) = kind.or((has_changes && names.is_empty()).then_some(KeptKind::Changes)) else {
-        let selected = select_outputs(outputs, target, names, kept::hint(&kept, target, names))?;
+        let hint = kept::hint(&kept, target, names);
+        let selected = select_outputs(outputs, &run, target, names, hint)?;
         if let Some(hint) = kept::unsuccessful_hint(&run, target).filter(|_| names.is_empty()) {
             env.printer.note(&escape_controls(&hint));
         }
@@ -264,20 +266,39 @@ fn list_outputs(run: &v1::Run, target: &RunTarget) -> Vec<ArtifactEntry> {
     entries.collect()
 }
 
+/// Says whether `target` has no outputs because it is unfinished, did not succeed or declares none.
+fn explain_lack_of_outputs(
+    run: &v1::Run,
+    target: &RunTarget,
+    kept_hint: Option<String>,
+) -> CliError {
+    let name = target.key();
+    let states = Vec::from_iter(kept::tasks(run, target).map(|task| task.state.as_str()));
+    let is_over = |state: &&str| *state == "skipped" || runyard_client::is_finished(state);
+    let has_ended =
+        runyard_client::is_finished(&run.state) || !states.is_empty() && states.iter().all(is_over);
+
+    let (message, help) = if !has_ended {
+        ("has no outputs yet", format!("`runyard describe {}` shows its progress", target.run))
+    } else if states.iter().all(|state| *state == "succeeded") {
+        ("has no outputs", "a stage keeps only the files that its `outputs` name".to_owned())
+    } else {
+        ("has no outputs, because it did not succeed", format!("`runyard why {name}` says why"))
+    };
+    CliError::not_found(format!("{name} {message}")).help(kept_hint.unwrap_or(help))
+}
+
 /// Selects the outputs in `names`, or all if it is empty. Fails if a name does not exist or there
 /// are no outputs; `kept_hint` then says how to get other files.
 fn select_outputs(
     items: Vec<ArtifactEntry>,
+    run: &v1::Run,
     target: &RunTarget,
     names: &[String],
     kept_hint: Option<String>,
 ) -> Result<Vec<ArtifactEntry>> {
     if items.is_empty() {
-        let help = kept_hint
-            .unwrap_or_else(|| format!("`runyard describe {}` shows its progress", target.run));
-        return Err(
-            CliError::not_found(format!("{} has no outputs (yet)", target.key())).help(help)
-        );
+        return Err(explain_lack_of_outputs(run, target, kept_hint));
     }
 
     for name in names {
@@ -326,19 +347,21 @@ fn create_run_dir(base_dir: &Path, run: &str) -> Result<PathBuf> {
 /// Returns each output's destination: `DIR/STAGE/OUTPUT`, or `DIR/STAGE/LABEL/OUTPUT` for a matrix
 /// task. Creates the parent directories, and fails if a destination exists unless `force` is set.
 fn prepare_destinations(items: &[ArtifactEntry], into: &Path, force: bool) -> Result<Vec<PathBuf>> {
-    let mut destinations = Vec::new();
+    let mut paths = Vec::new();
     for item in items {
         let task = item.task.rsplit('/').next().unwrap_or_default();
         let stage = task.split('[').next().unwrap_or_default();
-        let mut destination = into.join(path_component(stage)?);
+        let mut path = PathBuf::from(path_component(stage)?);
         if !item.label.is_empty() {
-            destination.push(path_component(&item.label)?);
+            path.push(path_component(&item.label)?);
         }
-        destination.push(path_component(&item.output.name)?);
-
-        prepare_destination(&destination, force)?;
-        destinations.push(destination);
+        paths.push(path.join(path_component(&item.output.name)?));
     }
+    check_name_clashes(into, paths.iter().filter_map(|path| path.to_str()))
+        .map_err(|error| data_transfer_error(error.into(), "failed to download the outputs"))?;
+
+    let destinations: Vec<PathBuf> = paths.iter().map(|path| into.join(path)).collect();
+    destinations.iter().try_for_each(|destination| prepare_destination(destination, force))?;
     Ok(destinations)
 }
 
@@ -451,13 +474,32 @@ mod tests {
     }
 
     #[test]
+    fn only_an_unfinished_run_has_no_outputs_yet() {
+        for (state, expected) in [
+            ("running", "d-1 has no outputs yet"),
+            ("failed", "d-1 has no outputs, because it did not succeed"),
+            ("succeeded", "only the files that its `outputs` name"),
+        ] {
+            let task = v1::Task { key: "d-1/a".into(), state: state.into(), ..Default::default() };
+            let stages = vec![v1::Stage { tasks: vec![task], ..Default::default() }];
+            let run = v1::Run { state: state.into(), stages, ..Default::default() };
+            let target = RunTarget { run: "d-1".into(), subpath: String::new() };
+
+            let text = explain_lack_of_outputs(&run, &target, None).render();
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+
+    #[test]
     fn missing_output_error_lists_available_outputs() {
         let target = RunTarget { run: "d-1".into(), subpath: "train".into() };
         let items = || vec![item("d-1/train", "", "model"), item("d-1/train", "", "log")];
-        let chosen = select_outputs(items(), &target, &["log".into()], None).expect("is there");
+        let run = v1::Run::default();
+        let select = |name: &str| select_outputs(items(), &run, &target, &[name.into()], None);
+        let chosen = select("log").expect("is there");
         assert_eq!(chosen.len(), 1);
         assert_eq!(chosen[0].output.name, "log");
-        let error = select_outputs(items(), &target, &["nope".into()], None).err().expect("is not");
+        let error = select("nope").err().expect("is not");
         assert_eq!(error.kind, CliErrorKind::NotFound);
         assert!(error.render().contains("log, model"), "{}", error.render());
     }

@@ -6,7 +6,9 @@ mod tail;
 pub(crate) use lines::LogFormatter;
 pub(crate) use tail::TailFilter;
 
-use runyard_client::{Client, CommandContext, RunTarget, RunUpdate, is_run_waiting};
+use std::io::IsTerminal as _;
+
+use runyard_client::{Client, CommandContext, RunTarget, RunUpdate, is_finished, is_run_waiting};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::{StreamingList, escape_controls, glyph, json_of};
 use runyard_proto::v1;
@@ -134,6 +136,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     if let Some(target) = &target {
         let run = client.get_run(&target.run).await?;
         check_target_has_log(&run, target)?;
+        if follow
+            && !args.follow
+            && !std::io::stdout().is_terminal()
+            && let Some(note) = following_note(&run, target)
+        {
+            env.printer.note(&note);
+        }
         waiting_run = (follow && is_run_waiting(&run)).then(|| target.run.clone());
         let is_target = |stage: &&v1::Stage| Some(stage.name.as_str()) == target.stage();
         if let Some(stage) = run.stages.iter().find(is_target)
@@ -161,6 +170,19 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
     env.printer.write_stdout(items.closing_text().as_bytes())?;
     Ok(exit)
+}
+
+/// Says that the log is followed, unless `target` has ended. A reader such as `tail` prints nothing
+/// until the end, so the command would seem to hang.
+fn following_note(run: &v1::Run, target: &RunTarget) -> Option<String> {
+    let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
+    let mut tasks = tasks.filter(|task| target.overlaps_task(&task.key)).peekable();
+    let has_ended =
+        is_finished(&run.state) || tasks.peek().is_some() && tasks.all(|task| task.ended_ms > 0);
+
+    let name = escape_controls(&target.key());
+    (!has_ended)
+        .then(|| format!("following {name} until it ends; `--no-follow` prints the log so far"))
 }
 
 /// Fails if the target is a gate, which runs no process and so has no log. The hint points to
@@ -325,6 +347,22 @@ mod tests {
         assert!(of("").is_ok() && of("train").is_ok());
         let refused = of("gate").expect_err("it writes nothing").render();
         assert!(refused.contains("runyard gate show d-1/gate"), "{refused}");
+    }
+
+    #[test]
+    fn following_is_announced_only_while_the_target_is_active() {
+        let task =
+            |key: &str, ended_ms| v1::Task { key: key.into(), ended_ms, ..Default::default() };
+        let tasks = vec![task("d-1/a", 1), task("d-1/b", 0)];
+        let stages = vec![v1::Stage { tasks, ..Default::default() }];
+        let note = |state: &str, subpath: &str| {
+            let run = v1::Run { state: state.into(), stages: stages.clone(), ..Default::default() };
+            following_note(&run, &RunTarget { run: "d-1".into(), subpath: subpath.into() })
+        };
+
+        assert!(note("running", "").is_some_and(|text| text.contains("--no-follow")));
+        assert!(note("running", "b").is_some());
+        assert_eq!((note("running", "a"), note("failed", "")), (None, None));
     }
 
     #[test]

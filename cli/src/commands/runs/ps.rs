@@ -164,7 +164,7 @@ fn reason(run: &v1::Run) -> String {
             Some(format!("{}: {}", stage.name, describe_sweep_progress(stage.sweep.as_ref()?)))
         })
         .collect();
-    parts.extend(Some(run.reason.clone()).filter(|reason| !reason.is_empty()));
+    parts.extend(Some(runyard_output::run_reason_label(run)).filter(|reason| !reason.is_empty()));
     parts.join("; ")
 }
 

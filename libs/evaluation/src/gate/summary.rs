@@ -10,6 +10,7 @@ use runyard_text::{escape_controls, shorten};
 use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
 use super::spec::{Goal, OnFail};
+use super::standing::Standing;
 use super::verdict::Verdict;
 use crate::results::without_cell_values;
 
@@ -78,8 +79,11 @@ fn check_line(check: &CheckRecord) -> String {
         Verdict::Inconclusive => "is inconclusive",
         Verdict::CannotTest => "cannot be tested",
     };
+    let is_worse =
+        condition.verdict == Verdict::Pass && check.standing() == Some(Standing::WorseWithinMargin);
+    let standing = if is_worse { "; worse, but within the margin" } else { "" };
     format!(
-        "{warning}{} {verb}{}: {}",
+        "{warning}{} {verb}{}: {}{standing}",
         check.name,
         describe_slices(check, condition),
         format_figures(condition)

@@ -43,5 +43,7 @@ LOGGERS = {
 }
 data = DataLoader(torch.linspace(0, 1, 8).unsqueeze(1), batch_size=4)
 loggers = [LOGGERS[name]() for name in sys.argv[1:]]
-trainer = lightning.Trainer(logger=loggers, max_epochs=3, log_every_n_steps=1, enable_progress_bar=False)
+trainer = lightning.Trainer(
+    logger=loggers, max_epochs=3, log_every_n_steps=1, enable_progress_bar=False, enable_checkpointing=False
+)
 trainer.fit(Line(), data, data)

@@ -18,7 +18,7 @@ use crate::worker::snapshot::list_files;
 use crate::worker::{output_files, result_files};
 
 /// Directories whose content tools create again.
-const CACHES: [&str; 7] = [
+pub(super) const CACHES: [&str; 7] = [
     "__pycache__",
     ".cache",
     ".ipynb_checkpoints",
@@ -28,7 +28,7 @@ const CACHES: [&str; 7] = [
     "node_modules",
 ];
 /// The entries that make a directory a virtual environment or a conda environment.
-const ENVIRONMENT_MARKERS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
+pub(super) const ENVIRONMENT_MARKERS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SourceKind {

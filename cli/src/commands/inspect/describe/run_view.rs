@@ -101,7 +101,7 @@ impl RunView {
             ("run", run.name.clone()),
             ("state", format!("{} {}", glyph(&run.state), run.state)),
             ("outcome", run.outcome.clone()),
-            ("reason", run.reason.clone()),
+            ("reason", runyard_output::run_reason_label(run)),
         ];
         pairs.extend(trigger_facts(run));
         pairs.extend([
@@ -110,6 +110,7 @@ impl RunView {
             ("by", run.principal.clone()),
             // The archived run that this one repeats.
             ("again", run.again.clone()),
+            ("repeats", run.repeats.clone()),
             ("resumes", run.resumed_from.clone()),
             ("commit", git_line(&git)),
             ("params", params.join(" ")),

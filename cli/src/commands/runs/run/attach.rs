@@ -129,7 +129,7 @@ pub(super) fn summary_line(run: &v1::Run) -> String {
     let reason = if run.reason.is_empty() {
         String::new()
     } else {
-        format!(": {}", escape_controls(&run.reason))
+        format!(": {}", escape_controls(&runyard_output::run_reason_label(run)))
     };
     format!(
         "{} {} {} in {}{reason}",

@@ -238,7 +238,7 @@ impl Printable for RunReport {
         let reason = if run.reason.is_empty() {
             String::new()
         } else {
-            format!(": {}", escape(&run.reason))
+            format!(": {}", escape(&runyard_output::run_reason_label(run)))
         };
         // As a pull request comment, the report must have no line that reads as a command.
         Some(disarm_commands(&format!(

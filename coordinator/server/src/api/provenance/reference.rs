@@ -29,9 +29,18 @@ pub(super) fn resolve(
         ("deployment", ..) | ("", false, ..) => revision(state, project, rest),
         ("dataset", _, true, _) | ("", _, true, false) => dataset(state, project, rest),
         ("model", _, _, true) | ("", _, false, true) => model(state, project, rest),
-        ("", _, true, true) => Err(Status::invalid_argument(format!(
-            "both a dataset and a model are named `{name}`; write dataset://{escaped} or model://{escaped}"
-        ))),
+        ("", _, true, true) => match (dataset(state, project, rest), model(state, project, rest)) {
+            (Ok(item), Err(_)) | (Err(_), Ok(item)) => Ok(item),
+            (Ok(_), Ok(_)) => Err(Status::invalid_argument(format!(
+                "both a dataset and a model are named `{name}`; write dataset://{escaped} or \
+                 model://{escaped}{}",
+                if is_deployment { ", or deployment:// for a revision" } else { "" }
+            ))),
+            (Err(_), Err(_)) => Err(Status::not_found(format!(
+                "neither the dataset nor the model has `{escaped}`; `runyard datasets get {name}` and \
+                 `runyard models get {name}` list their versions and aliases"
+            ))),
+        },
         ("" | "dataset" | "model", ..) => Err(Status::not_found(format!(
             "`{escaped}` not found; `runyard datasets ls` and `runyard models ls` list the names"
         ))),

@@ -78,6 +78,7 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
         }
     }
 
+    view.stages.iter_mut().for_each(super::unkept_files::keep_first_notice);
     add_usage_and_cost(&mut view, state, run);
     super::resume::add_to_view(&mut view, state, run);
     expiry::mark_expired_outputs(&mut view, state, run);

@@ -39,6 +39,9 @@ fn passing_model_that_is_worse_is_called_worse() {
         (Verdict::Pass, Some(Standing::WorseWithinMargin))
     );
     assert_says(&record, "worse than the champion in accuracy (-5.00 pt), but within the margin");
+    let summary = record.summary();
+    assert!(summary.contains("margin 10.00 pt; worse, but within the margin"), "{summary}");
+    assert!(!compare(&margin(0.1), &[85.0], &[80.0]).summary().contains("worse"));
     assert_eq!(compare(&margin(0.05), &[80.0], &[85.0]).standing(), Some(Standing::Worse));
 
     let loss = gate([CheckSpec { goal: Goal::Min, margin: Some(0.1), ..accuracy() }]);

@@ -1,0 +1,246 @@
+//! Finds the new files that a stage leaves in its working directory and that nothing keeps.
+//!
+//! A file is new if its path was not there at the start. Times would not tell: archives restore old
+//! ones, and a short stage ends within one tick of the file clock.
+
+mod notice;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+
+use runyard_blobs::RelPath;
+use runyard_blobs::files::{ExcludeFilter, RootDir, resolve_link};
+use runyard_pipeline::output_path::OutputMatcher;
+use runyard_proto::agent::WorkerSpec;
+use runyard_runtime::workspace::Workspace;
+use runyard_transport::task::blocking;
+
+use super::sources::{CACHES, ENVIRONMENT_MARKERS};
+use crate::metrics::is_event_file;
+use crate::stage_files;
+use crate::state_dir::AgentPaths;
+use crate::worker::WorkerHandle;
+use crate::worker::file_walk::{WalkEntry, walk};
+use crate::worker::input_plan::destination_of;
+use crate::worker_layout::WORKSPACE_DIR;
+
+/// The paths that the worker started with, each followed by a NUL. It is in the worker's directory, so
+/// that it survives the agent.
+const START_PATHS_FILE: &str = "start-paths";
+/// Gitignore patterns in the working directory, for files that the user does not want.
+const SCRATCH_FILE: &str = ".runyardscratch";
+const SCRATCH_BYTES_MAX: u64 = 16 << 10;
+/// The most entries that one walk visits. The worker's devices wait for it.
+const ENTRIES_MAX: usize = 100_000;
+/// Directories of tools, besides hidden ones and `CACHES`. W&B's runs are synced or kept.
+const TOOL_DIRS: [&str; 2] = ["site-packages", "wandb"];
+const TOOL_ENDINGS: [&str; 3] = [".egg-info", ".lock", ".pyc"];
+/// Lightning's copy of the parameters, which it writes beside its event files.
+const LOGGER_FILE: &str = "hparams.yaml";
+
+/// Records the paths that a prepared worker starts with. After a failure, it gets no notice.
+pub(in crate::worker) async fn record_start_paths(paths: &AgentPaths, worker: &WorkerHandle) {
+    let (folder, spec) = (worker.folder(paths), worker.spec());
+    if is_checked(&spec) && starts_with_files(&spec) {
+        let _ = blocking(move || UnkeptSearch::new(&folder, &spec).save_start_paths()).await;
+    }
+}
+
+/// Returns whether a few small reads show that a worker has left no such files.
+pub(in crate::worker) fn has_no_unkept_files(paths: &AgentPaths, worker: &WorkerHandle) -> bool {
+    let spec = worker.spec();
+    !is_checked(&spec)
+        || (UnkeptSearch::new(&worker.folder(paths), &spec))
+            .find(super::QUICK_SEARCH_ENTRIES_MAX)
+            .is_none_or(|found| found.files.is_empty() && !found.is_truncated)
+}
+
+/// Returns the notice about the files that a worker's command has left, if there are any.
+pub(in crate::worker) async fn unkept_files_notice(
+    paths: &AgentPaths,
+    worker: &WorkerHandle,
+) -> Option<String> {
+    let (folder, spec) = (worker.folder(paths), worker.spec());
+    if !is_checked(&spec) {
+        return None;
+    }
+    blocking(move || UnkeptSearch::new(&folder, &spec).notice(ENTRIES_MAX)).await.ok()?
+}
+
+/// A shell keeps all of its changes, and only a gang's first worker knows all outputs.
+fn is_checked(spec: &WorkerSpec) -> bool {
+    super::can_keep_files(spec) && spec.shell_host.is_none() && spec.rank == 0
+}
+
+fn starts_with_files(spec: &WorkerSpec) -> bool {
+    !spec.code_root.is_empty() || !spec.overlays.is_empty()
+}
+
+/// The result of a search.
+#[derive(Debug, Default)]
+struct UnkeptFiles {
+    /// The sizes and paths, the largest first.
+    files: Vec<(u64, RelPath)>,
+    /// Whether the search ended at its limit.
+    is_truncated: bool,
+    start_paths: HashSet<String>,
+    /// Why `SCRATCH_FILE` could not be used.
+    scratch_error: Option<String>,
+}
+
+/// A search in one worker's directory. Its methods block.
+#[derive(Debug)]
+struct UnkeptSearch<'a> {
+    folder: &'a Path,
+    work: PathBuf,
+    spec: &'a WorkerSpec,
+    input_paths: Vec<RelPath>,
+    /// The paths and patterns of the outputs, the results and the checkpoint.
+    kept_paths: Vec<RelPath>,
+}
+
+impl<'a> UnkeptSearch<'a> {
+    fn new(folder: &'a Path, spec: &'a WorkerSpec) -> Self {
+        let outputs = spec.outputs.iter().map(|output| &output.path);
+        let checkpoint = spec.checkpoints.iter().map(|rule| &rule.path);
+        let kept = outputs.chain(&spec.results).chain(checkpoint);
+        Self {
+            folder,
+            work: Workspace::open(&folder.join(WORKSPACE_DIR)).work_dir(),
+            spec,
+            input_paths: spec.inputs.iter().filter_map(|it| destination_of(it).ok()).collect(),
+            kept_paths: kept.filter_map(|path| RelPath::parse(path).ok()).collect(),
+        }
+    }
+
+    fn save_start_paths(&self) -> Option<()> {
+        let mut listing = String::new();
+        let gaps = walk(&RootDir::open(&self.work).ok()?, &RelPath::default(), ENTRIES_MAX, |it| {
+            listing.extend([it.path.as_str(), "\0"]);
+            !self.is_ignored(it)
+        });
+
+        // With a partial list, code would count as new.
+        let path = self.folder.join(START_PATHS_FILE);
+        if gaps.is_truncated || fs_err::write(&path, listing).is_err() {
+            fs_err::remove_file(path).ok()?;
+        }
+        Some(())
+    }
+
+    fn load_start_paths(&self) -> Option<HashSet<String>> {
+        if !starts_with_files(self.spec) {
+            return Some(HashSet::new());
+        }
+        let listing = fs_err::read_to_string(self.folder.join(START_PATHS_FILE)).ok()?;
+        Some(listing.split_terminator('\0').map(str::to_owned).collect())
+    }
+
+    fn notice(&self, entries_max: usize) -> Option<String> {
+        let mut found = self.find(entries_max).filter(|found| !found.files.is_empty())?;
+        self.remove_link_targets(&mut found, entries_max);
+        (!found.files.is_empty()).then(|| notice::describe(self, &found))
+    }
+
+    /// Returns `None` if it cannot tell which files are new, or if all are kept.
+    fn find(&self, entries_max: usize) -> Option<UnkeptFiles> {
+        if self.kept_paths.iter().any(RelPath::is_empty) {
+            return None;
+        }
+        let root = RootDir::open(&self.work).ok()?;
+        let start_paths = self.load_start_paths()?;
+        let (kept, scratch) = (matchers(&self.kept_paths), self.scratch_filter());
+
+        let mut files = Vec::new();
+        let gaps = walk(&root, &RelPath::default(), entries_max, |found| {
+            let path = found.path.as_str();
+            if !found.is_dir && start_paths.contains(path)
+                || kept.iter().any(|matcher| matcher.covers(path))
+                || matches!(&scratch, Ok(Some(filter)) if filter.excludes(path, found.is_dir))
+                || self.is_ignored(found)
+            {
+                return false;
+            }
+
+            if !found.is_dir
+                && let Ok(file) = found.entry.metadata()
+                && file.is_file()
+                && file.len() > 0
+            {
+                files.push((file.len(), found.path.clone()));
+            }
+            true
+        });
+
+        files.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
+        let scratch_error = scratch.err();
+        Some(UnkeptFiles { files, is_truncated: gaps.is_truncated, start_paths, scratch_error })
+    }
+
+    /// Returns whether an entry is an input, belongs to a tool, or has been read as metrics.
+    fn is_ignored(&self, found: &WalkEntry) -> bool {
+        let name = found.path.components().last().unwrap_or_default();
+        if name.starts_with('.')
+            || TOOL_ENDINGS.iter().any(|ending| name.ends_with(ending))
+            || self.input_paths.contains(&found.path)
+        {
+            return true;
+        }
+        if !found.is_dir {
+            return self.spec.merges_metrics && (is_event_file(name) || name == LOGGER_FILE);
+        }
+
+        let has = |marker: &str| found.entry.path().join(marker).symlink_metadata().is_ok();
+        CACHES.contains(&name)
+            || TOOL_DIRS.contains(&name)
+            || ENVIRONMENT_MARKERS.into_iter().chain(["CACHEDIR.TAG"]).any(has)
+    }
+
+    fn scratch_filter(&self) -> Result<Option<ExcludeFilter>, String> {
+        if self.work.join(SCRATCH_FILE).symlink_metadata().is_err() {
+            return Ok(None);
+        }
+
+        let bytes = stage_files::read(&self.work, SCRATCH_FILE, SCRATCH_BYTES_MAX)?;
+        let text = String::from_utf8_lossy(&bytes);
+        let lines = Vec::from_iter(text.trim_start_matches('\u{feff}').lines().map(str::to_owned));
+        ExcludeFilter::new(&lines).map(Some).map_err(|error| error.to_string())
+    }
+
+    /// Removes the files that are kept through a symlink in, at or above a kept path.
+    fn remove_link_targets(&self, found: &mut UnkeptFiles, entries_max: usize) {
+        let Ok(root) = RootDir::open(&self.work) else { return };
+        let kept = matchers(&self.kept_paths);
+        let is_kept = |link: &str| {
+            kept.iter().any(|matcher| matcher.covers(link))
+                || self.kept_paths.iter().any(|path| is_below(path.as_str(), link))
+        };
+
+        let mut targets = HashSet::new();
+        walk(&root, &RelPath::default(), entries_max, |it| {
+            if it.entry.file_type().is_ok_and(|kind| kind.is_symlink())
+                && is_kept(it.path.as_str())
+                && let Ok(target) = resolve_link(&root, &it.path, &[])
+            {
+                targets.insert(target.as_str().to_owned());
+            }
+            it.is_dir && !self.is_ignored(it)
+        });
+        found.files.retain(|(_, path)| !prefixes(path.as_str()).any(|it| targets.contains(it)));
+    }
+}
+
+fn matchers(paths: &[RelPath]) -> Vec<OutputMatcher<'_>> {
+    paths.iter().map(|path| OutputMatcher::new(path.as_str())).collect()
+}
+
+fn is_below(path: &str, dir: &str) -> bool {
+    path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/'))
+}
+
+/// Returns the directories above `path`, the outermost first, and then `path` itself.
+fn prefixes(path: &str) -> impl Iterator<Item = &str> {
+    path.match_indices('/').map(|(end, _)| &path[..end]).chain([path])
+}
