@@ -28,6 +28,11 @@ TEXT
 
 main() {
   parse "$@"
+  system=$(uname -s)
+  case $system/$verb in Linux/* | */cli | */uninstall) ;; *)
+    fail "the $verb needs Linux" "run this on a Linux host; here, \`install.sh cli\` installs the client"
+    ;;
+  esac
   is_root=no
   [ "$(id -u)" != 0 ] || is_root=yes
   if [ "$is_root" = yes ]; then
@@ -117,11 +122,17 @@ step() {
 # --- the release -----------------------------------------------------------------------------------------------------
 
 archive_name() {
-  [ "$(uname -s)" = Linux ] || fail "unsupported operating system: $(uname -s)" "Runyard, including its CLI, requires Linux"
-  case $(uname -m) in
-    x86_64 | amd64) echo runyard-x86_64-linux.tar.gz ;;
-    aarch64 | arm64) echo runyard-aarch64-linux.tar.gz ;;
-    *) fail "there is no release for $(uname -m)" "build from source: cargo build --release" ;;
+  machine=$(uname -m)
+  # Under Rosetta, an Arm Mac calls itself x86_64.
+  [ "$system" != Darwin ] || [ "$(/usr/sbin/sysctl -n hw.optional.arm64 2>/dev/null)" != 1 ] || machine=arm64
+  case $system/$machine in
+    Linux/x86_64 | Linux/amd64) echo runyard-x86_64-linux.tar.gz ;;
+    Linux/aarch64 | Linux/arm64) echo runyard-aarch64-linux.tar.gz ;;
+    Darwin/arm64) echo runyard-aarch64-macos.tar.gz ;;
+    Linux/*) fail "there is no release for $machine" "build from source: cargo build --release" ;;
+    Darwin/*) fail "there is no release for a Mac with an Intel processor" \
+      "build the client from source: cargo install --path cli --locked --no-default-features" ;;
+    *) fail "unsupported operating system: $system" "use Linux or macOS; on Windows, run this script in WSL" ;;
   esac
 }
 
@@ -218,7 +229,7 @@ install_program() {
 
 # sudo uses its own PATH, which lacks /usr/local/bin on Red Hat and its derivatives.
 link_for_sudo() {
-  [ "$is_root$prefix" = yes/usr/local ] && searched=$(sudo -n printenv PATH 2>/dev/null) || return 0
+  [ "$system/$is_root$prefix" = Linux/yes/usr/local ] && searched=$(sudo -n printenv PATH 2>/dev/null) || return 0
   case :$searched: in *":$prefix/bin:"*) return 0 ;; esac
   # An existing file is either the package's binary or this link.
   [ -e "$link" ] || step "link $link to $program, so that sudo finds it" ln -sf "$program" "$link"
@@ -372,7 +383,7 @@ install_server() {
 # Prints the number of running stages. Each worker's lock file holds the shim's PID and the boot ID.
 running_stages() {
   count=0
-  this_boot=$(cat /proc/sys/kernel/random/boot_id)
+  this_boot=$(cat /proc/sys/kernel/random/boot_id 2>/dev/null) || this_boot=''
   for lock in "$data"/runyard/agent/workers/*/lock; do
     { read -r shim boot _ <"$lock"; } 2>/dev/null || continue
     [ "$boot" = "$this_boot" ] || continue

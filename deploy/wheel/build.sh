@@ -1,28 +1,33 @@
 #!/bin/sh
-# Makes a Python wheel of a binary that cargo built from this checkout:  deploy/wheel/build.sh TARGET/PROFILE/runyard FOLDER
-#
-# maturin only packs what it has asked cargo to build, so it is given the binary's target directory and profile.
-# cargo then finds the binary up to date, and the wheel holds the same bytes.
+# Makes a Python wheel of a binary for any system and the package in runyard/:  deploy/wheel/build.sh PROGRAM VERSION FOLDER
 set -eu
-program=$(realpath "$1")
-out=$(realpath "$2")
+program=$1 version=$2 out=$3
 here=$(cd "$(dirname "$0")" && pwd)
-built=$(dirname "$program")
-profile=$(basename "$built")
-[ "$profile" != debug ] || profile=dev
+platform=$(python3 "$here/platform_tag.py" "$program")
+tree=$(mktemp -d)
+trap 'rm -rf "$tree"' EXIT
+info=$tree/runyard-$version.dist-info
 
-# Only the target directory itself has this file, so a binary built with --target is left out too.
-if [ ! -d "$built/deps" ] || [ ! -f "$built/../.rustc_info.json" ]; then
-  echo "warning: no Python wheel was made, because $program is not TARGET/PROFILE/runyard in a cargo target directory" >&2
-  exit 0
-fi
+install -D -m 755 "$program" "$tree/runyard-$version.data/scripts/runyard"
+(cd "$here" && find runyard \( -name '*.py' -o -name py.typed \) -exec install -D -m 644 {} "$tree/{}" \;)
+install -D -m 644 "$here/../../LICENSE" "$info/licenses/LICENSE"
 
-scratch=$(mktemp -d)
-trap 'rm -rf "$scratch"' EXIT
-before=$(sha256sum <"$program")
-(cd "$here" && maturin build --quiet --profile "$profile" --target-dir "$(dirname "$built")" --out "$scratch")
-if [ "$(sha256sum <"$program")" != "$before" ]; then
-  echo "cannot make a wheel: $program did not match this checkout, and cargo has rebuilt it. Make the release again." >&2
-  exit 1
-fi
-mv "$scratch"/*.whl "$out"
+cat >"$info/METADATA" <<TEXT
+Metadata-Version: 2.4
+Name: runyard
+Version: $version
+Summary: CI/CD for machine learning on your own GPU machines.
+License-Expression: Apache-2.0
+License-File: LICENSE
+Classifier: Programming Language :: Rust
+Classifier: Typing :: Typed
+Requires-Python: >=3.9
+TEXT
+cat >"$info/WHEEL" <<TEXT
+Wheel-Version: 1.0
+Generator: runyard
+Root-Is-Purelib: false
+Tag: py3-none-$platform
+TEXT
+
+SOURCE_DATE_EPOCH=$(date -r "$program" +%s) wheel pack --dest-dir "$out" "$tree" >/dev/null

@@ -2,8 +2,9 @@
 
 use std::io::Read;
 
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::select::{FdSet, select};
 use nix::sys::termios::{LocalFlags, SetArg, SpecialCharacterIndices, tcgetattr, tcsetattr};
+use nix::sys::time::TimeVal;
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
 
@@ -57,7 +58,7 @@ fn read_text(input: impl Read) -> Result<String> {
 /// The byte that Ctrl-C sends.
 const CTRL_C: u8 = 3;
 /// Maximum line length that a terminal accepts. It discards the rest of a longer line.
-const LINE_BYTES_MAX: usize = 4_095;
+const LINE_BYTES_MAX: usize = if cfg!(target_os = "linux") { 4_095 } else { 1_023 };
 
 /// Prompts for `subject` on the terminal and reads one line without echo.
 pub(crate) fn prompt_hidden(env: &CommandContext, subject: &str) -> Result<String> {
@@ -77,8 +78,11 @@ pub(crate) fn prompt_hidden(env: &CommandContext, subject: &str) -> Result<Strin
     let mut line = vec![0; 2 * LINE_BYTES_MAX];
     let read = input.lock().read(&mut line);
     // Pasted text arrives all at once, so further pending input means that it had several lines.
-    let mut poll_fds = [PollFd::new(std::os::fd::AsFd::as_fd(&input), PollFlags::POLLIN)];
-    let has_more_lines = poll(&mut poll_fds, PollTimeout::from(50_u8)).is_ok_and(|ready| ready > 0);
+    // On macOS, `poll` does not work with terminals.
+    let mut readable = FdSet::new();
+    readable.insert(std::os::fd::AsFd::as_fd(&input));
+    let ready = select(None, &mut readable, None, None, &mut TimeVal::new(0, 50_000));
+    let has_more_lines = ready.is_ok_and(|count| count > 0);
     tcsetattr(&input, SetArg::TCSAFLUSH, &original).context(CliErrorKind::Failed, error_message)?;
 
     line.truncate(read.context(CliErrorKind::Failed, || format!("failed to read {subject}"))?);

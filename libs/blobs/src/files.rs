@@ -2,6 +2,7 @@
 //! open directory, never through a symlink.
 
 mod checkout;
+mod code_names;
 mod code_snapshot;
 mod gaps;
 mod git_index;
@@ -9,6 +10,7 @@ mod ignore_rules;
 mod link_target;
 mod links;
 mod listing_checks;
+mod name_clashes;
 mod placeholder;
 mod root_dir;
 mod scan;
@@ -21,6 +23,7 @@ pub use checkout::{Checkout, CheckoutOptions, PendingDownloads, STAGING_DIR};
 pub use code_snapshot::{scan_checkout, scan_code};
 pub use gaps::FileOrigin;
 pub use link_target::resolve_link;
+pub use name_clashes::check_name_clashes;
 pub use placeholder::{PlaceholderLayer, placeholder_content};
 pub use root_dir::RootDir;
 pub use scan::{
@@ -71,6 +74,11 @@ pub enum FileError {
     /// A name is not valid in a tree.
     #[error(transparent)]
     Name(#[from] NameError),
+    /// The disk takes two names for the same.
+    #[error(
+        "`{first}` and `{second}` differ only in case or Unicode form, and this disk cannot hold both"
+    )]
+    NameClash { first: String, second: String },
     /// A limit was exceeded.
     #[error("{path} exceeds the limit of {limit} {unit}")]
     TooLarge { path: PathBuf, unit: &'static str, limit: u64 },
@@ -89,4 +97,10 @@ pub enum FileError {
     /// The ignore rules could not be read.
     #[error("cannot apply the ignore rules of {0}: {1}")]
     BadIgnoreFile(PathBuf, String),
+}
+
+impl FileError {
+    fn name_clash(first: &str, second: &str) -> Self {
+        Self::NameClash { first: first.to_owned(), second: second.to_owned() }
+    }
 }

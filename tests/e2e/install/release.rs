@@ -15,7 +15,7 @@ pub(crate) fn repository() -> PathBuf {
 pub(crate) fn release() -> Result<&'static Path, String> {
     static RELEASE: OnceLock<Result<tempfile::TempDir, String>> = OnceLock::new();
     let made = RELEASE.get_or_init(|| {
-        for tool in ["dpkg-deb", "strip", "objdump"] {
+        for tool in ["dpkg-deb", "strip", "readelf"] {
             find(tool)?;
         }
         let folder = tempfile::tempdir().expect("a folder");
@@ -24,7 +24,8 @@ pub(crate) fn release() -> Result<&'static Path, String> {
             .arg(BINARY)
             .arg(folder.path())
             .env("LEVEL", "1")
-            // maturin would call cargo. `.ci/full install` tests the wheel.
+            // `.ci/full install` and `.ci/full cross` test these.
+            .env("CROSS", "0")
             .env("WHEEL", "0")
             .output()
             .expect("it starts");

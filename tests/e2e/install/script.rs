@@ -142,6 +142,29 @@ fn install_script_rejects_corrupt_release_and_invalid_arguments() {
 }
 
 #[test]
+fn install_script_picks_the_archive_of_each_system() {
+    let script = repository().join("deploy/install.sh");
+    let cases = [
+        ("Linux x86_64 cli", "runyard-x86_64-linux.tar.gz"),
+        ("Linux aarch64 cli", "runyard-aarch64-linux.tar.gz"),
+        ("Darwin arm64 cli", "runyard-aarch64-macos.tar.gz"),
+        ("Darwin x86_64 cli", "--no-default-features"),
+        ("Darwin arm64 agent", "the agent needs Linux"),
+        ("MINGW64_NT-10.0 x86_64 cli", "WSL"),
+    ];
+    let with_fake_uname = r#"name=$1 cpu=$2; shift 2
+        uname() { if [ "$1" = -s ]; then echo "$name"; else echo "$cpu"; fi; }
+        . "$0""#;
+    for (words, expected) in cases {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", with_fake_uname]).arg(&script).args(words.split(' '));
+        let output = shell.args(["--from", "release", "--dry-run"]).output().expect("a shell");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(text.contains(expected), "{words}: {text}");
+    }
+}
+
+#[test]
 fn deploy_scripts_pass_shellcheck() {
     if let Err(lacks) = find("shellcheck") {
         return skip(format!("shellcheck: {lacks}"));

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt as _};
+use runyard_blobs::files::FileError;
 use runyard_blobs::{
     Downloader, PublishedTree, RelPath, RemoteStore, TransferError, TransferProgress, Uploader,
 };
@@ -317,6 +318,11 @@ pub(super) fn transfer_error(error: TransferError, failure_message: &str) -> Cli
             let error = CliError::from(source);
             let message = format!("{failure_message}: {}", error.message());
             error.with_message(message)
+        }
+        TransferError::File(FileError::NameClash { .. }) => {
+            let help =
+                "rename or leave out one of them, or use a directory on a case-sensitive volume";
+            CliError::new(CliErrorKind::Conflict, failure_message).because(error).help(help)
         }
         TransferError::File(_) | TransferError::Tree(_) => {
             let help = "use `mount:` for data that is symlinked from elsewhere, or .runyardignore to exclude files \

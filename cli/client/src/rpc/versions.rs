@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use runyard_blobs::files::{Checkout, ExcludedEntries, FileError, FileListing};
+use runyard_blobs::files::{Checkout, ExcludedEntries, FileError, FileListing, check_name_clashes};
 use runyard_blobs::{Downloader, PublishedTree, RelPath, TransferError, Tree, TreeFile};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_output::{Progress, bytes, count};
@@ -98,6 +98,7 @@ impl Client {
         }
 
         self.download(progress, "failed to download the files", async |downloader| {
+            check_name_clashes(dest, files.iter().map(|file| file.path.as_str()))?;
             downloader.fetch_files(files, dirs.into_iter().collect(), dest).await.map(drop)
         })
         .await
@@ -177,6 +178,9 @@ pub fn data_transfer_error(error: TransferError, failure_message: &str) -> CliEr
         TransferError::File(
             FileError::NotRegularFile { .. } | FileError::BadLink { .. } | FileError::HardLink(_),
         ) => (Usage, "replace it with a copy, or leave it out with --exclude"),
+        TransferError::File(FileError::NameClash { .. }) => {
+            return transfer_error(error, failure_message);
+        }
         TransferError::File(_) | TransferError::Tree(_) => {
             return CliError::usage(failure_message).because(error);
         }

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use runyard_client::Client;
+use runyard_blobs::files::check_name_clashes;
+use runyard_client::{Client, data_transfer_error};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_output::{Progress, escape_controls};
 use runyard_remote::{RemoteClient, RemoteError, RemoteErrorKind, RemoteManifest};
@@ -51,6 +52,9 @@ pub(super) async fn fetch_remote_files(
     if manifest.files.is_empty() {
         return Ok(());
     }
+
+    check_name_clashes(dir, manifest.files.iter().map(|file| file.path.as_str()))
+        .map_err(|error| data_transfer_error(error.into(), "failed to download the files"))?;
 
     let bar = progress.byte_bar("downloading");
     let done_bytes = AtomicU64::new(0);

@@ -3,8 +3,8 @@
 //! The C library's allocator took over a quarter of a busy coordinator's time and did not release
 //! memory after a load spike. mimalloc is as fast as jemalloc but uses more memory.
 //!
-//! jemalloc's page size is fixed at build time, so cross-building for ARM hosts with 64 KiB pages
-//! needs `JEMALLOC_SYS_WITH_LG_PAGE=16`.
+//! jemalloc's page size is fixed at build time, so `.cargo/config.toml` sets it to the largest that
+//! Arm hosts have.
 #![expect(
     unsafe_code,
     reason = "jemalloc is configured through an exported symbol, and the C allocator through an FFI call"

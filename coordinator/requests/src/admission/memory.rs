@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use nix::unistd::{SysconfVar, sysconf};
+
 /// The limit assumed if the system reports none: that of a small machine.
 const ASSUMED_BYTES: u64 = 2 << 30;
-const PAGE_BYTES: u64 = 4_096;
 
 /// Returns the memory limit in bytes: the machine's total memory or this process's lowest cgroup
 /// limit, whichever is smaller.
@@ -51,7 +52,8 @@ pub(super) fn used() -> Option<u64> {
     let text = fs_err::read_to_string("/proc/self/statm").ok()?;
     let mut pages = text.split(' ').skip(1).map_while(|word| word.parse::<u64>().ok());
     let (resident, shared) = (pages.next()?, pages.next()?);
-    Some(resident.saturating_sub(shared) * PAGE_BYTES)
+    let page_bytes = u64::try_from(sysconf(SysconfVar::PAGE_SIZE).ok()??).ok()?;
+    Some(resident.saturating_sub(shared) * page_bytes)
 }
 
 #[cfg(test)]

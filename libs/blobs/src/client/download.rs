@@ -14,7 +14,7 @@ use super::download_lane::{DownloadContext, DownloadJob, FailedDownload, LanePla
 use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError};
 use crate::cache::{BlobCache, object_id};
 use crate::chunk::Chunk;
-use crate::files::{FileError, RootDir, reflink_file};
+use crate::files::{FileError, RootDir, check_name_clashes, reflink_file};
 use crate::tree::{RelPath, Tree, TreeFile, TreeLimits, TreeLink, TreeWalk};
 
 /// Number of files written concurrently. A lane is one chunk stream and the thread that writes it.
@@ -109,10 +109,12 @@ impl Downloader {
 
     /// Writes the tree at `root` into the directory `dest`, creating it if necessary.
     ///
-    /// Fails if a file already exists. After an error, the caller must remove what was written; it
-    /// contains only verified data.
+    /// Fails if a file already exists, or the disk would take two names for the same. After an error,
+    /// the caller must remove what was written; it contains only verified data.
     pub async fn fetch(&self, root: Digest, dest: &Path) -> Result<FetchedTree, TransferError> {
-        let tree = self.tree(root).await?;
+        let (tree, dir) = (self.tree(root).await?, dest.to_owned());
+        let check = move || check_name_clashes(&dir, tree.entry_paths()).map(|()| tree);
+        let tree = blocking(check).await??;
         self.fetch_tree(&tree, &RelPath::default(), dest).await
     }
 

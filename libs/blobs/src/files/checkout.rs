@@ -13,7 +13,7 @@ use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use self::compare::{DirectoryDifference, verified_prefix};
-use super::{FileError, RootDir};
+use super::{FileError, RootDir, check_name_clashes};
 use crate::tree::{RelPath, Tree, TreeFile};
 
 /// The name of the staging directory. It exists only while a checkout is unfinished.
@@ -64,18 +64,15 @@ impl Checkout {
     /// paths count as extra. A file that has a size but no chunks differs from every local file.
     ///
     /// # Errors
-    /// Fails with [`FileError::WouldOverwrite`] if `options` do not allow a necessary replacement.
+    /// Fails with [`FileError::WouldOverwrite`] if `options` do not allow a necessary replacement,
+    /// and with [`FileError::NameClash`] if the disk would take two names for the same.
     pub fn plan(
         tree: Tree,
         dest: &Path,
         is_selected: &dyn Fn(&str) -> bool,
         options: &CheckoutOptions,
     ) -> Result<Self, FileError> {
-        let paths = tree.dirs.iter().chain(tree.files.iter().map(|file| &file.path));
-        if paths
-            .chain(tree.links.iter().map(|link| &link.path))
-            .any(|path| path.as_str() == STAGING_DIR)
-        {
+        if tree.entry_paths().any(|path| path == STAGING_DIR) {
             return Err(crate::tree::NameError::NotAName(STAGING_DIR.to_owned()).into());
         }
 
@@ -88,6 +85,9 @@ impl Checkout {
         }
 
         let difference = DirectoryDifference::compute(&tree, &dest, is_selected, options)?;
+        let kept = difference.kept_neighbours.iter().map(RelPath::as_str).chain([STAGING_DIR]);
+        check_name_clashes(dest.path(), tree.entry_paths().chain(kept))?;
+
         let mut refused = Vec::new();
         if !options.overwrite {
             refused.extend(difference.replaced_files.iter().chain(&difference.files_in_the_way));

@@ -1,13 +1,14 @@
 //! Lists the files of a code snapshot: what git tracks or does not ignore, without what
 //! `.runyardignore` names.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::sys::stat::SFlag;
 
-use super::ignore_rules::IgnoreRules;
+use super::code_names::DirectoryNames;
+use super::ignore_rules::{CodeSource, IgnoreRules};
 use super::scan::{file_kind, non_regular_file_kind, parse_name};
 use super::{FileError, FileListing, RootDir, ScanLimits, ScannedFile, links};
 use crate::tree::RelPath;
@@ -24,16 +25,17 @@ const ALWAYS_IGNORED: [&str; 2] = [".git", ".runyard"];
 /// A symlink to something in the snapshot becomes a copy of its target. Other symlinks and special
 /// files are omitted and reported in [`FileListing::skipped`].
 pub fn scan_code(dir: &Path, limits: ScanLimits) -> Result<FileListing, FileError> {
-    scan(dir, limits, false)
+    let is_mac = cfg!(target_os = "macos");
+    scan(dir, limits, if is_mac { CodeSource::MacWorkTree } else { CodeSource::WorkTree })
 }
 
 /// Lists the code in a directory of a fresh checkout, as [`scan_code`] would in a clone. Every file
 /// there is tracked, so git is not run.
 pub fn scan_checkout(dir: &Path, limits: ScanLimits) -> Result<FileListing, FileError> {
-    scan(dir, limits, true)
+    scan(dir, limits, CodeSource::Commit)
 }
 
-fn scan(dir: &Path, limits: ScanLimits, all_tracked: bool) -> Result<FileListing, FileError> {
+fn scan(dir: &Path, limits: ScanLimits, source: CodeSource) -> Result<FileListing, FileError> {
     let mut listing = FileListing::new(RootDir::open(dir)?);
     let list_error =
         |path: &Path, source| FileError::Io { operation: "list", path: path.into(), source };
@@ -42,10 +44,8 @@ fn scan(dir: &Path, limits: ScanLimits, all_tracked: bool) -> Result<FileListing
 
     let mut bytes = 0_u64;
     let mut found_links = Vec::new();
-    let mut pending_dirs = vec![(
-        root.clone(),
-        IgnoreRules::inherited_by(&root, all_tracked, &mut listing.git_errors)?,
-    )];
+    let mut pending_dirs =
+        vec![(root.clone(), IgnoreRules::inherited_by(&root, source, &mut listing.git_errors)?)];
     while let Some((folder, mut rules)) = pending_dirs.pop() {
         let entries = std::fs::read_dir(&folder).and_then(Iterator::collect);
         let entries: Vec<std::fs::DirEntry> =
@@ -55,8 +55,8 @@ fn scan(dir: &Path, limits: ScanLimits, all_tracked: bool) -> Result<FileListing
         }
 
         rules.enter(&folder, &mut listing.git_errors)?;
-        for entry in entries {
-            let full_path = entry.path();
+        let paths = entry_paths(&folder, &entries, &rules, source, &root)?;
+        for (entry, full_path) in entries.iter().zip(paths) {
             if ALWAYS_IGNORED.iter().any(|ignored| entry.file_name() == *ignored) {
                 continue;
             }
@@ -91,7 +91,9 @@ fn scan(dir: &Path, limits: ScanLimits, all_tracked: bool) -> Result<FileListing
                 let (path, limit) = (dir.to_owned(), limits.bytes);
                 return Err(FileError::TooLarge { path, unit: "bytes of code", limit });
             }
-            listing.files.push(ScannedFile::new(path, &stat));
+            let mut file = ScannedFile::new(path, &stat);
+            file.executable = rules.is_executable(&full_path).unwrap_or(file.executable);
+            listing.files.push(file);
             let extra_entries = 0;
             listing.check_entry_limit(&limits, extra_entries)?;
         }
@@ -102,6 +104,45 @@ fn scan(dir: &Path, limits: ScanLimits, all_tracked: bool) -> Result<FileListing
     links::resolve(&mut listing, dir, &found_links, &limits)?;
     listing.skipped.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(listing)
+}
+
+/// Returns the path of each entry of `folder`, spelled as in a clone on Linux. Fails if the disk has
+/// one entry for two tracked names, because the snapshot would lack one of them.
+fn entry_paths(
+    folder: &Path,
+    entries: &[std::fs::DirEntry],
+    rules: &IgnoreRules,
+    source: CodeSource,
+    root: &Path,
+) -> Result<Vec<PathBuf>, FileError> {
+    let listed: Vec<_> = entries.iter().map(std::fs::DirEntry::file_name).collect();
+    let exists = |name: &str| folder.join(name).symlink_metadata().is_ok();
+    let listed_names = listed.iter().filter_map(|name| name.to_str()).collect();
+    let names = DirectoryNames::new(listed_names, rules.tracked_names(folder), &exists);
+
+    let is_included = |path: &PathBuf| {
+        if path.is_dir() {
+            rules.for_subdirectory(path).is_some()
+        } else {
+            rules.includes_file(path)
+        }
+    };
+    for (first, second) in names.merged_pairs() {
+        let pair = [folder.join(first), folder.join(second)];
+        if pair.iter().any(is_included) {
+            let [first, second] = pair
+                .each_ref()
+                .map(|path| path.strip_prefix(root).unwrap_or(path).to_string_lossy());
+            return Err(FileError::name_clash(&first, &second));
+        }
+    }
+
+    let path_of = |name: &OsString| {
+        let text = name.to_str().filter(|_| source == CodeSource::MacWorkTree);
+        let spelling = text.and_then(|text| names.name_in_clone(text));
+        spelling.map_or_else(|| folder.join(name), |spelling| folder.join(spelling))
+    };
+    Ok(listed.iter().map(path_of).collect())
 }
 
 fn rel_path(path: &OsStr) -> Result<RelPath, FileError> {
@@ -231,6 +272,38 @@ mod tests {
         let listing = scan_code(&top, ScanLimits::default()).expect("lists");
         assert_eq!(listing.missing_submodules, [RelPath::parse("vendor").expect("a path")]);
         assert_eq!(listing.git_errors, [""; 0]);
+    }
+
+    #[test]
+    fn work_tree_on_macos_is_listed_like_its_clone_on_linux() {
+        use std::os::unix::fs::PermissionsExt as _;
+
+        let dir = tempfile::tempdir().expect("a directory");
+        let set_mode = |name: &str, mode| {
+            let permissions = std::fs::Permissions::from_mode(mode);
+            fs_err::set_permissions(dir.path().join(name), permissions).expect("sets");
+        };
+        let files = |source| {
+            let listing = scan(dir.path(), ScanLimits::default(), source).expect("lists");
+            Vec::from_iter(listing.files.into_iter().map(|file| (file.path, file.executable)))
+        };
+        write(dir.path(), &[("run.sh", ""), ("src/a.py", ""), ("src/._committed", "")]);
+        set_mode("run.sh", 0o755);
+        commit_all(dir.path());
+        let clone = files(CodeSource::WorkTree);
+
+        write(dir.path(), &[(".DS_Store", ""), ("src/.DS_Store", ""), ("src/._a.py", "")]);
+        assert_eq!(files(CodeSource::MacWorkTree), clone);
+        set_mode("run.sh", 0o644);
+        set_mode("src/a.py", 0o755);
+        assert_ne!(files(CodeSource::MacWorkTree), clone, "a changed mode is a change");
+        git(dir.path(), &["config", "core.fileMode", "false"]);
+        assert_eq!(files(CodeSource::MacWorkTree), clone);
+
+        // Linux takes the files as they are.
+        let on_linux = files(CodeSource::WorkTree);
+        assert_eq!(on_linux.len(), clone.len() + 3);
+        assert!(on_linux.contains(&(RelPath::parse("src/a.py").expect("a path"), true)));
     }
 
     #[test]

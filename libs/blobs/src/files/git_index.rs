@@ -1,15 +1,22 @@
 //! Asks the system's git which files a repository tracks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The entries of one repository's index, by absolute path, and whether each is a submodule.
+/// The entries of one repository's index, by absolute path.
 #[derive(Debug, Default)]
-pub(super) struct TrackedPaths(BTreeMap<PathBuf, bool>);
+pub(super) struct TrackedPaths(BTreeMap<PathBuf, EntryMode>);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum EntryMode {
+    Submodule,
+    Executable,
+    Other,
+}
 
 impl TrackedPaths {
     /// Lists the entries below `dir` in the work tree at `work_tree`. The error has git's own
@@ -18,8 +25,12 @@ impl TrackedPaths {
         let output = git(work_tree, dir, &["ls-files", "-z", "--stage"])?;
         let entries = output.split(|&byte| byte == 0).filter_map(|record| {
             let path = &record[record.iter().position(|&byte| byte == b'\t')? + 1..];
-            let is_submodule = record.starts_with(b"160000 ");
-            Some((dir.join(OsStr::from_bytes(path)), is_submodule))
+            let mode = match record.get(..6)? {
+                b"160000" => EntryMode::Submodule,
+                b"100755" => EntryMode::Executable,
+                _ => EntryMode::Other,
+            };
+            Some((dir.join(OsStr::from_bytes(path)), mode))
         });
         Ok(Self(entries.collect()))
     }
@@ -31,8 +42,26 @@ impl TrackedPaths {
     }
 
     pub(super) fn is_submodule(&self, path: &Path) -> bool {
-        self.0.get(path) == Some(&true)
+        self.0.get(path) == Some(&EntryMode::Submodule)
     }
+
+    /// Returns `None` unless `path` is tracked.
+    pub(super) fn is_executable(&self, path: &Path) -> Option<bool> {
+        self.0.get(path).map(|mode| *mode == EntryMode::Executable)
+    }
+
+    /// Returns the names of the tracked files and directories in `dir`.
+    pub(super) fn names_in(&self, dir: &Path) -> BTreeSet<&str> {
+        let following = self.0.range::<Path, _>((Bound::Excluded(dir), Bound::Unbounded));
+        let below = following.map_while(|(path, _)| path.strip_prefix(dir).ok());
+        below.filter_map(|path| path.iter().next()?.to_str()).collect()
+    }
+}
+
+/// Returns whether git ignores the executable bits in the work tree, as on a disk that has none.
+pub(super) fn ignores_file_modes(work_tree: &Path) -> bool {
+    git(work_tree, work_tree, &["config", "--bool", "core.fileMode"])
+        .is_ok_and(|output| output == b"false\n")
 }
 
 /// Returns the path of the `info/exclude` file of the work tree at `work_tree`.

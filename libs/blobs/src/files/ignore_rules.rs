@@ -1,15 +1,29 @@
 //! Decides which entries of a directory belong to a code snapshot.
 
+use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::rc::Rc;
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
 use super::FileError;
-use super::git_index::{TrackedPaths, exclude_file};
+use super::git_index::{TrackedPaths, exclude_file, ignores_file_modes};
 
 /// Runyard's own ignore file. A `!pattern` in it re-includes files that git ignores.
 const IGNORE_FILE: &str = ".runyardignore";
+
+/// The kind of directory that a snapshot is made of.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum CodeSource {
+    /// A fresh checkout. Every file is tracked, so git and its ignore files are not consulted.
+    Commit,
+    #[default]
+    WorkTree,
+    /// A work tree on macOS. What that system adds or changes by itself is undone, so that the
+    /// snapshot equals that of a clone on Linux.
+    MacWorkTree,
+}
 
 /// The rules in force in one directory. All paths are absolute and canonical.
 #[derive(Debug, Clone, Default)]
@@ -22,17 +36,20 @@ pub(super) struct IgnoreRules {
     tracked: Option<Rc<TrackedPaths>>,
     /// Whether git ignores this directory, which is entered only for its tracked files.
     is_git_ignored: bool,
+    source: CodeSource,
+    /// Whether the index, and not the disk, says which tracked files are executable.
+    has_modes_in_index: bool,
 }
 
 impl IgnoreRules {
     /// Returns the rules that `dir` inherits from the directories up to its repository's root.
-    /// With `all_tracked`, git and its ignore files are not consulted.
     pub(super) fn inherited_by(
         dir: &Path,
-        all_tracked: bool,
+        source: CodeSource,
         git_errors: &mut Vec<String>,
     ) -> Result<Self, FileError> {
-        let mut rules = Self { tracked: (!all_tracked).then(Rc::default), ..Self::default() };
+        let tracked = (source != CodeSource::Commit).then(Rc::default);
+        let mut rules = Self { tracked, source, ..Self::default() };
         let work_tree = dir.ancestors().find(|ancestor| is_repository(ancestor));
         let Some(work_tree) = work_tree.filter(|work_tree| *work_tree != dir) else {
             return Ok(rules);
@@ -75,14 +92,25 @@ impl IgnoreRules {
         self.tracked.as_ref().is_none_or(|tracked| tracked.is_submodule(path))
     }
 
+    /// Returns the names that git tracks in `dir`.
+    pub(super) fn tracked_names(&self, dir: &Path) -> BTreeSet<&str> {
+        self.tracked.as_ref().map(|tracked| tracked.names_in(dir)).unwrap_or_default()
+    }
+
+    /// Returns whether the file at `path` is executable, if its own mode does not tell.
+    pub(super) fn is_executable(&self, path: &Path) -> Option<bool> {
+        self.tracked.as_ref().filter(|_| self.has_modes_in_index)?.is_executable(path)
+    }
+
     /// Returns `None` to leave `path` out. Otherwise returns whether git ignores it, so that it is
     /// included only because it is tracked.
     fn check(&self, path: &Path, is_dir: bool) -> Option<bool> {
         if let Some(is_ignored) = innermost_match(&self.runyard_files, path, is_dir) {
             return (!is_ignored).then_some(false);
         }
-        let is_ignored =
-            self.is_git_ignored || innermost_match(&self.git_files, path, is_dir) == Some(true);
+        let is_ignored = self.is_git_ignored
+            || self.source == CodeSource::MacWorkTree && is_finder_file(path)
+            || innermost_match(&self.git_files, path, is_dir) == Some(true);
         let is_tracked = || self.tracked.as_ref().is_none_or(|tracked| tracked.covers(path));
         (!is_ignored || is_tracked()).then_some(is_ignored)
     }
@@ -99,6 +127,8 @@ impl IgnoreRules {
             TrackedPaths::default()
         }));
 
+        self.has_modes_in_index =
+            self.source == CodeSource::MacWorkTree && ignores_file_modes(work_tree);
         self.is_git_ignored = false;
         self.git_files.clear();
         if let Some(file) = exclude_file(work_tree) {
@@ -114,6 +144,11 @@ impl IgnoreRules {
         }
         Ok(())
     }
+}
+
+/// Returns whether macOS keeps a folder's view settings or another file's attributes at `path`.
+fn is_finder_file(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name == ".DS_Store" || name.as_bytes().starts_with(b"._"))
 }
 
 fn is_repository(dir: &Path) -> bool {

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat, openat2};
+use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::{Mode, SFlag, mkdirat};
 
+use super::syscalls::open_beneath;
 use super::{FileError, placeholder_content};
 use crate::tree::RelPath;
 
@@ -19,8 +20,8 @@ pub struct RootDir {
     path: PathBuf,
 }
 
-/// Set if `openat2` is unavailable (kernels before 5.6, some sandboxes). Paths are then opened one
-/// component at a time.
+/// Set if `openat2` is unavailable (macOS, kernels before 5.6, some sandboxes). Paths are then opened
+/// one component at a time.
 static NO_OPENAT2: AtomicBool = AtomicBool::new(false);
 
 const READ_ONLY: OFlag = OFlag::O_RDONLY.union(OFlag::O_CLOEXEC);
@@ -53,7 +54,7 @@ impl RootDir {
     }
 
     /// Returns a `/proc/self/fd` path that refers to this directory even if its original path has
-    /// been replaced. Valid while `self` is alive.
+    /// been replaced. Valid while `self` is alive, and only on Linux.
     pub fn proc_fd_path(&self) -> PathBuf {
         // The trailing dot keeps the descriptor from being the last component, which would be
         // rejected as a symlink.
@@ -191,11 +192,7 @@ impl RootDir {
         let opened = if NO_OPENAT2.load(Ordering::Relaxed) {
             self.open_stepwise(path, flags, mode)
         } else {
-            let resolve = ResolveFlag::RESOLVE_BENEATH
-                | ResolveFlag::RESOLVE_NO_SYMLINKS
-                | ResolveFlag::RESOLVE_NO_MAGICLINKS;
-            let how = OpenHow::new().flags(flags).mode(mode).resolve(resolve);
-            match openat2(&self.fd, text, how) {
+            match open_beneath(&self.fd, text, flags, mode) {
                 Err(Errno::ENOSYS | Errno::EPERM) => {
                     let opened = self.open_stepwise(path, flags, mode);
                     if opened.is_ok() {
@@ -276,6 +273,28 @@ mod tests {
         assert!(root.create_dir(&path("in/link/x")).is_err());
         assert_eq!(std::fs::read_dir(outside.path()).expect("lists").count(), 1);
         assert!(RootDir::open(&dir.path().join("in/link")).is_err());
+    }
+
+    #[test]
+    fn stepwise_open_creates_and_reads_only_below_the_root() {
+        let dir = tempfile::tempdir().expect("a directory");
+        fs_err::create_dir_all(dir.path().join("a/b")).expect("creates");
+        symlink("b", dir.path().join("a/link")).expect("links");
+        symlink("absent", dir.path().join("a/dangling")).expect("links");
+        let root = RootDir::open(dir.path()).expect("opens");
+        let create = |text| {
+            let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL;
+            root.open_stepwise(&path(text), flags, Mode::S_IRWXU).map(drop)
+        };
+
+        assert_eq!(create("a/b/new"), Ok(()));
+        assert_eq!(create("a/b/new"), Err(Errno::EEXIST));
+        assert_eq!(create("a/dangling"), Err(Errno::EEXIST));
+        assert_eq!(create("a/link/other"), Err(Errno::ELOOP));
+        assert_eq!(create("a/absent/new"), Err(Errno::ENOENT));
+        for text in ["", "a/b", "a/b/new"] {
+            root.open_stepwise(&path(text), READ_ONLY, Mode::empty()).expect(text);
+        }
     }
 
     #[test]

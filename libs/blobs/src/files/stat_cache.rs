@@ -29,7 +29,8 @@ impl FileStat {
     pub(super) fn from_raw(stat: &RawStat) -> Self {
         let nanos = |secs: i64, ns: i64| secs.saturating_mul(1_000_000_000).saturating_add(ns);
         Self {
-            dev: stat.st_dev,
+            // The type differs between systems.
+            dev: stat.st_dev as _,
             ino: stat.st_ino,
             size: u64::try_from(stat.st_size).unwrap_or(0),
             modified_ns: nanos(stat.st_mtime, stat.st_mtime_nsec),

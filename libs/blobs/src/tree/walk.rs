@@ -65,6 +65,13 @@ impl Tree {
         self.files.iter().map(|file| file.size).sum()
     }
 
+    /// Iterates over the paths of all directories, files and links.
+    pub(crate) fn entry_paths(&self) -> impl Iterator<Item = &str> {
+        let files = self.files.iter().map(|file| &file.path);
+        let links = self.links.iter().map(|link| &link.path);
+        self.dirs.iter().chain(files).chain(links).map(RelPath::as_str)
+    }
+
     /// Returns the file at `path`, if any.
     pub fn file(&self, path: &RelPath) -> Option<&TreeFile> {
         self.files.binary_search_by(|file| file.path.cmp(path)).ok().map(|index| &self.files[index])

@@ -1,6 +1,7 @@
 //! Packs and unpacks tar archives of one file or directory for `runyard cp`. Archives from a worker
 //! are untrusted and are validated while unpacking.
 
+use std::collections::HashSet;
 use std::io::{Read, Write};
 use std::path::{Component, Path, PathBuf};
 
@@ -46,6 +47,7 @@ impl UnpackedArchive {
         let unpacked = Self { top, folder: folder.clone() };
 
         let mut archive = Archive::new(reader);
+        let mut written = HashSet::new();
         for entry in archive.entries().context(CliErrorKind::Failed, error_message)? {
             let mut entry = entry.context(CliErrorKind::Failed, error_message)?;
             let path = entry.path().context(CliErrorKind::Failed, error_message)?.into_owned();
@@ -67,6 +69,7 @@ impl UnpackedArchive {
                     | EntryType::Link
             );
             if is_copied {
+                claim_path(&folder, &path, &mut written)?;
                 // `unpack_in` also refuses to write through a link that leads out of the directory.
                 entry
                     .unpack_in(&folder)
@@ -93,6 +96,24 @@ impl Drop for UnpackedArchive {
         // Best effort: a leftover directory is recognizable by its `.runyard-cp-` prefix.
         let _ = fs_err::remove_dir_all(&self.folder);
     }
+}
+
+/// Adds `path` and its parents to the paths `written` below `folder`. Fails if a new one exists
+/// already, which means that the disk takes it for another.
+fn claim_path(folder: &Path, path: &Path, written: &mut HashSet<PathBuf>) -> Result<()> {
+    let mut entry = PathBuf::new();
+    for part in path.components().filter(|part| *part != Component::CurDir) {
+        entry.push(part);
+        if written.insert(entry.clone()) && folder.join(&entry).symlink_metadata().is_ok() {
+            let message = format!(
+                "{entry:?} and another name differ only in case or Unicode form, and this disk \
+                 cannot hold both; nothing was copied"
+            );
+            return Err(CliError::new(CliErrorKind::Conflict, message)
+                .help("copy them one by one, or to a directory on a case-sensitive volume"));
+        }
+    }
+    Ok(())
 }
 
 /// Returns `true` if `path` is `name` or lies inside it, and is relative with no `..` components.
@@ -154,6 +175,22 @@ mod tests {
         assert!(to.join("link").is_symlink());
         let entry_count = fs_err::read_dir(here.path()).expect("listed").count();
         assert_eq!(entry_count, 2, "only the two");
+    }
+
+    #[test]
+    fn name_that_the_disk_takes_for_an_earlier_one_is_refused() {
+        let here = tempfile::tempdir().expect("a folder");
+        let mut written = HashSet::new();
+        let mut claim = |path: &str| claim_path(here.path(), Path::new(path), &mut written);
+        claim("./out/cat/1").expect("is new");
+        fs_err::create_dir_all(here.path().join("out/cat")).expect("made");
+        claim("out/cat/2").expect("its folder is known");
+        claim("out/CAT/3").expect("this disk tells them apart");
+
+        // A disk that ignores case finds the folder under this name too.
+        std::os::unix::fs::symlink("cat", here.path().join("out/Cat")).expect("linked");
+        let error = claim("out/Cat/1").expect_err("would overwrite");
+        assert!(error.message().starts_with("\"out/Cat\" and another"), "{}", error.message());
     }
 
     #[test]

@@ -34,6 +34,8 @@ pub(super) struct DirectoryDifference {
     pub(super) extra_files: Vec<PathBuf>,
     /// The selected directories that the tree lacks, parents first.
     pub(super) extra_dirs: Vec<PathBuf>,
+    /// The entries in the tree's directories that the tree lacks, and that may outlast the checkout.
+    pub(super) kept_neighbours: Vec<RelPath>,
 }
 
 impl DirectoryDifference {
@@ -96,10 +98,16 @@ impl DirectoryDifference {
                     }
                     (.., true) if is_dir => pending_dirs.push((local_path, true)),
                     (.., true) => difference.files_in_the_way.push(path),
-                    _ if name == STAGING_DIR
-                        || TOOL_ENTRIES.iter().any(|tool_entry| name == *tool_entry) => {}
+                    _ if name == STAGING_DIR => {}
+                    _ if TOOL_ENTRIES.iter().any(|tool_entry| name == *tool_entry) => {
+                        difference.kept_neighbours.extend(is_in_tree.then_some(path));
+                    }
                     _ => {
-                        if is_selected(&local_path.to_string_lossy()) {
+                        let is_extra = is_selected(&local_path.to_string_lossy());
+                        if is_in_tree && (is_dir || !is_extra || !options.delete) {
+                            difference.kept_neighbours.push(path);
+                        }
+                        if is_extra {
                             let list = if is_dir {
                                 &mut difference.extra_dirs
                             } else {
