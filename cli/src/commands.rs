@@ -16,6 +16,7 @@ mod admin {
     pub(super) mod nodes;
     pub(super) mod quota;
     pub(super) mod secrets;
+    pub(super) mod sso;
     pub(super) mod storage;
     pub(super) mod token;
     pub(super) mod user;
@@ -25,8 +26,10 @@ mod ci {
     //! Connected repositories, and approvals of runs and stages.
 
     pub(super) mod approve;
+    pub(super) mod pipelines;
     pub(super) mod reject;
     pub(super) mod repos;
+    mod schedules;
     mod stage_decision;
     pub(super) mod triggers;
 }
@@ -126,6 +129,7 @@ mod setup {
     pub(super) mod context;
     pub(super) mod login;
     pub(super) mod logout;
+    mod sso_login;
     pub(super) mod version;
     pub(super) mod whoami;
 }
@@ -219,7 +223,8 @@ verbs! {
         /// Retry the parts of a run that did not succeed
         ///
         /// The code and parameters stay the same. If the code has changed, use `runyard run`: it
-        /// starts a new run, which takes unchanged stages from the cache.
+        /// starts a new run, which takes unchanged stages from the cache. To change only parameters,
+        /// use `runyard run --repeat RUN -p KEY=VALUE`.
         #[command(visible_alias = "rerun")]
         Retry => runs::retry,
         /// Permanently delete finished runs
@@ -254,6 +259,8 @@ verbs! {
     "Start runs from git" {
         /// Manage the repositories whose pushes and pull requests start runs
         Repos => ci::repos,
+        /// List pipelines with their triggers, next firing and last result
+        Pipelines => ci::pipelines,
         /// Show or remove the triggers with which new data starts runs
         Triggers => ci::triggers,
         /// Approve a waiting stage, a fork's run, or a pull request's changes to its gates
@@ -320,6 +327,9 @@ verbs! {
     }
     "Set up this client" {
         /// Log in to a cluster
+        ///
+        /// The token comes from RUNYARD_TOKEN, stdin or a prompt. If the cluster has single sign-on, the
+        /// prompt shows a link, and also takes the code to which the link leads.
         Login => setup::login,
         /// Remove a context and its token
         Logout => setup::logout,
@@ -339,6 +349,8 @@ verbs! {
         User => admin::user,
         /// Manage tokens of users, agents and coordinators
         Token => admin::token,
+        /// Set up single sign-on, and map groups to roles
+        Sso => admin::sso,
         /// Manage secrets for stages
         Secrets => admin::secrets,
         /// Manage the resource quotas of projects

@@ -6,6 +6,7 @@ mod deployments;
 mod fleet;
 mod gate;
 mod hostile_text;
+mod pipelines;
 mod registry;
 mod releases;
 mod run;

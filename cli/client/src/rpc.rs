@@ -146,6 +146,12 @@ impl Client {
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
+    /// Returns the service client for pipelines, and for runs at a ref and repeats.
+    pub fn pipelines(&self) -> v1::pipelines_client::PipelinesClient<AuthChannel> {
+        v1::pipelines_client::PipelinesClient::new(self.authenticated_channel())
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
     /// Returns the service client for connected repositories and approvals of their runs.
     pub fn repositories(&self) -> v1::repositories_client::RepositoriesClient<AuthChannel> {
         v1::repositories_client::RepositoriesClient::new(self.authenticated_channel())

@@ -172,6 +172,7 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("datasets alias", vec!["datasets", "alias", "rows@train", "1"], 0),
         ("datasets alias", vec!["datasets", "alias", "rows@train", "--remove"], 0),
         ("lineage", vec!["lineage", "tiny@1"], 0),
+        ("pipelines", vec!["pipelines"], 0),
         ("triggers ls", vec!["triggers", "ls"], 0),
         ("storage du", vec!["storage", "du"], 0),
         ("storage why", vec!["storage", "why", "rows@1"], 0),
@@ -212,6 +213,7 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("token ls", vec!["token", "ls"], 0),
         ("user set", vec!["user", "set", "eve", "--role", "viewer", "--all-projects"], 0),
         ("user ls", vec!["user", "ls"], 0),
+        ("sso get", vec!["sso", "get"], 0),
         ("user rm", vec!["user", "rm", "eve"], 0),
         ("audit", vec!["audit", "--user", "admin"], 0),
         ("cert ls", vec!["cert", "ls"], 0),
@@ -297,6 +299,10 @@ fn each_command_prints_one_json_document_with_api_version() {
         // The value comes from stdin, which is empty here.
         ("secrets set", vec!["secrets", "set", "KEY"], 3),
         ("secrets rm", vec!["secrets", "rm", "KEY"], 5),
+        // There is no identity provider; tests/e2e/sso reads the documents.
+        ("sso set", vec!["sso", "set"], 3),
+        ("sso map", vec!["sso", "map", "ml", "--role", "viewer", "--all-projects"], 6),
+        ("sso off", vec!["sso", "off"], 6),
         ("triggers rm", vec!["triggers", "rm", "none"], 5),
         ("reproduce", vec!["reproduce", "none@1"], 5),
         ("repos ls", vec!["repos", "ls"], 0),

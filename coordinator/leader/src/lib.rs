@@ -42,6 +42,7 @@ pub mod permissions;
 pub mod preparation;
 pub mod push;
 pub mod release;
+pub mod repeat;
 pub mod replay;
 mod replica_drain;
 pub mod reports;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use runyard_pipeline::Pipeline;
+use runyard_pipeline::{Pipeline, Stage, StageKind};
 use runyard_state::entity::{Approval, ManualStart, Run, RunPolicy, TriggerEvent};
+use runyard_types::RunName;
 
 /// Returns `run` as its repeat starts: with `changed_params`, and without the right to promote. Its
 /// code may be older than the newest release, and nothing says that a person wants it back.
@@ -39,6 +40,30 @@ pub fn repeating_run(run: &Run, changed_params: &BTreeMap<String, String>) -> Re
     };
 
     Ok(Run { pipeline: Arc::new(pipeline), params, policy, ..run.clone() })
+}
+
+/// Warns of the stages that may publish something by their own command, which the repeat cannot prevent.
+pub fn repeat_warnings(pipeline: &Pipeline, earlier: &RunName) -> Vec<String> {
+    let is_for_some_commits = |stage: &Stage| {
+        let condition = stage.condition.as_deref().unwrap_or_default();
+        matches!(stage.kind, StageKind::Task)
+            && (condition.contains("trigger.") || condition.contains("git."))
+    };
+
+    let warning = |stage: &Stage| {
+        let name = &stage.name;
+        if stage.lease.is_some() {
+            Some(format!("exclusive stage {name} may run again, with the code of {earlier}"))
+        } else {
+            is_for_some_commits(stage).then(|| {
+                format!(
+                    "stage {name} may run again, with the code of {earlier}, because its `if:` sees \
+                     that run's trigger and commit; if it publishes anything, cancel this run"
+                )
+            })
+        }
+    };
+    pipeline.stages.iter().filter_map(warning).collect()
 }
 
 fn check_repeatable(run: &Run) -> Result<(), String> {
@@ -110,6 +135,19 @@ mod tests {
         assert_eq!(repeat.policy.no_promote.as_deref(), Some("the run repeats p-1"));
         assert!(change("depth", "deep").is_err_and(|error| error.contains("depth")));
         assert!(change("width", "4").is_err_and(|error| error.contains("width")));
+    }
+
+    #[test]
+    fn stage_that_runs_only_for_a_push_gets_a_warning() {
+        let mut env = StateFixture::finalized();
+        env.submit(
+            "version: 2\nname: p\nstages:\n  train: { run: x }\n  \
+             publish: { run: x, if: \"trigger.kind == 'push'\" }\n",
+        );
+        let run = submitted(&env);
+
+        let warnings = repeat_warnings(&run.pipeline, &run.name);
+        assert!(matches!(&warnings[..], [it] if it.starts_with("stage publish may run again")));
     }
 
     #[test]

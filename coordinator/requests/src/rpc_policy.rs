@@ -390,6 +390,23 @@ pub static RPCS: &[RpcPolicy] = &[
         .exempt_from_memory_limit()
         .subject_field(2)
         .audited(),
+    users("/runyard.v1.Pipelines/List", Viewer, RoleScope::Project).browser(),
+    // It makes the leader fetch from the git server.
+    users("/runyard.v1.Pipelines/GetParameters", Submitter, RoleScope::Project).browser(),
+    // The service sets the audit subject of these two to the new run. Only an operator's run may promote.
+    users("/runyard.v1.Pipelines/Start", Submitter, RoleScope::Project)
+        .browser()
+        .audited()
+        .audit_fields(&[
+            AuditField::Text(2, "repository"),
+            AuditField::Text(3, "file"),
+            AuditField::Text(4, "ref"),
+            AuditField::Flag(6, "no_promote"),
+        ]),
+    users("/runyard.v1.Pipelines/Repeat", Submitter, RoleScope::Project)
+        .browser()
+        .audited()
+        .audit_fields(&[AuditField::Text(2, "run")]),
     // The service requires an admin of all projects for a local path, and adds the URL to the audit
     // record once it is known to hold no credentials.
     users("/runyard.v1.Repositories/AddRepository", Admin, RoleScope::Project)
@@ -550,6 +567,21 @@ pub static RPCS: &[RpcPolicy] = &[
         .exempt_from_memory_limit()
         .subject_field(1)
         .audited(),
+    users("/runyard.v1.Fleet/GetSso", Admin, RoleScope::AllProjects).stale_read(),
+    // The service adds the issuer to the audit record once it is known to hold no credentials.
+    users("/runyard.v1.Fleet/SetSso", Admin, RoleScope::AllProjects).audited().audit_fields(&[
+        AuditField::Text(2, "client_id"),
+        AuditField::Text(5, "groups_claim"),
+        AuditField::Number(7, "login_ttl_ms"),
+    ]),
+    users("/runyard.v1.Fleet/MapSsoGroup", Admin, RoleScope::AllProjects)
+        .subject_field(1)
+        .audited()
+        .audit_fields(&[AuditField::Text(2, "in_project"), AuditField::Text(3, "role")]),
+    users("/runyard.v1.Fleet/RemoveSso", Admin, RoleScope::AllProjects).audited(),
+    RpcPolicy::new("/runyard.v1.Fleet/BeginLogin", CallerKind::Everybody),
+    // The service verifies the one-time code.
+    RpcPolicy::new("/runyard.v1.Fleet/FinishLogin", CallerKind::Everybody).audited(),
     users("/runyard.v1.Fleet/ListSecrets", Submitter, RoleScope::Project).stale_read(),
     users("/runyard.v1.Fleet/SetSecret", Admin, RoleScope::Project).subject_field(2).audited(),
     users("/runyard.v1.Fleet/RemoveSecret", Admin, RoleScope::Project)
@@ -658,6 +690,10 @@ pub static ROUTES: &[RpcPolicy] = &[
     RpcPolicy::new("/{file}", CallerKind::Everybody),
     RpcPolicy::new("/login", CallerKind::Everybody).audited(),
     RpcPolicy::new("/logout", CallerKind::Everybody),
+    RpcPolicy::new("/api/v1/sso", CallerKind::Everybody),
+    // These two wait for the identity provider, and have limits of their own.
+    RpcPolicy::new("/sso/start", CallerKind::Everybody),
+    RpcPolicy::new("/sso/callback", CallerKind::Everybody).audited(),
     // The handler verifies the webhook's signature.
     RpcPolicy::new("/hooks/{project}/{repository}", CallerKind::Everybody),
     users("/metrics", Viewer, RoleScope::AllProjects).exempt_from_memory_limit(),

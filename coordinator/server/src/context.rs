@@ -10,6 +10,7 @@ use runyard_ci::repositories::access::RepositoryAccess;
 use runyard_ci::repositories::monitor::RepositoryMonitor;
 use runyard_history::context::HistoryContext;
 use runyard_history::curves::SummaryCache;
+use runyard_history::gate_results::GatedMetricCache;
 use runyard_history::lookup;
 use runyard_history::read_model::store::ReadModel;
 use runyard_leader::soft_state::LeaderSoftState;
@@ -80,6 +81,8 @@ pub(crate) struct ServerContext {
     pub(crate) counters: Arc<EventCounters>,
     /// The migration of blobs to a shared directory.
     pub(crate) blob_migration: Arc<BlobMigration>,
+    /// The metrics of the gates that lists of runs have shown.
+    pub(crate) gated_metrics: Arc<GatedMetricCache>,
     /// How the last poll and delivery of each repository went.
     pub(crate) repositories: Arc<RepositoryMonitor>,
     pub(crate) repository_access: Arc<RepositoryAccess>,

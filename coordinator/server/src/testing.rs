@@ -245,6 +245,7 @@ async fn coordinator_in(
         capture_writer: Arc::default(),
         read_model: Arc::new(ReadModel::open(&dir.path().join("read-model"))),
         metric_summaries: Arc::new(SummaryCache::new(dir.path().join("metric-summaries"))),
+        gated_metrics: Arc::default(),
         repositories: Arc::default(),
         repository_access: Arc::new(RepositoryAccess::new(
             dir.path().join("repositories"),

@@ -113,6 +113,7 @@ pub(crate) const V4: u32 = 4;
 /// * A task's inputs record their patterns that match nothing. A new dataset version can require that
 ///   the one it was made from is still the latest.
 /// * Stages have `args.if-false`.
+/// * Stages record the parameters that chose their versions and resources, and their pipeline's imports.
 /// * Stages run for several seeds, and a promoted version keeps the models of the further seeds.
 /// * Stages have `overlap`, which adds a built-in stage with two inputs.
 /// * A pull request's run records its base, and can replace an earlier run of its head or be for a merge
@@ -121,6 +122,7 @@ pub(crate) const V4: u32 = 4;
 /// * Inputs have `rows` and `optional`, which add a built-in stage, and lineage records the selections.
 /// * Dataset triggers have conditions, for which the leader proposes `CountNewRows`.
 /// * Inputs have a `connection`.
+/// * A user can start a run at a ref or as a repeat. It acts for that user, and has no commit status.
 /// * Data checks have `unique`, `values` and `drift`. A run pins the references of its `drift` checks,
 ///   which cannot be removed until it ends.
 /// * Repositories record each branch's last run and the last valid `notify:` of each file. A trigger
@@ -131,6 +133,8 @@ pub(crate) const V4: u32 = 4;
 ///   captured dataset, to which users and runs cannot add.
 /// * Deployments record the leader's looks at their captured traffic, which raise alarms for a fall in
 ///   quality and for drift. `watch` has settings for both.
+/// * Single sign-on. Its users get their roles and tokens only from logins, and do not count as the last
+///   admin. A login cannot create user tokens.
 /// * Plain wording of the reasons, events and errors that `wording.rs` lists. Texts that are already
 ///   stored stay as they are.
 pub(crate) const V5: u32 = 5;

@@ -26,6 +26,7 @@ impl Command {
             {
                 V5
             }
+            Self::SubmitRun(run) if run.policy.manual.is_some() => V5,
             Self::RecordPoll(poll) if poll.updates.iter().any(answers_comments) => V5,
             Self::SetRetention(set) if set.periods.contains_key(&RetainedData::Partial) => V5,
             Self::SubmitRun(run) if !run.pipeline.triggers.dataset_conditions.is_empty() => V5,

@@ -31,6 +31,7 @@ use axum::{Extension, Router, middleware};
 use runyard_requests::auth::middleware::guard_route;
 
 pub use self::context::{DynFleet, DynRuns, WebContext, WebHost};
+pub use self::login::session_cookie;
 pub use self::previews::preview_child_main;
 pub use self::stored_table::stored_table;
 

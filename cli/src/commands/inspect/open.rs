@@ -103,7 +103,7 @@ fn percent_encoded(text: &str) -> String {
 }
 
 /// Opens `url` with `$BROWSER` or the desktop's launcher. Returns `false` if there is no browser.
-async fn launch_browser(url: &str) -> bool {
+pub(crate) async fn launch_browser(url: &str) -> bool {
     let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     let program = match variable("BROWSER") {
         Some(program) => program,

@@ -10,6 +10,7 @@ mod quota_check;
 mod report;
 mod source;
 mod submission;
+mod without_checkout;
 
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
 pub(crate) use submission::{UploadEstimate, prepare_plan, prepare_submission};
 
 use super::watch;
+use crate::commands::pipelines::pipeline_file::PipelineFile;
 use crate::commands::value_parsers::parse_duration;
 
 /// How the coordinator says that a submission's blobs are not all in the store.
@@ -40,6 +42,8 @@ const UPLOADS_MAX: u32 = 5;
 pub(crate) struct Args {
     #[command(flatten)]
     source: RunSourceArgs,
+    #[command(flatten)]
+    without_checkout: without_checkout::WithoutCheckoutArgs,
     /// Submit the run and return immediately
     #[arg(short, long, conflicts_with_all = ["wait", "exit_status", "timeout"])]
     detach: bool,
@@ -75,10 +79,11 @@ fn parse_idempotency_key(text: &str) -> Result<Ulid, String> {
 
 /// Runs `runyard run`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let file = args.source.load_pipeline(env)?;
+    let is_local = !args.without_checkout.is_set();
+    let file = is_local.then(|| args.source.load_pipeline(env)).transpose()?;
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
-    let submitting = submit(&client, env, &progress, &file, &args);
+    let submitting = submit(&client, env, &progress, file.as_ref(), &args);
     let submitted = tokio::select! {
         submitted = submitting => submitted?,
         // Cancel-safe: uploaded data is kept for the next try, and a submission is a single
@@ -118,7 +123,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             attach::AttachOutcome::Detached(exit) => return Ok(exit),
         };
     // The coordinator does not know where the pipeline file is.
-    if let Some(arguments) = finished_run.resume_command.strip_prefix("runyard run") {
+    if let Some(file) = &file
+        && let Some(arguments) = finished_run.resume_command.strip_prefix("runyard run")
+    {
         finished_run.resume_command = file.command_line("run") + arguments;
     }
     finish(&client, env, &progress, &args, finished_run).await
@@ -128,11 +135,17 @@ async fn submit(
     client: &Client,
     env: &CommandContext,
     progress: &Progress,
-    file: &crate::commands::pipelines::pipeline_file::PipelineFile,
+    file: Option<&PipelineFile>,
     args: &Args,
 ) -> Result<v1::SubmitResponse> {
     let mut uploads = 0;
     let (key, submitted) = loop {
+        let Some(file) = file else {
+            let key = args.idempotency_key.unwrap_or_else(Ulid::generate).to_string();
+            let started = Box::pin(args.without_checkout.start(client, &args.source, &key)).await;
+            break (key, started);
+        };
+
         uploads += 1;
         let mut request = prepare_submission(client, env, progress, file, &args.source).await?;
         if let Some(key) = &args.idempotency_key {
@@ -153,7 +166,11 @@ async fn submit(
         _ => error,
     })?;
 
-    for warning in file.unprinted_warnings(&response.warnings) {
+    let warnings: Vec<&String> = match file {
+        Some(file) => Vec::from_iter(file.unprinted_warnings(&response.warnings)),
+        None => response.warnings.iter().collect(),
+    };
+    for warning in warnings {
         env.printer.warn(&format!("warning: {}", escape_controls(warning)));
     }
     progress.print_line(&format!("● {} submitted", escape_controls(&response.run)));

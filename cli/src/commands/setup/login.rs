@@ -43,16 +43,19 @@ pub(crate) struct Args {
 /// from argv.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let contexts = ContextStore::at(&env.paths.config);
-    let parse_name =
-        |text: &str| Name::new(text).map_err(|error| CliError::usage(format!("--name: {error}")));
     let (name, addresses, ca) = if let Some(addresses) = &args.addresses {
-        let name = parse_name(args.name.as_deref().unwrap_or("default"))?;
+        let name = Name::new(args.name.as_deref().unwrap_or("default"))
+            .map_err(|error| CliError::usage(format!("--name: {error}")))?;
         let addresses = split_addresses(addresses)?;
         let ca = trusted_ca(&args, &addresses).await?;
         (name, addresses, ca)
     } else {
-        let name = match &args.name {
-            Some(name) => parse_name(name)?,
+        let (global, config) = env.flags_and_config();
+        let variable = std::env::var("RUNYARD_CONTEXT").ok();
+        let chosen = chosen_context([&args.name, &global.context, &variable, &config.context]);
+        let name = match chosen {
+            Some(name) => Name::new(name)
+                .map_err(|error| CliError::usage(format!("invalid context name: {error}")))?,
             None => contexts.current()?.ok_or_else(|| {
                 CliError::usage("the first login needs the cluster's address")
                     .help("run `runyard login HOST:PORT --pin SHA256`")
@@ -99,6 +102,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
+/// Returns the first setting that names a context. A token must go to the cluster that other commands use.
+fn chosen_context(settings: [&Option<String>; 4]) -> Option<&str> {
+    settings.into_iter().flatten().map(String::as_str).find(|name| !name.is_empty())
+}
+
 async fn trusted_ca(args: &Args, addresses: &[String]) -> Result<Vec<CertificateDer<'static>>> {
     match (&args.ca_file, &args.pin) {
         (Some(file), _) => read_ca(file),
@@ -141,4 +149,17 @@ async fn obtain_token(
     parse_user_token(&text).map_err(|error| {
         error.help("user tokens have the form runyard_ID_SECRET; for single sign-on, add --sso")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewal_uses_the_first_context_that_is_named() {
+        let [empty, prod, lab] = ["", "prod", "lab"].map(|name| Some(name.to_owned()));
+        assert_eq!(chosen_context([&None, &prod, &lab, &lab]), Some("prod"));
+        assert_eq!(chosen_context([&None, &None, &empty, &lab]), Some("lab"));
+        assert_eq!(chosen_context([&None, &None, &empty, &None]), None);
+    }
 }

@@ -99,12 +99,18 @@ fn training_changes(
         paths.extend(data.map(|file| format!("{folder}{}", file.path)));
 
         if old.is_some_and(|old| {
-            old.params != pipeline.params || old.stage(stage.name.as_str()) != Some(stage)
+            old.params != pipeline.params
+                || old.stage(stage.name.as_str()).map(settings_of) != Some(settings_of(stage))
         }) {
             paths.extend(changed_pipeline_files.iter().cloned());
         }
     }
     paths.into_iter().collect()
+}
+
+/// Returns `stage` without the list of the pipeline's files, which changes nothing that it does.
+fn settings_of(stage: &Stage) -> Stage {
+    Stage { imported_files: BTreeSet::new(), ..stage.clone() }
 }
 
 fn is_in_file_input(stage: &Stage, file: &str) -> bool {

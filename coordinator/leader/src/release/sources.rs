@@ -176,7 +176,10 @@ impl SourceReader<'_> {
                 sources.add(Declared, "an output", &(&output.path, &output.exclude));
             }
             for (name, value) in stage_spec::visible_params(run, stage) {
-                sources.add(Declared, format!("parameter {name}"), &value);
+                // The version that it chooses is the source. Its number alone must not lift a rollback.
+                if !run.pipeline.stages.iter().any(|it| it.chosen_by.versions.contains(&name)) {
+                    sources.add(Declared, format!("parameter {name}"), &value);
+                }
             }
 
             for task in state.stage_tasks(&run.project, &run.name, &stage.name) {
@@ -246,9 +249,9 @@ impl SourceReader<'_> {
         // the training script reads. Only those that the server names count.
         let server = Stage { condition: None, ..stage.clone() };
         for (name, value) in stage_spec::visible_params(run, stage) {
-            if stage_spec::mentions_param(&server, &name)
-                || files.variables.contains(&param_variable(&name))
-            {
+            let is_named = stage_spec::mentions_param(&server, &name)
+                || files.variables.contains(&param_variable(&name));
+            if is_named && !stage.chosen_by.versions.contains(&name) {
                 sources.add(Declared, format!("parameter {name}"), &value);
             }
         }
@@ -443,6 +446,24 @@ mod tests {
 
         let changed = old.0.symmetric_difference(&new.0).map(|source| source.kind);
         assert_eq!(Vec::from_iter(changed), [Traffic, Traffic]);
+    }
+
+    #[test]
+    fn parameter_that_chooses_a_version_is_no_source() {
+        let mut env = StateFixture::finalized();
+        env.node("n1", &[]);
+        env.model();
+        let file = "version: 2\nname: t\nparams: { base: \"1\", rate: 0.1 }\nstages:\n  \
+                    train: { run: x, inputs: { base: \"model://digits@${{ params.base }}\" } }\n";
+        env.submit_with(file, |run| {
+            run.params = [("base".into(), "1".into()), ("rate".into(), "0.1".into())].into();
+        });
+
+        let run = env.state.runs.values().next().expect("a run");
+        let reader = SourceReader { snapshots: &NoSnapshots, state: &env.state, run };
+        let sources = reader.model(&"train".parse().expect("a name")).expect("it has no code");
+        let params = sources.0.iter().filter_map(|it| it.name.strip_prefix("parameter "));
+        assert_eq!(Vec::from_iter(params), ["rate"]);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The `Datasets` service: RPCs for datasets and data triggers.
 
-mod view;
+pub(super) mod view;
 
 use runyard_pipeline::{DatasetRef, RemoteSource};
 use runyard_proto::v1::datasets_server::Datasets;

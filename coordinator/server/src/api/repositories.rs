@@ -6,7 +6,7 @@ mod change;
 mod settings;
 #[cfg(test)]
 mod tests;
-mod view;
+pub(super) mod view;
 
 use std::time::Duration;
 

@@ -23,6 +23,7 @@ mod resubmit;
 mod resume;
 mod shell;
 pub(crate) mod submit;
+mod unkept_files;
 mod view;
 mod why;
 
@@ -48,7 +49,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
+pub(super) use self::expiry::check_code_retained;
 pub(super) use self::list::listed_run;
+pub(super) use self::resubmit::{check_still_stored, full_submission};
 use runyard_requests::auth::{authentication, authorization};
 use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::names;
@@ -203,7 +206,7 @@ impl Runs for RunsService {
 
         let is_archived = self.ctx.replicated.local_view().state.is_archived(&project, &run_name);
         if is_archived && let Some(archived_run) = view.state.run(&project, &run_name) {
-            expiry::check_code_retained(&view.state, archived_run)?;
+            check_code_retained(&view.state, archived_run)?;
             let archived_run =
                 Arc::new(runyard_leader::sweep::with_final_sweep_limits(&view.state, archived_run));
             let new_run = resubmit::resubmit(&self.ctx, principal, archived_run, stage).await?;

@@ -131,6 +131,7 @@ impl BaseContext {
             auth_failures: Arc::clone(&self.auth_failures),
             counters: Arc::clone(&self.counters),
             blob_migration: Arc::clone(&self.blob_migration),
+            gated_metrics: Arc::default(),
             repositories: Arc::default(),
             repository_access: Arc::clone(&self.repository_access),
             peer_transport: self.peer_transport.clone(),

@@ -11,6 +11,7 @@ use runyard_proto::v1::datasets_server::DatasetsServer;
 use runyard_proto::v1::experiments_server::ExperimentsServer;
 use runyard_proto::v1::fleet_server::FleetServer;
 use runyard_proto::v1::models_server::ModelsServer;
+use runyard_proto::v1::pipelines_server::PipelinesServer;
 use runyard_proto::v1::provenance_server::ProvenanceServer;
 use runyard_proto::v1::repositories_server::RepositoriesServer;
 use runyard_proto::v1::runs_server::RunsServer;
@@ -28,6 +29,7 @@ use crate::api::datasets::DatasetsService;
 use crate::api::experiments::ExperimentsService;
 use crate::api::fleet::FleetService;
 use crate::api::models::ModelsService;
+use crate::api::pipelines::PipelinesService;
 use crate::api::provenance::ProvenanceService;
 use crate::api::repositories::RepositoriesService;
 use crate::api::runs::RunsService;
@@ -137,6 +139,10 @@ pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
         )
         .add_service(ProvenanceServer::new(ProvenanceService::new(ctx.clone())))
         .add_service(ExperimentsServer::new(ExperimentsService::new(ctx.clone())))
+        .add_service(
+            PipelinesServer::new(PipelinesService::new(ctx.clone(), crate::ci::context(ctx)))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
         .add_service(StorageServer::new(StorageService::new(ctx.clone())))
         .add_service(blobs(ctx))
         .add_service(

@@ -13,7 +13,8 @@ impl State {
     /// Returns the unfinished runs of those groups of `policy` that have the rule `if_running`.
     ///
     /// A run that may promote and one that may not only ever queue behind each other. Otherwise a
-    /// branch could cancel or skip a release by naming its group.
+    /// branch could cancel or skip a release by naming its group. A run at a ref or a repeat stands for
+    /// no commit's run, so it is not replaced by one and does not make one needless.
     fn competing_runs(
         &self,
         project: &ProjectName,
@@ -26,7 +27,7 @@ impl State {
         });
         let runs = members.flatten().filter_map(|name| self.run(project, name));
         runs.filter(|run| run.policy.no_promote.is_some() == policy.no_promote.is_some())
-            .filter(|run| run.cancelled.is_none())
+            .filter(|run| run.cancelled.is_none() && run.policy.manual.is_none())
             .map(|run| run.name.clone())
             .collect()
     }

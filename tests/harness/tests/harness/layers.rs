@@ -45,11 +45,12 @@ const ALLOWED: &[(&str, &str)] = &[
     (
         "runyard-server",
         "backup blobs capture checks ci consensus datadir encryption evaluation forge git history \
-         leader mlflow pipeline pki proto replication requests scheduler state support tables telemetry \
+         leader mlflow oidc pipeline pki proto replication requests scheduler state support tables telemetry \
          text tracking transport types web",
     ),
     ("runyard-git", "text transport"),
     ("runyard-forge", ""),
+    ("runyard-oidc", "forge"),
     ("runyard-tracking", "blobs search support transport types"),
     ("runyard-search", ""),
     (

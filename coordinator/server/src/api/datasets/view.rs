@@ -134,7 +134,7 @@ pub(super) fn started_pipelines(
 
 /// Converts a trigger. Of the firings that wait for no condition, the oldest waits because of
 /// `wait_reason`.
-pub(super) fn trigger(
+pub(in crate::api) fn trigger(
     (state, project): (&State, &ProjectName),
     owner: &TriggerOwner,
     trigger: &DataTrigger,

@@ -61,11 +61,14 @@ pub(super) async fn search(
             }
         }
 
-        let page = search.finish().map_err(|error| match notes.first() {
+        let mut page = search.finish().map_err(|error| match notes.first() {
             // The search may name a parameter or metric that only the missing data has.
             Some(note) => Status::failed_precondition(format!("{error} (but {note})")),
             None => invalid(error),
         })?;
+
+        let runs = page.items.iter_mut().filter_map(|item| item.run.as_mut());
+        notes.extend(ctx.gated_metrics.add_metrics(&ctx.store, &project, runs));
         Ok(SearchRunsResponse { index: view.index, notes, ..page })
     });
     search_task.await.map_err(grpc_status::task_failed("search runs"))?

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_ci::{CiContext, RefRunOptions, RefTarget, start_at_ref};
-use runyard_leader::repeat::repeating_run;
+use runyard_leader::repeat::{repeat_warnings, repeating_run};
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_proto::v1::{RepeatRunRequest, StartRunRequest, SubmitResponse};
 use runyard_requests::admission::storage_quota::check_storage_quota;
@@ -205,12 +205,7 @@ fn response(
 
     let mut notes = Vec::new();
     match (policy.manual.as_ref().and_then(|manual| manual.repeats.as_ref()), &policy.trigger) {
-        (Some(earlier), _) => {
-            let exclusive = pipeline.stages.iter().filter(|stage| stage.lease.is_some());
-            warnings.extend(exclusive.map(|stage| {
-                format!("exclusive stage {} may run again, with the code of {earlier}", stage.name)
-            }));
-        }
+        (Some(earlier), _) => warnings.extend(repeat_warnings(pipeline, earlier)),
         (None, Some(trigger)) if trigger.git_ref != trigger.commit => {
             notes.push(format!("{} is at commit {}", trigger.git_ref, trigger.commit));
         }

@@ -8,7 +8,7 @@ use runyard_state::State;
 use runyard_state::entity::{ForgeKind, Repository, RepositorySettings, TriggerSource};
 
 /// Returns a repository for a list, without its decisions.
-pub(super) fn summary(
+pub(in crate::api) fn summary(
     state: &State,
     repository: &Repository,
     status: RepositoryStatus,

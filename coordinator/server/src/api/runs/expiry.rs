@@ -43,7 +43,7 @@ pub(super) fn mark_expired_outputs(view: &mut v1::Run, state: &State, run: &Run)
 }
 
 /// Checks that an archived run still has the code and inputs with which it is submitted again.
-pub(super) fn check_code_retained(state: &State, run: &Run) -> Result<(), Status> {
+pub(in crate::api) fn check_code_retained(state: &State, run: &Run) -> Result<(), Status> {
     state
         .check_nothing_erased(run)
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
@@ -55,7 +55,7 @@ pub(super) fn check_code_retained(state: &State, run: &Run) -> Result<(), Status
     }
 
     Err(Status::failed_precondition(format!(
-        "run {} cannot be retried: its files have {}; start a new run with `runyard run`",
+        "run {} cannot be retried or repeated: its files have {}; start a new run with `runyard run`",
         run.name,
         state.retention.describe_expiry(&run.project, RetainedData::Outputs)
     )))

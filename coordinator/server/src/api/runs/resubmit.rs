@@ -38,7 +38,7 @@ pub(super) async fn resubmit(
         )));
     }
     // Part of a pipeline could succeed without its gate, and would then set the commit status.
-    if stage.is_some() && run.policy.trigger.is_some() {
+    if stage.is_some() && run.policy.automatic_trigger().is_some() {
         return Err(Status::failed_precondition(format!(
             "run {0} is archived and reports a commit status, so it can only be retried whole: \
              `runyard retry {0}`",
@@ -135,7 +135,7 @@ pub(crate) fn check_still_stored(ctx: &ServerContext, run: &Run) -> Result<(), S
     Ok(())
 }
 
-pub(super) fn full_submission(run: &Run) -> ValidatedSubmission {
+pub(in crate::api) fn full_submission(run: &Run) -> ValidatedSubmission {
     ValidatedSubmission {
         project: run.project.clone(),
         pipeline: (*run.pipeline).clone(),

@@ -111,7 +111,8 @@ fn base_runs<'a>(
     let base_ref = format!("refs/heads/{}", pull.base);
 
     for other in state.runs.values().filter(|other| other.project == run.project) {
-        let is_of_base = other.policy.trigger.as_ref().is_some_and(|other| {
+        // A user's run may have other parameters, which could hide a change to the test.
+        let is_of_base = other.policy.automatic_trigger().is_some_and(|other| {
             other.repository == trigger.repository
                 && other.file == trigger.file
                 && other.git_ref == base_ref

@@ -255,7 +255,7 @@ async fn a21_each_rpc_requires_its_role_in_the_target_project() {
         let (CallerKind::Users(need) | CallerKind::UsersAndAgents(need)) = rule.callers else {
             // No user token grants access to RPCs for other kinds of caller. `non_users` tests who
             // may call them.
-            if rule.callers != CallerKind::JoiningHosts {
+            if !matches!(rule.callers, CallerKind::JoiningHosts | CallerKind::Everybody) {
                 let code = world.call(rule, "", false, Some(&admin)).await;
                 assert!(is_refused(code), "{code:?}: {}", rule.path);
             }

@@ -12,9 +12,11 @@ use super::*;
 use crate::api::fleet::FleetService;
 
 /// The methods that change something, with a role that is too low and the lowest that is enough.
-const ACTIONS: [(&str, Role, Role); 9] = [
+const ACTIONS: [(&str, Role, Role); 11] = [
     ("Runs/Cancel", Role::Viewer, Role::Submitter),
     ("Runs/Retry", Role::Viewer, Role::Submitter),
+    ("Pipelines/Start", Role::Viewer, Role::Submitter),
+    ("Pipelines/Repeat", Role::Viewer, Role::Submitter),
     ("Runs/DecideStage", Role::Viewer, Role::Submitter),
     ("Models/ControlRollout", Role::Viewer, Role::Submitter),
     ("Models/DecideGate", Role::Submitter, Role::Operator),

@@ -73,3 +73,17 @@ fn release_and_branch_runs_never_cancel_or_skip_each_other() {
         }
     }
 }
+
+#[test]
+fn push_queues_behind_a_users_run() {
+    for if_running in [Replace, Skip] {
+        let mut env = connected();
+        let mut by_user = grouped("topic", "c1", if_running);
+        by_user.manual = Some(Box::default());
+        submit(&mut env, ONE, by_user);
+
+        submit(&mut env, ONE, grouped("topic", "c2", if_running));
+        assert_eq!(env.run("one-1").cancelled, None);
+        assert_eq!(behind(&env, "one-2").as_deref(), Some("one-1"));
+    }
+}

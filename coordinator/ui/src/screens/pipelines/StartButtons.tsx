@@ -10,6 +10,7 @@ import { links, navigate } from "../../router";
 import { roleIncludes, useRole } from "../../session";
 import { startWarnings } from "../run/startWarnings";
 import { changedParams, describeParameter, type Edits } from "./form";
+import { newUlid } from "./ulid";
 
 interface OpenerProps {
   label: string;
@@ -62,7 +63,7 @@ function RefForm({ pipeline: { repository, file }, defaultBranch, onClose }: { p
       query={query}
       isCurrent={draft.trim() === ref}
       cli={["run", `--ref=${ref}`, "--repo", repository, "-f", file, ...(noPromote ? ["--no-promote"] : [])]}
-      start={(params) => rpc("Pipelines/Start", { ...target, params, no_promote: noPromote })}
+      start={(params, key) => rpc("Pipelines/Start", { ...target, params, idempotency_key: key, no_promote: noPromote })}
       onClose={onClose}
     >
       <label class="field">
@@ -78,8 +79,8 @@ function RefForm({ pipeline: { repository, file }, defaultBranch, onClose }: { p
 function RepeatForm({ run, onClose }: { run: string; onClose: () => void }) {
   const query = useRpc("Pipelines/GetParameters", { run }, { intervalMs: 0 });
   return (
-    <RunForm query={query} isCurrent cli={["run", "--repeat", run]} start={(params) => rpc("Pipelines/Repeat", { run, params })} onClose={onClose}>
-      <p class="muted">The new run has the same code, pipeline and data versions. Stages that do not change come from the cache.</p>
+    <RunForm query={query} isCurrent cli={["run", "--repeat", run]} start={(params, key) => rpc("Pipelines/Repeat", { run, params, idempotency_key: key })} onClose={onClose}>
+      <p class="muted">The new run has the same code, pipeline and data versions. Stages that do not change come from the cache. Gates compare with today's champion.</p>
     </RunForm>
   );
 }
@@ -90,13 +91,15 @@ interface RunFormProps {
   isCurrent: boolean;
   /** The arguments of the equivalent command, without the parameters. */
   cli: string[];
-  start: (params: Record<string, string>) => Promise<SubmitResponse>;
+  start: (params: Record<string, string>, idempotencyKey: string) => Promise<SubmitResponse>;
   onClose: () => void;
   children: ComponentChildren;
 }
 
 function RunForm({ query, isCurrent, cli, start, onClose, children }: RunFormProps) {
   const [edits, setEdits] = useState<Edits>(new Map());
+  // One for the form, so that a second click after a lost response starts no second run.
+  const [idempotencyKey] = useState(newUlid);
   const [isPending, setPending] = useState(false);
   const [error, setError] = useState<Error>();
   const preview = query.isLoading || query.error ? undefined : query.data;
@@ -111,7 +114,7 @@ function RunForm({ query, isCurrent, cli, start, onClose, children }: RunFormPro
     event.preventDefault();
     if (!canStart) return;
     setPending(true);
-    start(Object.fromEntries(params)).then(showRun, setError).finally(() => setPending(false));
+    start(Object.fromEntries(params), idempotencyKey).then(showRun, setError).finally(() => setPending(false));
   };
   return (
     <form class="stack run-form" onSubmit={submit}>
