@@ -99,13 +99,15 @@ class Run:
             warn(f"{self.name} succeeded, but its release was {run['outcome']}")
 
         if code != 0 and check:
-            message = f"{self.name} ended in state {run['state']}" + (f": {run['reason']}" if run["reason"] else "")
             remedy = f"`runyard gate show {self.name}` has the figures" if code in (7, 9) else "`run.logs()` has the stages' output"
-            raise error_class(code, RunFailed)(message, self._explanation(), remedy, code)
+            raise error_class(code, RunFailed)(self._ending(), self._explanation(), remedy, code)
         return self
 
     def logs(self, stage: str | None = None, *, tail: int | None = None) -> str:
         """Returns the output so far of the run, or of a stage or task, as `runyard logs` prints it."""
+        if tail == 0:
+            # To the command, 0 means no limit.
+            return ""
         return "".join(self._command.lines("logs", "--no-follow", *options(tail=tail), "--", self._target(stage)))
 
     def follow(self, stage: str | None = None) -> Generator[str, None, None]:
@@ -165,6 +167,15 @@ class Run:
 
     def _target(self, stage: str | None) -> str:
         return self.name if stage is None else f"{self.name}/{stage}"
+
+    def _ending(self) -> str:
+        """Says how the run has ended. The state and the reason of a rejected run would read like a crash."""
+        outcome, reason = self.data["outcome"], str(self.data["reason"])
+        if outcome == "rejected" and reason.endswith(" did not succeed"):
+            return f"{self.name} was rejected by {reason.removesuffix(' did not succeed')}"
+
+        ending = f"was {outcome}" if outcome else f"ended in state {self.state}"
+        return f"{self.name} {ending}" + (f": {reason}" if reason else "")
 
     def _explanation(self) -> list[str]:
         """Returns the text of `runyard why`, whose own failure must not hide that of the run."""
