@@ -17,7 +17,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from checks import DEFAULT_IMAGE, Checks
-from cluster import Cluster, Failed, NotChecked
+from cluster import Cluster, Failed, NotChecked, fake_driver_variables
 
 PASSED, FAILED, NOT_CHECKED = "passed", "FAILED", "not checked"
 
@@ -61,7 +61,12 @@ def outcome(name: str, checks: Checks) -> tuple[str, str]:
         return FAILED, f"{fault}\nremedy: {remedy}"
     except Exception as error:  # noqa: BLE001 - a fault of one check must not hide the others
         return FAILED, f"the check itself broke: {error!r}\nremedy: report it with this table"
-    return (NOT_CHECKED, f"the GPUs were simulated; with them, {found}") if checks.cluster.is_simulated else (PASSED, found)
+
+    if checks.cluster.is_simulated:
+        return NOT_CHECKED, f"the GPUs were simulated; with them, {found}"
+    if variables := fake_driver_variables():
+        return NOT_CHECKED, f"the driver was simulated ({', '.join(variables)}); with it, {found}"
+    return PASSED, found
 
 
 def run_checks(arguments: argparse.Namespace, results: dict[str, tuple[str, str]], stack: ExitStack) -> None:

@@ -18,6 +18,8 @@ T = TypeVar("T")
 NODE = "gpus"
 # The other variables of Runyard could select another cluster.
 KEPT_VARIABLES = ("RUNYARD_NVML_LIB", "RUNYARD_CUDA_LIB", "RUNYARD_FAKE_DRIVER", "RUNYARD_CONTAINER_ENGINE", "RUNYARD_ENVIRONMENTS")
+# The variables that name the driver's libraries, each with how the name of NVIDIA's own file begins.
+DRIVER_LIBRARIES = {"RUNYARD_NVML_LIB": "libnvidia-ml.so", "RUNYARD_CUDA_LIB": "libcuda.so"}
 # The reasons of a stage whose image or packages could not be downloaded, which says nothing about the GPUs.
 DOWNLOAD_ERRORS = ("failed to get image", "denied access to image", "not found in", "disk space", "cannot build the Python environment")
 
@@ -28,6 +30,15 @@ class Failed(Exception):
 
 class NotChecked(Exception):
     """A check could not run."""
+
+
+def fake_driver_variables() -> list[str]:
+    """Returns the variables that give the agent something other than NVIDIA's driver."""
+    names = ["RUNYARD_FAKE_DRIVER"] if os.environ.get("RUNYARD_FAKE_DRIVER") else []
+    for name, file_name in DRIVER_LIBRARIES.items():
+        if (path := os.environ.get(name)) and not Path(path).resolve().name.startswith(file_name):
+            names.append(name)
+    return names
 
 
 class Cluster:

@@ -9,6 +9,9 @@ from typing import NamedTuple
 
 from cluster import Document, Failed, NotChecked
 
+# The memory that stages/load.py holds.
+LOAD_MIB = 512
+
 
 class Quantity(NamedTuple):
     name: str
@@ -52,7 +55,7 @@ def query(fields: Sequence[str] = ()) -> dict[str, dict[str, float]]:
 
 
 def compare(samples: Sequence[Document], smi_samples: Sequence[dict[str, float]]) -> str:
-    """Compares the medians of each quantity, and returns them. Raises unless all were compared and agree."""
+    """Compares the medians of each quantity, and returns them. Raises unless all were compared, agree, and show the load."""
     agreeing, differing, unsupported = [], [], []
     for quantity in QUANTITIES:
         ours = [sample[quantity.runyard_field] * quantity.factor for sample in samples if quantity.runyard_field in sample]
@@ -72,6 +75,9 @@ def compare(samples: Sequence[Document], smi_samples: Sequence[dict[str, float]]
     if differing:
         raise Failed(f"Runyard/nvidia-smi differ: {', '.join(differing)}")
     summary = f"Runyard/nvidia-smi: {', '.join(agreeing) or 'nothing to compare'}"
+    memory = [sample["memory.used"] for sample in smi_samples if "memory.used" in sample]
+    if memory and statistics.median(memory) < LOAD_MIB:
+        raise Failed(f"the stage holds {LOAD_MIB} MiB, but its GPU does not show that load\n{summary}")
     if unsupported:
         raise NotChecked(f"nvidia-smi has no {' or '.join(unsupported)} for this GPU\n{summary}")
     return summary

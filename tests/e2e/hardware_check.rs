@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use runyard_fake_driver::{DriverScenario, FakeGpu, SCENE_VARIABLE, library};
+use runyard_fake_driver::{DriverScenario, FakeGpu, GpuProcess, SCENE_VARIABLE, library};
 use runyard_harness::{CliOutput, ProcessSweeper, exclusive_host, scaled_timeout, skip};
 use tempfile::TempDir;
 
@@ -45,9 +45,9 @@ impl Machine {
         command
     }
 
-    /// Returns a check whose agent finds `gpus` GPUs, and whose `nvidia-smi` prints `values` for each.
-    fn check_with_driver(&self, gpus: u32, values: &str, flags: &[&str]) -> Command {
-        let scenario = DriverScenario::of((0..gpus).map(FakeGpu::new));
+    /// Returns a check whose agent finds `gpus`, and whose `nvidia-smi` prints `values` for each.
+    fn check_with_driver(&self, gpus: &[FakeGpu], values: &str, flags: &[&str]) -> Command {
+        let scenario = DriverScenario::of(gpus.iter().cloned());
         scenario.write(&self.path("scene.json"));
         let lines: Vec<_> =
             scenario.gpus.iter().map(|gpu| format!("echo '{}, {values}'", gpu.uuid)).collect();
@@ -118,21 +118,38 @@ fn hardware_check_passes_nothing_that_was_simulated() {
 
 #[test]
 #[ignore = "long: starts a cluster and samples a GPU"]
-fn hardware_check_passes_with_one_gpu_that_agrees_with_nvidia_smi() {
+fn hardware_check_passes_nothing_with_a_fake_driver_that_agrees_with_nvidia_smi() {
     let _host = exclusive_host();
     let Some(machine) = Machine::new() else { return };
 
+    // A graphics process stands for the load, because its memory does not make the GPU busy.
+    let gpu = FakeGpu {
+        memory_used_bytes: 600 << 20,
+        graphics_processes: vec![GpuProcess { pid: 1, memory_bytes: Some(596 << 20) }],
+        ..FakeGpu::new(0)
+    };
     let flags = ["--only=devices", "--only=telemetry", "--only=resume", "--only=serve"];
     assert_rows(
-        &machine.table(machine.check_with_driver(1, "4, 0, 35, 70.12", &flags), 3),
+        &machine.table(machine.check_with_driver(&[gpu], "600, 0, 35, 70.12", &flags), 3),
         &[
-            ("devices", "passed", "stages with 0, 1 GPUs"),
-            ("telemetry", "passed", "temperature 34/35 C, power 68/70 W"),
+            ("devices", "not checked", "with it, stages with 0, 1 GPUs"),
+            ("telemetry", "not checked", "temperature 34/35 C, power 68/70 W"),
             ("container", "not checked", "--only"),
-            ("resume", "passed", ""),
-            ("serve", "passed", ""),
+            ("resume", "not checked", "the driver was simulated"),
+            ("serve", "not checked", "the driver was simulated"),
         ],
     );
+}
+
+#[test]
+#[ignore = "long: starts a cluster and samples a GPU"]
+fn hardware_check_fails_if_the_gpu_does_not_show_the_load() {
+    let _host = exclusive_host();
+    let Some(machine) = Machine::new() else { return };
+
+    let check =
+        machine.check_with_driver(&[FakeGpu::new(0)], "4, 0, 35, 70", &["--only=telemetry"]);
+    assert_rows(&machine.table(check, 1), &[("telemetry", "FAILED", "does not show that load")]);
 }
 
 #[test]
@@ -141,13 +158,14 @@ fn hardware_check_goes_on_after_a_failure_and_gives_its_remedy() {
     let _host = exclusive_host();
     let Some(machine) = Machine::new() else { return };
 
+    let gpus = [0, 1].map(FakeGpu::new);
     let flags = ["--only=devices", "--only=telemetry", "--only=resume"];
     assert_rows(
-        &machine.table(machine.check_with_driver(2, "4, 0, 80, [N/A]", &flags), 1),
+        &machine.table(machine.check_with_driver(&gpus, "4, 0, 80, [N/A]", &flags), 1),
         &[
-            ("devices", "passed", "stages with 0, 1, 2 GPUs"),
+            ("devices", "not checked", "stages with 0, 1, 2 GPUs"),
             ("telemetry", "FAILED", "differ: temperature 34/80 C remedy: "),
-            ("resume", "passed", ""),
+            ("resume", "not checked", "and its checkpoint"),
         ],
     );
 }
