@@ -16,6 +16,7 @@ pub(super) use dvc::compose as from_dvc;
 use crate::gap::PipelineGap;
 use crate::job::Job;
 use crate::options::ScriptOption;
+use crate::random_text::possible_keys;
 use crate::repository::Repository;
 
 /// Data of this many bytes or more is suggested as a `mount:` input.
@@ -30,6 +31,33 @@ pub(crate) struct GeneratedPipeline {
     pub(super) gaps: Vec<PipelineGap>,
     /// The names of the stages that come from `dvc.yaml`.
     pub(super) imported_stages: Vec<String>,
+}
+
+impl GeneratedPipeline {
+    /// Adds a gap if the finished text may hold a credential that nothing recognized by its name.
+    pub(super) fn report_possible_keys(&mut self, root: &Path, repository: &Repository) {
+        let root = root.to_string_lossy();
+        let is_in_path = |run: &str| {
+            let data = repository.data.iter().map(|data| data.path.as_str());
+            repository.files.paths().chain(data).chain([&*root]).any(|path| path.contains(run))
+        };
+        let keys = possible_keys(&self.text).filter(|run| !is_in_path(run));
+        let beginnings: BTreeSet<String> = keys.map(|key| format!("`{}…`", &key[..4])).collect();
+        if beginnings.is_empty() {
+            return;
+        }
+
+        let message = format!(
+            "this file has text that looks like a key ({}): if it is one, replace it by a variable from \
+             `secrets:` before you commit the file",
+            Vec::from_iter(beginnings).join(", ")
+        );
+        let (stage, indent) = (None, 0);
+        let gap = PipelineGap::new(stage, &message);
+        let marked = format!("\n{}stages:\n", gap.todo_comment(indent));
+        self.text = self.text.replacen("\nstages:\n", &marked, 1);
+        self.gaps.push(gap);
+    }
 }
 
 /// Generates the pipeline file. `root` is the repository's absolute path, used for mounts.

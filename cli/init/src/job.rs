@@ -86,10 +86,13 @@ impl Job {
         }
 
         let source = host::remove_setup(&source, &mut slurm, &mut job)?;
+        let source = host::run_in_foreground(&source, &mut job)?;
         let source = credentials::replace(&source, &mut job)?;
         slurm.apply(&mut job)?;
         job.read_training_command(root, repository, &source)?;
         host::report_unset_variables(&mut job)?;
+        host::report_missing_arguments(&mut job)?;
+        host::report_remaining_gpu_choice(&mut job)?;
         Ok(job)
     }
 
@@ -104,7 +107,7 @@ impl Job {
         let finder = repository.script_finder(root);
         let programs: Vec<Program<'_>> =
             commands.iter().filter_map(|words| Program::find(words, &finder)).collect();
-        let program = programs.iter().max_by_key(|program| program.likelihood()).ok_or(
+        let program = self.choose_training(&programs).ok_or(
             "it starts no program: name the one that trains, as in `runyard init -- python train.py`",
         )?;
 
@@ -130,6 +133,26 @@ impl Job {
         self.script.writes.extend(self.model_output.iter().map(|(_, path)| path.clone()));
         self.run = edits.apply(source).trim().to_owned();
         Ok(())
+    }
+
+    /// Returns the program that most likely trains. Of equally likely ones, it is the first.
+    fn choose_training<'p, 'w>(&mut self, programs: &'p [Program<'w>]) -> Option<&'p Program<'w>> {
+        let last = programs.iter().max_by_key(|program| program.likelihood())?;
+        // Other unknown programs before it, such as `nvidia-smi`, only prepare the run.
+        let mut equals = programs.iter().filter(|program| {
+            program.likelihood() == last.likelihood()
+                && (last.is_known() || program.name == last.name)
+        });
+
+        let first = equals.next()?;
+        if equals.next().is_some() {
+            self.todos.push(format!(
+                "several commands may train, and only the first, `{}`, got parameters: use them in the others \
+                 too, or give each a stage",
+                first.name
+            ));
+        }
+        Some(first)
     }
 
     fn add_note(&mut self, note: String) {

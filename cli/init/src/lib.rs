@@ -20,6 +20,7 @@ mod job;
 mod options;
 mod paths;
 mod python;
+mod random_text;
 mod repository;
 mod role;
 mod saving;
@@ -167,8 +168,9 @@ fn list_repository(root: &Path) -> Repository {
 fn with_findings(
     root: &Path,
     repository: Repository,
-    composed: compose::GeneratedPipeline,
+    mut composed: compose::GeneratedPipeline,
 ) -> GeneratedPipeline {
+    composed.report_possible_keys(root, &repository);
     let ignore_text = ignore::text(root, &repository, &composed.text);
     let scripts = repository
         .scripts()

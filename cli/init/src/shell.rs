@@ -19,6 +19,9 @@ pub(crate) struct ShellCode {
     /// No command is empty.
     pub(crate) commands: Vec<Vec<Word>>,
     pub(crate) comments: Vec<Range<usize>>,
+    pub(crate) heredocs: Vec<Range<usize>>,
+    /// The offset of each `&` that starts a command in the background.
+    pub(crate) background_operators: Vec<usize>,
 }
 
 /// Splits `source`. Fails if a quote or a substitution is not closed.
@@ -48,11 +51,16 @@ pub(crate) fn parse(source: &str) -> Result<ShellCode, String> {
         } else if "\n;&|()".contains(c) {
             code.commands.extend((!words.is_empty()).then(|| std::mem::take(&mut words)));
             redirection = None;
+            if c == '&' && !rest.starts_with("&&") && !source[..offset].ends_with(['&', '|', ';']) {
+                code.background_operators.push(offset);
+            }
             offset += 1;
             if c == '\n' {
-                heredoc_ends
-                    .drain(..)
-                    .for_each(|end| offset += heredoc_len(&source[offset..], &end));
+                for end in heredoc_ends.drain(..) {
+                    let start = offset;
+                    offset += heredoc_len(&source[start..], &end);
+                    code.heredocs.push(start..offset);
+                }
             }
         } else {
             let word = read_word(source, offset)?;

@@ -187,6 +187,20 @@ impl<'a> PipelineComposer<'a> {
         }
     }
 
+    /// Adds a note on the files that `script` writes and that the stage does not keep.
+    fn note_discarded_files(&mut self, script: &Script, is_kept: impl Fn(&str) -> bool) {
+        let discarded = script.writes.iter().filter(|path| !is_kept(path));
+        let discarded: BTreeSet<String> = discarded.map(|path| format!("`{path}`")).collect();
+        if !discarded.is_empty() {
+            self.notes.push(format!(
+                "{} writes {}, which the stage `{}` discards: add what you need to its `outputs:`",
+                script.path,
+                Vec::from_iter(discarded).join(", "),
+                self.current_stage
+            ));
+        }
+    }
+
     fn write_placeholder(&mut self) {
         self.add_pipeline_todo(
             "training is missing, because no single training script was found: name the command that you \
@@ -256,6 +270,9 @@ impl<'a> PipelineComposer<'a> {
         // The stage's own outputs must not become its inputs.
         let prepared_outputs = std::mem::take(&mut self.prepared_outputs);
         self.write_inputs(script);
+        self.note_discarded_files(script, |path| {
+            prepared_outputs.iter().any(|(_, output)| paths_overlap(output, path))
+        });
         self.prepared_outputs = prepared_outputs;
         self.write_code_patterns(script, &command);
         self.write_line(&format!("    outputs: {{ {} }}\n", outputs.join(", ")));

@@ -90,6 +90,8 @@ pub(super) fn make_parameters(
             _ => NamedValue::at(words, index),
         };
         let value = named.as_ref().map_or(word.text.as_str(), |named| named.value);
+        // Of an option that is repeated, the last value counts.
+        let named = named.filter(|named| !has_option(&words[index + 1..], named.flag));
         let Some(named) = named.filter(|named| program.name != "make" || !is_flag(named.flag))
         else {
             job.values.push(value.to_owned());
@@ -128,9 +130,7 @@ pub(super) fn make_parameters(
     }
 
     // Without the option on the command line, the script's own default applies.
-    let is_given = |option: &ScriptOption| {
-        words.iter().any(|word| word.text.split('=').next() == Some(&option.flag))
-    };
+    let is_given = |option: &ScriptOption| has_option(words, &option.flag);
     let default = job.script.options.iter().find_map(|option| match &option.default {
         Some(PyValue::Text(path)) if is_output_path_name(&option.name) && !is_given(option) => {
             Some((option.name.clone(), path.clone()))
@@ -140,6 +140,10 @@ pub(super) fn make_parameters(
     if let Some((name, path)) = default {
         set_model_output(job, &name, &path);
     }
+}
+
+fn has_option(words: &[Word], flag: &str) -> bool {
+    words.iter().any(|word| word.text.split('=').next() == Some(flag))
 }
 
 /// Records the first output path that a stage can keep.

@@ -3,8 +3,9 @@
 use runyard_pipeline::{SecretName, variable_suffix};
 
 use super::arguments::NamedValue;
-use super::{Job, parse};
-use crate::shell::Edits;
+use super::{Job, parse, parse_code};
+use crate::random_text::{long_runs, looks_random};
+use crate::shell::{Edits, Word};
 
 /// The beginnings of well-known kinds of token.
 const TOKEN_PREFIXES: &[&str] =
@@ -27,25 +28,42 @@ const TOKENIZER_WORDS: &[&str] = &[
     "initializer",
     "per",
 ];
+/// Words before `pass` in the names of settings that are about a pass over the data.
+const PASS_WORDS: &[&str] = &[
+    "num", "n", "max", "min", "per", "first", "second", "last", "single", "multi", "one", "two",
+    "forward", "backward", "low", "high", "band",
+];
 
 /// Returns `source` with a variable in place of each credential, and adds the secrets to `job`.
 pub(super) fn replace(source: &str, job: &mut Job) -> Result<String, String> {
     let mut edits = Edits::default();
-    for words in parse(source)? {
+    let commands = parse(source)?;
+    for (position, words) in commands.iter().enumerate() {
+        let feeds_login = commands.get(position + 1).is_some_and(|next| {
+            let between = &source[words[words.len() - 1].span.end..next[0].span.start];
+            let prints = matches!(words[0].text.as_str(), "echo" | "printf");
+            prints && between.trim_matches([' ', '\\', '\n']) == "|" && has_word(next, "login")
+        });
+
         for (index, word) in words.iter().enumerate() {
-            let previous = words[..index].last().map_or("", |previous| previous.text.as_str());
-            let named = NamedValue::at(&words, index).unwrap_or(NamedValue {
+            let named = NamedValue::at(words, index).unwrap_or(NamedValue {
                 flag: "",
                 value: &word.text,
                 word,
             });
-            let is_reference = !word.is_literal && named.value.starts_with(['$', '`']);
-            let is_login = previous == "login" && looks_random(named.value);
-            if is_reference || !(is_login || is_credential(named.flag, named.value)) {
-                continue;
-            }
+            // A reference holds no credential, but the default of `${NAME:-default}` may.
+            let (variable, value) = match word.is_literal || !named.value.starts_with(['$', '`']) {
+                true => ("", named.value),
+                false => variable_and_default(named.value).unwrap_or_default(),
+            };
 
-            edits.replace(word.span.clone(), named.with_variable(&add_secret(named.flag, job)));
+            let is_piped = feeds_login && index > 0 && index + 1 == words.len();
+            let is_login = is_piped || is_login_argument(&words[..index], named.flag, value);
+            let is_secret = is_credential(named.flag, value) || is_credential_name(variable, value);
+            if is_secret || is_login && !value.is_empty() {
+                let name = if named.flag.is_empty() { variable } else { named.flag };
+                edits.replace(word.span.clone(), named.with_variable(&add_secret(name, job)));
+            }
         }
     }
 
@@ -55,7 +73,40 @@ pub(super) fn replace(source: &str, job: &mut Job) -> Result<String, String> {
                     variable"
             .into());
     }
+
+    let mut heredocs = parse_code(&source)?.heredocs.into_iter();
+    if heredocs.any(|span| named_credentials(&source[span]).next().is_some()) {
+        job.todos.push(
+            "a here-document seems to hold a credential: before you commit this file, replace it by a variable \
+             from `secrets:`"
+                .into(),
+        );
+    }
     Ok(source)
+}
+
+fn has_word(words: &[Word], text: &str) -> bool {
+    words.iter().any(|word| word.text == text)
+}
+
+/// Splits `${NAME:-default}` or `${NAME:=default}`, unless the default is a reference too.
+fn variable_and_default(reference: &str) -> Option<(&str, &str)> {
+    let (name, default) =
+        reference.strip_prefix("${")?.strip_suffix('}')?.split_once(['-', '='])?;
+    (!default.contains(['$', '`'])).then_some((name.trim_end_matches(':'), default))
+}
+
+/// Returns whether a value is a credential because of the command's words `before` it.
+fn is_login_argument(before: &[Word], flag: &str, value: &str) -> bool {
+    if has_word(before, "curl") {
+        let is_user = flag.ends_with("-user") || flag.ends_with('u') && !flag.starts_with("--");
+        let password = value.split_once(':').map_or("", |(_, password)| password);
+        return is_user && !password.is_empty() && !password.starts_with('$');
+    }
+
+    let follows_sshpass = matches!(before, [.., program, _] if program.text == "sshpass");
+    has_word(before, "login") && (flag == "-p" || long_runs(value).next().is_some())
+        || follows_sshpass && flag == "-p"
 }
 
 /// Adds a secret for the value of the option or variable `flag`, which may be empty, and returns its
@@ -80,16 +131,13 @@ pub(super) fn add_secret(flag: &str, job: &mut Job) -> String {
 /// Returns whether the value of the option or variable `name` is a credential or contains one.
 pub(super) fn is_credential(name: &str, value: &str) -> bool {
     // A URL's query, JSON, or the code of `bash -c` has names and values of its own.
-    let pieces = value.split(|c: char| c.is_whitespace() || "=:&?,;\"'{}".contains(c));
-    let pieces: Vec<&str> = pieces.filter(|piece| !piece.is_empty()).collect();
     let is_structured = value.contains(['=', '{']) || value.contains(" --");
-    let has_inner_credential = pieces.windows(2).any(|pair| {
-        (is_structured || looks_random(pair[1])) && is_credential_name(pair[0], pair[1])
-    });
+    let has_inner_credential =
+        named_credentials(value).any(|inner| is_structured || looks_random(inner));
     let has_url_login = value.split("://").skip(1).any(|rest| {
         let login = rest.split('/').next().and_then(|host| host.rsplit_once('@'));
         login.is_some_and(|(login, _)| {
-            !login.contains('$') && (login.contains(':') || looks_random(login))
+            !login.contains('$') && (login.contains(':') || may_be_token(login))
         })
     });
 
@@ -97,6 +145,16 @@ pub(super) fn is_credential(name: &str, value: &str) -> bool {
         || has_inner_credential
         || has_url_login
         || has_known_token(value)
+}
+
+/// Returns the values in `text` that follow the name of a credential.
+fn named_credentials(text: &str) -> impl Iterator<Item = &str> {
+    let pieces = text.split(|c: char| c.is_whitespace() || "=:&?,;\"'{}".contains(c));
+    let pieces = pieces.filter(|piece| !piece.is_empty());
+    pieces.clone().zip(pieces.skip(1)).filter_map(|(name, value)| {
+        let is_value = !value.starts_with('$') && !value.starts_with("--");
+        (is_value && !name.starts_with('$') && is_credential_name(name, value)).then_some(value)
+    })
 }
 
 fn is_credential_name(name: &str, value: &str) -> bool {
@@ -108,24 +166,35 @@ fn is_credential_name(name: &str, value: &str) -> bool {
     }
 
     match last {
-        "token" => !TOKENIZER_WORDS.contains(&before),
+        "token" => !TOKENIZER_WORDS.contains(&before) && value.parse::<i32>().is_err(),
         "key" => matches!(before, "api" | "access" | "secret" | "private") || looks_random(value),
-        "auth" | "pass" | "pwd" | "pat" | "bearer" | "sig" | "signature" => looks_random(value),
-        _ => ["secret", "password", "passwd", "apikey", "authtoken", "accesstoken"]
-            .iter()
-            .any(|word| last.ends_with(word)),
+        "pass" | "pwd" | "pw" => !PASS_WORDS.contains(&before) && !value.starts_with('/'),
+        "auth" if value.contains(':') && !value.contains(['/', '$']) => true,
+        "auth" | "pat" | "bearer" | "sig" | "signature" | "credential" | "credentials"
+        | "creds" => looks_random(value),
+        _ => [
+            "secret",
+            "password",
+            "passwd",
+            "passphrase",
+            "sshpass",
+            "apikey",
+            "authtoken",
+            "accesstoken",
+        ]
+        .iter()
+        .any(|word| last.ends_with(word)),
     }
 }
 
 fn has_known_token(text: &str) -> bool {
     let mut pieces = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '-');
     pieces.any(|piece| {
-        TOKEN_PREFIXES.iter().filter_map(|prefix| piece.strip_prefix(prefix)).any(looks_random)
+        TOKEN_PREFIXES.iter().filter_map(|prefix| piece.strip_prefix(prefix)).any(may_be_token)
     })
 }
 
-/// Returns whether `text` has 16 letters and digits in a row that are not all lower-case letters.
-fn looks_random(text: &str) -> bool {
-    let mut runs = text.split(|c: char| !c.is_ascii_alphanumeric());
-    runs.any(|run| run.len() >= 16 && !run.bytes().all(|byte| byte.is_ascii_lowercase()))
+/// A weaker test than `looks_random`, for a place where a token is expected.
+fn may_be_token(text: &str) -> bool {
+    long_runs(text).any(|run| !run.bytes().all(|byte| byte.is_ascii_lowercase()))
 }

@@ -96,6 +96,37 @@ pub(super) fn remove_setup(
     Ok(edits.apply(source))
 }
 
+/// Returns `source` without a final `&`, with which the stage would end before its program.
+pub(super) fn run_in_foreground(source: &str, job: &mut Job) -> Result<String, String> {
+    let mut operators = parse_code(source)?.background_operators;
+    let last = operators.pop_if(|offset| source[*offset + 1..].trim().is_empty());
+    if last.is_some() {
+        job.add_note("the final `&` was left out: a stage ends when its command does".into());
+    }
+    if !operators.is_empty() {
+        job.todos.push(
+            "a command runs in the background, so the stage may end before it, or succeed although it failed: \
+             remove the `&`, or check its result with `wait PID`"
+                .into(),
+        );
+    }
+    Ok(source[..last.unwrap_or(source.len())].to_owned())
+}
+
+/// Adds a gap for a choice of GPUs that could not be removed, such as one from a variable.
+pub(super) fn report_remaining_gpu_choice(job: &mut Job) -> Result<(), String> {
+    let commands = parse(&job.run)?;
+    let mut words = commands.iter().filter(|words| words[0].text != "echo").flatten();
+    if words.any(|word| word.text.contains("CUDA_VISIBLE_DEVICES=")) {
+        job.todos.push(
+            "the command sets `CUDA_VISIBLE_DEVICES`, so it may use GPUs that the stage was not given: remove \
+             that, and set `gpu:`"
+                .into(),
+        );
+    }
+    Ok(())
+}
+
 /// Finds a `CUDA_VISIBLE_DEVICES=2,3`, which would override the GPUs that a stage is given, and
 /// requests as many. Returns its index.
 fn take_gpu_choice(variables: &[Word], job: &mut Job) -> Option<usize> {
@@ -150,18 +181,9 @@ pub(super) fn report_unset_variables(job: &mut Job) -> Result<(), String> {
             || words.iter().any(sets)
     };
 
-    let uses =
-        words.iter().filter(|word| !word.is_literal).flat_map(|word| word.text.split('$').skip(1));
-    let unset: BTreeSet<String> = uses
-        .filter_map(|text| {
-            let text = text.trim_start_matches('{');
-            let end =
-                text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
-            let (name, rest) = text.split_at(end);
-            let is_missing =
-                name.starts_with(char::is_alphabetic) && !rest.starts_with(":-") && !is_set(name);
-            is_missing.then(|| format!("${name}"))
-        })
+    let unset: BTreeSet<String> = expansions(&words)
+        .filter(|name| name.starts_with(char::is_alphabetic) && !is_set(name))
+        .map(|name| format!("${name}"))
         .collect();
     if !unset.is_empty() {
         let names = Vec::from_iter(unset).join(", ");
@@ -170,4 +192,43 @@ pub(super) fn report_unset_variables(job: &mut Job) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+/// Adds a gap for the script's arguments, such as `$1`, that no `set --` provides.
+pub(super) fn report_missing_arguments(job: &mut Job) -> Result<(), String> {
+    let commands = parse(&job.run)?;
+    let counts = commands.iter().filter_map(|words| match words.as_slice() {
+        [set, dashes, given @ ..] if set.text == "set" && dashes.text == "--" => Some(given.len()),
+        _ => None,
+    });
+    let count = counts.max().unwrap_or(0);
+
+    let words = commands.concat();
+    let is_missing = |name: &&str| match *name {
+        "@" | "*" => count == 0,
+        name => {
+            name.chars().next().and_then(|c| c.to_digit(10)).is_some_and(|n| n as usize > count)
+        }
+    };
+    let missing: BTreeSet<String> =
+        expansions(&words).filter(is_missing).map(|name| format!("${name}")).collect();
+    if !missing.is_empty() {
+        let names = Vec::from_iter(missing).join(", ");
+        job.todos.push(format!(
+            "a stage gets no arguments for {names}: replace each by a value or a parameter"
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the name after each `$` that the shell expands, unless it has a default.
+fn expansions(words: &[Word]) -> impl Iterator<Item = &str> {
+    let uses =
+        words.iter().filter(|word| !word.is_literal).flat_map(|word| word.text.split('$').skip(1));
+    uses.filter_map(|text| {
+        let text = text.trim_start_matches('{');
+        let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
+        let (name, rest) = text.split_at(if text.starts_with(['@', '*']) { 1 } else { end });
+        (!rest.starts_with(":-")).then_some(name)
+    })
 }

@@ -16,7 +16,10 @@ use crate::role::is_output_path_name;
 
 /// The contents of an `MLproject` file.
 #[derive(Debug)]
-pub(crate) struct MlProject(DvcValue);
+pub(crate) struct MlProject {
+    document: DvcValue,
+    text: String,
+}
 
 impl MlProject {
     /// Returns the file's name, which MLflow accepts in any case.
@@ -30,19 +33,19 @@ impl MlProject {
         let document = load_document(root, name)?;
         document.as_map(name)?;
         document.field("entry_points").as_map("`entry_points` of MLproject")?;
-        Ok(Self(document))
+        Ok(Self { document, text: read_text(root, name).unwrap_or_default() })
     }
 
     pub(crate) fn entry_points(&self) -> Vec<&str> {
-        let entries = self.0.field("entry_points").as_map("").unwrap_or_default();
+        let entries = self.document.field("entry_points").as_map("").unwrap_or_default();
         entries.iter().map(|(name, _)| name.as_str()).collect()
     }
 
     /// Returns the environment that the project declares, if any.
     pub(crate) fn environment(&self, root: &Path, files: &RepositoryFiles) -> Option<Environment> {
-        let file = |key| self.0.field(key).scalar().map(|path| normalize(&path));
+        let file = |key| self.document.field(key).scalar().map(|path| normalize(&path));
         let unusable = |advice: String| Some(Environment::unusable(advice));
-        if let Some(image) = self.0.field("docker_env").field("image").scalar() {
+        if let Some(image) = self.document.field("docker_env").field("image").scalar() {
             return unusable(format!(
                 "MLproject runs in a container: set `defaults: {{ image: {image} }}`"
             ));
@@ -90,7 +93,7 @@ impl MlProject {
     /// Returns the shell code that `mlflow run ARGUMENTS` would run, and declares its parameters.
     pub(super) fn command(&self, arguments: &[&str], job: &mut Job) -> Result<String, String> {
         let (entry_name, mut given) = read_arguments(arguments, job)?;
-        let entry = self.0.field("entry_points").field(entry_name);
+        let entry = self.document.field("entry_points").field(entry_name);
         let template = entry.field("command").scalar().ok_or_else(|| {
             format!(
                 "MLproject has no command for `{entry_name}`: choose among {} with `-e`",
@@ -101,14 +104,12 @@ impl MlProject {
         // The replacement of each `{name}`, as a word outside quotes.
         let mut words = BTreeMap::new();
         for (name, declaration) in entry.field("parameters").as_map("`parameters` of MLproject")? {
-            let value =
-                given.remove(name.as_str()).map(str::to_owned).or_else(|| {
-                    match declaration.field("default") {
-                        DvcValue::Bool(value) => Some(if *value { "True" } else { "False" }.into()),
-                        default => default.scalar(),
-                    }
-                });
+            let given = given.remove(name.as_str()).map(str::to_owned);
             if template.contains(&format!("{{{name}}}")) {
+                let default = declaration.field("default");
+                let value = given.or_else(|| {
+                    default_text(name, default, self.written_default(entry_name, name), job)
+                });
                 words.insert(
                     name.as_str(),
                     parameter_word(name, declaration, value.as_deref(), job)?,
@@ -126,6 +127,48 @@ impl MlProject {
         }
         Ok(command)
     }
+
+    /// Returns the first word of a parameter's default as the file has it, with any quotes.
+    fn written_default(&self, entry_name: &str, name: &str) -> &str {
+        let words = self.text.lines().flat_map(|line| {
+            let code = line.split('#').next().unwrap_or_default();
+            code.split(|c: char| c.is_whitespace() || "{},".contains(c))
+        });
+        let mut words = words.filter(|word| !word.is_empty());
+        for key in [entry_name, "parameters", name, "default"] {
+            words.find(|word| word.strip_suffix(':') == Some(key));
+        }
+        words.next().unwrap_or_default()
+    }
+}
+
+/// Returns the text that MLflow passes for a default, and adds a gap where it may be another. MLflow
+/// reads YAML 1.1, whereas `default` was read from `written` as YAML 1.2.
+fn default_text(name: &str, default: &DvcValue, written: &str, job: &mut Job) -> Option<String> {
+    let has_signed_exponent =
+        written.contains('.') && written.trim_start_matches(['+', '-']).contains(['+', '-']);
+    let text = match default {
+        DvcValue::Bool(value) => if *value { "True" } else { "False" }.to_owned(),
+        // In YAML 1.1, `1e-3` is text.
+        DvcValue::Float(_) if written.contains(['e', 'E']) && !has_signed_exponent => {
+            written.to_owned()
+        }
+        default => default.scalar()?,
+    };
+
+    let is_boolean =
+        text == written && ["yes", "no", "on", "off"].contains(&text.to_ascii_lowercase().as_str());
+    let digits = written.trim_start_matches(['-', '+']);
+    let is_unusual_integer = digits.starts_with(|c: char| c.is_ascii_digit())
+        && digits.chars().all(|c| c.is_ascii_digit() || "_:o".contains(c))
+        && (digits.contains(['_', ':']) || digits.starts_with('0') && digits.len() > 1);
+    if is_boolean || is_unusual_integer {
+        job.todos.push(format!(
+            "MLflow reads the default of `{name}` as YAML 1.1, in which `yes` is `True` and `010` is 8: check \
+             its value here"
+        ));
+    }
+    Some(text)
 }
 
 /// Returns the entry point and the `-P` values of `mlflow run`.
@@ -166,7 +209,14 @@ fn parameter_word(
     value: Option<&str>,
     job: &mut Job,
 ) -> Result<String, String> {
+    let type_name = declaration.scalar().or_else(|| declaration.field("type").scalar());
     if let Some(value) = value {
+        if type_name.as_deref() == Some("path") && value.contains(":/") {
+            job.todos.push(format!(
+                "MLflow downloads `{name}` and passes the copy's path, but the stage passes the URI: make it an \
+                 input, or download it in `run:`"
+            ));
+        }
         if is_credential(name, value) {
             return Ok(format!("\"${}\"", add_secret(name, job)));
         }
@@ -176,17 +226,22 @@ fn parameter_word(
         job.values.push(value.to_owned());
     }
 
-    let kind = match declaration.scalar().or_else(|| declaration.field("type").scalar()).as_deref()
-    {
+    let kind = match type_name.as_deref() {
         Some("float") => OptionType::Float,
         Some("int") => OptionType::Int,
         _ => OptionType::Text,
     };
     if value.is_none() {
         let name = name.to_ascii_lowercase();
-        job.todos.push(format!(
-            "the parameter `{name}` has no default: add one, or pass `-p {name}=…` to each run"
-        ));
+        job.todos.push(match declaration.field("default") {
+            DvcValue::Null => format!(
+                "the parameter `{name}` has no default: add one, or pass `-p {name}=…` to each run"
+            ),
+            _ => format!(
+                "the default of `{name}` is a list or a map, which MLflow passes as Python prints it: add that \
+                 text as the default, as in \"[1, 2]\""
+            ),
+        });
     }
     match (add_parameter(job, name, value, Some(&ScriptOption::named(name, kind))), value) {
         (Some(variable), _) => Ok(format!("\"${variable}\"")),

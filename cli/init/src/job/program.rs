@@ -62,7 +62,17 @@ impl<'a> Program<'a> {
         let executable_name = file_name(&words.get(executable)?.text);
 
         let is_module = |index: usize| index > 0 && matches!(text(index - 1), "-m" | "--module");
+        // Python runs its first argument that is neither an option nor an option's value.
+        let operand = (executable + 1..words.len()).find(|index| {
+            let is_option = text(*index).starts_with('-') && text(*index) != "-";
+            !is_option && !matches!(text(index - 1), "-W" | "-X")
+        });
+        let python_file = operand.filter(|index| {
+            let is_file = text(*index) != "-" && !text(index - 1).ends_with(['m', 'c']);
+            is_python(executable_name) && words[*index].is_literal && is_file
+        });
         let is_target = |index: &usize| match text(*index) {
+            _ if python_file == Some(*index) => true,
             "-c" => is_python(executable_name) || matches!(executable_name, "bash" | "sh"),
             word if is_module(*index) => !LAUNCHERS.contains(&word),
             word => word.ends_with(".py") || word.ends_with(".sh"),
@@ -110,12 +120,16 @@ impl<'a> Program<'a> {
         self.name == "make" || self.words.len() - self.arguments.len() > self.start + 1
     }
 
-    /// Ranks the commands of a script by how likely each is the training.
-    pub(crate) fn likelihood(&self) -> (bool, bool, bool) {
-        let is_known = self.script.is_some()
+    /// Returns whether the program is a script, or a tool that runs the project's code.
+    pub(super) fn is_known(&self) -> bool {
+        self.script.is_some()
             || self.name.ends_with(".py")
             || self.name.ends_with(".sh")
-            || matches!(self.name, "kedro" | "papermill" | "make");
+            || matches!(self.name, "kedro" | "papermill" | "make")
+    }
+
+    /// Ranks the commands of a script by how likely each is the training.
+    pub(crate) fn likelihood(&self) -> (bool, bool, bool) {
         let is_housekeeping = matches!(
             self.name,
             "echo"
@@ -130,7 +144,11 @@ impl<'a> Program<'a> {
                 | "fi"
                 | "wait"
         );
-        (is_training_name(self.script.as_deref().unwrap_or(self.name)), is_known, !is_housekeeping)
+        (
+            is_training_name(self.script.as_deref().unwrap_or(self.name)),
+            self.is_known(),
+            !is_housekeeping,
+        )
     }
 
     /// Replaces what reaches the user's own Python environment by what reaches the stage's.

@@ -54,7 +54,12 @@ const UNCONVERTED: &[(&str, &str)] = &[
     ("chdir", "`cd` in `run:`"),
     ("dependency", "`needs:`"),
     ("export", "`env:`"),
+    ("export-file", "`env:`"),
+    ("input", "`<` in `run:`"),
+    ("task-prolog", "its commands in `run:`"),
+    ("container", "`image:`"),
     ("container-image", "`image:`"),
+    ("container-name", "`image:`"),
     ("ntasks-per-gpu", "`launch: per-gpu`"),
 ];
 
@@ -130,6 +135,9 @@ impl SlurmRequest {
         // In a batch script, a step only takes a part of what the job has.
         let has_tasks = |name: &str| name.starts_with("ntasks") && !self.options.contains_key(name);
         given.retain(|name, value| {
+            if UNCONVERTED.iter().any(|(unconverted, _)| unconverted == name) {
+                return value != "ALL";
+            }
             !self.is_batch || has_tasks(name) && value.parse::<u32>().is_ok()
         });
         self.options.append(&mut given);

@@ -87,25 +87,30 @@ impl Environment {
         Self { conversion_advice: Some(advice), ..Self::default() }
     }
 
-    /// Takes the version from the first line of `text` that is not a comment. pyenv also allows the
-    /// name of a virtual environment there, which is ignored.
+    /// Takes the version from the first line of `text` that is not a comment. Anything but a plain
+    /// version of Python 3, such as `pypy3.10` or a virtual environment of pyenv, is a gap.
     pub(crate) fn with_version(mut self, text: &str) -> Self {
         // Without its zero bytes and its byte order mark, ASCII text in UTF-16 is readable too.
         let text = text.replace(['\0', '\u{feff}', '\u{fffd}', '"', '\''], "");
         let mut lines = text
             .split(['\n', '\r'])
             .filter_map(|line| line.split('#').next()?.split_whitespace().next());
-        let version = lines
-            .next()
-            .unwrap_or_default()
-            .trim_start_matches("cpython")
-            .trim_start_matches("python");
+        let Some(written) = lines.next().filter(|written| *written != "system") else {
+            return self;
+        };
+        let version = written.trim_start_matches("cpython").trim_start_matches("python");
         let version =
             version.trim_start_matches(['-', '@']).split(['-', '/']).next().unwrap_or_default();
 
         if version.starts_with('3') && version.split('.').all(|number| number.parse::<u8>().is_ok())
         {
             self.version = Some(version.to_owned());
+        } else {
+            let other = self.conversion_advice.map(|other| other + "; ").unwrap_or_default();
+            self.conversion_advice = Some(format!(
+                "{other}the project asks for Python `{written}`, which was not converted, so stages use the \
+                 node's `python3`: set a `version:` such as \"3.12\" under `python:`, or use an `image:`"
+            ));
         }
         self
     }

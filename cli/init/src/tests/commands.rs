@@ -7,6 +7,9 @@ use runyard_pipeline::{Pipeline, params_env};
 use crate::tests::{checked, git_init, repository_with};
 use crate::{command_from_arguments, generate_from_command};
 
+/// Forty hexadecimal digits, like a key of W&B or a commit hash.
+const HEX: &str = "0123456789abcdef0123456789abcdef01234567";
+
 /// Returns the pipeline, and its text with the notes and gaps.
 pub(super) fn generated(files: &[(&str, &str)], command: &str) -> (Pipeline, String) {
     let dir = repository_with(files);
@@ -55,7 +58,7 @@ fn program_gets_the_same_arguments_as_before() {
         "3e-4",
         "--id=007",
         "--n",
-        "-1",
+        "2",
         "--p",
         "0.10",
         "--q",
@@ -71,7 +74,7 @@ fn program_gets_the_same_arguments_as_before() {
         "1",
         "2",
         "--n",
-        "2",
+        "-1",
         "+model/net=é ü",
         "--save_strategy",
         "steps",
@@ -104,16 +107,52 @@ fn credentials_become_secrets() {
         ("python t.py --url 'https://host/a?token=s3cr3t'".to_owned(), "URL"),
         ("bash -c 'python t.py --api-key s3cr3t'".to_owned(), "SECRET"),
         (format!("python t.py {known} # s3cr3t"), "SECRET"),
+        (
+            format!("export WANDB_API_KEY=\"${{WANDB_API_KEY:-{HEX}}}\"; python t.py"),
+            "WANDB_API_KEY",
+        ),
+        ("python t.py \"${DB_PASSWORD:-s3cr3t}\"".to_owned(), "DB_PASSWORD"),
+        (format!("wandb login --relogin {HEX}; python t.py"), "RELOGIN"),
+        (format!("echo {HEX} | wandb login; python t.py"), "SECRET"),
+        ("docker login -u bob -p s3cr3t; python t.py".to_owned(), "SECRET"),
+        ("export DB_PASS=s3cr3t; python t.py".to_owned(), "DB_PASS"),
+        ("MYSQL_PWD=s3cr3t python t.py".to_owned(), "MYSQL_PWD"),
+        ("curl -u bob:s3cr3t host; python t.py".to_owned(), "SECRET"),
+        ("python t.py --db-pass 's3cr3t!'".to_owned(), "DB_PASS"),
+        ("python t.py --credentials s3cr3tS3cr3tS3cr3t12".to_owned(), "CREDENTIALS"),
     ] {
         let (pipeline, text) = generated(&[], &command);
-        assert!(!text.contains("s3cr3t") && !text.contains(&known), "{text}");
+        assert!(["s3cr3t", &known, HEX].iter().all(|value| !text.contains(value)), "{text}");
         assert!(run_of(&pipeline).contains(&format!("\"${secret}\"")), "{text}");
         assert!(text.contains(&format!("\nsecrets: [{secret}]")), "{text}");
     }
+}
 
-    let settings =
-        "python t.py --pad_token '<pad>' --max_tokens 5 --text_key body --use_auth_token True";
-    assert!(!generated(&[], settings).1.contains("secrets"));
+#[test]
+fn ordinary_commands_have_no_secret_and_no_gap_of_their_own() {
+    let files = [("t.py", "torch.save(net, 'out/net.pt')"), ("requirements.txt", "")];
+    for rest in [
+        "--pad_token '<pad>' --max_tokens 5 --text_key body --use_auth_token True",
+        "--num_token 512 --sort_key ValidationAccuracyMean --second_pass full --credentials c.json",
+        "--net AutoModelForSequenceClassification --seed 12345678901234567",
+        "; bash -c \"python t.py --lr=0.1 --max_token=5\"",
+        "; bash -c 'python t.py --token $RUNYARD_X'",
+        &format!("--revision {HEX} --image base@sha256:{HEX}{}", &HEX[..24]),
+        "${1:-a} 2>&1 |& cat && echo CUDA_VISIBLE_DEVICES=$CUDA_VISIBLE_DEVICES &>log",
+    ] {
+        let text = generated(&files, &format!("python t.py {rest}")).1;
+        assert!(!text.contains("secrets") && !text.contains("TODO"), "{text}");
+    }
+}
+
+#[test]
+fn first_run_and_last_value_get_the_parameters() {
+    let command = "python t.py --n 1 --n 2 --out a --out b && python t.py --n 2 --test";
+    let (pipeline, text) = generated(&[], command);
+    let run =
+        "python t.py --n 1 --n \"$RUNYARD_PARAM_N\" --out a --out b && python t.py --n 2 --test";
+    assert_eq!(run_of(&pipeline), run, "{text}");
+    assert!(text.contains("path: b,") && text.contains("only the first, `t.py`"), "{text}");
 }
 
 #[test]
@@ -134,6 +173,14 @@ fn launchers_stay_and_give_the_number_of_gpus() {
         ("uv run t.py --n 1", "python t.py --n \"$N\"", 1),
         ("uv run --extra gpu python t.py --n 1", "uv run --extra gpu python t.py --n \"$N\"", 1),
         (". .venv/bin/activate && .venv/bin/python t.py", "python t.py", 1),
+        ("nohup python t.py > log 2>&1 & # go", "nohup python t.py > log 2>&1", 1),
+        ("nvidia-smi; learn --n 1", "nvidia-smi; learn --n \"$N\"", 1),
+        ("python -W ignore t.py --n 1", "python -W ignore t.py --n \"$N\"", 1),
+        (
+            "python -m torch.distributed.run --nproc_per_node 2 t.py",
+            "python -m torch.distributed.run --nproc_per_node 2 t.py",
+            2,
+        ),
         ("make -j 2 train N=1", "make -j 2 train N=\"$N\"", 1),
         ("python t.py --n 1 | tee -a log", "python t.py --n \"$N\" | tee -a log", 1),
         ("fit --n 1", "python -c 'import sys; from t import main; sys.exit(main())' --n \"$N\"", 1),
@@ -196,6 +243,15 @@ fn commands_that_may_not_do_what_was_meant_have_a_gap() {
         ("CUDA_VISIBLE_DEVICES=0 python a.py & CUDA_VISIBLE_DEVICES=1 python b.py", "same GPUs"),
         ("python a.py '&&' python b.py", "gets `&&` as an argument"),
         ("cd ~/work && python a.py", "`cd ~/work` was left out"),
+        ("python a.py & wait", "runs in the background"),
+        (
+            "for i in 0 1; do CUDA_VISIBLE_DEVICES=$i python a.py; done",
+            "sets `CUDA_VISIBLE_DEVICES`",
+        ),
+        ("bash -c 'CUDA_VISIBLE_DEVICES=3 python a.py'", "sets `CUDA_VISIBLE_DEVICES`"),
+        ("cat >.netrc <<E\npassword hunter2\nE\npython a.py", "here-document seems to hold"),
+        (&format!("wandb login <<< {HEX}; python a.py"), "looks like a key (`0123…`)"),
+        (&format!("python a.py --wandb {HEX}"), "looks like a key (`0123…`)"),
     ] {
         let text = generated(&[], command).1;
         assert!(text.contains(gap), "{text}");

@@ -37,6 +37,29 @@ fn mlproject_gives_the_command_its_defaults_and_the_environment() {
 }
 
 #[test]
+fn mlproject_defaults_that_mlflow_would_change_are_gaps() {
+    for (declaration, expected, is_gap) in [
+        ("type: path, default: 's3://b/a.csv'", "MLflow downloads `x`", true),
+        ("default: yes", "as YAML 1.1", true),
+        ("default: 010", "as YAML 1.1", true),
+        ("default: 1:30", "as YAML 1.1", true),
+        ("default: [1,2]", "is a list or a map", true),
+        ("type: uri, default: 's3://b/a.csv'", "default: \"s3://b/a.csv\"", false),
+        ("default: 'yes'", "default: \"yes\"", false),
+        ("default: '010'", "default: \"010\"", false),
+        ("type: float, default: 1e-3", "default: \"1e-3\"", false),
+        ("type: float, default: 1.0e-3", "default: 0.001", false),
+    ] {
+        let project = format!(
+            "entry_points:\n  main:\n    parameters: {{ max: {{ default: no }}, x: {{ {declaration} }} }}\n    \
+             command: python t.py {{x}} --out out\n"
+        );
+        let text = pipeline(&[("MLproject", &project), ("requirements.txt", "")]).1;
+        assert!(text.contains(expected) && text.contains("TODO") == is_gap, "{text}");
+    }
+}
+
+#[test]
 fn python_version_comes_from_python_env_or_the_version_file() {
     let project = ("MLproject", "python_env: env.yaml\n");
     let (train, requirements) = (("train.py", "fit()"), ("requirements.txt", ""));
@@ -48,6 +71,9 @@ fn python_version_comes_from_python_env_or_the_version_file() {
         (vec![project, ("env.yaml", "dependencies: [numpy, scipy]\n")], "(numpy, scipy)"),
         (vec![(".python-version", "\u{feff}# ours\r\n3.12.4\r\n3.9\r\n")], "version: \"3.12.4\" }"),
         (vec![(".python-version", "my-venv\n")], "python: requirements.txt\n"),
+        (vec![(".python-version", "3.13t\n")], "asks for Python `3.13t`"),
+        (vec![(".python-version", "pypy3.10\n")], "asks for Python `pypy3.10`"),
+        (vec![(".python-version", "2.7.18\n")], "asks for Python `2.7.18`"),
     ] {
         let text = pipeline(&[&files[..], &[train, requirements]].concat()).1;
         assert!(text.contains(expected), "{expected}\n{text}");
@@ -69,7 +95,7 @@ fn kedro_catalog_gives_the_data_and_the_model() {
     ]);
     assert_eq!(run_of(&parsed), "mkdir -p data/06_models && kedro run", "{text}");
     assert!(text.contains("file:data/01_raw") && text.contains("path: data/06_models,"), "{text}");
-    assert!(!text.contains("02_primary"), "{text}");
+    assert!(!text.contains("file:data/02_primary"), "{text}");
 }
 
 #[test]
@@ -108,6 +134,18 @@ fn slurm_totals_are_divided_among_nodes_and_differences_are_gaps() {
 }
 
 #[test]
+fn options_of_a_step_and_missing_arguments_of_a_batch_script_are_gaps() {
+    let script = "#!/bin/sh\nsrun --chdir=sub --export=ALL,A=1 --container-image=i python t.py $1 ${2} \"$@\"\n";
+    let text = generated(&[("job.sh", script)], "sbatch job.sh").1;
+    for part in ["`--chdir` was", "`--export` was", "`--container-image` was", "for $1, $2, $@:"] {
+        assert!(text.contains(part), "{part}\n{text}");
+    }
+
+    let text = generated(&[("job.sh", script)], "sbatch job.sh a").1;
+    assert!(text.contains("no arguments for $2:"), "{text}");
+}
+
+#[test]
 fn finetune_script_and_only_notebook_are_detected() {
     assert_eq!(run_of(&pipeline(&[("finetune.py", "fit()")]).0), "python3 finetune.py");
     let (parsed, text) = pipeline(&[("nb/My model.ipynb", "{}")]);
@@ -123,8 +161,7 @@ fn finetune_script_and_only_notebook_are_detected() {
 
 #[test]
 fn readme_commands_and_ambiguous_scripts_are_offered() {
-    let readme =
-        "See `ppo.py`.\n```\n$ python ppo.py \\\n   --env 'a b' # fast\npython gone.py\n```\n";
+    let readme = "See `ppo.py`.\n```\n$ python ppo.py \\\n   --env 'a b' # fast\npython gone.py\npython run ppo.py\n```\n";
     let files =
         [("README.md", readme), ("ppo.py", "go()"), ("a_train.py", "go()"), ("b_train.py", "go()")];
     let offered = crate::candidates(repository_with(&files).path()).expect("no DVC");

@@ -81,6 +81,25 @@ fn directory_with_code_is_never_an_output() {
 }
 
 #[test]
+fn files_that_no_output_keeps_are_noted() {
+    let train = format!("{SAVE}open('Results/metrics.txt', 'w')\n");
+    let eval = format!("{EVAL}open('report.md', 'w')\n");
+    let text = pipeline(&[("train.py", &train), ("eval.py", &eval), ("Results/metrics.txt", "")]).1;
+    assert!(text.contains("train.py writes `Results/metrics.txt`, which"), "{text}");
+    assert!(text.contains("eval.py writes `report.md`, which"), "{text}");
+
+    let text = pipeline(&[("train.py", "torch.save(net, 'net.pt')")]).1;
+    assert!(!text.contains("discards"), "{text}");
+}
+
+#[test]
+fn key_in_the_default_of_a_detected_script_is_a_gap() {
+    let text =
+        pipeline(&[("train.py", "p.add_argument('--wandb', default='a1B2c3D4e5F6g7H8i9')\n")]).1;
+    assert!(text.contains("looks like a key (`a1B2…`)"), "{text}");
+}
+
+#[test]
 fn server_is_commented_out_with_its_gate() {
     let serve = "p.add_argument('--workers', type=int, default=2)\nrun(env['PORT'], env['RUNYARD_MODEL'])\n";
     let eval = "json.dump(scores, open('metrics.json', 'w'))\n";

@@ -48,6 +48,9 @@ impl PipelineComposer<'_> {
         self.write_line(&format!("    run: {}", yaml::command(&command)));
         self.write_inputs(script);
         self.write_code_patterns(script, &command);
+        if !self.is_commented_out {
+            self.note_discarded_files(script, |path| results.as_deref() == Some(path));
+        }
 
         if results_format == ResultsFormat::PerExample
             && let Some(columns) = metric::column_mapping(script)

@@ -80,6 +80,11 @@ impl PipelineComposer<'_> {
             self.write_line("    # outputs: { model: { path: out, type: model } }");
         }
 
+        self.note_discarded_files(script, |path| {
+            let output = location.folder.as_ref().or(lone_file.as_ref());
+            output.is_some_and(|output| is_within(path, output))
+                || location.command_suffix.contains(&format!(" mv {path} "))
+        });
         self.model_folder = location.folder;
         self.model_file = location.file;
         command
