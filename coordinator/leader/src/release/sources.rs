@@ -13,7 +13,7 @@ use runyard_state::entity::{
     ServerSources, SourceSet, Task, promoted_alias,
 };
 use runyard_state::{StageModel, State};
-use runyard_types::{Digest, StageName, TrafficSettings};
+use runyard_types::{Digest, Name, StageName, TrafficSettings};
 
 use super::named_files;
 use super::snapshots::CodeSnapshots;
@@ -23,6 +23,7 @@ use crate::{content_key, stage_spec};
 
 /// Maximum number of a stage's `code:` matches, and of its named files, that are listed one by one.
 const FILES_MAX: usize = 500;
+const RESOURCES_SOURCE: &str = "`resources`";
 
 /// Returns the sources of the release that a gate judges. `None` if it promotes nothing, before
 /// state version 5, or if the code snapshot cannot be read.
@@ -152,7 +153,8 @@ impl SourceReader<'_> {
         let stages = self.run.release_deploy_stages(reference, gate).into_iter();
         let servers =
             stages.map(|(stage, deploy)| Some((deploy.name.clone(), self.server(stage, deploy)?)));
-        Some(ReleaseSources { model, servers: servers.collect::<Option<_>>()? })
+        let servers = servers.collect::<Option<_>>()?;
+        Some(ReleaseSources { model, servers, overridden: overridden_sources(self.run) })
     }
 
     /// Returns the sources of the stage that made a model, and of its `lenders`: the stages whose
@@ -178,7 +180,7 @@ impl SourceReader<'_> {
             for (name, value) in stage_spec::visible_params(run, stage) {
                 // The version that it chooses is the source. Its number alone must not lift a rollback.
                 if !run.pipeline.stages.iter().any(|it| it.chosen_by.versions.contains(&name)) {
-                    sources.add(Declared, format!("parameter {name}"), &value);
+                    sources.add(Declared, parameter_source(&name), &value);
                 }
             }
 
@@ -252,7 +254,7 @@ impl SourceReader<'_> {
             let is_named = stage_spec::mentions_param(&server, &name)
                 || files.variables.contains(&param_variable(&name));
             if is_named && !stage.chosen_by.versions.contains(&name) {
-                sources.add(Declared, format!("parameter {name}"), &value);
+                sources.add(Declared, parameter_source(&name), &value);
             }
         }
 
@@ -270,7 +272,7 @@ impl SourceReader<'_> {
         }
         sources.add(Declared, "`image`", &stage.image);
         sources.add(Declared, "`python`", &stage.python);
-        sources.add(Declared, "`resources`", &stage.resources);
+        sources.add(Declared, RESOURCES_SOURCE, &stage.resources);
         // As written, because a value such as `${{ git.commit }}` differs in every run.
         for (name, template) in &stage.env {
             sources.add(Declared, format!("variable {name}"), template);
@@ -291,16 +293,49 @@ fn add_made_input(sources: &mut SourceSet, input: &Source, made_from: SourceSet)
     sources.0.extend(traffic);
 }
 
+/// Returns the names of the sources that follow from the parameters that a user set for this run.
+fn overridden_sources(run: &Run) -> BTreeSet<String> {
+    let is_overridden = |name: &Name| {
+        let default = run.pipeline.params.get(name).and_then(|param| param.default.as_ref());
+        let values = default.zip(run.params.get(name.as_str()));
+        run.policy.automatic_trigger().is_none()
+            && values.is_some_and(|(default, value)| default.to_string() != *value)
+    };
+
+    let params = run.pipeline.params.keys().filter(|name| is_overridden(name));
+    let mut names = BTreeSet::from_iter(params.map(parameter_source));
+    for stage in &run.pipeline.stages {
+        if stage.chosen_by.resources.iter().any(is_overridden) {
+            names.insert(RESOURCES_SOURCE.to_owned());
+        }
+        if stage.chosen_by.versions.iter().any(is_overridden) {
+            let inputs = stage.inputs.values().map(|input| &input.source);
+            let versioned = inputs.filter(|it| matches!(it, Source::Dataset(_) | Source::Model(_)));
+            names.extend(versioned.filter_map(input_source));
+        }
+    }
+    names
+}
+
+fn parameter_source(name: &Name) -> String {
+    format!("parameter {name}")
+}
+
+/// Returns the name of an input as a source. The result of another stage is none.
+fn input_source(source: &Source) -> Option<String> {
+    match source {
+        Source::Output { .. } | Source::BestTrial { .. } | Source::TopTrials { .. } => None,
+        Source::Dataset(dataset) => Some(format!("dataset {}", dataset.name)),
+        Source::Model(model) => Some(format!("model {}", model.name)),
+        Source::File(_) | Source::Remote(_) | Source::Mount { .. } => {
+            Some(format!("input {source}"))
+        }
+    }
+}
+
 fn add_inputs(sources: &mut SourceSet, (state, run): (&State, &Run), stage: &Stage, task: &Task) {
     for (name, input) in &stage.inputs {
-        let label = match &input.source {
-            Source::Output { .. } | Source::BestTrial { .. } | Source::TopTrials { .. } => continue,
-            Source::Dataset(dataset) => format!("dataset {}", dataset.name),
-            Source::Model(model) => format!("model {}", model.name),
-            Source::File(_) | Source::Remote(_) | Source::Mount { .. } => {
-                format!("input {}", input.source)
-            }
-        };
+        let Some(label) = input_source(&input.source) else { continue };
 
         let resolved =
             task.inputs.iter().find(|input| input.name == name.as_str()).map(|input| &input.source);

@@ -170,3 +170,30 @@ fn rollback_to_a_followed_alias_holds_when_an_admin_allows_a_later_model() {
 
     cluster.edit("codec.py", "faster").train("d").says("m-5/gate", "sources: file train.py");
 }
+
+#[test]
+fn release_that_a_rollback_skipped_stays_out_when_the_later_one_is_reverted() {
+    for is_training_repeatable in [true, false] {
+        let mut cluster = Cluster { is_training_repeatable, ..Cluster::live() };
+        cluster.train("b").train("c").has_live(3).roll_back_to(Some(1)).has_live(1);
+
+        cluster.train("b").says("m-4/gate", "revision 2) was rolled back").has_live(1);
+        cluster.train("fixed").has_live(4);
+    }
+}
+
+#[test]
+fn one_off_parameter_frees_a_release_only_if_it_is_the_only_suspect() {
+    let rolled_back = |layers| {
+        let mut cluster = with_unrepeatable_training();
+        cluster.edit_pipeline("stages:", "params: { rate: 5 }\nstages:").push().has_live(2);
+        cluster.edit("layers.py", layers);
+        cluster.repository.commits.push(cluster.repository.working_tree.clone());
+        cluster.run_commit(2, |run| drop(run.params.insert("rate".into(), "9".into())));
+        cluster.has_live(3).roll_back().has_live(2);
+        cluster
+    };
+
+    rolled_back("first").push_readme().has_live(4);
+    rolled_back("b").push_readme().says("m-4/gate", "sources: file layers.py").has_live(2);
+}

@@ -116,6 +116,9 @@ pub struct ServerSources {
 pub struct ReleaseSources {
     pub model: SourceSet,
     pub servers: BTreeMap<DeploymentName, ServerSources>,
+    /// The names of the sources that a user set for this run alone, with `-p`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub overridden: BTreeSet<String>,
 }
 
 /// The sources in which a rolled-back release differed from the restored one.
@@ -139,6 +142,14 @@ impl SuspectSources {
             added: added.cloned().collect(),
             removed: removed.map(|source| source.name.clone()).collect(),
         }
+    }
+
+    /// Returns the suspects that have none of these names.
+    pub(crate) fn without(&self, names: &BTreeSet<String>) -> Self {
+        let mut suspects = self.clone();
+        suspects.added.retain(|source| !names.contains(&source.name));
+        suspects.removed.retain(|name| !names.contains(name));
+        suspects
     }
 
     pub(crate) fn is_empty(&self) -> bool {

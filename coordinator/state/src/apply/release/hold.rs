@@ -177,6 +177,19 @@ impl State {
             }
         }
 
+        let blames_model =
+            is_other_model && (!model_suspects.is_empty() || server_suspects.is_empty());
+
+        // The next run drops a one-off value by itself, which is no fix for the other suspects.
+        let release = self.release_of(&deployment.project, bad);
+        if let Some(sources) = release.and_then(|release| release.sources.as_ref()) {
+            let lasting_model = model_suspects.without(&sources.overridden);
+            let lasting_server = server_suspects.without(&sources.overridden);
+            if !lasting_model.is_empty() || !lasting_server.is_empty() {
+                (model_suspects, server_suspects) = (lasting_model, lasting_server);
+            }
+        }
+
         // An earlier rollback to `bad` from a revision with the same sources left a hold without
         // suspects. The new hold replaces it.
         let sources = self.revision_sources(deployment, bad);
@@ -201,8 +214,7 @@ impl State {
             version: bad.spec.model_version,
             root,
             restored_root,
-            blames_model: is_other_model
-                && (!model_suspects.is_empty() || server_suspects.is_empty()),
+            blames_model,
             model_suspects,
             server_suspects,
         };

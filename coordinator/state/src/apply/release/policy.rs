@@ -277,7 +277,8 @@ impl State {
         };
 
         let message = format!("{target} has the release of {newer}");
-        let is_by_hand = run.policy.trigger.is_none() && run.policy.data_firing.is_none();
+        let is_by_hand =
+            run.policy.automatic_trigger().is_none() && run.policy.data_firing.is_none();
         if !is_by_hand || run.policy.submission_number <= holder.submission_number {
             return Err(message);
         }

@@ -327,8 +327,8 @@ impl State {
         self.retire_revisions_with_same_model(ctx, (project, name), bad, good);
     }
 
-    /// Retires the other warm revisions that have the model of `bad`, because gateways would fall
-    /// back to them automatically.
+    /// Retires the other warm revisions that have the model of `bad`, or that the rollback has skipped,
+    /// because gateways would fall back to them automatically.
     fn retire_revisions_with_same_model(
         &mut self,
         ctx: &mut ApplyContext,
@@ -342,11 +342,17 @@ impl State {
         let root = bad.spec.model_root;
         let is_kept_out =
             self.is_model_blocked_in((project, name), root) && good.spec.model_root != root;
+        let is_skipped = |revision: &Revision| {
+            self.version_has_release_policy()
+                && (good.number..bad.number).contains(&revision.number)
+                && self.is_model_blocked_in((project, name), revision.spec.model_root)
+        };
         let has_bad_model = |revision: &&Revision| {
             revision.state == RevisionState::Warm
                 && revision.number != bad.number
                 && (model_of(revision) == model_of(bad)
-                    || is_kept_out && revision.spec.model_root == root)
+                    || is_kept_out && revision.spec.model_root == root
+                    || is_skipped(revision))
                 && model_of(revision) != model_of(good)
         };
 

@@ -65,9 +65,9 @@ impl State {
         }
     }
 
-    /// Marks the releases between `good` and `bad` as rolled back, so that the next rollback does not
-    /// go forward to them. The one that brought the code of `bad` gets a rollback hold of its own, or
-    /// else that code would count as changed, and be allowed again, with the next version of the data.
+    /// Rolls back the releases between `good` and `bad` too: neither their weights nor the next rollback
+    /// can bring them back. Each one that brought other code gets a hold of its own. That code would
+    /// otherwise be allowed again with the next version of the data, or by a revert of `bad` alone.
     pub(super) fn hold_skipped_revisions(
         &mut self,
         deployment: &Deployment,
@@ -87,28 +87,31 @@ impl State {
             .filter(|revision| !self.is_unfit_for_rollback(deployment, revision))
             .collect();
 
-        let has_bad_code = |revision: &Revision| {
+        let has_same_code = |first: &Revision, second: &Revision| {
             let sources = self
-                .revision_sources(deployment, revision)
-                .zip(self.revision_sources(deployment, bad));
-            sources.is_some_and(|((model, server), (bad_model, bad_server))| {
-                server == bad_server && model.has_same_code(bad_model)
+                .revision_sources(deployment, first)
+                .zip(self.revision_sources(deployment, second));
+            sources.map(|((model, server), (other_model, other_server))| {
+                server == other_server && model.has_same_code(other_model)
             })
         };
-
-        if let Some(first) = skipped.iter().find(|revision| has_bad_code(revision))
-            && !has_bad_code(good)
-        {
-            let rollback = ModelRollback::new(
-                deployment.name.clone(),
-                first.number,
-                self.clock.wall,
-                cause.to_owned(),
-            );
-            self.add_rollback_hold(deployment, first, Some(good), rollback);
+        let mut with_new_code: Vec<&Revision> = Vec::new();
+        for revision in &skipped {
+            // Without the sources of `good`, a hold has no suspects, so one is enough.
+            let is_new = has_same_code(revision, good)
+                .map_or(has_same_code(revision, bad) == Some(true), |is_same| !is_same);
+            if is_new && with_new_code.iter().all(|it| has_same_code(it, revision) != Some(true)) {
+                with_new_code.push(revision);
+            }
         }
 
+        for revision in with_new_code {
+            let (name, now) = (deployment.name.clone(), self.clock.wall);
+            let rollback = ModelRollback::new(name, revision.number, now, cause.to_owned());
+            self.add_rollback_hold(deployment, revision, Some(good), rollback);
+        }
         for revision in skipped {
+            self.record_rolled_back_weights(deployment, revision, Some(good), cause);
             self.mark_release_rolled_back(deployment, revision, Some(cause));
         }
     }
