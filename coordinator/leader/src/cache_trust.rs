@@ -44,6 +44,9 @@ pub struct ResultCode {
     branch: String,
     /// Empty if the working tree had changes.
     clean_commit: String,
+    /// Whether the pipeline imported files. Its stages could read them, but no cache key covers them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_imports: bool,
 }
 
 impl ResultCode {
@@ -54,6 +57,7 @@ impl ResultCode {
             is_released: run.policy.release_trigger().is_some(),
             branch: run.git.branch.clone(),
             clean_commit: if run.git.dirty { String::new() } else { run.git.commit.clone() },
+            has_imports: run.pipeline.stages.iter().any(|stage| !stage.imported_files.is_empty()),
         }
     }
 
@@ -89,7 +93,8 @@ pub fn cache_access(
     code: Option<&ResultCode>,
 ) -> CacheAccess {
     // If the key covers all the code, any run with that key would have executed the same.
-    if stage.code.is_empty() || run.policy.no_promote.is_some() || !leads_to_version(run, stage) {
+    let covers_all_code = stage.code.is_empty() && code.is_none_or(|code| !code.has_imports);
+    if covers_all_code || run.policy.no_promote.is_some() || !leads_to_version(run, stage) {
         return CacheAccess::Allowed;
     }
 
@@ -162,6 +167,12 @@ stages:
         pull.code_root = Some(Digest::of(b"other code"));
         assert_eq!(access(&pull, &release), only_unversioned);
         assert_eq!(access(&release, &pull), [Allowed; 5]);
+
+        let mut importing = pull.clone();
+        for stage in &mut std::sync::Arc::make_mut(&mut importing.pipeline).stages {
+            stage.imported_files.insert("conf/extra.yaml".into());
+        }
+        assert_eq!(access(&importing, &release), [Refused, Refused, Allowed, Refused, Refused]);
 
         let mut experiment = Run { policy: Default::default(), ..pull };
         (experiment.git.branch, experiment.git.commit) = ("try".into(), "aaaaaaaa".into());
