@@ -40,6 +40,7 @@ pub mod node_timeouts;
 pub mod old_agents;
 pub mod permissions;
 pub mod preparation;
+pub mod publishing_stages;
 pub mod push;
 pub mod release;
 pub mod repeat;

@@ -1,11 +1,11 @@
 //! Derives the run that repeats an earlier one with other parameters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use runyard_pipeline::{Pipeline, Stage, StageKind};
+use runyard_pipeline::{ModelAt, Pipeline, Source};
 use runyard_state::entity::{Approval, ManualStart, Run, RunPolicy, TriggerEvent};
-use runyard_types::RunName;
+use runyard_types::Name;
 
 /// Returns `run` as its repeat starts: with `changed_params`, and without the right to promote. Its
 /// code may be older than the newest release, and nothing says that a person wants it back.
@@ -42,28 +42,18 @@ pub fn repeating_run(run: &Run, changed_params: &BTreeMap<String, String>) -> Re
     Ok(Run { pipeline: Arc::new(pipeline), params, policy, ..run.clone() })
 }
 
-/// Warns of the stages that may publish something by their own command, which the repeat cannot prevent.
-pub fn repeat_warnings(pipeline: &Pipeline, earlier: &RunName) -> Vec<String> {
-    let is_for_some_commits = |stage: &Stage| {
-        let condition = stage.condition.as_deref().unwrap_or_default();
-        matches!(stage.kind, StageKind::Task)
-            && (condition.contains("trigger.") || condition.contains("git."))
-    };
+/// Warns of the aliases that the earlier run did not pin, such as the one that its own gate moved.
+pub fn unpinned_alias_warnings(repeat: &Run) -> Vec<String> {
+    let inputs = repeat.pipeline.stages.iter().flat_map(|stage| stage.inputs.values());
+    let aliases = inputs.map(|input| &input.source).filter(
+        |source| matches!(source, Source::Model(model) if matches!(model.at, ModelAt::Alias(_))),
+    );
 
-    let warning = |stage: &Stage| {
-        let name = &stage.name;
-        if stage.lease.is_some() {
-            Some(format!("exclusive stage {name} may run again, with the code of {earlier}"))
-        } else {
-            is_for_some_commits(stage).then(|| {
-                format!(
-                    "stage {name} may run again, with the code of {earlier}, because its `if:` sees \
-                     that run's trigger and commit; if it publishes anything, cancel this run"
-                )
-            })
-        }
-    };
-    pipeline.stages.iter().filter_map(warning).collect()
+    let aliases = BTreeSet::from_iter(aliases.map(ToString::to_string));
+    let unpinned = aliases.into_iter().filter(|alias| !repeat.pinned.contains_key(alias));
+    unpinned
+        .map(|alias| format!("{alias} is today's version, which may differ from {}'s", repeat.name))
+        .collect()
 }
 
 fn check_repeatable(run: &Run) -> Result<(), String> {
@@ -94,8 +84,18 @@ fn resolve_params(
         values.into_iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
 
     // The stored pipeline has the values of these parameters built in.
-    let mut choosing = run.pipeline.choosing_params().into_iter();
-    match choosing.find(|name| params.get(name.as_str()) != run.params.get(name.as_str())) {
+    // `latest` or an alias may name another version by now.
+    let asks_for_newest = |name: &Name| {
+        run.pipeline.stages.iter().any(|stage| stage.chosen_by.versions.contains(name))
+            && changed_params.get(name.as_str()).is_some_and(|text| text.parse::<u64>().is_err())
+    };
+    let is_changed = |name: &Name| params.get(name.as_str()) != run.params.get(name.as_str());
+    match run
+        .pipeline
+        .choosing_params()
+        .into_iter()
+        .find(|it| is_changed(it) || asks_for_newest(it))
+    {
         None => Ok(params),
         Some(name) => Err(format!(
             "parameter `{name}` chose a version or resources when the run was submitted; start a \
@@ -138,16 +138,36 @@ mod tests {
     }
 
     #[test]
-    fn stage_that_runs_only_for_a_push_gets_a_warning() {
+    fn repeat_refuses_to_be_asked_for_the_latest_version() {
+        let mut env = StateFixture::finalized();
+        env.submit(FILE);
+        let file = "version: 2\nname: p\nparams: { data: latest }\n\
+                    stages: { a: { run: x, inputs: { rows: 'dataset://d@${{ params.data }}' } } }\n";
+        let pipeline = runyard_pipeline::parse("runyard.yaml", file).expect("valid").pipeline;
+        let params = BTreeMap::from([("data".to_owned(), "latest".to_owned())]);
+        let run = Run { pipeline: Arc::new(pipeline), params: params.clone(), ..submitted(&env) };
+
+        assert!(repeating_run(&run, &BTreeMap::new()).is_ok());
+        assert!(repeating_run(&run, &params).is_err_and(|error| error.contains("chose a version")));
+    }
+
+    #[test]
+    fn alias_that_the_earlier_gate_moved_gets_a_warning() {
         let mut env = StateFixture::finalized();
         env.submit(
-            "version: 2\nname: p\nstages:\n  train: { run: x }\n  \
-             publish: { run: x, if: \"trigger.kind == 'push'\" }\n",
+            "version: 2
+name: p
+stages:
+  train: { run: x, outputs: { model: { path: out, type: model } } }
+  eval: { run: x, evaluates: { model: train.model }, results: rows.csv }
+  gate:
+    gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } }, promote: { model: train.model, to: m@champion } }
+  score: { run: x, needs: gate, inputs: { model: 'model://m@champion' }, outputs: { out: out } }
+",
         );
-        let run = submitted(&env);
 
-        let warnings = repeat_warnings(&run.pipeline, &run.name);
-        assert!(matches!(&warnings[..], [it] if it.starts_with("stage publish may run again")));
+        let warnings = unpinned_alias_warnings(&submitted(&env));
+        assert!(matches!(&warnings[..], [it] if it.starts_with("model://m@champion is today's")));
     }
 
     #[test]

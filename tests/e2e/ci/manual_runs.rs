@@ -32,6 +32,7 @@ stages:
       results: eval
       checks: { accuracy: { metric: correct, min: 0.5 } }
       promote: { model: train.model, to: m@champion }
+  upload: { needs: gate, run: "true" }
 "#;
 
 /// Runs `runyard run -d ARGS` outside any checkout.
@@ -46,6 +47,10 @@ fn started(cluster: &Cluster, args: &[&str]) -> String {
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
+}
+
+fn has_stage(run: &Value, name: &str) -> bool {
+    run["stages"].as_array().expect("stages").iter().any(|stage| stage["name"] == name)
 }
 
 #[test]
@@ -82,9 +87,10 @@ fn only_an_operator_releases_and_only_the_newest_release_ref() {
         let run = ended(&cluster, &name, "succeeded");
         assert_contains(text(&run["no_promote"]), no_promote);
         assert_eq!(text(&task(&run, "train")["values"]["key"]), key, "{run}");
+        assert_eq!(has_stage(&run, "upload"), key.is_empty(), "{run}");
     }
 
-    ended(&cluster, &release, "succeeded");
+    assert!(has_stage(&ended(&cluster, &release, "succeeded"), "upload"));
     let releases = cluster.cli(cluster.root(), &["releases", "m", "-o", "json"]).exits(0).json();
     let runs = releases["items"].as_array().expect("releases").iter().map(|it| &it["run"]);
     assert_eq!(Vec::from_iter(runs), ["app-1"]);
@@ -104,6 +110,30 @@ fn only_an_operator_releases_and_only_the_newest_release_ref() {
     ] {
         assert_contains(&start(&cluster, args).stderr, words);
     }
+}
+
+#[test]
+fn old_tag_stays_behind_after_a_later_run_of_the_default_branch() {
+    if skip_without(&["git"]) {
+        return;
+    }
+    let cluster = start_cluster();
+    let repo = GitRepo::new(&cluster, "app");
+    let file = "version: 1\nname: app\ntriggers: { schedule: [{ cron: '0 3 29 2 *' }] }\n\
+                stages: { a: { run: 'true', resources: { cpu: 0.1 } } }\n";
+    repo.commit("first", &[(FILE, file)]);
+    repo.push("main");
+    repo.git(&["push", "origin", "HEAD:refs/tags/v1"]);
+    repo.commit("second", &[]);
+    repo.git(&["push", "origin", "HEAD:refs/tags/v2"]);
+    repo.add(&cluster, &["--release", "main", "--release", "refs/tags/v*"]);
+
+    let no_promote = ["v2", "main", "v1"].map(|git_ref| {
+        let run = cluster.run(&started(&cluster, &["--ref", git_ref])).expect("the run");
+        text(&run["no_promote"]).to_owned()
+    });
+    assert_eq!(no_promote[..2], ["", ""]);
+    assert_contains(&no_promote[2], "later release run app-1");
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use runyard_git::Commit;
+use runyard_leader::publishing_stages::leave_out_publishing_stages;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_pipeline::Pipeline;
 use runyard_requests::proposals::propose_idempotent;
@@ -131,7 +132,13 @@ impl Poll<'_> {
         let (commit, file) = (&commit, &file);
         let request = RunRequest { trigger, commit, branch, file, params, trusted_commit: None };
         let manual = ManualStart { repeats: None, has_release_code };
-        self.prepare(request, no_promote, Some(manual)).await
+        let mut submission = self.prepare(request, no_promote, Some(manual)).await?;
+
+        let warnings = leave_out_publishing_stages(&mut submission.pipeline, &submission.policy);
+        if let Some(trigger) = &mut submission.policy.trigger {
+            trigger.warnings.extend(warnings);
+        }
+        Ok(submission)
     }
 
     async fn resolve_target(&self, target: &RefTarget) -> Result<ResolvedTarget, Failure> {
@@ -159,7 +166,8 @@ impl Poll<'_> {
         Ok(ResolvedTarget { trigger, commit, file, has_release_code, no_promote })
     }
 
-    /// Says why the commit may not be released, if it lacks that of the file's last release run.
+    /// Says why the commit may not be released, if it lacks that of the last release run of the
+    /// file, or of its own release line.
     ///
     /// The release policy orders diverged commits by their submission, so an old tag would overtake a
     /// newer one. The default branch is compared only with its own runs, as for a schedule.
@@ -169,22 +177,24 @@ impl Poll<'_> {
     ) -> Result<Option<String>, Failure> {
         let own_line = trigger.release_line();
         let is_default = self.is_default_branch(&trigger.git_ref);
-        let lines = self.repository.newest_release_runs.iter();
-        let last = lines
-            .filter(|(line, _)| line.file == trigger.file && (!is_default || **line == own_line))
+        let newest_runs = &self.repository.newest_release_runs;
+        let last_of_file = newest_runs
+            .iter()
+            .filter(|(line, _)| line.file == trigger.file && !is_default)
             .map(|(_, newest)| newest)
             .max_by_key(|(run, _)| run.number);
-        let Some((run, commit)) = last else { return Ok(None) };
 
-        // The mirror has the whole history of the ref, so a commit that it lacks is no ancestor.
-        let merge_base = self.mirror.merge_base(commit, &trigger.commit).await?;
-        Ok((merge_base.as_ref() != Some(commit)).then(|| {
-            format!(
-                "{} lacks commit {} of the later release run {run}; to go back, use `runyard rollback`",
-                trigger.git_ref,
-                short_id(commit)
-            )
-        }))
+        for (run, commit) in last_of_file.into_iter().chain(newest_runs.get(&own_line)) {
+            // The mirror has the whole history of the ref, so a commit that it lacks is no ancestor.
+            if self.mirror.merge_base(commit, &trigger.commit).await?.as_ref() != Some(commit) {
+                return Ok(Some(format!(
+                    "{} lacks commit {} of the later release run {run}; to go back, use `runyard rollback`",
+                    trigger.git_ref,
+                    short_id(commit)
+                )));
+            }
+        }
+        Ok(None)
     }
 
     fn failure_status(&self, failure: Failure) -> Status {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_ci::{CiContext, RefRunOptions, RefTarget, start_at_ref};
-use runyard_leader::repeat::{repeat_warnings, repeating_run};
+use runyard_leader::publishing_stages::leave_out_publishing_stages;
+use runyard_leader::repeat::{repeating_run, unpinned_alias_warnings};
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_proto::v1::{RepeatRunRequest, StartRunRequest, SubmitResponse};
 use runyard_requests::admission::storage_quota::check_storage_quota;
@@ -41,7 +42,7 @@ pub(super) async fn start(
     let request_key = principal.idempotency_key;
     let options = RefRunOptions { params, no_cache, priority, idempotency, request_key };
     let (reply, submission) = Box::pin(start_at_ref(ci, &target, options)).await?;
-    response(ctx, principal, &reply, &submission)
+    response(ctx, principal, &reply, &submission, Vec::new())
 }
 
 pub(super) async fn repeat(
@@ -51,7 +52,11 @@ pub(super) async fn repeat(
 ) -> Result<SubmitResponse, Status> {
     check_priority(request.priority)?;
     let idempotency = idempotency(principal, &request.idempotency_key, &request)?;
-    let run = Arc::new(repeat_of(ctx, &request.project, &request.run, &request.params).await?);
+    let mut run = repeat_of(ctx, &request.project, &request.run, &request.params).await?;
+    let mut warnings = leave_out_publishing_stages(Arc::make_mut(&mut run.pipeline), &run.policy);
+    warnings.extend(unpinned_alias_warnings(&run));
+
+    let run = Arc::new(run);
     check_size(&run.pipeline, &run.params)?;
     check_storage_quota(&ctx.replicated, &ctx.store, &run.project)?;
 
@@ -70,7 +75,7 @@ pub(super) async fn repeat(
 
     let command = Command::SubmitRun(submission.clone());
     let reply = propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await?;
-    response(ctx, principal, &reply, &submission)
+    response(ctx, principal, &reply, &submission, warnings)
 }
 
 /// Returns the run that would repeat the run `name`, which may be archived.
@@ -183,13 +188,13 @@ fn response(
     principal: &Principal,
     reply: &CommandReply,
     submission: &SubmitRun,
+    mut warnings: Vec<String>,
 ) -> Result<SubmitResponse, Status> {
     let CommandReply::Run { name, uid, existed } = reply else {
         return Err(unexpected_reply("submit the run", reply));
     };
     principal.audit_details.set_subject(name.to_string());
 
-    let mut warnings = Vec::new();
     let SubmitRun { policy, pipeline, .. } = submission;
     if let Some(trigger) = &policy.trigger {
         warnings.extend(trigger.warnings.iter().cloned());
@@ -204,12 +209,11 @@ fn response(
     }
 
     let mut notes = Vec::new();
-    match (policy.manual.as_ref().and_then(|manual| manual.repeats.as_ref()), &policy.trigger) {
-        (Some(earlier), _) => warnings.extend(repeat_warnings(pipeline, earlier)),
-        (None, Some(trigger)) if trigger.git_ref != trigger.commit => {
-            notes.push(format!("{} is at commit {}", trigger.git_ref, trigger.commit));
-        }
-        (None, _) => {}
+    let is_repeat = policy.manual.as_ref().is_some_and(|manual| manual.repeats.is_some());
+    if let Some(trigger) =
+        policy.trigger.as_ref().filter(|it| !is_repeat && it.git_ref != it.commit)
+    {
+        notes.push(format!("{} is at commit {}", trigger.git_ref, trigger.commit));
     }
 
     // An earlier request made the run, perhaps of another commit.

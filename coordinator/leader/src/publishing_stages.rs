@@ -1,0 +1,172 @@
+//! Keeps a user's run that may not promote from publishing through a stage's own command.
+//!
+//! A repeat, or a run at an old tag, has the secrets of a release but older code. Its gates and deploy
+//! stages change nothing, but a command such as `python upload.py` would undo a later release.
+
+use std::collections::BTreeSet;
+
+use runyard_pipeline::expr::{Expr, Reference};
+use runyard_pipeline::{Pipeline, Stage, StageKind};
+use runyard_state::entity::{RunPolicy, TriggerEvent};
+use runyard_types::StageName;
+
+/// Removes the final stages that look as if they only publish. Returns a warning for those, and one for
+/// the stages that may publish but stay. Code from outside the release refs is left as it is.
+pub fn leave_out_publishing_stages(pipeline: &mut Pipeline, policy: &RunPolicy) -> Vec<String> {
+    let has_release_secrets = policy.trigger.is_none() || policy.has_release_code();
+    if policy.manual.is_none() || policy.no_promote.is_none() || !has_release_secrets {
+        return Vec::new();
+    }
+
+    let final_stages = final_stages(pipeline);
+    let (mut after_gate, mut left_out) = (BTreeSet::new(), BTreeSet::new());
+    let mut doubtful = BTreeSet::new();
+    // Stages are in topological order.
+    for stage in &pipeline.stages {
+        let follows = |names: &BTreeSet<StageName>| stage.needs.iter().any(|it| names.contains(it));
+        let is_final = final_stages.contains(&stage.name);
+        let seems_to_publish = is_meant_for_releases(stage, follows(&after_gate), policy);
+
+        if follows(&left_out) || is_final && seems_to_publish {
+            left_out.insert(stage.name.clone());
+        } else if is_final || seems_to_publish {
+            doubtful.insert(stage.name.clone());
+        }
+        if follows(&after_gate) || matches!(stage.kind, StageKind::Gate(_)) {
+            after_gate.insert(stage.name.clone());
+        }
+    }
+    pipeline.stages.retain(|stage| !left_out.contains(&stage.name));
+
+    let warning = |names: &BTreeSet<StageName>, text: &str| {
+        let names = Vec::from_iter(names.iter().map(StageName::as_str)).join(", ");
+        (!names.is_empty()).then(|| format!("{text}: {names}"))
+    };
+    let warnings = [
+        warning(
+            &left_out,
+            "this run may not release, so it leaves out the stages that seem to publish",
+        ),
+        warning(&doubtful, "cancel this run if one of these stages publishes with its own command"),
+    ];
+    warnings.into_iter().flatten().collect()
+}
+
+/// Returns the stages that follow another one and keep no result, nor lead to a stage that keeps one.
+fn final_stages(pipeline: &Pipeline) -> BTreeSet<StageName> {
+    let is_written = |name: &StageName| {
+        pipeline.stage(name.as_str()).is_some_and(|stage| stage.preparation.is_none())
+    };
+
+    let (mut final_stages, mut needed) = (BTreeSet::new(), BTreeSet::new());
+    for stage in pipeline.stages.iter().rev() {
+        let keeps_nothing = is_command(stage) && stage.outputs.is_empty() && stage.tune.is_none();
+        if keeps_nothing && !needed.contains(&stage.name) && stage.needs.iter().any(is_written) {
+            final_stages.insert(stage.name.clone());
+        } else {
+            needed.extend(&stage.needs);
+        }
+    }
+    final_stages
+}
+
+/// Returns whether the stage is exclusive, runs only after a gate has passed, or runs only for some
+/// commits or for the event that started an earlier run.
+fn is_meant_for_releases(stage: &Stage, follows_gate: bool, policy: &RunPolicy) -> bool {
+    let has_earlier_event = policy.data_firing.is_some()
+        || policy.trigger.as_ref().is_some_and(|trigger| trigger.event != TriggerEvent::Manual);
+    let condition = stage.condition.as_deref().and_then(|text| Expr::parse(text).ok());
+    let is_selective = condition.iter().flat_map(Expr::references).any(|(reference, _)| {
+        matches!(reference, Reference::Git(_))
+            || has_earlier_event && matches!(reference, Reference::Trigger(_))
+    });
+
+    let needs_passed_gate = follows_gate && !condition.as_ref().is_some_and(Expr::asks_status);
+    is_command(stage) && (stage.lease.is_some() || needs_passed_gate || is_selective)
+}
+
+fn is_command(stage: &Stage) -> bool {
+    matches!(stage.kind, StageKind::Task) && stage.preparation.is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::entity::{ManualStart, RunTrigger};
+
+    use super::*;
+
+    const FILE: &str = "version: 2
+name: p
+stages:
+  lint: { run: x }
+  train: { run: x, outputs: { model: { path: out, type: model } } }
+  eval: { run: x, evaluates: { model: train.model }, results: rows.csv }
+  gate: { gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } } } }
+";
+
+    /// Returns the policy of a repeat of a push's run.
+    fn repeat_policy(has_release_code: bool) -> RunPolicy {
+        let trigger = RunTrigger {
+            repository: "ml".parse().expect("a name"),
+            file: "runyard.yaml".to_owned(),
+            git_ref: "refs/heads/main".to_owned(),
+            commit: "a".repeat(40),
+            event: TriggerEvent::Push,
+            status_name: String::new(),
+            withheld_secrets: BTreeSet::new(),
+            warnings: Vec::new(),
+        };
+        RunPolicy {
+            trigger: Some(Box::new(trigger)),
+            manual: Some(Box::new(ManualStart { repeats: None, has_release_code })),
+            no_promote: Some("the run repeats p-1".to_owned()),
+            ..RunPolicy::default()
+        }
+    }
+
+    /// Returns the added stages that stay, and the stages that each warning names.
+    fn outcome(stages: &str, policy: &RunPolicy) -> (String, String) {
+        let parsed = runyard_pipeline::parse("runyard.yaml", &format!("{FILE}  {stages}\n"));
+        let mut pipeline = parsed.expect("a valid file").pipeline;
+        let warnings = leave_out_publishing_stages(&mut pipeline, policy);
+
+        let names = pipeline.stages.iter().map(|stage| stage.name.as_str());
+        let added = names.filter(|name| !FILE.contains(&format!("  {name}:")));
+        let named = warnings.iter().filter_map(|warning| Some(warning.split_once(": ")?.1));
+        (Vec::from_iter(added).join(" "), Vec::from_iter(named).join("; "))
+    }
+
+    #[test]
+    fn final_stage_that_seems_to_publish_is_left_out_and_others_get_a_warning() {
+        for (stages, kept, named) in [
+            ("up: { run: x, needs: gate }", "", "up"),
+            ("up: { run: x, needs: train, exclusive: true }", "", "up"),
+            ("up: { run: x, needs: train, if: \"trigger.kind == 'push'\" }", "", "up"),
+            ("up: { run: x, needs: train, if: \"git.branch == 'main'\" }", "", "up"),
+            (
+                "up: { run: x, needs: gate }\n  tell: { run: x, needs: up, if: always() }",
+                "",
+                "tell, up",
+            ),
+            ("up: { run: x, needs: train }", "up", "up"),
+            ("tidy: { run: x, needs: gate, if: always() }", "tidy", "tidy"),
+            ("pack: { run: x, needs: gate, outputs: { out: out } }", "pack", "pack"),
+            ("first: { run: x, exclusive: true }", "first", "first"),
+            ("plot: { run: x, needs: train, outputs: { out: out } }", "plot", ""),
+        ] {
+            assert_eq!(
+                outcome(stages, &repeat_policy(true)),
+                (kept.into(), named.into()),
+                "{stages}"
+            );
+        }
+    }
+
+    #[test]
+    fn releases_and_code_from_other_refs_keep_all_stages() {
+        let release = RunPolicy { no_promote: None, ..repeat_policy(true) };
+        for policy in [release, repeat_policy(false)] {
+            assert_eq!(outcome("up: { run: x, needs: gate }", &policy), ("up".into(), "".into()));
+        }
+    }
+}
