@@ -32,7 +32,9 @@ pub(super) struct RunRecord {
     /// The version and the content of the dataset that it reads.
     data: Option<(u64, Digest)>,
     pub(super) is_triggered: bool,
-    pub(super) is_pull_request: bool,
+    /// Whether a person started it, from a checkout or at a ref.
+    is_by_hand: bool,
+    pub(super) never_releases: bool,
     pub(super) has_gate: bool,
     pub(super) deploys: bool,
     pub(super) weights: Option<Digest>,
@@ -84,7 +86,7 @@ impl Ledger {
             {
                 run.weights = Some(model.root);
                 self.recipes.insert(model.root, run.recipe(seen.repository));
-            } else if stage == "gate" && !run.is_pull_request {
+            } else if stage == "gate" && !run.never_releases {
                 run.passed_at = Some(self.now);
             }
         }
@@ -223,7 +225,7 @@ impl Ledger {
 
     /// Returns whether a person submitted `run` after `newer`.
     pub(super) fn is_deliberate(&self, run: &RunName, newer: &RunName) -> bool {
-        !self.runs[run].is_triggered && self.runs[run].submitted_at > self.runs[newer].submitted_at
+        self.runs[run].is_by_hand && self.runs[run].submitted_at > self.runs[newer].submitted_at
     }
 
     /// Returns whether a person has asked for `run` to replace `newer`, and confirmed that.
@@ -250,7 +252,8 @@ impl RunRecord {
             commit: commits.position(|commit| commit.id == submit.git.commit),
             data: pin.map(|pin| (pin.number, pin.root)),
             is_triggered: submit.policy.trigger.is_some(),
-            is_pull_request: submit.policy.pull_request().is_some(),
+            is_by_hand: submit.policy.automatic_trigger().is_none(),
+            never_releases: submit.policy.no_promote.is_some(),
             has_gate,
             deploys,
             ..Self::default()

@@ -43,7 +43,7 @@ pub(super) fn check(
 /// Checks that no run waits for a person while a newer one queues behind it or has passed its gate.
 fn check_superseded(seen: &Observation<'_>, ledger: &Ledger) -> Result<(), String> {
     let releasing = Vec::from_iter(ledger.runs.iter().filter(|(name, run)| {
-        run.has_gate && run.deploys && !run.is_pull_request && is_under_way(seen.after, name)
+        run.has_gate && run.deploys && !run.never_releases && is_under_way(seen.after, name)
     }));
     for (name, run) in releasing.iter().filter(|(name, _)| waits_for_person(seen.after, name)) {
         for (newer_name, newer) in &releasing {

@@ -1,7 +1,12 @@
-//! Starts releases: by a push, by new data, by a submission beside those, or by a retry.
+//! Starts releases: by a push, by new data, by a submission beside those, at a ref, or by a retry.
 
-use runyard_state::entity::{Approval, PullRequestOrigin, RunState, TriggerEvent};
-use runyard_state::{AddDatasetVersion, Command, RetryRun, State, VersionContent};
+use std::collections::BTreeMap;
+
+use runyard_leader::repeat::repeating_run;
+use runyard_leader::run_policy::concurrency_groups;
+use runyard_pipeline::Pipeline;
+use runyard_state::entity::{Approval, ManualStart, PullRequestOrigin, RunState, TriggerEvent};
+use runyard_state::{AddDatasetVersion, Command, RetryRun, State, SubmitRun, VersionContent};
 use runyard_types::{Digest, ProjectName};
 
 use super::pipelines::ReleasePipeline;
@@ -41,6 +46,9 @@ pub(crate) fn start_run(
             return Some(Command::RetryRun(RetryRun { project, run, stage: None, principal }));
         }
         58..61 => return Some(open_pull_request(state, repository, now, random)),
+        61..67 if state.version_has_release_policy() => {
+            return start_without_checkout(state, repository, now, random);
+        }
         61..77 => (ReleasePipeline::Ship, recent),
         // A commit that is not pushed, on top of the head or on a branch that has diverged.
         77..85 => (ReleasePipeline::Ship, repository.commit(recent, random)),
@@ -53,6 +61,35 @@ pub(crate) fn start_run(
         }
     };
     Some(Command::SubmitRun(Box::new(repository.submission(state, pipeline, commit, now, random))))
+}
+
+/// Builds a user's run at the head of the release ref, or a repeat of an earlier run.
+fn start_without_checkout(
+    state: &State,
+    repository: &SimRepository,
+    now: u64,
+    random: &mut SimRng,
+) -> Option<Command> {
+    let mut submission =
+        repository.submission(state, ReleasePipeline::Ship, repository.head, now, random);
+    if random.chance(500) {
+        let manual = ManualStart { repeats: None, has_release_code: true };
+        submission.policy.manual = Some(Box::new(manual));
+        return Some(poller::triggered(submission, poller::RELEASE_REF, TriggerEvent::Manual));
+    }
+
+    let earlier_runs = Vec::from_iter(state.runs.values().filter(|run| run.code_root.is_some()));
+    let repeat = repeating_run(random.pick(&earlier_runs)?, &BTreeMap::new()).ok()?;
+    let mut submission = SubmitRun {
+        pipeline: Pipeline::clone(&repeat.pipeline),
+        code_root: repeat.code_root,
+        git: repeat.git,
+        pinned: repeat.pinned,
+        policy: repeat.policy,
+        ..submission
+    };
+    submission.policy.groups = concurrency_groups(&submission).ok()?;
+    Some(Command::SubmitRun(Box::new(submission)))
 }
 
 /// Builds the run of a fork's pull request, which waits for an approval and may release nothing.

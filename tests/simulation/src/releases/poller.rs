@@ -18,7 +18,7 @@ use super::repository::{PIPELINE_FILE, SimRepository};
 use super::{ADMIN, name};
 use crate::random::SimRng;
 
-const RELEASE_REF: &str = "refs/heads/main";
+pub(super) const RELEASE_REF: &str = "refs/heads/main";
 
 pub(crate) fn repository_ref() -> RepositoryRef {
     (ProjectName::default_project(), name("ml"))
@@ -131,9 +131,11 @@ fn handle_push(submission: SubmitRun) -> [Command; 3] {
     ]
 }
 
-/// Turns a submission into the repository's own run for `event`.
+/// Turns a submission into a run of the repository for `event`.
 pub(crate) fn triggered(mut submission: SubmitRun, git_ref: &str, event: TriggerEvent) -> Command {
-    submission.idempotency.principal = "repo:ml".to_owned();
+    if submission.policy.manual.is_none() {
+        submission.idempotency.principal = "repo:ml".to_owned();
+    }
     submission.policy.no_promote = (git_ref != RELEASE_REF).then(|| "not a release ref".to_owned());
     submission.policy.trigger = Some(Box::new(RunTrigger {
         repository: repository_ref().1,
