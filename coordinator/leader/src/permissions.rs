@@ -14,16 +14,20 @@ pub fn check_owner_may_submit(state: &State, run: &Run) -> Result<(), String> {
         return Ok(());
     }
 
+    let (owner, name) = (run.owner(), &run.name);
     state.check_owner_has_role(run, Role::Submitter).map_err(|problem| {
-let owner = run.owner();
-let name = &run.name;
-        let restore_flags = match state.users.get(owner) {
-            Some(user) if user.disabled => "--enable".to_owned(),
-            _ => format!("--role submitter --project {}", run.project),
+        let remedy = match state.users.get(owner) {
+            Some(user) if user.disabled => admin_remedy(owner, "--enable"),
+            Some(user) if user.sso.is_some() => {
+                "it continues when they log in with a group that has that role".to_owned()
+            }
+            _ => admin_remedy(owner, &format!("--role submitter --project {}", run.project)),
         };
-        format!(
-            "{problem}; an admin can restore access with `runyard user set {owner} {restore_flags}`, or another user \
-             can take over the run with `runyard cancel {name}`, then `runyard retry {name}`"
-        )
+        let takeover = format!("`runyard cancel {name}`, then `runyard retry {name}`");
+        format!("{problem}; {remedy}, or another user can take over the run with {takeover}")
     })
+}
+
+fn admin_remedy(user: &str, flags: &str) -> String {
+    format!("an admin can restore access with `runyard user set {user} {flags}`")
 }

@@ -120,6 +120,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let needs_groups = !sso.issuer.is_empty() && sso.groups.is_empty();
     env.printer.show(&SsoView(sso))?;
     if needs_groups {
+        env.printer.note("the provider does not report who leaves; end their access at once with `runyard user set NAME --disable`");
         env.printer.note("nobody can log in until a group has a role");
         env.printer.suggest_command("runyard sso map GROUP --role submitter --all-projects");
     }

@@ -13,7 +13,7 @@ use runyard_requests::audit::pending_record::AuditDetails;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::grpc_status::{internal, proposal_status, refusal_status};
 use runyard_requests::proposals::propose_idempotent;
-use runyard_state::entity::SsoSettings;
+use runyard_state::entity::{SsoAccount, SsoSettings};
 use runyard_state::{ChangeSso, Command, Grant, SsoChange, State};
 use runyard_types::{Digest, DurationMs};
 use tonic::{Request, Status};
@@ -23,8 +23,7 @@ use crate::context::ServerContext;
 use crate::sso;
 
 const DEFAULT_LOGIN_TTL: DurationMs = DurationMs(12 * 3_600_000);
-/// From a second to 30 days.
-const LOGIN_TTL_MS: std::ops::RangeInclusive<u64> = 1_000..=30 * 86_400_000;
+const LOGIN_TTL_MS: std::ops::RangeInclusive<u64> = 1_000..=SsoAccount::ROLES_TTL.0;
 /// Maximum length of a setting or a group's name.
 const TEXT_BYTES_MAX: usize = 1_024;
 

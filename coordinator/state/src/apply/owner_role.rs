@@ -2,7 +2,7 @@
 
 use runyard_types::ProjectName;
 
-use crate::entity::{Role, Run};
+use crate::entity::{Role, Run, SsoAccount, User};
 use crate::state::State;
 
 impl State {
@@ -36,7 +36,8 @@ impl State {
             .map_err(|problem| format!("run owner {problem}"))
     }
 
-    /// Checks that a user exists, is enabled and has at least `role` in `project`.
+    /// Checks that a user exists, is enabled and has at least `role` in `project`. A role from single
+    /// sign-on also needs a recent login.
     ///
     /// # Errors
     /// Returns a message that starts with the user's name.
@@ -47,12 +48,20 @@ impl State {
         role: Role,
     ) -> Result<(), String> {
         let user = self.users.get(name);
+        let is_stale = |user: &User| {
+            user.sso.as_ref().is_some_and(|account| account.has_stale_roles(self.clock.wall))
+        };
+
         let problem = match (user, user.and_then(|user| user.grants.role_in(Some(project)))) {
             (None, _) => "is no longer a user".to_owned(),
             (Some(user), _) if user.disabled => "is disabled".to_owned(),
             (_, None) => format!("no longer has a role in project {project}"),
             (_, Some(granted)) if granted < role => {
                 format!("now has only the {} role in project {project}", granted.as_str())
+            }
+            (Some(user), _) if is_stale(user) => {
+                let days = SsoAccount::ROLES_TTL_DAYS;
+                format!("has not logged in for {days} days, and has no role until `runyard login`")
             }
             _ => return Ok(()),
         };

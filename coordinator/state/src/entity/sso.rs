@@ -47,6 +47,18 @@ pub struct SsoAccount {
     pub last_login_at: TimestampMs,
 }
 
+impl SsoAccount {
+    /// How long runs and data triggers act with the roles of the last login, and the longest that a login
+    /// can last. The provider does not tell the cluster when someone leaves.
+    pub const ROLES_TTL_DAYS: u64 = 30;
+    pub const ROLES_TTL: DurationMs = DurationMs(Self::ROLES_TTL_DAYS * 86_400_000);
+
+    /// Returns whether the last login is too old to act on at `now`.
+    pub fn has_stale_roles(&self, now: TimestampMs) -> bool {
+        now.0.saturating_sub(self.last_login_at.0) > Self::ROLES_TTL.0
+    }
+}
+
 impl Sso {
     /// Returns the highest role that any of `groups` has in each scope.
     pub(crate) fn grants_of_groups(&self, groups: &BTreeSet<String>) -> Grants {

@@ -172,6 +172,24 @@ fn repeated_logins_keep_few_tokens_and_runs_outlast_them() {
 }
 
 #[test]
+fn runs_act_on_a_login_for_thirty_days() {
+    let mut env = cluster();
+    log_in(&mut env, "1", "bob", &["ml"]).expect("a token");
+    let project = "vision".parse().expect("a name");
+    let check =
+        |env: &TestEnv, name| env.state.check_user_has_role(name, &project, Role::Submitter);
+
+    env.apply_after(29 * 24 * HOUR_MS, map("a", Some(Role::Viewer))).outcome.expect("mapped");
+    assert_eq!(check(&env, "bob"), Ok(()));
+    env.apply_after(25 * HOUR_MS, map("b", Some(Role::Viewer))).outcome.expect("mapped");
+    assert!(check(&env, "bob").is_err_and(|error| error.contains("not logged in for 30 days")));
+    assert_eq!(check(&env, "ada"), Ok(()));
+
+    log_in(&mut env, "1", "bob", &["ml"]).expect("a token");
+    assert_eq!(check(&env, "bob"), Ok(()));
+}
+
+#[test]
 fn reencryption_never_restores_a_replaced_client_secret() {
     let secret = |text: &str, key_number| SsoClientSecret {
         ciphertext: Ciphertext(text.into()),

@@ -3,7 +3,7 @@
 use runyard_pipeline::Pipeline;
 use runyard_proto::v1::SubmitRequest;
 use runyard_requests::auth::authentication::Principal;
-use runyard_state::entity::{Role, SubmittedFile, TriggerDeclaration, TriggerOwner};
+use runyard_state::entity::{Role, SsoAccount, SubmittedFile, TriggerDeclaration, TriggerOwner};
 use runyard_state::{DataTriggerChange, State};
 use runyard_types::{PipelineName, ProjectName};
 
@@ -63,11 +63,17 @@ pub(super) fn drop_change_unless_allowed(
         ));
     }
 
-    let warning = (requested == DataTriggerChange::Withdraw).then(|| {
-        format!(
+    let warning = match &requested {
+        DataTriggerChange::Withdraw => Some(format!(
             "the file has no `dataset` or `model` trigger and no `on-alarm: run`, so new data no longer starts {pipeline}"
-        )
-    });
+        )),
+        _ if state.is_sso_user(&principal.name) => Some(format!(
+            "the data trigger of {pipeline} acts for you, and starts no runs once your last login is {} days \
+             old; for a lasting trigger, connect the repository with `runyard repos add`",
+            SsoAccount::ROLES_TTL_DAYS
+        )),
+        _ => None,
+    };
     *change = Some(requested);
     warning
 }
