@@ -128,7 +128,7 @@ fn read_source(
 
     let text = choose_version(cx, &node.span, text)?;
     let source = parse_source(cx, node, &text, hashes_mount_contents, sha256, links)?;
-    cx.choices.sources.insert(source.to_string(), node.span.clone());
+    cx.choices.sources.push((source.to_string(), node.span.clone()));
     Some(source)
 }
 

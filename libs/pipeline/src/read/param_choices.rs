@@ -33,7 +33,7 @@ pub(crate) struct ParamChoices {
     /// The substituted values that come from `overrides`.
     used_overrides: BTreeMap<Name, String>,
     /// The sources whose versions are chosen, each with its span.
-    pub(super) sources: BTreeMap<String, Range<usize>>,
+    pub(super) sources: Vec<(String, Range<usize>)>,
     /// The parameters that choose versions in the stage that is being read.
     pub(super) version_params: BTreeSet<Name>,
 }
@@ -44,6 +44,15 @@ impl ParamChoices {
             let param = draft.params.get(name).map(|(param, _)| param.clone());
             self.declared.insert(name.clone(), param);
         }
+    }
+
+    /// Returns whether a parameter at `span` has the version of `source` as its default.
+    fn has_default_version_of(&self, span: &Range<usize>, source: &str) -> bool {
+        let version = source.rsplit('@').next();
+        let names = self.substituted.get(&span.start).into_iter().flat_map(BTreeMap::keys);
+        let mut defaults =
+            names.filter_map(|name| self.declared.get(name)?.as_ref()?.default.as_ref());
+        defaults.any(|default| Some(default.to_string().as_str()) == version)
     }
 
     /// Adds the values that were substituted at `span` to a message about it. An error elsewhere
@@ -98,7 +107,7 @@ pub(super) fn choose_resources(
     if let YamlValue::Map(entries) = &mut resources.value {
         entries.retain(|entry| {
             let is_zero =
-                matches!(&entry.node.value, YamlValue::Text(text) if text == "0" || text == "0.0");
+                matches!(&entry.node.value, YamlValue::Text(text) if matches!(text.rsplit(':').next(), Some("0" | "0.0")));
             let is_chosen = cx.choices.substituted.contains_key(&entry.node.span.start);
             !(entry.key == "gpu" && is_zero && is_chosen)
         });
@@ -239,12 +248,14 @@ fn reject_varied_params(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     }
 }
 
-/// Warns if a trigger's dataset or model is read only at versions that its new ones do not change.
+/// Warns if a trigger's dataset or model is read only at versions that its new ones do not change, or
+/// if a parameter's value takes an input away from the watched version.
 fn warn_of_unused_triggers(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let inputs = draft.stages.iter().flat_map(|stage| stage.stage.inputs.values());
     let sources =
         BTreeMap::from_iter(inputs.map(|input| (input.source.to_string(), &input.source)));
 
+    let mut reported = BTreeSet::new();
     for (chosen, span) in std::mem::take(&mut cx.choices.sources) {
         let watched = match sources.get(&chosen) {
             Some(Source::Dataset(dataset)) if draft.triggers.dataset.contains(&dataset.name) => {
@@ -257,8 +268,12 @@ fn warn_of_unused_triggers(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             _ => continue,
         };
 
+        let is_unread = !watched.iter().any(|source| sources.contains_key(source));
+        let is_replaced = !watched.contains(&chosen)
+            && watched.iter().any(|source| cx.choices.has_default_version_of(&span, source));
         if let Some(first) = watched.first()
-            && !watched.iter().any(|source| sources.contains_key(source))
+            && (is_unread || is_replaced)
+            && reported.insert(chosen.clone())
         {
             let message =
                 format!("a trigger watches `{first}`, but its runs would read `{chosen}`");

@@ -25,10 +25,10 @@ fn chosen_values_equal_written_ones() {
         let written = FILE.replace("${{ params.g }}", value).replace(", g: \"1\"", "");
         assert_eq!(chosen.stages[0].resources, clean(&written).stages[0].resources);
     }
-    assert_eq!(
-        with_param(FILE, "g", "0").expect("valid").pipeline.stages[0].resources.gpu.count,
-        0
-    );
+    for source in [FILE, &FILE.replace("\"${{ params.g", "\"H100:${{ params.g")] {
+        let pipeline = with_param(source, "g", "0").expect("valid").pipeline;
+        assert_eq!(pipeline.stages[0].resources.gpu.count, 0);
+    }
 
     let pipeline = with_param(FILE, "v", "3").expect("valid").pipeline;
     assert_eq!(pipeline.stages[0].inputs[&name("data")].source.to_string(), "dataset://wine@3");
@@ -90,6 +90,14 @@ fn version_that_a_trigger_does_not_change_gives_a_warning() {
     clean(&source);
     let warnings = with_param(&source, "v", "03").expect("valid").warnings;
     assert_eq!(warnings[0].code, Code::TriggerOnChosenVersion);
+
+    let other_reader = "  stats: { run: x, inputs: { data: 'dataset://wine@latest' } }\ntriggers";
+    let source = source.replace("triggers", other_reader);
+    let warnings = with_param(&source, "v", "3").expect("valid").warnings;
+    assert_eq!(warnings[0].code, Code::TriggerOnChosenVersion);
+
+    let fixed_test_set = source.replace("v: latest", "v: 1");
+    assert!(with_param(&fixed_test_set, "v", "3").expect("valid").warnings.is_empty());
 }
 
 #[test]
