@@ -357,8 +357,8 @@ fn one_script_with_commands_becomes_several_stages() {
     assert_eq!(
         commands,
         [
-            "python main.py train --lr \"$RUNYARD_PARAM_LR\" && mkdir -p out && mv model.pkl out/",
-            "cp -r \"$RUNYARD_INPUT_MODEL\"/. . && python main.py evaluate --split \"$RUNYARD_PARAM_SPLIT\"",
+            "rm -f model.pkl && python main.py train --lr \"$RUNYARD_PARAM_LR\" && mkdir -p out && mv model.pkl out/",
+            "cp -rsf \"$RUNYARD_INPUT_MODEL\"/. . && python main.py evaluate --split \"$RUNYARD_PARAM_SPLIT\"",
         ],
         "{text}"
     );

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::diagnostic::excerpt;
-use crate::model::{Pipeline, Python, Stage, StageKind};
+use crate::model::{Pipeline, Python, Source, Stage, StageKind};
 use crate::output_path::{self, OutputMatcher};
 use crate::path_warnings::path_warnings;
 use crate::script::InvokedKind;
@@ -40,6 +40,7 @@ pub fn snapshot_warnings(
             unusable_script(pipeline, stage, paths),
             missing_file(stage, paths),
             uncleared_match(stage, paths),
+            stale_model(pipeline, stage, paths),
         ];
         let problems = problems.into_iter().flatten().chain(path_warnings(stage));
         warnings.extend(problems.map(|problem| format!("stage {name}: {problem}")));
@@ -128,6 +129,37 @@ fn uncleared_match(stage: &Stage, paths: &[&str]) -> Option<String> {
     })
 }
 
+/// Describes a file of the snapshot that an evaluation could read instead of the model that it is given.
+fn stale_model(pipeline: &Pipeline, stage: &Stage, paths: &[&str]) -> Option<String> {
+    // In version 1, the stage that makes the model gets a warning about the same files.
+    let names = stage.evaluates.iter().filter(|_| pipeline.version >= 2);
+    let cleared = FreshPathMatcher::new(stage);
+
+    names.filter_map(|name| stage.inputs.get(name)).find_map(|input| {
+        let (Source::Output { stage: producer, output } | Source::BestTrial { stage: producer, output }) =
+            &input.source
+        else {
+            return None;
+        };
+        let written = &pipeline.stage(producer.as_str())?.outputs.get(output)?.path;
+        let matcher = OutputMatcher::for_snapshot(written);
+        let is_replaced = |file: &str| input.at.as_ref().is_some_and(|at| Path::new(file).starts_with(at));
+
+        let file = paths.iter().find(|file| {
+            matcher.covers(file) && !is_placeholder(file) && !is_replaced(file) && !cleared.covers(file)
+        })?;
+        Some(format!(
+            "the code snapshot has `{}`, where {producer} writes its model, so this stage could evaluate that \
+             old file instead; add it to .gitignore or .runyardignore",
+            excerpt(file)
+        ))
+    })
+}
+
+fn is_placeholder(path: &str) -> bool {
+    PLACEHOLDERS.iter().any(|name| Path::new(path).ends_with(name))
+}
+
 /// Returns whether `path` is one of the snapshot's files or directories.
 fn contains(paths: &[&str], path: &str) -> bool {
     paths.iter().any(|file| {
@@ -138,8 +170,6 @@ fn contains(paths: &[&str], path: &str) -> bool {
 /// Returns the files at or below the paths that the stage writes, sorted.
 fn stale_files<'p>(stage: &Stage, paths: &[&'p str]) -> Vec<&'p str> {
     let fresh_paths = FreshPathMatcher::new(stage);
-    let is_placeholder =
-        |path: &str| PLACEHOLDERS.iter().any(|name| Path::new(path).ends_with(name));
     let mut stale_paths: Vec<&str> = paths.to_vec();
     stale_paths.retain(|path| fresh_paths.covers(path) && !is_placeholder(path));
     stale_paths.sort_unstable();
@@ -170,7 +200,7 @@ mod tests {
         assert!(code.starts_with("stage train: the `code:` pattern `src`"), "{code}");
         assert!(output.contains("`out/a` and 1 more") && output.contains("`upgrade`"), "{output}");
         assert!(results.starts_with("stage eval") && results.contains("`rows/a.csv`"), "{results}");
-        assert_eq!(warnings(2, &[], &stale), found[..1]);
+        assert_eq!(warnings(2, &["train".into()], &stale), found[..1]);
         assert_eq!(warnings(1, &["eval".into()], &stale), found[2..]);
     }
 }

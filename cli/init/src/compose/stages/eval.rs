@@ -21,11 +21,13 @@ impl PipelineComposer<'_> {
             Some(option) => {
                 line.pass_option(script, option, &self.model_path(script, option, &folder))
             }
-            // The script hard-codes the model's path, so the model is placed there.
-            None if folder == DEFAULT_MODEL_DIR && !script.mentions_path(DEFAULT_MODEL_DIR) => {
-                command_prefix = "cp -r \"$RUNYARD_INPUT_MODEL\"/. . && ".to_owned();
+            // The script hard-codes the model's path, so the model takes the place of any old one there.
+            None => {
+                if folder == DEFAULT_MODEL_DIR && !script.mentions_path(DEFAULT_MODEL_DIR) {
+                    command_prefix = "cp -rsf \"$RUNYARD_INPUT_MODEL\"/. . && ".to_owned();
+                }
+                model_destination = folder;
             }
-            None => model_destination = folder,
         }
 
         let ResultsLocation { pattern: results, format: results_format, folder_to_create } =

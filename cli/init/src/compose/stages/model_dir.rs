@@ -51,6 +51,12 @@ impl ModelLocation {
         Self {
             folder: Some(DEFAULT_MODEL_DIR.into()),
             file: looks_like_file(path).then(|| path.to_owned()),
+            // A copy in the snapshot would pass for the model if the script saves none.
+            command_prefix: if looks_like_file(path) {
+                format!("rm -f {path} && ")
+            } else {
+                String::new()
+            },
             command_suffix: format!(
                 " && mkdir -p {DEFAULT_MODEL_DIR} && mv {path} {DEFAULT_MODEL_DIR}/"
             ),
