@@ -1,13 +1,15 @@
-//! Finds the new files that a stage leaves in its working directory and that nothing keeps.
+//! Finds the files that a stage writes in its working directory and that nothing keeps.
 //!
-//! A file is new if its path was not there at the start. Times would not tell: archives restore old
-//! ones, and a short stage ends within one tick of the file clock.
+//! Each file's size and time are compared with those at the start. A time alone would not tell what is
+//! new: archives restore old ones, and a short stage ends within one tick of the file clock.
 
 mod notice;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::RelPath;
@@ -26,8 +28,8 @@ use crate::worker::file_walk::{WalkEntry, walk};
 use crate::worker::input_plan::destination_of;
 use crate::worker_layout::WORKSPACE_DIR;
 
-/// The paths that the worker started with, each followed by a NUL. It is in the worker's directory, so
-/// that it survives the agent.
+/// The paths that the worker started with and their stamps, each followed by a NUL. It is in the worker's
+/// directory, so that it survives the agent.
 const START_PATHS_FILE: &str = "start-paths";
 /// Gitignore patterns in the working directory, for files that the user does not want.
 const SCRATCH_FILE: &str = ".runyardscratch";
@@ -85,7 +87,8 @@ struct UnkeptFiles {
     files: Vec<(u64, RelPath)>,
     /// Whether the search ended at its limit.
     is_truncated: bool,
-    start_paths: HashSet<String>,
+    /// The stamp of each path at the start.
+    start_paths: HashMap<String, String>,
     /// Why `SCRATCH_FILE` could not be used.
     scratch_error: Option<String>,
 }
@@ -118,7 +121,8 @@ impl<'a> UnkeptSearch<'a> {
     fn save_start_paths(&self) -> Option<()> {
         let mut listing = String::new();
         let gaps = walk(&RootDir::open(&self.work).ok()?, &RelPath::default(), ENTRIES_MAX, |it| {
-            listing.extend([it.path.as_str(), "\0"]);
+            let stamp = it.entry.metadata().map(|file| stamp(&file)).unwrap_or_default();
+            listing.extend([it.path.as_str(), "\0", &stamp, "\0"]);
             !self.is_ignored(it)
         });
 
@@ -130,12 +134,13 @@ impl<'a> UnkeptSearch<'a> {
         Some(())
     }
 
-    fn load_start_paths(&self) -> Option<HashSet<String>> {
+    fn load_start_paths(&self) -> Option<HashMap<String, String>> {
         if !starts_with_files(self.spec) {
-            return Some(HashSet::new());
+            return Some(HashMap::new());
         }
         let listing = fs_err::read_to_string(self.folder.join(START_PATHS_FILE)).ok()?;
-        Some(listing.split_terminator('\0').map(str::to_owned).collect())
+        let mut fields = listing.split_terminator('\0').map(str::to_owned);
+        Some(std::iter::from_fn(|| fields.next().zip(fields.next())).collect())
     }
 
     fn notice(&self, entries_max: usize) -> Option<String> {
@@ -156,8 +161,7 @@ impl<'a> UnkeptSearch<'a> {
         let mut files = Vec::new();
         let gaps = walk(&root, &RelPath::default(), entries_max, |found| {
             let path = found.path.as_str();
-            if !found.is_dir && start_paths.contains(path)
-                || kept.iter().any(|matcher| matcher.covers(path))
+            if kept.iter().any(|matcher| matcher.covers(path))
                 || matches!(&scratch, Ok(Some(filter)) if filter.excludes(path, found.is_dir))
                 || self.is_ignored(found)
             {
@@ -168,6 +172,7 @@ impl<'a> UnkeptSearch<'a> {
                 && let Ok(file) = found.entry.metadata()
                 && file.is_file()
                 && file.len() > 0
+                && start_paths.get(path) != Some(&stamp(&file))
             {
                 files.push((file.len(), found.path.clone()));
             }
@@ -230,6 +235,11 @@ impl<'a> UnkeptSearch<'a> {
         });
         found.files.retain(|(_, path)| !prefixes(path.as_str()).any(|it| targets.contains(it)));
     }
+}
+
+/// Returns a text that changes when the file is written.
+fn stamp(file: &Metadata) -> String {
+    format!("{} {}.{}", file.len(), file.mtime(), file.mtime_nsec())
 }
 
 fn matchers(paths: &[RelPath]) -> Vec<OutputMatcher<'_>> {

@@ -119,7 +119,7 @@ fn suggest_outputs(
 fn root_of<'a>(search: &UnkeptSearch<'_>, found: &UnkeptFiles, file: &'a str) -> &'a str {
     let is_free = |dir: &&str| {
         let mut declared = search.kept_paths.iter().chain(&search.input_paths);
-        !found.start_paths.contains(*dir) && !declared.any(|path| is_below(path.as_str(), dir))
+        !found.start_paths.contains_key(*dir) && !declared.any(|path| is_below(path.as_str(), dir))
     };
     prefixes(file).find(is_free).unwrap_or(file)
 }
@@ -144,7 +144,7 @@ fn numbered_pattern(search: &UnkeptSearch<'_>, found: &UnkeptFiles, path: &str) 
     let pattern = format!("{dir}{before}*{after}{extension}");
     let matcher = OutputMatcher::new(&pattern);
     let declared = search.kept_paths.iter().chain(&search.input_paths).map(|it| it.as_str());
-    let mut others = found.start_paths.iter().map(String::as_str).chain(declared);
+    let mut others = found.start_paths.keys().map(String::as_str).chain(declared);
     let is_safe = pattern != "*" && !others.any(|other| matcher.covers(other));
     is_safe.then_some(pattern)
 }

@@ -66,7 +66,7 @@ fn additions(notice: &str) -> Vec<&str> {
 #[test]
 fn largest_files_are_named_with_the_line_that_keeps_them() {
     let mut worker = StartedWorker::new(WorkerSpec::default(), &["train.py", "src/net.py"]);
-    worker.write(&["model.h5", "Results/a/plot.png", "src/vocab.txt", "Results/b.txt", "train.py"]);
+    worker.write(&["model.h5", "Results/a/plot.png", "src/vocab.txt", "Results/b.txt", ".hidden"]);
 
     let notice = worker.notice();
     assert_eq!(
@@ -75,6 +75,18 @@ fn largest_files_are_named_with_the_line_that_keeps_them() {
          and 1 more. To keep them, add `outputs: { model: model.h5, results-2: Results, vocab: \
          src/vocab.txt }` to the stage. List scratch files in `.runyardscratch`"
     );
+    assert_eq!(worker.notice_after_pasting(additions(&notice)[0]), "");
+}
+
+#[test]
+fn rewritten_file_of_the_snapshot_is_named() {
+    let mut worker =
+        StartedWorker::new(WorkerSpec::default(), &["train.py", "Results/metrics.txt"]);
+    assert_eq!(worker.notice(), "");
+
+    worker.write_text("Results/metrics.txt", "accuracy 0.9");
+    let notice = worker.notice();
+    assert_eq!(additions(&notice), ["outputs: { metrics: Results/metrics.txt }"]);
     assert_eq!(worker.notice_after_pasting(additions(&notice)[0]), "");
 }
 
