@@ -139,6 +139,9 @@ class Run:
         """Returns the gate's decision without waiting for it. Raises if the gate has not passed, unless `check` is false."""
         code, gate = self._command.outcome("gate", "show", "--", self._target(stage))
         if code != 0 and check:
+            # A gate that was waiting when its run ended will never decide.
+            if gate["decision"] in ("", "waiting") and self.refresh().state == "cancelled":
+                self.wait()
             message = f"{gate['task']} has not passed: {gate['decision'] or 'it has not decided'}"
             remedy = "`run.wait()` waits for the decision, and `run.gate(check=False)` returns it as it is"
             raise error_class(code, RunFailed)(message, list(filter(None, [gate["reason"]])), remedy, code)

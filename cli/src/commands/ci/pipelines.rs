@@ -32,12 +32,15 @@ pub(crate) async fn run(_: Args, env: &CommandContext) -> Result<ExitOutcome> {
 struct PipelineList(v1::ListPipelinesResponse);
 
 impl PipelineList {
-    /// Says what keeps the pipeline's triggers from starting runs, if anything does.
+    /// Says what keeps the pipeline's triggers from starting runs, or a run from going on, if anything does.
     fn problem(&self, item: &v1::PipelineSummary) -> String {
         let repository = self.0.repositories.iter().find(|it| it.name == item.repository);
         match repository.map(|repository| (repository.paused, repository.problems.first())) {
             Some((true, _)) => "the repository is paused".to_owned(),
             Some((false, Some(problem))) => problem.error.clone(),
+            _ if item.problem.is_empty() => {
+                item.runs.iter().find_map(awaited_decision).unwrap_or_default()
+            }
             _ => item.problem.clone(),
         }
     }
@@ -80,6 +83,12 @@ impl Printable for PipelineList {
         }
         table
     }
+}
+
+fn awaited_decision(run: &v1::Run) -> Option<String> {
+    let waits = run.gate.as_ref().is_some_and(|gate| gate.decision == "waiting")
+        || runyard_output::stages_awaiting_approval(run).next().is_some();
+    (waits && run.ended_ms == 0).then(|| format!("{} waits for an approval", run.name))
 }
 
 fn describe_gate(gate: &v1::GateResult) -> String {

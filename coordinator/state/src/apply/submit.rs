@@ -204,7 +204,7 @@ impl State {
         if ahead_ms > limit.0 {
             return Err(CommandError::precondition(format!(
                 "idempotency key {key} is dated {} in the future, over the limit of {limit}; correct this \
-                 machine's or the coordinator's clock, and use a new key",
+                 machine's or the coordinator's clock, and use a new key: a ULID or a version 7 UUID",
                 DurationMs(ahead_ms)
             )));
         }

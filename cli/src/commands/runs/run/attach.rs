@@ -58,8 +58,10 @@ pub(crate) async fn follow_until_detached(
     };
 
     progress.clear();
-    if let Ok(AttachOutcome::Detached(_)) = outcome {
-        env.printer.warn(&detach_message(run));
+    match &outcome {
+        Ok(AttachOutcome::Detached(_)) => env.printer.warn(&detach_message(run)),
+        Err(error) if error.kind == CliErrorKind::Auth => env.printer.warn(&detach_message(run)),
+        _ => {}
     }
     outcome
 }

@@ -8,6 +8,7 @@ import { links } from "../../router";
 import { CODE_SOURCE } from "./ArtifactsTab";
 import { Message } from "./Explanation";
 import { describeTrigger } from "./origin";
+import { runReason } from "./reason";
 import { decisionFacts } from "./StageApproval";
 import { sortedEntries } from "./tasks";
 import { formatEnergy, formatMoney } from "./usage";
@@ -41,7 +42,7 @@ export function RunFacts({ run }: { run: Run }) {
       <Card title="Details">
         <Facts
           items={[
-            ["Reason", run.reason],
+            ["Reason", runReason(run)],
             ["Submitted", formatTime(run.created_ms)],
             ["Ended", run.ended_ms > 0 && formatTime(run.ended_ms)],
             ["Trigger", trigger ? describeTrigger(trigger) : "manual"],

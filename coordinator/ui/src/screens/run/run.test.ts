@@ -5,6 +5,7 @@ import type { Attempt, Git, KeptFiles, Run, Stage, Task, Worker } from "../../ap
 import { findActivity, findFailures } from "./findings";
 import { describeKeptSize, downloadArguments, keptEntries } from "./keptFiles";
 import { forgeLinks } from "./origin";
+import { runReason } from "./reason";
 import { cachedAttempt, defaultLogTask, directParents, findByKey, isSettled, taskState } from "./tasks";
 import { axisTicks, buildTimeline } from "./timeline";
 
@@ -142,4 +143,10 @@ test("a cached task's logged model names the run that logged it, and is download
 test("an ended run is not settled while its kept files are uploading", () => {
   const ended = (is_uploading_kept: boolean) => run("failed", [stage("a", "failed", [task("a", "failed", { logs: "sealed", is_uploading_kept })])]);
   assert.deepEqual([isSettled(ended(true)), isSettled(ended(false))], [false, true]);
+});
+
+test("a rejection does not read like a crash", () => {
+  const run = { reason: "ship, gate did not succeed", stages: [{ name: "ship", kind: "deploy" }, { name: "gate", kind: "gate" }] } as Run;
+  assert.equal(runReason({ ...run, outcome: "rejected" }), "ship was not approved; gate did not accept the model");
+  assert.equal(runReason({ ...run, outcome: "" }), run.reason);
 });

@@ -4,10 +4,11 @@ import { links } from "../../router";
 import { formatDifference, formatValue } from "../gate/figures";
 
 /** A run's verdict with the gated metric, as a link to the gate. */
-export function GateCell({ run: { name, gate } }: { run: Run }) {
+export function GateCell({ run: { name, gate, ended_ms } }: { run: Run }) {
   if (!gate) return null;
   const { metric, verdict, decision } = gate;
-  const outcome = [verdict.replace("_", " "), ["passed", "rejected"].includes(decision) ? "" : decision].filter(Boolean).join(", ");
+  const hidesDecision = ["passed", "rejected"].includes(decision) || (decision === "waiting" && ended_ms > 0);
+  const outcome = [verdict.replace("_", " "), hidesDecision ? "" : decision].filter(Boolean).join(", ");
   const change = metric?.champion === undefined ? "" : `${formatDifference(metric.value - metric.champion, metric.is_share)} on the champion`;
   return (
     <a class="gate-cell two-lines" href={links.gate(`${name}/${gate.stage}`)} title={`${gate.stage}: ${outcome}`}>

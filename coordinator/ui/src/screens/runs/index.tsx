@@ -4,6 +4,7 @@ import type { ExperimentRun, Run, Stage } from "../../api";
 import { Age, Elapsed, EmptyState, Icon, StateBadge, toneOf, type Column } from "../../components";
 import { formatNumber } from "../../format";
 import { links } from "../../router";
+import { runReason } from "../run/reason";
 import { GateCell } from "./GateCell";
 import { FilterLink, RunSearch } from "./RunSearch";
 
@@ -17,7 +18,7 @@ function sweepProgress({ sweep }: Stage): string {
 function activity(run: Run): string {
   const running = run.stages.filter(({ state }) => state === "running").map((stage) => [stage.name, sweepProgress(stage) || stage.reason].filter(Boolean).join(": "));
   const explained = run.state === "succeeded" ? undefined : run.stages.find(({ state, reason }) => reason && !["succeeded", "skipped", "cancelled"].includes(state));
-  return (run.waiting_for && `waiting for ${run.waiting_for}`) || running.join(", ") || (explained ? `${explained.name}: ${explained.reason}` : run.reason);
+  return (run.waiting_for && `waiting for ${run.waiting_for}`) || running.join(", ") || (explained ? `${explained.name}: ${explained.reason}` : runReason(run));
 }
 
 function StageMarks({ run }: { run: Run }) {
