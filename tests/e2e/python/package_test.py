@@ -93,6 +93,18 @@ class Package(unittest.TestCase):
             rejected.download("model", into="-a b")
         self.assertRaises(runyard.NotFound, runyard.get_run, "reviews")
 
+    def test_gate_of_a_cancelled_run_is_not_pending(self):
+        file = Path("stopped/runyard.yaml")
+        file.parent.mkdir()
+        file.write_text(CHURN.replace("churn", "stopped").replace("mkdir out;", "sleep 3600;"))
+        run = runyard.run(file)
+        run.cancel()
+        run.wait(check=False)
+
+        with self.assertRaises(runyard.RunyardError) as raised:
+            run.gate()
+        self.assertEqual(raised.exception.code, 2)
+
     def test_parameters_arrive_unchanged_and_a_failure_raises(self):
         class Scalar:
             ndim = 0

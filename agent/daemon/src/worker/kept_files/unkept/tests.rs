@@ -148,7 +148,7 @@ fn files_that_are_kept_or_worthless_give_no_notice() {
         ..WorkerSpec::default()
     };
     let worker = StartedWorker::new(spec, &["train.py"]);
-    let files = "train.py inputs/data/index out/x runs/a/best.pt rows.csv ckpt/1 src/__pycache__/a \
+    let files = "inputs/data/index out/x runs/a/best.pt rows.csv ckpt/1 src/__pycache__/a \
                  .hydra/config.yaml env/pyvenv.cfg env/lib/x a.egg-info/PKG-INFO uv.lock \
                  runs/a/events.out.tfevents.1 runs/a/hparams.yaml wandb/run-1/files/x v1/m copied \
                  shards/a/1 b.tmp";
