@@ -96,3 +96,11 @@ fn unchanged_release_overtakes_older_runs_while_a_rollback_holds() {
 
     cluster.says("m-4/serve", "no change").resume("m-3/smoke").says("m-3/serve", "superseded");
 }
+
+#[test]
+fn skipped_release_with_other_data_stays_out_when_later_code_is_reverted() {
+    let mut cluster = Cluster { is_training_repeatable: false, ..with_two_dataset_versions() };
+    cluster.edit_pipeline("rows@2", "rows@1").push().train("b").has_live(3).roll_back_to(Some(1));
+
+    cluster.train("first").says("m-4/gate", "sources: dataset rows").has_live(1);
+}

@@ -3,6 +3,7 @@
 use runyard_state::RolloutAction;
 
 use crate::cluster::Cluster;
+use crate::team::rollback;
 
 type Change = fn(&mut Cluster) -> &mut Cluster;
 
@@ -196,4 +197,27 @@ fn one_off_parameter_frees_a_release_only_if_it_is_the_only_suspect() {
 
     rolled_back("first").push_readme().has_live(4);
     rolled_back("b").push_readme().says("m-4/gate", "sources: file layers.py").has_live(2);
+}
+
+#[test]
+fn undone_rollback_frees_the_releases_that_it_skipped() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.train("b").edit_pipeline("train.py", "train.py --fast").push().has_live(3);
+    cluster.retire(1);
+
+    // The second rollback comes before the first one's revision is ready.
+    cluster.env.ok(rollback(Some(1)));
+    cluster.roll_back().has_live(3);
+
+    cluster.push_readme().has_live(4);
+}
+
+#[test]
+fn going_forward_to_a_skipped_release_frees_its_server() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.edit("codec.py", "faster").train("b").train("c").retire(1).retire(2);
+
+    cluster.roll_back_to(Some(1)).roll_back_to(Some(2)).has_live(2);
+
+    cluster.train("fixed").has_live(4);
 }

@@ -5,8 +5,8 @@ use runyard_leader::run_policy::concurrency_groups;
 use runyard_pipeline::StageKind;
 use runyard_state::entity::{Deployment, Model, Revision, Role};
 use runyard_state::{
-    ApproveGate, Command, ControlRollout, DecideStage, RetryRun, RevisionUpdate, Rollback,
-    RolloutAction, SetAlias, SubmitRun, UpdateRevision,
+    AdvanceRevision, ApproveGate, Command, ControlRollout, DecideStage, RetryRun, RevisionStep,
+    RevisionUpdate, Rollback, RolloutAction, SetAlias, SubmitRun, UpdateRevision,
 };
 use runyard_test_state::task;
 use runyard_types::ProjectName;
@@ -34,6 +34,12 @@ pub(crate) fn alias_move(alias: &str, version: u64) -> SetAlias {
         expected_revision: None,
         task: None,
     }
+}
+
+/// Builds a person's rollback of the deployment `m`.
+pub(crate) fn rollback(to: Option<u32>) -> Command {
+    let (principal, reason) = ("ann".into(), "errors".into());
+    Command::Rollback(Rollback { project: project(), deployment: name("m"), to, principal, reason })
 }
 
 /// Actions.
@@ -218,13 +224,17 @@ impl Cluster {
     }
 
     pub(crate) fn roll_back_to(&mut self, to: Option<u32>) -> &mut Self {
-        let (principal, reason) = ("ann".into(), "errors".into());
-        self.apply(Command::Rollback(Rollback {
+        self.apply(rollback(to))
+    }
+
+    /// Stops a warm revision, so that a rollback to it must start it again.
+    pub(crate) fn retire(&mut self, revision: u32) -> &mut Self {
+        self.apply(Command::AdvanceRevision(AdvanceRevision {
             project: project(),
             deployment: name("m"),
-            to,
-            principal,
-            reason,
+            revision,
+            to: RevisionStep::Retire,
+            reason: String::new(),
         }))
     }
 

@@ -95,6 +95,15 @@ impl State {
         holds.map(|(_, hold)| &**hold)
     }
 
+    pub(super) fn hold_on(
+        &self,
+        deployment: &Deployment,
+        revision: &Revision,
+    ) -> Option<&RollbackHold> {
+        let key = (deployment.project.clone(), (deployment.name.clone(), revision.number));
+        self.releases.rollback_holds.get(&key).map(|hold| &**hold)
+    }
+
     /// Returns the rollbacks that keep `candidate` out of an alias, or out of `deployment`.
     pub(super) fn rollback_objections(
         &self,

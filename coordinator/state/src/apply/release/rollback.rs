@@ -37,8 +37,11 @@ impl State {
         let model_to_allow = self.check_rollback_target(command)?;
         let Rollback { project, deployment: name, to, principal, reason } = command;
         let reply = self.all_or_nothing(ctx, |state, ctx| {
-            if to.is_none() {
-                state.skip_revisions_with_same_sources(ctx, (project, name), principal, reason);
+            match to {
+                Some(number) => state.select_skipped_revision((project, name), *number),
+                None => {
+                    state.skip_revisions_with_same_sources(ctx, (project, name), principal, reason)
+                }
             }
             state.roll_back_deployment(ctx, command)
         })?;
@@ -94,6 +97,7 @@ impl State {
                         leaving.spec.model_root,
                         has_served,
                     );
+                    self.restore_skipped_revisions(&deployment, leaving);
                     self.lift_holds_on(&deployment, leaving);
                 }
             }

@@ -66,8 +66,8 @@ impl State {
     }
 
     /// Rolls back the releases between `good` and `bad` too: neither their weights nor the next rollback
-    /// can bring them back. Each one that brought other code gets a hold of its own. That code would
-    /// otherwise be allowed again with the next version of the data, or by a revert of `bad` alone.
+    /// can bring them back. Each one that brought other code or data gets a hold of its own. It would
+    /// otherwise be allowed again by a revert of `bad` alone, and its code by the next version of the data.
     pub(super) fn hold_skipped_revisions(
         &mut self,
         deployment: &Deployment,
@@ -87,25 +87,27 @@ impl State {
             .filter(|revision| !self.is_unfit_for_rollback(deployment, revision))
             .collect();
 
-        let has_same_code = |first: &Revision, second: &Revision| {
+        let has_same_sources = |first: &Revision, second: &Revision| {
             let sources = self
                 .revision_sources(deployment, first)
                 .zip(self.revision_sources(deployment, second));
             sources.map(|((model, server), (other_model, other_server))| {
-                server == other_server && model.has_same_code(other_model)
+                server == other_server && model.has_same_code_and_data(other_model)
             })
         };
-        let mut with_new_code: Vec<&Revision> = Vec::new();
+        let mut with_new_sources: Vec<&Revision> = Vec::new();
         for revision in &skipped {
             // Without the sources of `good`, a hold has no suspects, so one is enough.
-            let is_new = has_same_code(revision, good)
-                .map_or(has_same_code(revision, bad) == Some(true), |is_same| !is_same);
-            if is_new && with_new_code.iter().all(|it| has_same_code(it, revision) != Some(true)) {
-                with_new_code.push(revision);
+            let is_new = has_same_sources(revision, good)
+                .map_or(has_same_sources(revision, bad) == Some(true), |is_same| !is_same);
+            if is_new
+                && with_new_sources.iter().all(|it| has_same_sources(it, revision) != Some(true))
+            {
+                with_new_sources.push(revision);
             }
         }
 
-        for revision in with_new_code {
+        for revision in with_new_sources {
             let (name, now) = (deployment.name.clone(), self.clock.wall);
             let rollback = ModelRollback::new(name, revision.number, now, cause.to_owned());
             self.add_rollback_hold(deployment, revision, Some(good), rollback);
@@ -113,6 +115,50 @@ impl State {
         for revision in skipped {
             self.record_rolled_back_weights(deployment, revision, Some(good), cause);
             self.mark_release_rolled_back(deployment, revision, Some(cause));
+        }
+    }
+
+    /// Takes back what the rollback of `leaving` recorded for the revisions that it skipped.
+    pub(super) fn restore_skipped_revisions(
+        &mut self,
+        deployment: &Deployment,
+        leaving: &Revision,
+    ) {
+        let Some(hold) = self.hold_on(deployment, leaving) else { return };
+        let rolled_back_at = hold.rollback.at;
+
+        let earlier = deployment.current_revisions().iter().filter(|it| it.number < leaving.number);
+        for revision in earlier.filter(|revision| revision.state.has_served()) {
+            let reference = (deployment.name.clone(), revision.number);
+            let root = revision.spec.model_root;
+            let held = self.hold_on(deployment, revision).map(|hold| &hold.rollback);
+            let was_skipped = (self.blocking_rollbacks(&deployment.project, root).chain(held))
+                .any(|it| it.revision_ref() == reference && it.at == rolled_back_at);
+
+            if was_skipped {
+                self.forget_model_rollback(&deployment.project, root, &reference);
+                self.lift_holds_on(deployment, revision);
+            }
+        }
+    }
+
+    /// Lifts the hold on a revision that an earlier rollback skipped, and that a person now asks for.
+    pub(super) fn select_skipped_revision(
+        &mut self,
+        (project, name): DeploymentKey<'_>,
+        number: u32,
+    ) {
+        let Some(deployment) = self.deployment(project, name).cloned() else { return };
+        let is_idle = |revision: &&Revision| {
+            matches!(revision.state, RevisionState::Warm | RevisionState::Retired)
+                && deployment.rolling_back_from != Some(number)
+        };
+
+        if let Some(revision) = deployment.revision(number).filter(is_idle)
+            && self.releases.rollback_holds.remove_mut(&(project.clone(), (name.clone(), number)))
+        {
+            let no_cause = None;
+            self.mark_release_rolled_back(&deployment, revision, no_cause);
         }
     }
 }
