@@ -93,7 +93,9 @@ pub fn cache_access(
     code: Option<&ResultCode>,
 ) -> CacheAccess {
     // If the key covers all the code, any run with that key would have executed the same.
-    let covers_all_code = stage.code.is_empty() && code.is_none_or(|code| !code.has_imports);
+    let covers_all_code = stage.code.is_empty()
+        && stage.imported_files.is_empty()
+        && code.is_none_or(|code| !code.has_imports);
     if covers_all_code || run.policy.no_promote.is_some() || !leads_to_version(run, stage) {
         return CacheAccess::Allowed;
     }
@@ -173,6 +175,11 @@ stages:
             stage.imported_files.insert("conf/extra.yaml".into());
         }
         assert_eq!(access(&importing, &release), [Refused, Refused, Allowed, Refused, Refused]);
+        let importing_release = Run { pipeline: importing.pipeline, ..release.clone() };
+        assert_eq!(
+            access(&pull, &importing_release),
+            [Refused, Refused, Allowed, Refused, Refused]
+        );
 
         let mut experiment = Run { policy: Default::default(), ..pull };
         (experiment.git.branch, experiment.git.commit) = ("try".into(), "aaaaaaaa".into());
