@@ -36,6 +36,20 @@ impl State {
             .map_err(|problem| format!("run owner {problem}"))
     }
 
+    /// Returns whether the run's owner could submit but for the age of the last login. Unlike a lost role,
+    /// that is nobody's decision, so it must not break a task that is running.
+    pub fn owner_lacks_only_a_login(&self, run: &Run) -> bool {
+        self.users.get(run.owner()).is_some_and(|user| {
+            self.has_stale_login(user)
+                && !user.disabled
+                && user.grants.role_in(Some(&run.project)) >= Some(Role::Submitter)
+        })
+    }
+
+    fn has_stale_login(&self, user: &User) -> bool {
+        user.sso.as_ref().is_some_and(|account| account.has_stale_roles(self.clock.wall))
+    }
+
     /// Checks that a user exists, is enabled and has at least `role` in `project`. A role from single
     /// sign-on also needs a recent login.
     ///
@@ -48,10 +62,6 @@ impl State {
         role: Role,
     ) -> Result<(), String> {
         let user = self.users.get(name);
-        let is_stale = |user: &User| {
-            user.sso.as_ref().is_some_and(|account| account.has_stale_roles(self.clock.wall))
-        };
-
         let problem = match (user, user.and_then(|user| user.grants.role_in(Some(project)))) {
             (None, _) => "is no longer a user".to_owned(),
             (Some(user), _) if user.disabled => "is disabled".to_owned(),
@@ -59,7 +69,7 @@ impl State {
             (_, Some(granted)) if granted < role => {
                 format!("now has only the {} role in project {project}", granted.as_str())
             }
-            (Some(user), _) if is_stale(user) => {
+            (Some(user), _) if self.has_stale_login(user) => {
                 let days = SsoAccount::ROLES_TTL_DAYS;
                 format!("has not logged in for {days} days, and has no role until `runyard login`")
             }

@@ -1,6 +1,6 @@
 //! Tests the users, roles and tokens that logins by single sign-on create.
 
-use runyard_state::entity::{Ciphertext, Role, SsoClientSecret, SsoSettings, TokenKind};
+use runyard_state::entity::{Ciphertext, Role, Run, SsoClientSecret, SsoSettings, TokenKind};
 use runyard_state::{
     ChangeSso, Command, CreateToken, Grant, IssueToken, RecordSsoLogin, RemoveUser, RevokeToken,
     STATE_VERSION, SetEncryptionKey, SetUser, SetVersion, SsoChange, State,
@@ -184,6 +184,14 @@ fn runs_act_on_a_login_for_thirty_days() {
     env.apply_after(25 * HOUR_MS, map("b", Some(Role::Viewer))).outcome.expect("mapped");
     assert!(check(&env, "bob").is_err_and(|error| error.contains("not logged in for 30 days")));
     assert_eq!(check(&env, "ada"), Ok(()));
+
+    env.submit("version: 1\nname: p\nstages: { a: { run: x } }\n");
+    let submitted = env.state.runs.values().next().expect("a run");
+    let run = Run { retried_by: Some("bob".into()), ..Run::clone(submitted) };
+    assert!(env.state.owner_lacks_only_a_login(&run), "a running task keeps its tracking");
+    env.ok(set_user("root", "bob", None, Some(true)));
+    assert!(!env.state.owner_lacks_only_a_login(&run));
+    env.ok(set_user("root", "bob", None, Some(false)));
 
     log_in(&mut env, "1", "bob", &["ml"]).expect("a token");
     assert_eq!(check(&env, "bob"), Ok(()));
