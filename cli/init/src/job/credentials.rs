@@ -113,7 +113,9 @@ fn is_login_argument(before: &[Word], flag: &str, value: &str) -> bool {
 /// name.
 pub(super) fn add_secret(flag: &str, job: &mut Job) -> String {
     let name = variable_suffix(flag.trim_start_matches(['-', '+']));
-    let name = if name.len() > 2 && SecretName::new(&name).is_ok() { &name } else { "SECRET" };
+    // The shell sets `PWD` itself.
+    let is_usable = name.len() > 2 && name != "PWD" && SecretName::new(&name).is_ok();
+    let name = if is_usable { &name } else { "SECRET" };
     let mut names =
         std::iter::once(name.to_owned()).chain((2..).map(|number| format!("{name}_{number}")));
     let secret = names.find(|name| !job.secrets.contains(name)).unwrap_or_default();
@@ -168,7 +170,10 @@ fn is_credential_name(name: &str, value: &str) -> bool {
     match last {
         "token" => !TOKENIZER_WORDS.contains(&before) && value.parse::<i32>().is_err(),
         "key" => matches!(before, "api" | "access" | "secret" | "private") || looks_random(value),
-        "pass" | "pwd" | "pw" => !PASS_WORDS.contains(&before) && !value.starts_with('/'),
+        "pass" | "pwd" | "pw" => {
+            let is_setting = value.starts_with(['/', '.']) || value.parse::<u8>().is_ok();
+            !PASS_WORDS.contains(&before) && !is_setting
+        }
         "auth" if value.contains(':') && !value.contains(['/', '$']) => true,
         "auth" | "pat" | "bearer" | "sig" | "signature" | "credential" | "credentials"
         | "creds" => looks_random(value),

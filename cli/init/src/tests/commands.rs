@@ -117,6 +117,7 @@ fn credentials_become_secrets() {
         ("docker login -u bob -p s3cr3t; python t.py".to_owned(), "SECRET"),
         ("export DB_PASS=s3cr3t; python t.py".to_owned(), "DB_PASS"),
         ("MYSQL_PWD=s3cr3t python t.py".to_owned(), "MYSQL_PWD"),
+        ("python t.py --pwd s3cr3t".to_owned(), "SECRET"),
         ("curl -u bob:s3cr3t host; python t.py".to_owned(), "SECRET"),
         ("python t.py --db-pass 's3cr3t!'".to_owned(), "DB_PASS"),
         ("python t.py --credentials s3cr3tS3cr3tS3cr3t12".to_owned(), "CREDENTIALS"),
@@ -134,7 +135,7 @@ fn ordinary_commands_have_no_secret_and_no_gap_of_their_own() {
     for rest in [
         "--pad_token '<pad>' --max_tokens 5 --text_key body --use_auth_token True",
         "--num_token 512 --sort_key ValidationAccuracyMean --second_pass full --credentials c.json",
-        "--net AutoModelForSequenceClassification --seed 12345678901234567",
+        "--net AutoModelForSequenceClassification --seed 12345678901234567 --pw 3 --pwd .",
         "; bash -c \"python t.py --lr=0.1 --max_token=5\"",
         "; bash -c 'python t.py --token $RUNYARD_X'",
         &format!("--revision {HEX} --image base@sha256:{HEX}{}", &HEX[..24]),

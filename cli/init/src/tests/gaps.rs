@@ -210,3 +210,12 @@ fn dvc_stage_whose_output_holds_code_is_commented_out() {
     let (parsed, text) = pipeline(&[("dvc.yaml", stages), ("models/fit.py", "")]);
     assert!(parsed.stage("fit").is_none() && text.contains("holds models/fit.py"), "{text}");
 }
+
+#[test]
+fn old_model_is_removed_first_unless_training_starts_from_it() {
+    let saves = "import joblib\njoblib.dump(m, 'model.pkl')\n";
+    assert!(pipeline(&[("train.py", saves)]).1.contains("run: rm -f model.pkl && "));
+
+    let text = pipeline(&[("train.py", &format!("{saves}m = joblib.load('model.pkl')\n"))]).1;
+    assert!(text.contains("mv model.pkl") && !text.contains("rm -f"), "{text}");
+}

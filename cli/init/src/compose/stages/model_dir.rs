@@ -21,6 +21,8 @@ pub(super) struct ModelLocation {
     pub(super) command_prefix: String,
     /// Shell text to put after the command.
     pub(super) command_suffix: String,
+    /// The file that the suffix moves into the directory.
+    pub(super) moved_file: Option<String>,
 }
 
 impl ModelLocation {
@@ -51,12 +53,7 @@ impl ModelLocation {
         Self {
             folder: Some(DEFAULT_MODEL_DIR.into()),
             file: looks_like_file(path).then(|| path.to_owned()),
-            // A copy in the snapshot would pass for the model if the script saves none.
-            command_prefix: if looks_like_file(path) {
-                format!("rm -f {path} && ")
-            } else {
-                String::new()
-            },
+            moved_file: looks_like_file(path).then(|| path.to_owned()),
             command_suffix: format!(
                 " && mkdir -p {DEFAULT_MODEL_DIR} && mv {path} {DEFAULT_MODEL_DIR}/"
             ),

@@ -31,6 +31,16 @@ impl PipelineComposer<'_> {
             let argument = location.argument.filter(|_| lone_file.is_some());
             location = ModelLocation { argument, ..ModelLocation::default() };
         }
+        // A copy in the snapshot would pass for the model if the script saves none.
+        match &location.moved_file {
+            Some(file) if script.reads.contains(file) => self.notes.push(format!(
+                "{} also reads `{file}`, so an old copy becomes the model if training saves none: unless \
+                 training starts from it, add it to .gitignore",
+                script.path
+            )),
+            Some(file) => location.command_prefix = format!("rm -f {file} && "),
+            None => {}
+        }
         // A stage starts without the snapshot's files at its output path, and without empty directories.
         if let Some(folder) =
             location.folder.as_ref().filter(|folder| self.root.join(folder).is_dir())
