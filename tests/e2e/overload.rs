@@ -255,11 +255,15 @@ fn f45_coordinator_rejects_new_work_until_memory_pressure_ends() {
 
     // Hold more than twice the spare memory: a freshly started coordinator needs less than was
     // measured earlier.
-    let held: Vec<_> = (0..4).flat_map(|_| runtime.block_on(fill(&admin, 6))).collect();
+    let mut held: Vec<_> = (0..4).flat_map(|_| runtime.block_on(fill(&admin, 6))).collect();
     let refused = wait_for("the memory to be used up", OVER, || {
         match runtime.block_on(fleet.list_nodes(ListNodesRequest {})) {
             Err(status) => Ok(status),
-            Ok(_) => Err(format!("{} MiB are used", memory(pid) >> 20)),
+            Ok(_) => {
+                // The first calls may have been rejected, or have timed out since.
+                held.extend(runtime.block_on(fill(&admin, 2)));
+                Err(format!("{} MiB are used", memory(pid) >> 20))
+            }
         }
     });
     sent_away(&refused);
