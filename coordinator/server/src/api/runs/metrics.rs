@@ -8,10 +8,12 @@ use runyard_proto::v1::{DeviceSeries, DeviceUse, MetricsRequest, MetricsResponse
 use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::names;
 use runyard_state::entity::{Attempt, Task};
+use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
-use runyard_types::{AttemptKey, WorkerKey};
+use runyard_types::{AttemptKey, TimestampMs, WorkerKey};
 use tonic::Status;
 
+use super::metric_uploads::{lacks_last_points, load_when_uploaded};
 use crate::api::experiments::target::{
     CurveTarget, attempt_selection, curve_error_to_status, selection_has_last_values,
 };
@@ -31,7 +33,7 @@ pub(super) async fn metrics(
 ) -> Result<MetricsResponse, Status> {
     let project = names::parse_project(&request.project)?;
     ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-    let target = CurveTarget::load(ctx, &project, &request.target).await?;
+    let target = load_when_uploaded(ctx, &project, &request.target).await?;
     blocking(move || read_metrics(&target, &request))
         .await
         .map_err(grpc_status::task_failed("read metrics"))?
@@ -66,6 +68,12 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
             )));
         }
         response.notes.extend(note);
+        if expiry(task).is_none() && lacks_last_points(task, TimestampMs(wall_ms())) {
+            response.notes.push(format!(
+                "the series of {} lack their last points, which its node has not uploaded",
+                task.key
+            ));
+        }
 
         let limit = PointLimit::new(&curves, request, POINTS_MAX / tasks.len());
         downsampled_count += limit.downsampled_count;
