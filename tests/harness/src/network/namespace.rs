@@ -22,8 +22,11 @@ impl Drop for NamespaceGuard {
 impl NetNamespace {
     /// Creates an empty namespace.
     pub(super) fn create() -> Result<Self, Errno> {
-        let _back = NamespaceGuard(Self::current());
+        let previous = Self::current();
         unshare(CloneFlags::CLONE_NEWNET)?;
+
+        // Not earlier: without root, returning would fail too.
+        let _back = NamespaceGuard(previous);
         Ok(Self::current())
     }
 
