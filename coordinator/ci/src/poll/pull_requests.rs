@@ -217,7 +217,7 @@ impl Poll<'_> {
 
         let mut outcome = PullOutcome::default();
         for (path, status_name) in names {
-            let request = comments.new_request();
+            let request = comments.new_request_for(&path);
             let step = self.next_step(pull, recorded, &path, &status_name, request);
             let is_renewal = matches!(&step, NextStep::Start(rerun) if is_unasked(rerun.as_ref()));
             let result = match step {

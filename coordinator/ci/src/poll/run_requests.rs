@@ -43,6 +43,8 @@ pub(super) struct RunComments<'a> {
     request: Option<Option<Comment>>,
     /// The requests that this poll answers, each with the reason if it is refused.
     unanswered: Vec<(Comment, Option<String>)>,
+    /// The pipeline files whose runs a request has approved in this poll.
+    approved_files: BTreeSet<String>,
 }
 
 impl PullCache {
@@ -69,6 +71,7 @@ impl<'a> RunComments<'a> {
             comments: None,
             request: None,
             unanswered: Vec::new(),
+            approved_files: BTreeSet::new(),
         }
     }
 
@@ -89,6 +92,12 @@ impl<'a> RunComments<'a> {
     pub(super) fn new_request(&self) -> Option<u64> {
         let newest = self.unanswered.iter().rfind(|(_, refusal)| refusal.is_none());
         newest.map(|(comment, _)| comment.id)
+    }
+
+    /// Returns the new request, unless it has just approved the run of the file `path`. That run may have
+    /// ended since, and must not be repeated.
+    pub(super) fn new_request_for(&self, path: &str) -> Option<u64> {
+        self.new_request().filter(|_| !self.approved_files.contains(path))
     }
 
     /// Returns the user with write access who asked for a run of the head, if any.
@@ -222,8 +231,8 @@ impl Poll<'_> {
         recorded: &entity::PullRequest,
     ) -> Result<(), Problem> {
         let project = self.repository.project.clone();
-        let checks = recorded.checks.values().filter(|check| check.commit == recorded.seen.head);
-        for run in checks.filter_map(|check| check.run()) {
+        let checks = recorded.checks.iter().filter(|(_, check)| check.commit == recorded.seen.head);
+        for (path, run) in checks.filter_map(|(path, check)| Some((path, check.run()?))) {
             let view = self.ctx.replicated.local_view();
             let hold = view.state.run(&project, run).and_then(|run| view.state.start_hold(run));
             if hold != Some(RunHold::Approval) {
@@ -238,6 +247,7 @@ impl Poll<'_> {
                 Ok(_) | Err(ProposalError::Refused(_)) => {}
                 Err(error) => return Err(error.into()),
             }
+            comments.approved_files.insert(path.clone());
         }
         Ok(())
     }
