@@ -36,8 +36,8 @@ impl State {
             .map_err(|problem| format!("run owner {problem}"))
     }
 
-    /// Returns whether the run's owner could submit but for the age of the last login. Unlike a lost role,
-    /// that is nobody's decision, so it must not break a task that is running.
+    /// Returns whether the run's owner has the submitter role, but the last login is too old. No admin
+    /// has withdrawn the role, so a running task keeps its access.
     pub fn owner_lacks_only_a_login(&self, run: &Run) -> bool {
         self.users.get(run.owner()).is_some_and(|user| {
             self.has_stale_login(user)

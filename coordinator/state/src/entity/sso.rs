@@ -49,7 +49,7 @@ pub struct SsoAccount {
 
 impl SsoAccount {
     /// How long runs and data triggers act with the roles of the last login, and the longest that a login
-    /// can last. The provider does not tell the cluster when someone leaves.
+    /// can last. The provider does not report when a user leaves.
     pub const ROLES_TTL_DAYS: u64 = 30;
     pub const ROLES_TTL: DurationMs = DurationMs(Self::ROLES_TTL_DAYS * 86_400_000);
 

@@ -1,7 +1,8 @@
 //! Finds the files that a stage writes in its working directory and that nothing keeps.
 //!
-//! Each file's size and time are compared with those at the start. A time alone would not tell what is
-//! new: archives restore old ones, and a short stage ends within one tick of the file clock.
+//! A file's *stamp* is its size and modification time, and is compared with its stamp at the start. A
+//! recent time cannot identify a new file: archives restore old times, and a short stage ends within one
+//! tick of the file clock.
 
 mod notice;
 #[cfg(test)]

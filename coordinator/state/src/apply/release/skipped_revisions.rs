@@ -65,9 +65,9 @@ impl State {
         }
     }
 
-    /// Rolls back the releases between `good` and `bad` too: neither their weights nor the next rollback
-    /// can bring them back. Each one that brought other code or data gets a hold of its own. It would
-    /// otherwise be allowed again by a revert of `bad` alone, and its code by the next version of the data.
+    /// Marks the releases between `good` and `bad` as rolled back, and blocks their weights. A release
+    /// that changed the code or the data also gets a hold. Otherwise a revert of `bad` alone, or the next
+    /// version of the data, would release that change again.
     pub(super) fn hold_skipped_revisions(
         &mut self,
         deployment: &Deployment,
