@@ -35,6 +35,18 @@ pub enum AttemptSelection {
     Worker(u32, u32),
 }
 
+impl AttemptSelection {
+    /// Returns the attempt of `task` with which the curves end.
+    pub fn newest_attempt(self, task: &Task) -> Option<&Attempt> {
+        match self {
+            Self::Latest => task.attempts.last(),
+            Self::EndingWith(number) | Self::Only(number) | Self::Worker(number, _) => {
+                task.attempt(number)
+            }
+        }
+    }
+}
+
 /// One metric of a task.
 #[derive(Debug, Default)]
 pub struct Curve {
@@ -251,13 +263,9 @@ fn attempts_newest_first(
     task: &Task,
     selection: AttemptSelection,
 ) -> impl Iterator<Item = &Attempt> {
-    let (newest, includes_earlier) = match selection {
-        AttemptSelection::Latest => (task.attempts.last(), true),
-        AttemptSelection::EndingWith(number) => (task.attempt(number), true),
-        AttemptSelection::Only(number) | AttemptSelection::Worker(number, _) => {
-            (task.attempt(number), false)
-        }
-    };
+    let newest = selection.newest_attempt(task);
+    let includes_earlier =
+        matches!(selection, AttemptSelection::Latest | AttemptSelection::EndingWith(_));
 
     std::iter::successors(newest, move |attempt| {
         let checkpoint = attempt.checkpoints.as_ref()?.resumed_from.as_ref()?;

@@ -6,6 +6,7 @@ mod compare;
 mod curve_query;
 mod mlflow_runs;
 mod search;
+pub(super) mod series_uploads;
 pub(crate) mod summaries;
 pub(super) mod target;
 mod task_curves;

@@ -13,7 +13,6 @@ mod kept_files;
 mod late_failures;
 mod list;
 pub(crate) mod logs;
-mod metric_uploads;
 mod metrics;
 mod mlflow_tracking;
 mod omitted_deploys;

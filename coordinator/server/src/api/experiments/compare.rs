@@ -9,11 +9,13 @@ use runyard_requests::names;
 use runyard_tracking::TrackingSnapshot;
 use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::changes::run_changes;
 use super::curve_query::CurveQuery;
 use super::mlflow_runs;
+use super::series_uploads::upload_deadline;
 use super::target::CurveTarget;
 use super::task_curves::compared_tasks;
 use crate::context::ServerContext;
@@ -31,7 +33,9 @@ pub(super) async fn compare(
     // If the MLflow data cannot be read, the error becomes a note in the response.
     let tracking_data = mlflow_runs::snapshot_or_note(&ctx.tracking.project(&project)).await;
 
-    let read = |target: String| read_target(ctx, &project, target, &query, &tracking_data);
+    let deadline = upload_deadline();
+    let read =
+        |target: String| read_target(ctx, &project, target, &query, &tracking_data, deadline);
     let reads = stream::iter(request.targets).map(read).buffered(CONCURRENT_READS);
     let (mut items, targets): (Vec<ComparedRun>, Vec<Option<CurveTarget>>) =
         reads.try_collect().await?;
@@ -53,6 +57,7 @@ async fn read_target(
     target: String,
     query: &CurveQuery,
     tracking_data: &Result<TrackingSnapshot, String>,
+    upload_deadline: Instant,
 ) -> Result<(ComparedRun, Option<CurveTarget>), Status> {
     if mlflow_runs::is_run_id(&target) {
         let compared =
@@ -60,7 +65,7 @@ async fn read_target(
         return Ok((compared, None));
     }
 
-    let target = CurveTarget::load(ctx, project, &target).await?;
+    let target = CurveTarget::load(ctx, project, &target, upload_deadline).await?;
     let (query, tracking_data) = (query.clone(), tracking_data.clone());
     let read = blocking(move || {
         let mut compared = compared_tasks(&target, &query, tracking_data.as_ref().ok())?;

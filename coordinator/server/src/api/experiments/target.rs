@@ -12,9 +12,12 @@ use runyard_requests::grpc_status;
 use runyard_requests::names::{self, ResolvedTarget};
 use runyard_state::State;
 use runyard_state::entity::Task;
-use runyard_types::{AttemptKey, ProjectName, RunName, WorkerKey};
+use runyard_support::wall_ms;
+use runyard_types::{AttemptKey, ProjectName, RunName, TimestampMs, WorkerKey};
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
+use super::series_uploads::{MissingUpload, missing_upload};
 use crate::context::ServerContext;
 
 /// Maximum number of runs that are loaded for the cached tasks of one target.
@@ -32,8 +35,29 @@ pub(in crate::api) struct CurveTarget {
 }
 
 impl CurveTarget {
-    /// Loads the target `text` from the local state and the archive.
+    /// Loads the target `text` once its ended tasks have uploaded their series, or at `upload_deadline`.
     pub(in crate::api) async fn load(
+        ctx: &ServerContext,
+        project: &ProjectName,
+        text: &str,
+        upload_deadline: Instant,
+    ) -> Result<Self, Status> {
+        let mut changes = ctx.replicated.watch();
+        loop {
+            changes.mark_unchanged();
+            let target = Self::load_current(ctx, project, text).await?;
+
+            let may_wait = target.expects_upload()? && Instant::now() < upload_deadline;
+            if !may_wait
+                || !matches!(timeout_at(upload_deadline, changes.changed()).await, Ok(Ok(())))
+            {
+                return Ok(target);
+            }
+        }
+    }
+
+    /// Loads the target `text` from the local state and the archive.
+    async fn load_current(
         ctx: &ServerContext,
         project: &ProjectName,
         text: &str,
@@ -75,39 +99,72 @@ impl CurveTarget {
         CurveReader { store: &self.ctx.store, cache: &self.ctx.metric_summaries }
     }
 
-    /// Returns a task's curves, and a note if some are missing. Blocks.
+    /// Returns a task's curves, and notes about what is missing from them. Blocks.
     pub(in crate::api) fn curves(
         &self,
         task: &Task,
         selection: AttemptSelection,
-    ) -> Result<(TaskCurves, Option<String>), Status> {
-        let (state, source, selection) = match producing_attempt(task) {
-            Some(key) if selection == AttemptSelection::Latest => {
-                let Some((state, producer)) = self.producer(task, &key) else {
-                    let note = (!task.result.metrics.is_empty()).then(|| {
-                        format!(
-                            "{} has only last values: it is cached, and {key} is gone",
-                            task.key
-                        )
-                    });
-                    return Ok((TaskCurves::default(), note));
-                };
-                (state, producer, AttemptSelection::EndingWith(key.number))
+    ) -> Result<(TaskCurves, Vec<String>), Status> {
+        let (state, source, selection) = match self.series_source(task, selection) {
+            Ok(source) => source,
+            Err(producer) => {
+                let note = (!task.result.metrics.is_empty()).then(|| {
+                    format!(
+                        "{} has only last values: it is cached, and {producer} is gone",
+                        task.key
+                    )
+                });
+                return Ok((TaskCurves::default(), Vec::from_iter(note)));
             }
-            _ => (self.state(), task, selection),
         };
 
         let state_with = |run: &RunName| self.producers.get(run).map(|view| &*view.state);
         let curves = self.reader().read_across_runs(state, source, selection, &state_with);
         let curves = curves.map_err(curve_error_to_status)?;
-        let note = curves.expiry_reason.as_ref().map(|reason| {
+
+        let mut notes = Vec::from_iter(curves.expiry_reason.as_ref().map(|reason| {
             if curves.metrics.is_empty() {
                 format!("the metric series of {} have {reason}", source.key)
             } else {
                 format!("the series of earlier attempts of {} have {reason}", source.key)
             }
-        });
-        Ok((curves, note))
+        }));
+        if missing_upload(state, source, selection, TimestampMs(wall_ms())).is_some() {
+            notes.push(format!(
+                "the series of {} lack their last points, which its node has not uploaded",
+                source.key
+            ));
+        }
+        Ok((curves, notes))
+    }
+
+    /// Returns whether more points are about to arrive for one of the target's ended tasks.
+    fn expects_upload(&self) -> Result<bool, Status> {
+        let resolved = self.resolve()?;
+        let (selection, now) = (attempt_selection(&resolved), TimestampMs(wall_ms()));
+
+        let tasks = resolved.tasks(self.state()).into_iter();
+        let mut sources = tasks.filter_map(|task| self.series_source(task, selection).ok());
+        Ok(sources.any(|(state, source, selection)| {
+            missing_upload(state, source, selection, now) == Some(MissingUpload::Expected)
+        }))
+    }
+
+    /// Returns the task and the attempts that logged the series of `task`: its own, or its producer's if
+    /// it is cached. Fails with the producing attempt if that is gone.
+    fn series_source<'a>(
+        &'a self,
+        task: &'a Task,
+        selection: AttemptSelection,
+    ) -> Result<(&'a State, &'a Task, AttemptSelection), AttemptKey> {
+        match producing_attempt(task) {
+            Some(key) if selection == AttemptSelection::Latest => {
+                let selection = AttemptSelection::EndingWith(key.number);
+                let (state, producer) = self.producer(task, &key).ok_or(key)?;
+                Ok((state, producer, selection))
+            }
+            _ => Ok((self.state(), task, selection)),
+        }
     }
 
     fn producer(&self, cached_task: &Task, key: &AttemptKey) -> Option<(&State, &Task)> {

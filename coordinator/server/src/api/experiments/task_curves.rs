@@ -160,8 +160,8 @@ impl ComparedRunBuilder<'_> {
     fn add_task(&mut self, named_task: &NamedTask<'_>) -> Result<(), Status> {
         let Self { target, query, .. } = *self;
         let task = named_task.task;
-        let (curves, note) = target.curves(task, self.selection)?;
-        self.compared.notes.extend(note);
+        let (curves, notes) = target.curves(task, self.selection)?;
+        self.compared.notes.extend(notes);
 
         let reported_values = if selection_has_last_values(task, self.selection) {
             last_metric_values(&target.ctx.soft_state, task).into_owned()

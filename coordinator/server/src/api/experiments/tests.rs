@@ -29,6 +29,17 @@ fn result(loss: f64) -> TaskResult {
 
 /// Runs `run` with a constant loss, but for a spike at step 4,321.
 fn train(env: &mut StateFixture, store: &BlobStore, run: &str, loss: f64) {
+    let upload = train_without_upload(env, store, run, loss);
+    env.ok(upload);
+}
+
+/// Like [`train`], but returns the command that records the series instead of applying it.
+fn train_without_upload(
+    env: &mut StateFixture,
+    store: &BlobStore,
+    run: &str,
+    loss: f64,
+) -> Command {
     env.submit(PIPELINE);
     let (key, content_key) = (format!("{run}/train"), Some(Digest::of(run.as_bytes())));
     let (inputs, reason) = (Vec::new(), String::new());
@@ -52,8 +63,8 @@ fn train(env: &mut StateFixture, store: &BlobStore, run: &str, loss: f64) {
     let (worker, channel) = (WorkerKey { attempt: attempt.clone(), rank: 0 }, SealChannel::Metrics);
     let node = "n1".parse().expect("a name");
     let seal = SealSegment { node, worker, channel, from: 0, to, manifest, complete: true };
-    env.ok(Command::Seal(seal));
     env.finish(attempt, Outcome::Succeeded, 0, result(loss));
+    Command::Seal(seal)
 }
 
 fn restore(env: &mut StateFixture, run: &str, producer: &str) {
@@ -146,6 +157,44 @@ async fn archived_and_cached_runs_have_curves_and_the_others_a_note_and_last_val
         let [loss] = &answer.series[..] else { panic!("{:?}", answer.series.len()) };
         assert!(expected.contains(&loss.points.len()), "{}", loss.points.len());
         assert!(loss.points.iter().any(|point| point.value == 99.0), "the spike is kept");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cached_task_waits_for_its_producers_upload_or_says_that_it_is_missing() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let store = BlobStore::open(dir.path().join("blobs")).expect("a store");
+    let mut env = StateFixture::finalized();
+    env.node("n1", &[]);
+    train_without_upload(&mut env, &store, "t-1", 0.5);
+    restore(&mut env, "t-2", "t-1");
+    env.state.clock.wall = TimestampMs(runyard_support::wall_ms());
+    let upload = train_without_upload(&mut env, &store, "t-3", 0.5);
+    restore(&mut env, "t-4", "t-3");
+    drop(store);
+
+    let server = TestServer::start_with_state(env.state, dir).await;
+    let runs = RunsService::new(server.ctx.clone());
+    let metrics = async |target: &str| {
+        let request = MetricsRequest { target: target.into(), ..Default::default() };
+        runs.metrics(server.request(request)).await.expect("metrics").into_inner()
+    };
+
+    let note = "the series of t-1/train lack their last points, which its node has not uploaded";
+    assert_eq!(metrics("t-2").await.notes, [note]);
+    for item in compare(&server, targets(&["t-1", "t-2"])).await {
+        assert_eq!(item.notes, [note]);
+    }
+
+    let late_upload = async {
+        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+        server.propose(upload).await;
+    };
+    let (response, items, ()) =
+        tokio::join!(metrics("t-4"), compare(&server, targets(&["t-3", "t-4"])), late_upload);
+    assert_eq!((response.series[0].points.len(), response.notes.len()), (POINTS as usize, 0));
+    for item in items {
+        assert_eq!((item.curves[0].count, item.notes.len()), (POINTS as u64, 0));
     }
 }
 

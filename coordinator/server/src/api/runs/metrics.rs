@@ -8,12 +8,11 @@ use runyard_proto::v1::{DeviceSeries, DeviceUse, MetricsRequest, MetricsResponse
 use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::names;
 use runyard_state::entity::{Attempt, Task};
-use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
-use runyard_types::{AttemptKey, TimestampMs, WorkerKey};
+use runyard_types::{AttemptKey, WorkerKey};
 use tonic::Status;
 
-use super::metric_uploads::{lacks_last_points, load_when_uploaded};
+use crate::api::experiments::series_uploads::upload_deadline;
 use crate::api::experiments::target::{
     CurveTarget, attempt_selection, curve_error_to_status, selection_has_last_values,
 };
@@ -33,7 +32,7 @@ pub(super) async fn metrics(
 ) -> Result<MetricsResponse, Status> {
     let project = names::parse_project(&request.project)?;
     ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-    let target = load_when_uploaded(ctx, &project, &request.target).await?;
+    let target = CurveTarget::load(ctx, &project, &request.target, upload_deadline()).await?;
     blocking(move || read_metrics(&target, &request))
         .await
         .map_err(grpc_status::task_failed("read metrics"))?
@@ -54,7 +53,7 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
         response.devices.extend(device_series(&target.ctx, task));
         response.used.extend(device_usage(task));
 
-        let (curves, note) = target.curves(task, selection)?;
+        let (curves, notes) = target.curves(task, selection)?;
         // After a retry, some tasks may have expired series and others not. Fail only if none is
         // retained; otherwise an expired series is shown as its last value.
         let has_expired_series = curves.expiry_reason.is_some() && !task.result.metrics.is_empty();
@@ -67,13 +66,7 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
                 task.key
             )));
         }
-        response.notes.extend(note);
-        if expiry(task).is_none() && lacks_last_points(task, TimestampMs(wall_ms())) {
-            response.notes.push(format!(
-                "the series of {} lack their last points, which its node has not uploaded",
-                task.key
-            ));
-        }
+        response.notes.extend(notes);
 
         let limit = PointLimit::new(&curves, request, POINTS_MAX / tasks.len());
         downsampled_count += limit.downsampled_count;
