@@ -46,7 +46,7 @@ pub(super) fn continuation(
 
     let role = if run.user == pipeline_run.owner() { Role::Submitter } else { Role::Operator };
     let is_trusted = pipeline_run.policy.no_promote.is_none()
-        && state.check_owner_has_role(pipeline_run, role).is_ok();
+        && state.check_running_task_has_role(pipeline_run, role).is_ok();
     Some(if is_trusted { Continuation::InPlace } else { Continuation::InCopy })
 }
 

@@ -46,6 +46,18 @@ impl State {
         })
     }
 
+    /// Checks that a running task of `run` may act with `role`. Only the submitter role outlasts its
+    /// owner's login.
+    ///
+    /// # Errors
+    /// Returns what the owner lacks.
+    pub fn check_running_task_has_role(&self, run: &Run, role: Role) -> Result<(), String> {
+        if role <= Role::Submitter && self.owner_lacks_only_a_login(run) {
+            return Ok(());
+        }
+        self.check_owner_has_role(run, role)
+    }
+
     fn has_stale_login(&self, user: &User) -> bool {
         user.sso.as_ref().is_some_and(|account| account.has_stale_roles(self.clock.wall))
     }

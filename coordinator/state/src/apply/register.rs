@@ -127,7 +127,7 @@ impl State {
         let triggers_privileged_pipeline = matches!(target, RegisterAs::Dataset(name)
             if self.privileged_pipeline_watching(&run.project, name).is_some());
         let role = if triggers_privileged_pipeline { Role::Operator } else { Role::Submitter };
-        self.check_owner_has_role(run, role)
+        self.check_running_task_has_role(run, role)
     }
 
     /// Returns a model version, still without a number, for the output `root` of `task`.

@@ -2,8 +2,9 @@
 
 use runyard_state::entity::{Ciphertext, Role, Run, SsoClientSecret, SsoSettings, TokenKind};
 use runyard_state::{
-    ChangeSso, Command, CreateToken, Grant, IssueToken, RecordSsoLogin, RemoveUser, RevokeToken,
-    STATE_VERSION, SetEncryptionKey, SetUser, SetVersion, SsoChange, State,
+    AddModelVersion, ChangeSso, Command, CreateToken, Grant, IssueToken, RecordSsoLogin,
+    RemoveUser, RevokeToken, STATE_VERSION, SetEncryptionKey, SetUser, SetVersion, SsoChange,
+    State, VersionContent,
 };
 use runyard_types::{Digest, DurationMs, decode, encode};
 
@@ -185,10 +186,23 @@ fn runs_act_on_a_login_for_thirty_days() {
     assert!(check(&env, "bob").is_err_and(|error| error.contains("not logged in for 30 days")));
     assert_eq!(check(&env, "ada"), Ok(()));
 
-    env.submit("version: 1\nname: p\nstages: { a: { run: x } }\n");
-    let submitted = env.state.runs.values().next().expect("a run");
-    let run = Run { retried_by: Some("bob".into()), ..Run::clone(submitted) };
+    let mut submission = env.submission("version: 1\nname: p\nstages: { a: { run: x } }\n");
+    submission.idempotency.principal = "bob".into();
+    env.ok(Command::SubmitRun(Box::new(submission)));
+    let run = Run::clone(env.run("p-1"));
     assert!(env.state.owner_lacks_only_a_login(&run), "a running task keeps its tracking");
+    assert_eq!(env.state.check_may_change_registry(&run, Role::Submitter), Ok(()));
+    assert!(env.state.check_may_change_registry(&run, Role::Operator).is_err());
+    env.ok(Command::AddModelVersion(Box::new(AddModelVersion {
+        project: run.project.clone(),
+        model: "m".parse().expect("a name"),
+        content: VersionContent { root: runyard_types::Digest::of(b"weights"), bytes: 7, files: 1 },
+        source: "models:/m-1".into(),
+        notes: Default::default(),
+        alias: None,
+        principal: "bob".into(),
+        task: env.state.tasks.keys().next().cloned(),
+    })));
     env.ok(set_user("root", "bob", None, Some(true)));
     assert!(!env.state.owner_lacks_only_a_login(&run));
     env.ok(set_user("root", "bob", None, Some(false)));

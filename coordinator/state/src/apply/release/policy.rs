@@ -402,7 +402,7 @@ impl State {
                 run.name
             ));
         }
-        self.check_owner_has_role(run, role)
+        self.check_running_task_has_role(run, role)
     }
 }
 
