@@ -104,3 +104,25 @@ fn skipped_release_with_other_data_stays_out_when_later_code_is_reverted() {
 
     cluster.train("first").says("m-4/gate", "sources: dataset rows").has_live(1);
 }
+
+#[test]
+fn other_data_does_not_free_code_that_was_rolled_back_with_an_earlier_retraining() {
+    for (is_canary, is_skipped) in [(false, false), (false, true), (true, false)] {
+        let mut cluster = with_two_dataset_versions();
+        if is_canary {
+            cluster.stall("m@3");
+        }
+        cluster.edit_pipeline("rows@2", "rows@1").push().train("faulty");
+        if is_skipped {
+            cluster.push_readme();
+        }
+        cluster.roll_back_to(Some(1));
+
+        let next = 4 + u64::from(is_skipped);
+        cluster.edit_pipeline("rows@1", "rows@2").push().has_live(1);
+        cluster
+            .says(&format!("m-{next}/gate"), "sources: file layers.py")
+            .train("fixed")
+            .has_live(next);
+    }
+}

@@ -221,3 +221,67 @@ fn going_forward_to_a_skipped_release_frees_its_server() {
 
     cluster.train("fixed").has_live(4);
 }
+
+#[test]
+fn skipped_release_stays_out_if_its_selection_is_undone() {
+    for file in ["codec.py", "train.py"] {
+        let mut cluster = with_unrepeatable_training();
+        cluster.edit(file, "import layers  # broken").push().train("c").retire(1).retire(2);
+        cluster.roll_back_to(Some(1));
+
+        // The next rollback comes before the selected revision is ready.
+        cluster.env.ok(rollback(Some(2)));
+        cluster.roll_back().has_live(1);
+
+        cluster.train("fixed").says("m-4/gate", "revision 2) was rolled back").has_live(1);
+    }
+}
+
+#[test]
+fn selected_release_frees_what_it_kept_from_earlier_skipped_ones() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.train("b").push_readme().train("c").retire(1).retire(2).retire(3);
+
+    cluster.roll_back_to(Some(1)).roll_back_to(Some(3)).has_live(3);
+
+    cluster.train("b").has_live(5);
+    cluster.train("c").says("m-6/gate", "revision 4) was rolled back");
+}
+
+#[test]
+fn freed_release_is_held_again_by_the_next_rollback_past_it() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.train("b").edit("train.py", "import layers  # faster").push().train("c");
+    cluster.retire(1).retire(2).retire(3);
+
+    cluster.roll_back_to(Some(1)).roll_back_to(Some(3)).roll_back_to(Some(1)).has_live(1);
+
+    cluster.edit("train.py", "import layers").train("b").has_live(1);
+    cluster.says("m-5/gate", "revision 2) was rolled back");
+}
+
+#[test]
+fn skipped_server_is_no_fallback_for_the_next_release() {
+    let mut cluster = Cluster::live();
+    cluster
+        .edit("codec.py", "broken")
+        .push()
+        .edit("codec.py", "worse")
+        .push()
+        .roll_back_to(Some(1));
+
+    cluster.edit("codec.py", "fixed").push().has_revisions(4);
+
+    assert_eq!(cluster.deployment().rollback_successor(4), Some(1));
+}
+
+#[test]
+fn rollback_to_a_newer_revision_says_how_to_go_forward() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.train("b").train("c").roll_back_to(Some(1));
+
+    let refusal = cluster.env.apply(rollback(Some(2))).outcome.expect_err("revision 1 serves");
+
+    assert!(refusal.to_string().contains("run its commit again"), "{refusal}");
+    cluster.run_commit(1, |_| ()).approve("m-4/gate").has_live(4);
+}

@@ -85,13 +85,24 @@ impl SourceSet {
             .any(|source| matches!(source.kind, SourceKind::Declared | SourceKind::Unlisted))
     }
 
+    /// Returns the names of the data inputs that have the same content in both sets.
+    pub(crate) fn shared_data(&self, other: &Self) -> impl Iterator<Item = String> {
+        let shared =
+            self.0.iter().filter(|source| source.kind.is_data() && other.0.contains(source));
+        shared.map(|source| source.name.clone())
+    }
+
+    /// Returns whether all sources are known.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.0.iter().all(|source| source.kind != SourceKind::Unlisted)
+    }
+
     /// Returns whether the set is known to have another value for `source`, or none.
     fn differs_in(&self, source: &ReleaseSource) -> bool {
-        let is_complete = || self.0.iter().all(|listed| listed.kind != SourceKind::Unlisted);
         !self.0.contains(source)
             && match source.kind {
                 SourceKind::Declared | SourceKind::Data | SourceKind::Traffic => {
-                    self.has_name(&source.name) || is_complete()
+                    self.has_name(&source.name) || self.is_complete()
                 }
                 SourceKind::Resolved => self.has_name(&source.name),
                 SourceKind::Unlisted | SourceKind::Uncached => false,

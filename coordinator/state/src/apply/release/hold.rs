@@ -53,6 +53,11 @@ impl RollbackHold {
                     .is_some_and(|sources| self.model_suspects.are_changed_in(&sources.model)))
     }
 
+    /// Returns whether the candidate changes none of the suspects.
+    pub(super) fn keeps_out(&self, candidate: Candidate<'_>) -> bool {
+        !self.is_server_changed(candidate) && !self.is_model_changed(candidate)
+    }
+
     fn describe(&self, candidate: Candidate<'_>) -> String {
         let Self { rollback, model, version, .. } = self;
         let ModelRollback { deployment, revision, cause, .. } = rollback;
@@ -118,7 +123,7 @@ impl State {
             let applies = deployment == Some(&hold.rollback.deployment)
                 || hold.server_of(candidate).is_some()
                 || hold.blames_model && hold.model == *candidate.model && !is_served;
-            applies && !hold.is_server_changed(candidate) && !hold.is_model_changed(candidate)
+            applies && hold.keeps_out(candidate)
         });
         let mut objections: Vec<Objection> = holds
             .map(|hold| Objection {
@@ -186,17 +191,20 @@ impl State {
             }
         }
 
+        if let Some(kept_data) = self.data_kept_by_code_change(deployment, bad) {
+            drop_unless_only_suspects(&mut model_suspects, &mut server_suspects, &kept_data);
+        }
         let blames_model =
             is_other_model && (!model_suspects.is_empty() || server_suspects.is_empty());
 
         // The next run drops a one-off value by itself, which is no fix for the other suspects.
         let release = self.release_of(&deployment.project, bad);
         if let Some(sources) = release.and_then(|release| release.sources.as_ref()) {
-            let lasting_model = model_suspects.without(&sources.overridden);
-            let lasting_server = server_suspects.without(&sources.overridden);
-            if !lasting_model.is_empty() || !lasting_server.is_empty() {
-                (model_suspects, server_suspects) = (lasting_model, lasting_server);
-            }
+            drop_unless_only_suspects(
+                &mut model_suspects,
+                &mut server_suspects,
+                &sources.overridden,
+            );
         }
 
         // An earlier rollback to `bad` from a revision with the same sources left a hold without
@@ -228,6 +236,40 @@ impl State {
             server_suspects,
         };
         self.releases.rollback_holds.insert_mut(key, Arc::new(hold));
+    }
+
+    /// If `revision` changed the code, returns the names of the data that it kept from its predecessor. In
+    /// a rollback past both, that data has a hold of its own, and its next version is no fix for the code.
+    fn data_kept_by_code_change(
+        &self,
+        deployment: &Deployment,
+        revision: &Revision,
+    ) -> Option<BTreeSet<String>> {
+        // A rollback from a canary may have just left the revision that served beside it.
+        let was_just_left = |earlier: &Revision| {
+            self.hold_on(deployment, earlier)
+                .is_some_and(|hold| hold.rollback.at == self.clock.wall)
+        };
+        let mut earlier = deployment.revisions.iter().filter(|it| it.number < revision.number);
+        let previous = earlier.rfind(|it| it.state.has_served() || was_just_left(it))?;
+
+        let (model, server) = self.revision_sources(deployment, revision)?;
+        let (previous_model, previous_server) = self.revision_sources(deployment, previous)?;
+        if model.has_same_code(previous_model) && server.has_same_code(previous_server) {
+            return None;
+        }
+
+        Some(model.shared_data(previous_model).chain(server.shared_data(previous_server)).collect())
+    }
+
+    /// Returns whether a rollback in this deployment has left or skipped the revision's release.
+    pub(super) fn is_release_rolled_back(
+        &self,
+        deployment: &Deployment,
+        revision: &Revision,
+    ) -> bool {
+        self.release_of(&deployment.project, revision)
+            .is_some_and(|release| release.rollbacks.contains_key(&deployment.name))
     }
 
     /// Records the `cause` of a rollback with the revision's release, or removes it.
@@ -312,6 +354,18 @@ impl State {
                 && hold.is_server_changed(candidate)
                 && !hold.is_model_changed(candidate)
         });
+    }
+}
+
+/// Removes the suspects with these names, unless no other would remain.
+fn drop_unless_only_suspects(
+    model: &mut SuspectSources,
+    server: &mut SuspectSources,
+    names: &BTreeSet<String>,
+) {
+    let (other_model, other_server) = (model.without(names), server.without(names));
+    if !other_model.is_empty() || !other_server.is_empty() {
+        (*model, *server) = (other_model, other_server);
     }
 }
 

@@ -9,6 +9,7 @@ use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
 use super::DeploymentKey;
 use super::rollback::{GATEWAY_WATCH, RollbackDetails};
+use super::rollback_target::is_recreated_by_rollback;
 use crate::command::{AdvanceRevision, ReportRevision, RevisionOutcome, RevisionStep};
 use crate::entity::{Deployment, Revision, RevisionState, TaskState, VersionStatus};
 use crate::error::CommandError;
@@ -144,6 +145,11 @@ impl State {
         let has_served = true;
         self.set_served_since_rollback((project, name), revision.spec.model_root, has_served);
         self.stop_blaming_model_of(deployment, revision);
+        if is_recreated_by_rollback(deployment, revision)
+            && self.is_release_rolled_back(deployment, revision)
+        {
+            self.free_skipped_release(deployment, revision);
+        }
 
         if let Some(task) = &revision.task
             && self.is_waiting_for_revision(task, number)

@@ -9,7 +9,7 @@ use runyard_types::DeploymentName;
 use super::DeploymentKey;
 use super::rollback_target::is_recreated_by_rollback;
 use crate::command::Rollback;
-use crate::entity::{Revision, RevisionState, VersionStatus};
+use crate::entity::{Deployment, Revision, RevisionState, VersionStatus};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -36,18 +36,25 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let model_to_allow = self.check_rollback_target(command)?;
         let Rollback { project, deployment: name, to, principal, reason } = command;
+        let selects_skipped = self.deployment(project, name).is_some_and(|deployment| {
+            let target = to.and_then(|to| deployment.revision(to));
+            target.is_some_and(|target| self.is_skipped_revision(deployment, target))
+        });
+
         let reply = self.all_or_nothing(ctx, |state, ctx| {
-            match to {
-                Some(number) => state.select_skipped_revision((project, name), *number),
-                None => {
-                    state.skip_revisions_with_same_sources(ctx, (project, name), principal, reason)
-                }
+            if to.is_none() {
+                state.skip_revisions_with_same_sources(ctx, (project, name), principal, reason);
             }
             state.roll_back_deployment(ctx, command)
         })?;
 
-        if let Some(root) = model_to_allow {
-            self.allow_rolled_back_model(&command.project, root);
+        match model_to_allow {
+            // A skipped release keeps its holds until it serves, because its start may fail or be undone.
+            Some(root) if selects_skipped => {
+                self.model_rollbacks.remove_mut(&(project.clone(), root));
+            }
+            Some(root) => self.allow_rolled_back_model(project, root),
+            None => {}
         }
         Ok(reply)
     }
@@ -128,6 +135,8 @@ impl State {
             Some(number) == successor || number < from && is_warm
         };
         let Some(target) = to.or(successor).filter(|target| is_running(*target)) else {
+            self.check_target_is_earlier(&deployment, from, *to)?;
+
             // The target is not running and must be recreated. That is not allowed during a
             // rollout: a canary can only roll back to a running revision.
             let (Some(earlier), None) = (
@@ -156,6 +165,27 @@ impl State {
         }
         self.roll_back_to_running(ctx, deployment_key, from, target, details)?;
         Ok(CommandReply::Revision(from))
+    }
+
+    /// Refuses a skipped revision that is newer than `from`, with the way to release it.
+    fn check_target_is_earlier(
+        &self,
+        deployment: &Deployment,
+        from: u32,
+        to: Option<u32>,
+    ) -> Result<(), CommandError> {
+        match to.and_then(|to| deployment.revision(to)) {
+            Some(target)
+                if target.number > from && self.is_skipped_revision(deployment, target) =>
+            {
+                Err(CommandError::precondition(format!(
+                    "cannot roll back to revision {} of {}: it is newer than revision {from}, which serves; \
+                     run its commit again, and approve that release",
+                    target.number, deployment.name
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Rolls back from revision `from` for an alarm, or records that a gateway has done so. If the
@@ -351,7 +381,7 @@ impl State {
                 && (good.number..bad.number).contains(&revision.number)
                 && self.is_model_blocked_in((project, name), revision.spec.model_root)
         };
-        let has_bad_model = |revision: &&Revision| {
+        let has_bad_model = |revision: &Revision| {
             revision.state == RevisionState::Warm
                 && revision.number != bad.number
                 && (model_of(revision) == model_of(bad)
@@ -361,14 +391,20 @@ impl State {
         };
 
         let Some(deployment) = self.deployment(project, name) else { return };
-        let to_retire: Vec<u32> = deployment
-            .revisions
-            .iter()
-            .filter(has_bad_model)
-            .map(|revision| revision.number)
-            .collect();
-        for number in to_retire {
-            let reason = format!("its model was rolled back with revision {}", bad.number);
+        let retire_reason = |revision: &Revision| {
+            if has_bad_model(revision) {
+                return Some(format!("its model was rolled back with revision {}", bad.number));
+            }
+            let has_skipped_server = revision.state == RevisionState::Warm
+                && (good.number.saturating_add(1)..bad.number).contains(&revision.number)
+                && self.is_skipped_revision(deployment, revision);
+            has_skipped_server
+                .then(|| format!("the rollback of revision {} skipped it", bad.number))
+        };
+
+        let to_retire =
+            deployment.revisions.iter().filter_map(|it| Some((it.number, retire_reason(it)?)));
+        for (number, reason) in Vec::from_iter(to_retire) {
             let to = RevisionState::Retired;
             self.set_revision_state(ctx, project, name, number, to, &reason);
             self.stop_replicas(ctx, project, name, number, &reason);

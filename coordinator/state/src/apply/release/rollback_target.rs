@@ -93,9 +93,7 @@ impl State {
         self.is_marked_rolled_back(deployment, revision)
             || self.may_serve((project, name), &revision.spec, ServeCause::Rollback)
                 != Ruling::Allow
-            || self
-                .release_of(project, revision)
-                .is_some_and(|release| release.rollbacks.contains_key(name))
+            || self.is_release_rolled_back(deployment, revision)
     }
 
     /// Returns whether the revision's model version has the status `RolledBack`.

@@ -3,7 +3,7 @@
 //! `bad` is the revision that it leaves, and `good` the one that it restores.
 
 use super::DeploymentKey;
-use super::hold::rollback_cause;
+use super::hold::{Candidate, rollback_cause};
 use crate::entity::{Deployment, ModelRollback, Revision, RevisionState};
 use crate::state::{ApplyContext, State};
 
@@ -142,23 +142,42 @@ impl State {
         }
     }
 
-    /// Lifts the hold on a revision that an earlier rollback skipped, and that a person now asks for.
-    pub(super) fn select_skipped_revision(
-        &mut self,
-        (project, name): DeploymentKey<'_>,
-        number: u32,
-    ) {
-        let Some(deployment) = self.deployment(project, name).cloned() else { return };
-        let is_idle = |revision: &&Revision| {
-            matches!(revision.state, RevisionState::Warm | RevisionState::Retired)
-                && deployment.rolling_back_from != Some(number)
+    /// Returns whether `revision` is out of service, and a rollback has skipped its release.
+    pub(super) fn is_skipped_revision(&self, deployment: &Deployment, revision: &Revision) -> bool {
+        matches!(revision.state, RevisionState::Warm | RevisionState::Retired)
+            && deployment.rolling_back_from != Some(revision.number)
+            && self.is_release_rolled_back(deployment, revision)
+    }
+
+    /// Frees a skipped release that a person selected, now that `revision` serves it. This includes the
+    /// changes that it kept from earlier skipped releases.
+    pub(super) fn free_skipped_release(&mut self, deployment: &Deployment, revision: &Revision) {
+        let Deployment { project, name, .. } = deployment;
+        let Some(release) = self.release_of(project, revision) else { return };
+        let (model, root) = (&revision.spec.model, revision.spec.model_root);
+        let candidate = Candidate { project, model, root, sources: release.sources.as_deref() };
+
+        // A hold keeps out any release whose sources are unknown, so that shows nothing.
+        let has_known_sources = (self.revision_sources(deployment, revision))
+            .is_some_and(|(model, server)| model.is_complete() && server.is_complete());
+        let is_freed = |skipped: &&Revision| {
+            let order = skipped.release_key(project).cmp(&revision.release_key(project));
+            self.is_skipped_revision(deployment, skipped)
+                && (order.is_eq() || order.is_lt() && has_known_sources)
+                && self.hold_on(deployment, skipped).is_some_and(|hold| hold.keeps_out(candidate))
         };
 
-        if let Some(revision) = deployment.revision(number).filter(is_idle)
-            && self.releases.rollback_holds.remove_mut(&(project.clone(), (name.clone(), number)))
-        {
-            let no_cause = None;
-            self.mark_release_rolled_back(&deployment, revision, no_cause);
+        // Nothing of the rollback remains on these, so that the next one past them holds them again.
+        for skipped in Vec::from_iter(deployment.current_revisions().iter().filter(is_freed)) {
+            let reference = (name.clone(), skipped.number);
+            self.forget_model_rollback(project, skipped.spec.model_root, &reference);
+            self.lift_holds_on(deployment, skipped);
         }
+
+        let no_cause = None;
+        self.mark_release_rolled_back(deployment, revision, no_cause);
+        self.stop_blaming_model(project, |hold| {
+            hold.root == root && hold.rollback.deployment == *name
+        });
     }
 }
