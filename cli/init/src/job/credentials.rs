@@ -171,7 +171,8 @@ fn is_credential_name(name: &str, value: &str) -> bool {
         "token" => !TOKENIZER_WORDS.contains(&before) && value.parse::<i32>().is_err(),
         "key" => matches!(before, "api" | "access" | "secret" | "private") || looks_random(value),
         "pass" | "pwd" | "pw" => {
-            let is_setting = value.starts_with(['/', '.']) || value.parse::<u8>().is_ok();
+            let is_path = matches!(value.split('/').next(), Some("" | "." | ".."));
+            let is_setting = is_path || value.parse::<u8>().is_ok();
             !PASS_WORDS.contains(&before) && !is_setting
         }
         "auth" if value.contains(':') && !value.contains(['/', '$']) => true,

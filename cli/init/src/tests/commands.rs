@@ -117,6 +117,7 @@ fn credentials_become_secrets() {
         ("docker login -u bob -p s3cr3t; python t.py".to_owned(), "SECRET"),
         ("export DB_PASS=s3cr3t; python t.py".to_owned(), "DB_PASS"),
         ("MYSQL_PWD=s3cr3t python t.py".to_owned(), "MYSQL_PWD"),
+        ("python t.py --db-pass .s3cr3t".to_owned(), "DB_PASS"),
         ("python t.py --pwd s3cr3t".to_owned(), "SECRET"),
         ("curl -u bob:s3cr3t host; python t.py".to_owned(), "SECRET"),
         ("python t.py --db-pass 's3cr3t!'".to_owned(), "DB_PASS"),

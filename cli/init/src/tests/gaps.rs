@@ -216,6 +216,9 @@ fn old_model_is_removed_first_unless_training_starts_from_it() {
     let saves = "import joblib\njoblib.dump(m, 'model.pkl')\n";
     assert!(pipeline(&[("train.py", saves)]).1.contains("run: rm -f model.pkl && "));
 
+    let text = pipeline(&[("train.py", saves), ("model.pkl", "old")]).1;
+    assert!(text.contains("if training starts from `model.pkl`, delete `rm -f"), "{text}");
+
     let text = pipeline(&[("train.py", &format!("{saves}m = joblib.load('model.pkl')\n"))]).1;
     assert!(text.contains("mv model.pkl") && !text.contains("rm -f"), "{text}");
 }

@@ -38,7 +38,15 @@ impl PipelineComposer<'_> {
                  training starts from it, add it to .gitignore",
                 script.path
             )),
-            Some(file) => location.command_prefix = format!("rm -f {file} && "),
+            Some(file) => {
+                location.command_prefix = format!("rm -f {file} && ");
+                // The script may read the file in a way that detection misses.
+                if self.repository.files.has(file) {
+                    let message = format!("if training starts from `{file}`, delete `rm -f {file}` below");
+                    self.add_todo(KEY_INDENT, &message);
+                }
+                self.write_line("    # `rm -f` keeps an old model from passing for the new one.");
+            }
             None => {}
         }
         // A stage starts without the snapshot's files at its output path, and without empty directories.
