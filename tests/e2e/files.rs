@@ -10,11 +10,12 @@ const PIPELINE: &str = r#"version: 2
 name: files
 stages:
   fetch:
-    run: sh layout.sh; cp -a hub other
+    run: sh layout.sh; cp -a hub other; mkdir out
     code: [layout.sh, scr]
     outputs:
       hub: { path: hub, exclude: ["*.lock"] }
       snapshot: other/snapshots/r1
+      model: { path: out, type: model }
   use:
     inputs: { hub: { from: fetch.hub, at: a }, snapshot: { from: fetch.snapshot, at: b } }
     retry: 0
@@ -51,6 +52,9 @@ fn tracked_files_and_links_reach_stages_and_tails_show_a_bar_once() {
     assert!(validated.stderr.contains(unmatched), "{validated}");
     let ran = cluster.cli(&folder, &["run", "--wait", "-o", "markdown"]).exits(1);
     assert!(ran.stderr.contains(unmatched), "{ran}");
+
+    let described = cluster.cli(&folder, &["describe", "files-1/fetch"]).exits(0);
+    assert!(described.stdout.contains("output `model` has no files"), "{described}");
 
     let why = cluster.cli(&folder, &["why", "files-1/use"]).exits(0);
     let tail = cluster.cli(&folder, &["logs", "--tail", "4", "files-1/use"]).exits(0);

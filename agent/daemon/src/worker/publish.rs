@@ -475,8 +475,13 @@ async fn upload_outputs(
     for output in declared {
         let label = format!("output `{}`", output.name);
         let tree = upload_output(ctx, worker, output, &label).await?;
-        if tree.files == 0 && !output.exclude.is_empty() && spec.rank == 0 {
-            add_warning(report, format!("{label} has no files; check its `exclude` patterns"));
+        if tree.files == 0 && spec.rank == 0 {
+            if !output.exclude.is_empty() {
+                add_warning(report, format!("{label} has no files; check its `exclude` patterns"));
+            } else if output.kind == "model" {
+                let remedy = format!("check that the command saves its model in `{}`", output.path);
+                add_warning(report, format!("{label} has no files; {remedy}"));
+            }
         }
         published.push(output_to_wire(&output.name, &output.kind, &tree));
     }
