@@ -150,6 +150,7 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
         repeats: (run.policy.manual.as_ref())
             .and_then(|manual| Some(manual.repeats.as_ref()?.to_string()))
             .unwrap_or_default(),
+        start_warnings: run.policy.manual.iter().flat_map(|it| it.warnings.clone()).collect(),
         gate: gate_result(run, first_task),
         trigger: trigger_view(run),
         pinned: run.pinned.iter().map(|(source, pin)| (source.clone(), pin.number)).collect(),

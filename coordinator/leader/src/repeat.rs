@@ -7,6 +7,8 @@ use runyard_pipeline::{ModelAt, Pipeline, Source};
 use runyard_state::entity::{Approval, ManualStart, Run, RunPolicy, TriggerEvent};
 use runyard_types::Name;
 
+use crate::publishing_stages::LEFT_OUT_WARNING;
+
 /// Returns `run` as its repeat starts: with `changed_params`, and without the right to promote. Its
 /// code may be older than the newest release, and nothing says that a person wants it back.
 ///
@@ -25,9 +27,13 @@ pub fn repeating_run(run: &Run, changed_params: &BTreeMap<String, String>) -> Re
     if let Some(TriggerEvent::PullRequest(pull)) = trigger.as_mut().map(|it| &mut it.event) {
         pull.rerun = None;
     }
+
+    // The stages that the earlier run left out are missing here too.
+    let earlier_warnings = run.policy.manual.iter().flat_map(|manual| &manual.warnings);
     let manual = ManualStart {
         repeats: Some(run.name.clone()),
         has_release_code: run.policy.has_release_code(),
+        warnings: earlier_warnings.filter(|it| it.starts_with(LEFT_OUT_WARNING)).cloned().collect(),
     };
     let policy = RunPolicy {
         trigger,

@@ -79,6 +79,7 @@ fn only_an_operator_releases_and_only_the_newest_release_ref() {
         (&["--ref", "release/old"], "later release run app-1", "given"),
         (&["--ref", "topic"], "refs/heads/topic is not a release ref", ""),
         (&["--ref", &old_commit[..8]], "is not a release ref", ""),
+        (&["--repeat", "app-3"], "repeats app-3", "given"),
         (&["--repeat", "app-4", "-p", "wrong=1"], "repeats app-4", ""),
         (&["--repeat", "app-1", "-p", "wrong=20"], "repeats app-1", "given"),
     ];
@@ -88,6 +89,8 @@ fn only_an_operator_releases_and_only_the_newest_release_ref() {
         assert_contains(text(&run["no_promote"]), no_promote);
         assert_eq!(text(&task(&run, "train")["values"]["key"]), key, "{run}");
         assert_eq!(has_stage(&run, "upload"), key.is_empty(), "{run}");
+        let description = cluster.cli(cluster.root(), &["describe", &name]).exits(0).stdout.clone();
+        assert_eq!(description.contains("seem to publish: upload"), !key.is_empty(), "{run}");
     }
 
     assert!(has_stage(&ended(&cluster, &release, "succeeded"), "upload"));

@@ -131,12 +131,12 @@ impl Poll<'_> {
         let branch = trigger.git_ref.strip_prefix("refs/heads/").unwrap_or_default().to_owned();
         let (commit, file) = (&commit, &file);
         let request = RunRequest { trigger, commit, branch, file, params, trusted_commit: None };
-        let manual = ManualStart { repeats: None, has_release_code };
+        let manual = ManualStart { has_release_code, ..ManualStart::default() };
         let mut submission = self.prepare(request, no_promote, Some(manual)).await?;
 
         let warnings = leave_out_publishing_stages(&mut submission.pipeline, &submission.policy);
-        if let Some(trigger) = &mut submission.policy.trigger {
-            trigger.warnings.extend(warnings);
+        if let Some(manual) = &mut submission.policy.manual {
+            manual.warnings = warnings;
         }
         Ok(submission)
     }

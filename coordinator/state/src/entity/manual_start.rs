@@ -12,4 +12,7 @@ pub struct ManualStart {
     pub repeats: Option<RunName>,
     /// Whether the code is that of a release ref, even if the run may not promote.
     pub has_release_code: bool,
+    /// How the run differs from what the user may expect, such as the stages that it leaves out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }

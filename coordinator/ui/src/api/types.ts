@@ -2011,6 +2011,7 @@ export interface Run {
   code_expired?: string;
   repeats: string;
   gate?: GateResult;
+  start_warnings: string[];
 }
 
 export interface RunChanges {

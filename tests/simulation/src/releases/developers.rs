@@ -73,7 +73,7 @@ fn start_without_checkout(
     let mut submission =
         repository.submission(state, ReleasePipeline::Ship, repository.head, now, random);
     if random.chance(500) {
-        let manual = ManualStart { repeats: None, has_release_code: true };
+        let manual = ManualStart { has_release_code: true, ..ManualStart::default() };
         submission.policy.manual = Some(Box::new(manual));
         return Some(poller::triggered(submission, poller::RELEASE_REF, TriggerEvent::Manual));
     }

@@ -71,7 +71,8 @@ pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
     facts.extend(
         run.registered.iter().map(|(output, outcome)| ("output", format!("{output}: {outcome}"))),
     );
-    facts.extend(run.alias_warnings.iter().map(|warning| ("warning", warning.clone())));
+    let warnings = run.start_warnings.iter().chain(&run.alias_warnings);
+    facts.extend(warnings.map(|warning| ("warning", warning.clone())));
 
     let is_release_stage = |stage: &v1::Stage| matches!(stage.kind.as_str(), "gate" | "deploy");
     // `no_promote` is the reason why the run may not promote or deploy.

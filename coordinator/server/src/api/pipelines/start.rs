@@ -42,7 +42,7 @@ pub(super) async fn start(
     let request_key = principal.idempotency_key;
     let options = RefRunOptions { params, no_cache, priority, idempotency, request_key };
     let (reply, submission) = Box::pin(start_at_ref(ci, &target, options)).await?;
-    response(ctx, principal, &reply, &submission, Vec::new())
+    response(ctx, principal, &reply, &submission)
 }
 
 pub(super) async fn repeat(
@@ -55,6 +55,9 @@ pub(super) async fn repeat(
     let mut run = repeat_of(ctx, &request.project, &request.run, &request.params).await?;
     let mut warnings = leave_out_publishing_stages(Arc::make_mut(&mut run.pipeline), &run.policy);
     warnings.extend(unpinned_alias_warnings(&run));
+    if let Some(manual) = &mut run.policy.manual {
+        manual.warnings.extend(warnings);
+    }
 
     let run = Arc::new(run);
     check_size(&run.pipeline, &run.params)?;
@@ -75,7 +78,7 @@ pub(super) async fn repeat(
 
     let command = Command::SubmitRun(submission.clone());
     let reply = propose_idempotent(&ctx.replicated, principal.idempotency_key, command).await?;
-    response(ctx, principal, &reply, &submission, warnings)
+    response(ctx, principal, &reply, &submission)
 }
 
 /// Returns the run that would repeat the run `name`, which may be archived.
@@ -188,7 +191,6 @@ fn response(
     principal: &Principal,
     reply: &CommandReply,
     submission: &SubmitRun,
-    mut warnings: Vec<String>,
 ) -> Result<SubmitResponse, Status> {
     let CommandReply::Run { name, uid, existed } = reply else {
         return Err(unexpected_reply("submit the run", reply));
@@ -196,6 +198,7 @@ fn response(
     principal.audit_details.set_subject(name.to_string());
 
     let SubmitRun { policy, pipeline, .. } = submission;
+    let mut warnings = policy.manual.as_ref().map(|it| it.warnings.clone()).unwrap_or_default();
     if let Some(trigger) = &policy.trigger {
         warnings.extend(trigger.warnings.iter().cloned());
         let withheld = trigger.withheld_secrets.iter();

@@ -3,7 +3,6 @@
 import { rpc, type Run } from "../../api";
 import { ActionButton, Notice } from "../../components";
 import { links, navigate } from "../../router";
-import { useStore } from "../../store";
 import { startWarnings } from "./startWarnings";
 import { isFinal } from "./tasks";
 
@@ -44,11 +43,6 @@ export function RetryButton({ run, stage = "" }: { run: Run; stage?: string }) {
       original code and parameters. To include a fix, start a new run.
     </ActionButton>
   );
-}
-
-export function RetryWarnings({ run }: { run: Run }) {
-  const last = useStore(startWarnings);
-  return <>{last.run === run.name && last.warnings.map((warning) => <Notice key={warning}>{warning}</Notice>)}</>;
 }
 
 /** Asks for an operator's approval of a fork's commit, or of a pull request's change to its gates. */

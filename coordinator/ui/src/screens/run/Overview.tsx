@@ -5,8 +5,9 @@ import { Markdown } from "../../artifacts/Markdown";
 import { Card, CliCommand, Facts, Notice } from "../../components";
 import { formatCount, formatNumber } from "../../format";
 import { links, useParam } from "../../router";
+import { useStore } from "../../store";
 import { GateSummary } from "../gate";
-import { ApprovalRequest, RetryWarnings } from "./Actions";
+import { ApprovalRequest } from "./Actions";
 import { DriftCards } from "./DriftCards";
 import { Explanation, Message } from "./Explanation";
 import { findActivity, findFailures, findWarnings, type Finding } from "./findings";
@@ -14,6 +15,7 @@ import { KeyCurves } from "./KeyCurves";
 import { PipelineGraph } from "./PipelineGraph";
 import { RunFacts } from "./RunFacts";
 import { StageApprovalRequest } from "./StageApproval";
+import { startWarnings } from "./startWarnings";
 import { TaskDetails } from "./TaskDetails";
 import { findByKey, hasFailed, isFinal, taskName } from "./tasks";
 import { TaskTable } from "./TaskTable";
@@ -64,12 +66,15 @@ export function Overview({ run }: { run: Run }) {
 }
 
 function RunNotices({ run }: { run: Run }) {
+  const lastStart = useStore(startWarnings);
+  const responseWarnings = lastStart.run === run.name ? lastStart.warnings : [];
+  const warnings = new Set([...responseWarnings, ...run.start_warnings, ...(run.trigger?.warnings ?? []), ...run.alias_warnings]);
+
   return (
     <>
       {run.state === "cancelled" && <Notice tone="idle"><b>This run was {run.outcome || "cancelled"}.</b> {run.reason}</Notice>}
       {run.waiting_for && !run.trigger?.awaits_approval && <Notice tone="idle">Waiting for <Message text={run.waiting_for} /></Notice>}
-      <RetryWarnings run={run} />
-      {[...(run.trigger?.warnings ?? []), ...run.alias_warnings].map((warning, index) => <Notice key={index}><Message text={warning} /></Notice>)}
+      {[...warnings].map((warning) => <Notice key={warning}><Message text={warning} /></Notice>)}
       {findWarnings(run).slice(0, FINDINGS_SHOWN).map(({ target, task, alike }) => task && (
         <Notice key={target}>
           <a href={links.run(run.name, { task: target })}>{taskName(task)}</a>{alike > 0 && ` and ${formatCount(alike)} more`}: <Message text={task.warning} />
