@@ -126,3 +126,11 @@ fn other_data_does_not_free_code_that_was_rolled_back_with_an_earlier_retraining
             .has_live(next);
     }
 }
+
+#[test]
+fn reverted_code_does_not_free_data_that_was_rolled_back_with_it() {
+    let mut cluster = with_two_dataset_versions();
+    cluster.train("b").edit_pipeline("rows@2", "rows@1").push().roll_back_to(Some(1));
+
+    cluster.train("first").says("m-4/gate", "sources: dataset rows").has_live(1);
+}

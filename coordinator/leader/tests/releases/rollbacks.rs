@@ -184,6 +184,25 @@ fn release_that_a_rollback_skipped_stays_out_when_the_later_one_is_reverted() {
 }
 
 #[test]
+fn rollback_past_two_changes_holds_each_when_the_other_is_reverted() {
+    let (model, server) = (CHANGES[0], CHANGES[4]);
+    let cases = [(model, server, true), (server, model, true), (model, CHANGES[1], false)];
+    for (first, second, is_training_repeatable) in cases {
+        let mut cluster = Cluster { is_training_repeatable, ..Cluster::live() };
+        let original = cluster.repository.working_tree.clone();
+        second(first(&mut cluster).push()).push().roll_back_to(Some(1));
+
+        for kept in [first, second] {
+            cluster.repository.working_tree = original.clone();
+            kept(&mut cluster).push().has_revisions(3);
+        }
+
+        cluster.repository.working_tree = original;
+        cluster.train("fixed").has_revisions(4);
+    }
+}
+
+#[test]
 fn one_off_parameter_frees_a_release_only_if_it_is_the_only_suspect() {
     let rolled_back = |layers| {
         let mut cluster = with_unrepeatable_training();
@@ -224,9 +243,9 @@ fn going_forward_to_a_skipped_release_frees_its_server() {
 
 #[test]
 fn skipped_release_stays_out_if_its_selection_is_undone() {
-    for file in ["codec.py", "train.py"] {
+    for (file, text) in [("codec.py", "broken"), ("train.py", "import layers  # broken")] {
         let mut cluster = with_unrepeatable_training();
-        cluster.edit(file, "import layers  # broken").push().train("c").retire(1).retire(2);
+        cluster.edit(file, text).push().train("c").retire(1).retire(2);
         cluster.roll_back_to(Some(1));
 
         // The next rollback comes before the selected revision is ready.

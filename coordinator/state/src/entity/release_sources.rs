@@ -85,13 +85,6 @@ impl SourceSet {
             .any(|source| matches!(source.kind, SourceKind::Declared | SourceKind::Unlisted))
     }
 
-    /// Returns the names of the data inputs that have the same content in both sets.
-    pub(crate) fn shared_data(&self, other: &Self) -> impl Iterator<Item = String> {
-        let shared =
-            self.0.iter().filter(|source| source.kind.is_data() && other.0.contains(source));
-        shared.map(|source| source.name.clone())
-    }
-
     /// Returns whether all sources are known.
     pub(crate) fn is_complete(&self) -> bool {
         self.0.iter().all(|source| source.kind != SourceKind::Unlisted)
@@ -161,6 +154,12 @@ impl SuspectSources {
         suspects.added.retain(|source| !names.contains(&source.name));
         suspects.removed.retain(|name| !names.contains(name));
         suspects
+    }
+
+    /// Removes the suspects that `other` has with the same value.
+    pub(crate) fn subtract(&mut self, other: &Self) {
+        self.added.retain(|source| !other.added.contains(source));
+        self.removed.retain(|name| !other.removed.contains(name));
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -191,20 +191,28 @@ impl State {
             }
         }
 
-        if let Some(kept_data) = self.data_kept_by_code_change(deployment, bad) {
-            drop_unless_only_suspects(&mut model_suspects, &mut server_suspects, &kept_data);
+        // In a rollback past several releases, each is held for its own changes. Otherwise a revert of the
+        // first one, or newer data, would free all the others.
+        let (mut own_model, mut own_server) = (model_suspects.clone(), server_suspects.clone());
+        for hold in self.earlier_holds_of_rollback(deployment, &rollback) {
+            own_model.subtract(&hold.model_suspects);
+            own_server.subtract(&hold.server_suspects);
         }
+        if !own_model.is_empty() || !own_server.is_empty() {
+            (model_suspects, server_suspects) = (own_model, own_server);
+        }
+
         let blames_model =
             is_other_model && (!model_suspects.is_empty() || server_suspects.is_empty());
 
         // The next run drops a one-off value by itself, which is no fix for the other suspects.
         let release = self.release_of(&deployment.project, bad);
         if let Some(sources) = release.and_then(|release| release.sources.as_ref()) {
-            drop_unless_only_suspects(
-                &mut model_suspects,
-                &mut server_suspects,
-                &sources.overridden,
-            );
+            let lasting_model = model_suspects.without(&sources.overridden);
+            let lasting_server = server_suspects.without(&sources.overridden);
+            if !lasting_model.is_empty() || !lasting_server.is_empty() {
+                (model_suspects, server_suspects) = (lasting_model, lasting_server);
+            }
         }
 
         // An earlier rollback to `bad` from a revision with the same sources left a hold without
@@ -238,28 +246,15 @@ impl State {
         self.releases.rollback_holds.insert_mut(key, Arc::new(hold));
     }
 
-    /// If `revision` changed the code, returns the names of the data that it kept from its predecessor. In
-    /// a rollback past both, that data has a hold of its own, and its next version is no fix for the code.
-    fn data_kept_by_code_change(
-        &self,
-        deployment: &Deployment,
-        revision: &Revision,
-    ) -> Option<BTreeSet<String>> {
-        // A rollback from a canary may have just left the revision that served beside it.
-        let was_just_left = |earlier: &Revision| {
-            self.hold_on(deployment, earlier)
-                .is_some_and(|hold| hold.rollback.at == self.clock.wall)
-        };
-        let mut earlier = deployment.revisions.iter().filter(|it| it.number < revision.number);
-        let previous = earlier.rfind(|it| it.state.has_served() || was_just_left(it))?;
-
-        let (model, server) = self.revision_sources(deployment, revision)?;
-        let (previous_model, previous_server) = self.revision_sources(deployment, previous)?;
-        if model.has_same_code(previous_model) && server.has_same_code(previous_server) {
-            return None;
-        }
-
-        Some(model.shared_data(previous_model).chain(server.shared_data(previous_server)).collect())
+    /// Returns the holds that the command of `rollback` has put on earlier revisions.
+    fn earlier_holds_of_rollback<'a>(
+        &'a self,
+        deployment: &'a Deployment,
+        rollback: &'a ModelRollback,
+    ) -> impl Iterator<Item = &'a RollbackHold> {
+        let earlier = deployment.revisions.iter().filter(|it| it.number < rollback.revision);
+        let holds = earlier.filter_map(|revision| self.hold_on(deployment, revision));
+        holds.filter(|hold| hold.rollback.at == rollback.at)
     }
 
     /// Returns whether a rollback in this deployment has left or skipped the revision's release.
@@ -354,18 +349,6 @@ impl State {
                 && hold.is_server_changed(candidate)
                 && !hold.is_model_changed(candidate)
         });
-    }
-}
-
-/// Removes the suspects with these names, unless no other would remain.
-fn drop_unless_only_suspects(
-    model: &mut SuspectSources,
-    server: &mut SuspectSources,
-    names: &BTreeSet<String>,
-) {
-    let (other_model, other_server) = (model.without(names), server.without(names));
-    if !other_model.is_empty() || !other_server.is_empty() {
-        (*model, *server) = (other_model, other_server);
     }
 }
 

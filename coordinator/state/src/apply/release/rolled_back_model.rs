@@ -146,12 +146,14 @@ impl State {
         let restored = good.or_else(|| last_served_before(&deployment, bad));
         let cause = rollback_cause(by, reason);
 
+        // This comes first, or a skipped release with the weights of `bad` would seem to be held already.
+        if let Some(good) = good.filter(|_| self.version_has_release_policy()) {
+            self.hold_skipped_revisions(&deployment, bad, good, &cause);
+        }
+
         self.record_rolled_back_weights(&deployment, bad, restored, &cause);
         if self.version_has_release_policy() {
             let rollback = ModelRollback::new(name.clone(), bad.number, self.clock.wall, cause);
-            if let Some(good) = good {
-                self.hold_skipped_revisions(&deployment, bad, good, &rollback.cause);
-            }
             self.add_rollback_hold(&deployment, bad, restored, rollback);
         }
     }
