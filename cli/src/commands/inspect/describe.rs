@@ -156,6 +156,8 @@ pub(crate) fn format_fields(pairs: &[(&str, String)]) -> String {
 pub(crate) fn git_line(git: &v1::Git) -> String {
     if git.commit.is_empty() {
         String::new()
+    } else if git.branch.is_empty() {
+        format!("{} {} ({})", short_commit(git), git.subject, git.author)
     } else {
         format!("{} {} ({}, {})", short_commit(git), git.subject, git.branch, git.author)
     }

@@ -278,7 +278,11 @@ fn warn_of_unused_triggers(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
             let message =
                 format!("a trigger watches `{first}`, but its runs would read `{chosen}`");
             cx.warn(Code::TriggerOnChosenVersion, &span, message);
-            cx.help("make the watched version the parameter's default");
+            cx.help(if is_replaced {
+                "this run leaves the trigger as it is; to change it, run with the parameter's default"
+            } else {
+                "make the watched version the parameter's default"
+            });
         }
     }
 }
