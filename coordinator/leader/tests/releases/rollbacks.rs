@@ -219,6 +219,32 @@ fn one_off_parameter_frees_a_release_only_if_it_is_the_only_suspect() {
 }
 
 #[test]
+fn one_off_parameter_does_not_free_code_that_was_kept_from_a_skipped_release() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.edit_pipeline("stages:", "params: { rate: 5 }\nstages:").push();
+    cluster.edit("train.py", "import layers  # faulty").train("b").edit("layers.py", "first");
+    cluster.repository.commits.push(cluster.repository.working_tree.clone());
+    cluster.run_commit(3, |run| drop(run.params.insert("rate".into(), "9".into())));
+
+    cluster.has_live(4).roll_back_to(Some(2));
+
+    cluster.push_readme().says("m-5/gate", "sources: file train.py").has_live(2);
+}
+
+#[test]
+fn model_that_kept_part_of_a_skipped_change_stays_out_of_its_alias() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.edit("train.py", "import layers  # faulty").train("b");
+    cluster.edit("codec.py", "faster").train("first").roll_back_to(Some(1));
+
+    let pipeline = cluster.repository.working_tree["runyard.yaml"].clone();
+    let deploy_stage = &pipeline[pipeline.find("  serve:").expect("a stage")..];
+    cluster.edit_pipeline(deploy_stage, "").push();
+
+    cluster.says("m-4/gate", "revision 3) was rolled back").has_live(1);
+}
+
+#[test]
 fn undone_rollback_frees_the_releases_that_it_skipped() {
     let mut cluster = with_unrepeatable_training();
     cluster.train("b").edit_pipeline("train.py", "train.py --fast").push().has_live(3);

@@ -28,6 +28,8 @@ struct Hold {
     good: ReleaseContent,
     /// Whether both come from gated runs after the upgrade, whose sources the cluster must know.
     has_known_sources: bool,
+    /// Whether another revision served between the two. A change to that one's sources is no fix.
+    skips_revision: bool,
     /// The runs whose approver was shown this rollback. The first to go live lifts it.
     approved_runs: BTreeSet<RunName>,
 }
@@ -168,12 +170,17 @@ impl HoldCheck {
             let run = revision.and_then(|revision| ledger.runs.get(revision.task.as_ref()?.run()?));
             run.is_some_and(|run| run.has_gate && !run.predates_rules)
         });
+        let skips_revision = change.old_deployment.zip(good).is_some_and(|(old, good)| {
+            let between = good.number + 1..bad.number;
+            old.revisions.iter().any(|it| between.contains(&it.number) && it.state.has_served())
+        });
         let content = |revision| ReleaseContent::of_revision(seen, ledger, revision);
         let (key, good) = ((deployment.name.clone(), bad.number), good.map(content));
         let hold = Hold {
             bad: content(bad),
             good: good.unwrap_or_default(),
             has_known_sources,
+            skips_revision,
             approved_runs: BTreeSet::new(),
         };
 
@@ -250,6 +257,7 @@ impl HoldCheck {
         let content = ReleaseContent::of_run(seen, ledger, run)?;
         let needless = self.holds.iter().find(|(key, hold)| {
             hold.has_known_sources
+                && !hold.skips_revision
                 && (hold.bad.weights == hold.good.weights || hold.bad.server == hold.good.server)
                 && hold.bad.weights != content.weights
                 && names_rollback(&ledger.runs[run].request, key)

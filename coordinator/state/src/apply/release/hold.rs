@@ -191,17 +191,6 @@ impl State {
             }
         }
 
-        // In a rollback past several releases, each is held for its own changes. Otherwise a revert of the
-        // first one, or newer data, would free all the others.
-        let (mut own_model, mut own_server) = (model_suspects.clone(), server_suspects.clone());
-        for hold in self.earlier_holds_of_rollback(deployment, &rollback) {
-            own_model.subtract(&hold.model_suspects);
-            own_server.subtract(&hold.server_suspects);
-        }
-        if !own_model.is_empty() || !own_server.is_empty() {
-            (model_suspects, server_suspects) = (own_model, own_server);
-        }
-
         let blames_model =
             is_other_model && (!model_suspects.is_empty() || server_suspects.is_empty());
 
@@ -233,7 +222,7 @@ impl State {
 
         self.mark_release_rolled_back(deployment, bad, Some(&rollback.cause));
         let key = (deployment.project.clone(), rollback.revision_ref());
-        let hold = RollbackHold {
+        let mut hold = RollbackHold {
             rollback,
             model: bad.spec.model.clone(),
             version: bad.spec.model_version,
@@ -243,18 +232,37 @@ impl State {
             model_suspects,
             server_suspects,
         };
+        self.narrow_to_own_changes(deployment, bad, &mut hold);
         self.releases.rollback_holds.insert_mut(key, Arc::new(hold));
     }
 
-    /// Returns the holds that the command of `rollback` has put on earlier revisions.
-    fn earlier_holds_of_rollback<'a>(
-        &'a self,
-        deployment: &'a Deployment,
-        rollback: &'a ModelRollback,
-    ) -> impl Iterator<Item = &'a RollbackHold> {
-        let earlier = deployment.revisions.iter().filter(|it| it.number < rollback.revision);
-        let holds = earlier.filter_map(|revision| self.hold_on(deployment, revision));
-        holds.filter(|hold| hold.rollback.at == rollback.at)
+    /// Removes from the hold on `bad` the suspects for which the same rollback holds an earlier revision,
+    /// unless none would remain. Otherwise a revert of that one, or newer data, would free `bad` too.
+    fn narrow_to_own_changes(
+        &self,
+        deployment: &Deployment,
+        bad: &Revision,
+        hold: &mut RollbackHold,
+    ) {
+        let Some((bad_model, _)) = self.revision_sources(deployment, bad) else { return };
+        let earlier_holds = (deployment.revisions.iter())
+            .filter(|revision| revision.number < bad.number)
+            .filter_map(|revision| self.hold_on(deployment, revision))
+            .filter(|earlier| earlier.rollback.at == hold.rollback.at);
+
+        let (mut model, mut server) = (hold.model_suspects.clone(), hold.server_suspects.clone());
+        let mut is_model_held = false;
+        for earlier in earlier_holds {
+            model.subtract(&earlier.model_suspects);
+            server.subtract(&earlier.server_suspects);
+            is_model_held |=
+                earlier.blames_model && !earlier.model_suspects.are_changed_in(bad_model);
+        }
+
+        if !model.is_empty() || !server.is_empty() {
+            hold.blames_model &= !(model.is_empty() && is_model_held);
+            (hold.model_suspects, hold.server_suspects) = (model, server);
+        }
     }
 
     /// Returns whether a rollback in this deployment has left or skipped the revision's release.
