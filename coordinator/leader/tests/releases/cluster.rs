@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use runyard_leader::release::gate_sources;
 use runyard_leader::{LeaderSoftState, TaskReadiness, gate_promotion, task_readiness};
-use runyard_pipeline::StageKind;
+use runyard_pipeline::{Stage, StageKind};
 use runyard_state::entity::{
-    GateVerdict, OutputRoot, RevisionState, Run, Task, TaskResult, TaskState,
+    GateVerdict, OutputRoot, ResolvedInput, ResolvedSource, RevisionState, Run, Task, TaskResult,
+    TaskState,
 };
 use runyard_state::{
     AdvanceRevision, Command, DecideGate, ReportRevision, ReportWorkers, Resolution, ResolveTasks,
@@ -74,6 +75,21 @@ impl Cluster {
         self.repository.snapshot(run.code_root?)?.get("layers.py")
     }
 
+    /// Resolves a requirement of the training stage to the commit in `upstream`, a file that is no source.
+    fn git_requirement(&self, run: &Run, stage: &Stage) -> Option<ResolvedInput> {
+        let commit = self.repository.snapshot(run.code_root?)?.get("upstream")?.clone();
+
+        (stage.name.as_str() == "train").then(|| ResolvedInput {
+            name: "library".into(),
+            declared_source: "library@main".into(),
+            source: ResolvedSource::Git { requirement: "library@main".into(), commit },
+            workspace_path: None,
+            matrix_dir: None,
+            arch: None,
+            warning: None,
+        })
+    }
+
     fn resolve(&self, task: &Task) -> Option<Command> {
         let (state, run) = (&self.env.state, self.run_of(task)?);
         let stage = run.stage_of(&task.key)?;
@@ -93,7 +109,7 @@ impl Cluster {
             TaskReadiness::Resolved(resolution) => resolution,
             TaskReadiness::Runs(inputs) => Resolution::Queue {
                 content_key: None,
-                inputs,
+                inputs: inputs.into_iter().chain(self.git_requirement(run, stage)).collect(),
                 env: Default::default(),
                 reason: String::new(),
             },

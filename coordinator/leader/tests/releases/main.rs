@@ -6,6 +6,7 @@ mod cluster;
 mod overlapping_runs;
 mod repository;
 mod rollbacks;
+mod skipped_releases;
 mod table;
 mod team;
 mod upgrade;

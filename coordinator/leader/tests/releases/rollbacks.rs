@@ -3,12 +3,11 @@
 use runyard_state::RolloutAction;
 
 use crate::cluster::Cluster;
-use crate::team::rollback;
 
-type Change = fn(&mut Cluster) -> &mut Cluster;
+pub(crate) type Change = fn(&mut Cluster) -> &mut Cluster;
 
 /// Changes to one source each.
-const CHANGES: [Change; 7] = [
+pub(crate) const CHANGES: [Change; 7] = [
     |cluster| cluster.edit("layers.py", "wider"),
     |cluster| cluster.edit_pipeline("train.py", "train.py --fast"),
     |cluster| cluster.edit_pipeline("outputs:", "env: { SEED: a }, outputs:"),
@@ -20,7 +19,7 @@ const CHANGES: [Change; 7] = [
     |cluster| cluster.edit_pipeline("    code:", "    env: { MODE: fast }\n    code:"),
 ];
 
-fn with_unrepeatable_training() -> Cluster {
+pub(crate) fn with_unrepeatable_training() -> Cluster {
     Cluster { is_training_repeatable: false, ..Cluster::live() }
 }
 
@@ -173,36 +172,6 @@ fn rollback_to_a_followed_alias_holds_when_an_admin_allows_a_later_model() {
 }
 
 #[test]
-fn release_that_a_rollback_skipped_stays_out_when_the_later_one_is_reverted() {
-    for is_training_repeatable in [true, false] {
-        let mut cluster = Cluster { is_training_repeatable, ..Cluster::live() };
-        cluster.train("b").train("c").has_live(3).roll_back_to(Some(1)).has_live(1);
-
-        cluster.train("b").says("m-4/gate", "revision 2) was rolled back").has_live(1);
-        cluster.train("fixed").has_live(4);
-    }
-}
-
-#[test]
-fn rollback_past_two_changes_holds_each_when_the_other_is_reverted() {
-    let (model, server) = (CHANGES[0], CHANGES[4]);
-    let cases = [(model, server, true), (server, model, true), (model, CHANGES[1], false)];
-    for (first, second, is_training_repeatable) in cases {
-        let mut cluster = Cluster { is_training_repeatable, ..Cluster::live() };
-        let original = cluster.repository.working_tree.clone();
-        second(first(&mut cluster).push()).push().roll_back_to(Some(1));
-
-        for kept in [first, second] {
-            cluster.repository.working_tree = original.clone();
-            kept(&mut cluster).push().has_revisions(3);
-        }
-
-        cluster.repository.working_tree = original;
-        cluster.train("fixed").has_revisions(4);
-    }
-}
-
-#[test]
 fn one_off_parameter_frees_a_release_only_if_it_is_the_only_suspect() {
     let rolled_back = |layers| {
         let mut cluster = with_unrepeatable_training();
@@ -216,117 +185,4 @@ fn one_off_parameter_frees_a_release_only_if_it_is_the_only_suspect() {
 
     rolled_back("first").push_readme().has_live(4);
     rolled_back("b").push_readme().says("m-4/gate", "sources: file layers.py").has_live(2);
-}
-
-#[test]
-fn one_off_parameter_does_not_free_code_that_was_kept_from_a_skipped_release() {
-    let mut cluster = with_unrepeatable_training();
-    cluster.edit_pipeline("stages:", "params: { rate: 5 }\nstages:").push();
-    cluster.edit("train.py", "import layers  # faulty").train("b").edit("layers.py", "first");
-    cluster.repository.commits.push(cluster.repository.working_tree.clone());
-    cluster.run_commit(3, |run| drop(run.params.insert("rate".into(), "9".into())));
-
-    cluster.has_live(4).roll_back_to(Some(2));
-
-    cluster.push_readme().says("m-5/gate", "sources: file train.py").has_live(2);
-}
-
-#[test]
-fn model_that_kept_part_of_a_skipped_change_stays_out_of_its_alias() {
-    let mut cluster = with_unrepeatable_training();
-    cluster.edit("train.py", "import layers  # faulty").train("b");
-    cluster.edit("codec.py", "faster").train("first").roll_back_to(Some(1));
-
-    let pipeline = cluster.repository.working_tree["runyard.yaml"].clone();
-    let deploy_stage = &pipeline[pipeline.find("  serve:").expect("a stage")..];
-    cluster.edit_pipeline(deploy_stage, "").push();
-
-    cluster.says("m-4/gate", "revision 3) was rolled back").has_live(1);
-}
-
-#[test]
-fn undone_rollback_frees_the_releases_that_it_skipped() {
-    let mut cluster = with_unrepeatable_training();
-    cluster.train("b").edit_pipeline("train.py", "train.py --fast").push().has_live(3);
-    cluster.retire(1);
-
-    // The second rollback comes before the first one's revision is ready.
-    cluster.env.ok(rollback(Some(1)));
-    cluster.roll_back().has_live(3);
-
-    cluster.push_readme().has_live(4);
-}
-
-#[test]
-fn going_forward_to_a_skipped_release_frees_its_server() {
-    let mut cluster = with_unrepeatable_training();
-    cluster.edit("codec.py", "faster").train("b").train("c").retire(1).retire(2);
-
-    cluster.roll_back_to(Some(1)).roll_back_to(Some(2)).has_live(2);
-
-    cluster.train("fixed").has_live(4);
-}
-
-#[test]
-fn skipped_release_stays_out_if_its_selection_is_undone() {
-    for (file, text) in [("codec.py", "broken"), ("train.py", "import layers  # broken")] {
-        let mut cluster = with_unrepeatable_training();
-        cluster.edit(file, text).push().train("c").retire(1).retire(2);
-        cluster.roll_back_to(Some(1));
-
-        // The next rollback comes before the selected revision is ready.
-        cluster.env.ok(rollback(Some(2)));
-        cluster.roll_back().has_live(1);
-
-        cluster.train("fixed").says("m-4/gate", "revision 2) was rolled back").has_live(1);
-    }
-}
-
-#[test]
-fn selected_release_frees_what_it_kept_from_earlier_skipped_ones() {
-    let mut cluster = with_unrepeatable_training();
-    cluster.train("b").push_readme().train("c").retire(1).retire(2).retire(3);
-
-    cluster.roll_back_to(Some(1)).roll_back_to(Some(3)).has_live(3);
-
-    cluster.train("b").has_live(5);
-    cluster.train("c").says("m-6/gate", "revision 4) was rolled back");
-}
-
-#[test]
-fn freed_release_is_held_again_by_the_next_rollback_past_it() {
-    let mut cluster = with_unrepeatable_training();
-    cluster.train("b").edit("train.py", "import layers  # faster").push().train("c");
-    cluster.retire(1).retire(2).retire(3);
-
-    cluster.roll_back_to(Some(1)).roll_back_to(Some(3)).roll_back_to(Some(1)).has_live(1);
-
-    cluster.edit("train.py", "import layers").train("b").has_live(1);
-    cluster.says("m-5/gate", "revision 2) was rolled back");
-}
-
-#[test]
-fn skipped_server_is_no_fallback_for_the_next_release() {
-    let mut cluster = Cluster::live();
-    cluster
-        .edit("codec.py", "broken")
-        .push()
-        .edit("codec.py", "worse")
-        .push()
-        .roll_back_to(Some(1));
-
-    cluster.edit("codec.py", "fixed").push().has_revisions(4);
-
-    assert_eq!(cluster.deployment().rollback_successor(4), Some(1));
-}
-
-#[test]
-fn rollback_to_a_newer_revision_says_how_to_go_forward() {
-    let mut cluster = with_unrepeatable_training();
-    cluster.train("b").train("c").roll_back_to(Some(1));
-
-    let refusal = cluster.env.apply(rollback(Some(2))).outcome.expect_err("revision 1 serves");
-
-    assert!(refusal.to_string().contains("run its commit again"), "{refusal}");
-    cluster.run_commit(1, |_| ()).approve("m-4/gate").has_live(4);
 }

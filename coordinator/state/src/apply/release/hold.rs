@@ -194,16 +194,6 @@ impl State {
         let blames_model =
             is_other_model && (!model_suspects.is_empty() || server_suspects.is_empty());
 
-        // The next run drops a one-off value by itself, which is no fix for the other suspects.
-        let release = self.release_of(&deployment.project, bad);
-        if let Some(sources) = release.and_then(|release| release.sources.as_ref()) {
-            let lasting_model = model_suspects.without(&sources.overridden);
-            let lasting_server = server_suspects.without(&sources.overridden);
-            if !lasting_model.is_empty() || !lasting_server.is_empty() {
-                (model_suspects, server_suspects) = (lasting_model, lasting_server);
-            }
-        }
-
         // An earlier rollback to `bad` from a revision with the same sources left a hold without
         // suspects. The new hold replaces it.
         let sources = self.revision_sources(deployment, bad);
@@ -232,8 +222,51 @@ impl State {
             model_suspects,
             server_suspects,
         };
+        self.drop_one_off_suspects(deployment, bad, &mut hold);
         self.narrow_to_own_changes(deployment, bad, &mut hold);
         self.releases.rollback_holds.insert_mut(key, Arc::new(hold));
+    }
+
+    /// Returns the holds that the same rollback has put on earlier revisions.
+    fn earlier_holds_of(
+        &self,
+        deployment: &Deployment,
+        rollback: &ModelRollback,
+    ) -> Vec<&RollbackHold> {
+        (deployment.revisions.iter())
+            .filter(|revision| revision.number < rollback.revision)
+            .filter_map(|revision| self.hold_on(deployment, revision))
+            .filter(|earlier| earlier.rollback.at == rollback.at)
+            .collect()
+    }
+
+    /// Removes the values set with `-p` from the hold on `bad`, unless it has no other suspect to keep
+    /// out. The next run drops such a value by itself, which is no fix for the others.
+    fn drop_one_off_suspects(
+        &self,
+        deployment: &Deployment,
+        bad: &Revision,
+        hold: &mut RollbackHold,
+    ) {
+        let release = self.release_of(&deployment.project, bad);
+        let Some(sources) = release.and_then(|release| release.sources.as_ref()) else { return };
+        let Some((bad_model, bad_server)) = self.revision_sources(deployment, bad) else { return };
+        let lasting_model = hold.model_suspects.without(&sources.overridden);
+        let lasting_server = hold.server_suspects.without(&sources.overridden);
+
+        let (mut unheld_model, mut unheld_server) = (lasting_model.clone(), lasting_server.clone());
+        for earlier in self.earlier_holds_of(deployment, &hold.rollback) {
+            if !earlier.model_suspects.are_changed_in(bad_model)
+                && !earlier.server_suspects.are_changed_in(bad_server)
+            {
+                unheld_model.subtract(&earlier.model_suspects);
+                unheld_server.subtract(&earlier.server_suspects);
+            }
+        }
+
+        if !unheld_model.is_empty() || !unheld_server.is_empty() {
+            (hold.model_suspects, hold.server_suspects) = (lasting_model, lasting_server);
+        }
     }
 
     /// Removes from the hold on `bad` the suspects for which the same rollback holds an earlier revision,
@@ -245,14 +278,10 @@ impl State {
         hold: &mut RollbackHold,
     ) {
         let Some((bad_model, _)) = self.revision_sources(deployment, bad) else { return };
-        let earlier_holds = (deployment.revisions.iter())
-            .filter(|revision| revision.number < bad.number)
-            .filter_map(|revision| self.hold_on(deployment, revision))
-            .filter(|earlier| earlier.rollback.at == hold.rollback.at);
 
         let (mut model, mut server) = (hold.model_suspects.clone(), hold.server_suspects.clone());
         let mut is_model_held = false;
-        for earlier in earlier_holds {
+        for earlier in self.earlier_holds_of(deployment, &hold.rollback) {
             model.subtract(&earlier.model_suspects);
             server.subtract(&earlier.server_suspects);
             is_model_held |=

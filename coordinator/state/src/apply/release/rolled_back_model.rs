@@ -146,7 +146,9 @@ impl State {
         let restored = good.or_else(|| last_served_before(&deployment, bad));
         let cause = rollback_cause(by, reason);
 
-        // This comes first, or a skipped release with the weights of `bad` would seem to be held already.
+        self.adopt_unfinished_rollback(&deployment, bad);
+
+        // This comes before `bad`, or a skipped release with the weights of `bad` would seem to be held already.
         if let Some(good) = good.filter(|_| self.version_has_release_policy()) {
             self.hold_skipped_revisions(&deployment, bad, good, &cause);
         }

@@ -1,10 +1,13 @@
 //! Extends a rollback to the revisions between the one that it leaves and the one that it restores.
 //!
-//! `bad` is the revision that it leaves, and `good` the one that it restores.
+//! `bad` is the revision that it leaves, and `good` the one that it restores. The records of one
+//! rollback have the same time.
+
+use std::sync::Arc;
 
 use super::DeploymentKey;
 use super::hold::{Candidate, rollback_cause};
-use crate::entity::{Deployment, ModelRollback, Revision, RevisionState};
+use crate::entity::{Deployment, ModelRollback, Revision, RevisionState, SuspectSources};
 use crate::state::{ApplyContext, State};
 
 impl State {
@@ -65,6 +68,30 @@ impl State {
         }
     }
 
+    /// Makes the records of an earlier attempt to leave `bad` part of the current rollback. That attempt
+    /// may have ended because its target did not start.
+    pub(super) fn adopt_unfinished_rollback(&mut self, deployment: &Deployment, bad: &Revision) {
+        let Deployment { project, name, .. } = deployment;
+        let Some(hold) = self.hold_on(deployment, bad) else { return };
+        let (attempted_at, now) = (hold.rollback.at, self.clock.wall);
+
+        for revision in deployment.current_revisions().iter().filter(|it| it.number < bad.number) {
+            let reference = (name.clone(), revision.number);
+            let hold = self.releases.rollback_holds.get_mut(&(project.clone(), reference.clone()));
+            let weights =
+                self.model_rollbacks.get_mut(&(project.clone(), revision.spec.model_root));
+            let records =
+                (weights.into_iter().flat_map(|rollbacks| Arc::make_mut(rollbacks).iter_mut()))
+                    .chain(hold.map(|hold| &mut Arc::make_mut(hold).rollback));
+
+            for record in
+                records.filter(|it| it.revision_ref() == reference && it.at == attempted_at)
+            {
+                record.at = now;
+            }
+        }
+    }
+
     /// Marks the releases between `good` and `bad` as rolled back, and blocks their weights. A release
     /// that changed the code or the data also gets a hold. Otherwise a revert of `bad` alone, or the next
     /// version of the data, would release that change again.
@@ -92,7 +119,10 @@ impl State {
                 .revision_sources(deployment, first)
                 .zip(self.revision_sources(deployment, second));
             sources.map(|((model, server), (other_model, other_server))| {
-                server == other_server && model.has_same_code_and_data(other_model)
+                // The suspects include what a run looks up, such as a mount's content or an image's digest.
+                server == other_server
+                    && model.has_same_code_and_data(other_model)
+                    && SuspectSources::between(model, other_model).is_empty()
             })
         };
         let mut with_new_sources: Vec<&Revision> = Vec::new();
