@@ -123,7 +123,10 @@ fn a_cancelled_gate_can_no_longer_be_approved() {
     env.cancel("digits-1");
     assert_eq!(env.run_state("digits-1"), "cancelled");
     let refused = env.refused(approve("digits-1", true, "too late"));
-    assert_eq!(refused, "gate digits-1/gate is no longer active (cancelled)");
+    assert_eq!(
+        refused,
+        "gate digits-1/gate is no longer active (cancelled); `runyard retry` starts its run again"
+    );
     assert_eq!(env.champion(), None);
 }
 

@@ -164,7 +164,7 @@ impl State {
         if task.state != TaskState::Active {
             let state = task.state.as_str();
             return Err(CommandError::precondition(format!(
-                "gate {key} is no longer active ({state})"
+                "gate {key} is no longer active ({state}); `runyard retry` starts its run again"
             )));
         }
         if command.reason.trim().is_empty() {

@@ -143,6 +143,9 @@ fn describe_outcome(state: &State, task: &Task) -> String {
         let decision = match gate.decision {
             GateDecision::Passed => "passed the candidate",
             GateDecision::Rejected => "rejected the candidate",
+            GateDecision::Waiting if task.state == TaskState::Cancelled => {
+                "was cancelled while it waited for approval"
+            }
             GateDecision::Waiting => "is waiting for approval",
             GateDecision::Approved => "passed the candidate after approval",
             GateDecision::Refused => "was rejected by an approver",
