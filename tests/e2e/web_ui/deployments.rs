@@ -124,3 +124,31 @@ fn deployment_shows_each_revisions_traffic_and_only_an_operator_rolls_it_back() 
     ui.wait_for_texts("[aria-label=Versions] .state", &["rolled back", "rolled back", "served"]);
     ui.assert_harmless();
 }
+
+#[test]
+#[ignore = "long: starts a browser and rolls out two revisions"]
+fn rollback_under_way_is_undone_only_on_request() {
+    let cluster = Cluster::builder(BINARY).agents(1).gateway().start();
+    let Some(mut ui) = WebUi::start(&cluster) else { return };
+    let serve = SERVED
+        .replace("run: exec", "run: case $RUNYARD_TASK in served@3*) exec sleep 600;; esac; exec")
+        .replace("within: 1m", "within: 10m");
+    let pipeline = scored_model_pipeline("served", &serve) + "      keep-warm: 0s\n";
+    let files = [("runyard.yaml", pipeline.as_str()), ("rows.csv", &scored_model_rows())];
+    let folder = hostile_repository(&cluster, &files);
+    for kind in ["kind=one", "kind=two"] {
+        cluster.cli(&folder, &["run", "--wait", "-p", kind]).exits(0);
+    }
+    ui.log_in(&user_token(&cluster, "olga", "operator", "default"));
+    ui.go("/deployments/served");
+    ui.wait_for_texts(&column(2), &["serving", "retired"]);
+
+    ui.perform("Roll back", None);
+    let second = cluster.cli(&folder, &["rollback", "served"]);
+    assert!(second.stderr.contains("already being rolled back from revision 2"), "{second}");
+    ui.wait_for_texts(&column(2), &["starting", "serving", "retired"]);
+
+    let command = ui.perform("Undo rollback", Some("mistake"));
+    assert_eq!(command, "runyard rollback served --to 2 --reason=mistake");
+    ui.wait_for_texts(&column(2), &["failed", "serving", "retired"]);
+}

@@ -13,7 +13,7 @@ pub(crate) struct Args {
     /// Deployment name
     #[arg(value_name = "DEPLOYMENT")]
     name: String,
-    /// Revision to roll back to; by default that of the last release that differs
+    /// Revision to roll back to, as `runyard deploy get` lists it; by default that of the last release that differs
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     to: u32,
     /// Reason, recorded with the rollback

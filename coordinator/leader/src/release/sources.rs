@@ -284,13 +284,13 @@ impl SourceReader<'_> {
     }
 }
 
-/// Adds an input that was made from `made_from`. Traffic stays a source of its own, because newer rows
-/// would otherwise count as a change of the commit, and so lift a rollback.
+/// Adds an input that was made from `made_from`. What changes without a commit stays a source of its own,
+/// because newer data would otherwise count as a change of the code, and so lift a rollback.
 fn add_made_input(sources: &mut SourceSet, input: &Source, made_from: SourceSet) {
-    let (traffic, others): (BTreeSet<_>, BTreeSet<_>) =
-        made_from.0.into_iter().partition(|source| source.kind == Traffic);
-    sources.add(Declared, format!("input {input}"), &SourceSet(others));
-    sources.0.extend(traffic);
+    let (code, data): (BTreeSet<_>, BTreeSet<_>) =
+        made_from.0.into_iter().partition(|source| matches!(source.kind, Declared | Unlisted));
+    sources.add(Declared, format!("input {input}"), &SourceSet(code));
+    sources.0.extend(data);
 }
 
 /// Returns the names of the sources that follow from the parameters that a user set for this run.

@@ -134,3 +134,45 @@ fn reverted_code_does_not_free_data_that_was_rolled_back_with_it() {
 
     cluster.train("first").says("m-4/gate", "sources: dataset rows").has_live(1);
 }
+
+#[test]
+fn other_data_does_not_free_code_that_was_released_with_new_data() {
+    for file in ["layers.py", "codec.py"] {
+        let mut cluster = with_two_dataset_versions();
+        cluster.edit(file, "faulty").edit_pipeline("rows@2", "rows@1").push().roll_back();
+
+        cluster.edit_pipeline("rows@1", "rows@2").push().has_live(1);
+        cluster.says(
+            "m-3/gate",
+            &format!("changes only data, and keeps the suspected code: file {file};"),
+        );
+
+        cluster.edit(file, "fixed").push().has_live(3);
+    }
+}
+
+#[test]
+fn other_data_frees_a_release_that_changed_only_its_data() {
+    let mut cluster = with_two_dataset_versions();
+    cluster.edit_pipeline("rows@2", "rows@1").push().roll_back();
+
+    cluster.edit_pipeline("rows@1", "rows@2").push().has_live(3);
+}
+
+#[test]
+fn other_data_in_an_index_does_not_free_its_server() {
+    let mut cluster = with_two_dataset_versions();
+    let index =
+        "  index: { run: build, inputs: { pages: 'dataset://rows@1' }, outputs: { model: out } }
+  serve:
+    inputs: { index: index.model }";
+    cluster.edit_pipeline("  serve:", index).push().has_live(2);
+    cluster.edit("codec.py", "faulty").edit_pipeline("rows@1", "rows@2").push().roll_back();
+
+    cluster
+        .edit_pipeline("pages: 'dataset://rows@2", "pages: 'dataset://rows@1")
+        .push()
+        .has_live(2);
+
+    cluster.edit("codec.py", "fixed").push().has_live(4);
+}

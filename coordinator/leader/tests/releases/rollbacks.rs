@@ -1,8 +1,9 @@
 //! Tests which changes free a release after a rollback.
 
-use runyard_state::RolloutAction;
+use runyard_state::{Command, Rollback, RolloutAction};
 
 use crate::cluster::Cluster;
+use crate::team::{name, project, rollback};
 
 pub(crate) type Change = fn(&mut Cluster) -> &mut Cluster;
 
@@ -185,4 +186,47 @@ fn one_off_parameter_frees_a_release_only_if_it_is_the_only_suspect() {
 
     rolled_back("first").push_readme().has_live(4);
     rolled_back("b").push_readme().says("m-4/gate", "sources: file layers.py").has_live(2);
+}
+
+#[test]
+fn second_rollback_does_not_undo_one_that_is_under_way() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.train("b").train("c").retire(1).retire(2).env.ok(rollback(None));
+
+    for to in [None, Some(1), Some(2)] {
+        let refusal = cluster.env.apply(rollback(to)).outcome.expect_err("revision 4 is starting");
+        assert!(refusal.to_string().contains("`runyard rollback m --to 3 --reason"), "{refusal}");
+    }
+
+    cluster.settle();
+    cluster.push_readme().says("m-4/gate", "revision 3) was rolled back").has_live(2);
+}
+
+#[test]
+fn undone_rollback_leaves_that_of_another_deployment() {
+    let mut cluster = Cluster::new();
+    cluster.add_staging().train("first").train("b").retire(1);
+    let Command::Rollback(command) = rollback(None) else { panic!("not a rollback") };
+    cluster.apply(Command::Rollback(Rollback { deployment: name("staging"), ..command }));
+
+    cluster.env.ok(rollback(None));
+    cluster.undo_rollback().serves(2);
+
+    let root = cluster.model().versions[1].root;
+    let blocking = cluster.env.state.blocking_rollbacks(&project(), root);
+    assert_eq!(Vec::from_iter(blocking.map(|it| it.deployment.as_str())), ["staging"]);
+}
+
+#[test]
+fn fix_goes_out_after_a_rollback_past_a_release_with_the_same_weights() {
+    let mut cluster = Cluster::new();
+    cluster.edit_pipeline("    code: [serve.py]\n", "").train("first").train("faulty");
+    cluster
+        .edit("train.py", "import layers  # a comment")
+        .push()
+        .has_revisions(3)
+        .roll_back()
+        .has_live(1);
+
+    cluster.train("fixed").has_revisions(4);
 }

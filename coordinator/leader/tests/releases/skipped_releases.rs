@@ -1,18 +1,27 @@
 //! Tests a rollback that passes several releases.
 
+use runyard_state::{RevisionStep, SubmitRun};
+
 use crate::cluster::Cluster;
 use crate::rollbacks::{CHANGES, Change, with_unrepeatable_training};
-use crate::team::rollback;
+use crate::team::{advance, rollback};
 
 /// Ways from revision 3 back to revision 1.
-const ROLLBACKS: [(&str, Change); 6] = [
+const ROLLBACKS: [(&str, Change); 7] = [
     ("one by one", |cluster| cluster.roll_back().roll_back()),
     ("warm", |cluster| cluster.roll_back_to(Some(1))),
     ("stopped", |cluster| cluster.retire(1).retire(2).roll_back_to(Some(1))),
     ("repeated", |cluster| fail_rollback_to(cluster, 1).roll_back_to(Some(1))),
     ("repeated without a target", |cluster| fail_rollback_to(cluster, 1).roll_back()),
     ("repeated further back", |cluster| fail_rollback_to(cluster, 2).roll_back_to(Some(1))),
+    ("repeated without room", |cluster| fail_rollback_without_room(cluster).roll_back_to(Some(1))),
 ];
+
+/// Stops revision 3 for a rollback whose target does not start, so that it restarts as revision 5.
+fn fail_rollback_without_room(cluster: &mut Cluster) -> &mut Cluster {
+    cluster.retire(1).retire(2).fail("m@4").env.ok(rollback(Some(1)));
+    cluster.apply(advance(4, RevisionStep::MakeRoom)).has_revisions(5)
+}
 
 /// Rolls back from revision 3 to a stopped one that does not start.
 fn fail_rollback_to(cluster: &mut Cluster, revision: u32) -> &mut Cluster {
@@ -52,14 +61,18 @@ fn every_way_back_holds_each_kind_of_change() {
 
 #[test]
 fn undoing_a_repeated_rollback_frees_the_releases_that_it_skipped() {
-    let mut cluster = with_unrepeatable_training();
-    cluster.train("b").edit_pipeline("train.py", "train.py --fast").push();
-    fail_rollback_to(&mut cluster, 1);
+    let failures: [Change; 2] =
+        [|cluster| fail_rollback_to(cluster, 1), fail_rollback_without_room];
+    for fail_rollback in failures {
+        let mut cluster = with_unrepeatable_training();
+        cluster.train("b").edit_pipeline("train.py", "train.py --fast").push();
+        fail_rollback(&mut cluster);
 
-    cluster.env.ok(rollback(Some(1)));
-    cluster.roll_back().has_live(3);
+        cluster.env.ok(rollback(Some(1)));
+        cluster.undo_rollback().has_live(3);
 
-    cluster.push_readme().has_live(4);
+        cluster.push_readme().has_live(4);
+    }
 }
 
 #[test]
@@ -139,7 +152,7 @@ fn undone_rollback_frees_the_releases_that_it_skipped() {
 
     // The second rollback comes before the first one's revision is ready.
     cluster.env.ok(rollback(Some(1)));
-    cluster.roll_back().has_live(3);
+    cluster.undo_rollback().has_live(3);
 
     cluster.push_readme().has_live(4);
 }
@@ -163,7 +176,7 @@ fn skipped_release_stays_out_if_its_selection_is_undone() {
 
         // The next rollback comes before the selected revision is ready.
         cluster.env.ok(rollback(Some(2)));
-        cluster.roll_back().has_live(1);
+        cluster.undo_rollback().has_live(1);
 
         cluster.train("fixed").says("m-4/gate", "revision 2) was rolled back").has_live(1);
     }
@@ -216,4 +229,39 @@ fn rollback_to_a_newer_revision_says_how_to_go_forward() {
 
     assert!(refusal.to_string().contains("run its commit again"), "{refusal}");
     cluster.run_commit(1, |_| ()).approve("m-4/gate").has_live(4);
+}
+
+#[test]
+fn skipped_change_that_kept_the_weights_neither_blocks_a_fix_nor_counts_as_one() {
+    let mut cluster = Cluster::new();
+    cluster.edit_pipeline("    code: [serve.py]\n", "").edit("upstream", "first").push();
+    cluster.edit("upstream", "moved").push().train("b").has_revisions(3).roll_back_to(Some(1));
+    cluster.is_training_repeatable = false;
+
+    cluster.edit("upstream", "moved again").push().has_revisions(3);
+
+    cluster.train("fixed").has_revisions(4);
+}
+
+#[test]
+fn one_off_parameter_of_a_skipped_release_is_not_new_in_the_next() {
+    let with_rate = |run: &mut SubmitRun| drop(run.params.insert("rate".into(), "9".into()));
+    let tried = || {
+        let mut cluster = with_unrepeatable_training();
+        cluster
+            .edit_pipeline("stages:", "params: { rate: 5 }\nstages:")
+            .push()
+            .edit("layers.py", "b");
+        cluster.repository.commits.push(cluster.repository.working_tree.clone());
+        cluster.run_commit(2, with_rate).edit_pipeline("rate: 5", "rate: 9");
+        cluster
+    };
+
+    let mut committed = tried();
+    committed.edit("train.py", "import layers  # faulty").push().has_live(4).roll_back_to(Some(2));
+    committed.edit_pipeline("rate: 9", "rate: 5").train("first").has_live(2);
+
+    let mut repeated = tried();
+    repeated.run_commit(2, with_rate).has_live(4).roll_back_to(Some(2));
+    repeated.train("fixed").has_live(5);
 }

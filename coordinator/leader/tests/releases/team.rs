@@ -42,6 +42,12 @@ pub(crate) fn rollback(to: Option<u32>) -> Command {
     Command::Rollback(Rollback { project: project(), deployment: name("m"), to, principal, reason })
 }
 
+/// Builds the leader's step for a revision of the deployment `m`.
+pub(crate) fn advance(revision: u32, to: RevisionStep) -> Command {
+    let (project, deployment, reason) = (project(), name("m"), String::new());
+    Command::AdvanceRevision(AdvanceRevision { project, deployment, revision, to, reason })
+}
+
 /// Actions.
 impl Cluster {
     /// Returns a cluster in which run `m-1` has released version 1.
@@ -227,15 +233,14 @@ impl Cluster {
         self.apply(rollback(to))
     }
 
+    /// Selects the revision that a rollback is still leaving.
+    pub(crate) fn undo_rollback(&mut self) -> &mut Self {
+        self.roll_back_to(self.deployment().rolling_back_from)
+    }
+
     /// Stops a warm revision, so that a rollback to it must start it again.
     pub(crate) fn retire(&mut self, revision: u32) -> &mut Self {
-        self.apply(Command::AdvanceRevision(AdvanceRevision {
-            project: project(),
-            deployment: name("m"),
-            revision,
-            to: RevisionStep::Retire,
-            reason: String::new(),
-        }))
+        self.apply(advance(revision, RevisionStep::Retire))
     }
 
     pub(crate) fn raise_alarm(&mut self) -> &mut Self {

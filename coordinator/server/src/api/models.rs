@@ -317,7 +317,9 @@ impl Models for ModelsService {
         if let runyard_state::CommandReply::Revision(from) = reply
             && let Some(deployment) = state.deployment(&project, &name)
         {
-            response.get_mut().warnings.extend(rollback::changed_inputs_note(deployment, from));
+            let warnings = &mut response.get_mut().warnings;
+            warnings.extend(rollback::changed_inputs_note(deployment, from));
+            warnings.extend(rollback::newer_target_note(deployment, from));
         }
         Ok(response)
     }

@@ -17,6 +17,7 @@ mod history;
 mod hold;
 mod live;
 mod migrate;
+mod own_changes;
 mod policy;
 mod promote;
 mod replace;

@@ -170,6 +170,21 @@ impl SuspectSources {
         self.added.iter().map(|source| &source.name).chain(&self.removed).map(String::as_str)
     }
 
+    /// Returns the names of those that are files, settings or parameters.
+    pub(crate) fn code_names(&self) -> impl Iterator<Item = &str> {
+        let declared = self.added.iter().filter(|source| source.kind == SourceKind::Declared);
+        declared.map(|source| &source.name).chain(&self.removed).map(String::as_str)
+    }
+
+    /// Like [`Self::are_changed_in`], but other content of an input or an image does not count.
+    pub(crate) fn are_changed_by_code_of(&self, candidate: &SourceSet) -> bool {
+        let mut suspects = self.clone();
+        suspects
+            .added
+            .retain(|it| it.kind == SourceKind::Declared || !candidate.has_name(&it.name));
+        suspects.are_changed_in(candidate)
+    }
+
     pub(crate) fn has_traffic(&self) -> bool {
         self.added.iter().any(|source| source.kind == SourceKind::Traffic)
     }

@@ -626,6 +626,7 @@ export interface Deployment {
   requires_key: boolean;
   waiting_release?: WaitingRelease;
   warnings: string[];
+  rolling_back_from: number;
   capture?: CaptureStatus;
   live?: LiveReport;
 }

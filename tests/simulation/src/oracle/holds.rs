@@ -222,6 +222,7 @@ impl HoldCheck {
             let undone = old.rolling_back_from.and_then(|left| old.revision(left)).filter(|left| {
                 incumbent(new).is_some_and(|now| now.spec.for_restart() == left.spec.for_restart())
             });
+            let undone = undone.filter(|_| named.is_some() || !seen.has_rules());
             for revision in allowed.into_iter().chain(undone) {
                 self.holds.retain(|_, hold| hold.bad.weights != Some(revision.spec.model_root));
             }
@@ -273,8 +274,16 @@ impl Hold {
         let is_restored = candidate.weights == good.weights
             && bad.weights != good.weights
             && bad.server == good.server;
+
+        // Other data is no fix if the training code was new too.
+        let mut good_model = good.model.clone();
+        good_model.extend(bad.model.get(sources::DATA).map(|data| (sources::DATA, data.clone())));
+        let ignores_data =
+            self.has_known_sources && !self.skips_revision && good_model != bad.model;
+        let good_model = if ignores_data { &good_model } else { &good.model };
+
         !is_restored
-            && !changes_suspect(&bad.model, &good.model, &candidate.model)
+            && !changes_suspect(&bad.model, good_model, &candidate.model)
             && !changes_suspect(&bad.server, &good.server, &candidate.server)
     }
 }

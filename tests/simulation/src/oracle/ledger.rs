@@ -265,7 +265,7 @@ impl RunRecord {
             return [("command", "work".to_owned())].into();
         };
         let mut recipe = sources::of_files(&repository.commits[commit].files, &TRAINING_FILES);
-        recipe.insert("data", data.short());
+        recipe.insert(sources::DATA, data.short());
         recipe
     }
 }

@@ -9,6 +9,9 @@ use crate::releases::repository::{FileVersions, SERVER_FILES, SimRepository};
 /// The value of each source, by name.
 pub(super) type Sources = BTreeMap<&'static str, String>;
 
+/// The name of the one source that changes without a commit.
+pub(super) const DATA: &str = "data";
+
 pub(super) fn of_files(files: &FileVersions, paths: &[&'static str]) -> Sources {
     paths.iter().map(|path| (*path, files[path].to_string())).collect()
 }

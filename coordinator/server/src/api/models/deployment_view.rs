@@ -65,6 +65,7 @@ pub(super) fn deployment(
         .to_owned(),
         hosts: deployment.hosts().into_iter().cloned().collect(),
         // A follow request asks for approval to serve the version that the alias has moved to.
+        rolling_back_from: state.revision_awaiting_rollback(deployment).unwrap_or(0),
         waiting_release: state.awaited_follow_request(deployment).map(|request| {
             v1::WaitingRelease {
                 model_version: request.version,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_state::entity::{Deployment, Revision};
+use runyard_state::entity::{Deployment, Revision, RevisionState};
 
 /// Names the inputs that differ between revision `from`, which was just rolled back, and its
 /// replacement. The model and the commit may be the same in both.
@@ -27,12 +27,46 @@ pub(super) fn changed_inputs_note(deployment: &Deployment, from: u32) -> Option<
     })
 }
 
+/// Warns if the rollback of revision `from` selected a newer release. The user may only mean to go
+/// forward, but the older release is no fallback any more.
+pub(super) fn newer_target_note(deployment: &Deployment, from: u32) -> Option<String> {
+    let rolled_back = deployment.revision(from).filter(|revision| {
+        deployment.rolling_back_from == Some(from) || revision.state == RevisionState::RolledBack
+    })?;
+    let restored = deployment.rolling_revision().or(deployment.serving_revision())?;
+
+    let older = original_number(deployment, rolled_back);
+    let newer = original_number(deployment, restored);
+
+    (older < newer).then(|| {
+        format!(
+            "this goes forward, but the older release of revisions {older} and {from} now counts as \
+             rolled back, so no automatic rollback returns to it; if you need it again, run \
+             `runyard rollback {} --to {older} --reason TEXT`",
+            deployment.name
+        )
+    })
+}
+
+/// Returns the number of the revision that `revision` restarts, or else its own.
+fn original_number(deployment: &Deployment, revision: &Revision) -> u32 {
+    let release_of = |revision: &Revision| revision.release.as_ref().map(|release| release.number);
+    let original = deployment.current_revisions().iter().find(|earlier| {
+        revision.task.is_none()
+            && earlier.state.has_served()
+            && earlier.spec.for_restart() == revision.spec
+            && release_of(earlier) == release_of(revision)
+    });
+
+    original.unwrap_or(revision).number
+}
+
 #[cfg(test)]
 mod tests {
-    use runyard_state::RevisionStep;
     use runyard_state::entity::{ResolvedInput, ResolvedSource, WorkerInput};
+    use runyard_state::{Command, CommandReply, RevisionStep, Rollback};
     use runyard_test_state::StateFixture;
-    use runyard_types::Digest;
+    use runyard_types::{Digest, ProjectName};
 
     use super::*;
 
@@ -64,5 +98,44 @@ mod tests {
         deployment.revisions[1].spec.inputs = vec![input("base", b"a"), input("adapter", b"c")];
         let note = changed_inputs_note(&deployment, 1).unwrap();
         assert_eq!(note, "this undoes revision 1's change of the input adapter");
+    }
+
+    /// Rolls back, and returns the note about a newer target.
+    fn roll_back(env: &mut StateFixture, to: Option<u32>) -> Option<String> {
+        let reply = env.ok(Command::Rollback(Rollback {
+            project: ProjectName::default_project(),
+            deployment: "digits".parse().unwrap(),
+            to,
+            principal: "ann".into(),
+            reason: "errors".into(),
+        }));
+        let CommandReply::Revision(from) = reply else { panic!("{reply:?}") };
+
+        newer_target_note(env.state.deployments.values().next().unwrap(), from)
+    }
+
+    #[test]
+    fn only_going_forward_warns_of_the_lost_fallback() {
+        let mut env = StateFixture::finalized();
+        env.model();
+        for number in [1, 2, 3] {
+            env.deploy(0, None);
+            env.advance(number, RevisionStep::Serving);
+            if number > 1 {
+                env.advance(number - 1, RevisionStep::Retire);
+            }
+        }
+
+        assert_eq!(roll_back(&mut env, Some(1)), None);
+        assert_eq!(roll_back(&mut env, Some(3)), None, "this undoes the rollback");
+        assert_eq!(roll_back(&mut env, Some(1)), None);
+        env.advance(5, RevisionStep::Serving);
+
+        let note = roll_back(&mut env, Some(2)).unwrap();
+        assert!(note.contains("revisions 1 and 5"), "{note}");
+        assert!(note.contains("`runyard rollback digits --to 1 --reason TEXT`"), "{note}");
+        env.advance(6, RevisionStep::Serving);
+
+        assert_eq!(roll_back(&mut env, Some(1)), None);
     }
 }

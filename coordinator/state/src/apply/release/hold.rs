@@ -2,7 +2,7 @@
 //!
 //! A rollback leaves a *hold* with its *suspects*: the settings, inputs and files of the model and of
 //! its server in which the rolled-back release differed from the restored one. A later release needs
-//! an approval unless it changes one of them.
+//! an approval unless it changes one of them. If code is among them, other data alone is not enough.
 //!
 //! A `root` is the digest of a model's weights. A revision's `task` is the deploy task that created
 //! it; one that a rollback recreated has none.
@@ -42,27 +42,48 @@ impl RollbackHold {
         self.server_of(candidate).is_some_and(|server| self.server_suspects.are_changed_in(server))
     }
 
+    fn is_restored_by(&self, candidate: Candidate<'_>) -> bool {
+        Some(candidate.root) == self.restored_root && self.server_suspects.is_empty()
+    }
+
     fn is_model_changed(&self, candidate: Candidate<'_>) -> bool {
-        let is_restored =
-            Some(candidate.root) == self.restored_root && self.server_suspects.is_empty();
         candidate.root != self.root
-            && (is_restored
+            && (self.is_restored_by(candidate)
                 || planted(Bug::RollbackByWeightsOnly)
                 || candidate
                     .sources
                     .is_some_and(|sources| self.model_suspects.are_changed_in(&sources.model)))
     }
 
-    /// Returns whether the candidate changes none of the suspects.
+    /// Returns whether the candidate changes suspected data, but keeps the code that is suspected with it.
+    /// Data changes by itself, so its next version would undo the rollback.
+    fn is_only_data_changed(&self, candidate: Candidate<'_>) -> bool {
+        let model = candidate.sources.map(|sources| (&self.model_suspects, &sources.model));
+        let server = self.server_of(candidate).map(|server| (&self.server_suspects, server));
+        let parts = || model.into_iter().chain(server);
+
+        !self.is_restored_by(candidate)
+            && parts().any(|(suspects, _)| suspects.code_names().next().is_some())
+            && parts().any(|(suspects, sources)| suspects.are_changed_in(sources))
+            && !parts().any(|(suspects, sources)| suspects.are_changed_by_code_of(sources))
+    }
+
+    /// Returns whether the candidate has no change that could be a fix.
     pub(super) fn keeps_out(&self, candidate: Candidate<'_>) -> bool {
         !self.is_server_changed(candidate) && !self.is_model_changed(candidate)
+            || self.is_only_data_changed(candidate)
     }
 
     fn describe(&self, candidate: Candidate<'_>) -> String {
         let Self { rollback, model, version, .. } = self;
         let ModelRollback { deployment, revision, cause, .. } = rollback;
         let mut suspects: BTreeSet<&str> = self.server_suspects.names().collect();
-        if candidate.root != self.root {
+        let mut finding = "changes none of the suspected sources";
+        if self.is_only_data_changed(candidate) {
+            finding = "changes only data, and keeps the suspected code";
+            suspects =
+                self.server_suspects.code_names().chain(self.model_suspects.code_names()).collect();
+        } else if candidate.root != self.root {
             suspects.extend(self.model_suspects.names());
         }
 
@@ -72,13 +93,10 @@ impl RollbackHold {
             0 if candidate.root == self.root => "has the same weights".to_owned(),
             0 => "does not differ from it in any known source".to_owned(),
             1..=NAMES_SHOWN_MAX => {
-                format!("changes none of the suspected sources: {suspect_names}")
+                format!("{finding}: {suspect_names}")
             }
             count => {
-                format!(
-                    "changes none of the suspected sources: {suspect_names} and {} more",
-                    count - NAMES_SHOWN_MAX
-                )
+                format!("{finding}: {suspect_names} and {} more", count - NAMES_SHOWN_MAX)
             }
         };
 
@@ -222,76 +240,8 @@ impl State {
             model_suspects,
             server_suspects,
         };
-        self.drop_one_off_suspects(deployment, bad, &mut hold);
-        self.narrow_to_own_changes(deployment, bad, &mut hold);
+        self.narrow_to_own_changes(deployment, bad, good, &mut hold);
         self.releases.rollback_holds.insert_mut(key, Arc::new(hold));
-    }
-
-    /// Returns the holds that the same rollback has put on earlier revisions.
-    fn earlier_holds_of(
-        &self,
-        deployment: &Deployment,
-        rollback: &ModelRollback,
-    ) -> Vec<&RollbackHold> {
-        (deployment.revisions.iter())
-            .filter(|revision| revision.number < rollback.revision)
-            .filter_map(|revision| self.hold_on(deployment, revision))
-            .filter(|earlier| earlier.rollback.at == rollback.at)
-            .collect()
-    }
-
-    /// Removes the values set with `-p` from the hold on `bad`, unless it has no other suspect to keep
-    /// out. The next run drops such a value by itself, which is no fix for the others.
-    fn drop_one_off_suspects(
-        &self,
-        deployment: &Deployment,
-        bad: &Revision,
-        hold: &mut RollbackHold,
-    ) {
-        let release = self.release_of(&deployment.project, bad);
-        let Some(sources) = release.and_then(|release| release.sources.as_ref()) else { return };
-        let Some((bad_model, bad_server)) = self.revision_sources(deployment, bad) else { return };
-        let lasting_model = hold.model_suspects.without(&sources.overridden);
-        let lasting_server = hold.server_suspects.without(&sources.overridden);
-
-        let (mut unheld_model, mut unheld_server) = (lasting_model.clone(), lasting_server.clone());
-        for earlier in self.earlier_holds_of(deployment, &hold.rollback) {
-            if !earlier.model_suspects.are_changed_in(bad_model)
-                && !earlier.server_suspects.are_changed_in(bad_server)
-            {
-                unheld_model.subtract(&earlier.model_suspects);
-                unheld_server.subtract(&earlier.server_suspects);
-            }
-        }
-
-        if !unheld_model.is_empty() || !unheld_server.is_empty() {
-            (hold.model_suspects, hold.server_suspects) = (lasting_model, lasting_server);
-        }
-    }
-
-    /// Removes from the hold on `bad` the suspects for which the same rollback holds an earlier revision,
-    /// unless none would remain. Otherwise a revert of that one, or newer data, would free `bad` too.
-    fn narrow_to_own_changes(
-        &self,
-        deployment: &Deployment,
-        bad: &Revision,
-        hold: &mut RollbackHold,
-    ) {
-        let Some((bad_model, _)) = self.revision_sources(deployment, bad) else { return };
-
-        let (mut model, mut server) = (hold.model_suspects.clone(), hold.server_suspects.clone());
-        let mut is_model_held = false;
-        for earlier in self.earlier_holds_of(deployment, &hold.rollback) {
-            model.subtract(&earlier.model_suspects);
-            server.subtract(&earlier.server_suspects);
-            is_model_held |=
-                earlier.blames_model && !earlier.model_suspects.are_changed_in(bad_model);
-        }
-
-        if !model.is_empty() || !server.is_empty() {
-            hold.blames_model &= !(model.is_empty() && is_model_held);
-            (hold.model_suspects, hold.server_suspects) = (model, server);
-        }
     }
 
     /// Returns whether a rollback in this deployment has left or skipped the revision's release.

@@ -34,8 +34,20 @@ impl State {
         ctx: &mut ApplyContext,
         command: &Rollback,
     ) -> Result<CommandReply, CommandError> {
-        let model_to_allow = self.check_rollback_target(command)?;
         let Rollback { project, deployment: name, to, principal, reason } = command;
+
+        // The bad revision still answers, so a second operator would undo the rollback by accident.
+        let leaving =
+            self.deployment(project, name).and_then(|it| self.revision_awaiting_rollback(it));
+        if let Some(leaving) = leaving.filter(|leaving| *to != Some(*leaving)) {
+            return Err(CommandError::precondition(format!(
+                "{name} is already being rolled back from revision {leaving}; wait until its replacement has \
+                 started, or undo that rollback with `runyard rollback {name} --to {leaving} --reason TEXT`"
+            )));
+        }
+
+        // Undoing a rollback frees the model in this deployment alone.
+        let model_to_allow = self.check_rollback_target(command)?.filter(|_| leaving.is_none());
         let selects_skipped = self.deployment(project, name).is_some_and(|deployment| {
             let target = to.and_then(|to| deployment.revision(to));
             target.is_some_and(|target| self.is_skipped_revision(deployment, target))
@@ -57,6 +69,15 @@ impl State {
             None => {}
         }
         Ok(reply)
+    }
+
+    /// Returns the revision that a rollback is leaving while its target starts. From state version 5 on, only
+    /// a rollback that names it undoes that one.
+    pub fn revision_awaiting_rollback(&self, deployment: &Deployment) -> Option<u32> {
+        let starting = deployment.rolling_revision()?;
+        deployment.rolling_back_from.filter(|_| {
+            self.version_has_release_policy() && is_recreated_by_rollback(deployment, starting)
+        })
     }
 
     fn roll_back_deployment(

@@ -72,7 +72,14 @@ impl State {
     /// may have ended because its target did not start.
     pub(super) fn adopt_unfinished_rollback(&mut self, deployment: &Deployment, bad: &Revision) {
         let Deployment { project, name, .. } = deployment;
-        let Some(hold) = self.hold_on(deployment, bad) else { return };
+        if !self.is_release_rolled_back(deployment, bad) {
+            return;
+        }
+
+        // If that attempt stopped the serving revision for capacity, `bad` is its restart.
+        let mut same_release = (deployment.current_revisions().iter().rev())
+            .filter(|it| it.release_key(project) == bad.release_key(project));
+        let Some(hold) = same_release.find_map(|it| self.hold_on(deployment, it)) else { return };
         let (attempted_at, now) = (hold.rollback.at, self.clock.wall);
 
         for revision in deployment.current_revisions().iter().filter(|it| it.number < bad.number) {
@@ -120,9 +127,12 @@ impl State {
                 .zip(self.revision_sources(deployment, second));
             sources.map(|((model, server), (other_model, other_server))| {
                 // The suspects include what a run looks up, such as a mount's content or an image's digest.
-                server == other_server
-                    && model.has_same_code_and_data(other_model)
-                    && SuspectSources::between(model, other_model).is_empty()
+                let is_same_model = model.has_same_code_and_data(other_model)
+                    && SuspectSources::between(model, other_model).is_empty();
+                // A hold on the restored weights would have no suspects, and so block every fix.
+                let has_restored_weights =
+                    [first, second].iter().all(|it| it.spec.model_root == good.spec.model_root);
+                server == other_server && (is_same_model || has_restored_weights)
             })
         };
         let mut with_new_sources: Vec<&Revision> = Vec::new();

@@ -9,6 +9,8 @@ export function RollbackButton({ deployment, to }: { deployment: Deployment; to?
   const { name } = deployment;
   const from = revisionToUndo(deployment);
   if (!from) return null;
+  if (deployment.rolling_back_from) return <UndoRollbackButton name={name} leaving={deployment.rolling_back_from} />;
+
   const target = to ?? defaultTarget(deployment);
   const effect = !target
     ? "The newest earlier revision with a good model is started again, and takes over when it is ready."
@@ -32,6 +34,22 @@ export function RollbackButton({ deployment, to }: { deployment: Deployment; to?
       {target?.model_root !== from.model_root &&
         ` ${target ? "" : "If that has another model, "}${from.model}@${from.model_version} is marked as rolled back and kept out of deployments.`}
       {to && " If the target's model was rolled back earlier, a reason allows it again."}
+    </ActionButton>
+  );
+}
+
+/** Undoes a rollback whose target is still starting. */
+function UndoRollbackButton({ name, leaving }: { name: string; leaving: number }) {
+  return (
+    <ActionButton
+      label="Undo rollback"
+      title={`Undo the rollback of ${name}?`}
+      role="operator"
+      reason="required"
+      cli={(reason) => ["rollback", name, "--to", String(leaving), ...(reason ? [`--reason=${reason}`] : [])]}
+      perform={(reason) => rpc("Models/Rollback", { deployment: name, to_revision: leaving, reason })}
+    >
+      The release of revision {leaving} stays in service, and is no longer kept out. Its replacement, which is starting, is stopped.
     </ActionButton>
   );
 }

@@ -60,3 +60,9 @@ test("a rollout can return only to a running revision", () => {
   assert.deepEqual(targets("retired", "serving", "retired", "failed"), [[1], undefined]);
   assert.deepEqual(targets("failed"), [[], undefined]);
 });
+
+test("no revision is a target while a rollback's target starts", () => {
+  const revisions = ["retired", "serving", "starting"].map((state, at) => ({ number: at + 1, state }));
+
+  assert.deepEqual(rollbackTargets({ revisions, serving_revision: 2, rolling_back_from: 2 } as Deployment), []);
+});

@@ -18,7 +18,7 @@ export function revisionToUndo(deployment: Deployment): Revision | undefined {
 /** Returns the revisions that can be named in a rollback, newest first. A rollout can return only to a running one. */
 export function rollbackTargets(deployment: Deployment): Revision[] {
   const from = revisionToUndo(deployment);
-  if (!from) return [];
+  if (!from || deployment.rolling_back_from) return [];
   const states = isRolling(from) ? ["serving", "warm"] : ["warm", "retired"];
   return deployment.revisions.filter((it) => it.number < from.number && states.includes(it.state)).reverse();
 }
