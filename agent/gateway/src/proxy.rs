@@ -51,6 +51,27 @@ impl Proxy {
         origin: &ClientOrigin,
         request: Request<Incoming>,
     ) -> Response<ResponseBody> {
+        let is_http1 = request.version() <= Version::HTTP_11;
+        let mut has_unread_body = !request.body().is_end_stream();
+        let mut response = self.answer(origin, request, &mut has_unread_body).await;
+
+        // Hyper closes a connection whose request body is dropped before it has arrived. Without this
+        // header, the client would send its next request there, such as the one that follows a redirect.
+        if is_http1 && has_unread_body && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            response
+                .headers_mut()
+                .insert(http::header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+
+    /// Answers the request or forwards it. Clears `has_unread_body` if the body was read to its end.
+    async fn answer(
+        &self,
+        origin: &ClientOrigin,
+        request: Request<Incoming>,
+        has_unread_body: &mut bool,
+    ) -> Response<ResponseBody> {
         let (mut parts, body) = request.into_parts();
         if parts.uri.path() == HEALTH_PATH {
             return self.health();
@@ -91,7 +112,9 @@ impl Proxy {
             Err(refusal) => return refusal.into_response(is_grpc),
         };
         if parts.uri.path() == FEEDBACK_PATH {
-            return Box::pin(handle_feedback(&deployment, &parts, body)).await;
+            let response = Box::pin(handle_feedback(&deployment, &parts, body)).await;
+            *has_unread_body &= !response.status().is_success();
+            return response;
         }
         if let Some(response) = max_forwards::count_hop(&mut parts) {
             return response;
@@ -118,6 +141,7 @@ impl Proxy {
         let (upstream, recorder) = (&self.upstream, recording.as_deref_mut());
         let result =
             retry::send(upstream, &deployment, &request, selection, &request_id, recorder).await;
+        *has_unread_body = request.body.has_unread_part();
         if let Some(target) = grpc_target
             && result.as_ref().is_ok_and(|(response, _)| request.failure(response).is_none())
         {

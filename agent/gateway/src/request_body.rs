@@ -97,6 +97,11 @@ impl ReplayableBody {
         (fits && state.unread.is_none()).then(|| state.buffered.concat())
     }
 
+    /// Returns whether the end of the body has yet to be read from the client.
+    pub(crate) fn has_unread_part(&self) -> bool {
+        self.lock().is_some_and(|state| state.unread.is_some())
+    }
+
     /// Returns how much of the body has been read from the client.
     pub(crate) fn read_bytes(&self) -> usize {
         self.lock().map_or(0, |state| state.read_bytes)

@@ -283,3 +283,20 @@ async fn revision_sets_its_own_timeouts() {
     assert!(!gets_complete_success(&env).await);
     assert_eq!(env.report(1).errors, 1);
 }
+
+#[tokio::test]
+async fn answer_before_the_end_of_the_body_announces_that_the_connection_closes() {
+    let moved = "HTTP/1.1 307 Moved\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+    let env = Env::serving_one(scripted(moved, stay_open).await).await;
+
+    // The gateway answers the first request itself, and the replica the others.
+    for (path, body, closes) in
+        [("/unknown/", "{", true), ("/digits/", "{", true), ("/digits/", "{}", false)]
+    {
+        let request = format!("POST {path} HTTP/1.1\r\nhost: x\r\ncontent-length: 2\r\n\r\n{body}");
+        let mut stream = send_raw(&env, &request).await;
+
+        let head = read_until(&mut stream, "\r\n\r\n").await.expect("an answer");
+        assert_eq!(head.contains("connection: close"), closes, "{request}\n{head}");
+    }
+}
