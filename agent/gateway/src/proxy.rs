@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body_util::{BodyExt as _, Either};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -51,13 +51,25 @@ impl Proxy {
         origin: &ClientOrigin,
         request: Request<Incoming>,
     ) -> Response<ResponseBody> {
-        let is_http1 = request.version() <= Version::HTTP_11;
-        let mut has_unread_body = !request.body().is_end_stream();
-        let mut response = self.answer(origin, request, &mut has_unread_body).await;
+        let (parts, body) = request.into_parts();
+        let body = ReplayableBody::new(body);
+        let is_http1 = parts.version <= Version::HTTP_11;
+        let awaits_continue = parts.headers.contains_key(http::header::EXPECT);
+
+        let mut response = self.answer(origin, parts, &body).await;
+        if !is_http1 || response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            return response;
+        }
+
+        // Under overload, each refusal would otherwise cost a new connection.
+        let is_from_replica = response.headers().contains_key(headers::REVISION);
+        if !is_from_replica && !awaits_continue {
+            Box::pin(body.discard_short_rest()).await;
+        }
 
         // Hyper closes a connection whose request body is dropped before it has arrived. Without this
         // header, the client would send its next request there, such as the one that follows a redirect.
-        if is_http1 && has_unread_body && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        if body.has_unread_part() {
             response
                 .headers_mut()
                 .insert(http::header::CONNECTION, HeaderValue::from_static("close"));
@@ -65,14 +77,13 @@ impl Proxy {
         response
     }
 
-    /// Answers the request or forwards it. Clears `has_unread_body` if the body was read to its end.
+    /// Answers the request or forwards it.
     async fn answer(
         &self,
         origin: &ClientOrigin,
-        request: Request<Incoming>,
-        has_unread_body: &mut bool,
+        mut parts: Parts,
+        body: &ReplayableBody,
     ) -> Response<ResponseBody> {
-        let (mut parts, body) = request.into_parts();
         if parts.uri.path() == HEALTH_PATH {
             return self.health();
         }
@@ -80,7 +91,7 @@ impl Proxy {
             let error = "an HTTP/1.1 request needs exactly one `Host` header";
             return response::json_error(StatusCode::BAD_REQUEST, error);
         }
-        if !body.is_end_stream() && headers::has_unsupported_coding(&parts.headers) {
+        if body.has_unread_part() && headers::has_unsupported_coding(&parts.headers) {
             let error = format!("the request has {}", headers::UNSUPPORTED_CODING);
             return response::json_error(StatusCode::NOT_IMPLEMENTED, &error);
         }
@@ -106,15 +117,13 @@ impl Proxy {
 
         let selection = match authorize(&deployment, &mut parts, is_grpc) {
             Ok(selection) => selection,
-            Err(refusal) if refusal.lacks_key() && is_open_preflight(&parts, &body) => {
+            Err(refusal) if refusal.lacks_key() && is_open_preflight(&parts, body) => {
                 return Box::pin(preflight::answer(&deployment, &parts)).await;
             }
             Err(refusal) => return refusal.into_response(is_grpc),
         };
         if parts.uri.path() == FEEDBACK_PATH {
-            let response = Box::pin(handle_feedback(&deployment, &parts, body)).await;
-            *has_unread_body &= !response.status().is_success();
-            return response;
+            return Box::pin(handle_feedback(&deployment, &parts, body)).await;
         }
         if let Some(response) = max_forwards::count_hop(&mut parts) {
             return response;
@@ -128,7 +137,7 @@ impl Proxy {
         let grpc = is_grpc.then(|| GrpcCall {
             compares_revisions: deployment.traffic_split().compares_revisions(),
         });
-        let request = UpstreamRequest { parts, body: ReplayableBody::new(body), is_upgrade, grpc };
+        let request = UpstreamRequest { parts, body: body.clone(), is_upgrade, grpc };
 
         // A preview is a tester's request, which must not become training data.
         let is_preview = matches!(selection, RevisionSelection::Preview(_));
@@ -141,7 +150,6 @@ impl Proxy {
         let (upstream, recorder) = (&self.upstream, recording.as_deref_mut());
         let result =
             retry::send(upstream, &deployment, &request, selection, &request_id, recorder).await;
-        *has_unread_body = request.body.has_unread_part();
         if let Some(target) = grpc_target
             && result.as_ref().is_ok_and(|(response, _)| request.failure(response).is_none())
         {
@@ -209,15 +217,18 @@ impl Proxy {
 }
 
 /// Returns whether a request needs no key. Feedback is not open to pages of other origins.
-fn is_open_preflight(request: &Parts, body: &Incoming) -> bool {
-    preflight::is_preflight(request) && body.is_end_stream() && request.uri.path() != FEEDBACK_PATH
+fn is_open_preflight(request: &Parts, body: &ReplayableBody) -> bool {
+    preflight::is_preflight(request)
+        && !body.has_unread_part()
+        && request.uri.path() != FEEDBACK_PATH
 }
 
 async fn handle_feedback(
     deployment: &Deployment,
     request: &Parts,
-    body: Incoming,
+    body: &ReplayableBody,
 ) -> Response<ResponseBody> {
+    let body = body.begin_attempt();
     let handling = feedback::handle(deployment, &request.method, &request.headers, body);
     tokio::time::timeout(FEEDBACK_TIMEOUT, handling).await.unwrap_or_else(|_| {
         response::json_error(StatusCode::REQUEST_TIMEOUT, "timed out waiting for the request body")

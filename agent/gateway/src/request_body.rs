@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use http_body_util::BodyExt as _;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::sync::oneshot;
 
@@ -15,6 +16,10 @@ use crate::headers;
 
 /// Maximum number of request body bytes buffered for a retry. A longer body is sent only once.
 const REPLAY_MAX: usize = 256 * 1024;
+/// Maximum number of bytes of a refused request that are read to keep its connection open.
+const DISCARD_MAX: u64 = 64 * 1024;
+/// How long a refusal waits for those bytes. Clients send them together with the headers.
+const DISCARD_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// A request body that streams through while buffering its start. It holds `None` if it is empty.
 ///
@@ -100,6 +105,21 @@ impl ReplayableBody {
     /// Returns whether the end of the body has yet to be read from the client.
     pub(crate) fn has_unread_part(&self) -> bool {
         self.lock().is_some_and(|state| state.unread.is_some())
+    }
+
+    /// Reads and drops the rest of the body, if that is known to be short and arrives at once.
+    pub(crate) async fn discard_short_rest(&self) {
+        {
+            let Some(mut state) = self.lock() else { return };
+            let unread_bytes = state.unread.as_ref().and_then(|unread| unread.size_hint().exact());
+            if state.is_broken || unread_bytes.is_none_or(|bytes| bytes > DISCARD_MAX) {
+                return;
+            }
+            // A refused request is not mirrored.
+            state.copy = None;
+        }
+
+        let _ = tokio::time::timeout(DISCARD_TIMEOUT, self.begin_attempt().collect()).await;
     }
 
     /// Returns how much of the body has been read from the client.

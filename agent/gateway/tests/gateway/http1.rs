@@ -289,10 +289,14 @@ async fn answer_before_the_end_of_the_body_announces_that_the_connection_closes(
     let moved = "HTTP/1.1 307 Moved\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
     let env = Env::serving_one(scripted(moved, stay_open).await).await;
 
-    // The gateway answers the first request itself, and the replica the others.
-    for (path, body, closes) in
-        [("/unknown/", "{", true), ("/digits/", "{", true), ("/digits/", "{}", false)]
-    {
+    // The gateway answers for `/unknown/` itself, and the replica for `/digits/`.
+    for (path, body, closes) in [
+        ("/unknown/", "{", true),
+        ("/unknown/", "{}", false),
+        ("/digits/-/feedback", "{}", false),
+        ("/digits/", "{", true),
+        ("/digits/", "{}", false),
+    ] {
         let request = format!("POST {path} HTTP/1.1\r\nhost: x\r\ncontent-length: 2\r\n\r\n{body}");
         let mut stream = send_raw(&env, &request).await;
 
