@@ -320,6 +320,9 @@ impl Models for ModelsService {
             let warnings = &mut response.get_mut().warnings;
             warnings.extend(rollback::changed_inputs_note(deployment, from));
             warnings.extend(rollback::newer_target_note(deployment, from));
+            if request.to_revision == 0 {
+                warnings.extend(rollback::undone_rollback_note(deployment, from));
+            }
         }
         Ok(response)
     }

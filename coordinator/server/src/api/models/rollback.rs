@@ -48,6 +48,24 @@ pub(super) fn newer_target_note(deployment: &Deployment, from: u32) -> Option<St
     })
 }
 
+/// Warns if revision `from` was the starting target of an earlier rollback, which is now undone. Before
+/// state version 5, a second `runyard rollback` does that.
+pub(super) fn undone_rollback_note(deployment: &Deployment, from: u32) -> Option<String> {
+    let stopped = deployment.revision(from).filter(|it| it.state == RevisionState::Failed)?;
+    let kept = deployment.rolling_revision().or(deployment.serving_revision())?;
+
+    let target = original_number(deployment, stopped);
+    let leaving = original_number(deployment, kept);
+
+    (target < leaving && leaving < from).then(|| {
+        format!(
+            "this undid the rollback from revision {leaving} to {target}, which was still starting; to \
+             roll back after all, run `runyard rollback {} --to {target}`",
+            deployment.name
+        )
+    })
+}
+
 /// Returns the number of the revision that `revision` restarts, or else its own.
 fn original_number(deployment: &Deployment, revision: &Revision) -> u32 {
     let release_of = |revision: &Revision| revision.release.as_ref().map(|release| release.number);
@@ -102,6 +120,14 @@ mod tests {
 
     /// Rolls back, and returns the note about a newer target.
     fn roll_back(env: &mut StateFixture, to: Option<u32>) -> Option<String> {
+        roll_back_with(newer_target_note, env, to)
+    }
+
+    fn roll_back_with(
+        note: fn(&Deployment, u32) -> Option<String>,
+        env: &mut StateFixture,
+        to: Option<u32>,
+    ) -> Option<String> {
         let reply = env.ok(Command::Rollback(Rollback {
             project: ProjectName::default_project(),
             deployment: "digits".parse().unwrap(),
@@ -111,12 +137,11 @@ mod tests {
         }));
         let CommandReply::Revision(from) = reply else { panic!("{reply:?}") };
 
-        newer_target_note(env.state.deployments.values().next().unwrap(), from)
+        note(env.state.deployments.values().next().unwrap(), from)
     }
 
-    #[test]
-    fn only_going_forward_warns_of_the_lost_fallback() {
-        let mut env = StateFixture::finalized();
+    /// Makes revision 3 serve, after two that have stopped.
+    fn with_three_revisions(mut env: StateFixture) -> StateFixture {
         env.model();
         for number in [1, 2, 3] {
             env.deploy(0, None);
@@ -125,6 +150,23 @@ mod tests {
                 env.advance(number - 1, RevisionStep::Retire);
             }
         }
+        env
+    }
+
+    #[test]
+    fn second_rollback_before_state_version_5_warns_that_it_undid_the_first() {
+        let mut env = with_three_revisions(StateFixture::new());
+        assert_eq!(roll_back_with(undone_rollback_note, &mut env, Some(1)), None);
+
+        let note = roll_back_with(undone_rollback_note, &mut env, None).unwrap();
+
+        assert!(note.contains("undid the rollback from revision 3 to"), "{note}");
+        assert_eq!(roll_back_with(undone_rollback_note, &mut env, Some(1)), None);
+    }
+
+    #[test]
+    fn only_going_forward_warns_of_the_lost_fallback() {
+        let mut env = with_three_revisions(StateFixture::finalized());
 
         assert_eq!(roll_back(&mut env, Some(1)), None);
         assert_eq!(roll_back(&mut env, Some(3)), None, "this undoes the rollback");
