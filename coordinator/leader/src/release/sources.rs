@@ -230,10 +230,12 @@ impl SourceReader<'_> {
         self.add_common(&mut sources, stage);
         files.add_to(&mut sources);
 
-        // An input that the run makes, such as an index, stands for what it is made from.
+        // An input that the run makes, such as an index, stands for what it is made from. Those sources
+        // stay separate, or a change to any of them would lift a rollback that suspects another.
         for input in stage.inputs.values() {
             if let Some(producer) = input.source.stage() {
-                add_made_input(&mut sources, &input.source, self.model(producer)?);
+                sources.add(Declared, format!("input {}", input.source), &());
+                sources.0.extend(self.model(producer)?.0);
             }
         }
 
@@ -282,15 +284,6 @@ impl SourceReader<'_> {
             add_inputs(sources, (self.state, self.run), stage, task);
         }
     }
-}
-
-/// Adds an input that was made from `made_from`. What changes without a commit stays a source of its own,
-/// because newer data would otherwise count as a change of the code, and so lift a rollback.
-fn add_made_input(sources: &mut SourceSet, input: &Source, made_from: SourceSet) {
-    let (code, data): (BTreeSet<_>, BTreeSet<_>) =
-        made_from.0.into_iter().partition(|source| matches!(source.kind, Declared | Unlisted));
-    sources.add(Declared, format!("input {input}"), &SourceSet(code));
-    sources.0.extend(data);
 }
 
 /// Returns the names of the sources that follow from the parameters that a user set for this run.
@@ -467,21 +460,6 @@ mod tests {
 
     use super::super::snapshots::NoSnapshots;
     use super::*;
-
-    #[test]
-    fn newer_traffic_behind_a_servers_input_changes_only_a_traffic_source() {
-        let (stage, output) = ("train".parse().expect("a name"), "index".parse().expect("a name"));
-        let input = Source::Output { stage, output };
-        let [old, new] = [1, 2].map(|rows| {
-            let (mut made_from, mut server) = (SourceSet::default(), SourceSet::default());
-            made_from.add(Traffic, "dataset traffic", &rows);
-            add_made_input(&mut server, &input, made_from);
-            server
-        });
-
-        let changed = old.0.symmetric_difference(&new.0).map(|source| source.kind);
-        assert_eq!(Vec::from_iter(changed), [Traffic, Traffic]);
-    }
 
     #[test]
     fn parameter_that_chooses_a_version_is_no_source() {

@@ -144,7 +144,7 @@ fn other_data_does_not_free_code_that_was_released_with_new_data() {
         cluster.edit_pipeline("rows@1", "rows@2").push().has_live(1);
         cluster.says(
             "m-3/gate",
-            &format!("changes only data, and keeps the suspected code: file {file};"),
+            &format!("only data or dependencies, and keeps the suspected code: file {file};"),
         );
 
         cluster.edit(file, "fixed").push().has_live(3);

@@ -217,16 +217,67 @@ fn undone_rollback_leaves_that_of_another_deployment() {
     assert_eq!(Vec::from_iter(blocking.map(|it| it.deployment.as_str())), ["staging"]);
 }
 
-#[test]
-fn fix_goes_out_after_a_rollback_past_a_release_with_the_same_weights() {
+/// Releases a faulty model as revision 2, and its weights again after a comment was added to `train.py`.
+fn with_fault_and_comment() -> Cluster {
     let mut cluster = Cluster::new();
     cluster.edit_pipeline("    code: [serve.py]\n", "").train("first").train("faulty");
+    cluster.edit("train.py", "import layers  # a comment").push().has_revisions(3);
+    cluster.is_training_repeatable = false;
     cluster
-        .edit("train.py", "import layers  # a comment")
-        .push()
-        .has_revisions(3)
-        .roll_back()
-        .has_live(1);
+}
 
-    cluster.train("fixed").has_revisions(4);
+#[test]
+fn only_a_fix_goes_out_after_a_rollback_past_a_release_with_the_same_weights() {
+    for to in [None, Some(1)] {
+        let mut cluster = with_fault_and_comment();
+        cluster.roll_back_to(to).has_live(1);
+
+        cluster.edit("train.py", "import layers  # another comment").push().has_revisions(3);
+        cluster.says("m-4/gate", "sources: file layers.py");
+
+        cluster.edit("train.py", "import layers  # a comment").train("fixed").has_revisions(4);
+    }
+}
+
+#[test]
+fn undone_rollback_frees_a_skipped_release_with_the_same_weights() {
+    let mut cluster = with_fault_and_comment();
+    cluster.retire(1).env.ok(rollback(None));
+
+    cluster.undo_rollback().has_history("replaced replaced live");
+
+    cluster.push_readme().has_revisions(5);
+}
+
+/// Returns a cluster whose live server, revision 2, also takes an output of the training stage.
+fn with_input_from_training(is_training_repeatable: bool) -> Cluster {
+    let mut cluster = Cluster { is_training_repeatable, ..Cluster::live() };
+    cluster.edit_pipeline("stages:", "params: { rate: 5 }\nstages:");
+    cluster.edit_pipeline("  serve:", "  serve:\n    inputs: { tokenizer: train.model }").push();
+    cluster.has_revisions(2);
+    cluster
+}
+
+#[test]
+fn unrelated_change_to_the_producer_of_a_servers_input_is_no_fix() {
+    for is_training_repeatable in [true, false] {
+        let mut cluster = with_input_from_training(is_training_repeatable);
+        cluster.train("faulty").has_revisions(3).roll_back();
+
+        cluster.edit("train.py", "import layers  # a comment").push().has_revisions(3);
+        cluster.says("m-4/gate", "sources: file layers.py");
+
+        cluster.train("fixed").has_revisions(4);
+    }
+}
+
+#[test]
+fn dropped_one_off_parameter_of_a_servers_input_is_no_fix() {
+    let mut cluster = with_input_from_training(false);
+    cluster.edit("layers.py", "faulty");
+    cluster.repository.commits.push(cluster.repository.working_tree.clone());
+    cluster.run_commit(2, |run| drop(run.params.insert("rate".into(), "9".into())));
+    cluster.has_live(3).roll_back();
+
+    cluster.push_readme().says("m-4/gate", "sources: file layers.py").has_live(2);
 }

@@ -80,7 +80,7 @@ impl RollbackHold {
         let mut suspects: BTreeSet<&str> = self.server_suspects.names().collect();
         let mut finding = "changes none of the suspected sources";
         if self.is_only_data_changed(candidate) {
-            finding = "changes only data, and keeps the suspected code";
+            finding = "changes only data or dependencies, and keeps the suspected code";
             suspects =
                 self.server_suspects.code_names().chain(self.model_suspects.code_names()).collect();
         } else if candidate.root != self.root {

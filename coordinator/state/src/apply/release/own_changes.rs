@@ -32,7 +32,8 @@ impl Suspects {
 
 impl State {
     /// Removes the suspects whose change would be no fix of `bad`, unless none would remain: those that it
-    /// kept from a skipped revision, and values set with `-p`, which the next run drops by itself.
+    /// kept from a skipped revision, those that left a skipped revision's weights as they were, and values
+    /// set with `-p`, which the next run drops by itself.
     pub(super) fn narrow_to_own_changes(
         &self,
         deployment: &Deployment,
@@ -56,6 +57,7 @@ impl State {
             .filter_map(|revision| self.hold_on(deployment, revision))
             .filter(|earlier| earlier.rollback.at == hold.rollback.at);
         let (mut unheld, mut is_model_held) = (lasting.clone(), false);
+        let has_held_weights = earlier_holds.clone().any(|earlier| earlier.root == hold.root);
         for earlier in earlier_holds.filter(|it| !it.model_suspects.are_changed_in(bad_model)) {
             is_model_held |= earlier.blames_model;
             if !earlier.server_suspects.are_changed_in(bad_server) {
@@ -66,6 +68,9 @@ impl State {
         let mut own = if unheld.is_empty() { all } else { lasting.clone() };
         for inherited in good.iter().flat_map(|good| self.skipped_changes(deployment, good, hold)) {
             own = own.minus(&inherited);
+        }
+        if has_held_weights {
+            own.model = SuspectSources::default();
         }
 
         if !own.is_empty() {

@@ -36,6 +36,15 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let Rollback { project, deployment: name, to, principal, reason } = command;
 
+        if let Some((deployment, to)) = self.deployment(project, name).zip(*to)
+            && deployment.revision(to).is_none()
+        {
+            return Err(CommandError::precondition(format!(
+                "cannot roll back to revision {to} of {name}: there is no such revision; \
+                 `runyard deploy get {name}` lists them"
+            )));
+        }
+
         // The bad revision still answers, so a second operator would undo the rollback by accident.
         let leaving =
             self.deployment(project, name).and_then(|it| self.revision_awaiting_rollback(it));

@@ -40,17 +40,15 @@ impl State {
                 })
         };
         let Some(position) = earlier.iter().position(differs) else { return };
+        let (passed, [good, ..]) = earlier.split_at(position) else { return };
 
-        for skipped in earlier.iter().take(position) {
+        let cause = rollback_cause(by, reason);
+        self.hold_other_sources_of_weights(&deployment, bad, passed, good, &cause);
+
+        for skipped in passed {
             if !self.is_unfit_for_rollback(&deployment, skipped) {
-                let cause = rollback_cause(by, reason);
                 // Keeps the revision's model out, unless it changed only the server.
-                self.record_rolled_back_weights(
-                    &deployment,
-                    skipped,
-                    earlier.get(position).copied(),
-                    &cause,
-                );
+                self.record_rolled_back_weights(&deployment, skipped, Some(good), &cause);
                 self.mark_release_rolled_back(&deployment, skipped, Some(&cause));
             }
             if skipped.state == RevisionState::Warm {
@@ -65,6 +63,56 @@ impl State {
                 );
                 self.stop_replicas(ctx, project, name, skipped.number, &retire_reason);
             }
+        }
+    }
+
+    /// Holds the `passed` revisions, given newest first, that made the weights of `bad` from other sources.
+    /// What `bad` changed since then had no effect on the model, so changing that again is no fix.
+    fn hold_other_sources_of_weights(
+        &mut self,
+        deployment: &Deployment,
+        bad: &Revision,
+        passed: &[&Revision],
+        good: &Revision,
+        cause: &str,
+    ) {
+        let root = bad.spec.model_root;
+        if root == good.spec.model_root {
+            return;
+        }
+
+        let has_other_sources = |first: &Revision, second: &Revision| {
+            (self.revision_sources(deployment, first))
+                .zip(self.revision_sources(deployment, second))
+                .is_some_and(|((model, _), (other, _))| {
+                    !SuspectSources::between(model, other).is_empty()
+                })
+        };
+        let mut to_hold: Vec<&Revision> = Vec::new();
+        for revision in passed.iter().rev() {
+            if revision.spec.model_root == root
+                && !self.is_unfit_for_rollback(deployment, revision)
+                && to_hold.iter().chain([&bad]).all(|held| has_other_sources(held, revision))
+            {
+                to_hold.push(revision);
+            }
+        }
+
+        self.hold_revisions(deployment, &to_hold, good, cause);
+    }
+
+    /// Adds a hold of the current rollback to each of `revisions`, which must be given oldest first.
+    fn hold_revisions(
+        &mut self,
+        deployment: &Deployment,
+        revisions: &[&Revision],
+        good: &Revision,
+        cause: &str,
+    ) {
+        for revision in revisions {
+            let (name, now) = (deployment.name.clone(), self.clock.wall);
+            let rollback = ModelRollback::new(name, revision.number, now, cause.to_owned());
+            self.add_rollback_hold(deployment, revision, Some(good), rollback);
         }
     }
 
@@ -147,11 +195,7 @@ impl State {
             }
         }
 
-        for revision in with_new_sources {
-            let (name, now) = (deployment.name.clone(), self.clock.wall);
-            let rollback = ModelRollback::new(name, revision.number, now, cause.to_owned());
-            self.add_rollback_hold(deployment, revision, Some(good), rollback);
-        }
+        self.hold_revisions(deployment, &with_new_sources, good, cause);
         for revision in skipped {
             self.record_rolled_back_weights(deployment, revision, Some(good), cause);
             self.mark_release_rolled_back(deployment, revision, Some(cause));

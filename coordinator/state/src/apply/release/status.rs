@@ -113,8 +113,16 @@ impl State {
             );
         }
 
+        // A rollback's restart can fail after the release has served.
+        let has_served = |deployment: &Deployment| {
+            revisions.iter().any(|(other, revision)| {
+                other.name == deployment.name && revision.state.has_served()
+            })
+        };
         match revisions.last() {
-            Some((_, last)) if last.state == RevisionState::Failed => {
+            Some((deployment, last))
+                if last.state == RevisionState::Failed && !has_served(deployment) =>
+            {
                 ("stopped", last.reason.clone())
             }
             None if has_alias => ("live", format!("as {}", release.model)),
