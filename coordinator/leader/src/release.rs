@@ -3,6 +3,7 @@
 mod datasets_mentions;
 mod differences;
 mod named_files;
+mod overrides;
 mod promotion;
 mod registry_mentions;
 mod snapshots;

@@ -107,7 +107,7 @@ pub use release::{
 };
 pub use release_plan::promoted_alias;
 pub use release_sources::{
-    Fingerprint, ReleaseSource, ReleaseSources, ServerSources, SourceKind, SourceSet,
+    Fingerprint, Overrides, ReleaseSource, ReleaseSources, ServerSources, SourceKind, SourceSet,
     SuspectSources,
 };
 pub use replay::{Replay, ReplayCounts, ReplayDetailsBlob, ReplayOutcome};

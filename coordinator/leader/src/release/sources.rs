@@ -23,7 +23,7 @@ use crate::{content_key, stage_spec};
 
 /// Maximum number of a stage's `code:` matches, and of its named files, that are listed one by one.
 const FILES_MAX: usize = 500;
-const RESOURCES_SOURCE: &str = "`resources`";
+pub(super) const RESOURCES_SOURCE: &str = "`resources`";
 
 /// Returns the sources of the release that a gate judges. `None` if it promotes nothing, before
 /// state version 5, or if the code snapshot cannot be read.
@@ -154,7 +154,7 @@ impl SourceReader<'_> {
         let servers =
             stages.map(|(stage, deploy)| Some((deploy.name.clone(), self.server(stage, deploy)?)));
         let servers = servers.collect::<Option<_>>()?;
-        Some(ReleaseSources { model, servers, overridden: overridden_sources(self.run) })
+        Some(ReleaseSources { model, servers, overrides: self.overrides()? })
     }
 
     /// Returns the sources of the stage that made a model, and of its `lenders`: the stages whose
@@ -232,12 +232,14 @@ impl SourceReader<'_> {
 
         // An input that the run makes, such as an index, stands for what it is made from. Those sources
         // stay separate, or a change to any of them would lift a rollback that suspects another.
+        let mut made_from = SourceSet::default();
         for input in stage.inputs.values() {
             if let Some(producer) = input.source.stage() {
                 sources.add(Declared, format!("input {}", input.source), &());
-                sources.0.extend(self.model(producer)?.0);
+                made_from.0.extend(self.model(producer)?.0);
             }
         }
+        sources.merge(made_from);
 
         let options = &deploy.options;
         let limits = TrafficSettings { hosts: Vec::new(), sticky_header: None, ..options.traffic };
@@ -286,36 +288,16 @@ impl SourceReader<'_> {
     }
 }
 
-/// Returns the names of the sources that follow from the parameters that a user set for this run.
-fn overridden_sources(run: &Run) -> BTreeSet<String> {
-    let is_overridden = |name: &Name| {
-        let default = run.pipeline.params.get(name).and_then(|param| param.default.as_ref());
-        let values = default.zip(run.params.get(name.as_str()));
-        run.policy.automatic_trigger().is_none()
-            && values.is_some_and(|(default, value)| default.to_string() != *value)
-    };
-
-    let params = run.pipeline.params.keys().filter(|name| is_overridden(name));
-    let mut names = BTreeSet::from_iter(params.map(parameter_source));
-    for stage in &run.pipeline.stages {
-        if stage.chosen_by.resources.iter().any(is_overridden) {
-            names.insert(RESOURCES_SOURCE.to_owned());
-        }
-        if stage.chosen_by.versions.iter().any(is_overridden) {
-            let inputs = stage.inputs.values().map(|input| &input.source);
-            let versioned = inputs.filter(|it| matches!(it, Source::Dataset(_) | Source::Model(_)));
-            names.extend(versioned.filter_map(input_source));
-        }
-    }
-    names
+pub(super) fn file_source(path: &str) -> String {
+    format!("file {path}")
 }
 
-fn parameter_source(name: &Name) -> String {
+pub(super) fn parameter_source(name: &Name) -> String {
     format!("parameter {name}")
 }
 
 /// Returns the name of an input as a source. The result of another stage is none.
-fn input_source(source: &Source) -> Option<String> {
+pub(super) fn input_source(source: &Source) -> Option<String> {
     match source {
         Source::Output { .. } | Source::BestTrial { .. } | Source::TopTrials { .. } => None,
         Source::Dataset(dataset) => Some(format!("dataset {}", dataset.name)),
@@ -448,7 +430,7 @@ impl StageFiles {
                 continue;
             }
             for (path, digest) in files {
-                sources.add(Declared, format!("file {path}"), digest);
+                sources.add(Declared, file_source(path), digest);
             }
         }
     }

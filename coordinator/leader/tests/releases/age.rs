@@ -6,7 +6,7 @@ use runyard_types::Digest;
 use crate::cluster::Cluster;
 use crate::team::{name, project};
 
-fn with_two_dataset_versions() -> Cluster {
+pub(crate) fn with_two_dataset_versions() -> Cluster {
     let mut cluster = Cluster { is_training_repeatable: false, ..Cluster::new() };
     for rows in ["monday", "tuesday"] {
         cluster.apply(Command::AddDatasetVersion(Box::new(AddDatasetVersion {
@@ -142,10 +142,7 @@ fn other_data_does_not_free_code_that_was_released_with_new_data() {
         cluster.edit(file, "faulty").edit_pipeline("rows@2", "rows@1").push().roll_back();
 
         cluster.edit_pipeline("rows@1", "rows@2").push().has_live(1);
-        cluster.says(
-            "m-3/gate",
-            &format!("only data or dependencies, and keeps the suspected code: file {file};"),
-        );
+        cluster.says("m-3/gate", &format!("and keeps the suspected code: file {file};"));
 
         cluster.edit(file, "fixed").push().has_live(3);
     }

@@ -4,6 +4,7 @@ mod age;
 mod capture;
 mod cluster;
 mod overlapping_runs;
+mod overrides;
 mod repository;
 mod rollbacks;
 mod skipped_releases;

@@ -281,3 +281,22 @@ fn dropped_one_off_parameter_of_a_servers_input_is_no_fix() {
 
     cluster.push_readme().says("m-4/gate", "sources: file layers.py").has_live(2);
 }
+
+#[test]
+fn server_setting_with_the_value_of_its_inputs_producer_is_a_suspect() {
+    let mut cluster = with_input_from_training(true);
+    cluster.edit_pipeline("outputs:", "env: { MODE: a }, outputs:");
+    cluster.edit_pipeline("    code:", "    env: { MODE: b }\n    code:").push().has_revisions(3);
+    cluster.edit_pipeline("MODE: b", "MODE: a").push().has_revisions(4).roll_back();
+
+    cluster.edit_pipeline("    env: { MODE: a }", "    env: { MODE: c }").push().has_revisions(5);
+}
+
+#[test]
+fn fix_goes_out_past_a_comment_in_the_producer_of_a_servers_input() {
+    let mut cluster = with_input_from_training(true);
+    cluster.edit_pipeline("    code: [serve.py]\n", "").train("faulty");
+    cluster.edit("train.py", "import layers  # a comment").push().has_revisions(4);
+
+    cluster.roll_back_to(Some(2)).train("fixed").has_revisions(5);
+}

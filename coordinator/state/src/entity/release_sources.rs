@@ -6,6 +6,7 @@ use runyard_types::{DeploymentName, Digest, encode};
 use serde::{Deserialize, Serialize};
 
 use super::ModelVersion;
+use crate::compact_types::is_default;
 
 /// A short hash of a source's value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -72,6 +73,20 @@ impl SourceSet {
         self.0.insert(ReleaseSource { name: name.into(), kind, value: Fingerprint::of(value) });
     }
 
+    /// Adds the sources of another stage. They get other fingerprints where this set has their name, or a
+    /// setting that changes to the other stage's value would leave no trace.
+    pub fn merge(&mut self, other: Self) {
+        let is_taken = |source: &ReleaseSource| {
+            source.kind == SourceKind::Declared && self.has_name(&source.name)
+        };
+        let (taken, free): (Vec<_>, Vec<_>) = other.0.into_iter().partition(is_taken);
+
+        self.0.extend(free);
+        for source in taken {
+            self.add(source.kind, source.name, &source.value);
+        }
+    }
+
     /// Returns whether the sets agree in all that a commit and its data determine.
     pub(crate) fn has_same_code_and_data(&self, other: &Self) -> bool {
         let mut differences = self.0.symmetric_difference(&other.0);
@@ -120,9 +135,19 @@ pub struct ServerSources {
 pub struct ReleaseSources {
     pub model: SourceSet,
     pub servers: BTreeMap<DeploymentName, ServerSources>,
-    /// The names of the sources that a user set for this run alone, with `-p`.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub overridden: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub overrides: Overrides,
+}
+
+/// The sources that `-p` or a trigger's `params` set, and that can so differ in the next run without a commit.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Overrides {
+    /// The names of those whose values were set.
+    pub values: BTreeSet<String>,
+    /// The names of the files that the run reads, or does not read, only because of those values.
+    pub files: BTreeSet<String>,
+    /// Whether a trigger set them. Its next run then has them too, unless a commit changes them.
+    pub is_by_trigger: bool,
 }
 
 /// The sources in which a rolled-back release differed from the restored one.
@@ -148,11 +173,24 @@ impl SuspectSources {
         }
     }
 
-    /// Returns the suspects that have none of these names.
-    pub(crate) fn without(&self, names: &BTreeSet<String>) -> Self {
+    /// Returns the suspects that `overrides` do not explain. A file that `compared` has too stays, because
+    /// only a commit changes its content.
+    pub(crate) fn without_overrides(&self, overrides: &Overrides, compared: &SourceSet) -> Self {
+        let Overrides { values, files, .. } = overrides;
+        let is_overridden =
+            |name: &str| values.contains(name) || files.contains(name) && !compared.has_name(name);
+
         let mut suspects = self.clone();
-        suspects.added.retain(|source| !names.contains(&source.name));
-        suspects.removed.retain(|name| !names.contains(name));
+        suspects.added.retain(|source| !is_overridden(&source.name));
+        suspects.removed.retain(|name| !values.contains(name) && !files.contains(name));
+        suspects
+    }
+
+    /// Returns the suspects that have none of these names.
+    pub(crate) fn without(&self, names: &BTreeSet<&str>) -> Self {
+        let mut suspects = self.clone();
+        suspects.added.retain(|source| !names.contains(source.name.as_str()));
+        suspects.removed.retain(|name| !names.contains(name.as_str()));
         suspects
     }
 

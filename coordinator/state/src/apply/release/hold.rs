@@ -14,8 +14,8 @@ use runyard_planted::{Bug, planted};
 use runyard_types::{DeploymentName, Digest, ModelName, ProjectName};
 
 use crate::entity::{
-    Deployment, ModelRollback, Objection, ObjectionKind, ReleaseSources, Revision, RollbackHold,
-    SourceSet, SuspectSources,
+    Deployment, ModelRollback, Objection, ObjectionKind, Overrides, ReleaseSources, Revision,
+    RollbackHold, SourceSet, SuspectSources,
 };
 use crate::state::State;
 
@@ -55,23 +55,33 @@ impl RollbackHold {
                     .is_some_and(|sources| self.model_suspects.are_changed_in(&sources.model)))
     }
 
-    /// Returns whether the candidate changes suspected data, but keeps the code that is suspected with it.
-    /// Data changes by itself, so its next version would undo the rollback.
-    fn is_only_data_changed(&self, candidate: Candidate<'_>) -> bool {
-        let model = candidate.sources.map(|sources| (&self.model_suspects, &sources.model));
+    /// Returns the suspected code that the candidate keeps, if it changes only suspected data or overrides
+    /// a suspected parameter. Those change without a commit, so the next run would undo the rollback.
+    fn kept_code(&self, candidate: Candidate<'_>) -> Option<BTreeSet<String>> {
+        let sources = candidate.sources.filter(|_| !self.is_restored_by(candidate))?;
         let server = self.server_of(candidate).map(|server| (&self.server_suspects, server));
-        let parts = || model.into_iter().chain(server);
+        let parts = || [(&self.model_suspects, &sources.model)].into_iter().chain(server);
+        if !parts().any(|(suspects, sources)| suspects.are_changed_in(sources)) {
+            return None;
+        }
 
-        !self.is_restored_by(candidate)
-            && parts().any(|(suspects, _)| suspects.code_names().next().is_some())
-            && parts().any(|(suspects, sources)| suspects.are_changed_in(sources))
-            && !parts().any(|(suspects, sources)| suspects.are_changed_by_code_of(sources))
+        [&Overrides::default(), &sources.overrides].into_iter().find_map(|ignored| {
+            let mut kept = BTreeSet::new();
+            for (suspects, sources) in parts() {
+                let suspects = suspects.without_overrides(ignored, sources);
+                if suspects.are_changed_by_code_of(sources) {
+                    return None;
+                }
+                kept.extend(suspects.code_names().map(str::to_owned));
+            }
+            (!kept.is_empty()).then_some(kept)
+        })
     }
 
     /// Returns whether the candidate has no change that could be a fix.
     pub(super) fn keeps_out(&self, candidate: Candidate<'_>) -> bool {
         !self.is_server_changed(candidate) && !self.is_model_changed(candidate)
-            || self.is_only_data_changed(candidate)
+            || self.kept_code(candidate).is_some()
     }
 
     fn describe(&self, candidate: Candidate<'_>) -> String {
@@ -79,10 +89,10 @@ impl RollbackHold {
         let ModelRollback { deployment, revision, cause, .. } = rollback;
         let mut suspects: BTreeSet<&str> = self.server_suspects.names().collect();
         let mut finding = "changes none of the suspected sources";
-        if self.is_only_data_changed(candidate) {
-            finding = "changes only data or dependencies, and keeps the suspected code";
-            suspects =
-                self.server_suspects.code_names().chain(self.model_suspects.code_names()).collect();
+        let kept_code = self.kept_code(candidate);
+        if let Some(kept_code) = &kept_code {
+            finding = "changes only inputs or overridden parameters, and keeps the suspected code";
+            suspects = kept_code.iter().map(String::as_str).collect();
         } else if candidate.root != self.root {
             suspects.extend(self.model_suspects.names());
         }

@@ -3,7 +3,9 @@
 //!
 //! `bad` is the revision that is held, and `good` the one that the rollback restores.
 
-use crate::entity::{Deployment, Revision, RollbackHold, SuspectSources};
+use std::collections::BTreeSet;
+
+use crate::entity::{Deployment, Overrides, Revision, RollbackHold, SourceSet, SuspectSources};
 use crate::state::State;
 
 /// The suspects of a model and of its server.
@@ -25,6 +27,21 @@ impl Suspects {
         rest
     }
 
+    fn without_overrides(
+        &self,
+        overrides: &Overrides,
+        (model, server): (&SourceSet, &SourceSet),
+    ) -> Self {
+        Self {
+            model: self.model.without_overrides(overrides, model),
+            server: self.server.without_overrides(overrides, server),
+        }
+    }
+
+    fn has_code(&self) -> bool {
+        self.model.code_names().chain(self.server.code_names()).next().is_some()
+    }
+
     fn is_empty(&self) -> bool {
         self.model.is_empty() && self.server.is_empty()
     }
@@ -32,8 +49,8 @@ impl Suspects {
 
 impl State {
     /// Removes the suspects whose change would be no fix of `bad`, unless none would remain: those that it
-    /// kept from a skipped revision, those that left a skipped revision's weights as they were, and values
-    /// set with `-p`, which the next run drops by itself.
+    /// kept from a skipped revision, those that left a skipped revision's weights as they were, and those that
+    /// `-p` or a trigger set for `bad` or for `good`, which differ from run to run by themselves.
     pub(super) fn narrow_to_own_changes(
         &self,
         deployment: &Deployment,
@@ -41,23 +58,22 @@ impl State {
         good: Option<&Revision>,
         hold: &mut RollbackHold,
     ) {
-        let release = self.release_of(&deployment.project, bad);
-        let Some(sources) = release.and_then(|release| release.sources.as_ref()) else { return };
         let Some((bad_model, bad_server)) = self.revision_sources(deployment, bad) else { return };
 
-        let all = Suspects::of(hold);
-        let lasting = Suspects {
-            model: all.model.without(&sources.overridden),
-            server: all.server.without(&sources.overridden),
-        };
-
-        // Find what this rollback's holds on earlier revisions keep out of `bad` already.
         let earlier_holds = (deployment.revisions.iter())
             .filter(|revision| revision.number < bad.number)
             .filter_map(|revision| self.hold_on(deployment, revision))
             .filter(|earlier| earlier.rollback.at == hold.rollback.at);
+
+        let mut all = Suspects::of(hold);
+        if let Some(first) = earlier_holds.clone().find(|earlier| earlier.root == hold.root) {
+            let harmless = all.model.without(&BTreeSet::from_iter(first.model_suspects.names()));
+            all = all.minus(&Suspects { model: harmless.clone(), server: harmless });
+        }
+        let lasting = self.lasting_suspects(deployment, bad, good, &all);
+
+        // Find what this rollback's holds on earlier revisions keep out of `bad` already.
         let (mut unheld, mut is_model_held) = (lasting.clone(), false);
-        let has_held_weights = earlier_holds.clone().any(|earlier| earlier.root == hold.root);
         for earlier in earlier_holds.filter(|it| !it.model_suspects.are_changed_in(bad_model)) {
             is_model_held |= earlier.blames_model;
             if !earlier.server_suspects.are_changed_in(bad_server) {
@@ -69,15 +85,43 @@ impl State {
         for inherited in good.iter().flat_map(|good| self.skipped_changes(deployment, good, hold)) {
             own = own.minus(&inherited);
         }
-        if has_held_weights {
-            own.model = SuspectSources::default();
-        }
 
         if !own.is_empty() {
             hold.blames_model &= !(own.model.is_empty() && is_model_held);
             (hold.model_suspects, hold.server_suspects) = (own.model, own.server);
         } else if !lasting.is_empty() {
             (hold.model_suspects, hold.server_suspects) = (lasting.model, lasting.server);
+        }
+    }
+
+    /// Returns the suspects that do not change from run to run by themselves.
+    fn lasting_suspects(
+        &self,
+        deployment: &Deployment,
+        bad: &Revision,
+        good: Option<&Revision>,
+        all: &Suspects,
+    ) -> Suspects {
+        let overrides_of = |revision: Option<&Revision>| {
+            let release = revision.and_then(|it| self.release_of(&deployment.project, it));
+            let sources = release.and_then(|release| release.sources.as_ref());
+            sources.map(|sources| sources.overrides.clone()).unwrap_or_default()
+        };
+        let no_sources = SourceSet::default();
+        let good_sources = (good.and_then(|good| self.revision_sources(deployment, good)))
+            .unwrap_or((&no_sources, &no_sources));
+
+        let bad_overrides = overrides_of(Some(bad));
+        let without_own = all.without_overrides(&bad_overrides, good_sources);
+        let committed = without_own.without_overrides(&overrides_of(good), good_sources);
+
+        // A default or a trigger's value may be the fault, so new data must not be the only suspect left.
+        if committed.has_code() {
+            committed
+        } else if bad_overrides.is_by_trigger {
+            all.clone()
+        } else {
+            without_own
         }
     }
 
