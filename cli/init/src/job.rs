@@ -8,6 +8,7 @@ mod credentials;
 mod host;
 mod kedro;
 mod mlproject;
+mod other_paths;
 mod program;
 mod slurm;
 
@@ -129,6 +130,7 @@ impl Job {
         if program.name == "kedro" {
             kedro::read_catalog(root, &repository.files, self);
         }
+        other_paths::collect(&programs, program, &finder, self);
         self.script.literals.extend(self.values.iter().cloned());
         self.script.writes.extend(self.model_output.iter().map(|(_, path)| path.clone()));
         self.run = edits.apply(source).trim().to_owned();

@@ -128,9 +128,9 @@ impl<'a> Program<'a> {
             || matches!(self.name, "kedro" | "papermill" | "make")
     }
 
-    /// Ranks the commands of a script by how likely each is the training.
-    pub(crate) fn likelihood(&self) -> (bool, bool, bool) {
-        let is_housekeeping = matches!(
+    /// Returns whether the program only prints, or arranges files.
+    pub(super) fn is_housekeeping(&self) -> bool {
+        matches!(
             self.name,
             "echo"
                 | "date"
@@ -143,11 +143,15 @@ impl<'a> Program<'a> {
                 | "done"
                 | "fi"
                 | "wait"
-        );
+        )
+    }
+
+    /// Ranks the commands of a script by how likely each is the training.
+    pub(crate) fn likelihood(&self) -> (bool, bool, bool) {
         (
             is_training_name(self.script.as_deref().unwrap_or(self.name)),
             self.is_known(),
-            !is_housekeeping,
+            !self.is_housekeeping(),
         )
     }
 

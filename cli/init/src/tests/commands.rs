@@ -259,3 +259,29 @@ fn commands_that_may_not_do_what_was_meant_have_a_gap() {
         assert!(text.contains(gap), "{text}");
     }
 }
+
+#[test]
+fn data_that_any_program_of_the_command_reads_becomes_an_input() {
+    let files = [
+        ("train.py", ""),
+        ("score.py", ""),
+        ("report.py", "import glob\nprint(glob.glob('holdout/*.csv'))"),
+        (".gitignore", "data/\nholdout/\nscores/\n"),
+        ("data/a.csv", "x"),
+        ("holdout/a.csv", "x"),
+        ("scores/a.csv", "x"),
+    ];
+    for rest in [
+        "&& python score.py --data holdout --out scores",
+        "&& python score.py --test=holdout; mkdir -p scores",
+        "&& python score.py holdout/a.csv -o scores/a.csv --logdir scores",
+        "&& python report.py",
+        "holdout/*.csv",
+    ] {
+        let (pipeline, text) = generated(&files, &format!("python train.py --data data {rest}"));
+
+        let inputs = pipeline.stage("train").expect("a training").inputs.values();
+        let sources = Vec::from_iter(inputs.map(|input| input.source.to_string()));
+        assert_eq!(sources, ["file:data", "file:holdout"], "{text}");
+    }
+}

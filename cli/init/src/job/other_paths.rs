@@ -1,0 +1,49 @@
+//! Finds the paths that a command reads besides the values of the training's own arguments. Data at
+//! such a path must become an input too, or a program that scans it would find nothing and succeed.
+
+use super::arguments::NamedValue;
+use super::{Job, Program};
+use crate::paths::is_plain_relative;
+use crate::repository::{ScriptFinder, is_within};
+use crate::role::is_output_name;
+
+/// Adds the paths that the programs other than `training` name, and the directories of all wildcards.
+pub(super) fn collect(
+    programs: &[Program<'_>],
+    training: &Program<'_>,
+    finder: &ScriptFinder<'_>,
+    job: &mut Job,
+) {
+    if job.changes_directory {
+        return;
+    }
+
+    for program in programs.iter().filter(|program| !program.is_housekeeping()) {
+        let is_training = std::ptr::eq(program, training);
+        for (index, word) in program.arguments.iter().enumerate() {
+            let named = NamedValue::at(program.arguments, index);
+            let is_output =
+                named.as_ref().is_some_and(|it| is_output_name(it.flag.trim_start_matches('-')));
+            if !(is_output || is_training && word.is_literal) {
+                let value = named.map_or(word.text.as_str(), |named| named.value);
+                job.values.extend(fixed_part(value).map(str::to_owned));
+            }
+        }
+
+        let path = program.script.as_deref().filter(|_| !is_training);
+        let script = path.and_then(|path| finder.read_script(path, &program.script_arguments));
+        let Some(script) = script else { continue };
+        let is_read = |path: &&str| !script.writes.iter().any(|write| is_within(write, path));
+        let paths = script.literals.iter().filter_map(|text| fixed_part(text));
+        job.script.literals.extend(paths.filter(is_read).map(str::to_owned));
+    }
+}
+
+/// Returns a relative path, or its directory before the first wildcard or variable.
+fn fixed_part(text: &str) -> Option<&str> {
+    let path = match text.split_once(['*', '?', '[', '{', '$']) {
+        Some((start, _)) => start.rsplit_once('/')?.0,
+        None => text,
+    };
+    is_plain_relative(path).then_some(path)
+}
