@@ -136,6 +136,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     if let Some(target) = &target {
         let run = client.get_run(&target.run).await?;
         check_target_has_log(&run, target)?;
+        if let Some(note) = cached_note(&run, target) {
+            env.printer.note(&note);
+        }
         if follow
             && !args.follow
             && !std::io::stdout().is_terminal()
@@ -183,6 +186,22 @@ fn following_note(run: &v1::Run, target: &RunTarget) -> Option<String> {
     let name = escape_controls(&target.key());
     (!has_ended)
         .then(|| format!("following {name} until it ends; `--no-follow` prints the log so far"))
+}
+
+/// Explains an empty log, if all tasks of `target` that run a process were restored from the cache.
+fn cached_note(run: &v1::Run, target: &RunTarget) -> Option<String> {
+    let stages = run.stages.iter().filter(|stage| stage.kind != "gate");
+    let mut tasks =
+        stages.flat_map(|stage| &stage.tasks).filter(|task| target.overlaps_task(&task.key));
+    let first = tasks.next().filter(|task| task.cached && task.attempts.is_empty())?;
+
+    tasks.all(|task| task.cached).then(|| {
+        escape_controls(&format!(
+            "{} has no log, because it was restored from the cache: {}",
+            target.key(),
+            first.cache_reason
+        ))
+    })
 }
 
 /// Fails if the target is a gate, which runs no process and so has no log. The hint points to
@@ -363,6 +382,27 @@ mod tests {
         assert!(note("running", "").is_some_and(|text| text.contains("--no-follow")));
         assert!(note("running", "b").is_some());
         assert_eq!((note("running", "a"), note("failed", "")), (None, None));
+    }
+
+    #[test]
+    fn empty_log_of_a_cached_task_is_explained() {
+        let task = |key: &str, cached| v1::Task {
+            key: key.into(),
+            cached,
+            cache_reason: "same as d-1/a".into(),
+            ..Default::default()
+        };
+        let tasks = vec![task("d-2/a", true), task("d-2/b", false)];
+        let run = v1::Run {
+            stages: vec![v1::Stage { tasks, ..Default::default() }],
+            ..Default::default()
+        };
+        let note = |subpath: &str| {
+            cached_note(&run, &RunTarget { run: "d-2".into(), subpath: subpath.into() })
+        };
+
+        assert!(note("a").is_some_and(|text| text.ends_with("the cache: same as d-1/a")));
+        assert_eq!((note("b"), note("")), (None, None));
     }
 
     #[test]
