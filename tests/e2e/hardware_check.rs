@@ -19,6 +19,8 @@ const LIBCUDA: &str = include_str!("hardware_check/libcuda.c");
 struct Machine {
     _sweeper: ProcessSweeper,
     dir: TempDir,
+    /// Holds the library that stages load. They have a private `/var/tmp`, where the build directory may be.
+    libraries: TempDir,
     podman: Podman,
 }
 
@@ -27,7 +29,12 @@ impl Machine {
         let podman = Podman::here()?;
         let dir = tempfile::tempdir_in(crate::target_tmpdir()).expect("a directory");
         fs_err::create_dir(dir.path().join("tmp")).expect("created");
-        Some(Self { _sweeper: ProcessSweeper::of(dir.path()), dir, podman })
+
+        let cache = std::env::home_dir().expect("a home directory").join(".cache");
+        fs_err::create_dir_all(&cache).expect("created");
+        let libraries = tempfile::tempdir_in(cache).expect("a directory");
+
+        Some(Self { _sweeper: ProcessSweeper::of(dir.path()), dir, libraries, podman })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -59,13 +66,13 @@ impl Machine {
         symlink(library(), self.path("driver.so")).expect("linked");
         fs_err::write(self.path("libcuda.c"), LIBCUDA).expect("written");
         let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-o", "libcuda.so.1", "libcuda.c"]);
-        assert!(compiler.current_dir(self.dir.path()).status().expect("cc runs").success());
+        compiler.args(["-shared", "-fPIC", "-o", "libcuda.so.1"]).arg(self.path("libcuda.c"));
+        assert!(compiler.current_dir(self.libraries.path()).status().expect("cc runs").success());
 
         let mut command = self.check(flags);
         let path = std::env::var("PATH").expect("a PATH");
         command.env("PATH", format!("{}:{path}", self.dir.path().display()));
-        command.env("LD_LIBRARY_PATH", self.dir.path());
+        command.env("LD_LIBRARY_PATH", self.libraries.path());
         command.env("RUNYARD_NVML_LIB", self.path("driver.so"));
         command.env("RUNYARD_CUDA_LIB", self.path("driver.so"));
         command.env(SCENE_VARIABLE, self.path("scene.json"));
