@@ -29,9 +29,9 @@ const CACHE_BYTES: usize = 48 << 20;
 const TRANSFER_BYTES: u64 = 256 << 20;
 /// How much of a pack's end is requested for its index. It is enough for 1,400 chunks.
 const TAIL_BYTES: u64 = 64 << 10;
-const TRUNCATED_RESPONSE_RETRIES: usize = 3;
+const BROKEN_RESPONSE_RETRIES: usize = 3;
 /// Shorter than the timeout of a stalled response, which is not worth another wait.
-const TRUNCATED_RESPONSE_WINDOW: Duration = Duration::from_secs(10);
+const BROKEN_RESPONSE_WINDOW: Duration = Duration::from_secs(10);
 /// Nearby chunks are read together: a request costs as much time as hundreds of KiB of transfer.
 const COALESCING_LIMITS: CoalescingLimits =
     CoalescingLimits { bytes: 4 << 20, gap_bytes: 256 << 10 };
@@ -113,10 +113,10 @@ impl BucketBackend {
         let started = Instant::now();
         let mut result = attempt()?;
         // `object_store` retries a request, but not always one whose response body breaks off.
-        for _ in 0..TRUNCATED_RESPONSE_RETRIES {
+        for _ in 0..BROKEN_RESPONSE_RETRIES {
             let is_truncated =
                 result.as_ref().is_err_and(|error| error.to_string().contains("response body"));
-            if is_truncated && started.elapsed() < TRUNCATED_RESPONSE_WINDOW {
+            if is_truncated && started.elapsed() < BROKEN_RESPONSE_WINDOW {
                 result = attempt()?;
             }
         }
@@ -300,8 +300,20 @@ impl StoreBackend for BucketBackend {
 
     fn delete(&self, name: &str) -> Result<(), StoreError> {
         self.close(name);
-        let deleted =
-            self.request("delete", name, |server, path| async move { server.delete(&path).await });
+        let attempt = || {
+            self.request("delete", name, |server, path| async move { server.delete(&path).await })
+        };
+
+        let started = Instant::now();
+        let mut deleted = attempt();
+        // `object_store` does not repeat a DELETE after a connection reset, although it is idempotent.
+        for _ in 0..BROKEN_RESPONSE_RETRIES {
+            let is_transient =
+                matches!(&deleted, Err(StoreError::Bucket(error)) if error.is_transient());
+            if is_transient && started.elapsed() < BROKEN_RESPONSE_WINDOW {
+                deleted = attempt();
+            }
+        }
         if_present(deleted).map(drop)
     }
 
