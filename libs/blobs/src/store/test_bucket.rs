@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, executor};
+use object_store::client::{HttpError, HttpErrorKind};
 use object_store::memory::InMemory;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
@@ -44,6 +45,8 @@ pub(in crate::store) enum BucketFault {
     NotFound,
     /// Answers with the whole object instead of a range.
     IgnoreRange,
+    /// Resets the connection without doing anything.
+    Reset,
 }
 
 type FaultPicker = Arc<dyn Fn(&BucketRequest) -> BucketFault + Send + Sync>;
@@ -138,6 +141,11 @@ impl FaultyServer {
             BucketFault::NotFound => failed("non-2xx status code: 404"),
             BucketFault::IgnoreRange => {
                 failed("Received non-partial response when range requested")
+            }
+            BucketFault::Reset => {
+                let reset = std::io::Error::from(std::io::ErrorKind::ConnectionReset);
+                let source = HttpError::new(HttpErrorKind::Interrupted, reset).into();
+                Err(Error::Generic { store: "S3", source })
             }
         }
     }

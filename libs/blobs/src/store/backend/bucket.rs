@@ -14,7 +14,7 @@ use object_store::multipart::MultipartStore;
 use object_store::path::Path as ObjectPath;
 use object_store::signer::Signer;
 use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, PutPayload};
-use runyard_s3::S3Client;
+use runyard_s3::{S3Client, S3ErrorKind};
 
 use super::block_cache::{BlockCache, CACHE_BLOCK_BYTES};
 use super::runtime::{MemoryBudget, run_request};
@@ -29,6 +29,7 @@ const CACHE_BYTES: usize = 48 << 20;
 const TRANSFER_BYTES: u64 = 256 << 20;
 /// How much of a pack's end is requested for its index. It is enough for 1,400 chunks.
 const TAIL_BYTES: u64 = 64 << 10;
+const DELETE: &str = "delete";
 const BROKEN_RESPONSE_RETRIES: usize = 3;
 /// Shorter than the timeout of a stalled response, which is not worth another wait.
 const BROKEN_RESPONSE_WINDOW: Duration = Duration::from_secs(10);
@@ -110,13 +111,18 @@ impl BucketBackend {
         let path = self.client.path(name);
         let attempt = || run_request(send.clone()(self.server.clone(), path.clone()));
 
+        // `object_store` retries a request, but not always one whose response body breaks off, and no
+        // deletion after a connection reset.
+        let is_broken = |error: &object_store::Error| {
+            let kind = self.client.explain_error(verb, &path, error).kind();
+            error.to_string().contains("response body")
+                || (verb, kind) == (DELETE, S3ErrorKind::Unreachable)
+        };
+
         let started = Instant::now();
         let mut result = attempt()?;
-        // `object_store` retries a request, but not always one whose response body breaks off.
         for _ in 0..BROKEN_RESPONSE_RETRIES {
-            let is_truncated =
-                result.as_ref().is_err_and(|error| error.to_string().contains("response body"));
-            if is_truncated && started.elapsed() < BROKEN_RESPONSE_WINDOW {
+            if result.as_ref().is_err_and(is_broken) && started.elapsed() < BROKEN_RESPONSE_WINDOW {
                 result = attempt()?;
             }
         }
@@ -300,20 +306,8 @@ impl StoreBackend for BucketBackend {
 
     fn delete(&self, name: &str) -> Result<(), StoreError> {
         self.close(name);
-        let attempt = || {
-            self.request("delete", name, |server, path| async move { server.delete(&path).await })
-        };
-
-        let started = Instant::now();
-        let mut deleted = attempt();
-        // `object_store` does not repeat a DELETE after a connection reset, although it is idempotent.
-        for _ in 0..BROKEN_RESPONSE_RETRIES {
-            let is_transient =
-                matches!(&deleted, Err(StoreError::Bucket(error)) if error.is_transient());
-            if is_transient && started.elapsed() < BROKEN_RESPONSE_WINDOW {
-                deleted = attempt();
-            }
-        }
+        let deleted =
+            self.request(DELETE, name, |server, path| async move { server.delete(&path).await });
         if_present(deleted).map(drop)
     }
 

@@ -109,6 +109,22 @@ fn probe_leaves_nothing_behind_and_fails_at_every_request() {
 }
 
 #[test]
+fn deletion_is_retried_after_a_connection_reset() {
+    let bucket = TestBucket::new();
+    let files = bucket.files();
+    files.put("group", "a").expect("written");
+
+    bucket.on_request(|_| BucketFault::Reset);
+    let error = files.delete("group").expect_err("every attempt failed").to_string();
+    assert!(error.contains("the store is unreachable"), "{error}");
+
+    let was_reset = at_request(&bucket, 0, || BucketFault::Reset);
+    files.delete("group").expect("deleted by the second attempt");
+    assert!(was_reset());
+    assert_eq!(files.get("group").expect("asked"), None);
+}
+
+#[test]
 fn side_files_behave_alike_in_a_folder_and_a_bucket() {
     let (bucket, dir) = (TestBucket::new(), tempfile::tempdir().expect("a folder"));
     for files in [bucket.files(), crate::store::StoreFiles::folder(dir.path().join("new"))] {
