@@ -105,6 +105,33 @@ fn fix_of_a_file_that_a_trigger_chooses_goes_out() {
 }
 
 #[test]
+fn run_without_a_suspected_file_that_a_parameter_chose_does_not_free_the_other_code() {
+    for with_config in [CONFIG_OF_TRIGGER, OTHER_CONFIG] {
+        for without_config in [DEFAULTS, RATE_OF_TRIGGER] {
+            let mut cluster = with_parameters(with_unrepeatable_training());
+            cluster
+                .push_with(with_config)
+                .edit("big.yaml", "layers: 3")
+                .edit("layers.py", "faulty");
+            cluster.push_with(with_config).has_live(3).roll_back();
+
+            cluster.push_with(without_config).has_live(2).says("m-4/gate", "code: file layers.py;");
+
+            cluster.edit("layers.py", "fixed").push_with(without_config).has_live(4);
+        }
+    }
+}
+
+#[test]
+fn run_without_the_only_suspected_file_goes_out() {
+    let mut cluster = with_parameters(with_unrepeatable_training());
+    cluster.push_with(CONFIG_OF_TRIGGER).edit("big.yaml", "faulty");
+    cluster.push_with(CONFIG_OF_TRIGGER).has_live(3).roll_back();
+
+    cluster.push_with(DEFAULTS).has_live(4);
+}
+
+#[test]
 fn other_data_does_not_free_what_a_trigger_sets() {
     for (restored, rolled_back) in
         [(DEFAULTS, RATE_OF_TRIGGER), (CONFIG_OF_TRIGGER, CONFIG_OF_TRIGGER)]

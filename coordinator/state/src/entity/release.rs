@@ -120,6 +120,9 @@ pub(crate) struct RollbackHold {
     pub(crate) server_suspects: SuspectSources,
     /// Whether the hold also covers releases of the model that do not go to this deployment.
     pub(crate) blames_model: bool,
+    /// The files that `-p` or a trigger chose for the rolled-back release. Other runs lack them without any fix.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) chosen_files: BTreeSet<String>,
 }
 
 /// A reason for which a release needs a person's approval.

@@ -214,6 +214,14 @@ impl SuspectSources {
         declared.map(|source| &source.name).chain(&self.removed).map(String::as_str)
     }
 
+    /// Returns the names of the files, settings and parameters in which `candidate` equals the rolled-back release.
+    pub(crate) fn code_kept_by(&self, candidate: &SourceSet) -> BTreeSet<String> {
+        let mut kept = self.clone();
+        kept.added.retain(|source| !candidate.differs_in(source));
+        kept.removed.retain(|name| !candidate.has_name(name));
+        kept.code_names().map(str::to_owned).collect()
+    }
+
     /// Like [`Self::are_changed_in`], but other content of an input or an image does not count.
     pub(crate) fn are_changed_by_code_of(&self, candidate: &SourceSet) -> bool {
         let mut suspects = self.clone();

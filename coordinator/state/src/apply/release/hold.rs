@@ -55,8 +55,8 @@ impl RollbackHold {
                     .is_some_and(|sources| self.model_suspects.are_changed_in(&sources.model)))
     }
 
-    /// Returns the suspected code that the candidate keeps, if it changes only suspected data or overrides
-    /// a suspected parameter. Those change without a commit, so the next run would undo the rollback.
+    /// Returns the suspected code that the candidate keeps, if it changes only suspected data or has other
+    /// values from `-p` or a trigger. Those change without a commit, so the next run would undo the rollback.
     fn kept_code(&self, candidate: Candidate<'_>) -> Option<BTreeSet<String>> {
         let sources = candidate.sources.filter(|_| !self.is_restored_by(candidate))?;
         let server = self.server_of(candidate).map(|server| (&self.server_suspects, server));
@@ -65,17 +65,15 @@ impl RollbackHold {
             return None;
         }
 
-        [&Overrides::default(), &sources.overrides].into_iter().find_map(|ignored| {
-            let mut kept = BTreeSet::new();
-            for (suspects, sources) in parts() {
-                let suspects = suspects.without_overrides(ignored, sources);
-                if suspects.are_changed_by_code_of(sources) {
-                    return None;
-                }
-                kept.extend(suspects.code_names().map(str::to_owned));
-            }
-            (!kept.is_empty()).then_some(kept)
-        })
+        let mut overrides = sources.overrides.clone();
+        overrides.files.extend(self.chosen_files.iter().cloned());
+        let has_fix = parts().any(|(suspects, sources)| {
+            suspects.without_overrides(&overrides, sources).are_changed_by_code_of(sources)
+        });
+
+        let kept: BTreeSet<String> =
+            parts().flat_map(|(suspects, sources)| suspects.code_kept_by(sources)).collect();
+        (!has_fix && !kept.is_empty()).then_some(kept)
     }
 
     /// Returns whether the candidate has no change that could be a fix.
@@ -191,6 +189,17 @@ impl State {
         Some((&sources.model, &sources.servers.get(&deployment.name)?.sources))
     }
 
+    /// Returns what `-p` or a trigger set for the release of a revision.
+    pub(super) fn overrides_of(
+        &self,
+        deployment: &Deployment,
+        revision: Option<&Revision>,
+    ) -> Overrides {
+        let release = revision.and_then(|revision| self.release_of(&deployment.project, revision));
+        let sources = release.and_then(|release| release.sources.as_ref());
+        sources.map(|sources| sources.overrides.clone()).unwrap_or_default()
+    }
+
     /// Blocks the sources in which the rolled-back revision `bad` differs from the restored revision
     /// `good`, or all of them without a `good`.
     pub(super) fn add_rollback_hold(
@@ -249,6 +258,7 @@ impl State {
             blames_model,
             model_suspects,
             server_suspects,
+            chosen_files: self.overrides_of(deployment, Some(bad)).files,
         };
         self.narrow_to_own_changes(deployment, bad, good, &mut hold);
         self.releases.rollback_holds.insert_mut(key, Arc::new(hold));

@@ -102,18 +102,14 @@ impl State {
         good: Option<&Revision>,
         all: &Suspects,
     ) -> Suspects {
-        let overrides_of = |revision: Option<&Revision>| {
-            let release = revision.and_then(|it| self.release_of(&deployment.project, it));
-            let sources = release.and_then(|release| release.sources.as_ref());
-            sources.map(|sources| sources.overrides.clone()).unwrap_or_default()
-        };
         let no_sources = SourceSet::default();
         let good_sources = (good.and_then(|good| self.revision_sources(deployment, good)))
             .unwrap_or((&no_sources, &no_sources));
 
-        let bad_overrides = overrides_of(Some(bad));
+        let bad_overrides = self.overrides_of(deployment, Some(bad));
         let without_own = all.without_overrides(&bad_overrides, good_sources);
-        let committed = without_own.without_overrides(&overrides_of(good), good_sources);
+        let committed =
+            without_own.without_overrides(&self.overrides_of(deployment, good), good_sources);
 
         // A default or a trigger's value may be the fault, so new data must not be the only suspect left.
         if committed.has_code() {
