@@ -86,10 +86,11 @@ pub(super) fn is_output_path_name(name: &str) -> bool {
 
 /// Returns whether an option of any program, such as `-o` or `--logdir`, seems to name what it writes.
 pub(super) fn is_output_name(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
+    let name = name.to_ascii_lowercase().replace('_', "-");
+    let name = name.replace("held-out", "heldout").replace("hold-out", "holdout");
     let is_output_word =
         |part| OUTPUT_WORDS.contains(&part) || matches!(part, "o" | "log" | "logdir");
-    is_output_path_name(&name) || name.split(['-', '_', '.']).any(is_output_word)
+    is_output_path_name(&name) || name.split(['-', '.']).any(is_output_word)
 }
 
 /// Words in the names of output options.

@@ -3,9 +3,9 @@
 
 use super::arguments::NamedValue;
 use super::{Job, Program};
-use crate::paths::is_plain_relative;
+use crate::paths::{is_plain_relative, normalize};
 use crate::repository::{ScriptFinder, is_within};
-use crate::role::is_output_name;
+use crate::role::{is_output_name, is_output_path_name};
 
 /// Adds the paths that the programs other than `training` name, and the directories of all wildcards.
 pub(super) fn collect(
@@ -18,32 +18,42 @@ pub(super) fn collect(
         return;
     }
 
+    // A local copy of what an earlier program writes is stale, and no input.
+    let mut written: Vec<String> = Vec::new();
     for program in programs.iter().filter(|program| !program.is_housekeeping()) {
         let is_training = std::ptr::eq(program, training);
+        let mut outputs = Vec::new();
         for (index, word) in program.arguments.iter().enumerate() {
             let named = NamedValue::at(program.arguments, index);
-            let is_output =
-                named.as_ref().is_some_and(|it| is_output_name(it.flag.trim_start_matches('-')));
-            if !(is_output || is_training && word.is_literal) {
-                let value = named.map_or(word.text.as_str(), |named| named.value);
+            let flag = named.as_ref().map_or("", |named| named.flag.trim_start_matches('-'));
+            let value = named.as_ref().map_or(word.text.as_str(), |named| named.value);
+            if flag == "o" || is_output_path_name(flag) {
+                outputs.push(normalize(value));
+            }
+
+            let is_written = written.iter().any(|output| is_within(&normalize(value), output));
+            if !(is_output_name(flag) || is_written || is_training && word.is_literal) {
                 job.values.extend(fixed_part(value).map(str::to_owned));
             }
         }
+        written.append(&mut outputs);
 
         let path = program.script.as_deref().filter(|_| !is_training);
         let script = path.and_then(|path| finder.read_script(path, &program.script_arguments));
         let Some(script) = script else { continue };
         let is_read = |path: &&str| !script.writes.iter().any(|write| is_within(write, path));
         let paths = script.literals.iter().filter_map(|text| fixed_part(text));
+        let paths = paths.filter(|path| is_plain_relative(path));
         job.script.literals.extend(paths.filter(is_read).map(str::to_owned));
     }
 }
 
-/// Returns a relative path, or its directory before the first wildcard or variable.
+/// Returns a path, or its directory before the first wildcard or variable.
 fn fixed_part(text: &str) -> Option<&str> {
     let path = match text.split_once(['*', '?', '[', '{', '$']) {
         Some((start, _)) => start.rsplit_once('/')?.0,
         None => text,
     };
-    is_plain_relative(path).then_some(path)
+    let inside = path.trim_start_matches("../").trim_start_matches('/');
+    is_plain_relative(inside).then_some(path)
 }

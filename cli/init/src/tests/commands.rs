@@ -245,6 +245,8 @@ fn commands_that_may_not_do_what_was_meant_have_a_gap() {
         ("CUDA_VISIBLE_DEVICES=0 python a.py & CUDA_VISIBLE_DEVICES=1 python b.py", "same GPUs"),
         ("python a.py '&&' python b.py", "gets `&&` as an argument"),
         ("cd ~/work && python a.py", "`cd ~/work` was left out"),
+        ("python train.py && python score.py /srv/holdout", "`/srv/holdout` is outside"),
+        ("python train.py ../data/*.csv", "`../data` is outside"),
         ("python a.py & wait", "runs in the background"),
         (
             "for i in 0 1; do CUDA_VISIBLE_DEVICES=$i python a.py; done",
@@ -275,6 +277,8 @@ fn data_that_any_program_of_the_command_reads_becomes_an_input() {
         "&& python score.py --data holdout --out scores",
         "&& python score.py --test=holdout; mkdir -p scores",
         "&& python score.py holdout/a.csv -o scores/a.csv --logdir scores",
+        "&& python score.py --held-out holdout",
+        "&& python score.py holdout --out scores && python score.py ./scores/a.csv",
         "&& python report.py",
         "holdout/*.csv",
     ] {
