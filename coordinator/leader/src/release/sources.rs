@@ -232,14 +232,12 @@ impl SourceReader<'_> {
 
         // An input that the run makes, such as an index, stands for what it is made from. Those sources
         // stay separate, or a change to any of them would lift a rollback that suspects another.
-        let mut made_from = SourceSet::default();
         for input in stage.inputs.values() {
             if let Some(producer) = input.source.stage() {
                 sources.add(Declared, format!("input {}", input.source), &());
-                made_from.0.extend(self.model(producer)?.0);
+                sources.add_through_inputs(&self.model(producer)?);
             }
         }
-        sources.merge(made_from);
 
         let options = &deploy.options;
         let limits = TrafficSettings { hosts: Vec::new(), sticky_header: None, ..options.traffic };

@@ -143,3 +143,19 @@ fn other_data_does_not_free_what_a_trigger_sets() {
         cluster.edit_pipeline("rows@1", "rows@2").push_with(rolled_back).has_live(2);
     }
 }
+
+#[test]
+fn other_parameters_do_not_free_rolled_back_data() {
+    for other in [RATE_OF_TRIGGER, CONFIG_OF_TRIGGER, OTHER_RATE] {
+        for (restored, rolled_back) in [(other, DEFAULTS), (DEFAULTS, other)] {
+            let mut cluster = with_parameters(with_two_dataset_versions());
+            cluster.push_with(restored).edit_pipeline("rows@2", "rows@1");
+            cluster.push_with(rolled_back).has_live(3).roll_back();
+
+            cluster.push_with(restored).has_live(2).says("m-4/gate", ": dataset rows");
+
+            cluster.edit("layers.py", "b").edit_pipeline("rows@1", "rows@2");
+            cluster.push_with(restored).has_live(4);
+        }
+    }
+}

@@ -272,6 +272,14 @@ fn unrelated_change_to_the_producer_of_a_servers_input_is_no_fix() {
 }
 
 #[test]
+fn servers_variable_with_the_name_of_a_suspect_of_its_input_is_no_fix() {
+    let mut cluster = with_input_from_training(false);
+    cluster.edit_pipeline("outputs:", "env: { MODE: a }, outputs:").push().has_live(3).roll_back();
+
+    cluster.edit_pipeline("    code:", "    env: { MODE: b }\n    code:").push().has_live(2);
+}
+
+#[test]
 fn dropped_one_off_parameter_of_a_servers_input_is_no_fix() {
     let mut cluster = with_input_from_training(false);
     cluster.edit("layers.py", "faulty");

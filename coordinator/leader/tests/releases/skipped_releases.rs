@@ -244,6 +244,17 @@ fn skipped_change_that_kept_the_weights_neither_blocks_a_fix_nor_counts_as_one()
 }
 
 #[test]
+fn change_that_kept_the_weights_stays_a_suspect_of_the_server() {
+    let mut cluster = Cluster::new();
+    cluster.edit("train.py", "import layers\nimport codec").train("first").train("faulty");
+    cluster.edit("codec.py", "faulty").push().has_revisions(3).roll_back_to(Some(1));
+
+    cluster.train("fixed").has_revisions(3);
+
+    cluster.edit("codec.py", "fixed").push().has_revisions(4);
+}
+
+#[test]
 fn one_off_parameter_of_a_skipped_release_is_not_new_in_the_next() {
     let with_rate = |run: &mut SubmitRun| drop(run.params.insert("rate".into(), "9".into()));
     let tried = || {

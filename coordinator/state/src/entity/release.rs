@@ -11,8 +11,8 @@ use runyard_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Fingerprint, GateVerdict, ModelRollback, ReleaseSources, Revision, RevisionRef, RunOrigin,
-    SuspectSources,
+    Fingerprint, GateVerdict, ModelRollback, Overrides, ReleaseSources, Revision, RevisionRef,
+    RunOrigin, SuspectSources,
 };
 
 /// Identifies a release by its project, model and number.
@@ -120,9 +120,9 @@ pub(crate) struct RollbackHold {
     pub(crate) server_suspects: SuspectSources,
     /// Whether the hold also covers releases of the model that do not go to this deployment.
     pub(crate) blames_model: bool,
-    /// The files that `-p` or a trigger chose for the rolled-back release. Other runs lack them without any fix.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(crate) chosen_files: BTreeSet<String>,
+    /// What `-p` or a trigger set for the rolled-back release. Other runs differ in that without any fix.
+    #[serde(default)]
+    pub(crate) overrides: Overrides,
 }
 
 /// A reason for which a release needs a person's approval.

@@ -54,6 +54,14 @@ pub struct ReleaseSource {
     pub value: Fingerprint,
 }
 
+impl ReleaseSource {
+    /// Returns the source as that of a server which takes its stage's output. The fingerprint differs, so
+    /// that it is not confused with the server's own file or setting of the same name.
+    fn through_input(&self) -> Self {
+        Self { value: Fingerprint::of(&self.value), ..self.clone() }
+    }
+}
+
 /// The sources of one or more stages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceSet(pub BTreeSet<ReleaseSource>);
@@ -73,18 +81,9 @@ impl SourceSet {
         self.0.insert(ReleaseSource { name: name.into(), kind, value: Fingerprint::of(value) });
     }
 
-    /// Adds the sources of another stage. They get other fingerprints where this set has their name, or a
-    /// setting that changes to the other stage's value would leave no trace.
-    pub fn merge(&mut self, other: Self) {
-        let is_taken = |source: &ReleaseSource| {
-            source.kind == SourceKind::Declared && self.has_name(&source.name)
-        };
-        let (taken, free): (Vec<_>, Vec<_>) = other.0.into_iter().partition(is_taken);
-
-        self.0.extend(free);
-        for source in taken {
-            self.add(source.kind, source.name, &source.value);
-        }
+    /// Adds the sources of the stages that made a server's inputs.
+    pub fn add_through_inputs(&mut self, producers: &Self) {
+        self.0.extend(producers.0.iter().map(ReleaseSource::through_input));
     }
 
     /// Returns whether the sets agree in all that a commit and its data determine.
@@ -192,6 +191,19 @@ impl SuspectSources {
         suspects.added.retain(|source| !names.contains(source.name.as_str()));
         suspects.removed.retain(|name| !names.contains(name.as_str()));
         suspects
+    }
+
+    /// Returns a model's changed sources as a server has them that takes an output of the training.
+    pub(crate) fn through_inputs(&self) -> Self {
+        let added = self.added.iter().map(ReleaseSource::through_input).collect();
+        // The server may have lost a source of the same name, which is no harmless change.
+        Self { added, removed: Vec::new() }
+    }
+
+    /// Returns the suspects that are not files, settings or parameters.
+    pub(crate) fn inputs(&self) -> Self {
+        let added = self.added.iter().filter(|source| source.kind != SourceKind::Declared);
+        Self { added: added.cloned().collect(), removed: Vec::new() }
     }
 
     /// Removes the suspects that `other` has with the same value.

@@ -32,6 +32,12 @@ pub(super) struct Candidate<'a> {
     pub(super) sources: Option<&'a ReleaseSources>,
 }
 
+/// The suspects that a candidate still has, although it differs from the rolled-back release in others.
+enum KeptSuspects {
+    Code(BTreeSet<String>),
+    Inputs(BTreeSet<String>),
+}
+
 impl RollbackHold {
     /// Returns the sources of the candidate's server for the deployment that was rolled back.
     fn server_of<'a>(&self, candidate: Candidate<'a>) -> Option<&'a SourceSet> {
@@ -55,9 +61,9 @@ impl RollbackHold {
                     .is_some_and(|sources| self.model_suspects.are_changed_in(&sources.model)))
     }
 
-    /// Returns the suspected code that the candidate keeps, if it changes only suspected data or has other
-    /// values from `-p` or a trigger. Those change without a commit, so the next run would undo the rollback.
-    fn kept_code(&self, candidate: Candidate<'_>) -> Option<BTreeSet<String>> {
+    /// Returns the suspects that the candidate keeps, if it changes only suspected data or has other values
+    /// from `-p` or a trigger. Those change without a commit, so the next run would undo the rollback.
+    fn kept_suspects(&self, candidate: Candidate<'_>) -> Option<KeptSuspects> {
         let sources = candidate.sources.filter(|_| !self.is_restored_by(candidate))?;
         let server = self.server_of(candidate).map(|server| (&self.server_suspects, server));
         let parts = || [(&self.model_suspects, &sources.model)].into_iter().chain(server);
@@ -66,20 +72,36 @@ impl RollbackHold {
         }
 
         let mut overrides = sources.overrides.clone();
-        overrides.files.extend(self.chosen_files.iter().cloned());
+        overrides.values.extend(self.overrides.values.iter().cloned());
+        overrides.files.extend(self.overrides.files.iter().cloned());
         let has_fix = parts().any(|(suspects, sources)| {
             suspects.without_overrides(&overrides, sources).are_changed_by_code_of(sources)
         });
+        if has_fix {
+            return None;
+        }
 
-        let kept: BTreeSet<String> =
+        let code: BTreeSet<String> =
             parts().flat_map(|(suspects, sources)| suspects.code_kept_by(sources)).collect();
-        (!has_fix && !kept.is_empty()).then_some(kept)
+        if !code.is_empty() {
+            return Some(KeptSuspects::Code(code));
+        }
+
+        let mut inputs = BTreeSet::new();
+        for (suspects, sources) in parts() {
+            let suspected_inputs = suspects.inputs();
+            if suspected_inputs.are_changed_in(sources) {
+                return None;
+            }
+            inputs.extend(suspected_inputs.names().map(str::to_owned));
+        }
+        (!inputs.is_empty()).then_some(KeptSuspects::Inputs(inputs))
     }
 
     /// Returns whether the candidate has no change that could be a fix.
     pub(super) fn keeps_out(&self, candidate: Candidate<'_>) -> bool {
         !self.is_server_changed(candidate) && !self.is_model_changed(candidate)
-            || self.kept_code(candidate).is_some()
+            || self.kept_suspects(candidate).is_some()
     }
 
     fn describe(&self, candidate: Candidate<'_>) -> String {
@@ -87,12 +109,19 @@ impl RollbackHold {
         let ModelRollback { deployment, revision, cause, .. } = rollback;
         let mut suspects: BTreeSet<&str> = self.server_suspects.names().collect();
         let mut finding = "changes none of the suspected sources";
-        let kept_code = self.kept_code(candidate);
-        if let Some(kept_code) = &kept_code {
-            finding = "changes only inputs or overridden parameters, and keeps the suspected code";
-            suspects = kept_code.iter().map(String::as_str).collect();
-        } else if candidate.root != self.root {
-            suspects.extend(self.model_suspects.names());
+        let kept = self.kept_suspects(candidate);
+        match &kept {
+            Some(KeptSuspects::Code(names)) => {
+                finding =
+                    "changes only inputs or overridden parameters, and keeps the suspected code";
+                suspects = names.iter().map(String::as_str).collect();
+            }
+            Some(KeptSuspects::Inputs(names)) => {
+                finding = "changes only overridden parameters, and keeps the suspected inputs";
+                suspects = names.iter().map(String::as_str).collect();
+            }
+            None if candidate.root != self.root => suspects.extend(self.model_suspects.names()),
+            None => {}
         }
 
         let suspect_names =
@@ -258,7 +287,7 @@ impl State {
             blames_model,
             model_suspects,
             server_suspects,
-            chosen_files: self.overrides_of(deployment, Some(bad)).files,
+            overrides: self.overrides_of(deployment, Some(bad)),
         };
         self.narrow_to_own_changes(deployment, bad, good, &mut hold);
         self.releases.rollback_holds.insert_mut(key, Arc::new(hold));

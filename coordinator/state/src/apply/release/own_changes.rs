@@ -68,7 +68,7 @@ impl State {
         let mut all = Suspects::of(hold);
         if let Some(first) = earlier_holds.clone().find(|earlier| earlier.root == hold.root) {
             let harmless = all.model.without(&BTreeSet::from_iter(first.model_suspects.names()));
-            all = all.minus(&Suspects { model: harmless.clone(), server: harmless });
+            all = all.minus(&Suspects { server: harmless.through_inputs(), model: harmless });
         }
         let lasting = self.lasting_suspects(deployment, bad, good, &all);
 
