@@ -159,3 +159,27 @@ fn other_parameters_do_not_free_rolled_back_data() {
         }
     }
 }
+
+#[test]
+fn no_combination_of_parameters_brings_back_a_fault() {
+    let submissions = [DEFAULTS, CONFIG_OF_TRIGGER, OTHER_RATE];
+    let faults: [fn(&mut Cluster) -> &mut Cluster; 3] = [
+        |cluster| cluster.edit("codec.py", "faulty").edit("small.yaml", "layers: 3"),
+        |cluster| cluster.edit("layers.py", "faulty").edit("big.yaml", "layers: 3"),
+        |cluster| cluster.edit("layers.py", "faulty").edit_pipeline("rows@2", "rows@1"),
+    ];
+
+    for add_fault in faults {
+        for restored in submissions {
+            for rolled_back in submissions {
+                let mut cluster = with_parameters(with_two_dataset_versions());
+                add_fault(cluster.push_with(restored));
+                cluster.push_with(rolled_back).has_live(3).roll_back();
+
+                for later in submissions {
+                    cluster.push_with(later).has_live(2);
+                }
+            }
+        }
+    }
+}
