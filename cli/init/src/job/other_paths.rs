@@ -27,13 +27,16 @@ pub(super) fn collect(
             let named = NamedValue::at(program.arguments, index);
             let flag = named.as_ref().map_or("", |named| named.flag.trim_start_matches('-'));
             let value = named.as_ref().map_or(word.text.as_str(), |named| named.value);
-            if flag == "o" || is_output_path_name(flag) {
+            if flag.eq_ignore_ascii_case("o") || is_output_path_name(flag) {
                 outputs.push(normalize(value));
             }
 
-            let is_written = written.iter().any(|output| is_within(&normalize(value), output));
+            let is_written = written.contains(&normalize(value));
             if !(is_output_name(flag) || is_written || is_training && word.is_literal) {
-                job.values.extend(fixed_part(value).map(str::to_owned));
+                // Tools such as `df` and `sed` take absolute paths, or patterns like them, that are no data.
+                let is_script = is_training || program.script.is_some();
+                let path = fixed_part(value).filter(|path| is_script || is_plain_relative(path));
+                job.values.extend(path.map(str::to_owned));
             }
         }
         written.append(&mut outputs);

@@ -245,7 +245,6 @@ fn commands_that_may_not_do_what_was_meant_have_a_gap() {
         ("CUDA_VISIBLE_DEVICES=0 python a.py & CUDA_VISIBLE_DEVICES=1 python b.py", "same GPUs"),
         ("python a.py '&&' python b.py", "gets `&&` as an argument"),
         ("cd ~/work && python a.py", "`cd ~/work` was left out"),
-        ("python train.py && python score.py /srv/holdout", "`/srv/holdout` is outside"),
         ("python train.py ../data/*.csv", "`../data` is outside"),
         ("python a.py & wait", "runs in the background"),
         (
@@ -278,7 +277,8 @@ fn data_that_any_program_of_the_command_reads_becomes_an_input() {
         "&& python score.py --test=holdout; mkdir -p scores",
         "&& python score.py holdout/a.csv -o scores/a.csv --logdir scores",
         "&& python score.py --held-out holdout",
-        "&& python score.py holdout --out scores && python score.py ./scores/a.csv",
+        "&& python score.py holdout --out scores && python score.py ./scores/",
+        "&& python score.py --out holdout && python score.py holdout/*.csv holdout/a.csv",
         "&& python report.py",
         "holdout/*.csv",
     ] {
@@ -288,4 +288,20 @@ fn data_that_any_program_of_the_command_reads_becomes_an_input() {
         let sources = Vec::from_iter(inputs.map(|input| input.source.to_string()));
         assert_eq!(sources, ["file:data", "file:holdout"], "{text}");
     }
+}
+
+#[test]
+fn absolute_paths_of_shell_tools_are_no_gap() {
+    let command = "df -h /tmp; cat /etc/os-release; python train.py | sed -n '/loss/p'";
+    let text = generated(&[("train.py", "")], command).1;
+
+    assert!(!text.contains("outside the stage's directory"), "{text}");
+}
+
+#[test]
+fn absolute_path_of_a_second_script_is_a_gap() {
+    let files = [("train.py", ""), ("score.py", "")];
+    let text = generated(&files, "python train.py && python score.py /srv/holdout").1;
+
+    assert!(text.contains("`/srv/holdout` is outside"), "{text}");
 }
