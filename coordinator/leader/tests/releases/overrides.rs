@@ -132,6 +132,15 @@ fn run_without_the_only_suspected_file_goes_out() {
 }
 
 #[test]
+fn third_file_in_place_of_one_that_a_parameter_chose_goes_out() {
+    let mut cluster = with_parameters(with_unrepeatable_training());
+    cluster.push().push_with(OTHER_CONFIG).has_live(3).roll_back();
+
+    cluster.edit("medium.yaml", "layers: 3").edit_pipeline("small.yaml", "medium.yaml");
+    cluster.push().has_live(4);
+}
+
+#[test]
 fn other_data_does_not_free_what_a_trigger_sets() {
     for (restored, rolled_back) in
         [(DEFAULTS, RATE_OF_TRIGGER), (CONFIG_OF_TRIGGER, CONFIG_OF_TRIGGER)]

@@ -227,10 +227,15 @@ impl SuspectSources {
     }
 
     /// Returns the names of the files, settings and parameters in which `candidate` equals the rolled-back release.
-    pub(crate) fn code_kept_by(&self, candidate: &SourceSet) -> BTreeSet<String> {
+    /// A file that was left unread only because of that release's `overrides` is not among them.
+    pub(crate) fn code_kept_by(
+        &self,
+        candidate: &SourceSet,
+        overrides: &Overrides,
+    ) -> BTreeSet<String> {
         let mut kept = self.clone();
         kept.added.retain(|source| !candidate.differs_in(source));
-        kept.removed.retain(|name| !candidate.has_name(name));
+        kept.removed.retain(|name| !candidate.has_name(name) && !overrides.files.contains(name));
         kept.code_names().map(str::to_owned).collect()
     }
 

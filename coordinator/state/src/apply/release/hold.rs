@@ -81,8 +81,9 @@ impl RollbackHold {
             return None;
         }
 
-        let code: BTreeSet<String> =
-            parts().flat_map(|(suspects, sources)| suspects.code_kept_by(sources)).collect();
+        let code: BTreeSet<String> = parts()
+            .flat_map(|(suspects, sources)| suspects.code_kept_by(sources, &self.overrides))
+            .collect();
         if !code.is_empty() {
             return Some(KeptSuspects::Code(code));
         }
@@ -117,7 +118,8 @@ impl RollbackHold {
                 suspects = names.iter().map(String::as_str).collect();
             }
             Some(KeptSuspects::Inputs(names)) => {
-                finding = "changes only overridden parameters, and keeps the suspected inputs";
+                finding =
+                    "changes only what -p or a trigger can set, and keeps the suspected inputs";
                 suspects = names.iter().map(String::as_str).collect();
             }
             None if candidate.root != self.root => suspects.extend(self.model_suspects.names()),
