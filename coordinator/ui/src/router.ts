@@ -6,7 +6,12 @@ import { createStore, useStore } from "./store";
 export { href, links, runOf, type Route, type RouteParams } from "./routes";
 
 const routeStore = createStore(parseRoute(location.hash));
-addEventListener("hashchange", () => routeStore.set(parseRoute(location.hash)));
+/** Differs from `location.hash` between a click on a link and its `hashchange` event. */
+let shownHash = location.hash;
+addEventListener("hashchange", () => {
+  shownHash = location.hash;
+  routeStore.set(parseRoute(shownHash));
+});
 
 export function useRoute(): Route {
   return useStore(routeStore);
@@ -17,6 +22,7 @@ export function navigate(to: string, { replace = false } = {}): void {
   // The screen is updated first, because Safari throws if the history changes too often.
   routeStore.set(parseRoute(to));
   history[replace ? "replaceState" : "pushState"](null, "", to);
+  shownHash = location.hash;
 }
 
 /** Returns the current address with some parameters changed or, if `undefined`, removed. */
@@ -25,8 +31,9 @@ export function hrefWith(changes: RouteParams): string {
   return href(screen, name, { ...Object.fromEntries(params), ...changes });
 }
 
+/** Changes parameters of the current screen, unless it is being left: that would undo the navigation. */
 export function setParams(changes: RouteParams): void {
-  navigate(hrefWith(changes), { replace: true });
+  if (location.hash === shownHash) navigate(hrefWith(changes), { replace: true });
 }
 
 /** Like `useState`, but kept in the URL. The default value is left out of it. */

@@ -69,7 +69,10 @@ pub(super) fn check_logs(ui: &mut WebUi, run: &str) {
     let log = ui.value(&format!("{download}.then((response) => response.text())"));
     assert!(log.as_str().is_some_and(|log| log.contains("step 300\n")), "{log}");
 
-    ui.go(&format!("/runs/{run}?tab=logs&task=train[0].2&line=104-105"));
+    // A screen can change a parameter, as a search result does, just after a link was followed.
+    let link = json!(format!("/runs/{run}?tab=logs&task=train[0].2&line=104-105"));
+    let timestamps = "document.querySelector('.log-toolbar [aria-pressed=true]')";
+    ui.value(&format!("location.hash = {link}; {timestamps}.click()"));
     ui.wait_for_texts(".log-row.selected .log-text", &["step 100", "step 101"]);
     wait_for_line(ui, 104, "step 100");
     ui.click_text(".log-number", "106");
