@@ -29,20 +29,15 @@ stages:
 "#;
 
 /// Runs a `cache` subcommand and returns the only node's entries of `kind`, including what was
-/// pruned.
+/// pruned. It waits for the agent, which reconnects after a restart to report its container engine.
 fn kept(cluster: &Cluster, verb: &[&str], kind: &str) -> Vec<Value> {
-    let said = cluster.cli(cluster.root(), &[&["cache"], verb, &["-o", "json"]].concat()).exits(0);
-    let items = said.json()["items"][0]["items"].as_array().cloned().unwrap_or_default();
-    items.into_iter().filter(|item| item["kind"] == kind).collect()
-}
-
-/// Restarts the killed agent and waits until it responds.
-fn start_again(cluster: &mut Cluster) {
-    cluster.start("node-1");
-    wait_for("the next agent to answer", OVER, || {
-        let said = cluster.cli(cluster.root(), &["cache", "ls"]);
-        if said.code == Some(0) { Ok(()) } else { Err(said.to_string()) }
+    let report = wait_for("the agent to answer", OVER, || {
+        let said = cluster.cli(cluster.root(), &[&["cache"], verb, &["-o", "json"]].concat());
+        if said.code == Some(0) { Ok(said.json()) } else { Err(said.to_string()) }
     });
+
+    let items = report["items"][0]["items"].as_array().cloned().unwrap_or_default();
+    items.into_iter().filter(|item| item["kind"] == kind).collect()
 }
 
 /// Returns the paths of a directory's entries.
@@ -71,7 +66,7 @@ fn agent_cache_is_pruned_remotely_and_by_age_but_keeps_entries_in_use() {
 
     // A restarted agent knows which entries its adopted workers need.
     cluster.kill("node-1");
-    start_again(&mut cluster);
+    cluster.start("node-1");
     let needed = |item: &Value| item["held_by"].as_str().unwrap_or_default().contains(&held);
     let all = kept(&cluster, &["ls"], "environment");
     assert_eq!((all.len(), all.iter().filter(|item| needed(item)).count()), (2, 1), "{all:?}");
@@ -84,7 +79,7 @@ fn agent_cache_is_pruned_remotely_and_by_age_but_keeps_entries_in_use() {
         all,
         "all are newer"
     );
-    cluster.cli(cluster.root(), &["cache", "prune", "--yes", "--node", "node-1"]).exits(0);
+    kept(&cluster, &["prune", "--yes", "--node", "node-1"], "environment");
     let left = kept(&cluster, &["ls"], "environment");
     assert!(left.len() == 1 && needed(&left[0]), "{left:?}");
 
@@ -106,7 +101,7 @@ fn agent_cache_is_pruned_remotely_and_by_age_but_keeps_entries_in_use() {
     let objects =
         entries(cluster.agent_dir("node-1").join("cache/files/objects")).flat_map(entries);
     objects.for_each(|file| age(file, 2));
-    start_again(&mut cluster);
+    cluster.start("node-1");
     wait_for("only what is needed to be left", OVER, || {
         match ["environment", "files"].map(|kind| kept(&cluster, &["ls"], kind)).concat().as_slice()
         {
