@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use runyard_transport::{connect_agent, limits, task};
+use runyard_transport::{connect_agent, limits, raise_descriptor_limit, task};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -72,6 +72,9 @@ async fn a38_half_open_handshake_flood_does_not_lock_out_agents() {
 /// Simulates a fleet behind one NAT that has lost its leader.
 #[tokio::test]
 async fn a38_hundreds_of_agents_reconnect_at_once_from_one_address() {
+    // Both ends of all connections are in this process, which is more than the usual limit of 1,024 files.
+    raise_descriptor_limit();
+
     let group = Group::start().await;
     let (agent, addresses) = (group.agent("gpu-7"), group.addresses());
     let back = (0..5 * limits::HALF_OPEN_PER_IP_MAX).map(|_| connect_agent(&addresses, &agent));
