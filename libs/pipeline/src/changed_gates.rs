@@ -21,9 +21,10 @@ impl Pipeline {
     /// Returns the gates that were added, removed or changed since `base`, sorted by name.
     ///
     /// A gate has also changed if the `if:` or `needs` of the gate or of a stage upstream differs,
-    /// or a parameter or a sweep's metric that such an `if:` reads, or the `results:`, `evaluates:`
-    /// or matrix values of its evaluation, or the default or a trigger's value of a parameter that
-    /// chooses the version of its test data. A stage whose approval was weakened counts as a changed gate.
+    /// or a parameter or a sweep's metric that such an `if:` reads, or the `results:`, `evaluates:`,
+    /// `test:` or matrix values of its evaluations, or the command or inputs of its baseline stage, or
+    /// the default or a trigger's value of a parameter that `test:` names or that chooses the version
+    /// of its test data. A stage whose approval was weakened counts as a changed gate.
     /// So does an `overlap:` that was removed or weakened, under a name such as `train.overlap`.
     pub fn changed_gates(&self, base: &Pipeline) -> Vec<StageName> {
         // Stages are in topological order, so one pass carries a change downstream.
@@ -77,15 +78,26 @@ impl Pipeline {
             [self, base].map(|pipeline| pipeline.stage(gate.as_str()).map(|stage| &stage.kind));
         let [Some(StageKind::Gate(new)), Some(StageKind::Gate(old))] = kinds else { return false };
 
-        // A gate's `results` names its evaluation stage, whose `evaluates` names the model inputs.
-        let evaluation_name = new.results.as_str();
-        let evaluations = [self, base].map(|pipeline| pipeline.stage(evaluation_name));
+        let has_same_baseline = new.against_results.as_ref().is_none_or(|name| {
+            let [new, old] = [self, base].map(|pipeline| {
+                pipeline.stage(name.as_str()).map(|stage| (&stage.run, &stage.inputs))
+            });
+            new == old
+        });
+        new == old
+            && has_same_baseline
+            && new.evaluations().all(|name| self.has_same_evaluation(base, name))
+    }
+
+    /// Returns whether the evaluation declares the same models, test and results in `base`.
+    fn has_same_evaluation(&self, base: &Pipeline, name: &StageName) -> bool {
+        let evaluations = [self, base].map(|pipeline| pipeline.stage(name.as_str()));
         let [Some(new_evaluation), Some(old_evaluation)] = evaluations else { return false };
         let [new_matrix, old_matrix] = [new_evaluation, old_evaluation]
             .map(|stage| stage.matrix.as_ref().map(|matrix| (&matrix.axes, &matrix.exclude)));
 
-        new == old
-            && new_matrix == old_matrix
+        new_matrix == old_matrix
+            && new_evaluation.test == old_evaluation.test
             && new_evaluation.results == old_evaluation.results
             && new_evaluation.evaluates == old_evaluation.evaluates
             && new_evaluation
@@ -95,8 +107,9 @@ impl Pipeline {
             && self.test_data_params(new_evaluation) == base.test_data_params(old_evaluation)
     }
 
-    /// Returns the parameters that choose versions for `evaluation` and the stages that make its data.
-    /// A pull request's run cannot show their changes, because it gets the base branch's trigger.
+    /// Returns the parameters under `test:`, and those that choose versions for `evaluation` and the
+    /// stages that make its data. A pull request's run cannot show their changes, because it gets the
+    /// base branch's trigger.
     fn test_data_params<'a>(
         &'a self,
         evaluation: &'a Stage,
@@ -109,6 +122,7 @@ impl Pipeline {
 
         let stages = self.stages.iter().filter(|stage| producers.contains(&stage.name));
         let names = stages.chain([evaluation]).flat_map(|stage| &stage.chosen_by.versions);
+        let names = names.chain(evaluation.test_params());
         names.map(|name| (name, self.declared_values(name))).collect()
     }
 

@@ -20,6 +20,7 @@ mod secrets;
 mod seeds;
 mod sizes;
 mod sweeps;
+mod test_definitions;
 mod variables;
 
 use runyard_types::PipelineName;
@@ -36,6 +37,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     expressions::check(cx, &mut draft);
     links::check(cx, &draft);
     gates::check(cx, &draft);
+    test_definitions::check(cx, &draft);
     pull_request_params::check(cx, &draft);
     args::check(cx, &draft);
     collisions::check(cx, &draft);

@@ -55,8 +55,8 @@ codes! {
     MissingKey = "RY0107", "missing key",
         "A required key is missing. The error points to the incomplete section and says what to add.";
     UnsupportedVersion = "RY0108", "unsupported version",
-        "`version` specifies the file format. This release reads versions 1 and 2. Use `version: 2` in new \
-         files; `runyard validate --upgrade` converts a version 1 file and lists what changes.";
+        "`version` specifies the file format. This release reads versions 1 to 3. Use `version: 3` in new \
+         files; `runyard validate --upgrade --to 3` converts an older file and lists what changes.";
     BadName = "RY0109", "invalid name",
         "A name must have 1 to 63 characters from `a-z 0-9 . _ -`, begin and end with a letter or digit, \
          and not contain `..`. These rules prevent lookalike names. A stage name cannot contain `.` at all, \
@@ -88,7 +88,8 @@ codes! {
          These paths are relative to the repository's root. Quote a pattern that starts with `*` or `!`.";
     MissingFile = "RY0116", "file not found",
         "The pipeline refers to a file that does not exist: a requirements file, a file of warm-up \
-         requests, or data for an input. The CLI checks for these files before anything runs. Paths are \
+         requests, a file under `test.files`, or data for an input. \
+         The CLI checks for these files before anything runs. Paths are \
          relative to the pipeline file. `validate` only warns about a missing `file:` input, because data \
          that git does not track is absent from a fresh clone.";
     BadImage = "RY0117", "invalid image name",
@@ -147,7 +148,8 @@ codes! {
     WrongStage = "RY0208", "wrong kind of stage",
         "A gate checks the results of an evaluation stage, and can only promote a model that this stage \
          evaluated. To compare with another model, the evaluation must declare its model under \
-         `evaluates:`, so that it can be rerun on the other model.";
+         `evaluates:`, so that it can be rerun on the other model. `against: { results: STAGE }` must name \
+         another evaluation stage.";
     NoStages = "RY0209", "no stages",
         "A pipeline must define at least one stage under `stages:`, such as `stages: { train: { run: python \
          train.py } }`.";
@@ -187,6 +189,10 @@ codes! {
          outputs reach an evaluation. These stages cannot be sweeps or exclusive, and must agree on the \
          number of seeds. An evaluation that only `needs` the training runs once, so its gate judges \
          one model.";
+    BadTest = "RY0217", "invalid `test`",
+        "`test:` names the parts of an evaluation that the champion gets from the new run: `inputs` of that \
+         stage, `files` of the code snapshot, and `params` of the pipeline. It needs at least one of them. \
+         Everything else counts as the model, as does the input under `evaluates:`.";
     ExpressionSyntax = "RY0301", "invalid expression",
         "Expressions are a small subset of CEL, such as `params.lr < 0.1 && git.branch == \"main\"` or \
          `train.metrics[\"val/acc\"] >= 0.9`. They also support `size`, `startsWith`, `endsWith`, \
@@ -284,6 +290,17 @@ codes! {
         "A captured dataset gets a new version in every period with traffic or labels, by default once an \
          hour, and a trigger without conditions starts a run for each. Give it `min-new-rows`, \
          `min-new-labels` or `cool-down`, as in `dataset: [{ name: traffic, min-new-labels: 500 }]`.";
+    TestUndeclared = "RY0515", "comparison without `test`",
+        "Without `test:`, a gate runs the champion's weights with the candidate's code, environment, \
+         parameters and inputs. After a change to the preprocessing, the prompt or the architecture, that \
+         is not the model that was released.\n\nName the test data and the scoring code in the evaluation, \
+         as in `test: { inputs: [data], files: [score.py] }`. The champion then gets only these from the \
+         new run, and everything else from its release. Files of version 1 or 2 do not get this warning.";
+    TestInputFromStage = "RY0516", "test input comes from a stage",
+        "Earlier stages never run again for the champion, so it gets this input as the candidate's run made \
+         it. If that stage scales, encodes or tokenizes the examples for the candidate, the champion is \
+         scored on features that it was not trained on. Pass raw examples, and compute the features in the \
+         evaluation. Ignore this warning if the stage only fetches or splits data.";
     FailureIgnored = "RY0601", "version 1 ignores a failed command",
         "Version 1 runs `run:` with `/bin/sh -c`, so only the last command of the script or of a pipe decides \
          the result. A stage whose training crashed can succeed and be cached. Version 2 uses `bash -eo \

@@ -72,13 +72,13 @@ pub use model::{
     CheckLimit, ColumnType, DataCheck, DatasetAt, DatasetRef, HubRepoKind, RegisterAs,
     RemoteSource, RemoteSourceError, ValueRange, VersionRefError,
 };
-pub use model::{ChoosingParams, Sibling};
+pub use model::{ChoosingParams, Sibling, TestDefinition};
 pub use model::{DriftBaseline, DriftCheck, ReferenceSlot};
 pub use model::{OverlapCheck, OverlapMatch, OverlapSide};
 pub use model::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
 pub use model::{RowSelector, RowSpan, SelectedRows, TriggerConditions};
 pub use params::ParamError;
-pub use parse::{Parsed, missing_secrets, parse, parse_with_params};
+pub use parse::{Parsed, missing_secrets, missing_test_files, parse, parse_with_params};
 pub use patterns::{PathPatterns, PatternDialect, PatternError};
 pub use read::METHODS;
 pub use schema::schema;
@@ -91,5 +91,7 @@ pub use trigger_filters::{any_path_matches, check_pattern, matches_patterns, ski
 pub use trigger_warnings::{
     PushGroup, TriggerWarning, is_pipeline_file_name, unmatched_trigger_paths,
 };
-pub use upgrade::{ChangeTopic, StageChange, UpgradedFile, upgrade, version_1_warnings};
+pub use upgrade::{
+    ChangeTopic, StageChange, UpgradedFile, upgrade, upgrade_to, version_1_warnings,
+};
 pub use wandb::{WandbSweep, convert_wandb_sweep};

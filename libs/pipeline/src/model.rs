@@ -22,6 +22,7 @@ mod search_space;
 mod secret;
 mod seeds;
 mod stage;
+mod test_definition;
 mod triggers;
 mod tune;
 
@@ -54,6 +55,7 @@ pub use stage::{
     Args, ErrorRows, Matrix, Missing, Priority, Python, PythonSource, Results, Retry, RetryOn,
     ShellHost, Stage, StageKind,
 };
+pub use test_definition::TestDefinition;
 pub use triggers::{
     Checkout, Concurrency, Forks, IfRunning, Missed, PullRequestTrigger, PushTrigger, Schedule,
     Start, TriggerConditions, Triggers,

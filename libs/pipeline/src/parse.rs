@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check;
 use crate::codes::Code;
-use crate::diagnostic::{Diagnostic, Label, SourceFile};
+use crate::diagnostic::{Diagnostic, Label, SourceFile, excerpt};
 use crate::imports::load_files;
 use crate::lookalikes;
-use crate::model::{Pipeline, SecretName};
-use crate::read::{self, ReadContext};
+use crate::model::{Pipeline, SecretName, Stage};
+use crate::read::{self, PipelineDraft, ReadContext, StagePart};
+use crate::snapshot_paths::matches_no_file;
 
 /// A successfully parsed pipeline file.
 #[derive(Debug, Clone, PartialEq)]
@@ -92,9 +93,7 @@ pub fn missing_secrets(
     source: &str,
     missing: &BTreeSet<SecretName>,
 ) -> Vec<Diagnostic> {
-    let mut first_pass = ReadContext::new(SourceFile::new(file_name, source));
-    let Some(trees) = load_files(&mut first_pass) else { return Vec::new() };
-    let draft = read::read_root(&mut first_pass, &trees);
+    let draft = read_draft(file_name, source);
 
     let mut cx = ReadContext::new(SourceFile::new(file_name, source));
     let mut secret_spans = draft.notify_secrets;
@@ -104,4 +103,40 @@ pub fn missing_secrets(
         cx.help(format!("a project admin can set it with `runyard secrets set {name}`"));
     }
     cx.finish()
+}
+
+/// Returns an error for each pattern under the `test.files` of `stages` that matches none of `paths`,
+/// the files of the code snapshot. The file that was meant would otherwise count as part of the model.
+pub fn missing_test_files<'s>(
+    file_name: &str,
+    source: &str,
+    stages: impl IntoIterator<Item = &'s Stage>,
+    paths: &[&str],
+) -> Vec<Diagnostic> {
+    let tests = stages.into_iter().filter_map(|stage| stage.test.as_ref());
+    let mut patterns: BTreeSet<_> = tests.flat_map(|test| &test.files).collect();
+    patterns.retain(|pattern| matches_no_file(pattern, paths));
+    if patterns.is_empty() {
+        return Vec::new();
+    }
+
+    let draft = read_draft(file_name, source);
+    let mut cx = ReadContext::new(SourceFile::new(file_name, source));
+    for pattern in patterns {
+        let part = StagePart::TestFile(pattern.clone());
+        let span = draft.stages.iter().find_map(|stage| stage.spans.get(&part).cloned());
+        let message =
+            format!("`{}` in `test.files` matches no file of the code snapshot", excerpt(pattern));
+        cx.error(Code::MissingFile, &span.unwrap_or_default(), message);
+        cx.help(
+            "correct the pattern or the ignore rules; name an input under `test.inputs` instead",
+        );
+    }
+    cx.finish()
+}
+
+/// Reads a valid file again, for the locations of its values.
+fn read_draft(file_name: &str, source: &str) -> PipelineDraft {
+    let mut cx = ReadContext::new(SourceFile::new(file_name, source));
+    load_files(&mut cx).map(|trees| read::read_root(&mut cx, &trees)).unwrap_or_default()
 }

@@ -250,6 +250,7 @@ fn built_in_stage(
         shell: None,
         inputs: BTreeMap::new(),
         evaluates: BTreeSet::new(),
+        test: None,
         overlap: Vec::new(),
         outputs: output.into_iter().collect(),
         resources,

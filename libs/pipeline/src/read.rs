@@ -39,6 +39,7 @@ mod secrets;
 mod seeds;
 mod shell;
 mod stage;
+mod test_definition;
 mod top_trials;
 mod triggers;
 mod tune;

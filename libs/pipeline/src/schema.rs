@@ -133,7 +133,7 @@ pub(crate) struct ParamReference(#[schemars(regex(pattern = r"\$\{\{ *params\.")
 #[derive(JsonSchema)]
 #[schemars(transparent)]
 #[expect(dead_code, reason = "only used to generate the schema")]
-pub(crate) struct Version(#[schemars(range(min = 1, max = 2))] u32);
+pub(crate) struct Version(#[schemars(range(min = 1, max = 3))] u32);
 
 schema_alternatives! {
     /// A string or a list of strings.
@@ -207,7 +207,7 @@ schema_maps! {
     }
     /// A Runyard pipeline.
     struct File {
-        /// The version of the file format: 2, or 1 to keep the behaviour of older files.
+        /// The version of the file format: 3, or 1 or 2 to keep the behaviour of older files.
         version: Version,
         /// The pipeline's name. Runs are named NAME-1, NAME-2 and so on.
         name: NameText,
@@ -391,6 +391,9 @@ schema_maps! {
         inputs: Option<BTreeMap<String, InputOr>>,
         /// The model inputs under evaluation, for which a gate may substitute another model.
         evaluates: Option<BTreeMap<String, InputOr>>,
+        /// The parts of the evaluation that are the test; everything else counts as the model.
+        /// Requires `evaluates`. Default: a baseline model runs with this run's code and inputs.
+        test: Option<gate::Test>,
         /// Stops the stage if too many test rows are also in the training data.
         overlap: Option<Overlaps>,
         /// The files and directories that the stage produces, by name. A missing output fails the

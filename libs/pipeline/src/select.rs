@@ -38,7 +38,7 @@ pub(crate) fn data_dependencies(stage: &Stage) -> BTreeSet<StageName> {
     let mut dependencies: BTreeSet<_> =
         stage.inputs.values().filter_map(|input| input.source.stage()).cloned().collect();
     if let StageKind::Gate(gate) = &stage.kind {
-        dependencies.insert(gate.results.clone());
+        dependencies.extend(gate.evaluations().cloned());
         dependencies.extend(gate.promote.as_ref().map(|promote| promote.stage.clone()));
     }
 

@@ -10,11 +10,13 @@ use crate::script::{self, InvokedFile, interpreter_name, is_shell, shebang};
 /// Returns the `code:` patterns of `stage` that match none of `paths`, the files of the snapshot.
 /// As in the cache key, a pattern that names a directory matches the files below it.
 pub fn unmatched_code_patterns<'a>(stage: &'a Stage, paths: &[&str]) -> Vec<&'a str> {
-    let is_unmatched = |pattern: &&str| {
-        let matcher = PathPatterns::lenient(PatternDialect::Code, &[pattern]);
-        !paths.iter().any(|path| matcher.matches(path))
-    };
-    stage.code.iter().map(String::as_str).filter(is_unmatched).collect()
+    stage.code.iter().map(String::as_str).filter(|it| matches_no_file(it, paths)).collect()
+}
+
+/// Returns whether a pattern of `code:` or `test.files` matches none of `paths`.
+pub(crate) fn matches_no_file(pattern: &str, paths: &[&str]) -> bool {
+    let matcher = PathPatterns::lenient(PatternDialect::Code, &[pattern]);
+    !paths.iter().any(|path| matcher.matches(path))
 }
 
 /// Returns the stage's output paths and patterns, results globs and checkpoint path, sorted and

@@ -1,5 +1,5 @@
-//! Upgrades from version 1 of the file format to version 2: warnings about faults that version 2
-//! fixes, and the rewrite of a file with the list of what changes.
+//! Upgrades to a newer version of the file format: warnings about faults of version 1, and the rewrite
+//! of a file with the list of what changes.
 
 mod changes;
 mod gpu_models;
@@ -7,5 +7,5 @@ mod rewrite;
 mod warnings;
 
 pub use changes::{ChangeTopic, StageChange};
-pub use rewrite::{UpgradedFile, upgrade};
+pub use rewrite::{UpgradedFile, upgrade, upgrade_to};
 pub use warnings::version_1_warnings;

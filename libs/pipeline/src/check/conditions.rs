@@ -122,10 +122,11 @@ impl CheckInGate<'_> {
 
         let is_mean = self.check.stat == "mean";
         // Aggregate metrics use no method, and `if-none: absolute` lets a first model skip margins.
-        let must_compare = self.check.margin.is_some()
-            && (self.gate.against.as_ref()).is_some_and(|against| {
+        let always_has_baseline = self.gate.against_results.is_some()
+            || (self.gate.against.as_ref()).is_some_and(|against| {
                 against.if_none == IfNone::Block || against.anchor.is_some()
             });
+        let must_compare = self.check.margin.is_some() && always_has_baseline;
         let has_rows = must_compare
             || !self.results.columns.is_empty()
             || self.files_end_with(ROW_FILE_SUFFIXES);

@@ -3,6 +3,10 @@
 //! `against` names the baseline model. With `IfNone::Absolute`, a gate whose baseline does not
 //! exist yet relies on the checks that need none.
 
+use std::ops::Range;
+
+use runyard_types::StageName;
+
 use super::{conditions, metrics};
 use crate::codes::Code;
 use crate::model::{Against, Check, Gate, IfNone, OnFail, Source, StageKind};
@@ -13,31 +17,79 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
         let StageKind::Gate(gate) = &stage.stage.kind else { continue };
         metrics::check(cx, stage, gate);
 
-        let Some(evaluation) =
-            draft.stages.iter().find(|candidate| candidate.stage.name == gate.results)
-        else {
-            continue;
-        };
-        if evaluation.stage.kind != StageKind::Evaluation {
-            let message = format!(
-                "`{}` is a {} stage, which has no results",
-                gate.results,
-                evaluation.stage.kind.noun()
-            );
-            cx.error(Code::WrongStage, &stage.span_of(&StagePart::GateResults), message);
-            cx.related(&evaluation.span, "stage defined here");
-            cx.help("declare its results file: `results: rows.csv`");
-            continue;
+        if let Some(baseline) = &gate.against_results {
+            check_baseline_stage(cx, draft, stage, gate, baseline);
         }
+        let span = stage.span_of(&StagePart::GateResults);
+        let Some(evaluation) = find_evaluation(cx, draft, &gate.results, &span) else { continue };
 
         if let Some(against) = &gate.against {
             check_evaluation_comparable(cx, stage, evaluation, against);
             check_first_model_testable(cx, stage, gate, against);
+            if cx.file_version >= 3 && evaluation.stage.lacks_test_for(gate) {
+                warn_of_missing_test(cx, stage, evaluation, against);
+            }
         }
         conditions::check(cx, stage, gate, &evaluation.stage.results.clone().unwrap_or_default());
         check_promoted_model(cx, stage, evaluation, gate);
         reject_matrix_model_gate(cx, draft, stage, evaluation, gate);
     }
+}
+
+/// Returns the evaluation that a gate names at `span`, and reports a stage of another kind. An unknown
+/// stage has already been reported.
+fn find_evaluation<'d>(
+    cx: &mut ReadContext<'_>,
+    draft: &'d PipelineDraft,
+    name: &StageName,
+    span: &Range<usize>,
+) -> Option<&'d StageDraft> {
+    let found = draft.stages.iter().find(|candidate| candidate.stage.name == *name)?;
+    if found.stage.kind == StageKind::Evaluation {
+        return Some(found);
+    }
+
+    let message = format!("`{name}` is a {} stage, which has no results", found.stage.kind.noun());
+    cx.error(Code::WrongStage, span, message);
+    cx.related(&found.span, "stage defined here");
+    cx.help("declare its results file: `results: rows.csv`");
+    None
+}
+
+/// Checks that `against: { results }` names an evaluation other than the gate's own.
+fn check_baseline_stage(
+    cx: &mut ReadContext<'_>,
+    draft: &PipelineDraft,
+    stage: &StageDraft,
+    gate: &Gate,
+    baseline: &StageName,
+) {
+    let span = stage.span_of(&StagePart::Against);
+    if *baseline == gate.results {
+        cx.error(Code::WrongStage, &span, format!("the gate compares `{baseline}` with itself"));
+        cx.help("name another evaluation, which scores the baseline on the same examples");
+    } else {
+        find_evaluation(cx, draft, baseline, &span);
+    }
+}
+
+fn warn_of_missing_test(
+    cx: &mut ReadContext<'_>,
+    stage: &StageDraft,
+    evaluation: &StageDraft,
+    against: &Against,
+) {
+    let name = &evaluation.stage.name;
+    let message = format!(
+        "`{name}` has no `test`, so it would score `{}` with the candidate's code and inputs",
+        against.model
+    );
+    cx.warn(Code::TestUndeclared, &stage.span_of(&StagePart::Against), message);
+    cx.related(&evaluation.span, "evaluation defined here");
+    cx.help(format!(
+        "name the test data and the scoring code in `{name}`, as in `test: {{ inputs: [data], files: \
+         [score.py] }}`"
+    ));
 }
 
 /// Checks that the evaluation can be rerun with the baseline model substituted for the one it

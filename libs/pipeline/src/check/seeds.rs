@@ -78,7 +78,7 @@ fn stages_leading_to_evaluations(stages: &[&StageDraft]) -> BTreeSet<StageName> 
     let mut found = BTreeSet::new();
     for StageDraft { stage, .. } in stages.iter().rev() {
         if let StageKind::Gate(gate) = &stage.kind {
-            found.insert(gate.results.clone());
+            found.extend(gate.evaluations().cloned());
         } else if stage.run.is_some()
             && (!stage.evaluates.is_empty() || found.contains(&stage.name))
         {
@@ -165,15 +165,14 @@ fn warn_about_gates_of_one_seed(
             continue;
         };
 
-        if let Some(seeded) = runs_after.get(&gate.results)
-            && !counts.contains_key(&gate.results)
-        {
+        let sides = gate.evaluations().zip([StagePart::GateResults, StagePart::Against]);
+        for (evaluation, part) in sides.filter(|(name, _)| !counts.contains_key(*name)) {
+            let Some(seeded) = runs_after.get(evaluation) else { continue };
             let message = format!(
-                "the gate judges only one model, because `{}` uses no output of the seeds of \
-                 `{seeded}`",
-                gate.results
+                "the gate judges only one model, because `{evaluation}` uses no output of the seeds \
+                 of `{seeded}`"
             );
-            cx.warn(Code::Seeds, &draft.span_of(&StagePart::GateResults), message);
+            cx.warn(Code::Seeds, &draft.span_of(&part), message);
             cx.help(format!(
                 "pass the model as an output: `evaluates: {{ model: {seeded}.model }}`"
             ));

@@ -90,6 +90,7 @@ fn is_overridden(stage: &Stage, name: &Name) -> bool {
 struct ParameterUsage<'s> {
     appends_all_params: bool,
     in_expressions: BTreeSet<String>,
+    in_test: BTreeSet<&'s Name>,
     variables: BTreeSet<&'s str>,
 }
 
@@ -106,12 +107,14 @@ impl<'s> ParameterUsage<'s> {
         let only_expansions = false;
         let command = stage.command().unwrap_or_default();
         let variables = mentioned_variables(command, only_expansions).collect();
-        Self { appends_all_params: stage.args.is_some(), in_expressions, variables }
+        let in_test = stage.test_params().collect();
+        Self { appends_all_params: stage.args.is_some(), in_expressions, in_test, variables }
     }
 
     fn includes(&self, name: &Name, variable: &str) -> bool {
         self.appends_all_params
             || self.in_expressions.contains(name.as_str())
+            || self.in_test.contains(name)
             || self.variables.contains(variable)
     }
 }

@@ -14,6 +14,9 @@ pub struct Gate {
     pub results: StageName,
     #[serde(default)]
     pub against: Option<Against>,
+    /// Another evaluation of the same run, whose results are the baseline. Excludes `against`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub against_results: Option<StageName>,
     /// The checks by name; never empty.
     pub checks: BTreeMap<Name, Check>,
     /// The multiple-comparison correction.
@@ -26,6 +29,13 @@ pub struct Gate {
     /// The only columns that the Markdown report shows beside the worst examples.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub show: Vec<String>,
+}
+
+impl Gate {
+    /// Returns the stages whose results the gate reads: the candidate's, then the baseline's.
+    pub fn evaluations(&self) -> impl Iterator<Item = &StageName> {
+        std::iter::once(&self.results).chain(&self.against_results)
+    }
 }
 
 /// The model that a candidate is compared with.

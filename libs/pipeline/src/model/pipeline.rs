@@ -29,7 +29,13 @@ pub struct Pipeline {
 
 impl Pipeline {
     /// The newest file format version that this release reads.
-    pub const LATEST_VERSION: u32 = 2;
+    pub const LATEST_VERSION: u32 = 3;
+
+    /// Returns the version whose rules run the stages, 1 or 2, for cache keys, release sources and
+    /// agents. The parser turns what later versions change into explicit settings.
+    pub fn execution_version(&self) -> u32 {
+        self.version.min(2)
+    }
 
     /// Returns the stage with the given name.
     pub fn stage(&self, name: &str) -> Option<&Stage> {

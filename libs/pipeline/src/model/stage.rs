@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{
     ApproverRole, Checkpoint, ChoosingParams, Deploy, Gate, Hang, Idle, Input, Output,
-    OverlapCheck, Preparation, SecretName, Sibling, Tune,
+    OverlapCheck, Preparation, SecretName, Sibling, TestDefinition, Tune,
 };
 
 /// The kind of a stage, inferred from the keys that it has.
@@ -62,6 +62,9 @@ pub struct Stage {
     /// The inputs for which another model may be substituted. A subset of `inputs`.
     #[serde(default)]
     pub evaluates: BTreeSet<Name>,
+    /// The parts of the evaluation that are the test. Only on a stage with `evaluates`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test: Option<TestDefinition>,
     /// The comparisons of training and test rows that must pass before the stage starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overlap: Vec<OverlapCheck>,
@@ -340,5 +343,15 @@ impl Stage {
             StageKind::Deploy(deploy) => Some(&deploy.run),
             StageKind::Task | StageKind::Evaluation | StageKind::Gate(_) => self.run.as_deref(),
         }
+    }
+
+    /// Returns the parameters under `test:`.
+    pub(crate) fn test_params(&self) -> impl Iterator<Item = &Name> {
+        self.test.iter().flat_map(|test| &test.params)
+    }
+
+    /// Returns whether `gate` puts another model into this evaluation, which has no `test:`.
+    pub(crate) fn lacks_test_for(&self, gate: &Gate) -> bool {
+        gate.against.is_some() && self.evaluates.len() == 1 && self.test.is_none()
     }
 }

@@ -73,8 +73,14 @@ pub(crate) enum StagePart {
     Tune,
     Seeds,
     Hyperparameter(Name),
+    /// An item of `test.inputs`.
+    TestInput(Name),
+    /// An item of `test.files`.
+    TestFile(String),
+    /// An item of `test.params`.
+    TestParam(Name),
     GateResults,
-    /// A gate's `against:`, the model that it compares with.
+    /// A gate's `against:`, the model or the evaluation that it compares with.
     Against,
     Promote,
     Checks,

@@ -10,7 +10,7 @@ use crate::model::{
     Against, Anchor, Check, Correction, Gate, IfNone, Inconclusive, ModelAt, ModelRef, OnFail,
     Promote,
 };
-use crate::read::context::{MapShape, ReadContext};
+use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::data::{read_model_ref, read_output_ref};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::gate_check::{read_check, read_margin};
@@ -28,6 +28,12 @@ const ANCHOR: MapShape = MapShape::new("`anchor`", schema::gate::Anchor::KEYS);
 
 const PROMOTE: MapShape = MapShape::new("`promote`", schema::gate::Promote::KEYS);
 
+/// What `against:` names.
+enum Baseline {
+    Model(Against),
+    Stage(StageName),
+}
+
 /// Parses `gate:`.
 pub(crate) fn read_gate(
     cx: &mut ReadContext<'_>,
@@ -37,25 +43,21 @@ pub(crate) fn read_gate(
     let fields = cx.fields(node, &GATE)?;
     let results = fields.require(cx, "results").and_then(|node| {
         draft.spans.insert(StagePart::GateResults, node.span.clone());
-        let evaluation = cx.name(node, "`results`", StageName::new)?;
-        let span = node.span.clone();
-        draft.links.push(StageLink {
-            to: evaluation.clone(),
-            output: None,
-            trial_reference: None,
-            span,
-            kind: LinkKind::Results,
-        });
-        Some(evaluation)
+        read_evaluation_name(cx, node, draft)
     });
 
     let has_baseline = fields.get("against").is_some();
     let checks =
         fields.require(cx, "checks").map(|node| read_checks(cx, node, has_baseline, draft));
-    let against = fields.get("against").and_then(|node| {
+    let baseline = fields.get("against").and_then(|node| {
         draft.spans.insert(StagePart::Against, node.span.clone());
         read_against(cx, node, draft)
     });
+    let (against, against_results) = match baseline {
+        Some(Baseline::Model(against)) => (Some(against), None),
+        Some(Baseline::Stage(stage)) => (None, Some(stage)),
+        None => (None, None),
+    };
 
     let correction = fields.get("correct").and_then(|node| {
         const CHOICES: &[(&str, Correction)] =
@@ -80,6 +82,7 @@ pub(crate) fn read_gate(
     Some(Gate {
         results: results?,
         against,
+        against_results,
         checks: checks.unwrap_or_default(),
         correct: correction.unwrap_or_default(),
         inconclusive: inconclusive.unwrap_or_default(),
@@ -126,24 +129,57 @@ fn read_show(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> {
     columns
 }
 
+/// Parses the stage under a `results:`, on which the gate then depends.
+fn read_evaluation_name(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    draft: &mut StageDraft,
+) -> Option<StageName> {
+    let evaluation = cx.name(node, "`results`", StageName::new)?;
+    draft.links.push(StageLink {
+        to: evaluation.clone(),
+        output: None,
+        trial_reference: None,
+        span: node.span.clone(),
+        kind: LinkKind::Results,
+    });
+    Some(evaluation)
+}
+
 /// Parses `against:`, which is a model reference such as `digits@champion` or a map.
 fn read_against(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     draft: &mut StageDraft,
-) -> Option<Against> {
+) -> Option<Baseline> {
     if !matches!(node.value, YamlValue::Map(_)) {
-        let text = cx.non_blank(node, "`against`")?;
-        let model = read_model_ref(cx, node, text)?;
-        return Some(Against {
-            model,
+        return Some(Baseline::Model(Against {
+            model: read_baseline_model(cx, node, "`against`")?,
             if_none: IfNone::default(),
             stored_allow: false,
             anchor: None,
-        });
+        }));
     }
 
     let fields = cx.fields(node, &AGAINST)?;
+    let Some(results) = fields.get("results") else {
+        return read_against_model(cx, fields, draft).map(Baseline::Model);
+    };
+
+    let model_keys = AGAINST.keys.iter().filter(|key| **key != "results");
+    for entry in model_keys.filter_map(|key| fields.entry(key)) {
+        let message = format!("`against` cannot have both `results` and `{}`", entry.key);
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+        cx.help(format!("remove `{}`, or compare with a model in a second gate", entry.key));
+    }
+    read_evaluation_name(cx, results, draft).map(Baseline::Stage)
+}
+
+fn read_against_model(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    draft: &mut StageDraft,
+) -> Option<Against> {
     let if_none = fields.get("if-none").and_then(|node| {
         const CHOICES: &[(&str, IfNone)] =
             &[("absolute", IfNone::Absolute), ("block", IfNone::Block)];
@@ -152,7 +188,8 @@ fn read_against(
     // `stored: allow` accepts the baseline's results from another evaluation.
     let allows_stored =
         fields.get("stored").and_then(|node| cx.choice(node, "`stored`", &[("allow", true)]));
-    let model = fields.require(cx, "model").and_then(|node| read_model(cx, node));
+    let model =
+        fields.require(cx, "model").and_then(|node| read_baseline_model(cx, node, "`model`"));
     let anchor = fields.get("anchor").and_then(|node| read_anchor(cx, node, model.as_ref(), draft));
 
     Some(Against {
@@ -161,6 +198,22 @@ fn read_against(
         stored_allow: allows_stored.unwrap_or_default(),
         anchor,
     })
+}
+
+fn read_baseline_model(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    subject: &str,
+) -> Option<ModelRef> {
+    let text = cx.non_blank(node, subject)?;
+    let model = read_model_ref(cx, node, text);
+    if model.is_none() && !text.contains('@') {
+        cx.help(
+            "write a registered model as `NAME@champion` or `NAME@3`; to compare with a model of this \
+             run, evaluate it in a stage and write `against: { results: STAGE }`",
+        );
+    }
+    model
 }
 
 fn read_model(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ModelRef> {

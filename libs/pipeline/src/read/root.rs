@@ -33,7 +33,7 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, trees: &FileTrees) -> Pipeline
     if let Some(node) = fields.require(cx, "version") {
         read_version(cx, node);
     } else {
-        cx.help("begin the file with `version: 2`");
+        cx.help("begin the file with `version: 3`");
     }
     if let Some(node) = fields.require(cx, "name") {
         draft.name = cx.name(node, "`name`", PipelineName::new);
@@ -103,10 +103,12 @@ fn read_imported_root<'n>(cx: &mut ReadContext<'_>, root: &'n YamlNode) -> Optio
 
     let fields = cx.fields(root, &IMPORTED_ROOT)?;
     if let Some(node) = fields.get("version")
-        && cx.text(node, "`version`").is_some_and(|version| version != "2")
+        && cx.text(node, "`version`").is_some_and(|version| {
+            !(2..=Pipeline::LATEST_VERSION).any(|supported| supported.to_string() == version)
+        })
     {
-        cx.error(Code::UnsupportedVersion, &node.span, "an imported file must have version 2");
-        cx.help("write `version: 2`, or remove the key");
+        cx.error(Code::UnsupportedVersion, &node.span, "an imported file must have version 2 or 3");
+        cx.help("remove the key; the main file's version applies to every stage");
     }
     if fields.get("import").is_some() { fields.get("stages") } else { fields.require(cx, "stages") }
 }
@@ -156,8 +158,8 @@ fn read_version(cx: &mut ReadContext<'_>, node: &YamlNode) {
     cx.error(Code::UnsupportedVersion, &node.span, message);
     cx.help(match text.parse::<u32>() {
         Ok(number) if number > Pipeline::LATEST_VERSION => {
-            "this release reads versions 1 and 2; upgrade Runyard, or write `version: 2`"
+            "this release reads versions 1 to 3; upgrade Runyard, or write `version: 3`"
         }
-        _ => "`version` is the file's format, 1 or 2; write `version: 2` in a new file",
+        _ => "`version` is the file's format, from 1 to 3; write `version: 3` in a new file",
     });
 }

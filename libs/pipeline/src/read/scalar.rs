@@ -308,18 +308,18 @@ impl ReadContext<'_> {
 
     /// Parses glob patterns relative to the workspace.
     pub(crate) fn globs(&mut self, node: &YamlNode, subject: &str) -> Vec<String> {
-        let mut globs = Vec::new();
-        for item in self.items(node, subject) {
-            let Some(pattern) = self.workspace_path(item, subject) else { continue };
-            match check_glob_syntax(&pattern) {
-                Ok(()) => globs.push(pattern),
-                Err(reason) => {
-                    let message = format!("{subject} `{}`: {reason}", excerpt(&pattern));
-                    self.error(Code::BadGlob, &item.span, message);
-                }
-            }
+        self.items(node, subject).into_iter().filter_map(|item| self.glob(item, subject)).collect()
+    }
+
+    /// Parses one glob pattern, relative to the workspace.
+    pub(crate) fn glob(&mut self, node: &YamlNode, subject: &str) -> Option<String> {
+        let pattern = self.workspace_path(node, subject)?;
+        if let Err(reason) = check_glob_syntax(&pattern) {
+            let message = format!("{subject} `{}`: {reason}", excerpt(&pattern));
+            self.error(Code::BadGlob, &node.span, message);
+            return None;
         }
-        globs
+        Some(pattern)
     }
 }
 

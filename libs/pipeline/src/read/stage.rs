@@ -15,7 +15,7 @@ use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::resources::DeclaredResources;
 use crate::read::{
     approval, checkpoint, data, deploy, exclusive, gate, hang, idle, image, matrix, overlap,
-    python, resources, results, secrets, seeds, shell, tune,
+    python, resources, results, secrets, seeds, shell, test_definition, tune,
 };
 use crate::schema;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
@@ -239,6 +239,7 @@ fn empty_stage(name: StageName) -> Stage {
         shell: None,
         inputs: BTreeMap::new(),
         evaluates: BTreeSet::new(),
+        test: None,
         overlap: Vec::new(),
         outputs: BTreeMap::new(),
         resources: Resources::default(),
@@ -350,6 +351,7 @@ fn read_task_settings(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &m
 
     read_stage_secrets(cx, fields, draft);
     data::read_inputs(cx, fields, draft);
+    draft.stage.test = test_definition::read_test(cx, fields, draft);
     if let Some(node) = fields.get("overlap") {
         draft.overlap = overlap::read_overlap(cx, node);
     }

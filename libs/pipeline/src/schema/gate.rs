@@ -64,10 +64,21 @@ schema_maps! {
         /// A hash of a ground truth that is too large to include.
         target_hash as "target_hash": Option<String>,
     }
+    /// A gate evaluates its baseline model as it was released, and takes only these parts from the
+    /// new run. Name at least one, and up to 100 in each list.
+    struct Test {
+        /// The stage's inputs that hold the test data, as raw examples.
+        inputs: Option<OneOrMany>,
+        /// The files that hold the scoring code or test data, as patterns like those of `code`.
+        /// Each must match a file of the code snapshot. Leave out the model's own code.
+        files: Option<OneOrMany>,
+        /// The parameters that configure the test, such as the name of a judge.
+        params: Option<OneOrMany>,
+    }
     struct Gate {
         /// The evaluation stage whose results are checked.
         results: String,
-        /// The baseline model to compare the candidate with. Required for checks that have a
+        /// The model or evaluation to compare the candidate with. Required for checks that have a
         /// `margin`. Default: no comparison.
         against: Option<AgainstOr>,
         /// The checks by name. Each needs at least one of `min`, `max` and `margin`.
@@ -86,13 +97,16 @@ schema_maps! {
         show: Option<OneOrMany>,
     }
     struct Against {
-        /// The baseline model, as `NAME@ALIAS` or `NAME@VERSION`.
-        model: String,
+        /// The baseline model, as `NAME@ALIAS` or `NAME@VERSION`. Required unless `results` is set.
+        model: Option<String>,
+        /// Another evaluation stage of the run, whose results are the baseline. Cannot be combined
+        /// with the other keys.
+        results: Option<String>,
         /// What to do while there is no baseline: check only `min` and `max` (`absolute`), or let
         /// no model pass (`block`). Default: `block`.
         if_none: Option<IfNone>,
         /// Set to `allow` to reuse the results with which the baseline passed its own gate, even if
-        /// the evaluation has changed. Default: the baseline is scored by this run's evaluation.
+        /// the evaluation has changed. Default: the baseline is scored on this run's test.
         stored: Option<Stored>,
         /// A second, fixed baseline, which limits the total loss over a chain of promotions.
         /// Default: none.

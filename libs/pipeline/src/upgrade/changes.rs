@@ -1,4 +1,4 @@
-//! Lists what behaves differently in each stage once its file has version 2.
+//! Lists what behaves differently in each stage once its file has a newer version.
 
 use std::collections::BTreeSet;
 
@@ -7,11 +7,11 @@ use serde::Serialize;
 
 use super::gpu_models::matched_only_in_version_1;
 use crate::diagnostic::excerpt;
-use crate::model::{Args, ParamType, Pipeline, Stage};
+use crate::model::{Args, ParamType, Pipeline, Stage, StageKind};
 use crate::script::{has_pipe, ignored_failures, shebang};
 use crate::snapshot_paths::fresh_paths;
 
-/// One difference in a stage's behaviour between versions 1 and 2.
+/// One difference in a stage's behaviour between two versions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct StageChange {
     pub stage: StageName,
@@ -20,7 +20,7 @@ pub struct StageChange {
     pub message: String,
 }
 
-/// The rule of version 2 that causes a [`StageChange`].
+/// The rule of a newer version that causes a [`StageChange`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChangeTopic {
@@ -31,73 +31,103 @@ pub enum ChangeTopic {
     GpuNumbers,
     GpuModels,
     Checkpoint,
+    /// A comparison with a model gets a warning if its evaluation has no `test:`.
+    Test,
 }
 
-/// Returns the changes of an upgraded pipeline, grouped by stage.
-pub(super) fn stage_changes(pipeline: &Pipeline) -> Vec<StageChange> {
+/// Describes how one rule changes a stage, or returns `None` if it does not affect the stage.
+type DescribeChange = fn(&Pipeline, &Stage) -> Option<String>;
+
+/// The rules of version 3, one per row.
+const VERSION_3_CHANGES: &[(ChangeTopic, DescribeChange)] = &[(ChangeTopic::Test, missing_test)];
+
+/// Returns the changes of a pipeline that was upgraded from `from_version`, grouped by stage.
+pub(super) fn stage_changes(pipeline: &Pipeline, from_version: u32) -> Vec<StageChange> {
+    let new_versions = from_version + 1..=pipeline.version;
     let mut changes = Vec::new();
     for stage in pipeline.stages.iter().filter(|stage| stage.sibling.is_none()) {
-        let Some(command) = stage.command() else { continue };
         let mut add_change = |topic, message: String| {
             changes.push(StageChange { stage: stage.name.clone(), topic, message });
         };
 
-        for message in shell_changes(stage, command) {
-            add_change(ChangeTopic::Shell, message);
+        if new_versions.contains(&2) {
+            add_version_2_changes(pipeline, stage, &mut add_change);
         }
-
-        let written_paths = fresh_paths(stage);
-        if !written_paths.is_empty() {
-            let message = format!(
-                "it starts without the snapshot's files at {}",
-                format_names(&written_paths)
-            );
-            add_change(ChangeTopic::FreshPaths, message);
-        }
-
-        if stage.args == Some(Args::Flags) {
-            let booleans =
-                pipeline.params.iter().filter(|(_, param)| param.kind == ParamType::Bool);
-            let switches = stage
-                .tune
-                .iter()
-                .flat_map(|tune| &tune.parameters)
-                .filter(|parameter| parameter.is_switch);
-            let booleans: BTreeSet<_> =
-                booleans.map(|(name, _)| name).chain(switches.map(|switch| &switch.name)).collect();
-            for name in booleans {
-                let message =
-                    format!("it gets `--{name}` or nothing, not `--{name} true` or `false`");
-                add_change(ChangeTopic::Args, message);
+        if new_versions.contains(&3) {
+            for (topic, describe) in VERSION_3_CHANGES {
+                if let Some(message) = describe(pipeline, stage) {
+                    add_change(*topic, message);
+                }
             }
-        }
-
-        let gpu = &stage.resources.gpu;
-        if gpu.count > 0 {
-            let message = "CUDA_VISIBLE_DEVICES counts from 0 wherever other GPUs are hidden; \
-                           RUNYARD_DEVICES keeps the UUIDs";
-            add_change(ChangeTopic::GpuNumbers, message.to_owned());
-        }
-        if !gpu.models.is_empty() {
-            let mut message =
-                format!("{} must match whole words of a GPU's name", format_names(&gpu.models));
-            let excluded_gpus = matched_only_in_version_1(gpu);
-            if !excluded_gpus.is_empty() {
-                message += &format!(", which rules out {}", excluded_gpus.join(", "));
-            }
-            add_change(ChangeTopic::GpuModels, message);
-        }
-
-        if let Some(checkpoint) = &stage.checkpoint {
-            let message = format!(
-                "the next attempt gets `{}` as it was at a consistent moment, including entries \
-                 written in place",
-                excerpt(&checkpoint.path)
-            );
-            add_change(ChangeTopic::Checkpoint, message);
         }
     }
     changes
+}
+
+fn missing_test(pipeline: &Pipeline, stage: &Stage) -> Option<String> {
+    let StageKind::Gate(gate) = &stage.kind else { return None };
+    let evaluation = pipeline.stage(gate.results.as_str())?;
+    evaluation
+        .lacks_test_for(gate)
+        .then(|| format!("it gets a warning until `{}` declares its `test:`", evaluation.name))
+}
+
+fn add_version_2_changes(
+    pipeline: &Pipeline,
+    stage: &Stage,
+    add_change: &mut impl FnMut(ChangeTopic, String),
+) {
+    let Some(command) = stage.command() else { return };
+    for message in shell_changes(stage, command) {
+        add_change(ChangeTopic::Shell, message);
+    }
+
+    let written_paths = fresh_paths(stage);
+    if !written_paths.is_empty() {
+        let message =
+            format!("it starts without the snapshot's files at {}", format_names(&written_paths));
+        add_change(ChangeTopic::FreshPaths, message);
+    }
+
+    if stage.args == Some(Args::Flags) {
+        let booleans = pipeline.params.iter().filter(|(_, param)| param.kind == ParamType::Bool);
+        let switches = stage
+            .tune
+            .iter()
+            .flat_map(|tune| &tune.parameters)
+            .filter(|parameter| parameter.is_switch);
+        let booleans: BTreeSet<_> =
+            booleans.map(|(name, _)| name).chain(switches.map(|switch| &switch.name)).collect();
+        for name in booleans {
+            let message = format!("it gets `--{name}` or nothing, not `--{name} true` or `false`");
+            add_change(ChangeTopic::Args, message);
+        }
+    }
+
+    let gpu = &stage.resources.gpu;
+    if gpu.count > 0 {
+        let message = "CUDA_VISIBLE_DEVICES counts from 0 wherever other GPUs are hidden; \
+                       RUNYARD_DEVICES keeps the UUIDs";
+        add_change(ChangeTopic::GpuNumbers, message.to_owned());
+    }
+    if !gpu.models.is_empty() {
+        let mut message =
+            format!("{} must match whole words of a GPU's name", format_names(&gpu.models));
+        let excluded_gpus = matched_only_in_version_1(gpu);
+        if !excluded_gpus.is_empty() {
+            message += &format!(", which rules out {}", excluded_gpus.join(", "));
+        }
+        add_change(ChangeTopic::GpuModels, message);
+    }
+
+    if let Some(checkpoint) = &stage.checkpoint {
+        let message = format!(
+            "the next attempt gets `{}` as it was at a consistent moment, including entries \
+             written in place",
+            excerpt(&checkpoint.path)
+        );
+        add_change(ChangeTopic::Checkpoint, message);
+    }
 }
 
 fn shell_changes(stage: &Stage, command: &str) -> Vec<String> {

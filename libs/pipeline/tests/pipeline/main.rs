@@ -1,5 +1,6 @@
 //! Integration tests of pipeline parsing, validation and expressions.
 
+mod against_results;
 mod approvals;
 mod args;
 mod capture;
@@ -33,6 +34,7 @@ mod serving;
 mod snapshot_warnings;
 mod sweep_references;
 mod sweeps;
+mod test_definitions;
 mod triggers;
 mod typed_text;
 mod upgrade;

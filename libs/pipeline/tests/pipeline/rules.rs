@@ -13,8 +13,8 @@ fn the_top_level_needs_version_name_and_stages() {
     assert_eq!(codes(""), ["RY0106"]);
     assert_eq!(codes("[1]"), ["RY0106"]);
     assert_eq!(
-        only("version: 3\nname: t\nstages: { a: { run: x } }\n"),
-        "1:10 RY0108 unsupported `version: 3`"
+        only("version: 4\nname: t\nstages: { a: { run: x } }\n"),
+        "1:10 RY0108 unsupported `version: 4`"
     );
     assert_eq!(only("version: 1\nname: t\nstages: {}\n"), "3:1 RY0209 the pipeline has no stages");
     assert_eq!(

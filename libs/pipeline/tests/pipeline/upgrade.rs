@@ -1,8 +1,8 @@
-//! Tests of the rewrite from version 1 to version 2.
+//! Tests of the rewrite of a file in a newer version.
 
-use runyard_pipeline::{ChangeTopic, Code, upgrade};
+use runyard_pipeline::{ChangeTopic, Code, upgrade, upgrade_to};
 
-use crate::common::{with_script, with_stages};
+use crate::common::{accepted, version_2, with_script, with_stages};
 
 #[test]
 fn only_the_version_digit_changes_and_a_second_upgrade_changes_nothing() {
@@ -18,6 +18,14 @@ fn only_the_version_digit_changes_and_a_second_upgrade_changes_nothing() {
         assert_eq!((upgraded.from_version, &upgraded.text), (1, &template.replace('@', "2")));
         let again = upgrade("f", &upgraded.text).expect("is valid");
         assert_eq!((again.from_version, again.text, again.changes), (2, upgraded.text, Vec::new()));
+
+        let latest = template.replace('@', "3");
+        for from in 1..=3 {
+            let source = template.replace('@', &from.to_string());
+            let upgraded = upgrade_to("f", &source, 3).expect("upgrades");
+            assert_eq!((upgraded.from_version, &upgraded.text), (from, &latest));
+        }
+        assert_eq!(upgrade("f", &latest).expect("is valid").text, latest);
     }
 }
 
@@ -26,7 +34,7 @@ fn invalid_result_is_refused() {
     let code = |source: &str| upgrade("f", source).expect_err("is refused")[0].code;
     assert_eq!(code(&with_script("train # small", "args: flags")), Code::ArgsMisplaced);
     assert_eq!(code("version: 1\nname: ["), Code::Syntax);
-    assert_eq!(code("version: 3\nname: t\nstages: { a: { run: x } }"), Code::UnsupportedVersion);
+    assert_eq!(code("version: 4\nname: t\nstages: { a: { run: x } }"), Code::UnsupportedVersion);
     let shared = "version: &one 1\nname: t\nstages: { a: { run: x, nodes: *one } }";
     assert_eq!(code(shared), Code::UnsupportedVersion);
 }
@@ -52,4 +60,34 @@ fn changes_are_listed_per_stage() {
     for part in ["failure of `fetch`, `parse`", "`out`, `saved`", "NVIDIA L40, NVIDIA L40S"] {
         assert!(changes.iter().any(|change| change.message.contains(part)), "{part}: {changes:?}");
     }
+}
+
+const COMPARISON: &str = "  eval: { run: x, evaluates: { model: 'model://m@new' } }
+  check: { gate: { results: eval, against: m@old, checks: { a: { metric: correct, margin: 1pt } } } }
+";
+
+#[test]
+fn upgrade_lists_the_changes_of_each_version_that_it_passes() {
+    use ChangeTopic::{Shell, Test};
+    let topics = |source: &str, version| {
+        let changes = upgrade_to("f", source, version).expect("upgrades").changes;
+        Vec::from_iter(changes.iter().map(|change| change.topic))
+    };
+
+    let source = with_stages(COMPARISON);
+    assert_eq!(topics(&source, 2), [Shell]);
+    assert_eq!(topics(&source, 3), [Shell, Test]);
+    assert_eq!(topics(&version_2(&source), 3), [Test]);
+    assert_eq!(topics(&version_2(&source).replace("x,", "x, test: { files: s.py },"), 3), []);
+}
+
+#[test]
+fn upgrade_from_version_2_keeps_the_stages_and_their_execution_version() {
+    let source = with_stages(COMPARISON);
+    let old = accepted(&version_2(&source)).pipeline;
+    let new = upgrade_to("f", &version_2(&source), 3).expect("upgrades").parsed.pipeline;
+
+    assert_eq!(new.stages, old.stages);
+    let versions = [accepted(&source).pipeline, old, new].map(|it| it.execution_version());
+    assert_eq!(versions, [1, 2, 2]);
 }

@@ -10,10 +10,10 @@ use crate::common::{
 
 #[test]
 fn unknown_version_is_the_only_error_and_names_the_known_ones() {
-    for version in ["0", "3", "2.0", "v2", "02"] {
+    for version in ["0", "4", "2.0", "v2", "02"] {
         let source = with_task("shell: bash").replacen('1', version, 1);
         assert!(only(&source).contains("RY0108"), "{version}");
-        assert!(refused(&source)[0].help.as_ref().is_some_and(|help| help.contains("version: 2")));
+        assert!(refused(&source)[0].help.as_ref().is_some_and(|help| help.contains("version: 3")));
     }
 }
 
