@@ -1,4 +1,4 @@
-version: 2
+version: 3
 name: wines
 
 params:
@@ -19,6 +19,7 @@ stages:
     evaluates: { model: train.model }
     inputs: { data: "file:data" }
     run: python eval.py --data "$RUNYARD_INPUT_DATA/wine.csv" --model "$RUNYARD_INPUT_MODEL"
+    test: { inputs: [data], files: [eval.py] }   # eval.py selects and scores; the whole model is in the pickle
     results: rows.csv
 
   gate:

@@ -1,5 +1,5 @@
 # Serves a small language model. A new revision takes over in steps, and is rolled back if it is slower.
-version: 2
+version: 3
 name: chat
 
 params:

@@ -4,21 +4,18 @@ import argparse
 import csv
 from pathlib import Path
 
-import joblib
-import numpy as np
+from predict import predict
+from prepare import halves
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--model", type=Path, default=Path("out"))
-    parser.add_argument("--data", type=Path, default=Path("data"))
     parser.add_argument("--out", type=Path, default=Path("rows.csv"))
     args = parser.parse_args()
 
-    model = joblib.load(args.model / "model.joblib")
-    ids = np.load(args.data / "test_ids.npy")
-    truth = np.load(args.data / "test_labels.npy")
-    answers = model.predict(np.load(args.data / "test_pixels.npy"))
+    ids, pixels, truth = halves()["test"]
+    answers = predict(args.model, pixels)
     with args.out.open("w", newline="", encoding="utf-8") as file:
         rows = csv.writer(file)
         rows.writerow(["example_id", "y_true", "y_pred", "correct"])

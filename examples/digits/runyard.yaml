@@ -3,7 +3,7 @@
 #   runyard run -f sweep.yaml          # a better model
 #   runyard run -p model=starved       # a worse model: the gate rejects it
 #   runyard run -p model=svc -p fault=true   # passes the gate, fails in production, is rolled back
-version: 2
+version: 3
 name: digits
 
 triggers:                         # these apply once `runyard repos add` has connected the repository
@@ -41,9 +41,9 @@ stages:
 
   eval:
     evaluates: { model: train.model }
-    inputs: { data: prepare.data }
-    run: python evaluate.py --model "$RUNYARD_INPUT_MODEL" --data "$RUNYARD_INPUT_DATA" --out rows.csv
-    code: [evaluate.py, requirements.txt]
+    test: { files: [prepare.py, evaluate.py] }   # the data and the scoring; predict.py is part of the model
+    run: python evaluate.py --model "$RUNYARD_INPUT_MODEL" --out rows.csv
+    code: [evaluate.py, predict.py, prepare.py, requirements.txt]
     results: rows.csv
 
   gate:

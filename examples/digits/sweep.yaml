@@ -1,7 +1,7 @@
 # The pipeline of runyard.yaml, with a hyperparameter sweep as its `train` stage.
 #
 #   runyard run -f sweep.yaml
-version: 2
+version: 3
 name: digits
 
 triggers:                         # these apply once `runyard repos add` has connected the repository
@@ -43,9 +43,9 @@ stages:
 
   eval:
     evaluates: { model: train.best.model }
-    inputs: { data: prepare.data }
-    run: python evaluate.py --model "$RUNYARD_INPUT_MODEL" --data "$RUNYARD_INPUT_DATA" --out rows.csv
-    code: [evaluate.py, requirements.txt]
+    test: { files: [prepare.py, evaluate.py] }   # the data and the scoring; predict.py is part of the model
+    run: python evaluate.py --model "$RUNYARD_INPUT_MODEL" --out rows.csv
+    code: [evaluate.py, predict.py, prepare.py, requirements.txt]
     results: rows.csv
 
   gate:

@@ -119,7 +119,7 @@ class Cluster:
         defaults = {} if "deploy" in keys else {"cache": False, "retry": 0}
         stage = {"resources": resources, "env": {"SIMULATED": str(self.is_simulated).lower()}, **defaults, **keys}
         # JSON is also YAML.
-        (self.work / "runyard.yaml").write_text(json.dumps({"version": 2, "name": name, "stages": {name: stage}}, indent=2))
+        (self.work / "runyard.yaml").write_text(json.dumps({"version": 3, "name": name, "stages": {name: stage}}, indent=2))
         run = self.json("run", "--detach")["run"]
         try:
             yield run

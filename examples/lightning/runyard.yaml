@@ -1,5 +1,5 @@
 # Trains a digit classifier with PyTorch Lightning. After a drain or a crash, it resumes from `last.ckpt`.
-version: 2
+version: 3
 name: lightning
 
 params:

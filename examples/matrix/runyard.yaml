@@ -1,6 +1,6 @@
 # A parameter grid: three seeds times two suites, with one combination excluded and at most four tasks at a time.
 # The scripts use only the standard library, so no Python environment is built.
-version: 2
+version: 3
 name: matrix
 
 stages:

@@ -1,5 +1,5 @@
 # Predicts how long a flight is in the air, notices when the season has changed, and retrains on its own traffic.
-version: 2
+version: 3
 name: air-time
 
 params:
@@ -30,6 +30,8 @@ stages:
     inputs:
       january: prepare.test
       traffic: { from: dataset://air-time-traffic, rows: { last: 3000 }, optional: true }
+    # `january` holds raw flights, as warning RY0516 asks. model.py is part of the model.
+    test: { inputs: [january, traffic], files: [evaluate.py, inputs.py] }
     results: rows.csv
 
   # Wrong labels would mislead the training and its test alike, so the model must also be sane on trusted ones.

@@ -4,7 +4,7 @@ import argparse
 import csv
 from pathlib import Path
 
-from transformers import pipeline
+from predict import predict
 
 
 def main() -> None:
@@ -16,13 +16,12 @@ def main() -> None:
 
     with (args.data / "test.csv").open(newline="", encoding="utf-8") as file:
         tickets = list(csv.DictReader(file))
-    classify = pipeline("text-classification", model=args.model)
-    predictions = classify([ticket["text"] for ticket in tickets], batch_size=32)
+    predictions = predict(args.model, [ticket["text"] for ticket in tickets])
     with args.out.open("w", newline="", encoding="utf-8") as file:
         rows = csv.writer(file)
         rows.writerow(["example_id", "y_true", "y_pred"])
         for number, (ticket, prediction) in enumerate(zip(tickets, predictions, strict=True)):
-            rows.writerow([number, ticket["team"], prediction["label"]])
+            rows.writerow([number, ticket["team"], prediction])
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 # Routes support tickets: fine-tunes a small pretrained encoder with the Hugging Face Trainer, gates it on
 # macro-F1 and serves it with FastAPI. The training code knows nothing about Runyard.
-version: 2
+version: 3
 name: tickets
 
 params:
@@ -26,8 +26,9 @@ stages:
   eval:
     evaluates: { model: train.model }
     run: python evaluate.py --model "$RUNYARD_INPUT_MODEL"
-    code: [evaluate.py]
+    code: [evaluate.py, predict.py]
     inputs: { data: { from: data.data, at: data } }
+    test: { inputs: [data], files: [evaluate.py] }   # `data` holds raw examples, as warning RY0516 asks
     results: rows.csv
 
   gate:

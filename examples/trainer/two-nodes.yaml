@@ -1,5 +1,5 @@
 # The same training on two nodes: runyard run -f two-nodes.yaml
-version: 2
+version: 3
 name: tickets-distributed
 
 params:

@@ -4,8 +4,8 @@ import argparse
 import csv
 from pathlib import Path
 
-import joblib
 import numpy as np
+from predict import predict
 
 
 def main() -> None:
@@ -14,7 +14,7 @@ def main() -> None:
     args = parser.parse_args()
 
     test = np.load("test/test.npy")
-    correct = joblib.load(args.model / "model.joblib").predict(test[:, :2]) == test[:, 2]
+    correct = predict(args.model, test[:, :2]) == test[:, 2]
     with open("rows.csv", "w", newline="", encoding="utf-8") as file:
         rows = csv.writer(file)
         rows.writerow(["example_id", "correct"])

@@ -1,5 +1,5 @@
 # Tunes a small neural network on a validation split, gates the winner on a separate test split, and deploys it.
-version: 2
+version: 3
 name: spirals
 
 defaults:
@@ -36,8 +36,9 @@ stages:
   eval:
     evaluates: { model: search.best.model }
     run: python evaluate.py --model "$RUNYARD_INPUT_MODEL"
-    code: [evaluate.py]
+    code: [evaluate.py, predict.py]
     inputs: { data: { from: data.test, at: test } }
+    test: { inputs: [data], files: [evaluate.py] }   # `data` holds raw examples, as warning RY0516 asks
     results: rows.csv
 
   gate:

@@ -1,6 +1,6 @@
 # Data-parallel training on two nodes, using only the standard library. Each worker has half of the data, and a
 # ring of TCP connections sums the gradients. It runs on `runyard dev`, whose two agents act as two nodes.
-version: 2
+version: 3
 name: two-nodes
 
 stages:

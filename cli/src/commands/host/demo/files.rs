@@ -18,6 +18,7 @@ const FILES: &[(&str, &str)] = example![
     "prepare.py",
     "train.py",
     "trial.py",
+    "predict.py",
     "evaluate.py",
     "serve.py",
     "warmup.jsonl",
