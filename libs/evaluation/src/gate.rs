@@ -2,8 +2,11 @@
 //! the champion.
 
 mod amount;
+mod baseline_remedy;
 #[cfg(test)]
 mod calibration;
+mod champion_check;
+mod champion_record;
 mod changes;
 mod comparability;
 mod conditions;
@@ -18,12 +21,15 @@ mod estimator;
 mod evaluate;
 mod figures;
 mod format;
+mod gated_metrics;
+mod identical;
 mod input;
 mod live;
 mod markdown;
 mod named_method;
 mod narrow;
 mod notes;
+mod recompute;
 mod record;
 mod remark;
 mod sample;
@@ -46,18 +52,21 @@ mod verdict;
 mod wording;
 
 pub use amount::{AmountError, parse_amount};
+pub use champion_record::{ChampionCheck, ChampionMetric, ReleasedRecord};
 pub use changes::{ChangeSummary, ScoreChanges, WorseExample};
-pub use decide::{RecomputeError, decide, decide_with_siblings};
+pub use decide::{decide, decide_with_release, decide_with_siblings};
 pub use diff::{ChangeCounts, Diff, DiffError, ExampleChange};
 pub use diff_report::DiffReport;
 pub use diff_slices::{SliceChange, find_column};
 pub use differences::{Differences, TestDifferences, TrainingDifferences};
-pub use input::{Against, GateInput, Side};
+pub use gated_metrics::GatedMetric;
+pub use input::{Against, GateInput, ReleasedResults, Side};
 pub use live::{
     LIVE_LEVEL, LabelledAnswer, LiveEstimate, LiveRows, MetricLook, PromotedMetric,
     TESTED_ROWS_MAX, UnexpectedLabels, is_confidence, look_for_falls, promoted_metrics,
     share_of_look,
 };
+pub use recompute::RecomputeError;
 pub use record::{
     CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, FirstSeedRecord, RECORD_FORMAT,
     RecordError, ResultsSource, ResultsSources, SeedsRecord, SiblingSources, SideRecord,
@@ -66,8 +75,8 @@ pub use record::{
 pub use remark::{Remark, RemarkLevel};
 pub use siblings::Siblings;
 pub use spec::{
-    CheckSpec, Correction, GateSpec, Goal, IfNone, Inconclusive, MethodName, OnFail, SpecError,
-    Stat,
+    BaselineEvaluation, CheckSpec, Correction, GateSpec, Goal, IfNone, Inconclusive, MethodName,
+    OnFail, SpecError, Stat,
 };
 pub use standing::Standing;
 pub use test_changes::ExampleDifferences;

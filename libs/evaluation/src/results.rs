@@ -36,6 +36,7 @@ mod rows;
 mod scores;
 mod seed_column;
 mod slices;
+mod subset;
 mod summary_rows;
 mod table;
 mod texts;

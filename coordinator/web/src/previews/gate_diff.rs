@@ -72,7 +72,7 @@ impl GateDiffJob {
         let (role, baseline, failure_reason, results) = if query.anchor {
             ("anchor", record.anchor, record.anchor_broken, sources.anchor)
         } else {
-            ("champion", record.champion, record.champion_broken, sources.champion)
+            (record.spec.champion_role(), record.champion, record.champion_broken, sources.champion)
         };
         let baseline = baseline.ok_or_else(|| {
             Status::not_found(match failure_reason {

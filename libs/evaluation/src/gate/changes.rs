@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use runyard_text::shorten;
 use serde::{Deserialize, Serialize};
 
-use super::comparability::comparable_tables;
+use super::comparability::{Tolerance, comparable_tables};
 use super::diff::{ChangeCounts, Diff, ExampleChange};
 use super::diff_slices::{SliceChange, find_column, sampled_value_counts};
 use super::input::{Against, GateInput};
@@ -71,9 +71,8 @@ pub struct WorseExample {
 pub(crate) fn summarize(input: &GateInput<'_>) -> Option<ChangeSummary> {
     let spec = input.spec;
     let Against::Model(champion) = input.champion else { return None };
-    let allows_stored_results = spec.stored;
-    let (candidate, baseline) =
-        comparable_tables(input.candidate, champion, allows_stored_results).ok()?;
+    let tolerance = Tolerance::of(spec, spec.champion_evaluation);
+    let (candidate, baseline) = comparable_tables(input.candidate, champion, tolerance).ok()?;
 
     let names_columns = !spec.show.is_empty() || spec.checks.iter().any(|check| check.by.is_some());
     let mut value_counts =

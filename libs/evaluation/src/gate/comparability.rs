@@ -5,6 +5,7 @@
 
 use super::input::Side;
 use super::sample::{renumber_clusters, unequal_weights};
+use super::spec::{BaselineEvaluation, GateSpec};
 use crate::results::{Results, Table, format_first_five_ids};
 
 /// Python snippet that writes per-example rows, suggested to users whose results contain only
@@ -14,16 +15,33 @@ import csv, os
 with open(os.path.join(os.environ.get(\"RUNYARD_RESULTS\", \"/tmp\"), \"rows.csv\"), \"w\", newline=\"\") as f:
     csv.writer(f).writerows([(\"id\", \"y_true\", \"y_pred\"), *zip(ids, y_true, y_pred)])";
 
-/// Returns the rows of both sides if they cover the same examples under the same evaluation, or the
-/// reason they are not comparable. `allows_stored` accepts the rows of the baseline's earlier
-/// evaluation: the evaluation and the targets may then differ, but the examples must still match.
+/// What may differ between two results that are compared. Their example IDs never may.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tolerance {
+    Nothing,
+    Evaluation,
+    /// For the stored results of a baseline's earlier evaluation.
+    EvaluationAndTargets,
+}
+
+impl Tolerance {
+    pub(crate) fn of(spec: &GateSpec, evaluation: BaselineEvaluation) -> Self {
+        match evaluation {
+            BaselineEvaluation::Shared if spec.stored => Self::EvaluationAndTargets,
+            BaselineEvaluation::Shared => Self::Nothing,
+            BaselineEvaluation::AsReleased | BaselineEvaluation::Stage => Self::Evaluation,
+        }
+    }
+}
+
+/// Returns the rows of both sides, or the reason they are not comparable.
 pub(crate) fn comparable_tables<'a>(
     candidate: &'a Side,
     baseline: &'a Side,
-    allows_stored: bool,
+    tolerance: Tolerance,
 ) -> Result<(&'a Table, &'a Table), String> {
     let (candidate_table, baseline_table) = (table_of(candidate)?, table_of(baseline)?);
-    if candidate.evaluation_key != baseline.evaluation_key && !allows_stored {
+    if candidate.evaluation_key != baseline.evaluation_key && tolerance == Tolerance::Nothing {
         return Err(format!(
             "{} and {} were scored by different evaluations (code, data or parameters differ); evaluate {} \
              with the current one, or allow the comparison with `against: {{ stored: allow }}`",
@@ -43,7 +61,9 @@ pub(crate) fn comparable_tables<'a>(
     if candidate_table.targets.is_some() != baseline_table.targets.is_some() {
         return Err("only one of the two results has targets (y_true, target, label)".to_owned());
     }
-    if !allows_stored && candidate_table.set_digest() != baseline_table.set_digest() {
+    if tolerance != Tolerance::EvaluationAndTargets
+        && candidate_table.set_digest() != baseline_table.set_digest()
+    {
         // An error row may lack its target.
         let target_differs = |example: &usize| {
             candidate_table
@@ -99,7 +119,7 @@ fn weights(table: &Table, examples: &[usize]) -> Option<Vec<f64>> {
     unequal_weights(table.weights.as_ref()?, examples)
 }
 
-fn table_of(side: &Side) -> Result<&Table, String> {
+pub(super) fn table_of(side: &Side) -> Result<&Table, String> {
     match &side.results {
         Ok(Results::Rows(table)) => Ok(table),
         Err(reason) => Err(format!("results of {}: {reason}", side.label)),

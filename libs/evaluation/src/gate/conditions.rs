@@ -7,13 +7,14 @@
 
 use std::collections::BTreeMap;
 
-use super::comparability::comparable_tables;
+use super::comparability::{Tolerance, comparable_tables};
 use super::evaluate::{ConditionSpec, Evidence};
+use super::identical::IdentityRule;
 use super::input::{Against, GateInput};
 use super::record::{ConditionKind, ConditionRecord};
 use super::selection::Scores;
 use super::siblings::{Recipe, Seeds};
-use super::spec::{CheckSpec, IfNone, Inconclusive};
+use super::spec::{BaselineEvaluation, CheckSpec, IfNone, Inconclusive};
 use super::verdict::Verdict;
 use crate::results::{Results, Table};
 
@@ -27,18 +28,10 @@ const SLICES_MAX: usize = 200;
 pub(super) fn evaluate_check(
     input: &GateInput<'_>,
     seeds: &Seeds<'_>,
+    identity: IdentityRule<'_>,
     check: &CheckSpec,
 ) -> Vec<ConditionRecord> {
-    let condition = |kind, bound| ConditionSpec {
-        check,
-        kind,
-        bound,
-        alpha: check.alpha.unwrap_or(input.spec.alpha),
-        seed: input.seed,
-        resamples: input.spec.resamples,
-        splits_seed_column: seeds.splits_seed_column,
-        promotes_inconclusive: input.spec.inconclusive == Inconclusive::Allow,
-    };
+    let condition = |kind, bound| condition_spec(input, seeds, check, kind, bound);
 
     let mut records = Vec::new();
     let bounds = [(ConditionKind::Min, check.min), (ConditionKind::Max, check.max)];
@@ -53,16 +46,35 @@ pub(super) fn evaluate_check(
     let skips_champion =
         input.spec.if_none == IfNone::Absolute && *input.champion == Against::Nothing;
     if !skips_champion {
-        records.extend(evaluate_margin(input, seeds, &condition(ConditionKind::Margin, margin)));
+        let condition = condition(ConditionKind::Margin, margin);
+        records.extend(evaluate_margin(input, seeds, identity, &condition));
     }
     if let Some(margin) = input.spec.anchor_margin {
-        records.extend(evaluate_margin(
-            input,
-            seeds,
-            &condition(ConditionKind::AnchorMargin, margin),
-        ));
+        let condition = condition(ConditionKind::AnchorMargin, margin);
+        records.extend(evaluate_margin(input, seeds, identity, &condition));
     }
     records
+}
+
+pub(super) fn condition_spec<'a>(
+    input: &GateInput<'_>,
+    seeds: &Seeds<'_>,
+    check: &'a CheckSpec,
+    kind: ConditionKind,
+    bound: f64,
+) -> ConditionSpec<'a> {
+    ConditionSpec {
+        check,
+        kind,
+        bound,
+        alpha: check.alpha.unwrap_or(input.spec.alpha),
+        seed: input.seed,
+        resamples: input.spec.resamples,
+        splits_seed_column: seeds.splits_seed_column,
+        promotes_inconclusive: input.spec.inconclusive == Inconclusive::Allow,
+        is_against_stage: kind == ConditionKind::Margin
+            && input.spec.champion_evaluation == BaselineEvaluation::Stage,
+    }
 }
 
 fn evaluate_bound(condition: &ConditionSpec<'_>, recipe: &Recipe<'_>) -> Vec<ConditionRecord> {
@@ -91,11 +103,15 @@ fn evaluate_bound(condition: &ConditionSpec<'_>, recipe: &Recipe<'_>) -> Vec<Con
 fn evaluate_margin(
     input: &GateInput<'_>,
     seeds: &Seeds<'_>,
+    identity: IdentityRule<'_>,
     condition: &ConditionSpec<'_>,
 ) -> Vec<ConditionRecord> {
-    let (role, against, recipe) = match condition.kind {
-        ConditionKind::AnchorMargin => ("anchor", input.anchor, &seeds.anchor),
-        _ => ("champion", input.champion, &seeds.champion),
+    let spec = input.spec;
+    let (role, against, recipe, evaluation) = match condition.kind {
+        ConditionKind::AnchorMargin => {
+            ("anchor", input.anchor, &seeds.anchor, spec.anchor_evaluation)
+        }
+        _ => (spec.champion_role(), input.champion, &seeds.champion, spec.champion_evaluation),
     };
     let Some(recipe) = recipe else {
         let reason = match against {
@@ -108,20 +124,19 @@ fn evaluate_margin(
     };
     let baseline = recipe.first;
 
-    let has_model_digest = !baseline.model.is_empty();
-    if has_model_digest && input.candidate.model == baseline.model {
-        // Identical models pass without a test: random noise could make them look different, and no
-        // number of examples could prove them equal.
-        let reason =
-            format!("the candidate is byte-identical to the {role}, so it cannot be worse");
+    let tolerance = Tolerance::of(spec, evaluation);
+    let is_shared_champion = condition.kind == ConditionKind::Margin && evaluation.is_shared();
+    let identity = if is_shared_champion { identity } else { identity.without_release() };
+    let metric = &condition.check.metric;
+    if let Some(reason) = identity.pass_reason(input.candidate, (baseline, role), metric, tolerance)
+    {
         return vec![ConditionRecord {
             verdict: Verdict::Pass,
             ..condition.cannot_test_record(NO_SLICE, reason)
         }];
     }
 
-    let allows_stored_results = input.spec.stored;
-    match comparable_tables(input.candidate, baseline, allows_stored_results) {
+    match comparable_tables(input.candidate, baseline, tolerance) {
         Ok((candidate_table, baseline_table)) => evaluate_per_slice(
             condition,
             (candidate_table, &seeds.candidate),
@@ -132,7 +147,7 @@ fn evaluate_margin(
 }
 
 /// Each side is given as its first seed's results and all its models.
-fn evaluate_per_slice(
+pub(super) fn evaluate_per_slice(
     condition: &ConditionSpec<'_>,
     (table, candidate): (&Table, &Recipe<'_>),
     baseline: Option<(&Table, &Recipe<'_>)>,

@@ -1,4 +1,4 @@
-//! Combines the verdicts of all conditions into a gate decision, and recomputes stored decisions.
+//! Combines the verdicts of all conditions into a gate decision.
 //!
 //! A *side* is one model with its results: the candidate, the champion, or the *anchor*, a fixed
 //! older version. The *set* is the evaluation's examples. A *set metric*, such as F1, is computed
@@ -6,9 +6,14 @@
 
 use runyard_types::Digest;
 
-use super::comparability::comparable_tables;
+use super::baseline_remedy::baseline_remedy;
+use super::champion_check::check_champion;
+use super::champion_record::ReleasedRecord;
+use super::comparability::{Tolerance, comparable_tables};
 use super::conditions::evaluate_check;
-use super::input::{Against, GateInput, Side};
+use super::gated_metrics::measure_candidate;
+use super::identical::IdentityRule;
+use super::input::{Against, GateInput, ReleasedResults, Side};
 use super::record::{CheckRecord, DecisionRecord, RECORD_FORMAT, SET_STAT, SideRecord};
 use super::seed_estimator::SEED_METHOD;
 use super::selection::{Scores, Source};
@@ -17,6 +22,9 @@ use super::spec::{CheckSpec, Correction, Inconclusive, OnFail, SpecError};
 use super::verdict::Verdict;
 use crate::results::Results;
 use crate::stats::{benjamini_hochberg, holm};
+
+/// The value of [`DecisionRecord::champion_method`].
+const CHAMPION_METHOD: &str = "release/1";
 
 /// Evaluates a gate and returns its decision. Unusable results give the verdict `cannot_test`, not
 /// an error.
@@ -36,20 +44,46 @@ pub fn decide_with_siblings(
     input: &GateInput<'_>,
     siblings: &Siblings,
 ) -> Result<DecisionRecord, SpecError> {
-    let splits_seed_column = true;
-    decide_over_seeds(input, siblings, splits_seed_column)
+    decide_with_release(input, siblings, None)
 }
 
-fn decide_over_seeds(
+/// Like [`decide_with_siblings`], and also tests whether the champion scores worse than at its
+/// release. That leaves the verdict as it is; see [`DecisionRecord::approval_reason`].
+///
+/// # Errors
+/// Fails if the gate's spec is invalid, regardless of the results.
+pub fn decide_with_release(
     input: &GateInput<'_>,
     siblings: &Siblings,
-    splits_seed_column: bool,
+    released: Option<&ReleasedResults>,
+) -> Result<DecisionRecord, SpecError> {
+    let methods = Methods { splits_seed_column: true, has_champion_method: true };
+    decide_by(methods, input, siblings, released)
+}
+
+/// The methods that an earlier release may have lacked when it made a decision.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Methods {
+    pub(super) splits_seed_column: bool,
+    pub(super) has_champion_method: bool,
+}
+
+pub(super) fn decide_by(
+    Methods { splits_seed_column, has_champion_method }: Methods,
+    input: &GateInput<'_>,
+    siblings: &Siblings,
+    released: Option<&ReleasedResults>,
 ) -> Result<DecisionRecord, SpecError> {
     input.spec.validate()?;
     let seeds = Seeds::of(input, siblings, splits_seed_column);
+    let identity = if has_champion_method {
+        IdentityRule::Model { released: released.map(|released| &released.side) }
+    } else {
+        IdentityRule::Weights
+    };
 
-    let mut checks: Vec<CheckRecord> =
-        input.spec.checks.iter().map(|check| check_record(input, &seeds, check)).collect();
+    let evaluate = |check| check_record(input, &seeds, identity, check);
+    let mut checks: Vec<CheckRecord> = input.spec.checks.iter().map(evaluate).collect();
     for family in [OnFail::Reject, OnFail::Warn] {
         correct_for_multiplicity(input, &mut checks, family);
     }
@@ -77,6 +111,11 @@ fn decide_over_seeds(
         anchor_broken,
         notes: super::notes::notes(input, &seeds),
         seed_method: seeds.are_used().then(|| SEED_METHOD.to_owned()),
+        champion_method: has_champion_method.then(|| CHAMPION_METHOD.to_owned()),
+        released: released.map(released_record),
+        champion_check: released.and_then(|released| check_champion(input, &seeds, released)),
+        remedy: if verdict == Verdict::CannotTest { baseline_remedy(input) } else { None },
+        metrics: if has_champion_method { measure_candidate(input) } else { Vec::new() },
         findings: Vec::new(),
         changes: super::changes::summarize(input),
         sources: None,
@@ -87,112 +126,12 @@ fn decide_over_seeds(
     Ok(DecisionRecord { findings: record.statistical_remarks(), ..record })
 }
 
-/// The reason a decision cannot be recomputed from the given inputs.
-#[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-pub enum RecomputeError {
-    /// The results or the model differ from those in the record.
-    #[error("the {which} does not match the decision record: {what} differs")]
-    Other {
-        /// The side that differs: candidate, champion or anchor.
-        which: &'static str,
-        /// The property that differs.
-        what: &'static str,
-    },
-    /// The record's format version differs from the one this version writes.
-    #[error("the record has format {found}, but this version writes format {RECORD_FORMAT}")]
-    Format {
-        /// The record's format version.
-        found: u32,
-    },
-    /// The record's gate spec is invalid.
-    #[error(transparent)]
-    Spec(#[from] SpecError),
-}
-
-impl DecisionRecord {
-    /// Recomputes the decision from the record's spec and seed and the original results. For a
-    /// record that has not been tampered with, the figures and verdicts are identical. The wording
-    /// of the reasons may differ between releases. Parse the results with
-    /// [`parse_recorded`](crate::results::parse_recorded).
-    ///
-    /// # Errors
-    /// Fails if the results do not match the record, or if the record has another format version or
-    /// an invalid spec.
-    pub fn recompute(
-        &self,
-        candidate: &Side,
-        champion: &Against,
-        anchor: &Against,
-    ) -> Result<DecisionRecord, RecomputeError> {
-        self.recompute_with_siblings(candidate, champion, anchor, &Siblings::default())
-    }
-
-    /// Like [`DecisionRecord::recompute`], for a decision of [`decide_with_siblings`].
-    ///
-    /// # Errors
-    /// Also fails if the siblings do not match the record.
-    pub fn recompute_with_siblings(
-        &self,
-        candidate: &Side,
-        champion: &Against,
-        anchor: &Against,
-        siblings: &Siblings,
-    ) -> Result<DecisionRecord, RecomputeError> {
-        if self.format != RECORD_FORMAT {
-            return Err(RecomputeError::Format { found: self.format });
-        }
-        ensure_same_side("candidate", Some(&self.candidate), Some(candidate), &siblings.candidate)?;
-        ensure_same_side(
-            "champion",
-            self.champion.as_ref(),
-            results_of(champion),
-            &siblings.champion,
-        )?;
-        ensure_same_side("anchor", self.anchor.as_ref(), results_of(anchor), &siblings.anchor)?;
-
-        let input = GateInput {
-            spec: &self.spec,
-            candidate,
-            champion,
-            anchor,
-            seed: self.seed,
-            set_uses: self.set_uses,
-        };
-        Ok(DecisionRecord {
-            sources: self.sources.clone(),
-            differences: self.differences.clone(),
-            remarks: self.remarks.clone(),
-            ..decide_over_seeds(&input, siblings, self.seed_method.is_some())?
-        })
-    }
-}
-
-fn ensure_same_side(
-    role: &'static str,
-    stored: Option<&SideRecord>,
-    supplied: Option<&Side>,
-    siblings: &[Side],
-) -> Result<(), RecomputeError> {
-    let mismatch = |property| Err(RecomputeError::Other { which: role, what: property });
-    match (stored, supplied.map(|side| side_record(side, siblings))) {
-        (None, None) => Ok(()),
-        (Some(stored), Some(supplied)) if *stored == supplied => Ok(()),
-        (Some(stored), Some(supplied)) if stored.model != supplied.model => {
-            mismatch("the model's digest")
-        }
-        (Some(stored), Some(supplied)) if stored.evaluation_key != supplied.evaluation_key => {
-            mismatch("the evaluation's key")
-        }
-        (Some(stored), Some(supplied)) if stored.siblings != supplied.siblings => {
-            mismatch("the list of its siblings")
-        }
-        (Some(_), Some(_)) => mismatch("the results' digest"),
-        (None, Some(_)) | (Some(_), None) => mismatch("its presence"),
-    }
-}
-
-fn check_record(input: &GateInput<'_>, seeds: &Seeds<'_>, check: &CheckSpec) -> CheckRecord {
+fn check_record(
+    input: &GateInput<'_>,
+    seeds: &Seeds<'_>,
+    identity: IdentityRule<'_>,
+    check: &CheckSpec,
+) -> CheckRecord {
     let is_set_metric = match &input.candidate.results {
         Ok(Results::Rows(table)) => Scores::of(table, &check.metric, "candidate")
             .is_ok_and(|scores| matches!(scores.source, Source::Set(..))),
@@ -206,7 +145,7 @@ fn check_record(input: &GateInput<'_>, seeds: &Seeds<'_>, check: &CheckSpec) -> 
         goal: check.goal,
         on_fail: check.on_fail,
         verdict: None,
-        conditions: evaluate_check(input, seeds, check),
+        conditions: evaluate_check(input, seeds, identity, check),
     }
 }
 
@@ -289,13 +228,13 @@ fn overall_verdict(checks: &[CheckRecord]) -> (Verdict, Vec<String>) {
 /// Returns a note if the champion's results come from a different evaluation than the candidate's
 /// and the gate allows that.
 fn different_evaluation_note(input: &GateInput<'_>) -> Option<String> {
-    let allows_stored_results = input.spec.stored;
-    if !allows_stored_results {
+    let tolerance = Tolerance::of(input.spec, input.spec.champion_evaluation);
+    if tolerance != Tolerance::EvaluationAndTargets {
         return None;
     }
     let champion = results_of(input.champion)?;
     // Results that are not comparable were not compared, so they need no note.
-    comparable_tables(input.candidate, champion, allows_stored_results).ok()?;
+    comparable_tables(input.candidate, champion, tolerance).ok()?;
 
     let (candidate_record, champion_record) =
         (side_record(input.candidate, &[]), side_record(champion, &[]));
@@ -332,14 +271,22 @@ fn record_or_failure(against: &Against, siblings: &[Side]) -> (Option<SideRecord
     }
 }
 
-fn results_of(against: &Against) -> Option<&Side> {
+pub(super) fn results_of(against: &Against) -> Option<&Side> {
     match against {
         Against::Model(side) => Some(side),
         Against::Nothing | Against::Broken(_) => None,
     }
 }
 
-fn side_record(side: &Side, siblings: &[Side]) -> SideRecord {
+pub(super) fn released_record(released: &ReleasedResults) -> ReleasedRecord {
+    ReleasedRecord {
+        side: side_record(&released.side, &released.siblings),
+        unavailable: released.side.results.as_ref().err().cloned(),
+        has_same_data: released.has_same_data,
+    }
+}
+
+pub(super) fn side_record(side: &Side, siblings: &[Side]) -> SideRecord {
     let (results_digest, set_digest, examples, error_rows) = match &side.results {
         Ok(Results::Rows(table)) => (
             table.digest().to_string(),

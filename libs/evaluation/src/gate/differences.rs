@@ -15,6 +15,9 @@ pub struct Differences {
     pub training: Option<TrainingDifferences>,
     /// How the test differs from an earlier one.
     pub test: TestDifferences,
+    /// With `test:`, what of the model changed: its weights, files, inputs and settings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub model: Option<Vec<String>>,
 }
 
 /// How the candidate was made differently from the champion. Each list holds names for users.
@@ -89,8 +92,11 @@ impl DecisionRecord {
 
     /// Returns a label and an unescaped text for each line of the report's first list.
     pub(super) fn difference_lines(&self) -> Vec<(String, String)> {
-        let Some(Differences { training, test }) = &self.differences else { return Vec::new() };
-        let mut lines = training.as_ref().map(TrainingDifferences::lines).unwrap_or_default();
+        let Some(Differences { training, test, model }) = &self.differences else {
+            return Vec::new();
+        };
+        let mut lines = Vec::from_iter(model.iter().map(|names| change_line(("Model", names))));
+        lines.extend(training.iter().flat_map(TrainingDifferences::lines));
 
         let label = match &test.compared_with {
             Some(run) => format!("Test, against {run}"),
@@ -114,12 +120,13 @@ impl TrainingDifferences {
 
         let parts =
             [("Code", &self.code), ("Parameters", &self.parameters), ("Training data", &self.data)];
-        let line = |(label, names): (&str, &Vec<String>)| {
-            let text = if names.is_empty() { "no change".to_owned() } else { name_list(names) };
-            (label.to_owned(), text)
-        };
-        parts.into_iter().map(line).collect()
+        parts.into_iter().map(change_line).collect()
     }
+}
+
+fn change_line((label, names): (&str, &Vec<String>)) -> (String, String) {
+    let text = if names.is_empty() { "no change".to_owned() } else { name_list(names) };
+    (label.to_owned(), text)
 }
 
 fn name_list(names: &[String]) -> String {

@@ -48,6 +48,8 @@ pub(crate) struct ConditionSpec<'a> {
     pub(crate) splits_seed_column: bool,
     /// Whether the gate has `inconclusive: allow`.
     pub(crate) promotes_inconclusive: bool,
+    /// Whether the baseline is another stage of the run.
+    pub(crate) is_against_stage: bool,
 }
 
 impl ConditionSpec<'_> {
@@ -84,6 +86,7 @@ impl ConditionSpec<'_> {
             examples_needed: None,
             seeds: None,
             has_uneven_seeds: false,
+            is_against_stage: self.is_against_stage,
             reason,
         }
     }

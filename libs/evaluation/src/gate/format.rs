@@ -4,9 +4,10 @@
 use super::record::{ConditionKind, ConditionRecord};
 
 /// Names the model that a condition compares the candidate with; `None` for an absolute bound.
-pub(crate) fn baseline_role(kind: ConditionKind) -> Option<&'static str> {
-    match kind {
+pub(crate) fn baseline_role(condition: &ConditionRecord) -> Option<&'static str> {
+    match condition.kind {
         ConditionKind::Min | ConditionKind::Max => None,
+        ConditionKind::Margin if condition.is_against_stage => Some("baseline"),
         ConditionKind::Margin => Some("champion"),
         ConditionKind::AnchorMargin => Some("anchor"),
     }
@@ -14,7 +15,7 @@ pub(crate) fn baseline_role(kind: ConditionKind) -> Option<&'static str> {
 
 /// Formats a number in the unit of a condition's estimate: a value, or a difference.
 pub(crate) fn estimate(number: f64, condition: &ConditionRecord) -> String {
-    match baseline_role(condition.kind) {
+    match baseline_role(condition) {
         Some(_) => difference(number, condition.is_share),
         None => value(number, condition.is_share),
     }
@@ -38,7 +39,7 @@ pub(crate) fn over_seeds(condition: &ConditionRecord) -> String {
         (count, other) if other == 0 || other == count => format!(" over {count} seeds"),
         (count, other) => {
             let noun = if count == 1 { "seed" } else { "seeds" };
-            let baseline = baseline_role(condition.kind).unwrap_or_default();
+            let baseline = baseline_role(condition).unwrap_or_default();
             format!(" over {count} {noun} (the {baseline} has {other})")
         }
     }

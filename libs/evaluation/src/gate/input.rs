@@ -29,6 +29,19 @@ pub enum Against {
     Broken(String),
 }
 
+/// The champion's results at its release.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ReleasedResults {
+    /// The first seed's results, or the reason they are gone or unknown. The evaluation's key is
+    /// empty if no gate ever judged the champion.
+    pub side: Side,
+    /// The results of the second and later training seeds.
+    pub siblings: Vec<Side>,
+    /// Whether the dataset versions and row selections behind the test are unchanged. Results
+    /// without labels are compared only then.
+    pub has_same_data: bool,
+}
+
 /// All inputs that a gate decision depends on.
 #[derive(Debug, Clone, Copy)]
 pub struct GateInput<'a> {

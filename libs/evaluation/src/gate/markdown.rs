@@ -11,6 +11,7 @@ use runyard_text::{code_block, escape_markdown as escape, escape_markdown_keepin
 use super::changes::{ChangeSummary, ScoreChanges};
 use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord};
+use super::remark::Remark;
 use super::spec::OnFail;
 use super::summary::{severity_rank, slack_to_bound};
 use super::verdict::Verdict;
@@ -36,9 +37,14 @@ impl DecisionRecord {
     /// Renders the decision as Markdown: what differs from the champion, the verdict table, the
     /// reasons, the notes and the examples that lost most.
     pub fn render_markdown(&self) -> String {
-        let icon = verdict_icon(self.verdict);
+        let (icon, caveat) = match self.approval_reason() {
+            Some(_) => ("⚠️", ", subject to approval"),
+            None => (verdict_icon(self.verdict), ""),
+        };
         let models = escaped_sentence(&self.models_headline());
-        let mut out = format!("### Gate: {icon} {}\n\n{models}\n", self.verdict);
+        let mut out = format!("### Gate: {icon} {}{caveat}\n", self.verdict);
+        write_remarks(&mut out, &self.champion_remarks());
+        let _ = writeln!(out, "\n{models}");
         self.write_differences_list(&mut out);
 
         let conditions = self.checks.iter().flat_map(|check| &check.conditions);
@@ -71,7 +77,7 @@ impl DecisionRecord {
         );
 
         if let (Some(summary), Some(changes)) = (&self.changes, self.main_changes()) {
-            write_changed_examples(&mut out, summary, changes);
+            write_changed_examples(&mut out, summary, changes, self.spec.champion_role());
         }
         out
     }
@@ -87,10 +93,14 @@ impl DecisionRecord {
         };
         write_limited_lines(out, lines.iter().map(item));
 
-        for remark in &self.remarks {
-            let prefix = if remark.is_warning() { "> ⚠️ " } else { "" };
-            let _ = writeln!(out, "\n{prefix}{}", escaped_remark(&remark.text));
-        }
+        write_remarks(out, &self.remarks);
+    }
+}
+
+fn write_remarks(out: &mut String, remarks: &[Remark]) {
+    for remark in remarks {
+        let prefix = if remark.is_warning() { "> ⚠️ " } else { "" };
+        let _ = writeln!(out, "\n{prefix}{}", escaped_remark(&remark.text));
     }
 }
 
@@ -143,10 +153,7 @@ impl Row<'_> {
     }
 
     fn comparison(&self) -> Option<&ConditionRecord> {
-        self.conditions
-            .iter()
-            .copied()
-            .find(|condition| format::baseline_role(condition.kind).is_some())
+        self.conditions.iter().copied().find(|condition| format::baseline_role(condition).is_some())
     }
 
     fn cells(&self, has_baseline: bool, shows_level: bool) -> Vec<String> {
@@ -159,19 +166,17 @@ impl Row<'_> {
         };
 
         let comparison = self.comparison();
-        let mut absolute_bounds = self
-            .conditions
-            .iter()
-            .filter(|condition| format::baseline_role(condition.kind).is_none());
+        let mut absolute_bounds =
+            self.conditions.iter().filter(|condition| format::baseline_role(condition).is_none());
         let value = |number: Option<f64>| Some(format::value(number?, comparison?.is_share));
         let candidate = absolute_bounds
             .find_map(|condition| estimate(condition))
             .or_else(|| value(comparison?.candidate));
-        // Only an identical model passes a comparison without figures.
+        // Only identical weights pass a comparison without figures.
         let is_same_model = comparison
             .is_some_and(|condition| condition.verdict == Verdict::Pass && condition.n == 0);
         let figures = if has_baseline && is_same_model {
-            vec![Some("the same model".to_owned()), candidate, Some("none".to_owned())]
+            vec![Some("the same weights".to_owned()), candidate, Some("none".to_owned())]
         } else if has_baseline {
             let baseline = value(comparison.and_then(|condition| condition.champion));
             vec![baseline, candidate, comparison.and_then(estimate)]
@@ -204,7 +209,7 @@ impl Row<'_> {
 }
 
 fn write_verdict_table(out: &mut String, rows: &[Row<'_>], shows_level: bool) {
-    let baseline = rows.iter().find_map(|row| format::baseline_role(row.comparison()?.kind));
+    let baseline = rows.iter().find_map(|row| format::baseline_role(row.comparison()?));
     let titles = match baseline {
         Some(baseline) => vec!["check", baseline, "candidate", "difference", "required", "verdict"],
         None => vec!["check", "candidate", "required", "verdict"],
@@ -212,7 +217,12 @@ fn write_verdict_table(out: &mut String, rows: &[Row<'_>], shows_level: bool) {
     write_table(out, &titles, rows.iter().map(|row| row.cells(baseline.is_some(), shows_level)));
 }
 
-fn write_changed_examples(out: &mut String, summary: &ChangeSummary, changes: &ScoreChanges) {
+fn write_changed_examples(
+    out: &mut String,
+    summary: &ChangeSummary,
+    changes: &ScoreChanges,
+    role: &str,
+) {
     let _ = writeln!(
         out,
         "\n{}. `runyard gate diff` lists them.",
@@ -221,7 +231,7 @@ fn write_changed_examples(out: &mut String, summary: &ChangeSummary, changes: &S
 
     let columns: Vec<String> =
         summary.columns.iter().take(COLUMNS_MAX).map(|column| escaped_name(column)).collect();
-    let mut titles = vec!["got worse", "champion", "candidate"];
+    let mut titles = vec!["got worse", role, "candidate"];
     titles.extend(columns.iter().map(String::as_str));
     let examples = changes.worst.iter().map(|example| {
         let scores = format::scores([example.champion, example.candidate]);
@@ -235,7 +245,7 @@ fn write_changed_examples(out: &mut String, summary: &ChangeSummary, changes: &S
         let head = [title, slice.examples.to_string()];
         head.into_iter().chain(slice.figures(changes.is_share)).collect()
     });
-    write_table(out, &["lost most", "examples", "champion", "candidate", "difference"], slices);
+    write_table(out, &["lost most", "examples", role, "candidate", "difference"], slices);
 }
 
 fn detectable_difference_item(check: &CheckRecord) -> Option<String> {

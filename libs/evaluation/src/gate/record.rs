@@ -2,8 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::champion_record::{ChampionCheck, ReleasedRecord};
 use super::changes::ChangeSummary;
 use super::differences::Differences;
+use super::gated_metrics::GatedMetric;
 use super::remark::Remark;
 use super::spec::{GateSpec, Goal, OnFail};
 use super::verdict::Verdict;
@@ -53,6 +55,22 @@ pub struct DecisionRecord {
     /// 0.2.0 had no such method, and averaged a `seed` column for each example.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed_method: Option<String>,
+    /// The name and version of the rules for comparing with the champion. Up to release 0.3.0
+    /// there were none, and identical weights always passed a margin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub champion_method: Option<String>,
+    /// The champion's results at its release, if the decision was given any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub released: Option<ReleasedRecord>,
+    /// Whether the champion scores worse than at its release; `None` if the question did not arise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub champion_check: Option<ChampionCheck>,
+    /// How to go on, if a baseline model makes the verdict `cannot_test`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remedy: Option<String>,
+    /// The values of [`DecisionRecord::gated_metrics`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub metrics: Vec<GatedMetric>,
     /// What [`DecisionRecord::statistical_remarks`] returned when the record was created.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Remark>,
@@ -85,6 +103,9 @@ pub struct ResultsSources {
     /// The results of the second and later training seeds.
     #[serde(default, skip_serializing_if = "SiblingSources::is_empty")]
     pub siblings: SiblingSources,
+    /// The champion's results at its release, when it was the `candidate`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub released: Option<Box<ResultsSources>>,
 }
 
 /// The stored results of [`Siblings`](super::Siblings): for each seed, one entry per task.
@@ -238,6 +259,9 @@ pub struct ConditionRecord {
     /// Whether a `seed` column counts as one seed, because its seeds do not share their examples.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_uneven_seeds: bool,
+    /// Whether a margin compares with another stage of the run, and not with a champion.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_against_stage: bool,
     /// A human-readable reason for the verdict.
     pub reason: String,
 }

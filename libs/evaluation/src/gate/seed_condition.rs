@@ -201,7 +201,7 @@ impl ConditionSpec<'_> {
         let (Some(seeds), Some(estimate)) = (&mut record.seeds, first.estimate) else {
             return record;
         };
-        let is_comparison = format::baseline_role(self.kind).is_some();
+        let is_comparison = format::baseline_role(first).is_some();
         // The seeds together can show a gain that is too small for any one of them to show.
         let is_ahead = is_comparison
             && if self.check.goal == Goal::Max { estimate > 0.0 } else { estimate < 0.0 };

@@ -64,6 +64,15 @@ impl<'a> Scores<'a> {
         }
     }
 
+    /// Returns whether the example has a finite value that no error row has affected.
+    pub(crate) fn is_answered(&self, example: usize) -> bool {
+        let has_value = match &self.source {
+            Source::Column(metric) => metric.values[example].is_finite(),
+            Source::Set(..) => !self.is_missing(example),
+        };
+        has_value && self.has_metric_for(example) && !self.table.is_hurt_by_errors(example)
+    }
+
     /// Lists the first few IDs of `examples` for a message.
     pub(crate) fn format_ids(&self, examples: &[usize]) -> String {
         format_first_five_ids(examples.iter().map(|example| self.table.id(*example)))

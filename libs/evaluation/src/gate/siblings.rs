@@ -4,7 +4,7 @@
 
 use runyard_types::Digest;
 
-use super::comparability::comparable_tables;
+use super::comparability::{Tolerance, comparable_tables};
 use super::input::{Against, GateInput, Side};
 use super::selection::Scores;
 use crate::results::Results;
@@ -34,13 +34,13 @@ pub(super) struct Seeds<'a> {
 /// The models that one way of training gave.
 #[derive(Debug)]
 pub(super) struct Recipe<'a> {
-    /// `candidate`, `champion` or `anchor`.
+    /// `candidate`, `champion`, `baseline` or `anchor`.
     pub(super) role: &'static str,
     pub(super) first: &'a Side,
     /// The siblings that are not copies of an earlier seed's model.
     pub(super) siblings: Vec<&'a Side>,
     /// The number of siblings that are such copies.
-    copies: usize,
+    pub(super) copies: usize,
 }
 
 /// A sibling's results for one metric.
@@ -62,7 +62,7 @@ impl<'a> Seeds<'a> {
         };
         Self {
             candidate: Recipe::of("candidate", input.candidate, &siblings.candidate),
-            champion: baseline("champion", input.champion, &siblings.champion),
+            champion: baseline(input.spec.champion_role(), input.champion, &siblings.champion),
             anchor: baseline("anchor", input.anchor, &siblings.anchor),
             splits_seed_column,
         }
@@ -83,7 +83,7 @@ impl<'a> Seeds<'a> {
 }
 
 impl<'a> Recipe<'a> {
-    fn of(role: &'static str, first: &'a Side, all_siblings: &'a [Side]) -> Self {
+    pub(super) fn of(role: &'static str, first: &'a Side, all_siblings: &'a [Side]) -> Self {
         // A file's timestamp can make copies differ. Two seeds may score alike by chance, so equal
         // results count only if all seeds have them.
         let has_first_results = |sibling: &Side| {
@@ -107,9 +107,8 @@ impl<'a> Recipe<'a> {
     pub(super) fn sibling_scores(&self, metric: &'a str) -> Result<Vec<SiblingScores<'a>>, String> {
         let mut all_scores = Vec::new();
         for &sibling in &self.siblings {
-            let allows_stored_results = false;
-            let (_, table) = comparable_tables(self.first, sibling, allows_stored_results)
-                .map_err(|reason| {
+            let (_, table) =
+                comparable_tables(self.first, sibling, Tolerance::Nothing).map_err(|reason| {
                     format!("the {}'s seeds cannot be combined: {reason}", self.role)
                 })?;
             let scores = Scores::of(table, metric, self.role)

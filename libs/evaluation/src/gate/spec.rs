@@ -33,6 +33,32 @@ pub struct GateSpec {
     /// The columns that reports may show beside the examples that got worse.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub show: Vec<String>,
+    /// How the champion was evaluated.
+    #[serde(skip_serializing_if = "BaselineEvaluation::is_shared")]
+    pub champion_evaluation: BaselineEvaluation,
+    /// How the anchor was evaluated.
+    #[serde(skip_serializing_if = "BaselineEvaluation::is_shared")]
+    pub anchor_evaluation: BaselineEvaluation,
+}
+
+/// The evaluation that gave a baseline's results. Unless it is shared, its key may differ from the
+/// candidate's, but its example IDs and labels may not.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BaselineEvaluation {
+    /// The candidate's evaluation with the baseline's weights, or stored results.
+    #[default]
+    Shared,
+    /// The evaluation of the baseline's release, with what `test:` names taken from today's run.
+    AsReleased,
+    /// Another stage of the candidate's run, which takes the champion's place.
+    Stage,
+}
+
+impl BaselineEvaluation {
+    pub(super) fn is_shared(&self) -> bool {
+        *self == Self::Shared
+    }
 }
 
 /// One check of a gate. All of its conditions must hold.
@@ -202,6 +228,8 @@ impl Default for GateSpec {
             anchor_margin: None,
             resamples: 9999,
             show: Vec::new(),
+            champion_evaluation: BaselineEvaluation::Shared,
+            anchor_evaluation: BaselineEvaluation::Shared,
         }
     }
 }
@@ -225,6 +253,12 @@ impl Default for CheckSpec {
 }
 
 impl GateSpec {
+    /// Returns what reports call the model that margins compare with: `champion`, or `baseline`
+    /// for another stage's results.
+    pub fn champion_role(&self) -> &'static str {
+        if self.champion_evaluation == BaselineEvaluation::Stage { "baseline" } else { "champion" }
+    }
+
     /// Checks that the spec is valid, independently of any results.
     pub fn validate(&self) -> Result<(), SpecError> {
         if self.checks.is_empty() {

@@ -34,12 +34,18 @@ impl Standing {
             Self::Worse => "worse than the champion",
         }
     }
+
+    /// Like [`Standing::phrase`], for a [`champion_role`](super::GateSpec::champion_role).
+    pub fn phrase_against(self, role: &str) -> String {
+        self.phrase().replace("champion", role)
+    }
 }
 
 impl DecisionRecord {
     /// Returns the outcome of the main comparison with the champion; `None` if there was none. That
     /// is the deciding check with the most severe verdict. Among equals, one without slices comes
-    /// first, and then one in which the candidate is worse.
+    /// first, and then one in which the candidate is worse. A champion that scores worse than at its
+    /// release can show only that the candidate is worse still.
     pub fn standing(&self) -> Option<Standing> {
         let importance = |(check, standing): &(&CheckRecord, Standing)| {
             let has_slices = check.comparisons().any(|condition| condition.slice.is_some());
@@ -47,7 +53,8 @@ impl DecisionRecord {
             (check.on_fail == OnFail::Warn, severity_rank(check.verdict), has_slices, !is_worse)
         };
         let standings = self.checks.iter().filter_map(|check| Some((check, check.standing()?)));
-        standings.min_by_key(importance).map(|(_, standing)| standing)
+        let (_, standing) = standings.min_by_key(importance)?;
+        (is_worse(standing) || !self.is_champion_worse()).then_some(standing)
     }
 }
 

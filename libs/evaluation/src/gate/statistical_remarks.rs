@@ -18,12 +18,12 @@ impl DecisionRecord {
     /// and `remedy`. A warning comes first if all seeds gave the same model.
     pub fn statistical_remarks(&self) -> Vec<Remark> {
         let sentences = [
-            ("standing", self.equality_sentence()),
+            ("standing", self.equality_sentence().filter(|_| !self.is_champion_worse())),
             ("standing", self.within_margin_sentence()),
             ("one seed", self.one_seed_sentence()),
             ("seeds", self.seeds_sentence()),
             ("seeds", self.uneven_seeds_sentence()),
-            ("remedy", self.remedy_sentence()),
+            ("remedy", self.remedy.clone().or_else(|| self.remedy_sentence())),
         ];
         let remark = |(title, text): (&str, Option<String>)| {
             Some(Remark { title: title.to_owned(), ..Remark::note(text?) })
@@ -74,10 +74,18 @@ impl DecisionRecord {
         let checks = self.checks_with(Standing::Equal, |_| String::new())?;
         let is_tested =
             |check: &CheckRecord| check.comparisons().any(|condition| condition.estimate.is_some());
+        let mut baselines = self.champion.iter().chain(self.released.iter().map(|it| &it.side));
+        let has_other_evaluation = baselines.any(|side| {
+            !side.evaluation_key.is_empty() && side.evaluation_key != self.candidate.evaluation_key
+        });
+
+        let role = self.spec.champion_role();
         Some(if self.checks.iter().any(is_tested) {
-            format!("The candidate is equal to the champion in {checks}: the scores are the same.")
+            format!("The candidate is equal to the {role} in {checks}: the scores are the same.")
+        } else if has_other_evaluation {
+            format!("The candidate is equal to the {role} in {checks}, and has the same weights.")
         } else {
-            "The candidate is equal to the champion: it is the same model.".to_owned()
+            format!("The candidate is equal to the {role}: it is the same model.")
         })
     }
 
@@ -90,13 +98,15 @@ impl DecisionRecord {
         };
         let checks = self.checks_with(Standing::WorseWithinMargin, difference)?;
         Some(format!(
-            "The candidate is worse than the champion in {checks}, but within the margin."
+            "The candidate is worse than the {} in {checks}, but within the margin.",
+            self.spec.champion_role()
         ))
     }
 
     fn one_seed_sentence(&self) -> Option<String> {
         let has_one_seed = |condition: &ConditionRecord| {
             condition.kind == ConditionKind::Margin
+                && !condition.is_against_stage
                 && condition.estimate.is_some()
                 && condition.seeds.is_none()
                 && !condition.has_uneven_seeds
@@ -118,7 +128,7 @@ impl DecisionRecord {
             with_seeds.min_by_key(|(condition, _)| condition.kind != ConditionKind::Margin)?;
 
         let count = seeds.candidate.len();
-        let Some(baseline) = format::baseline_role(condition.kind) else {
+        let Some(baseline) = format::baseline_role(condition) else {
             return Some(match condition.n {
                 0 => format!(
                     "The intervals cover {count} seeds, but not the examples, which have no rows."
@@ -201,7 +211,7 @@ fn remedy_with_one_seed(name: &str, condition: &ConditionRecord) -> String {
 
 fn remedy_with_seeds(name: &str, condition: &ConditionRecord, seeds: &SeedsRecord) -> String {
     let more_seeds = seeds.seeds_needed.map(|needed| {
-        match format::baseline_role(condition.kind).filter(|_| seeds.needs_baseline_seeds) {
+        match format::baseline_role(condition).filter(|_| seeds.needs_baseline_seeds) {
             Some(baseline) => format!("about {needed}, for the {baseline} too"),
             None => format!("about {needed} instead of {}", seeds.candidate.len()),
         }

@@ -42,7 +42,12 @@ impl DecisionRecord {
         });
 
         let lines = cause.into_iter().chain(checks.into_iter().map(check_line)).chain(notes);
-        lines.map(|line| escape_controls(&line)).collect::<Vec<_>>().join("\n")
+        let mut lines = Vec::from_iter(lines.map(|line| escape_controls(&line)));
+        // Some views show only the first line, and a long cause must not displace the remedy.
+        if let (Some(first), Some(remedy)) = (lines.first_mut(), &self.remedy) {
+            *first = format!("{}. {remedy}", first.trim_end_matches('.'));
+        }
+        lines.join("\n")
     }
 }
 
@@ -137,7 +142,7 @@ fn format_figures(condition: &ConditionRecord) -> String {
     };
 
     let interval = format::interval(condition).unwrap_or_else(|| "no interval".to_owned());
-    let against = format::baseline_role(condition.kind);
+    let against = format::baseline_role(condition);
     let against = against.map(|model| format!(" against the {model}")).unwrap_or_default();
     let estimate = format::estimate(estimate, condition);
     let first = condition.seeds.as_ref().and_then(|seeds| seeds.first.as_ref());

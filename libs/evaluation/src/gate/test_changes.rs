@@ -49,7 +49,7 @@ impl ExampleDifferences {
         let metrics = if is_same_model { shared_metrics(before, now, spec) } else { Vec::new() };
 
         let mut shared = 0;
-        for (old, new) in shared_examples(before, now) {
+        for (old, new) in before.shared_examples(now) {
             shared += 1;
             if is_relabeled((before, old), (now, new)) {
                 counts.relabeled += 1;
@@ -89,19 +89,6 @@ impl ExampleDifferences {
         parts.extend((self.added > 0).then(|| format!("{} added", self.added)));
         parts.join(", ")
     }
-}
-
-/// Returns the index in each table of the examples that both have.
-fn shared_examples<'a>(
-    before: &'a Table,
-    now: &'a Table,
-) -> impl Iterator<Item = (usize, usize)> + 'a {
-    // Both tables are sorted by ID.
-    let mut current = (0..now.len()).peekable();
-    (0..before.len()).filter_map(move |old| {
-        while current.next_if(|new| now.id(*new) < before.id(old)).is_some() {}
-        Some((old, current.next_if(|new| now.id(*new) == before.id(old))?))
-    })
 }
 
 /// Returns both tables' columns for each deciding check that has a value per example.

@@ -9,6 +9,7 @@ use runyard_text::escape_controls;
 
 use super::format;
 use super::record::{CheckRecord, ConditionKind, ConditionRecord, DecisionRecord, SET_STAT};
+use super::remark::Remark;
 use super::spec::{Goal, OnFail};
 use super::verdict::Verdict;
 use crate::results::replace_control_chars;
@@ -17,7 +18,7 @@ use crate::results::replace_control_chars;
 pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
     // A share is a proportion between 0 and 1, such as accuracy.
     let is_share = record.is_share;
-    let is_difference = format::baseline_role(record.kind).is_some();
+    let is_difference = format::baseline_role(record).is_some();
     let figures = format!(
         "{}{} is {} ({})",
         if is_difference { "the difference" } else { "the value" },
@@ -28,7 +29,7 @@ pub(crate) fn reason(record: &ConditionRecord, goal: Goal) -> String {
         interval(record)
     );
 
-    let baseline = format::baseline_role(record.kind).unwrap_or_default();
+    let baseline = format::baseline_role(record).unwrap_or_default();
     let bound = if is_difference {
         format::magnitude(record.bound, is_share)
     } else {
@@ -74,6 +75,7 @@ impl DecisionRecord {
     /// every condition.
     pub fn render_text(&self) -> String {
         let mut out = String::new();
+        write_remarks(&mut out, &self.champion_remarks());
         self.write_differences(&mut out);
 
         // Writing to a string cannot fail.
@@ -122,10 +124,7 @@ impl DecisionRecord {
             let _ = writeln!(out, "  {}: {}", label.to_lowercase(), escape_controls(&text));
         }
 
-        for remark in &self.remarks {
-            let level = if remark.is_warning() { "warning" } else { "note" };
-            let _ = writeln!(out, "{level}: {}", escape_controls(&remark.text));
-        }
+        write_remarks(out, &self.remarks);
     }
 
     fn write_check_lines(&self, out: &mut String, check: &CheckRecord) {
@@ -159,6 +158,13 @@ impl DecisionRecord {
     }
 }
 
+fn write_remarks(out: &mut String, remarks: &[Remark]) {
+    for remark in remarks {
+        let level = if remark.is_warning() { "warning" } else { "note" };
+        let _ = writeln!(out, "{level}: {}", escape_controls(&remark.text));
+    }
+}
+
 /// Returns the lines with a condition's statistics; `None` if it has none.
 fn figures(condition: &ConditionRecord) -> Option<Vec<String>> {
     let is_share = condition.is_share;
@@ -166,7 +172,7 @@ fn figures(condition: &ConditionRecord) -> Option<Vec<String>> {
     let estimate = condition.estimate?;
     let interval = interval(condition);
 
-    let comparison = format::baseline_role(condition.kind).zip(condition.champion);
+    let comparison = format::baseline_role(condition).zip(condition.champion);
     let values = match comparison {
         Some((baseline, value)) => format!(
             "{baseline} {}  candidate {candidate}  difference {}  {interval}",
@@ -204,7 +210,7 @@ fn seed_lines(condition: &ConditionRecord) -> Vec<String> {
     };
 
     let mut lines = Vec::new();
-    lines.extend(format::baseline_role(condition.kind).map(|role| line(role, &seeds.baseline)));
+    lines.extend(format::baseline_role(condition).map(|role| line(role, &seeds.baseline)));
     lines.push(line("candidate", &seeds.candidate));
     lines.extend(seeds.first.as_ref().map(|first| {
         let show = |number| format::estimate(number, condition);
@@ -236,7 +242,7 @@ fn format_evidence(condition: &ConditionRecord) -> String {
     }
 
     if let Some([only_candidate, only_baseline]) = condition.discordant {
-        let baseline = format::baseline_role(condition.kind).unwrap_or_default();
+        let baseline = format::baseline_role(condition).unwrap_or_default();
         parts.push(format!(
             "only candidate correct {only_candidate}, only {baseline} correct {only_baseline}"
         ));

@@ -6,8 +6,8 @@ use super::changes::ScoreChanges;
 use super::diff::{ChangeCounts, ExampleChange};
 use super::diff_slices::SliceChange;
 use super::format;
-use super::record::{CheckRecord, ConditionKind, DecisionRecord};
-use super::spec::{Goal, OnFail};
+use super::record::{CheckRecord, ConditionKind, DecisionRecord, SideRecord};
+use super::spec::{BaselineEvaluation, Goal, OnFail};
 use super::summary::severity_rank;
 
 impl DecisionRecord {
@@ -31,13 +31,19 @@ impl DecisionRecord {
     /// Names the candidate and the models that it was compared with: the champion, and the anchor
     /// (a fixed older version).
     pub(super) fn models_headline(&self) -> String {
+        let name = |side: &SideRecord, evaluation| match evaluation {
+            BaselineEvaluation::Shared => side.label.clone(),
+            BaselineEvaluation::AsReleased => format!("{} (evaluated as released)", side.label),
+            BaselineEvaluation::Stage => format!("the baseline {}", side.label),
+        };
+        let spec = &self.spec;
         let champion = match (&self.champion, &self.champion_broken) {
-            (Some(champion), _) => format!(" against {}", champion.label),
-            (None, Some(_)) => " (the champion could not be evaluated)".to_owned(),
+            (Some(champion), _) => format!(" against {}", name(champion, spec.champion_evaluation)),
+            (None, Some(_)) => format!(" (the {} could not be evaluated)", spec.champion_role()),
             (None, None) => " (no champion yet)".to_owned(),
         };
         let anchor = match (&self.anchor, &self.anchor_broken) {
-            (Some(anchor), _) => format!(", anchor {}", anchor.label),
+            (Some(anchor), _) => format!(", anchor {}", name(anchor, spec.anchor_evaluation)),
             (None, Some(_)) => " (the anchor could not be evaluated)".to_owned(),
             (None, None) => String::new(),
         };

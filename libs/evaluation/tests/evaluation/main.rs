@@ -1,6 +1,8 @@
 //! Integration tests of result parsing, statistics and gates.
 
+mod baselines;
 mod calibration;
+mod champion;
 mod columns;
 mod formats;
 mod gate;

@@ -130,7 +130,7 @@ fn select_baseline<'a>(
     let (role, side, failure) = if is_anchor {
         ("anchor", &record.anchor, &record.anchor_broken)
     } else {
-        ("champion", &record.champion, &record.champion_broken)
+        (record.spec.champion_role(), &record.champion, &record.champion_broken)
     };
     side.as_ref().map(|side| (role, side)).ok_or_else(|| {
         CliError::not_found(match failure {

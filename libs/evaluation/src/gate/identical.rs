@@ -1,0 +1,86 @@
+//! Decides whether a candidate with the baseline's weights passes a margin without a test. Noise
+//! could make identical models look different, and no number of examples could prove them equal.
+//!
+//! Weights alone do not make two models identical, because a prompt or the preprocessing may differ.
+
+use super::comparability::{Tolerance, comparable_tables, table_of};
+use super::input::Side;
+use super::selection::{Scores, Source};
+use crate::results::Table;
+use crate::set_metrics;
+
+/// What must be identical for a margin to pass without a test.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum IdentityRule<'a> {
+    /// The rule of records without a `champion_method`.
+    Weights,
+    /// The weights, and either the evaluations or their scores.
+    Model {
+        /// The results at its release of a baseline that the candidate's evaluation has scored.
+        /// Only they can show a change that affects both sides.
+        released: Option<&'a Side>,
+    },
+}
+
+impl IdentityRule<'_> {
+    /// Returns the rule for a baseline whose released results do not apply.
+    pub(super) fn without_release(self) -> Self {
+        match self {
+            Self::Weights => Self::Weights,
+            Self::Model { .. } => Self::Model { released: None },
+        }
+    }
+
+    /// Returns why the candidate cannot be worse than the baseline in `metric`, if that is so.
+    pub(super) fn pass_reason(
+        self,
+        candidate: &Side,
+        (baseline, role): (&Side, &str),
+        metric: &str,
+        tolerance: Tolerance,
+    ) -> Option<String> {
+        if baseline.model.is_empty() || candidate.model != baseline.model {
+            return None;
+        }
+
+        let identical =
+            format!("the candidate is byte-identical to the {role}, so it cannot be worse");
+        let Self::Model { released } = self else { return Some(identical) };
+        let has_same_key = |side: &Side| side.evaluation_key == candidate.evaluation_key;
+        let with_known_key = released.filter(|side| !side.evaluation_key.is_empty());
+        if has_same_key(baseline) && with_known_key.is_none_or(has_same_key) {
+            return Some(identical);
+        }
+
+        let (table, _) = comparable_tables(candidate, baseline, tolerance).ok()?;
+        let scores_alike =
+            |side: &Side| table_of(side).is_ok_and(|other| have_equal_scores(table, other, metric));
+        (scores_alike(baseline) && released.is_none_or(scores_alike))
+            .then(|| format!("the candidate has the {role}'s weights and the same scores"))
+    }
+}
+
+/// Returns whether two tables share answered examples, and agree on all that they share.
+fn have_equal_scores(first: &Table, second: &Table, metric: &str) -> bool {
+    let [Ok(a), Ok(b)] = [first, second].map(|table| Scores::of(table, metric, "model")) else {
+        return false;
+    };
+    let shared = || first.shared_examples(second);
+    let answered = || shared().filter(|(i, _)| a.is_answered(*i));
+    if answered().next().is_none() || shared().any(|(i, j)| a.is_answered(i) != b.is_answered(j)) {
+        return false;
+    }
+
+    match (&a.source, &b.source) {
+        (Source::Column(a), Source::Column(b)) => shared()
+            .map(|(i, j)| (a.values[i], b.values[j]))
+            .all(|(a, b)| a == b || (a.is_nan() && b.is_nan())),
+        // The score of a whole set includes each example's influence on it.
+        (Source::Set(metric, a), Source::Set(_, b)) => {
+            let (in_first, in_second): (Vec<usize>, Vec<usize>) = answered().unzip();
+            let score = set_metrics::score(metric, a, &in_first, None).ok();
+            score.is_some() && score == set_metrics::score(metric, b, &in_second, None).ok()
+        }
+        _ => false,
+    }
+}
