@@ -68,6 +68,7 @@ export interface RpcMethods {
   "Models/RemoveModel": { request: RemoveModelRequest; response: RemoveModelResponse };
   "Models/GetGate": { request: GetGateRequest; response: GateView };
   "Models/DecideGate": { request: DecideGateRequest; response: GateView };
+  "Models/OverrideGate": { request: OverrideGateRequest; response: GateView };
   "Models/ListDeployments": { request: ListDeploymentsRequest; response: ListDeploymentsResponse };
   "Models/GetDeployment": { request: GetDeploymentRequest; response: Deployment };
   "Models/ListReleases": { request: ListReleasesRequest; response: ListReleasesResponse };
@@ -836,6 +837,11 @@ export interface FirstFailure {
   lines: string[];
 }
 
+export interface GateOverride {
+  principal: string;
+  reason: string;
+}
+
 export interface GateResult {
   stage: string;
   verdict: string;
@@ -857,6 +863,8 @@ export interface GateView {
   no_promote: string;
   objections: string[];
   not_promoted: string;
+  overridden?: GateOverride;
+  override_command: string;
 }
 
 export interface GatedMetric {
@@ -1461,6 +1469,12 @@ export interface Output {
   expired?: string;
 }
 
+export interface OverrideGateRequest {
+  project: string;
+  target: string;
+  reason: string;
+}
+
 export interface Parameter {
   name: string;
   kind: string;
@@ -1627,6 +1641,15 @@ export interface Release {
   state: string;
   detail: string;
   revisions: string[];
+  metrics: ReleaseMetric[];
+  overridden?: GateOverride;
+}
+
+export interface ReleaseMetric {
+  check: string;
+  metric: string;
+  value: number;
+  is_share: boolean;
 }
 
 export interface RemoveApiKeyRequest {

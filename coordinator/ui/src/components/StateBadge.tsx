@@ -7,7 +7,7 @@ const STATES: [Tone, IconName, string[]][] = [
   ["good", "check", ["succeeded", "complete", "serving", "ready", "ok", "pass", "passed", "promoted", "approved", "live"]],
   ["bad", "cross", ["failed", "failure", "error", "lost", "rolled_back", "wedged", "rejected", "refused", "fail"]],
   ["busy", "spinner", ["running", "starting", "preparing", "publishing", "canary", "warming", "placed"]],
-  ["warn", "alert", ["unknown", "unreachable", "draining", "drained", "cordoned", "inconclusive", "cannot_test", "waiting_approval"]],
+  ["warn", "alert", ["unknown", "unreachable", "draining", "drained", "cordoned", "inconclusive", "cannot_test", "waiting_approval", "overridden"]],
   ["idle", "clock", ["queued", "waiting", "pending"]],
 ];
 

@@ -7,7 +7,7 @@ import { intervalAxis, type IntervalAxis } from "./axis";
 import { evidence, formatEstimate, formatInterval, formatValue, remark } from "./figures";
 import { boundName, IntervalPlot, PlotHeading, PlotTicks } from "./IntervalPlot";
 import {
-  baselineLabel, conditionGroups, isComparison, lowerWins, measureName, sliceColumn,
+  baselineLabel, baselineRole, conditionGroups, isComparison, lowerWins, measureName, sliceColumn,
   type CheckRecord, type ConditionGroup, type ConditionRecord, type DecisionRecord,
 } from "./record";
 
@@ -83,7 +83,10 @@ function Remark({ condition }: { condition: ConditionRecord }) {
   return text ? <p class="condition-detail warn">Note: {text}</p> : null;
 }
 
-const BOUND_TITLES = { min: "Minimum", max: "Maximum", margin: "Against the champion", anchor_margin: "Against the anchor" };
+function boundTitle(condition: ConditionRecord): string {
+  if (isComparison(condition.kind)) return `Against the ${baselineRole(condition)}`;
+  return condition.kind === "min" ? "Minimum" : "Maximum";
+}
 
 function ConditionRow({ id, condition, axis }: { id: string; condition: ConditionRecord; axis: IntervalAxis | undefined }) {
   const [selected] = useParam("slice");
@@ -92,7 +95,7 @@ function ConditionRow({ id, condition, axis }: { id: string; condition: Conditio
   return (
     <>
       <div class={`condition tone-${toneOf(verdict)}`} data-verdict={verdict}>
-        {slice === null ? <span>{BOUND_TITLES[condition.kind]}</span> : (
+        {slice === null ? <span>{boundTitle(condition)}</span> : (
           <span class="condition-slice">
             <a class="truncate" title={slice} aria-expanded={isOpen} href={hrefWith({ slice: isOpen ? undefined : id })}>{slice || "(empty)"}</a>
             <span class="muted small nowrap">n = {condition.n}</span>

@@ -9,7 +9,8 @@ import type { DecisionRecord } from "./record";
 import { verdictSentence } from "./sentence";
 
 /** Returns the gate's state for a `StateBadge`. `isOver` says that its task has ended, as when its run is cancelled. */
-export function gateState({ decision }: GateView, isOver: boolean): string {
+export function gateState({ decision, overridden }: GateView, isOver: boolean): string {
+  if (overridden && decision === "approved") return "overridden";
   if (decision === "waiting") return isOver ? "undecided" : "waiting_approval";
   return decision === "refused" ? "rejected" : decision || (isOver ? "undecided" : "pending");
 }
@@ -23,7 +24,7 @@ interface VerdictProps {
 
 export function VerdictBanner({ gate, record, isOver, children }: VerdictProps) {
   const isWaiting = gate.decision === "waiting" && !isOver;
-  const tone: Tone = isWaiting ? "warn" : toneOf(gate.verdict);
+  const tone: Tone = isWaiting || gate.overridden ? "warn" : toneOf(gate.verdict);
   return (
     <div class={`verdict tone-${tone}`}>
       <span class="verdict-icon"><Icon name={tone === "good" ? "check" : tone === "bad" ? "cross" : "alert"} size={18} /></span>
@@ -31,6 +32,7 @@ export function VerdictBanner({ gate, record, isOver, children }: VerdictProps) 
         <p class="verdict-sentence">{record ? verdictSentence(record) : `The verdict is: ${gate.verdict.replace("_", " ")}.`}</p>
         <p class="muted verdict-outcome">{describeOutcome(gate, isOver)}</p>
         <Objections gate={gate} />
+        {gate.override_command && <p class="muted small">An admin can release this run with <code>{gate.override_command}</code></p>}
       </div>
       {/* A new record or objection closes an open dialog, so that no one approves what they have not seen. */}
       <div class="row" key={[gate.record, ...gate.objections].join()}>

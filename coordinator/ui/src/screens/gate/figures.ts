@@ -1,7 +1,7 @@
 // Formats a gate's numbers as the CLI does: shares as percentages or points, others with four digits.
 
 import { plural } from "../../format";
-import { type ConditionRecord, isComparison } from "./record";
+import { baselineRole, type ConditionRecord, isComparison } from "./record";
 
 function plain(value: number): string {
   const size = Math.abs(value);
@@ -71,7 +71,7 @@ export function remark({ reason }: ConditionRecord): string {
 /** Lists the evidence behind a condition's verdict. */
 export function evidence(condition: ConditionRecord): string[] {
   const { n, clusters, left_out, discordant, test, detectable, method } = condition;
-  const baseline = condition.kind === "anchor_margin" ? "anchor" : "champion";
+  const baseline = baselineRole(condition);
   const more = (condition.examples_needed ?? 0) - n;
   return [
     n > 0 && plural(n, "example") + (clusters === null ? "" : ` in ${plural(clusters, "cluster")}`),

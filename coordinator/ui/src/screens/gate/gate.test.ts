@@ -5,7 +5,8 @@ import { aliasMoves, gateScores } from "../models/scores";
 import type { Event, GateView } from "../../api/types";
 import { intervalAxis } from "./axis";
 import { exampleColumns, recordedDiff } from "./changes";
-import { formatInterval, formatScores, remark } from "./figures";
+import { evidence, formatInterval, formatScores, remark } from "./figures";
+import { modelChanges, notes } from "./notes";
 import { describeOutcome } from "./outcome";
 import { conditionGroups, parseRecord, type CheckRecord, type ConditionRecord, type DecisionRecord } from "./record";
 import { verdictSentence } from "./sentence";
@@ -135,4 +136,21 @@ test("a gate that leaves its alias in place does not read as promoted", () => {
     const gate = { decision, verdict: "pass", reason: "", objections: [] as string[], not_promoted: "pets@champion stays" } as GateView;
     assert.match(describeOutcome(gate, true), /It is not promoted: pets@champion stays\.$/);
   }
+});
+
+test("a gain over a champion that has fallen is not the verdict's sentence", () => {
+  const metric = { check: "main", is_share: true, examples: 300, unanswered: 0, released: 0.92, today: 0.51, candidate: 0.79, is_worse: true, candidate_passes: false };
+  const fallen = record([check([{ estimate: 0.28 }])], { champion_check: { metrics: [metric], unchecked: null } });
+  assert.match(verdictSentence(fallen), /^pets-2 passes only against today's results of pets@1/);
+  assert.match(notes(record([], { champion_check: { metrics: [], unchecked: "they are gone" } })).join(), /could not check .*: they are gone/);
+});
+
+test("the page names a stage as the baseline, the model's changes and an override", () => {
+  assert.match(evidence(condition({ is_against_stage: true, discordant: [1, 2] })).join(), /only the baseline on 2/);
+  assert.equal(modelChanges(record([], { differences: { model: ["weights", "prompt.txt"] } })), "Changed in the model: weights, prompt.txt.");
+  assert.equal(modelChanges(record([], { differences: {} })), "");
+
+  const overridden = { principal: "ada", reason: "a leak" };
+  const gate: Partial<GateView> = { decision: "approved", overridden, objections: [], reason: "a leak", no_promote: "", not_promoted: "" };
+  assert.equal(describeOutcome(gate as GateView, true), "ada overrode the rejection: “a leak”.");
 });

@@ -5,11 +5,13 @@ import { useRpc, type GateView, type Run } from "../../api";
 import { Card, EmptyState, Loaded, Notice, Page, StateBadge, Stats } from "../../components";
 import { formatCount, plural } from "../../format";
 import { links, runOf } from "../../router";
+import { ChampionScores } from "./Champion";
 import { recordedDiff } from "./changes";
 import { CheckCard } from "./Checks";
 import { ChangedExamples } from "./Examples";
 import { isTaskOver } from "./GateSummary";
-import { checksByImportance, parseRecord, type DecisionRecord, type SideRecord } from "./record";
+import { modelChanges, notes } from "./notes";
+import { championConcerns, checksByImportance, parseRecord, type BaselineEvaluation, type DecisionRecord, type SideRecord } from "./record";
 import { gateState, VerdictBanner } from "./Verdict";
 
 export { GateSummary } from "./GateSummary";
@@ -58,7 +60,8 @@ function GateDetails({ gate, run, state }: { gate: GateView; run: Run | undefine
 }
 
 function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionRecord; run: Run | undefined }) {
-  const { candidate, champion, anchor, set_uses } = record;
+  const { candidate, champion, anchor, set_uses, spec } = record;
+  const isStage = spec.champion_evaluation === "stage";
   const deciding = record.checks.filter((it) => it.on_fail === "reject" && it.verdict !== null);
   const warnings = record.checks.filter((it) => it.on_fail === "warn" && it.verdict !== null && it.verdict !== "pass").length;
   const changes = checksByImportance(record).flatMap(({ name }) => recordedDiff(record, name) ?? [])[0];
@@ -66,11 +69,16 @@ function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionR
   const commit = run?.git?.commit ? `commit ${run.git.commit.slice(0, 8)}` : "";
   return (
     <>
+      {championConcerns(record).map((metric) => <ChampionScores key={metric.check} metric={metric} />)}
       <Stats
         items={[
           ["Candidate", <a href={links.run(runOf(gate.task))}>{candidate.label}</a>, [commit, errorRows(candidate)].filter(Boolean).join(", ")],
-          ["Champion", <Baseline side={champion} broken={record.champion_broken} />, errorRows(champion)],
-          ["Anchor", (anchor ?? record.anchor_broken) && <Baseline side={anchor} broken={record.anchor_broken} />, errorRows(anchor)],
+          [
+            isStage ? "Baseline" : "Champion",
+            <Baseline side={champion} broken={record.champion_broken} isStage={isStage} />,
+            baselineNote(champion, spec.champion_evaluation),
+          ],
+          ["Anchor", (anchor ?? record.anchor_broken) && <Baseline side={anchor} broken={record.anchor_broken} />, baselineNote(anchor, spec.anchor_evaluation)],
           [
             "Examples",
             candidate.examples === null ? "no rows" : formatCount(candidate.examples),
@@ -84,6 +92,7 @@ function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionR
           ["Checks passed", `${deciding.filter((it) => it.verdict === "pass").length} of ${deciding.length}`, warnings > 0 && plural(warnings, "warning")],
         ]}
       />
+      {modelChanges(record) && <p>{modelChanges(record)}</p>}
       {notes(record).map((note) => <Notice key={note}>{note}</Notice>)}
       {checksByImportance(record).map((check) => <CheckCard key={check.name} record={record} check={check} />)}
       <p class="muted small">
@@ -98,19 +107,14 @@ function errorRows(side: SideRecord | null): string {
   return side?.error_rows ? `no answer on ${plural(side.error_rows, "example")}` : "";
 }
 
-function Baseline({ side, broken }: { side: SideRecord | null; broken: string | null }) {
-  if (!side) return <span class="muted">{broken === null ? "none yet" : "not evaluated"}</span>;
-  const [name, version] = side.label.split("@");
-  return <a href={links.model(name, { version })}>{side.label}</a>;
+function baselineNote(side: SideRecord | null, evaluation: BaselineEvaluation): string {
+  const source = side && evaluation && { as_released: "evaluated as released", stage: "a stage of this run" }[evaluation];
+  return [source, errorRows(side)].filter(Boolean).join(", ");
 }
 
-/** Returns what limits the comparison, beyond what the checks show. */
-function notes(record: DecisionRecord): string[] {
-  return [
-    ...(record.champion_broken === null ? [] : [`The champion could not be evaluated: ${record.champion_broken}`]),
-    ...(record.anchor_broken === null ? [] : [`The anchor could not be evaluated: ${record.anchor_broken}`]),
-    ...record.reasons.filter((reason) => reason.startsWith("compared with stored results")),
-    ...(record.notes ?? []),
-    ...(record.changes?.unknown_columns ?? []).map((name) => `\`show\` names \`${name}\`, which the results lack`),
-  ];
+function Baseline({ side, broken, isStage = false }: { side: SideRecord | null; broken: string | null; isStage?: boolean }) {
+  if (!side) return <span class="muted">{broken === null ? "none yet" : "not evaluated"}</span>;
+  if (isStage) return <span>{side.label}</span>;
+  const [name, version] = side.label.split("@");
+  return <a href={links.model(name, { version })}>{side.label}</a>;
 }

@@ -3,6 +3,11 @@
 import type { GateView } from "../../api/types";
 
 export function describeOutcome(gate: GateView, isOver: boolean): string {
+  const override = gate.overridden ? `${gate.overridden.principal} overrode the rejection: “${gate.overridden.reason}”. ` : "";
+  return (override + describeDecision(gate, isOver).trim()).trim();
+}
+
+function describeDecision(gate: GateView, isOver: boolean): string {
   const whyNotPromoted = gate.no_promote || gate.not_promoted;
   const skipped = whyNotPromoted && ` It is not promoted: ${whyNotPromoted}.`;
   // Before state version 5, only the reason says that a rollback holds the model.
@@ -15,6 +20,8 @@ export function describeOutcome(gate: GateView, isOver: boolean): string {
     case "rejected":
       return "The candidate was rejected, and no alias moved.";
     case "approved":
+      // Without objections, the override was the only approval.
+      if (gate.overridden && gate.objections.length === 0) return skipped;
       return `Approved by ${gate.approver}: “${gate.reason}”.${skipped}`;
     case "refused":
       return `Rejected by ${gate.approver}: “${gate.reason}”.`;

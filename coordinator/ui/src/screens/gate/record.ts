@@ -31,6 +31,8 @@ export interface ConditionRecord {
   test: { name: string; p: number } | null;
   detectable: number | null;
   examples_needed: number | null;
+  /** Whether a margin compares with another stage of the run, and not with a champion. */
+  is_against_stage?: boolean;
   reason: string;
 }
 
@@ -78,11 +80,28 @@ export interface ScoreChanges {
   slices: SliceChange[];
 }
 
+/** Absent if the baseline went through the candidate's evaluation. */
+export type BaselineEvaluation = "as_released" | "stage" | undefined;
+
+/** One metric, on the examples that today's test shares with that of the champion's release. */
+export interface ChampionMetric {
+  check: string;
+  is_share: boolean;
+  examples: number;
+  unanswered: number;
+  released: number | null;
+  today: number | null;
+  candidate: number | null;
+  is_worse: boolean;
+  /** Whether the candidate passes against the released results; null unless the champion is worse in some metric. */
+  candidate_passes: boolean | null;
+}
+
 export interface DecisionRecord {
   format: number;
   verdict: Verdict;
   reasons: string[];
-  spec: { checks: { name: string; by: string | null }[] };
+  spec: { checks: { name: string; by: string | null }[]; champion_evaluation?: BaselineEvaluation; anchor_evaluation?: BaselineEvaluation };
   set_uses: number;
   candidate: SideRecord;
   champion: SideRecord | null;
@@ -91,6 +110,10 @@ export interface DecisionRecord {
   anchor_broken: string | null;
   checks: CheckRecord[];
   notes?: string[];
+  remarks?: { text: string }[];
+  remedy?: string;
+  champion_check?: { metrics: ChampionMetric[]; unchecked: string | null };
+  differences?: { model?: string[] };
   changes?: { scores: ScoreChanges[]; columns: string[]; unknown_columns: string[] };
 }
 
@@ -168,5 +191,19 @@ export function measureName({ stat, metric }: CheckRecord): string {
 
 /** Names the model that a comparison is against. */
 export function baselineLabel(record: DecisionRecord, kind: ConditionKind): string {
-  return kind === "anchor_margin" ? (record.anchor?.label ?? "the anchor") : (record.champion?.label ?? "the champion");
+  return kind === "anchor_margin" ? (record.anchor?.label ?? "the anchor") : (record.champion?.label ?? `the ${championRole(record)}`);
+}
+
+export function championRole({ spec }: DecisionRecord): "champion" | "baseline" {
+  return spec.champion_evaluation === "stage" ? "baseline" : "champion";
+}
+
+/** Returns what a comparison calls the other side. */
+export function baselineRole({ kind, is_against_stage }: ConditionRecord): string {
+  return kind === "anchor_margin" ? "anchor" : is_against_stage ? "baseline" : "champion";
+}
+
+/** Returns the metrics in which the champion has fallen since its release, or the candidate misses that release. */
+export function championConcerns(record: DecisionRecord): ChampionMetric[] {
+  return record.champion_check?.metrics.filter((it) => it.is_worse || it.candidate_passes === false) ?? [];
 }

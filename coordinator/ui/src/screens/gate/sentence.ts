@@ -3,6 +3,7 @@
 import { formatBound, formatSize, formatValue } from "./figures";
 import {
   baselineLabel,
+  championConcerns,
   type CheckRecord,
   checksByImportance,
   type ConditionRecord,
@@ -24,6 +25,10 @@ const OPENINGS: Record<Verdict, string> = {
 
 /** Returns the verdict, explained by the condition that decided it. */
 export function verdictSentence(record: DecisionRecord): string {
+  if (record.verdict === "pass" && championConcerns(record).some((it) => !it.candidate_passes)) {
+    return `${record.candidate.label} passes only against today's results of ${baselineLabel(record, "margin")}, which scores worse than at its release.`;
+  }
+
   const check = checksByImportance(record).find((it) => it.on_fail === "reject" && it.verdict === record.verdict);
   const condition = check && conditionsByImportance(check)[0];
   const cause = check && condition ? explain(record, check, condition) : firstLine(record.reasons[0] ?? "");

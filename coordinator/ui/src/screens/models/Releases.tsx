@@ -4,6 +4,7 @@ import { ApiError, useRpc, type Release } from "../../api";
 import { Age, Card, CliCommand, DataTable, EmptyState, Loaded, StateBadge, type Column } from "../../components";
 import { formatCount } from "../../format";
 import { links, useParam } from "../../router";
+import { formatValue } from "../gate/figures";
 import { Message } from "../run/Explanation";
 import { RunLink, ShortHash, SLOW_POLL } from "./shared";
 
@@ -15,11 +16,21 @@ const COLUMNS: Column<Release>[] = [
   { key: "by", title: "By", render: (it) => (it.run ? <RunLink run={it.run} /> : it.principal) },
   { key: "commit", title: "Commit", class: "muted", render: (it) => <ShortHash hash={it.commit} /> },
   { key: "data", title: "Data", render: (it) => it.datasets.map((reference) => <DatasetLink key={reference} reference={reference} />) },
-  { key: "verdict", title: "Verdict", render: (it) => it.verdict.replace("_", " ") },
+  { key: "verdict", title: "Verdict", render: (it) => it.verdict.replace("_", " ") + (it.overridden ? ", overridden" : "") },
+  { key: "metrics", title: "Metrics", render: (it) => it.metrics.map(({ check, value, is_share }) => <div key={check}>{check} {formatValue(value, is_share)}</div>) },
   { key: "approver", title: "Approver", render: (it) => it.approvers.join(", ") },
   { key: "outcome", title: "Outcome", render: ({ state }) => <StateBadge state={state} tone={state === "waiting" ? "warn" : undefined} /> },
-  { key: "reason", title: "Reason", wide: true, render: (it) => <Message text={it.detail} /> },
+  { key: "reason", title: "Reason", wide: true, render: (it) => <Reason release={it} /> },
 ];
+
+function Reason({ release: { detail, overridden } }: { release: Release }) {
+  return (
+    <>
+      {overridden && <div>Overridden by {overridden.principal}: “{overridden.reason}”</div>}
+      <Message text={detail} />
+    </>
+  );
+}
 
 function DatasetLink({ reference }: { reference: string }) {
   const [name, version] = reference.split("@");
