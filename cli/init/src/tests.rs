@@ -70,6 +70,9 @@ pub(crate) fn checked(mut composed: GeneratedPipeline) -> GeneratedPipeline {
                 parsed.warnings.iter().map(|warning| warning.render(&composed.text)).collect();
             // A launcher in the user's own command stays, although `launch:` could replace it.
             warnings.retain(|warning| !warning.contains("can start these processes itself"));
+            // Only the user can fill in `test:`.
+            let has_test_comment = composed.text.contains("    # test: {");
+            warnings.retain(|warning| !(has_test_comment && warning.contains("RY0515")));
             assert!(warnings.is_empty(), "{}\n{}", composed.text, warnings.join("\n"));
         }
         Err(found) => {

@@ -47,6 +47,8 @@ impl PipelineComposer<'_> {
         };
         self.write_line("    # This stage can also evaluate any other version of the model.");
         self.write_line(&format!("    evaluates: {{ model: {input} }}"));
+        self.write_line("    # Fill in the test data and the scoring code, so that the champion runs its own model code:");
+        self.write_line("    # test: { inputs: [TEST_DATA], files: [SCORING_SCRIPT] }");
         self.write_line(&format!("    run: {}", yaml::command(&command)));
         self.write_inputs(script);
         self.write_code_patterns(script, &command);

@@ -33,7 +33,7 @@ impl PipelineComposer<'_> {
 
         // The parser rejects a command that would not get appended arguments, and names that collide.
         let sample = format!(
-            "version: 2\nname: t\n{}\nstages:\n  train:\n{new_lines}",
+            "version: 3\nname: t\n{}\nstages:\n  train:\n{new_lines}",
             yaml::params(&params)
         );
         if switches.is_empty() || runyard_pipeline::parse("", &sample).is_err() {
