@@ -77,3 +77,36 @@ fn failed_upgrade_leaves_the_file_alone() {
     }
     assert_eq!(code(&home.run(&["validate", "--upgrade", "-f", "-"])), 3);
 }
+
+const COMPARISON: &str = "version: 2
+name: d
+stages:
+  eval: { run: x, evaluates: { model: 'model://m@new' } }
+  check: { gate: { results: eval, against: m@old, checks: { a: { metric: correct, margin: 1pt } } } }
+";
+
+#[test]
+fn version_3_is_written_only_on_request_and_never_downgraded() {
+    let home = Home::new();
+    home.write("runyard.yaml", COMPARISON);
+    assert_eq!(code(&home.run(&["validate", "--to", "3"])), 3);
+    assert_eq!(code(&home.run(&["validate", "--upgrade", "--to", "4"])), 3);
+
+    let report = out(&home.run(&["validate", "--upgrade", "--to", "3"]));
+    assert!(report.contains("`test:`") && !report.contains("not reused"), "{report}");
+    assert_eq!(out(&home.run(&["validate", "--upgrade"])), "runyard.yaml already has version 3\n");
+}
+
+#[test]
+fn test_file_outside_the_snapshot_is_refused() {
+    let home = Home::new();
+    home.write("runyard.yaml", &COMPARISON.replace("x,", "x, test: { files: score.py },"));
+    home.write("score.py", "");
+    assert_eq!(code(&home.run(&["validate", "--strict"])), 0);
+
+    home.write(".runyardignore", "score.py\n");
+    for verb in ["validate", "run"] {
+        let refused = home.run(&[verb]);
+        assert!(code(&refused) == 5 && err(&refused).contains("RY0116"), "{}", err(&refused));
+    }
+}

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use runyard_client::CommandContext;
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{OutputFormat, count, escape_controls};
-use runyard_pipeline::{Code, Diagnostic, Severity};
+use runyard_pipeline::{Code, Diagnostic, Pipeline, Severity};
 
 use super::pipeline_file::{self, DiagnosticFormat, PipelineFile};
 use super::ungated_deploys::ungated_deploy_warnings;
@@ -26,9 +26,13 @@ pub(crate) struct Args {
     /// captured labels, the parameters of pull requests, and the repository's other files
     #[arg(long)]
     strict: bool,
-    /// Rewrite a version 1 file as version 2, and list what changes in each stage
+    /// Rewrite an older file as version 2, or that of --to, and list what changes in each stage
     #[arg(long)]
     upgrade: bool,
+    /// Version that --upgrade writes: 2 or 3 [default: 2]
+    #[arg(long, value_name = "N", requires = "upgrade",
+          value_parser = clap::value_parser!(u32).range(2..=i64::from(Pipeline::LATEST_VERSION)))]
+    to: Option<u32>,
     /// Output format for errors and warnings
     #[arg(long, value_name = "FORMAT", value_enum)]
     format: Option<DiagnosticFormat>,
@@ -43,7 +47,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         DiagnosticFormat::Human
     });
     let (file, upgrade) = if args.upgrade {
-        upgrade::load(env, args.file.as_deref(), format)
+        upgrade::load(env, args.file.as_deref(), args.to.unwrap_or(2), format)
             .map(|(file, upgrade)| (file, Some(upgrade)))?
     } else {
         (pipeline_file::load(env, args.file.as_deref(), format)?, None)

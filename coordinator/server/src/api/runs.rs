@@ -23,6 +23,7 @@ mod resubmit;
 mod resume;
 mod shell;
 pub(crate) mod submit;
+mod test_files;
 mod unkept_files;
 mod view;
 mod why;

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use runyard_blobs::RelPath;
+use runyard_blobs::files::{ScanLimits, scan_code};
 use runyard_pipeline::{Code, Diagnostic, Python, Severity, Source, Stage, StageKind};
 
 use super::PipelineFile;
@@ -47,7 +49,24 @@ pub(super) fn missing(
             });
         }
     }
+
+    let selected = Vec::from_iter(file.pipeline.stages.iter().filter(is_selected));
+    diagnostics.extend(missing_test_files(file, selected));
     diagnostics
+}
+
+/// Checks `test.files` against the code snapshot, which leaves out ignored files. Files that cannot be
+/// listed give no diagnostic, because the upload fails with the cause.
+fn missing_test_files(file: &PipelineFile, stages: Vec<&Stage>) -> Vec<Diagnostic> {
+    if stages.iter().all(|stage| stage.test.is_none()) {
+        return Vec::new();
+    }
+
+    let Ok(folder) = fs_err::canonicalize(file.folder()) else { return Vec::new() };
+    let Ok(listing) = scan_code(&folder, ScanLimits::default()) else { return Vec::new() };
+    let paths = listing.tree_paths();
+    let paths = Vec::from_iter(paths.iter().map(RelPath::as_str));
+    runyard_pipeline::missing_test_files(&file.name(), &file.text, stages, &paths)
 }
 
 /// Returns the files that a stage references, each with its purpose and its severity if missing.

@@ -1,4 +1,4 @@
-//! `runyard validate --upgrade`: rewrites a pipeline file in the latest version and lists what
+//! `runyard validate --upgrade`: rewrites a pipeline file in a newer version and lists what
 //! changes.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -19,10 +19,12 @@ pub(super) struct PendingUpgrade {
     changes: Vec<StageChange>,
 }
 
-/// Reads a pipeline file and upgrades it in memory. Prints the errors if the result is invalid.
+/// Reads a pipeline file and upgrades it to `version` in memory. Prints the errors if the result is
+/// invalid.
 pub(super) fn load(
     env: &CommandContext,
     path: Option<&Path>,
+    version: u32,
     format: DiagnosticFormat,
 ) -> Result<(PipelineFile, PendingUpgrade)> {
     if path.is_some_and(|path| path == Path::new("-") || path.exists() && !path.is_file()) {
@@ -32,14 +34,16 @@ pub(super) fn load(
 
     let (path, text) = pipeline_file::read(env, path)?;
     let name = path.display().to_string();
-    match runyard_pipeline::upgrade(&name, &text) {
+    match runyard_pipeline::upgrade_to(&name, &text, version) {
         Ok(UpgradedFile { from_version, text, parsed, changes }) => {
             Ok((PipelineFile::new(path, text, parsed), PendingUpgrade { from_version, changes }))
         }
         Err(diagnostics) => {
             let errors = pipeline_file::print_errors(env, format, &name, &text, &diagnostics)?;
-            Err(CliError::usage(format!("`{name}` was not changed: as version 2, it has {errors}"))
-                .help("correct the file, then upgrade it again"))
+            Err(CliError::usage(format!(
+                "`{name}` was not changed: as version {version}, it has {errors}"
+            ))
+            .help("correct the file, then upgrade it again"))
         }
     }
 }
@@ -49,7 +53,7 @@ impl PendingUpgrade {
         self.from_version != file.pipeline.version
     }
 
-    /// Replaces the file atomically, unless it already has the latest version. A symlink is
+    /// Replaces the file atomically, unless it needed no upgrade. A symlink is
     /// followed, and the file keeps its mode.
     pub(super) fn write(&self, file: &PipelineFile) -> Result<()> {
         if !self.rewrites(file) {
@@ -91,11 +95,12 @@ impl PendingUpgrade {
             return format!("{name} already has version {version}\n");
         }
 
-        let mut text = format!(
-            "{name} now has version {version}. Results that were cached under version {} are not \
-             reused.\n",
-            self.from_version
-        );
+        let effect = if self.from_version < file.pipeline.execution_version() {
+            format!("Results that were cached under version {} are not reused", self.from_version)
+        } else {
+            "A stage runs again only if its meaning changes".to_owned()
+        };
+        let mut text = format!("{name} now has version {version}. {effect}.\n");
         for changes in self.changes.chunk_by(|a, b| a.stage == b.stage) {
             text.extend(changes.first().map(|change| format!("\n{}\n", change.stage)));
             text.extend(

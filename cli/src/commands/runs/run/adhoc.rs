@@ -108,7 +108,7 @@ fn split_assignment<'a>(flag: &str, form: &str, text: &'a str) -> Result<(&'a st
 pub(super) fn parse_pipeline_version(text: &str) -> Result<u32, String> {
     let supported = 1..=Pipeline::LATEST_VERSION;
     let version = text.parse().ok().filter(|version| supported.contains(version));
-    version.ok_or_else(|| "this release supports versions 1 and 2".to_owned())
+    version.ok_or_else(|| "this release supports versions 1 to 3".to_owned())
 }
 
 /// Returns `text` as a number if it is an unsigned integer, because `2` and `"2"` differ in YAML.
@@ -205,7 +205,7 @@ mod tests {
         };
         assert_eq!(version(&["--", "true"]), 1);
         assert_eq!(version(&["--pipeline-version", "2", "--", "true"]), 2);
-        for bad in [&["--pipeline-version=3", "--", "true"][..], &["--pipeline-version=2"]] {
+        for bad in [&["--pipeline-version=4", "--", "true"][..], &["--pipeline-version=2"]] {
             assert!(SourceParser::try_parse_from([&["run"], bad].concat()).is_err(), "{bad:?}");
         }
     }

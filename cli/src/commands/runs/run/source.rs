@@ -28,7 +28,7 @@ pub(crate) struct AdhocResourceArgs {
     /// as a Slurm allocation
     #[arg(long, value_name = "DURATION")]
     pub(crate) timeout: Option<String>,
-    /// Version of the pipeline file format whose rules the stage follows: 1 or 2 [default: 1]
+    /// Version of the pipeline file format whose rules the stage follows: 1, 2 or 3 [default: 1]
     #[arg(long, value_name = "N", value_parser = adhoc::parse_pipeline_version)]
     pipeline_version: Option<u32>,
     /// Give the stage an input, such as data=dataset://digits, at $RUNYARD_INPUT_NAME
@@ -109,7 +109,7 @@ pub(crate) struct RunSourceArgs {
     /// Keep a file or directory that the command writes, as an output named NAME
     #[arg(long = "out", value_name = "NAME=PATH", requires = "command")]
     pub(super) outputs: Vec<String>,
-    /// Version of the pipeline file format whose rules the command follows: 1 or 2 [default: 1]
+    /// Version of the pipeline file format whose rules the command follows: 1, 2 or 3 [default: 1]
     #[arg(long, value_name = "N", requires = "command", conflicts_with = "file",
           value_parser = adhoc::parse_pipeline_version)]
     pub(super) pipeline_version: Option<u32>,

@@ -30,7 +30,7 @@ use super::mlflow_tracking::track_on_request;
 use super::omitted_deploys::omitted_deploy_warnings;
 use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
-use super::{data_trigger, shell};
+use super::{data_trigger, shell, test_files};
 use crate::api::secrets;
 use crate::context::ServerContext;
 use crate::controllers::sweep::check_earlier_sweeps;
@@ -328,6 +328,9 @@ pub(crate) fn validate_except_secrets(
         }
         _ => request.code_files.clone(),
     };
+    if blobs == BlobRequirement::Stored {
+        test_files::check(file_name(request), &request.pipeline, &pipeline, &code_files)?;
+    }
     warnings.extend(git_requirements::version_1_warning(
         &ctx.store,
         &project,
