@@ -71,14 +71,17 @@ impl RecordedAnswer {
             items.truncate(self.json["items"].as_array().map_or(0, Vec::len));
         }
         // An added variant: partial outputs have a retention of their own.
+        let is_partial = |rule: &Value| rule["kind"] == "partial";
         if self.command.starts_with("storage retention")
+            && !self.json["rules"].as_array().into_iter().flatten().any(is_partial)
             && let Some(rules) = current.get_mut("rules").and_then(Value::as_array_mut)
         {
-            rules.retain(|rule| rule["kind"] != "partial");
+            rules.retain(|rule| !is_partial(rule));
         }
         // A corrected result: if projects shared a name, 0.2.0 showed a URL that answered 300.
         let project_suffix = format!("@{}/", current["project"].as_str().unwrap_or_default());
         if self.command.starts_with("deploy get")
+            && !self.json["addresses"].to_string().contains(&project_suffix)
             && let Some(addresses) = current.get_mut("addresses").and_then(Value::as_array_mut)
         {
             for address in addresses {

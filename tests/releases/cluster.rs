@@ -48,7 +48,7 @@ fn path_without_container_engines(root: &Path) -> String {
 #[derive(Debug)]
 pub(crate) struct RecordedCluster {
     /// The coordinator's address; empty until it has started.
-    address: String,
+    pub(crate) address: String,
     daemons: Vec<Child>,
     /// Variables for every daemon and command.
     pub(crate) env: Vec<(&'static str, String)>,
@@ -85,6 +85,27 @@ impl RecordedCluster {
         cluster
     }
 
+    /// Like `start`, but first finalizes the upgrade if asked to, and collects the blobs of `projects`.
+    pub(crate) fn start_collected(
+        release: &Release,
+        is_finalized: bool,
+        projects: &[&str],
+    ) -> Self {
+        let mut cluster = Self::unpack(release);
+        cluster.reserve_agent();
+        cluster.start_server("server");
+        if is_finalized {
+            cluster.finalize();
+        }
+
+        for project in projects {
+            cluster.cli(&format!("storage gc --project {project} --grace 0")).exits(0);
+            cluster.cli(&format!("storage check --project {project}")).exits(0);
+        }
+        cluster.start_agent();
+        cluster
+    }
+
     /// Raises the state version to the newest that the current binary supports.
     pub(crate) fn finalize(&self) {
         self.cli("cluster finalize --yes").exits(0);
@@ -117,7 +138,11 @@ impl RecordedCluster {
 
     /// Starts a coordinator on the directory `dir`, on a free port.
     pub(crate) fn start_server(&mut self, dir: &str) {
-        self.spawn("server --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0", dir);
+        // On a busy machine, a test without the agent can outlast the default, which would change the answers.
+        self.spawn(
+            "server --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --node-lost-after 24h",
+            dir,
+        );
         let file = self.path(dir).join("address.json");
         let server = self.daemons.last_mut().expect("it was just started");
         let announced = wait_for("the coordinator to listen", TIMEOUT, || {
@@ -131,7 +156,7 @@ impl RecordedCluster {
     /// Waits until no other test runs this release's agent. Its copies give their workers the same
     /// IDs and cgroups, so they would kill each other's.
     ///
-    /// Call this before the coordinator starts, or it may declare the node lost during the wait.
+    /// Call this before the coordinator starts, or it may declare the node unreachable during the wait.
     pub(crate) fn reserve_agent(&self) {
         self.archive.lock().expect("the archive is locked");
     }

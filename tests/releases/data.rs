@@ -1,4 +1,4 @@
-//! Uses a release's datasets, data trigger, trees with links, sweep and version 2 checkpoint.
+//! Uses a release's datasets, data trigger, trees with links, sweep, version 2 checkpoint and partial outputs.
 
 use std::path::Path;
 
@@ -8,13 +8,7 @@ use crate::release::Release;
 #[test]
 fn datasets_sweep_and_checkpoint_are_usable_after_finalize_and_collection() {
     for release in Release::since("0.2.0") {
-        let mut cluster = RecordedCluster::unpack(&release);
-        cluster.reserve_agent();
-        cluster.start_server("server");
-        cluster.finalize();
-        cluster.cli("storage gc --project data --grace 0").exits(0);
-        cluster.cli("storage check --project data").exits(0);
-        cluster.start_agent();
+        let cluster = RecordedCluster::start_collected(&release, true, &["data"]);
 
         assert_datasets_download_with_links(&cluster);
         assert_new_version_fires_trigger(&cluster);
@@ -65,4 +59,16 @@ fn assert_retry_finds_checkpoint_directory(cluster: &RecordedCluster) {
 
     let log = cluster.cli("logs resumes-1/train --project data").exits(0).stdout;
     assert!(log.contains("resumed from step 2, after step 1"), "{log}");
+}
+
+pub(crate) fn assert_partial_outputs_download(cluster: &RecordedCluster) {
+    for number in [1, 2] {
+        let run = format!("partial-{number}");
+        cluster
+            .cli(&format!("artifacts get {run} --partial --into ../{run} --project data"))
+            .exits(0);
+
+        let rows = cluster.read(&format!("{run}/export/rows.partial/rows.txt"));
+        assert_eq!(rows, format!("stopped after row {number}\n"));
+    }
 }

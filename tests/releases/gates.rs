@@ -59,8 +59,9 @@ pub(crate) fn assert_decisions_recompute(
             set_uses: stored.set_uses,
         });
         let mut again = again.expect("a valid gate");
-        // The coordinator adds where the results are stored.
+        // The coordinator adds where the results are stored, and what differs from the champion.
         again.sources = stored.sources;
+        again.differences = stored.differences;
         let mut changed = differences(&again, CHANGEABLE);
         // A method that does not resample has no such count.
         changed.retain(|change| !change.starts_with("checks.conditions.resamples "));

@@ -4,14 +4,20 @@
 //! broken, so fix the code and leave the recording as it is.
 
 mod answers;
+mod capture;
 mod cli;
+mod clock;
 mod cluster;
 mod data;
 mod deployments;
 mod gates;
 mod live;
+mod promotions;
+mod ranker;
 mod release;
 mod repository;
+mod sign_on;
+mod since_0_3;
 mod storage;
 mod stored;
 mod tracking;

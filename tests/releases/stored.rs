@@ -24,6 +24,8 @@ const KEPT_BY_RESTORE: &[&str] = &[
     "triggers",
     "sweep",
     "deploy keys",
+    "releases",
+    "sso",
 ];
 
 #[test]

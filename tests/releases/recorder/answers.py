@@ -64,6 +64,15 @@ STORED_QUERIES = [
     "sweep show sweep-1 --all --project data",
     "describe resumes-1 --project data",
     "storage retention",
+    *(f"releases ranker --project {project}" for project in (*RUN_COUNTS, "hold", "pending", "seeds")),
+    *(f"models get ranker --project {project}" for project in ("hold", "pending", "seeds")),
+    "describe ranker-2 --project seeds",
+    "gate show ranker-2 --project seeds",
+    "deploy get ranker --project capture",
+    "datasets get traffic --project capture",
+    "artifacts ls partial-1 --project data",
+    "artifacts ls partial-2 --project data",
+    "sso get",
 ]
 # Answers about the host, the binary or the present moment. The test compares their keys and types.
 LIVE_QUERIES = [

@@ -1,4 +1,4 @@
-"""Fills the project `data`: datasets, a data trigger, trees with links, a sweep and a version 2 checkpoint."""
+"""Fills the project `data`: datasets, a data trigger, trees with links, a sweep, a checkpoint and partial outputs."""
 
 from .cluster import ROOT, Cluster, wait_for
 
@@ -10,6 +10,8 @@ def before_snapshot(cluster: Cluster) -> None:
 
     cluster.run("run -f sweep.yaml --wait --project data")
 
+    leave_partial_output(cluster, 1)
+
 
 def after_snapshot(cluster: Cluster) -> None:
     add_reviews(cluster, "better")
@@ -20,6 +22,13 @@ def after_snapshot(cluster: Cluster) -> None:
     cluster.wait_state("sweep-1 --project data", "succeeded")
 
     cluster.run("run -f resumes.yaml --wait --project data", code=1)
+
+    leave_partial_output(cluster, 2)
+
+
+def leave_partial_output(cluster: Cluster, number: int) -> None:
+    cluster.run(f"run -f partial.yaml -p rows={number} --wait --project data", code=1)
+    wait_for("the partial output", lambda: cluster.json(f"artifacts ls partial-{number} --project data")["kept"])
 
 
 def add_reviews(cluster: Cluster, text: str) -> None:

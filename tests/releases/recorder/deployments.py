@@ -13,7 +13,7 @@ def before_snapshot(cluster: Cluster) -> None:
     add_key(cluster, "webshop")
     add_key(cluster, "revoked")
 
-    start_until_approval(cluster, quality=80)
+    start_until_approval(cluster, "approval", quality=80)
     cluster.run("approve ranker-1 --reason checked --project approval")
     cluster.wait_state("ranker-1 --project approval", "succeeded")
 
@@ -27,7 +27,7 @@ def after_snapshot(cluster: Cluster) -> None:
     add_key(cluster, "mobile")
     cluster.run("deploy keys rm ranker revoked --yes --project alias")
 
-    start_until_approval(cluster, quality=90)
+    start_until_approval(cluster, "approval", quality=90)
 
     cluster.run("run -f ranker-rollout.yaml -p quality=90 -d --project rollout")
     wait_for("the first step", lambda: cluster.json("deploy get ranker --project rollout").get("rollout", {}).get("step"))
@@ -62,11 +62,11 @@ def add_key(cluster: Cluster, name: str) -> None:
     (ROOT / "keys" / name).write_bytes(cluster.run(f"deploy keys add ranker {name} --rate 100/s --project alias"))
 
 
-def start_until_approval(cluster: Cluster, quality: int) -> None:
-    run = cluster.run(f"run -f ranker-approval.yaml -p quality={quality} -d --project approval").decode().strip()
+def start_until_approval(cluster: Cluster, project: str, quality: int) -> None:
+    run = cluster.run(f"run -f ranker-approval.yaml -p quality={quality} -d --project {project}").decode().strip()
 
     def is_waiting() -> bool:
-        stages = cluster.json(f"describe {run} --project approval")["stages"]
+        stages = cluster.json(f"describe {run} --project {project}")["stages"]
         return any(stage.get("approval", {}).get("state") == "waiting" for stage in stages)
 
     wait_for("the approval request", is_waiting)

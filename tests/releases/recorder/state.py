@@ -4,7 +4,7 @@ import json
 import os
 from pathlib import Path
 
-from . import data, deployments, repository, tracking
+from . import capture, data, deployments, releases, repository, sign_on, tracking
 from .cluster import NODE, ROOT, Cluster, wait_for
 
 SECRET = "test-only-secret-value"
@@ -23,6 +23,7 @@ def create_cluster(cluster: Cluster) -> None:
     cluster.run("quota set default --runs 50 --gpus 2 --stored 1GB")
     cluster.run(f"nodes label {NODE} disk=nvme")
     cluster.run("storage retention --all-projects --outputs never --checkpoints never --logs never --cache never")
+    cluster.run("storage retention --all-projects --partial never")
     # One scheduled backup, and no more: later ones would change the answers as time passes.
     cluster.run("backup schedule --every 1s --keep 1")
     wait_for("a scheduled backup", lambda: cluster.json("backup ls")["items"])
@@ -85,6 +86,9 @@ def populate(cluster: Cluster) -> None:
     cluster.run("run -f fails.yaml --wait", code=1)
     cluster.run("models alias churn@baseline 1")
     deployments.before_snapshot(cluster)
+    releases.before_snapshot(cluster)
+    capture.before_snapshot(cluster)
+    sign_on.before_snapshot(cluster)
     data.before_snapshot(cluster)
     tracking.log_run(cluster, "finished", is_finished=True)
     forge = repository.connect(cluster)
@@ -92,6 +96,9 @@ def populate(cluster: Cluster) -> None:
     snapshots = snapshot_files()
 
     deployments.after_snapshot(cluster)
+    releases.after_snapshot(cluster)
+    capture.after_snapshot(cluster)
+    sign_on.after_snapshot(cluster)
     data.after_snapshot(cluster)
     tracking.log_run(cluster, "open", is_finished=False)
     repository.push_and_pause(cluster, forge)
@@ -107,6 +114,7 @@ def populate(cluster: Cluster) -> None:
 
     # One stage ends while the agent is down, so its log and result exist only in the shim's files.
     workspace = start_waiting_run(cluster, "in-flight")
+    capture.stop_server_and_fill_spool(cluster)
     cluster.stop("agent")
     (workspace / "go").touch()
     status = next((ROOT / "agent/workers").glob("*waits-1*")) / "status"

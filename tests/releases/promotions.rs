@@ -1,0 +1,53 @@
+//! Continues from a release's pending aliases, rollback hold and champion with seeds.
+
+use crate::cluster::RecordedCluster;
+use crate::ranker::Ranker;
+
+/// In both projects, version 2 has passed its gate, and its deploy stage waits for an approval.
+pub(crate) fn assert_pending_aliases_settle(cluster: &RecordedCluster) {
+    for (project, verb, champion) in [("pending", "reject", 1), ("approval", "approve", 2)] {
+        let ranker = Ranker::new(cluster, project);
+        let query = format!("models get ranker --project {project}");
+        assert_eq!(cluster.json(&query)["aliases"][0]["pending"], true, "{project}");
+        assert_eq!(ranker.champion(), 2, "{project}");
+
+        ranker.cli(&format!("{verb} ranker-2/serve --reason checked")).exits(0);
+        cluster.wait_field(&query, "/aliases/0/pending", false);
+        assert_eq!(ranker.champion(), champion, "{project}");
+    }
+}
+
+/// The rolled-back release differed only in `features.sh`, which added 10 to the quality.
+pub(crate) fn assert_hold_lasts_until_its_source_changes(cluster: &RecordedCluster) {
+    let ranker = Ranker::new(cluster, "hold");
+
+    // These weights are new, so only the recorded sources can keep them out.
+    ranker.cli("run -f ranker-hold.yaml -p quality=85 -d").exits(0);
+    ranker.wait_gate_waiting("ranker-3");
+    let reason = ranker.json("releases ranker")["items"][0]["detail"].to_string();
+    assert!(reason.contains("features.sh"), "{reason}");
+    ranker.assert_live(1, "80");
+
+    fs_err::write(cluster.path("project/features.sh"), "gain=12\n").expect("written");
+    ranker.cli("run -f ranker-hold.yaml -d").exits(0);
+    ranker.wait_succeeded("ranker-4");
+    ranker.assert_live(3, "92");
+}
+
+/// The champion's seeds have the qualities 81, 82 and 83.
+pub(crate) fn assert_gate_evaluates_recorded_seeds(cluster: &RecordedCluster) {
+    // With more examples, no evaluation comes from the cache.
+    let file = "project/ranker-seeds.yaml";
+    let pipeline = cluster.read(file).replace("seq 0 199", "seq 0 299");
+    fs_err::write(cluster.path(file), pipeline).expect("written");
+
+    let ranker = Ranker::new(cluster, "seeds");
+    ranker.cli("run -f ranker-seeds.yaml -p quality=90 -d").exits(0);
+    ranker.wait_succeeded("ranker-3");
+    assert_eq!(ranker.champion(), 3);
+
+    for (suffix, quality) in [("", 81), ("-seed2", 82), ("-seed3", 83)] {
+        let log = ranker.cli(&format!("logs ranker-3/eval.champion{suffix}")).exits(0).stdout;
+        assert!(log.contains(&format!("evaluating {quality}\n")), "{log}");
+    }
+}
