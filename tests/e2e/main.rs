@@ -31,6 +31,7 @@ mod files;
 mod frameworks;
 mod gangs;
 mod gate_diff;
+mod gate_override;
 mod gates;
 mod git_requirements;
 mod gpus;

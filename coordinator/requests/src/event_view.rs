@@ -39,7 +39,8 @@ fn attributes(kind: &EventKind) -> BTreeMap<String, String> {
             put("devices", devices.to_string());
         }
         EventKind::StageApproved { principal, reason, .. }
-        | EventKind::StageRejected { principal, reason, .. } => {
+        | EventKind::StageRejected { principal, reason, .. }
+        | EventKind::GateOverridden { principal, reason, .. } => {
             put("principal", principal.clone());
             put("reason", reason.clone());
         }

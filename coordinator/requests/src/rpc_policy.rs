@@ -341,6 +341,10 @@ pub static RPCS: &[RpcPolicy] = &[
         .subject_field(2)
         .audited()
         .audit_fields(&[AuditField::Either(3, "approve", "reject"), AuditField::Text(4, "reason")]),
+    users("/runyard.v1.Models/OverrideGate", Admin, RoleScope::Project)
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[AuditField::Text(3, "reason")]),
     users("/runyard.v1.Models/ListDeployments", Viewer, RoleScope::Project).browser().stale_read(),
     users("/runyard.v1.Models/ListReleases", Viewer, RoleScope::Project).browser().stale_read(),
     users("/runyard.v1.Models/GetDeployment", Viewer, RoleScope::Project).browser().stale_read(),

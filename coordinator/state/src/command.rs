@@ -6,6 +6,7 @@ mod attempt;
 mod capture;
 mod cluster;
 mod collection;
+mod gate_override;
 mod idempotency;
 mod kept_files;
 mod model;
@@ -26,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock::EntryTimestamp;
 use crate::error::CommandError;
 use crate::state::{ApplyContext, CommandReply, State};
-use crate::version::{V1, V2, V3, V4, V5};
+use crate::version::{V1, V2, V3, V4, V5, V6};
 
 pub use access::*;
 pub use archive::*;
@@ -34,6 +35,7 @@ pub use attempt::*;
 pub use capture::*;
 pub use cluster::*;
 pub use collection::*;
+pub use gate_override::*;
 pub use idempotency::*;
 pub use kept_files::*;
 pub use model::*;
@@ -225,4 +227,5 @@ commands! {
     ChangeSso(ChangeSso) since V5, reserve(command.change == SsoChange::Remove) => state.change_sso(ctx, command);
     // Without a login, its user could not free the disk.
     RecordSsoLogin(Box<RecordSsoLogin>) since V5, reserve(true) => state.record_sso_login(ctx, *command);
+    OverrideGate(Box<OverrideGate>) since V6, reserve(false) => state.override_gate(ctx, *command);
 }

@@ -31,14 +31,29 @@ enum GateCommand {
     /// Downloads the results that the gate judged. Where the models differ in a column, both values
     /// are shown. For a metric of the whole set, such as F1, a score per example stands in.
     Diff(diff::Args),
-    /// Approve a candidate that is waiting at a gate
-    Approve(GateDecisionArgs),
+    /// Approve a candidate that is waiting at a gate, or override its rejection
+    ///
+    /// An override applies to one run, whose skipped stages then start. The verdict stays on record,
+    /// nothing is trained again, and the other release rules still apply.
+    Approve(ApproveArgs),
     /// Reject a candidate that is waiting at a gate
-    Reject(GateDecisionArgs),
+    Reject(RejectArgs),
 }
 
 #[derive(Debug, clap::Args)]
-struct GateDecisionArgs {
+struct ApproveArgs {
+    /// RUN or RUN/STAGE
+    name: String,
+    /// Reason, recorded with the decision
+    #[arg(long, value_name = "TEXT", required_unless_present = "override_reason")]
+    reason: Option<String>,
+    /// Pass a rejected or untestable candidate, and record this reason; needs the admin role
+    #[arg(long, value_name = "TEXT", conflicts_with = "reason")]
+    override_reason: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+struct RejectArgs {
     /// RUN or RUN/STAGE
     name: String,
     /// Reason, recorded with the decision
@@ -62,25 +77,33 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             Ok(exit)
         }
         GateCommand::Diff(args) => diff::run(args, &client, env).await,
-        GateCommand::Approve(decision) => decide(&client, env, decision, true).await,
-        GateCommand::Reject(decision) => decide(&client, env, decision, false).await,
+        GateCommand::Approve(ApproveArgs { name, override_reason: Some(reason), .. }) => {
+            override_rejection(&client, env, &name, &reason).await
+        }
+        GateCommand::Approve(ApproveArgs { name, reason, .. }) => {
+            decide(&client, env, &name, &reason.unwrap_or_default(), true).await
+        }
+        GateCommand::Reject(RejectArgs { name, reason }) => {
+            decide(&client, env, &name, &reason, false).await
+        }
     }
 }
 
 async fn decide(
     client: &Client,
     env: &CommandContext,
-    decision: GateDecisionArgs,
+    name: &str,
+    reason: &str,
     approve: bool,
 ) -> Result<ExitOutcome> {
-    let reason = decision.reason.trim();
+    let reason = reason.trim();
     if reason.is_empty() {
         return Err(
             CliError::usage("a reason is required to approve or reject").help("use --reason TEXT")
         );
     }
 
-    let target = client.resolve_target(&decision.name).await?.key();
+    let target = client.resolve_target(name).await?.key();
     let request = v1::DecideGateRequest {
         project: client.project.clone(),
         target: target.clone(),
@@ -91,8 +114,36 @@ async fn decide(
         let (mut models, request) = (client.models(), request.clone());
         async move { models.decide_gate(request).await }
     });
-    let gate = decided.await?;
+    report_decision(env, &target, decided.await?)
+}
 
+async fn override_rejection(
+    client: &Client,
+    env: &CommandContext,
+    name: &str,
+    reason: &str,
+) -> Result<ExitOutcome> {
+    let reason = reason.trim();
+    if reason.is_empty() {
+        return Err(CliError::usage("a reason is required to override a gate")
+            .help("use --override-reason TEXT"));
+    }
+
+    let target = client.resolve_target(name).await?.key();
+    let request = v1::OverrideGateRequest {
+        project: client.project.clone(),
+        target: target.clone(),
+        reason: reason.to_owned(),
+    };
+    let overridden = client.write(|client| {
+        let (mut models, request) = (client.models(), request.clone());
+        async move { models.override_gate(request).await }
+    });
+    report_decision(env, &target, overridden.await?)
+}
+
+/// Prints what a person's decision has led to. After an override, the gate may still wait.
+fn report_decision(env: &CommandContext, target: &str, gate: v1::GateView) -> Result<ExitOutcome> {
     env.printer.note(&format!(
         "{}: {}",
         escape_controls(&gate.task),
@@ -101,11 +152,37 @@ async fn decide(
     if !gate.not_promoted.is_empty() {
         env.printer.warn(&format!("not promoted: {}", escape_controls(&gate.not_promoted)));
     }
+    if gate.overridden.is_some() && !gate.no_promote.is_empty() {
+        env.printer.warn(&format!(
+            "not promoted: {}; a run that releases this change is judged again",
+            escape_controls(&gate.no_promote)
+        ));
+    }
+    let exit = if gate.overridden.is_some() && gate.decision == "waiting" {
+        env.printer
+            .warn(&format!("the rejection is overridden, but {}", escape_controls(&gate.reason)));
+        gate_exit_outcome(&gate)
+    } else {
+        ExitOutcome::OK
+    };
+
     if env.printer.is_structured_format() {
         env.printer.show(&GateOutput(gate))?;
     }
     env.printer.suggest_command(&format!("runyard gate show {target}"));
-    Ok(ExitOutcome::OK)
+    Ok(exit)
+}
+
+/// Says who overrode a gate's rejection, and why. The text is not escaped.
+pub(super) fn describe_override(overridden: &v1::GateOverride) -> String {
+    format!("rejection overridden by {}: {}", overridden.principal, overridden.reason)
+}
+
+/// Returns the escaped line that says how to override the gate's rejection, if that is possible.
+pub(crate) fn override_advice(gate: &v1::GateView) -> Option<String> {
+    let command = escape_controls(&gate.override_command);
+    (!command.is_empty())
+        .then(|| format!("an admin can override the rejection for this run: `{command}`"))
 }
 
 /// Printable view of a gate's decision.
@@ -180,7 +257,10 @@ impl Printable for GateOutput {
         }
 
         // Avoid repeating the reason: the report of a rejecting gate already starts with it.
-        let reason = if gate.text.contains(&gate.reason) { "" } else { &gate.reason };
+        // An override's reason has a line of its own.
+        let is_repeated = gate.text.contains(&gate.reason)
+            || gate.overridden.as_ref().is_some_and(|overridden| overridden.reason == gate.reason);
+        let reason = if is_repeated { "" } else { &gate.reason };
         // Without an approver, the reason is the gate's summary of its checks, one per line.
         let is_summary = gate.approver.is_empty() && !gate.verdict.is_empty();
         if !reason.is_empty() && !is_summary {
@@ -196,6 +276,9 @@ impl Printable for GateOutput {
             }
         }
 
+        if let Some(line) = gate.overridden.as_ref().map(describe_override) {
+            out.push_str(&wrap_with_indent(&escape_controls(&line), options.width));
+        }
         if let Some(cause) = self.skipped_promotion().filter(|cause| !gate.reason.contains(cause)) {
             out.push_str(&wrap_with_indent(
                 &format!("promotion skipped: {}", escape_controls(cause)),
@@ -214,6 +297,7 @@ impl Printable for GateOutput {
                 out.push_str(&wrap_with_indent(&escape_controls(line), options.width))
             });
         }
+        out.extend(override_advice(gate).map(|advice| format!("\n{advice}\n")));
         Some(out)
     }
 
@@ -222,7 +306,9 @@ impl Printable for GateOutput {
         let skipped =
             skipped.map(|cause| format!("\nPromotion skipped: {cause}\n")).unwrap_or_default();
         let note = |(label, text)| format!("\n**{label}**: {}\n", escape_markdown(text));
-        let notes: String = self.policy_notes().map(note).collect();
+        let mut notes: String = self.policy_notes().map(note).collect();
+        let overridden = self.0.overridden.as_ref().map(describe_override);
+        notes.extend(overridden.map(|line| format!("\n{}\n", escape_markdown(&line))));
 
         (!self.0.markdown.is_empty())
             .then(|| format!("{}\n{skipped}{notes}", self.0.markdown.trim_end()))

@@ -2,9 +2,11 @@
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, number};
 use runyard_proto::v1;
 use serde_json::Value;
+
+use super::gate::describe_override;
 
 /// Arguments of `runyard releases`.
 #[derive(Debug, clap::Args)]
@@ -71,6 +73,7 @@ impl Printable for ReleaseHistory {
     }
 
     fn table(&self, options: &RenderOptions) -> Table {
+        let has_no_metrics = self.0.items.iter().all(|release| release.metrics.is_empty());
         let columns = [
             Column::untruncated("WHEN"),
             Column::new("MODEL"),
@@ -78,6 +81,7 @@ impl Printable for ReleaseHistory {
             Column::new("COMMIT"),
             Column::new("DATA"),
             Column::new("VERDICT"),
+            Column::wide_only_if("METRICS", has_no_metrics),
             Column::new("APPROVER"),
             Column::untruncated("OUTCOME"),
             Column::new("REASON"),
@@ -97,15 +101,37 @@ impl Printable for ReleaseHistory {
                 Cell::with_csv(format!("{:.8}", release.commit), &release.commit),
                 Cell::new(release.datasets.join(",")),
                 Cell::new(&release.verdict),
+                metrics_cell(&release.metrics),
                 Cell::new(release.approvers.join(",")),
                 Cell::state(&release.state),
-                Cell::lines(&release.detail),
+                reason_cell(release),
                 Cell::new(&release.alias),
                 Cell::new(release.revisions.join(",")),
                 Cell::new(&release.model_root),
             ]);
         }
         table
+    }
+}
+
+/// Lists each check with its value. A narrow terminal gets only the values.
+fn metrics_cell(metrics: &[v1::ReleaseMetric]) -> Cell {
+    fn rounded(metric: &v1::ReleaseMetric) -> String {
+        if metric.is_share { format!("{:.2}%", metric.value * 100.0) } else { number(metric.value) }
+    }
+    let list = |describe: fn(&v1::ReleaseMetric) -> String| {
+        Vec::from_iter(metrics.iter().map(describe)).join(", ")
+    };
+
+    let text = list(|metric| format!("{} {}", metric.check, rounded(metric)));
+    let exact = list(|metric| format!("{} {}", metric.check, metric.value));
+    Cell::with_csv(text, exact).with_short_form(Cell::new(list(rounded)))
+}
+
+fn reason_cell(release: &v1::Release) -> Cell {
+    match release.overridden.as_ref().map(describe_override) {
+        Some(overridden) => Cell::lines(format!("{}\n{overridden}", release.detail).trim_start()),
+        None => Cell::lines(&release.detail),
     }
 }
 

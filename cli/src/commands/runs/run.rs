@@ -212,6 +212,12 @@ async fn finish(
             env.printer.warn(&format!("warning: {}", escape_controls(warning)));
         }
         env.printer.note(&summary);
+        if run.state == "failed" {
+            let gates = report::fetch_gates(client, &run).await.unwrap_or_default();
+            for advice in gates.iter().filter_map(crate::commands::models::gate::override_advice) {
+                env.printer.note(&advice);
+            }
+        }
         for command in suggested_commands(&run) {
             env.printer.suggest_command(&escape_controls(&command));
         }

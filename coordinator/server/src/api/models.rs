@@ -3,6 +3,7 @@
 mod api_keys;
 mod capture_view;
 mod deployment_view;
+pub(super) mod gate_override;
 mod labels;
 pub(super) mod lineage;
 mod live_view;
@@ -26,10 +27,10 @@ use runyard_proto::v1::{
     ApiKeys, ApiKeysRequest, ControlRolloutRequest, DecideGateRequest, Deployment,
     DeploymentTraffic, GateView, GetDeploymentRequest, GetGateRequest, GetModelRequest,
     ListDeploymentsRequest, ListDeploymentsResponse, ListModelsRequest, ListModelsResponse,
-    ListReleasesRequest, ListReleasesResponse, Model, ModelVersion, RemoveApiKeyRequest,
-    RemoveDeploymentRequest, RemoveDeploymentResponse, RemoveModelRequest, RemoveModelResponse,
-    RestartDeploymentRequest, RollbackRequest, ScaleDeploymentRequest, SetAliasRequest,
-    UpdateModelRequest,
+    ListReleasesRequest, ListReleasesResponse, Model, ModelVersion, OverrideGateRequest,
+    RemoveApiKeyRequest, RemoveDeploymentRequest, RemoveDeploymentResponse, RemoveModelRequest,
+    RemoveModelResponse, RestartDeploymentRequest, RollbackRequest, ScaleDeploymentRequest,
+    SetAliasRequest, UpdateModelRequest,
 };
 use runyard_requests::auth::authentication;
 use runyard_requests::grpc_status::proposal_status;
@@ -41,7 +42,7 @@ use runyard_state::{
     State,
 };
 use runyard_support::wall_ms;
-use runyard_types::AliasName;
+use runyard_types::{AliasName, TaskKey};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::api::version_pages::PAGE_BYTES;
@@ -56,6 +57,14 @@ pub(crate) struct ModelsService {
 impl ModelsService {
     pub(crate) fn new(ctx: ServerContext) -> Self {
         Self { ctx }
+    }
+
+    /// Returns the gate as it is after a decision.
+    fn gate_response(&self, key: &TaskKey) -> Result<Response<GateView>, Status> {
+        let state = &self.ctx.replicated.local_view().state;
+        let task =
+            state.tasks.get(key).ok_or_else(|| Status::not_found("the gate no longer exists"))?;
+        Ok(Response::new(view::gate(&self.ctx, state, task)))
     }
 }
 
@@ -203,6 +212,14 @@ impl Models for ModelsService {
         let request = request.into_inner();
         let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
         let task = gate_task(&view.state, &request.project, &request.target)?;
+        if request.approve
+            && let Some(advice) = gate_override::advice(&view.state, task)
+        {
+            return Err(Status::failed_precondition(format!(
+                "gate {} is not waiting for approval, because it rejected the candidate; {advice}",
+                task.key
+            )));
+        }
 
         let run = task.key.run().and_then(|run| view.state.run(&task.key.project, run));
         let stage = run.and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()));
@@ -227,14 +244,22 @@ impl Models for ModelsService {
             Command::ApproveGate(command),
         )
         .await?;
+        self.gate_response(&key)
+    }
 
-        let view = self.ctx.replicated.local_view();
-        let task = view
-            .state
-            .tasks
-            .get(&key)
-            .ok_or_else(|| Status::not_found("the gate no longer exists"))?;
-        Ok(Response::new(view::gate(&self.ctx, &view.state, task)))
+    async fn override_gate(
+        &self,
+        request: Request<OverrideGateRequest>,
+    ) -> Result<Response<GateView>, Status> {
+        let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        // An archived run is looked up too, so that the refusal can name the remedy.
+        let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
+        let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+        let key = &gate_task(&view.state, &request.project, &request.target)?.key;
+
+        gate_override::propose(&self.ctx, principal, key, request.reason).await?;
+        self.gate_response(key)
     }
 
     async fn list_deployments(

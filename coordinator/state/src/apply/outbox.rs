@@ -38,7 +38,7 @@ impl State {
                 matches!(state, Some(RunState::Failed | RunState::Error))
                     .then_some(NotifyOn::RunFailed)
             }
-            EventKind::GateDecided { task, .. } => {
+            EventKind::GateDecided { task, .. } | EventKind::GateOverridden { task, .. } => {
                 match self.tasks.get(task).and_then(|task| Some(task.gate.as_ref()?.decision)) {
                     Some(GateDecision::Waiting) => Some(NotifyOn::GateWaiting),
                     Some(GateDecision::Rejected) => Some(NotifyOn::GateRejected),

@@ -69,15 +69,7 @@ impl State {
             keys.iter().flat_map(|key| self.stages_to_rerun_for_deploy(&run, key)).collect();
         let reruns = rerun_stages.iter().flat_map(|stage| self.stage_tasks(project, name, stage));
         keys.extend(reruns.filter(|task| task.trial().is_none()).map(|task| task.key.clone()));
-
-        // A built-in stage that prepares an input is skipped with the stages that need it, so it is
-        // retried with them.
-        let retried = keys.iter().filter_map(|key| self.tasks.get(key)?.stage.clone()).collect();
-        for stage in run.pipeline.preparations_of(&retried) {
-            let tasks = self.stage_tasks(project, name, &stage);
-            let skipped = tasks.filter(|task| task.state == TaskState::Skipped);
-            keys.extend(skipped.map(|task| task.key.clone()));
-        }
+        self.add_skipped_preparations(&run, &mut keys);
 
         if keys.is_empty() {
             return Err(CommandError::precondition(format!(
@@ -86,6 +78,16 @@ impl State {
         }
         self.reopen_run(ctx, &run, &keys, principal)?;
         Ok(CommandReply::Tasks(keys.into_iter().collect()))
+    }
+
+    /// Adds the built-in stages that prepare the inputs of `keys`, if they were skipped with them.
+    pub(super) fn add_skipped_preparations(&self, run: &Run, keys: &mut BTreeSet<TaskKey>) {
+        let stages = keys.iter().filter_map(|key| self.tasks.get(key)?.stage.clone()).collect();
+        for stage in run.pipeline.preparations_of(&stages) {
+            let tasks = self.stage_tasks(&run.project, &run.name, &stage);
+            let skipped = tasks.filter(|task| task.state == TaskState::Skipped);
+            keys.extend(skipped.map(|task| task.key.clone()));
+        }
     }
 
     /// Makes the finished `run` live again, with the tasks `keys` waiting.
@@ -102,6 +104,19 @@ impl State {
         self.check_outputs_retained(run)?;
         self.check_run_limits(project, keys.len() as u32)?;
 
+        self.mark_run_retried(ctx, run, keys.len() as u32, principal)?;
+        self.reset_tasks(ctx, run, keys)
+    }
+
+    /// Makes the finished `run` live again, acting for `principal`. The caller reopens `tasks` tasks.
+    pub(super) fn mark_run_retried(
+        &mut self,
+        ctx: &mut ApplyContext,
+        run: &Run,
+        tasks: u32,
+        principal: &str,
+    ) -> Result<(), CommandError> {
+        let Run { project, name, .. } = run;
         self.join_concurrency_groups(run);
         let is_opening = true;
         self.update_unfinished_run_count(project, is_opening);
@@ -116,14 +131,22 @@ impl State {
         // The run may have been cancelled before it could start, and then has no pinned models yet.
         self.pin_models(project, name);
 
-        let kind = EventKind::RunRetried {
-            run: name.clone(),
-            principal: principal.to_owned(),
-            tasks: keys.len() as u32,
-        };
+        let kind =
+            EventKind::RunRetried { run: name.clone(), principal: principal.to_owned(), tasks };
         self.emit(ctx, Some(project), kind);
 
         self.forget_expired_data(ctx, run);
+        Ok(())
+    }
+
+    /// Makes finished tasks of a live run wait again, and marks the stages that can start.
+    pub(super) fn reset_tasks(
+        &mut self,
+        ctx: &mut ApplyContext,
+        run: &Run,
+        keys: &BTreeSet<TaskKey>,
+    ) -> Result<(), CommandError> {
+        let Run { project, name, .. } = run;
         for key in keys {
             self.reset_task(ctx, key)?;
         }

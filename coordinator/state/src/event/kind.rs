@@ -912,4 +912,15 @@ event_kinds! {
         subject: "single sign-on".to_owned(),
         message: format!("{change}, by {principal}"),
     }
+    /// `objections` says why the gate still waits for an approval. Empty if it has passed.
+    GateOverridden { task: TaskKey, principal: String, reason: String, objections: String } => {
+        name: "gate.overridden",
+        subject: task.to_string(),
+        run: task.run(),
+        message: format!(
+            "rejection overridden by {principal}{}{}{objections}",
+            reason_suffix(reason),
+            if objections.is_empty() { "" } else { "; waits for an approver: " }
+        ),
+    }
 }

@@ -33,7 +33,7 @@ pub(crate) fn archive(env: &TestEnv, runs: &[&str]) -> ArchiveRuns {
 }
 
 /// Completes the logs and metrics of all of a run's workers, which must already be released.
-fn close(env: &mut TestEnv, run: &str) {
+pub(crate) fn close(env: &mut TestEnv, run: &str) {
     let run: Run = env.run(run).clone();
     let attempts: Vec<String> = env
         .state

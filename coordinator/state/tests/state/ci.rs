@@ -3,6 +3,7 @@
 mod approvals;
 mod blocked;
 mod concurrency;
+mod gate_override;
 mod manual_runs;
 mod outbox;
 mod pull_verdicts;

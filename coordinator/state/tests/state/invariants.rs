@@ -66,7 +66,7 @@ fn check_tasks(before: &State, command: &Command, after: &State) {
         }
         check_attempts(old, new);
         // The autoscaler starts a stopped replica again.
-        let retried = matches!(command, Command::RetryRun(_))
+        let retried = matches!(command, Command::RetryRun(_) | Command::OverrideGate(_))
             || matches!(command, Command::UpdateRevision(_)) && key.run().is_none();
         assert!(
             !old.state.is_final() || old.state == new.state || retried,
@@ -80,6 +80,7 @@ fn check_tasks(before: &State, command: &Command, after: &State) {
                 | Command::ResolveTasks(_)
                 | Command::DecideGate(_)
                 | Command::ApproveGate(_)
+                | Command::OverrideGate(_)
                 | Command::AdvanceRevision(_)
                 | Command::UpdateRevision(_)
                 | Command::ControlRollout(_)
@@ -164,7 +165,9 @@ fn check_models(before: &State, command: &Command, after: &State) {
 
             let allowed = has_returned
                 || match command {
-                    Command::DecideGate(_) | Command::ApproveGate(_) => true,
+                    Command::DecideGate(_) | Command::ApproveGate(_) | Command::OverrideGate(_) => {
+                        true
+                    }
                     Command::Deploy(_) => now.is_some_and(|now| now.is_pending()),
                     Command::Rollback(_)
                     | Command::ReportRevision(_)

@@ -24,20 +24,25 @@ pub(super) struct RunReport {
     log_tails: Vec<FailureLogTail>,
 }
 
+/// Fetches the decisions of the run's gates.
+pub(super) async fn fetch_gates(client: &Client, run: &v1::Run) -> Result<Vec<v1::GateView>> {
+    let mut gates = Vec::new();
+    let stages = run.stages.iter().filter(|stage| stage.kind == "gate");
+    for stage in stages.filter(|stage| stage.state != "skipped") {
+        match client.get_gate(&format!("{}/{}", run.name, stage.name)).await {
+            Ok(gate) => gates.push(gate),
+            // A gate that was never reached has no decision.
+            Err(error) if error.kind == CliErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(gates)
+}
+
 impl RunReport {
     /// Fetches the gates' decisions and the last log lines of failed tasks.
     pub(super) async fn collect(client: &Client, run: v1::Run) -> Result<Self> {
-        let mut gates = Vec::new();
-        let stages = run.stages.iter().filter(|stage| stage.kind == "gate");
-        for stage in stages.filter(|stage| stage.state != "skipped") {
-            match client.get_gate(&format!("{}/{}", run.name, stage.name)).await {
-                Ok(gate) => gates.push(gate),
-                // A gate that was never reached has no decision.
-                Err(error) if error.kind == CliErrorKind::NotFound => {}
-                Err(error) => return Err(error),
-            }
-        }
-
+        let gates = fetch_gates(client, &run).await?;
         let log_tails = failure_logs::collect(client, &run).await;
         Ok(Self { run, gates, log_tails })
     }

@@ -5,9 +5,11 @@ use runyard_proto::v1;
 use runyard_replication::StateView;
 use runyard_requests::names;
 use runyard_state::ReleaseStatus;
-use runyard_state::entity::Release;
+use runyard_state::entity::{Release, ReleaseMetric};
 use runyard_support::truncate_with_ellipsis;
 use tonic::Status;
+
+use super::gate_override;
 
 const ITEMS_MAX: u32 = 1_000;
 const DETAIL_BYTES_MAX: usize = 2_000;
@@ -88,5 +90,12 @@ fn to_message(release: &Release, status: &ReleaseStatus) -> v1::Release {
             .iter()
             .map(|(name, number)| format!("{name}@{number}"))
             .collect(),
+        metrics: release.metrics.iter().map(metric_message).collect(),
+        overridden: release.overridden.as_ref().map(gate_override::to_message),
     }
+}
+
+fn metric_message(metric: &ReleaseMetric) -> v1::ReleaseMetric {
+    let ReleaseMetric { check, metric, value, is_share } = metric.clone();
+    v1::ReleaseMetric { check, metric, value, is_share }
 }

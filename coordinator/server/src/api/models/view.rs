@@ -7,6 +7,7 @@ use runyard_state::entity::{GateDecision, Model, ModelVersion, Task, TaskState, 
 use runyard_state::{ReleaseStatus, State};
 use runyard_types::ProjectName;
 
+use super::gate_override;
 use crate::api::version_pages::PAGE_BYTES;
 use crate::api::version_pages::page;
 use crate::context::ServerContext;
@@ -144,6 +145,8 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
     view.objections = gate.objections.iter().map(|objection| objection.message.clone()).collect();
     // Why this gate moved no alias. `no_promote` says why the whole run may move none.
     view.not_promoted = gate.not_promoted.clone().unwrap_or_default();
+    view.overridden = gate.overridden.as_ref().map(gate_override::to_message);
+    view.override_command = gate_override::command_line(state, &task.key).unwrap_or_default();
     view.record = gate.record.to_string();
     view.approver = gate.approver.clone().unwrap_or_default();
     if !gate.reason.is_empty() {

@@ -9,6 +9,7 @@ use runyard_state::entity::{Attempt, GateDecision, Task, TaskState};
 use runyard_types::{AttemptKey, ExitReport, Parent, WorkerKey};
 
 use super::describe_wedged_worker;
+use crate::api::models::gate_override;
 use crate::api::runs::deploy_notes;
 
 /// Returns the task that determined the outcome of these finished tasks: the first to fail, else
@@ -43,6 +44,9 @@ pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
     };
 
     response.sentence = describe_outcome(state, task);
+    if let Some(advice) = gate_override::advice(state, task) {
+        response.sentence.push_str(&format!("\n{advice}"));
+    }
     if let Some(reason) = not_promoted_reason(state, task) {
         response.sentence.push_str(&format!("\nnot promoted: {reason}"));
     }
@@ -147,6 +151,9 @@ fn describe_outcome(state: &State, task: &Task) -> String {
                 "was cancelled while it waited for approval"
             }
             GateDecision::Waiting => "is waiting for approval",
+            GateDecision::Approved if gate.overridden.is_some() => {
+                "passed the candidate after an admin's override"
+            }
             GateDecision::Approved => "passed the candidate after approval",
             GateDecision::Refused => "was rejected by an approver",
         };
