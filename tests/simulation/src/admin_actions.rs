@@ -116,7 +116,9 @@ fn action(
 ) -> Option<UserOperation> {
     let command = match random.below(100) {
         0..25 => developers::start_run(state, repository, now, random),
-        25..55 => approvers::answer(state, random),
+        25..45 => approvers::answer(state, random),
+        45..55 => approvers::answer(state, random)
+            .or_else(|| approvers::override_gate(state, repository, random)),
         55..70 if random.chance(repository.habits.intervention_permille) => {
             interventions::intervene(state, now, random)
         }

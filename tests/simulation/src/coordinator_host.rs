@@ -36,8 +36,10 @@ pub(crate) struct CoordinatorHost {
     pub(crate) start_failed: bool,
     /// Whether the coordinator has left the cluster.
     pub(crate) is_gone: bool,
-    /// Whether it runs the newest binary rather than the previous release.
+    /// Whether it runs the newest binary rather than an earlier release.
     pub(crate) is_next: bool,
+    /// The state version of that earlier release, which is the same for all coordinators.
+    pub(crate) old_version: u32,
     /// A corrupted file on its disk; cleared once it has started with that file.
     pub(crate) rot: Option<PathBuf>,
     /// Whether disk corruption prevents it from starting, so that it must be replaced.
@@ -49,7 +51,7 @@ pub(crate) struct CoordinatorHost {
 
 impl CoordinatorHost {
     /// Creates a host. `is_next` selects the newest binary.
-    pub(crate) fn new(id: PeerId, is_next: bool, random: &mut SimRng) -> Self {
+    pub(crate) fn new(id: PeerId, is_next: bool, old_version: u32, random: &mut SimRng) -> Self {
         Self {
             id,
             disk: SimDisk::new(),
@@ -65,6 +67,7 @@ impl CoordinatorHost {
             start_failed: false,
             is_gone: false,
             is_next,
+            old_version,
             rot: None,
             is_lost: false,
             generation: 1,
@@ -74,7 +77,7 @@ impl CoordinatorHost {
 
     /// Returns the newest state version that its binary supports.
     pub(crate) fn knows(&self) -> u32 {
-        STATE_VERSION - u32::from(!self.is_next)
+        if self.is_next { STATE_VERSION } else { self.old_version }
     }
 
     /// Returns whether the coordinator will never run again.

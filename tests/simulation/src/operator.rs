@@ -136,8 +136,11 @@ impl World {
     pub(crate) fn newcomer(&mut self) -> Option<PeerId> {
         let id = PeerId(self.seats.len() as u64 + 1);
         let is_next = self.random.chance(700);
+        let old_version = self.seats[0].old_version;
         let is_free = self.seats.len() < SEATS_MAX;
-        is_free.then(|| self.seats.push(CoordinatorHost::new(id, is_next, &mut self.random)))?;
+        is_free.then(|| {
+            self.seats.push(CoordinatorHost::new(id, is_next, old_version, &mut self.random))
+        })?;
         Some(id)
     }
 

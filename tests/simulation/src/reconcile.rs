@@ -10,13 +10,15 @@ use runyard_leader::release::{changed_servers, gate_sources};
 use runyard_leader::{RetentionPolicy, TaskReadiness};
 use runyard_pipeline::{Inconclusive, Stage, StageKind};
 use runyard_replication::ArchiveWriteResult;
-use runyard_state::entity::{GateVerdict, OutputRoot, Run, Task, TaskResult, TaskState};
+use runyard_state::entity::{
+    GateVerdict, JudgedEvaluation, OutputRoot, ReleaseMetric, Run, Task, TaskResult, TaskState,
+};
 use runyard_state::{ArchiveRuns, Command, DecideGate, FailTask, Resolution, ResolveTasks, State};
 use runyard_types::{Cause, Digest, DurationMs, TaskKey, TimestampMs, encode};
 
 use crate::clock::START_MS;
 use crate::releases::poller;
-use crate::releases::repository::{SimRepository, TRAINING_FILES};
+use crate::releases::repository::{SERVER_FILES, SimRepository, TRAINING_FILES};
 use crate::server::{ProposalContinuation, SimServer, StepContext};
 
 /// Retention limits small enough to be reached within minutes.
@@ -229,8 +231,12 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
         0..40 if is_revert => GateVerdict::Fail,
         0..72 => GateVerdict::Pass,
         72..80 => GateVerdict::Inconclusive,
+        80..84 => GateVerdict::CannotTest,
         _ => GateVerdict::Fail,
     };
+    let evaluation = draw_evaluation(state, run, turn);
+    let champion = state.champion_of(key);
+    let has_champion_dropped = evaluation.is_some() && champion.is_some() && turn.random.chance(80);
     Some(Command::DecideGate(Box::new(DecideGate {
         task: key.clone(),
         verdict,
@@ -238,9 +244,33 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
         summary: String::new(),
         // Only the histories with the repository's code have approvers.
         inconclusive: if run.code_root.is_some() { Inconclusive::Ask } else { Inconclusive::Block },
-        champion: state.champion_of(key),
+        champion,
         changed_test: None,
+        evaluation,
+        champion_evaluation: state.champion_evaluation_of(key),
+        champion_drop: has_champion_dropped.then(|| "the champion scores worse".to_owned()),
         promote,
         sources: gate_sources(turn.repository, state, run, stage),
     })))
+}
+
+/// Draws the evaluation of a run with the repository's code. It depends on the server's files, as it
+/// would on a prompt, and sometimes has another test, so the same weights have several evaluations.
+fn draw_evaluation(
+    state: &State,
+    run: &Run,
+    turn: &mut StepContext<'_>,
+) -> Option<JudgedEvaluation> {
+    let root = run.code_root.filter(|_| state.version_records_evaluations())?;
+    let files = turn.repository.snapshot(root)?;
+    let has_other_test = turn.random.chance(200);
+    let key = Digest::of(&encode(&(SERVER_FILES.map(|path| files[path]), has_other_test)));
+
+    let metric = ReleaseMetric {
+        check: "accuracy".to_owned(),
+        metric: "correct".to_owned(),
+        value: if turn.random.chance(200) { 0.95 } else { 0.9 },
+        is_share: true,
+    };
+    Some(JudgedEvaluation { key, metrics: vec![metric] })
 }

@@ -111,7 +111,7 @@ impl World {
         }
         let Some((index, mut state)) = self.backup.clone() else { return Ok(false) };
         let id = PeerId(self.seats.len() as u64 + 1);
-        let seat = CoordinatorHost::new(id, true, &mut self.random);
+        let seat = CoordinatorHost::new(id, true, self.seats[0].old_version, &mut self.random);
         let generation = self.next_generation(0);
         renew(&mut state, None)?;
         server::restore(&seat.disk, id, generation, &state)

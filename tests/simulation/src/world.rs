@@ -163,8 +163,11 @@ impl World {
         let peers = *random.pick(&[1, 3, 3, 3, 5]).unwrap_or(&3);
         // Some histories include an upgrade; the others run only the newest binary.
         let is_next = random.chance(600);
-        let seats: Vec<CoordinatorHost> =
-            (1..=peers).map(|id| CoordinatorHost::new(PeerId(id), is_next, &mut random)).collect();
+        // An upgrade from version 4 also starts the release rules.
+        let old_version = if random.chance(500) { 4 } else { runyard_state::STATE_VERSION - 1 };
+        let seats: Vec<CoordinatorHost> = (1..=peers)
+            .map(|id| CoordinatorHost::new(PeerId(id), is_next, old_version, &mut random))
+            .collect();
         let hosts = HOSTS.iter().map(|(name, devices)| {
             let name = NodeName::new(name).expect("our own names are valid");
             (

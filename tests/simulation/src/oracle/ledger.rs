@@ -101,7 +101,11 @@ impl Ledger {
             (EventKind::AliasMoved { .. }, _) if seen.alias_request()?.run.is_some() => {
                 self.last_stage_move = self.now;
             }
-            (EventKind::GateDecided { task, summary, .. }, _) => {
+            (
+                EventKind::GateDecided { task, summary, .. }
+                | EventKind::GateOverridden { task, objections: summary, .. },
+                _,
+            ) => {
                 self.runs.get_mut(task.run()?)?.request.clone_from(summary);
             }
             (EventKind::StageApprovalRequested { run, reason, .. }, _) => {

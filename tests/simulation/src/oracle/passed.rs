@@ -1,7 +1,7 @@
 //! Rule 1: only what passed goes live, and no path goes round an approval.
 
 use runyard_pipeline::{ModelAt, StageKind};
-use runyard_state::entity::{GateVerdict, Revision, RevisionState, Role};
+use runyard_state::entity::{GateDecision, GateVerdict, Revision, RevisionState, Role, TaskState};
 use runyard_state::{Command, EventKind, RolloutAction};
 use runyard_types::{PipelineName, ProjectName, RunName};
 
@@ -36,6 +36,7 @@ impl PassedCheck {
         counts: &mut ReleaseCounts,
     ) -> Result<(), String> {
         self.check_gate(seen, ledger, counts)?;
+        check_override(seen, counts)?;
         self.check_alias_request(seen, ledger, counts)?;
         check_rollout_approvals(seen, counts)?;
 
@@ -93,11 +94,21 @@ impl PassedCheck {
         ledger: &Ledger,
         counts: &mut ReleaseCounts,
     ) -> Result<(), String> {
-        let Some((run, _)) = ledger.just_passed() else { return Ok(()) };
+        let Some((run, record)) = ledger.just_passed() else { return Ok(()) };
         let is_foreign = self.owner.as_ref().is_some_and(|owner| *owner != run.pipeline);
         match seen.command {
             Command::ApproveGate(answer) if answer.approve => counts.count("gate approved"),
             Command::DecideGate(gate) if gate.verdict == GateVerdict::Pass => {
+                if gate.champion_drop.is_some() {
+                    return Err(format!(
+                        "{run} passed unasked against a champion that scores worse"
+                    ));
+                }
+                let evaluation = gate.evaluation.as_ref().map(|evaluation| evaluation.key);
+                if gate.champion == record.weights && gate.champion_evaluation != evaluation {
+                    counts.count("same weights, another evaluation");
+                }
+
                 let compares = run.pipeline.as_str() != RIVAL;
                 if compares && gate.champion != champion_in(seen.before) {
                     return Err(format!("{run} passed against a former champion"));
@@ -108,6 +119,10 @@ impl PassedCheck {
                     ));
                 }
             }
+            Command::OverrideGate(_) if is_foreign && seen.has_champion_changed() => {
+                return Err(format!("{run} took another pipeline's alias without an approval"));
+            }
+            Command::OverrideGate(_) => counts.count("gate overridden"),
             _ => return Err(format!("the gate of {run} succeeded without a pass or an approval")),
         }
 
@@ -201,6 +216,37 @@ impl PassedCheck {
         }
         Ok(())
     }
+}
+
+/// Checks that an override sets aside a current rejection, and resumes just the skipped stages. It is
+/// no approval, so the other rules treat it like a pass.
+fn check_override(seen: &Observation<'_>, counts: &mut ReleaseCounts) -> Result<(), String> {
+    let Command::OverrideGate(command) = seen.command else { return Ok(()) };
+    let key = &command.task;
+    let outcomes = [seen.before, seen.after].map(|state| state.tasks[key].gate.as_ref());
+    let [Some(old), Some(new)] = outcomes else {
+        return Err(format!("{key} was overridden without a verdict"));
+    };
+    if old.decision != GateDecision::Rejected
+        || (old.verdict, old.record) != (new.verdict, new.record)
+    {
+        return Err(format!("the override of {key} turned {old:?} into {new:?}"));
+    }
+    let compares = key.run().is_some_and(|run| run.pipeline.as_str() != RIVAL);
+    if compares && old.champion != champion_in(seen.before) {
+        return Err(format!("{key} was overridden against a former champion"));
+    }
+
+    for task in seen.after.tasks.values().filter(|task| task.key.run() == key.run()) {
+        let had_succeeded = seen.before.tasks[&task.key].state == TaskState::Succeeded;
+        if task.state == TaskState::Skipped || had_succeeded && task.state != TaskState::Succeeded {
+            return Err(format!("{} is {} after the override", task.key, task.state.as_str()));
+        }
+    }
+    if new.decision == GateDecision::Waiting {
+        counts.count("overridden gate waited");
+    }
+    Ok(())
 }
 
 /// Checks that a deploy stage of the run `name` may serve the model of `revision`.

@@ -1,14 +1,16 @@
-//! Answers whatever waits for a person: gates, stages, rollouts, followed aliases and forks.
+//! Answers whatever waits for a person: gates, stages, rollouts, followed aliases and forks. Also
+//! overrides rejections.
 
 use runyard_pipeline::StageKind;
-use runyard_state::entity::{Approval, Deployment, GateDecision, Role, Run};
+use runyard_state::entity::{Approval, Deployment, GateDecision, Role, Run, TaskState};
 use runyard_state::{
     ApproveGate, ApproveGateChanges, ApproveRun, Command, ControlRollout, DecideStage,
-    RolloutAction, State,
+    OverrideGate, RolloutAction, State,
 };
 
 use super::ADMIN;
 use super::poller::repository_ref;
+use super::repository::SimRepository;
 use crate::random::SimRng;
 
 const REASON: &str = "checked";
@@ -48,6 +50,31 @@ fn answer_gate(state: &State, run: &Run, approve: bool) -> Option<Command> {
         reason: REASON.to_owned(),
         promote: runyard_leader::gate_promotion(state, run, gate).ok()?,
     }))
+}
+
+/// Overrides one of the latest gates that failed, which the state may well refuse.
+pub(crate) fn override_gate(
+    state: &State,
+    repository: &SimRepository,
+    random: &mut SimRng,
+) -> Option<Command> {
+    let mut failed = Vec::from_iter(
+        state.tasks.values().filter(|task| task.gate.is_some() && task.state == TaskState::Failed),
+    );
+    failed.sort_by_key(|task| std::cmp::Reverse(task.ended_at));
+    failed.truncate(2);
+
+    let key = &random.pick(&failed)?.key;
+    let run = state.run(&key.project, key.run()?)?;
+    let stage = run.stage_of(key)?;
+    let StageKind::Gate(gate) = &stage.kind else { return None };
+    Some(Command::OverrideGate(Box::new(OverrideGate {
+        task: key.clone(),
+        principal: ADMIN.to_owned(),
+        reason: REASON.to_owned(),
+        promote: runyard_leader::gate_promotion(state, run, gate).ok()?,
+        sources: runyard_leader::release::gate_sources(repository, state, run, stage),
+    })))
 }
 
 fn answer_stage(run: &Run, approve: bool) -> Option<Command> {

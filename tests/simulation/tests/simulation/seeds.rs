@@ -14,7 +14,7 @@ const SEEDS_MAX: u64 = 300;
 const RELEASE_SEEDS_MAX: u64 = 1_500;
 
 /// The cases of the release rules that must occur, or the oracle has checked little.
-const RELEASE_CASES: [&str; 21] = [
+const RELEASE_CASES: [&str; 24] = [
     "older release asked for",
     "older gate left the alias",
     "older version not latest",
@@ -25,6 +25,9 @@ const RELEASE_CASES: [&str; 21] = [
     "approved despite a rollback",
     "deployed by a stage",
     "gate approved",
+    "same weights, another evaluation",
+    "gate overridden",
+    "overridden gate waited",
     "stage's move not made",
     "alias followed",
     "alias followed after an approval",
@@ -137,6 +140,16 @@ fn release_rules_hold_until_a_release_reaches_production() {
         let options = SimOptions { seed, steps: STEPS / 3, ..SimOptions::default() };
         let summary = run(options).unwrap_or_else(|broken| panic!("{broken}"));
         summary.releases.of("reached production") > 0
+    });
+    assert!(is_reached);
+}
+
+#[test]
+fn release_rules_hold_until_a_gate_is_overridden() {
+    let is_reached = (0..SEEDS_MAX).filter(|seed| has_releases(*seed)).any(|seed| {
+        let options = SimOptions { seed, steps: STEPS / 3, ..SimOptions::default() };
+        let summary = run(options).unwrap_or_else(|broken| panic!("{broken}"));
+        summary.releases.of("gate overridden") > 0
     });
     assert!(is_reached);
 }
