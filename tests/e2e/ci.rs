@@ -12,6 +12,7 @@ mod gitea_verdicts;
 mod gitlab;
 mod imports;
 mod manual_runs;
+mod merge_forecast;
 pub(crate) mod mock_forge;
 mod pull_requests;
 mod pull_verdicts;

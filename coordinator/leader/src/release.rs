@@ -2,6 +2,7 @@
 
 mod datasets_mentions;
 mod differences;
+mod merge_forecast;
 mod named_files;
 mod overrides;
 mod promotion;
@@ -14,6 +15,7 @@ pub use differences::{
     ChangedSource, RunInState, SourceOrigin, SourcePart, changed_files, changed_model_sources,
     changed_test_sources, model_stage, pull_request_params,
 };
+pub use merge_forecast::{MergeForecast, merge_forecast};
 pub use promotion::gate_promotion;
 pub use registry_mentions::mentions_registry;
 pub use snapshots::{CodeSnapshots, NoSnapshots, SnapshotReader};

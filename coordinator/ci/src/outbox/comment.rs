@@ -1,4 +1,5 @@
 //! Renders the pull request comment: a headline and warnings, then one section per pipeline file.
+//! Everything below the first table is folded.
 //!
 //! Run, stage and project names cannot contain Markdown. All other text goes through [`escape`] or
 //! [`code_block`].
@@ -43,11 +44,11 @@ pub(super) fn render(reports: &[CheckReport], chars_max: usize) -> String {
         .collect();
 
     loop {
-        let parts = opening.iter().chain(sections.iter().map(|(_, _, text)| text));
+        let parts = opening.iter().chain(sections.iter().flat_map(|(_, _, paragraphs)| paragraphs));
         // Quoted text, such as a fork's log, must not be read as a `/runyard` command.
-        let body = disarm_commands(&parts.cloned().collect::<Vec<_>>().join("\n\n"));
+        let body = disarm_commands(&join_and_fold(&Vec::from_iter(parts.map(String::as_str))));
         let reducible = sections.iter_mut().filter(|(_, detail, _)| *detail > Detail::Verdict);
-        match reducible.max_by_key(|(_, _, text)| text.len()) {
+        match reducible.max_by_key(|(_, _, text)| text.iter().map(String::len).sum::<usize>()) {
             Some((report, detail, text)) if body.chars().count() > chars_max => {
                 *detail = if *detail == Detail::Full { Detail::Tables } else { Detail::Verdict };
                 *text = section(report, *detail);
@@ -57,7 +58,25 @@ pub(super) fn render(reports: &[CheckReport], chars_max: usize) -> String {
     }
 }
 
-fn section(report: &CheckReport, detail: Detail) -> String {
+/// Joins the parts, and folds what follows the first table.
+fn join_and_fold(parts: &[&str]) -> String {
+    // A log may look like a table. Elsewhere, a `|` in users' text is escaped or indented.
+    let is_code = |part: &str| part.starts_with("```");
+    let split = parts
+        .iter()
+        .flat_map(|&part| if is_code(part) { vec![part] } else { part.split("\n\n").collect() });
+    let paragraphs = Vec::from_iter(split);
+
+    let table = paragraphs.iter().position(|paragraph| paragraph.starts_with("| "));
+    let (shown, folded) = paragraphs.split_at(table.map_or(paragraphs.len(), |index| index + 1));
+    let [shown, folded] = [shown, folded].map(|paragraphs| paragraphs.join("\n\n"));
+    if folded.is_empty() {
+        return shown;
+    }
+    format!("{shown}\n\n<details>\n<summary>Details</summary>\n\n{folded}\n\n</details>")
+}
+
+fn section(report: &CheckReport, detail: Detail) -> Vec<String> {
     let check = &report.check;
     let icon = match status::render(report).state {
         StatusState::Pending | StatusState::Running => "⏳",
@@ -91,8 +110,7 @@ fn section(report: &CheckReport, detail: Detail) -> String {
     let heading = format!("### {icon} {}: {state}", escape(&check.status_name));
     let length_note =
         (detail < Detail::Full).then(|| "Details are left out for length.".to_owned());
-    let paragraphs = [heading, facts.join(" · ")].into_iter().chain(body).chain(length_note);
-    paragraphs.collect::<Vec<_>>().join("\n\n")
+    [heading, facts.join(" · ")].into_iter().chain(body).chain(length_note).collect()
 }
 
 /// Explains why no run started. A reason of several lines holds a file's diagnostics.

@@ -1,4 +1,4 @@
-//! The first two lines of a pull request's comment: whether to merge, and why.
+//! The first lines of a pull request's comment: whether to merge, why, and what merging will do.
 //!
 //! The advice follows the commit status, except that a warning turns a success into "check".
 
@@ -13,6 +13,9 @@ use super::status;
 
 /// Maximum number of warnings that the first line names.
 const CAVEATS_MAX: usize = 3;
+/// Maximum number of sentences on what merging will do, for each pipeline.
+const FORECAST_SENTENCES_MAX: usize = 10;
+const UNTESTED_SERVER: &str = "the server changed and was not started";
 
 /// What a reviewer should do, from the least to the most serious.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +36,7 @@ struct Headline {
 }
 
 /// Returns the paragraphs with which the comment starts: the headline of the most serious check,
-/// and then the notices that its two lines do not hold.
+/// what merging will do, and then the notices that the headline's two lines do not hold.
 pub(super) fn opening(reports: &[CheckReport]) -> Vec<String> {
     let headlines = reports.iter().map(|report| (report, headline(report)));
     // Among equals, `max_by_key` returns the last.
@@ -48,7 +51,10 @@ pub(super) fn opening(reports: &[CheckReport]) -> Vec<String> {
     let warnings = Vec::from_iter(report.run.iter().flat_map(RunSummary::warning_remarks));
     let titles = warnings.iter().map(|warning| warning.title.as_str());
     let change: Option<&str> = report.run.as_ref().and_then(change_title);
-    let mut caveats = Vec::new();
+    let mut runs = reports.iter().filter_map(|report| report.run.as_ref());
+    let has_untested_server = runs.any(|run| run.forecast.has_untested_server);
+    let advice = if has_untested_server { advice.max(Advice::Check) } else { advice };
+    let mut caveats = Vec::from_iter(has_untested_server.then_some(UNTESTED_SERVER));
     for title in change.into_iter().chain(titles) {
         if title != cause && !caveats.contains(&title) && caveats.len() < CAVEATS_MAX {
             caveats.push(title);
@@ -58,15 +64,27 @@ pub(super) fn opening(reports: &[CheckReport]) -> Vec<String> {
         if caveats.is_empty() { String::new() } else { format!(" ({})", caveats.join("; ")) };
     let first_line = format!("## {}: {}", advice.words(), escape(&format!("{cause}{caveats}")));
 
-    // A warning comes before the figures, which it may explain.
-    let name = (reports.len() > 1).then(|| format!("{}:", escape(&report.check.status_name)));
+    // The champion's scores and a warning come before the figures, which they may explain.
+    let name = |report: &CheckReport| {
+        (reports.len() > 1).then(|| format!("{}:", escape(&report.check.status_name)))
+    };
+    let mut gates = report.run.iter().flat_map(|run| &run.gates);
+    let scores =
+        gates.find_map(|gate| gate.champion_objection().or(gate.champion_scores.as_deref()));
     let warning = warnings.first().map(|warning| message(&warning.text));
-    let parts = name.into_iter().chain(warning).chain([detail]);
+    let parts = name(report).into_iter().chain(scores.map(sentence)).chain(warning).chain([detail]);
     let second_line = Vec::from_iter(parts).join(" ");
+
+    let forecasts = reports.iter().filter_map(|report| {
+        let sentences = &report.run.as_ref()?.forecast.sentences;
+        let shown = sentences.iter().take(FORECAST_SENTENCES_MAX).map(|text| sentence(text));
+        let parts = Vec::from_iter(name(report).into_iter().chain(shown));
+        (!sentences.is_empty()).then(|| parts.join(" "))
+    });
 
     let notices = reports.iter().flat_map(notices).filter(|text| !second_line.contains(text));
     let notices = Vec::from_iter(notices.map(|text| format!("> ⚠️ {text}")));
-    [first_line, second_line].into_iter().chain(notices).collect()
+    [first_line, second_line].into_iter().chain(forecasts).chain(notices).collect()
 }
 
 impl Advice {
@@ -127,10 +145,11 @@ fn failure_headline(run: &RunSummary) -> Option<Headline> {
 
     // With a warning, the change may not be to blame for the figures.
     let is_fair = run.warning_remarks().next().is_none();
+    let worse = Standing::Worse.phrase_against(gate.baseline_role);
     let cause = match (gate.outcome.decision, gate.outcome.verdict, gate.standing) {
         (GateDecision::Refused, ..) => "an approver refused the model",
         (_, GateVerdict::CannotTest, _) => "the gate cannot test the model",
-        (_, _, Some(Standing::Worse)) if is_fair => Standing::Worse.phrase(),
+        (_, _, Some(Standing::Worse)) if is_fair => &worse,
         (_, GateVerdict::Inconclusive, _) => "inconclusive",
         (_, GateVerdict::Pass | GateVerdict::Fail, _) => "model rejected",
     };
@@ -144,6 +163,9 @@ fn unfinished_headline(report: &CheckReport, run: &RunSummary) -> Headline {
     match (&run.hold, unapproved_change_headline(report, run), run.waiting_gate()) {
         (Some(HoldReason::Approval), ..) => approval(run.approve_command()),
         (Some(HoldReason::StageApproval(stage)), ..) => approval(run.approve_stage_command(stage)),
+        (_, _, Some(gate)) if gate.champion_objection().is_some() => {
+            waiting_gate_headline(run, gate)
+        }
         (_, Some(headline), _) => headline,
         (_, None, Some(gate)) => waiting_gate_headline(run, gate),
         // The comment is not edited for every step, so this does not tell queued from running.
@@ -156,7 +178,11 @@ fn unfinished_headline(report: &CheckReport, run: &RunSummary) -> Headline {
 
 fn waiting_gate_headline(run: &RunSummary, gate: &GateSummary) -> Headline {
     let cause = match gate.standing {
-        Some(Standing::Worse) => format!("{}; {}", Standing::Worse.phrase(), gate.waiting_cause()),
+        Some(Standing::Worse) => format!(
+            "{}; {}",
+            Standing::Worse.phrase_against(gate.baseline_role),
+            gate.waiting_cause()
+        ),
         _ => gate.waiting_cause().to_owned(),
     };
     let command = run.approve_gate_command(gate);
@@ -172,6 +198,7 @@ fn unapproved_change_headline(report: &CheckReport, run: &RunSummary) -> Option<
 /// `is_final` is false if the status of the succeeded run is pending, as for an outdated verdict.
 fn success_headline(run: &RunSummary, is_final: bool) -> Headline {
     let gate = run.gates.iter().min_by_key(|gate| match gate.standing {
+        _ if exception(gate).is_some() => -1,
         Some(Standing::Worse) => 0,
         Some(Standing::WorseWithinMargin) => 1,
         Some(Standing::Better) => 2,
@@ -181,14 +208,19 @@ fn success_headline(run: &RunSummary, is_final: bool) -> Headline {
     let detail = gate.map_or_else(|| format!("Run {} succeeded.", run.name), evidence);
 
     let caution = if is_final { Advice::Check } else { Advice::Wait };
+    if let Some(cause) = gate.and_then(exception).filter(|_| is_final) {
+        return Headline::new(caution, cause, detail);
+    }
+
+    let phrase = gate.and_then(|gate| Some(gate.standing?.phrase_against(gate.baseline_role)));
+    let phrase = phrase.as_deref().unwrap_or("the model passes its checks");
     let (advice, cause) = match (run.warning_remarks().next(), gate) {
         (Some(warning), _) => (caution, warning.title.as_str()),
         _ if !is_final => (caution, "the status is pending"),
         (None, None) => (Advice::Merge, "all stages succeeded"),
         (None, Some(gate)) => match (gate.standing, gate.outcome.verdict) {
-            (Some(Standing::Worse), _) => (caution, Standing::Worse.phrase()),
-            (Some(standing), GateVerdict::Pass) => (Advice::Merge, standing.phrase()),
-            (None, GateVerdict::Pass) => (Advice::Merge, "the model passes its checks"),
+            (Some(Standing::Worse), _) => (caution, phrase),
+            (_, GateVerdict::Pass) => (Advice::Merge, phrase),
             _ if gate.outcome.approver.is_some() => {
                 (Advice::Merge, "an approver accepted the model")
             }
@@ -196,6 +228,14 @@ fn success_headline(run: &RunSummary, is_final: bool) -> Headline {
         },
     };
     Headline::new(advice, cause, detail)
+}
+
+/// Says why a gate that a person let through does not show that the model is good.
+fn exception(gate: &GateSummary) -> Option<&'static str> {
+    if gate.outcome.overridden.is_some() {
+        return Some("an admin overrode the gate's rejection");
+    }
+    gate.champion_objection().map(|_| "approved, but not shown to match the champion's release")
 }
 
 /// Returns the figures of the check that decided a gate, and what limits their meaning.
@@ -207,6 +247,9 @@ fn evidence(gate: &GateSummary) -> String {
         gate.standing,
         Some(Standing::Better | Standing::Worse | Standing::WorseWithinMargin)
     );
+    // The remedy follows as a sentence of its own, where a long cause cannot cut it off.
+    let without_remedy = gate.remarks.iter().find_map(|remark| figures.strip_suffix(&remark.text));
+    let figures = without_remedy.unwrap_or(figures);
     let limits = gate.remarks.iter().filter(|remark| match remark.title.as_str() {
         "one seed" => claims_difference,
         title => title == "remedy",

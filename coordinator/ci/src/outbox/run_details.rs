@@ -1,16 +1,17 @@
-//! Reads the parts of a comment that are not in the state: gates' reports and log lines. A part
-//! that cannot be read is left out, because the comment is still useful without it.
+//! Reads the parts of a comment that are not in the state: gates' reports, log lines and what
+//! merging will do. A part that cannot be read is left out, because the comment is still useful.
 
 use std::time::Duration;
 
 use futures::future::join_all;
-use runyard_evaluation::gate::Remark;
+use runyard_evaluation::gate::{ChampionCheck, Remark};
+use runyard_leader::release::merge_forecast;
 use runyard_proto::v1::{LogRecord, LogsRequest};
 use runyard_text::{Sanitiser, TailScreen};
 use runyard_transport::task::blocking;
 use tokio::sync::mpsc;
 
-use super::run_summary::{CheckReport, FailedTask, GateSummary};
+use super::run_summary::{CheckReport, FailedTask, GateSummary, RunSummary};
 use crate::context::CiContext;
 
 /// Number of lines shown per log.
@@ -20,13 +21,23 @@ const LOG_BYTES_MAX: usize = 3_000;
 /// Timeout for reading a log, which may have to come from its node.
 const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Fills in the gates' reports and the logs. The state that `ctx` reads must contain its run.
+/// Fills in the reports, the logs and the forecast. The state that `ctx` reads must contain its run.
 pub(super) async fn add(ctx: CiContext, mut report: CheckReport) -> CheckReport {
     if let Some(run) = &mut report.run {
         join_all(run.gates.iter_mut().map(|gate| add_gate_report(&ctx, gate))).await;
         join_all(run.failures.iter_mut().map(|task| add_log(&ctx, task))).await;
+        add_forecast(ctx, run).await;
     }
     report
+}
+
+async fn add_forecast(ctx: CiContext, run: &mut RunSummary) {
+    let (project, name) = (run.project.clone(), run.name.clone());
+    let forecast = blocking(move || {
+        let state = &ctx.replicated.local_view().state;
+        merge_forecast(&*ctx.store, state, state.run(&project, &name)?)
+    });
+    run.forecast = forecast.await.ok().flatten().unwrap_or_default();
 }
 
 async fn add_gate_report(ctx: &CiContext, gate: &mut GateSummary) {
@@ -40,6 +51,8 @@ async fn add_gate_report(ctx: &CiContext, gate: &mut GateSummary) {
 
     gate.markdown = record.render_markdown();
     gate.standing = record.standing();
+    gate.baseline_role = record.spec.champion_role();
+    gate.champion_scores = record.champion_check.as_ref().and_then(ChampionCheck::scores_line);
     gate.remarks = record.statistical_remarks();
     gate.remarks.extend(record.remarks);
 }

@@ -1,6 +1,7 @@
 //! The facts about a run that its commit status and its comment show.
 
 use runyard_evaluation::gate::{Remark, Standing};
+use runyard_leader::release::MergeForecast;
 use runyard_leader::sweep::{SweepSummary, TrialStatus, summarize_sweep};
 use runyard_pipeline::{Stage, StageKind};
 use runyard_state::State;
@@ -55,6 +56,8 @@ pub(super) struct RunSummary {
     pub(super) stale_reason: Option<&'static str>,
     /// The promotions and deployments that the run may not make, and the reason.
     pub(super) skipped_releases: Option<(Vec<String>, String)>,
+    /// What merging will do. Empty until `run_details` has read the code snapshot.
+    pub(super) forecast: MergeForecast,
     /// The stages of the file, in its order.
     pub(super) stages: Vec<StageSummary>,
     /// The gates that have a verdict.
@@ -102,6 +105,10 @@ pub(super) struct GateSummary {
     /// read the decision record.
     pub(super) markdown: String,
     pub(super) standing: Option<Standing>,
+    /// What the standing compares with: `champion` or `baseline`.
+    pub(super) baseline_role: &'static str,
+    /// The line with three scores, if the champion scores worse than at its release.
+    pub(super) champion_scores: Option<String>,
     pub(super) remarks: Vec<Remark>,
 }
 
@@ -156,6 +163,7 @@ impl RunSummary {
             remarks: pull_remarks::of(state, run),
             stale_reason: pull_remarks::stale_reason(state, run),
             skipped_releases: no_promote.map(|reason| (releases, reason)),
+            forecast: MergeForecast::default(),
             stages: Vec::new(),
             gates: Vec::new(),
             failures: Vec::new(),
@@ -209,7 +217,9 @@ impl RunSummary {
         if self.state.is_final() {
             return None;
         }
-        self.gates.iter().find(|gate| gate.outcome.decision == GateDecision::Waiting)
+        let waiting =
+            self.gates.iter().filter(|gate| gate.outcome.decision == GateDecision::Waiting);
+        waiting.min_by_key(|gate| gate.champion_objection().is_none())
     }
 
     /// Names the project unless it is the default, because run names repeat across projects.
@@ -240,6 +250,8 @@ impl RunSummary {
                 outcome: task.gate.as_deref()?.clone(),
                 markdown: String::new(),
                 standing: None,
+                baseline_role: "champion",
+                champion_scores: None,
                 remarks: Vec::default(),
             })
         }));
@@ -275,10 +287,19 @@ impl GateSummary {
             Some(ObjectionKind::NotCompared) => "not compared with the champion",
             Some(ObjectionKind::Restores) => "restores an earlier release",
             Some(ObjectionKind::Unapproved(_)) => "not approved for its deployment",
+            Some(ObjectionKind::ChampionScoresWorse) => {
+                "the champion scores worse than at its release"
+            }
             // Before state version 5, a rollback holds a gate without an objection.
             None if self.outcome.verdict == GateVerdict::Pass => "model was rolled back",
             None => "inconclusive",
         }
+    }
+
+    /// Returns the line with three scores if the champion's fall made the gate ask for approval.
+    pub(super) fn champion_objection(&self) -> Option<&str> {
+        let mut objections = self.outcome.objections.iter();
+        Some(&objections.find(|it| it.kind == ObjectionKind::ChampionScoresWorse)?.message)
     }
 
     /// Returns whether the gate's checks (`Rejected`) or an approver (`Refused`) said no.

@@ -5,7 +5,7 @@
 
 use runyard_evaluation::gate::Remark;
 use runyard_forge::{CommitStatus, StatusState};
-use runyard_state::entity::{CheckOutcome, GateDecision, GateVerdict, RunState};
+use runyard_state::entity::{CheckOutcome, GateDecision, GateOverride, GateVerdict, RunState};
 use runyard_text::escape_controls;
 
 use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary};
@@ -65,7 +65,9 @@ fn run_status(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState
 
             let not_promoted = run.gates.iter().find_map(|gate| gate.outcome.not_promoted.as_ref());
             let caveat = not_promoted.map(|reason| format!(", but {reason}")).unwrap_or_default();
-            (StatusState::Success, format!("{name} succeeded{caveat}"))
+            let is_overridden = run.gates.iter().any(|gate| gate.outcome.overridden.is_some());
+            let means = if is_overridden { " by an admin's override" } else { "" };
+            (StatusState::Success, format!("{name} succeeded{means}{caveat}"))
         }
         RunState::Failed => {
             let rejection = run.gates.iter().find(|gate| gate.has_rejected()).map(describe_gate);
@@ -93,7 +95,8 @@ fn describe_unfinished(run: &RunSummary) -> String {
             format!("waiting for `{}`", run.approve_stage_command(stage))
         }
         (None, Some(gate)) => {
-            format!("{}; waiting for `{}`", gate.waiting_cause(), run.approve_gate_command(gate))
+            let cause = gate.champion_objection().unwrap_or(gate.waiting_cause());
+            format!("{cause}; waiting for `{}`", run.approve_gate_command(gate))
         }
         (None, None) => format!("{name} is {}", run.state.as_str()),
     }
@@ -112,7 +115,12 @@ pub(super) fn describe_gate(gate: &GateSummary) -> String {
             }
             _ => format!("{stage} needs approval: {}", outcome.summary),
         },
-        GateDecision::Approved => format!("{stage} was approved by {approver}: {}", outcome.reason),
+        GateDecision::Approved => match &outcome.overridden {
+            Some(GateOverride { principal, reason }) => {
+                format!("{stage} rejected the model, and {principal} overrode that: {reason}")
+            }
+            None => format!("{stage} was approved by {approver}: {}", outcome.reason),
+        },
         GateDecision::Refused => format!("{stage} was refused by {approver}: {}", outcome.reason),
     }
 }

@@ -1,5 +1,6 @@
 //! Builds the reports that the tests of statuses and comments render.
 
+use runyard_leader::release::MergeForecast;
 use runyard_state::entity::{
     CheckOutcome, CommitCheck, GateDecision, GateOutcome, GateVerdict, RunState, StageProgress,
     TaskState,
@@ -36,6 +37,7 @@ pub(super) fn with_run(state: RunState, change: impl FnOnce(&mut RunSummary)) ->
         remarks: Vec::new(),
         stale_reason: None,
         skipped_releases: None,
+        forecast: MergeForecast::default(),
         stages: Vec::new(),
         gates: Vec::new(),
         failures: Vec::new(),
@@ -65,6 +67,9 @@ pub(super) fn gate(decision: GateDecision, markdown: &str) -> GateSummary {
         champion: None,
         objections: Vec::new(),
         not_promoted: None,
+        evaluation: None,
+        champion_evaluation: None,
+        overridden: None,
     };
     let (stage, task) = (name("gate"), task("digits-3/gate"));
     GateSummary {
@@ -73,6 +78,8 @@ pub(super) fn gate(decision: GateDecision, markdown: &str) -> GateSummary {
         outcome,
         markdown: markdown.to_owned(),
         standing: None,
+        baseline_role: "champion",
+        champion_scores: None,
         remarks: Vec::new(),
     }
 }

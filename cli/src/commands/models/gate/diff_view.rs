@@ -79,7 +79,11 @@ impl DiffView<'_> {
     }
 
     fn baseline_column(&self) -> Column {
-        Column::untruncated(if self.role == "anchor" { "ANCHOR" } else { "CHAMPION" })
+        Column::untruncated(match self.role {
+            "anchor" => "ANCHOR",
+            "baseline" => "BASELINE",
+            _ => "CHAMPION",
+        })
     }
 
     fn slice_table(&self, columns: &[String]) -> Table {

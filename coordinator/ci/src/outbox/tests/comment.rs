@@ -63,6 +63,9 @@ fn finished_run_shows_warning_verdict_failure_and_stages() {
     | --- | --- |
     | accuracy | ❌ fail |
 
+    <details>
+    <summary>Details</summary>
+
     **train** failed: exit status 1
 
     ```text
@@ -78,6 +81,8 @@ fn finished_run_shows_warning_verdict_failure_and_stages() {
     Skipped because this run is for a pull request: promotion to digits@°champion, deployment (serve).
 
     Secrets withheld from this run: HF_TOKEN
+
+    </details>
     ");
 }
 
@@ -124,6 +129,7 @@ fn hostile_text_stays_text() {
         run.gates = vec![gate(GateDecision::Refused, "")];
         run.gates[0].outcome.reason = HOSTILE.into();
         run.failures = vec![failure(TaskState::Failed, HOSTILE, HOSTILE)];
+        run.forecast.sentences = vec![HOSTILE.into()];
         run.failures[0].name = HOSTILE.into();
         run.skipped_releases = Some((vec![HOSTILE.into()], HOSTILE.into()));
     });
@@ -185,4 +191,10 @@ fn gate_that_passes_without_moving_its_alias_says_so() {
         "digits-3 succeeded, but the alias stays"
     );
     assert!(shown(&[report]).contains("Not promoted: the alias stays."));
+}
+
+#[test]
+fn table_in_a_log_does_not_start_the_fold() {
+    let body = shown(&[rejected("", "start\n\n| a |\n| - |\n\nend")]);
+    assert!(body.contains("| gate | failed | – |\n\n<details>"), "{body}");
 }

@@ -3,7 +3,8 @@
 use runyard_evaluation::gate::{Remark, Standing};
 use runyard_forge::StatusState;
 use runyard_state::entity::{
-    CheckOutcome, GateDecision, GateVerdict, Objection, ObjectionKind, RunState, TaskState,
+    CheckOutcome, GateDecision, GateOverride, GateVerdict, Objection, ObjectionKind, RunState,
+    TaskState,
 };
 
 use crate::outbox::run_summary::{CheckReport, RunSummary};
@@ -112,4 +113,50 @@ fn leak_is_named_instead_of_its_built_in_stage() {
     let expected =
         ["## ❌ Do not merge: test rows are in the training data", &format!("{reason}.")];
     assert_eq!(first_lines(&[report]), expected);
+}
+
+#[test]
+fn fallen_champion_leads_with_three_scores_and_is_never_ready_to_merge() {
+    let scores = "the champion had 92 and has 51; the candidate has 79";
+    let mut report = judged(Standing::Better, |run| {
+        run.state = RunState::Running;
+        run.changed_tests = vec!["400 examples scored differently".to_owned()];
+        let (outcome, message) = (&mut run.gates[0].outcome, scores.to_owned());
+        outcome.decision = GateDecision::Waiting;
+        outcome.objections.push(Objection { kind: ObjectionKind::ChampionScoresWorse, message });
+    });
+    let status = status::render(&report);
+    assert!(status.state == StatusState::Pending && status.description.starts_with(scores));
+    let [first, second] = first_lines(std::slice::from_ref(&report));
+    assert!(first.contains("Do not merge yet: the champion scores worse"), "{first}");
+    assert!(second.starts_with(scores), "{second}");
+
+    report.check.outcome = follows_run(Some("operator"));
+    let run = report.run.as_mut().expect("a run");
+    (run.state, run.gates[0].outcome.decision) = (RunState::Succeeded, GateDecision::Approved);
+    let [first, second] = first_lines(&[report]);
+    assert!(first.contains("Check before merging: approved, but") && second.starts_with(scores));
+}
+
+#[test]
+fn overridden_gate_is_not_called_better() {
+    let report = judged(Standing::Better, |run| {
+        let outcome = &mut run.gates[0].outcome;
+        (outcome.verdict, outcome.decision) = (GateVerdict::Fail, GateDecision::Approved);
+        outcome.overridden =
+            Some(GateOverride { principal: "ada".into(), reason: "a leak".into() });
+    });
+    assert_eq!(status::render(&report).description, "digits-3 succeeded by an admin's override");
+    let body = comment::render(&[report], usize::MAX);
+    assert!(body.starts_with("## ⚠️ Check before merging: an admin overrode"), "{body}");
+    assert!(body.contains("ada overrode that: a leak") && !body.contains("better"), "{body}");
+}
+
+#[test]
+fn untested_server_of_any_pipeline_is_in_the_first_line() {
+    let quantised = judged(Standing::Equal, |run| run.gates[0].baseline_role = "baseline");
+    let server = with_run(RunState::Succeeded, |run| run.forecast.has_untested_server = true);
+    let [first, _] = first_lines(&[quantised, server]);
+    let cause = "equal to the baseline (the server changed and was not started)";
+    assert_eq!(first, format!("## ⚠️ Check before merging: {cause}"));
 }

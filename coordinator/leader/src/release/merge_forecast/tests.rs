@@ -1,0 +1,57 @@
+//! Tests what a pipeline file alone says about a merge.
+
+use runyard_test_state::StateFixture;
+use runyard_types::ProjectName;
+
+use super::Merge;
+use crate::release::NoSnapshots;
+
+const PIPELINE: &str = "version: 2
+name: p
+triggers: { push: { branches: [main] }, pull_request: {} }
+stages:
+  train: { run: 'true', outputs: { model: { path: out, type: model } } }
+  eval: { evaluates: { model: train.model }, run: 'true', results: rows.csv }
+  gate:
+    gate:
+      results: eval
+      checks: { accuracy: { metric: correct, min: 0.5 } }
+      promote: { model: train.model, to: m@champion }
+  serve:
+    needs: gate
+    deploy: { name: shop, model: m@champion, run: ./serve }
+";
+
+fn forecast(pipeline: &str, base: &str, is_release_branch: bool) -> String {
+    let mut env = StateFixture::finalized();
+    env.submit(pipeline);
+    let name = "p-1".parse().expect("a name");
+    let run = env.state.run(&ProjectName::default_project(), &name).expect("the run");
+    let triggers =
+        runyard_pipeline::parse("runyard.yaml", pipeline).ok().map(|it| it.pipeline.triggers);
+    Merge::new(&NoSnapshots, &env.state, run, base, triggers)
+        .forecast(is_release_branch)
+        .sentences
+        .join(". ")
+}
+
+#[test]
+fn merge_releases_only_if_a_push_runs_on_a_release_branch() {
+    assert!(forecast(PIPELINE, "next", true).ends_with("because a push to next starts no run"));
+    assert!(forecast(PIPELINE, "main", false).ends_with("because main is not a release branch"));
+    let with_paths = PIPELINE.replace("[main]", "[main], paths: [src]");
+    assert!(forecast(&with_paths, "main", true).contains("if a change matches the `paths`"));
+}
+
+#[test]
+fn conditions_are_evaluated_for_the_base_branch_and_approvals_are_named() {
+    for (key, ending) in [
+        ("if: git.branch == 'main'", "to m@champion and deploy to shop, if its run passes"),
+        ("if: git.branch == 'stable'", "promote the model to m@champion, if its run passes"),
+        ("if: git.author == 'me'", "deploy to shop (subject to `if:`), if its run passes"),
+        ("approval: admin", "Stage serve will then wait for an admin, because it has `approval:`"),
+    ] {
+        let text = forecast(&format!("{PIPELINE}    {key}\n"), "main", true);
+        assert!(text.ends_with(ending), "{text}");
+    }
+}

@@ -1,0 +1,86 @@
+//! Says for whom the run of a merged pull request will wait. An approval in the pull request's own
+//! run does not carry over to it.
+
+use runyard_pipeline::{ApproverRole, Stage, StageKind};
+use runyard_state::entity::{GateDecision, ObjectionKind, ReleaseOutcome, promoted_alias};
+
+use super::{Merge, deploy_of};
+
+impl Merge<'_> {
+    /// Returns one sentence for each wait on the way through `stages`.
+    pub(super) fn waits(&self, stages: &[&Stage]) -> Vec<String> {
+        let mut sentences = Vec::new();
+        for stage in stages.iter().flat_map(|stage| self.path_to(stage)) {
+            let approvals = [
+                stage.approval.map(|role| (role, "it has `approval:`".to_owned())),
+                self.gate_wait(stage).map(|cause| (ApproverRole::Operator, cause)),
+                self.deployment_wait(stage),
+            ];
+            let approvals = approvals.into_iter().flatten().map(|(role, cause)| {
+                let article = if role == ApproverRole::Submitter { "a" } else { "an" };
+                let (name, role) = (&stage.name, role.as_str());
+                format!("Stage {name} will then wait for {article} {role}, because {cause}")
+            });
+            for sentence in approvals.chain(self.rollback_wait(stage)) {
+                if !sentences.contains(&sentence) {
+                    sentences.push(sentence);
+                }
+            }
+        }
+        sentences
+    }
+
+    fn gate_wait(&self, stage: &Stage) -> Option<String> {
+        let StageKind::Gate(gate) = &stage.kind else { return None };
+        let has_asked =
+            |decision| !matches!(decision, GateDecision::Passed | GateDecision::Rejected);
+        if let Some(outcome) = self.outcome(stage).filter(|outcome| has_asked(outcome.decision)) {
+            return Some(match outcome.objections.first() {
+                None => "its verdict is inconclusive".to_owned(),
+                Some(objection) if objection.kind == ObjectionKind::ChampionScoresWorse => {
+                    "the champion scores worse than at its release".to_owned()
+                }
+                Some(objection) => objection.message.clone(),
+            });
+        }
+
+        let (project, pipeline) = (&self.run.project, &self.run.name.pipeline);
+        let (alias, owner) = self.state.uncompared_foreign_alias(project, pipeline, gate)?;
+        (!self.changes_nothing(stage)).then(|| format!("{alias} belongs to pipeline {owner}"))
+    }
+
+    fn deployment_wait(&self, stage: &Stage) -> Option<(ApproverRole, String)> {
+        let deploy = deploy_of(stage)?;
+        let deployment = self.state.deployment(&self.run.project, &deploy.name)?;
+        let required = deployment.approval.as_ref().filter(|required| {
+            !self.path_to(stage).iter().any(|earlier| {
+                earlier.approval >= Some(required.role)
+                    || (required.pipeline == self.run.name.pipeline
+                        && required.stage == earlier.name)
+            })
+        });
+
+        let wait = if let Some(required) = required {
+            (required.role, format!("deployment {} requires that", deploy.name))
+        } else {
+            // A deployment's first revision takes no steps.
+            self.serving_revision(deploy)?;
+            let role = deploy.options.steps.iter().filter_map(|step| step.approval).max()?;
+            (role, "a step of its rollout has `approval:`".to_owned())
+        };
+        (!self.changes_nothing(stage)).then_some(wait)
+    }
+
+    /// Names a rollback of the model's last release. Only the release policy can tell whether it
+    /// holds the merged commit.
+    fn rollback_wait(&self, stage: &Stage) -> Option<String> {
+        let model = promoted_alias(stage).or_else(|| Some(deploy_of(stage)?.model.clone()))?;
+        let last = (self.state.releases_of(&self.run.project, &model.name))
+            .find(|it| it.outcome == ReleaseOutcome::Released || !it.rollbacks.is_empty())?;
+        let deployment = last.rollbacks.keys().next().filter(|_| !self.changes_nothing(stage))?;
+        Some(format!(
+            "Deployment {deployment} was rolled back: the release will wait for an operator, unless \
+             it changes a source that the rollback suspects"
+        ))
+    }
+}

@@ -1,0 +1,86 @@
+//! What a pull request's comment says that merging will do.
+
+use runyard_harness::{Cluster, skip_without};
+use runyard_test_forge::{MockKind, MockPullRequest};
+
+use super::mock_forge::{FILE, MAIN, Repository, assert_contains};
+
+const PIPELINE: &str = "version: 2
+name: app
+triggers: { push: { branches: [main] }, pull_request: {} }
+defaults: { resources: { cpu: 0.1 } }
+params: { rate: { type: float, default: 0.5 } }
+stages:
+  train:
+    run: mkdir out && cp skill scaling out/
+    outputs: { model: { path: out, type: model } }
+  eval: { evaluates: { model: train.model }, run: sh eval.sh, results: rows.csv }
+  gate:
+    gate:
+      results: eval
+      against: { model: app@champion, if-none: absolute }
+      checks: { accuracy: { metric: correct, min: 0.5, margin: 2pt } }
+      promote: { model: train.model, to: app@champion }
+  serve:
+    needs: gate
+    if: trigger.kind == 'push'
+    code: [serve.sh]
+    deploy: { name: shop, model: app@champion, run: sh serve.sh, rollout: { steps: [100%], hold: 1s } }
+";
+/// A model is right on the examples up to its skill, or on half of them with another scaling.
+const EVAL: &str = r#"n=$(cat "$RUNYARD_INPUT_MODEL"/sk*)
+[ "$(cat scaling)" = "$(cat "$RUNYARD_INPUT_MODEL"/sc*)" ] || n=100
+(echo id,y_true,y_pred; for i in $(seq 200); do echo e$i,1,$((i <= n)); done) > rows.csv
+"#;
+const SERVE: &str = r#"exec python3 -m http.server "$PORT" --bind "$HOST""#;
+
+#[test]
+fn comment_says_what_merging_will_promote_deploy_or_wait_for() {
+    if skip_without(&["git", "python3"]) {
+        return;
+    }
+    let cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).gateway().start();
+    let files = [
+        (FILE, PIPELINE),
+        ("eval.sh", EVAL),
+        ("serve.sh", SERVE),
+        ("skill", "180"),
+        ("scaling", "a"),
+    ];
+    let repository = Repository::connect(&cluster, MockKind::GitHub, "app", &files);
+    repository.poll();
+    repository.wait_run("app-1", "succeeded");
+    let propose = |branch: &str, files: &[(&str, &str)], state: &str| {
+        let pull = repository.open(MockPullRequest::new(branch), files);
+        (pull, repository.wait_comment(pull, state).replace('\u{200b}', ""))
+    };
+
+    let (_, body) = propose("readme", &[("README.md", "text")], "app: succeeded");
+    assert_contains(&body, "Ready to merge");
+    assert_contains(
+        &body,
+        "weights of app@champion and keep the model and the server code of shop.\n",
+    );
+
+    let (_, body) = propose("server", &[("serve.sh", "exit 1")], "app: succeeded");
+    assert_contains(&body, "Check before merging: equal to the champion (the server changed");
+    assert_contains(&body, "deploy to shop. The server of shop changed (file serve.sh)");
+
+    let (pull, body) = propose("worse", &[("skill", "140")], "app: model rejected");
+    assert_contains(&body, "deploy nothing, because stage gate rejects this model.\n");
+    let run = repository.run_of(pull);
+    repository.cli(&["gate", "approve", &run, "--override-reason", "a leak"]).exits(0);
+    repository.wait_comment(pull, "until an admin overrides that run too");
+
+    let rescaled = [("skill", "150"), ("scaling", "b")];
+    let (pull, body) = propose("rescaled", &rescaled, "waiting for an approver");
+    repository.wait_status(pull, "pending", "90.00 % at its release and has 50.00 % now");
+    assert_contains(&body, "Stage gate will then wait for an operator, because the champion");
+
+    let commit = repository.push(MAIN, &[("skill", "190")]);
+    repository.poll();
+    repository.wait_run(&repository.runs_of(&commit)[0], "succeeded");
+    repository.cli(&["rollback", "shop"]).exits(0);
+    let (_, body) = propose("after", &[("README.md", "more")], "app: succeeded");
+    assert_contains(&body, "to app@champion and deploy to shop. Deployment shop was rolled back");
+}
