@@ -9,6 +9,7 @@ mod gitea;
 mod gitea_project;
 pub(crate) mod gitea_server;
 mod gitea_verdicts;
+mod gitea_wider_network;
 mod gitlab;
 mod imports;
 mod manual_runs;

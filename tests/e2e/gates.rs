@@ -2,14 +2,17 @@
 //! which its evaluation copies.
 
 mod anchor;
+mod as_released;
+mod changes;
 mod limits;
 mod matrix;
 mod metrics;
 mod seeds;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use runyard_harness::{Cluster, write_files};
+use runyard_harness::{Cluster, wait_for, write_files};
 use serde_json::Value;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -70,6 +73,33 @@ impl Project {
         let shown = self.cluster.cli(&self.folder, &["models", "get", "churn", "-o", "json"]);
         shown.exits(0).json()["aliases"][0]["version"].clone()
     }
+}
+
+/// What becomes of a run unless a person acts.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Outcome {
+    Released,
+    Rejected,
+    Waits,
+}
+
+/// Runs the pipeline in `folder` until it has ended or its gate waits, and returns the run.
+fn run_to_decision(cluster: &Cluster, folder: &Path) -> (Outcome, Value) {
+    let started = cluster.cli(folder, &["run", "--detach", "-o", "json"]).exits(0).json();
+    let name = started["name"].as_str().expect("a run");
+    wait_for("the gate's decision", Duration::from_secs(120), || {
+        let run = cluster.run(name)?;
+        let gate = &tasks(&run, "gate")[0];
+        let waits =
+            gate["reason"].as_str().is_some_and(|it| it.contains("waits for `runyard gate"));
+        match run["state"].as_str() {
+            Some("succeeded") => Ok((Outcome::Released, run)),
+            Some("failed") if gate["state"] == "failed" => Ok((Outcome::Rejected, run)),
+            Some("running") if waits => Ok((Outcome::Waits, run)),
+            Some("queued" | "running") => Err(run.to_string()),
+            _ => panic!("{run}"),
+        }
+    })
 }
 
 /// Returns the tasks of a stage; none if the run has no such stage.

@@ -86,6 +86,9 @@ mod tests {
                 champion: None,
                 objections: Vec::new(),
                 not_promoted: None,
+                evaluation: None,
+                champion_evaluation: None,
+                overridden: None,
             })
         });
         (run, Arc::new(gate))

@@ -334,6 +334,9 @@ mod tests {
             champion: None,
             objections: Vec::new(),
             not_promoted: None,
+            evaluation: None,
+            champion_evaluation: None,
+            overridden: None,
         }));
         env.state.tasks.insert_mut(key, Arc::new(gate));
         let run = env.state.runs.values().next().expect("a run");

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use runyard_pipeline::Stage;
 use runyard_state::State;
-use runyard_state::entity::{Role, Run, promoted_alias};
+use runyard_state::entity::{Role, Run, Task, promoted_alias};
 use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +59,11 @@ impl ResultCode {
             clean_commit: if run.git.dirty { String::new() } else { run.git.commit.clone() },
             has_imports: run.pipeline.stages.iter().any(|stage| !stage.imported_files.is_empty()),
         }
+    }
+
+    /// Describes the code in which `task` ran.
+    pub fn of_task(run: &Run, task: &Task) -> Self {
+        Self { snapshot: run.code_root_of(task), ..Self::of(run) }
     }
 
     /// Returns whether this code belongs to the history of `run`.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use runyard_blobs::tree::TreeFile;
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_pipeline::git_requirements::without_credentials;
-use runyard_pipeline::{PathPatterns, PatternDialect};
+use runyard_pipeline::{PathPatterns, PatternDialect, TestDefinition};
 use runyard_pipeline::{RemoteSource, Source, Stage};
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
@@ -125,7 +125,7 @@ fn describe_gang_change(old: &str, new: &str) -> &'static str {
 }
 
 /// Returns the digests, by path, of the files in a code snapshot that affect a stage's cache key:
-/// those matched by its `code:`, and those that its Python environment is built from.
+/// those matched by its `code:` or `test:`, and those that its Python environment is built from.
 pub fn code_files(
     store: &BlobStore,
     project: &ProjectName,
@@ -165,6 +165,7 @@ pub fn code_files_in_listing(
 
     // The pipeline file has been validated, so the patterns compile.
     let globs = PathPatterns::lenient(PatternDialect::Code, patterns);
+    let test_files = stage.test.as_ref().map(test_file_patterns);
 
     files
         .iter()
@@ -177,6 +178,7 @@ pub fn code_files_in_listing(
                 || stage.imported_files.contains(path);
             patterns.is_empty() && !is_pipeline_file
                 || globs.matches(path)
+                || test_files.as_ref().is_some_and(|test_files| test_files.matches(path))
                 || reads_uv_settings && path.rsplit('/').next() == Some("uv.toml")
                 || requirements.as_deref().is_some_and(|requirements_path| {
                     may_affect_requirements(requirements_path, path)
@@ -190,6 +192,11 @@ pub fn code_files_in_listing(
             (file.path.clone(), hash)
         })
         .collect()
+}
+
+/// Compiles the patterns of `test.files`.
+pub fn test_file_patterns(test: &TestDefinition) -> PathPatterns {
+    PathPatterns::lenient(PatternDialect::Code, &Vec::from_iter(test.files.iter().cloned()))
 }
 
 /// Returns whether the file at `path` may affect the Python environment: it is the requirements
@@ -251,8 +258,10 @@ pub fn components(
     components.insert("the command".to_owned(), stage_spec::command(run, stage, task));
     // Features newer than release 0.1.0 add a component only where used, so old keys stay valid.
     if run.pipeline.version > 1 {
-        components
-            .insert("the pipeline file's version".to_owned(), run.pipeline.version.to_string());
+        components.insert(
+            "the pipeline file's version".to_owned(),
+            run.pipeline.execution_version().to_string(),
+        );
     }
     if let Some(shell) = &stage.shell {
         components.insert("the shell".to_owned(), shell.clone());

@@ -149,7 +149,7 @@ fn deploy_stage_command(
         .get(key)
         .filter(|task| task.revision.is_none() && task.state == TaskState::Active)?;
     let run = state.run(&key.project, key.run()?)?;
-    let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
+    let stage = run.definition_of(task)?;
     let StageKind::Deploy(deploy) = &stage.kind else { return None };
 
     // Only one rollout runs at a time. This pass runs again when the current one ends.

@@ -11,7 +11,7 @@ use crate::routes;
 
 /// Returns `RUNYARD_DEPLOYMENT_<NAME>`, the URL, for each deploy stage upstream of the task.
 pub(crate) fn address_variables(state: &State, run: &Run, task: &Task) -> Vec<(String, String)> {
-    let Some(stage) = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str())) else {
+    let Some(stage) = run.definition_of(task) else {
         return Vec::new();
     };
 

@@ -148,7 +148,7 @@ fn desired_worker(
         Parent::Stage { run, .. } => {
             let run = state.run(&key.attempt.task.project, run)?;
             let mut spec = stage_spec(run, task, attempt, key)?;
-            let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
+            let stage = run.definition_of(task)?;
             stage_spec::set_metric_sources(state, stage, &mut spec);
             spec.objective_rule = crate::metric_summary::objective_rule(state, task, attempt);
             spec.env.extend(crate::deployment_variables::address_variables(state, run, task));
@@ -217,7 +217,7 @@ fn stage_spec(
     attempt: &Attempt,
     key: &WorkerKey,
 ) -> Option<wire::WorkerSpec> {
-    let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
+    let stage = run.definition_of(task)?;
     if matches!(stage.kind, StageKind::Gate(_) | StageKind::Deploy(_)) {
         return None;
     }
@@ -246,7 +246,7 @@ fn stage_spec(
         // Every rank starts without these files, whether or not its outputs are collected.
         spec.fresh_paths = runyard_pipeline::fresh_paths(stage);
     }
-    spec.code_root = run.code_root.map(|root| root.to_string()).unwrap_or_default();
+    spec.code_root = run.code_root_of(task).map(|root| root.to_string()).unwrap_or_default();
     spec.python = stage_spec::pinned_python_environment(stage, task).as_ref().map(wire_python);
 
     spec.image = task.image().map(ToString::to_string).unwrap_or_default();

@@ -20,6 +20,10 @@ pub struct TaskEnv<'a> {
 impl TaskEnv<'_> {
     /// Returns the stage's environment variables with their `${{ }}` expressions evaluated.
     pub fn variables(&self) -> Result<BTreeMap<String, String>, String> {
+        if let Some(released) = self.run.released_stage(self.task) {
+            return Ok(released.env.get(&self.task.label).cloned().unwrap_or_default());
+        }
+
         let render = |(name, text): (&String, &String)| {
             let value = Template::parse(text).and_then(|template| template.render(self)).map_err(
                 |error| format!("failed to evaluate variable {name}: {}", error.message),

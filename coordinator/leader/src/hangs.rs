@@ -99,7 +99,7 @@ pub fn clear_hang_commands(soft_state: &LeaderSoftState, state: &State) -> Vec<C
 fn watched_attempt<'a>(state: &'a State, key: &AttemptKey) -> Option<(&'a Stage, &'a Attempt)> {
     let (task, attempt) = state.attempt(key)?;
     let run = state.run(&key.task.project, key.task.run()?)?;
-    let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
+    let stage = run.definition_of(task)?;
     let is_running =
         attempt.started_at.is_some() && attempt.outcome.is_none() && attempt.stop.is_none();
     (is_running && state.version_records_diagnoses() && hang_policy(stage).is_some())

@@ -13,8 +13,7 @@ const DAEMON_CLIENTS: [&str; 6] = ["ssh", "pdsh", "srun", "sbatch", "salloc", "s
 /// Returns whether the task's workers may have an overlay.
 pub(crate) fn allows_overlay(state: &State, task: &Task) -> bool {
     let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
-    let stage =
-        run.zip(task.stage.as_ref()).and_then(|(run, name)| run.pipeline.stage(name.as_str()));
+    let stage = run.and_then(|run| run.definition_of(task));
     // A fetch moves files into its workspace from outside, which a mount would prevent.
     let is_fetch = stage
         .and_then(|stage| stage.preparation.as_ref())

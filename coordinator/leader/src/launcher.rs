@@ -32,7 +32,7 @@ pub(crate) fn configure(stage: &Stage, spec: &mut WorkerSpec) {
 pub(crate) fn gang_key(state: &State, attempt: &AttemptKey, key: &EncryptionKey) -> Option<Secret> {
     let project = &attempt.task.project;
     let run = state.run(project, attempt.task.run()?)?;
-    let stage = run.pipeline.stage(state.tasks.get(&attempt.task)?.stage.as_ref()?.as_str())?;
+    let stage = run.definition_of(state.tasks.get(&attempt.task)?)?;
     needs_gang_key(stage).then(|| {
         let value = key.derive_token(&format!("gang {project} {attempt}"));
         Secret { name: GANG_KEY.into(), value: value.into_bytes().into() }

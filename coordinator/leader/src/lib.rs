@@ -10,7 +10,7 @@
 //! | Where it runs | [`scheduling`], [`input_sizes`] |
 //! | What agents receive | [`push`], [`secrets`], [`routes`] |
 //! | What agents report | [`reports`], [`logs`], [`hangs`], [`soft_state`] |
-//! | Releases and deployments | [`release`], [`mod@deploy`] |
+//! | Releases and deployments | [`release`], [`released_stage`], [`mod@deploy`] |
 //! | Upkeep of the cluster | [`session`], [`liveness`], [`upgrade`], [`membership`], [`retention`] |
 
 mod agent_release;
@@ -43,6 +43,7 @@ pub mod preparation;
 pub mod publishing_stages;
 pub mod push;
 pub mod release;
+pub mod released_stage;
 pub mod repeat;
 pub mod replay;
 mod replica_drain;

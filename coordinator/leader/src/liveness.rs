@@ -279,7 +279,7 @@ fn lost_after(state: &State, timeouts: NodeTimeouts, key: &WorkerKey) -> Option<
     let stage_limit = match &key.attempt.task.parent {
         Parent::Stage { run, .. } => state
             .run(&key.attempt.task.project, run)
-            .and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()))
+            .and_then(|run| run.definition_of(task))
             .and_then(|stage| stage.lease.or(stage.lost_after)),
         // A replica loses no work when it is replaced, however long it has run.
         Parent::Revision { .. } => Some(DurationMs(timeouts.lost_ms())),

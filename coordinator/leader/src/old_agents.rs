@@ -54,7 +54,7 @@ pub(crate) fn needs_agent_0_3(state: &State, task: &TaskKey) -> bool {
 }
 
 fn stage_task_needs_agent_0_3(state: &State, run: &Run, task: &Task) -> bool {
-    let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
+    let stage = run.definition_of(task);
     let Some(stage) = stage else { return false };
 
     stage.tune.as_ref().is_some_and(|tune| tune.needs_whole_curve())

@@ -95,6 +95,7 @@ pub fn task_variables(
     let declared = TaskEnv { state, run, stage, task }.variables();
     let mut variables = declared.map_err(|reason| (Cause::Error, reason))?;
     variables.extend(preparation::commit_variables(state, run, stage));
+    variables.extend(run.released_stage(task).iter().flat_map(|it| it.commit_variables.clone()));
     Ok(variables)
 }
 
@@ -152,8 +153,13 @@ fn resolve_inputs(
     stage: &Stage,
     task: &Task,
 ) -> Result<Vec<ResolvedInput>, ResolveFailure> {
-    let mut resolved = Vec::new();
+    let released_inputs = run.released_stage(task).map_or(&[][..], |released| &released.inputs);
+    let mut resolved = released_inputs.to_vec();
     for (name, input) in &stage.inputs {
+        if released_inputs.iter().any(|released| released.name == name.as_str()) {
+            continue;
+        }
+
         let replacement =
             task.variant.as_deref().filter(|(input_name, _)| input_name == name.as_str());
         if let Some((_, root)) = replacement {

@@ -128,7 +128,7 @@ pub fn is_worth_resuming(state: &State, run: &Run) -> bool {
     }
 
     let has_own_checkpoint = state.tasks_of(run).any(|task| {
-        let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
+        let stage = run.definition_of(task);
         is_unfinished(task)
             && stage.is_some_and(|stage| stage.kind == StageKind::Task)
             && task.resumable_checkpoints().next().is_some()

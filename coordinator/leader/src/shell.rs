@@ -208,7 +208,7 @@ pub fn run_for_task(
 
 fn stage_of_ended_task<'a>(run: &'a Run, task: &Task) -> Result<&'a Stage, String> {
     let key = &task.key;
-    let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
+    let stage = run.definition_of(task);
     let stage = stage.filter(|it| it.preparation.is_none() && !stage_spec::runs_on_coordinator(it));
     let stage = stage.ok_or_else(|| format!("{key} runs no command, so it has no shell"))?;
 
@@ -279,7 +279,7 @@ fn output_overlays(stage: &Stage, task: &Task) -> Vec<ShellOverlay> {
 /// Returns the files that a shell has on top of its code: those that it was started with, and the
 /// changes of its attempts. Empty for any other task.
 pub fn shell_files(run: &Run, task: &Task) -> Vec<ShellOverlay> {
-    let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
+    let stage = run.definition_of(task);
     let is_host = stage.is_some_and(|stage| stage.shell_host.is_some());
     let Some(setup) = run.policy.shell.as_ref().filter(|_| is_host) else { return Vec::new() };
 

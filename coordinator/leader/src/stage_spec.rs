@@ -26,11 +26,16 @@ pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String>
         .filter_map(|(name, value)| Some((Name::new(name).ok()?, value.clone())))
         .filter(|(name, _)| {
             mentions_param(stage, name)
+                || is_test_param(stage, name)
                 || run.param_readers.get(name).is_some_and(|readers| readers.contains(&stage.name))
                 || run.policy.reproduces.is_none()
                     && !run.pipeline.stages.iter().any(|any_stage| mentions_param(any_stage, name))
         })
         .collect()
+}
+
+fn is_test_param(stage: &Stage, name: &Name) -> bool {
+    stage.test.as_ref().is_some_and(|test| test.params.contains(name))
 }
 
 /// Drops the parameters that only stages outside `selected` use. Otherwise they would count as
@@ -43,8 +48,10 @@ pub fn retain_params_of(
 ) {
     params.retain(|name, _| {
         let Ok(name) = Name::new(name) else { return true };
-        let reads =
-            |stage: &Stage| readers.get(&name).is_some_and(|stages| stages.contains(&stage.name));
+        let reads = |stage: &Stage| {
+            is_test_param(stage, &name)
+                || readers.get(&name).is_some_and(|stages| stages.contains(&stage.name))
+        };
         full.stages.iter().all(|stage| !mentions_param(stage, &name))
             || selected.stages.iter().any(|stage| mentions_param(stage, &name) || reads(stage))
     });
@@ -52,6 +59,9 @@ pub fn retain_params_of(
 
 /// Returns the parameters of a task: those of its stage, overridden by a trial's values.
 pub(crate) fn task_params(run: &Run, stage: &Stage, task: &Task) -> BTreeMap<Name, String> {
+    if let Some(released) = run.released_stage(task) {
+        return released.params.clone();
+    }
     let mut params = visible_params(run, stage);
     params.extend(task.search_point());
     params
@@ -131,7 +141,10 @@ pub fn contains_word(text: &str, word: &str) -> bool {
 
 /// Returns the stage's command, with the parameters appended if the stage sets `args`.
 pub(crate) fn command(run: &Run, stage: &Stage, task: &Task) -> String {
-    command_line(&run.pipeline, stage, &task_params(run, stage, task))
+    match run.released_stage(task) {
+        Some(released) => released.command.clone(),
+        None => command_line(&run.pipeline, stage, &task_params(run, stage, task)),
+    }
 }
 
 /// A shell script that passes the worker's position in its gang to torchrun. torchrun needs IPv6
@@ -192,9 +205,9 @@ pub(crate) fn pinned_python_environment(stage: &Stage, task: &Task) -> Option<Py
 }
 
 /// Returns the `pipeline_version` of the stage's workers: 0 if an agent of release 0.1.0 can run
-/// them, and otherwise the file's version.
+/// them, and otherwise the file's execution version.
 pub(crate) fn pipeline_version(run: &Run, stage: &Stage) -> u32 {
-    if stage_uses_v4_features(&run.pipeline, stage) { run.pipeline.version } else { 0 }
+    if stage_uses_v4_features(&run.pipeline, stage) { run.pipeline.execution_version() } else { 0 }
 }
 
 /// Returns the secrets that a task of `stage` receives. A preparation stage, which is added to

@@ -206,7 +206,7 @@ fn entry_for_attempt(
         result,
         used_ms: None,
         trust: RunTrust::of(state, run),
-        code: Some(ResultCode::of(run)),
+        code: Some(ResultCode::of_task(run, task)),
         had_private_caches: library_caches::had_private_caches(state, attempt),
     };
     Some((task.key.project.clone(), key, entry))
@@ -223,10 +223,7 @@ fn may_cache(state: &State, task: &Task) -> bool {
     let Some(run) = task.key.run().and_then(|run| state.run(&task.key.project, run)) else {
         return false;
     };
-    task.stage
-        .as_ref()
-        .and_then(|stage| run.pipeline.stage(stage.as_str()))
-        .is_some_and(|stage| stage.cache)
+    run.definition_of(task).is_some_and(|stage| stage.cache)
 }
 
 #[cfg(test)]

@@ -59,6 +59,9 @@ impl RetentionRules {
                 }
             }
         }
+        for (model, version, evaluation) in state.kept_evaluations(project) {
+            add(format!("model {model}@{version}"), &Some(evaluation.gate.clone()));
+        }
         for dataset in state.datasets.values().filter(|dataset| dataset.project == *project) {
             for version in dataset.live_versions() {
                 add(format!("dataset {}@{}", dataset.name, version.number), &version.task);

@@ -97,6 +97,12 @@ impl State {
             }
         }
 
+        for (model, version, evaluation) in self.kept_evaluations(project) {
+            let owner = BlobOwner::Model(model, version);
+            let blob = BlobRef::new(project, owner, StorageKind::Models, evaluation.record);
+            visit(BlobRef { shape: BlobShape::Blob, part: BlobPart::GateRecord, ..blob });
+        }
+
         for dataset in self.datasets.values().filter(|dataset| dataset.project == *project) {
             for version in dataset.live_versions() {
                 let owner = BlobOwner::Dataset(&dataset.name, version.number);
@@ -263,6 +269,18 @@ impl RetentionRules {
                 visit(BlobRef { part: BlobPart::Checkpoint(&checkpoint.step), ..blob });
             }
         }
+        // So does what its baselines were released with.
+        for stage in run.released_stages.values() {
+            let inputs = stage.input_trees().map(|(name, root)| (BlobPart::Input(name), root));
+            for (part, root) in inputs.chain(stage.code_root.map(|root| (BlobPart::Code, root))) {
+                let blob = BlobRef { part, ..run_blob(StorageKind::Outputs, root) }
+                    .with_lifetime(retention.lifetime_by_retention(RetainedData::Outputs));
+                if !is_released(&blob) {
+                    visit(blob);
+                }
+            }
+        }
+
         let open_shell = run.policy.shell.iter().filter(|_| !run.state.is_final());
         for (name, root) in open_shell.flat_map(|shell| shell.trees()) {
             let blob = run_blob(StorageKind::Outputs, root).with_lifetime(BlobLifetime::Unfinished);

@@ -15,6 +15,7 @@ mod dataset;
 mod deployment;
 mod diagnosis;
 mod drift_reference;
+mod evaluation;
 mod gate;
 mod kept_files;
 mod live;
@@ -83,7 +84,8 @@ pub use deployment::{
 };
 pub use diagnosis::{HangDiagnosis, HangRecord, HangStatus, RankError, StackGroup};
 pub use drift_reference::DriftReference;
-pub use gate::{GateDecision, GateOutcome, GateVerdict};
+pub use evaluation::{JudgedEvaluation, ReleaseEvaluation, ReleaseMetric, ReleasedStage};
+pub use gate::{GateDecision, GateOutcome, GateOverride, GateVerdict};
 pub use kept_files::{KeptFiles, KeptKind};
 pub use live::{AlarmCause, LiveBasis, LiveFinding, LiveLook, PastLiveAlarms};
 pub use maintenance::{Maintenance, NodeSelector};

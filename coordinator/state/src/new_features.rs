@@ -1,5 +1,6 @@
 //! Detects the pipeline features that release 0.1.0 would ignore or misread. Work that uses them
-//! needs state version 4 and a newer agent. Those that 0.2.0 lacks need state version 5.
+//! needs state version 4 and a newer agent. Those that 0.2.0 lacks need state version 5, and
+//! those that 0.3.0 lacks need version 6.
 
 use runyard_pipeline::{
     DataCheck, Deploy, Input, Pipeline, PythonSource, Source, Stage, StageKind,
@@ -65,16 +66,24 @@ pub(crate) fn stage_uses_v5_features(stage: &Stage) -> bool {
         || matches!(&stage.kind, StageKind::Deploy(deploy) if has_new_deploy_keys(deploy))
 }
 
+/// Names a feature of the pipeline that a coordinator of release 0.3.0 would drop or misread.
+pub(crate) fn v6_feature(pipeline: &Pipeline) -> Option<&'static str> {
+    if pipeline.version != pipeline.execution_version() {
+        return Some("a version 3 pipeline file");
+    }
+    pipeline.stages.iter().find_map(|stage| match &stage.kind {
+        StageKind::Gate(gate) if gate.against_results.is_some() => Some("`against: { results }`"),
+        _ => stage.test.as_ref().map(|_| "an evaluation with `test:`"),
+    })
+}
+
 /// Returns whether a task, of a stage or of a revision, uses features that release 0.1.0 lacks.
 pub fn needs_new_agent(state: &State, task: &Task) -> bool {
     let project = &task.key.project;
     match &task.key.parent {
         Parent::Stage { run, .. } => state.run(project, run).is_some_and(|run| {
             let uses_new_features = |stage| stage_uses_v4_features(&run.pipeline, stage);
-            task.stage
-                .as_ref()
-                .and_then(|name| run.pipeline.stage(name.as_str()))
-                .is_some_and(uses_new_features)
+            run.definition_of(task).is_some_and(uses_new_features)
         }),
         Parent::Revision { deployment, revision } => state
             .deployment(project, deployment)

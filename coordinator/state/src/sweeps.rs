@@ -127,7 +127,7 @@ impl State {
     /// Returns the run and the settings of a sweep task or a trial.
     pub fn run_and_tune_of(&self, task: &Task) -> Option<(&Arc<Run>, &Tune)> {
         let run = self.run(&task.key.project, task.key.run()?)?;
-        Some((run, run.pipeline.stage(task.stage.as_ref()?.as_str())?.tune.as_deref()?))
+        Some((run, run.definition_of(task)?.tune.as_deref()?))
     }
 
     /// Returns the sweep tasks that the leader is executing.

@@ -4,20 +4,20 @@
 //! entry identically. `apply` therefore depends on `State::version`, which only `SetVersion`
 //! raises, and never on what the binary supports.
 //!
-//! **Versions 1 to 4 are frozen.** Release 0.2.0 has version 4, so what `apply` does under these
-//! versions never changes, not even to fix a bug. New behaviour of `apply` goes under version 5:
+//! **Versions 1 to 5 are frozen.** Release 0.3.0 has version 5, so what `apply` does under these
+//! versions never changes, not even to fix a bug. New behaviour of `apply` goes under version 6:
 //!
-//! 1. List the change in the doc comment of `V5`.
-//! 2. Give a new command `since V5` in the table in `command.rs`. For a new field of an
+//! 1. List the change in the doc comment of `V6`.
+//! 2. Give a new command `since V6` in the table in `command.rs`. For a new field of an
 //!    existing command, add an arm to `Command::fields_version`. `State::check_version_allows` then rejects it
 //!    until `runyard cluster finalize` has raised the version.
-//! 3. For a different effect of an existing command, add a predicate `self.version >= V5` to
+//! 3. For a different effect of an existing command, add a predicate `self.version >= V6` to
 //!    `version_gates.rs`, and keep the old code for when it is false.
-//! 4. Give new serialized fields `#[serde(default, skip_serializing_if = …)]`, so that a version 4
+//! 4. Give new serialized fields `#[serde(default, skip_serializing_if = …)]`, so that a version 5
 //!    state encodes to the same bytes.
 //! 5. To reword a message, add a row with both texts to `wording.rs`.
 //!
-//! Version 5 collects all such changes until it ships in a release. Then it is frozen too.
+//! Version 6 collects all such changes until it ships in a release. Then it is frozen too.
 
 /// The initial state version. Every new state starts with it, whichever binary creates it, because
 /// another binary may read its log.
@@ -82,7 +82,7 @@ pub(crate) const V3: u32 = 3;
 /// * Nodes record their gateway's URL.
 /// * Attempts record their hangs, and results the error of the rank that failed first.
 pub(crate) const V4: u32 = 4;
-/// Not released yet. It adds:
+/// The state version of release 0.3.0. It adds:
 ///
 /// * The release policy in `apply/release`, with the history of releases, pending aliases, holds on
 ///   the sources of rolled-back releases, and the approvals that deployments require.
@@ -138,7 +138,17 @@ pub(crate) const V4: u32 = 4;
 /// * Plain wording of the reasons, events and errors that `wording.rs` lists. Texts that are already
 ///   stored stay as they are.
 pub(crate) const V5: u32 = 5;
-pub(crate) const NEWEST: u32 = V5;
+/// Not released yet. It adds:
+///
+/// * Pipeline files can have version 3, an evaluation's `test` and a gate's `against.results`.
+/// * Releases record their evaluation and their gated metrics. The champion is the release that holds
+///   the alias: one with the same weights can replace it, outdate verdicts, and be rolled back.
+/// * A reference task can run the evaluation of an earlier release, whose run is kept for that.
+/// * A gate waits for an operator if the champion scores worse than at its release.
+/// * An admin can override a gate's rejection.
+pub(crate) const V6: u32 = 6;
+
+pub(crate) const NEWEST: u32 = V6;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary
 /// claims to support one more.
 pub const STATE_VERSION: u32 = if cfg!(feature = "next-version") { NEWEST + 1 } else { NEWEST };

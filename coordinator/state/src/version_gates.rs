@@ -6,9 +6,9 @@ use runyard_types::{DurationMs, Launch};
 use crate::command::{Command, PollUpdate, RevisionUpdate, SubmitRun, WorkerStep};
 use crate::entity::{RetainedData, RunPolicy};
 use crate::error::CommandError;
-use crate::new_features::{stage_uses_v4_features, stage_uses_v5_features};
+use crate::new_features::{stage_uses_v4_features, stage_uses_v5_features, v6_feature};
 use crate::state::State;
-use crate::version::{NEWEST, V1, V2, V3, V4, V5};
+use crate::version::{NEWEST, V1, V2, V3, V4, V5, V6};
 use crate::wording::Wording;
 
 impl Command {
@@ -21,6 +21,11 @@ impl Command {
     /// Returns the state version that the command's fields need. Fields that came later than their variant are listed here.
     fn fields_version(&self) -> u32 {
         match self {
+            Self::SubmitRun(run) if v6_feature(&run.pipeline).is_some() => V6,
+            Self::DecideGate(gate) if gate.evaluation.is_some() || gate.champion_drop.is_some() => {
+                V6
+            }
+            Self::AddReferenceTask(add) if add.released.is_some() => V6,
             Self::SubmitRun(run)
                 if run.policy.pull_request().is_some_and(|pull| pull.uses_v5_features()) =>
             {
@@ -214,6 +219,9 @@ impl State {
         }
 
         let feature = match command {
+            Command::SubmitRun(run) if v6_feature(&run.pipeline).is_some() => {
+                v6_feature(&run.pipeline).unwrap_or_default()
+            }
             Command::SubmitRun(run)
                 if run.pipeline.stages.iter().any(|stage| stage.tune.is_some()) =>
             {
@@ -524,6 +532,11 @@ impl State {
     /// Returns whether the usage of ended attempts is recorded for fair share and reports.
     pub fn version_records_usage(&self) -> bool {
         self.version >= V4
+    }
+
+    /// Returns whether releases record their evaluation, so that the champion is a release.
+    pub fn version_records_evaluations(&self) -> bool {
+        self.version >= V6
     }
 
     /// Returns the word used in a run's cancellation reason. The `next-version` feature changes it,

@@ -81,13 +81,14 @@ impl Printable for ReleaseHistory {
             Column::new("COMMIT"),
             Column::new("DATA"),
             Column::new("VERDICT"),
-            Column::wide_only_if("METRICS", has_no_metrics),
             Column::new("APPROVER"),
             Column::untruncated("OUTCOME"),
             Column::new("REASON"),
             Column::wide_only("ALIAS"),
             Column::wide_only("REVISIONS"),
             Column::wide_only("ROOT"),
+            // Last, because programs may read the CSV by position.
+            Column::wide_only_if("METRICS", has_no_metrics),
         ];
         let empty =
             "No releases yet; a gate's `promote`, a deploy stage or a moved alias makes one.";
@@ -101,13 +102,13 @@ impl Printable for ReleaseHistory {
                 Cell::with_csv(format!("{:.8}", release.commit), &release.commit),
                 Cell::new(release.datasets.join(",")),
                 Cell::new(&release.verdict),
-                metrics_cell(&release.metrics),
                 Cell::new(release.approvers.join(",")),
                 Cell::state(&release.state),
                 reason_cell(release),
                 Cell::new(&release.alias),
                 Cell::new(release.revisions.join(",")),
                 Cell::new(&release.model_root),
+                metrics_cell(&release.metrics),
             ]);
         }
         table

@@ -29,6 +29,20 @@ pub(super) fn credentials_env(
     }
 }
 
+/// Returns whether `reader` would get the secrets with which `run` reads the source of `preparation`.
+pub(crate) fn has_same_credentials(
+    state: &State,
+    reader: &Run,
+    run: &Run,
+    preparation: &Preparation,
+) -> bool {
+    remote_source(run, preparation).is_none_or(|source| {
+        let [of_reader, of_run] =
+            [reader, run].map(|run| credentials_env_for(state, run, &preparation.input, &source));
+        of_reader.is_ok() && of_reader == of_run
+    })
+}
+
 /// Like [`credentials_env`], for reading `source` with the connection of `input`.
 pub(super) fn credentials_env_for(
     state: &State,

@@ -93,7 +93,10 @@ pub fn changed_test_sources(
     snapshots: &dyn CodeSnapshots,
     sides: [(RunInState<'_>, &Gate); 2],
 ) -> Option<Vec<ChangedSource>> {
-    let [before, now] = sides.map(|(side, gate)| test_sources(snapshots, side, gate));
+    let [before, now] =
+        sides.map(|(side, gate)| side.run.pipeline.stage(gate.results.as_str())?.test.as_ref());
+    let declared = now.filter(|_| before == now);
+    let [before, now] = sides.map(|(side, gate)| test_sources(snapshots, side, gate, declared));
     let (before, now) = (before?, now?);
 
     // What the earlier run shares counts, so that a change cannot declare itself shared.

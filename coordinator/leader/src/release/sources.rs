@@ -267,7 +267,8 @@ impl SourceReader<'_> {
 
     /// Adds the settings and inputs that all kinds of stage have.
     pub(super) fn add_common(self, sources: &mut SourceSet, stage: &Stage) {
-        let command = (stage.command(), &stage.shell, &stage.args, self.run.pipeline.version);
+        let command =
+            (stage.command(), &stage.shell, &stage.args, self.run.pipeline.execution_version());
         sources.add(Declared, "the command", &command);
         if !stage.if_false.is_empty() {
             sources.add(Declared, "`if-false`", &stage.if_false);
@@ -306,7 +307,12 @@ pub(super) fn input_source(source: &Source) -> Option<String> {
     }
 }
 
-fn add_inputs(sources: &mut SourceSet, (state, run): (&State, &Run), stage: &Stage, task: &Task) {
+pub(super) fn add_inputs(
+    sources: &mut SourceSet,
+    (state, run): (&State, &Run),
+    stage: &Stage,
+    task: &Task,
+) {
     for (name, input) in &stage.inputs {
         let Some(label) = input_source(&input.source) else { continue };
 

@@ -45,7 +45,7 @@ pub(crate) fn idle_status_command(
 
 fn idle_rule(state: &State, key: &TaskKey) -> Option<Idle> {
     let run = state.run(&key.project, key.run()?)?;
-    run.pipeline.stage(state.tasks.get(key)?.stage.as_ref()?.as_str())?.idle
+    run.definition_of(state.tasks.get(key)?)?.idle
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ pub(super) fn collect_outputs(
 fn is_collected_from_all_workers(state: &State, task: &TaskKey, output: &str) -> bool {
     let stage = || {
         let run = state.run(&task.project, task.run()?)?;
-        run.pipeline.stage(state.tasks.get(task)?.stage.as_ref()?.as_str())
+        run.definition_of(state.tasks.get(task)?)
     };
     stage().is_some_and(|stage| match stage.outputs.get(output) {
         Some(declared) => declared.from == Collect::All,

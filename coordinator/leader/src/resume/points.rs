@@ -166,7 +166,7 @@ impl EarlierRun<'_> {
         stage_data: &mut Option<StageData>,
     ) -> Result<Option<ResumePoint>, Status> {
         let (state, run) = (self.state, self.run);
-        let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
+        let stage = run.definition_of(task);
         let Some((stage, (_, newest))) = stage.zip(task.resumable_checkpoints().next()) else {
             return Ok(None);
         };

@@ -250,7 +250,7 @@ fn remaining_parallelism(state: &State, key: &TaskKey) -> Option<u32> {
     let Parent::Stage { run, .. } = &key.parent else { return None };
     let task = state.tasks.get(key)?;
     let run = state.run(&key.project, run)?;
-    let max = run.pipeline.stage(task.stage.as_ref()?.as_str())?.matrix.as_ref()?.max_parallel?;
+    let max = run.definition_of(task)?.matrix.as_ref()?.max_parallel?;
     Some(max.saturating_sub(active_stage_task_count(state, key)))
 }
 
@@ -372,10 +372,7 @@ fn recent_duration_ms(state: &State, key: &TaskKey) -> Option<u64> {
 }
 
 pub(super) fn stage_of<'a>(state: &'a State, key: &TaskKey) -> Option<&'a Stage> {
-    // A task that a gate added to evaluate its reference model is defined by another stage than
-    // the one in its key.
-    let stage = state.tasks.get(key)?.stage.as_ref()?;
-    state.run(&key.project, key.run()?)?.pipeline.stage(stage.as_str())
+    state.run(&key.project, key.run()?)?.definition_of(state.tasks.get(key)?)
 }
 
 #[cfg(test)]

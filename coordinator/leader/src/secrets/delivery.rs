@@ -88,9 +88,7 @@ fn authorized_secret_names(
             // The owner may have lost the role since the task was placed.
             run.map_or(Ok(()), |run| check_owner_may_submit(state, run))
                 .map_err(Status::failed_precondition)?;
-            let stage = run
-                .zip(task)
-                .and_then(|(run, task)| run.pipeline.stage(task.stage.as_ref()?.as_str()));
+            let stage = run.zip(task).and_then(|(run, task)| run.definition_of(task));
             stage.zip(task).map(|(stage, task)| stage_spec::secret_names(stage, task))
         }
         Parent::Revision { deployment, revision } => {

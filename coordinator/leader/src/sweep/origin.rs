@@ -22,7 +22,7 @@ pub(super) fn start_step(
     store: &dyn SweepStore,
 ) -> Option<SweepStep> {
     let SweepSummary { task, tune, .. } = *summary;
-    let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
+    let stage = run.definition_of(task)?;
 
     let mut origin = SweepOrigin::default();
     let mut winners = Vec::new();

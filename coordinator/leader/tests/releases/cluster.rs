@@ -6,8 +6,8 @@ use runyard_leader::release::gate_sources;
 use runyard_leader::{LeaderSoftState, TaskReadiness, gate_promotion, task_readiness};
 use runyard_pipeline::{Stage, StageKind};
 use runyard_state::entity::{
-    GateVerdict, OutputRoot, ResolvedInput, ResolvedSource, RevisionState, Run, Task, TaskResult,
-    TaskState,
+    GateVerdict, JudgedEvaluation, OutputRoot, ResolvedInput, ResolvedSource, RevisionState, Run,
+    Task, TaskResult, TaskState,
 };
 use runyard_state::{
     AdvanceRevision, Command, DecideGate, ReportRevision, ReportWorkers, Resolution, ResolveTasks,
@@ -133,6 +133,9 @@ impl Cluster {
         } else {
             GateVerdict::Pass
         };
+        let files = self.repository.snapshot(run.code_root?)?;
+        let key = Digest::of(&encode(&["prompt.txt", "eval.py"].map(|path| files.get(path))));
+        let evaluation = JudgedEvaluation { key, metrics: Vec::new() };
         Some(Command::DecideGate(Box::new(DecideGate {
             task: task.key.clone(),
             verdict,
@@ -142,6 +145,9 @@ impl Cluster {
             promote: gate_promotion(state, run, gate).expect("a model"),
             champion: state.champion_of(&task.key),
             changed_test: None,
+            evaluation: state.version_records_evaluations().then_some(evaluation),
+            champion_evaluation: state.champion_evaluation_of(&task.key),
+            champion_drop: files.get("champion drop").cloned(),
             sources: gate_sources(&self.repository, state, run, stage),
         })))
     }

@@ -2,7 +2,9 @@
 
 mod age;
 mod capture;
+mod champion;
 mod cluster;
+mod gate_override;
 mod overlapping_runs;
 mod overrides;
 mod repository;

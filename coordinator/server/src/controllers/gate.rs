@@ -3,17 +3,18 @@
 
 mod baseline;
 pub(crate) mod child_process;
+mod decision;
 mod earlier_runs;
 mod examples_job;
 mod fairness;
 mod job;
 pub(super) mod live;
 mod prepare;
+mod released_run;
 pub(super) mod row_count_job;
 mod rows;
 mod settings;
 mod siblings;
-mod stored_rows;
 mod test_comparison;
 
 use std::collections::BTreeSet;
@@ -23,26 +24,25 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_blobs::store::unless_unavailable;
-use runyard_leader::release::{changed_servers, gate_promotion, gate_sources};
+use runyard_leader::release::RunInState;
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::model_root;
-use runyard_pipeline::{Gate, ModelRef, StageKind};
+use runyard_pipeline::{Gate, StageKind};
 use runyard_replication::{ProposalError, StateView};
 use runyard_requests::grpc_status::{self, proposal_status, store_unavailable};
+use runyard_state::State;
 use runyard_state::entity::{Run, Task};
-use runyard_state::{Command, DecideGate, FailTask, State};
-use runyard_support::truncate_with_ellipsis;
 use runyard_transport::task::blocking;
 use runyard_types::{Cause, Digest, TaskKey};
 use tokio::sync::watch;
 use tonic::Status;
 
 use self::child_process::evaluate_in_child;
-use self::fairness::{ReviewedRecord, review};
-use self::job::GateJobResult;
-use self::prepare::{GateStep, prepare};
+use self::decision::{decision_command, fail_command};
+use self::earlier_runs::LoadedRun;
+use self::prepare::{GateStep, awaits_baselines, baselines, prepare};
+use self::released_run::{ReleasedRun, releasing_gate};
 use self::rows::child_input;
-use self::stored_rows::view_with_gate_run;
 use super::RETRY_INTERVAL;
 use super::context::ControllerContext;
 
@@ -51,8 +51,6 @@ use super::context::ControllerContext;
 const CONCURRENT_GATES_MAX: usize = 2;
 /// Minimum interval between checks for new gates while one is being evaluated.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum size of the summary stored in the state. The decision record has the full text.
-const SUMMARY_BYTES_MAX: usize = 4 << 10;
 
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let ctx = &ctx;
@@ -118,12 +116,17 @@ async fn advance(
     let Some(task) = view.state.tasks.get(key) else { return Ok(Requeue::OnChange) };
     let Some((run, gate)) = gate_of(&view.state, task) else { return Ok(Requeue::OnChange) };
 
+    if awaits_baselines(&view.state, run, gate) {
+        return Ok(Requeue::OnChange);
+    }
+
+    let current = LoadedRun { state: Arc::clone(&view.state), run: Arc::new(run.clone()) };
     let [champion, anchor] =
-        baselines(gate).map(|model| view_with_gate_run(ctx, view, &run.project, gate, model));
-    let (champion_view, anchor_view) = match tokio::try_join!(champion, anchor) {
-        Ok(views) => views,
+        baselines(gate).map(|model| ReleasedRun::load(ctx, &current, gate, model));
+    let releases = match tokio::try_join!(champion, anchor) {
+        Ok((champion, anchor)) => [champion, anchor],
         Err(status) => {
-            tracing::debug!(gate = %key, %status, "gate is waiting for stored rows");
+            tracing::debug!(gate = %key, %status, "gate is waiting for the archive");
             return Ok(Requeue::After(RETRY_INTERVAL));
         }
     };
@@ -134,10 +137,12 @@ async fn advance(
     let prepared = if let Err(reason) = permission {
         Err(reason)
     } else {
-        let (ctx, run, gate, task) = (ctx.clone(), run.clone(), gate.clone(), Task::clone(task));
+        let (ctx, current, gate, task) =
+            (ctx.clone(), current.clone(), gate.clone(), Task::clone(task));
         blocking(move || {
-            let states = [&*champion_view.state, &*anchor_view.state];
-            unless_unavailable(|| prepare(&ctx.store, states, &run, &gate, &task))
+            unless_unavailable(|| {
+                prepare(&ctx.store, current.in_state(), (&gate, &task), &releases)
+            })
         })
         .await
         .map_err(grpc_status::task_failed("prepare the gate"))?
@@ -148,19 +153,21 @@ async fn advance(
         Ok(GateStep::Wait) => return Ok(Requeue::OnChange),
         // A baseline model must be evaluated first.
         Ok(GateStep::Reference(command)) => *command,
-        Ok(GateStep::Judge(job)) => {
+        Ok(GateStep::Judge(job, notes)) => {
             let awaits_store = AtomicBool::new(false);
             let input = child_input(&ctx.store, &run.project, &job, &awaits_store);
             match evaluate_in_child(&ctx.identity.executable, input).await {
                 Err(_) if awaits_store.load(Ordering::Relaxed) => return Err(store_unavailable()),
                 // An alias moved during the evaluation. The next pass compares against the new model.
                 Ok(_)
-                    if baseline_roots(&ctx.replicated.local_view().state, run, gate)
-                        != baseline_roots(&view.state, run, gate) =>
+                    if baseline_releases(&ctx.replicated.local_view().state, run, gate)
+                        != baseline_releases(&view.state, run, gate) =>
                 {
                     return Ok(Requeue::OnChange);
                 }
-                Ok(result) => decision_command(ctx, &view.state, run, gate, key, result).await?,
+                Ok(result) => {
+                    decision_command(ctx, &view.state, (run, gate), key, result, notes).await?
+                }
                 Err(reason) => fail_command(key, Cause::Error, reason),
             }
         }
@@ -176,74 +183,22 @@ async fn advance(
     Ok(Requeue::OnChange)
 }
 
-fn fail_command(task: &TaskKey, cause: Cause, reason: String) -> Command {
-    Command::FailTask(FailTask { task: task.clone(), cause, reason })
-}
-
 fn gate_of<'a>(state: &'a State, task: &Task) -> Option<(&'a Run, &'a Gate)> {
     let run = state.run(&task.key.project, task.key.run()?)?;
-    match &run.pipeline.stage(task.stage.as_ref()?.as_str())?.kind {
+    match &run.definition_of(task)?.kind {
         StageKind::Gate(gate) => Some((run, gate)),
         _ => None,
     }
 }
 
-/// Returns the gate's champion and its anchor, a second baseline model, if it names them.
-fn baselines(gate: &Gate) -> [Option<&ModelRef>; 2] {
-    let against = gate.against.as_ref();
-    let anchor = against.and_then(|against| against.anchor.as_ref());
-    [against.map(|against| &against.model), anchor.map(|anchor| &anchor.model)]
-}
-
-/// Returns the roots of the models that the gate currently compares against.
-fn baseline_roots(state: &State, run: &Run, gate: &Gate) -> [Option<Digest>; 2] {
-    baselines(gate).map(|model| model_root(state, &run.project, model?).ok())
-}
-
-async fn decision_command(
-    ctx: &ControllerContext,
+/// Returns the weights and the decision record of each release that the gate now compares against.
+fn baseline_releases(
     state: &State,
     run: &Run,
     gate: &Gate,
-    key: &TaskKey,
-    result: GateJobResult,
-) -> Result<Command, Status> {
-    let ReviewedRecord { bytes, changed_test } =
-        review(ctx, state, (run, gate), key, &result.record).await?;
-    let store = ctx.store.clone();
-    let project = key.project.clone();
-    let record = blocking(move || store.put_blob(&project, bytes))
-        .await
-        .map_err(grpc_status::task_failed("store the decision record"))?
-        .map_err(grpc_status::shared_store_status)?;
-
-    let promote = match gate_promotion(state, run, gate) {
-        Ok(None) => None,
-        Ok(Some(mut promote)) => {
-            // The rolled-back revisions of this model whose server the run changes.
-            let changed =
-                unless_unavailable(|| changed_servers(&*ctx.store, state, run, promote.root));
-            promote.changed_servers = changed.ok_or_else(store_unavailable)?;
-            Some(promote)
-        }
-        Err(reason) => return Ok(fail_command(key, Cause::Failure, reason)),
-    };
-
-    let read_sources = || gate_sources(&*ctx.store, state, run, run.stage_of(key)?);
-    let sources = ctx
-        .store
-        .without_waiting(|| unless_unavailable(read_sources))
-        .ok_or_else(store_unavailable)?;
-
-    Ok(Command::DecideGate(Box::new(DecideGate {
-        task: key.clone(),
-        verdict: result.verdict,
-        record,
-        summary: truncate_with_ellipsis(&result.summary, SUMMARY_BYTES_MAX),
-        inconclusive: gate.inconclusive,
-        promote,
-        champion: state.champion_of(key),
-        changed_test,
-        sources,
-    })))
+) -> [Option<(Digest, Option<Digest>)>; 2] {
+    baselines(gate).map(|model| {
+        let record = releasing_gate(RunInState { state, run }, gate, model).map(|(_, it)| it);
+        Some((model_root(state, &run.project, model?).ok()?, record))
+    })
 }

@@ -179,9 +179,7 @@ fn resolutions(
             .stage_tasks(project, name, stage_name)
             .filter(|task| task.state == TaskState::Waiting)
         {
-            let Some(stage) =
-                task.stage.as_ref().and_then(|stage| run.pipeline.stage(stage.as_str()))
-            else {
+            let Some(stage) = run.definition_of(task) else {
                 continue;
             };
 
@@ -315,7 +313,10 @@ fn decide_from(
     };
     mounts::check_still_as_verified(&verified_fingerprints, &inputs)?;
 
-    if let Some(image) = &stage.image {
+    // A released evaluation already has its image and its commits among its inputs.
+    if let Some(image) = &stage.image
+        && run.released_stage(task).is_none()
+    {
         let (input, image_status) = images::resolve(ctx, history, mounts, state, run, task, image)
             .map_err(|reason| (Cause::Error, reason))?;
         if image_status == FingerprintStatus::InProgress {
@@ -348,7 +349,7 @@ fn decide_from(
     variables.extend(runyard_leader::deployment_variables::revision_variables(state, run, stage));
     let files = match &mut **code {
         Some(files) => files,
-        None => code.insert(read_code_digests(ctx, run, stage)?),
+        None => code.insert(read_code_digests(ctx, run, stage, task)?),
     };
     let key_inputs = selected.cache_key_inputs(&ctx.store, &run.project, stage, &inputs)?;
     let components = content_key::components(run, stage, task, &key_inputs, &variables, files);
@@ -423,8 +424,9 @@ fn read_code_digests(
     ctx: &ControllerContext,
     run: &Run,
     stage: &Stage,
+    task: &Task,
 ) -> Result<BTreeMap<String, String>, ResolveFailure> {
-    let Some(root) = run.code_root else { return Ok(BTreeMap::new()) };
+    let Some(root) = run.code_root_of(task) else { return Ok(BTreeMap::new()) };
     content_key::code_files(&ctx.store, &run.project, root, stage, run.pipeline.version)
         .map_err(|error| (Cause::Error, format!("failed to read the code snapshot: {error}")))
 }

@@ -51,7 +51,7 @@ async fn advance(
     // A sweep has no `origin` until the leader has looked up what it starts from.
     if task.sweep().is_some_and(|sweep| sweep.origin.is_none())
         && let Some((run, _)) = view.state.run_and_tune_of(&task)
-        && let Some(stage) = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()))
+        && let Some(stage) = run.definition_of(&task)
     {
         store.load_earlier_runs(&ctx.history_context(), &view.state, stage).await;
     }

@@ -187,7 +187,7 @@ impl State {
     /// Returns the checkpoint configuration of the task's stage, if it has one.
     pub fn stage_checkpoint_config(&self, key: &TaskKey) -> Option<&pipeline::Checkpoint> {
         let run = self.runs.get(&(key.project.clone(), key.run()?.clone()))?;
-        run.pipeline.stage(self.tasks.get(key)?.stage.as_ref()?.as_str())?.checkpoint.as_ref()
+        run.definition_of(self.tasks.get(key)?)?.checkpoint.as_ref()
     }
 
     /// Returns the number of parts in each of the attempt's checkpoints, or 0 if its stage saves

@@ -308,6 +308,7 @@ impl State {
         for run in runs.filter(|run| !run.state.is_final()) {
             let mut versions = run.dataset_versions();
             versions.extend(run.drift_reference_data().cloned());
+            versions.extend(run.baseline_input_versions());
             if let Some(needed) = find_selected(dataset, selected, &versions) {
                 return Some((needed, describe_use_by_run(&run.name)));
             }

@@ -106,7 +106,7 @@ impl State {
         });
 
         let mut versions = run.dataset_versions();
-        versions.extend(pinned_models.chain(released));
+        versions.extend(pinned_models.chain(released).chain(run.baseline_input_versions()));
         versions.extend(run.registered.values().filter_map(|output| output.version()));
         versions.extend(self.tasks_of(run).flat_map(|task| task.versions_read()));
         versions

@@ -16,7 +16,7 @@ impl State {
     /// Returns the lease of the task's stage, or `None` if the stage is not exclusive.
     pub fn exclusive_lease_of(&self, key: &TaskKey) -> Option<DurationMs> {
         let run = self.run(&key.project, key.run()?)?;
-        run.pipeline.stage(self.tasks.get(key)?.stage.as_ref()?.as_str())?.lease
+        run.definition_of(self.tasks.get(key)?)?.lease
     }
 
     /// Marks the lease of an exclusive attempt on a lost node as expired, whether or not the

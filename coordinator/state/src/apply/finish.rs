@@ -371,7 +371,7 @@ impl State {
         }
 
         let task = self.tasks.get(&key.task)?;
-        let policy = &run.pipeline.stage(task.stage.as_ref()?.as_str())?.retry;
+        let policy = &run.definition_of(task)?.retry;
         let (retry_on, counted) = match outcome {
             Outcome::Ended { cause: Cause::Failure, .. } => (RetryOn::Failure, task.failures),
             Outcome::Ended { cause: Cause::Error, .. } => (RetryOn::Error, task.errors),
@@ -387,11 +387,9 @@ impl State {
     /// Cancels the remaining tasks of a matrix stage that sets `fail_fast`.
     fn fail_fast(&mut self, ctx: &mut ApplyContext, key: &AttemptKey) {
         let Parent::Stage { run, stage } = &key.task.parent else { return };
-        // A task that a gate added is defined by another stage than the one in its key.
-        let defined_by = self.tasks.get(&key.task).and_then(|task| task.stage.as_ref());
         let has_fail_fast = self
             .run(&key.task.project, run)
-            .and_then(|run| run.pipeline.stage(defined_by?.as_str()))
+            .and_then(|run| run.definition_of(self.tasks.get(&key.task)?))
             .and_then(|stage| stage.matrix.as_ref())
             .is_some_and(|matrix| matrix.fail_fast);
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_pipeline::{Source, StageKind};
+use runyard_pipeline::{Source, StageKind, TestDefinition};
 use runyard_types::TaskKey;
 
 use super::selection::add_selected_versions;
@@ -30,7 +30,7 @@ impl State {
             (None, None) => Some(Vec::new()),
             (None, Some(gate)) => {
                 let run = self.run(&gate.project, gate.run()?)?;
-                Some(self.evaluation_of(run, gate)?.data.into_iter().collect())
+                Some(self.evaluation_of(run, gate, None)?.data.into_iter().collect())
             }
         }
     }
@@ -46,7 +46,7 @@ impl State {
         if !self.version_removes_used_versions() || run.policy.no_promote.is_some() {
             return;
         }
-        let Some(Evaluation { models, data }) = self.evaluation_of(run, gate) else { return };
+        let Some(Evaluation { models, data }) = self.evaluation_of(run, gate, None) else { return };
 
         for judged in models.into_iter().chain(promoted) {
             let Ancestor::Model { name, version: number } = judged else { continue };
@@ -64,7 +64,25 @@ impl State {
         }
     }
 
-    fn evaluation_of(&self, run: &Run, gate: &TaskKey) -> Option<Evaluation> {
+    /// Returns the dataset versions and row selections behind a gate's test. With `test`, only the
+    /// inputs that it names count.
+    pub fn test_data(
+        &self,
+        run: &Run,
+        gate: &TaskKey,
+        test: Option<&TestDefinition>,
+    ) -> Option<BTreeSet<Ancestor>> {
+        let mut data = self.evaluation_of(run, gate, test)?.data;
+        data.retain(|it| matches!(it, Ancestor::Dataset { .. } | Ancestor::Selection(_)));
+        Some(data)
+    }
+
+    fn evaluation_of(
+        &self,
+        run: &Run,
+        gate: &TaskKey,
+        test: Option<&TestDefinition>,
+    ) -> Option<Evaluation> {
         let StageKind::Gate(gate) = self.stage_kind_of(gate)? else { return None };
         let stage = run.pipeline.stage(gate.results.as_str())?;
         let promoted_stage = gate.promote.as_ref().map(|promote| &promote.stage);
@@ -84,6 +102,9 @@ impl State {
             models.iter().any(|(_, model)| model.source.stage() == source.stage())
         };
         for (name, input) in others {
+            if test.is_some_and(|test| !test.inputs.contains(name)) {
+                continue;
+            }
             if let Some(origin) = self.input_origin(run, stage, name) {
                 evaluation.data.insert(origin);
             } else if let Some(producer) = input.source.stage()

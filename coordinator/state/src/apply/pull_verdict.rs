@@ -1,6 +1,6 @@
 //! Keeps the verdicts of open pull requests tied to the champion.
 //!
-//! A verdict is *outdated* while an alias that its gates compared with points to another model. The
+//! A verdict is *outdated* while an alias that its gates compared with has another release. The
 //! leader then starts a *renewal*: a run of the same head that is cancelled before it would train.
 
 use std::collections::BTreeSet;
@@ -37,9 +37,15 @@ impl State {
         let mut champions = Vec::new();
         for compared in pull.champions.iter().filter(|compared| compared.run == *run) {
             let current = self.alias_root(project, &compared.alias);
-            let is_candidate = current.is_some() && current == compared.candidate;
-            is_outdated |= current != compared.champion && !is_candidate;
+            let evaluation = self.alias_evaluation_key(project, &compared.alias);
+            let is_champion =
+                (current, evaluation) == (compared.champion, compared.champion_evaluation);
+            let is_candidate = current.is_some()
+                && current == compared.candidate
+                && compared.candidate_evaluation.is_none_or(|key| evaluation == Some(key));
+            is_outdated |= !is_champion && !is_candidate;
             champions.push(current.map_or_else(|| "none".to_owned(), |root| root.short()));
+            champions.extend(evaluation.map(|key| key.short()));
         }
         is_outdated.then(|| champions.join(" "))
     }
@@ -83,13 +89,16 @@ impl State {
             let outputs = &self.result_task(run, &promote.stage)?.result.outputs;
             Some(outputs.get(promote.output.as_str())?.root)
         });
+        let outcome = task.gate.as_ref()?;
         let compared = ComparedChampion {
             file: self.current_commit_check(run)?.file.clone(),
             run: run.name.clone(),
             gate: task.stage.clone()?,
             alias: alias.clone(),
-            champion: task.gate.as_ref()?.champion,
+            champion: outcome.champion,
             candidate,
+            champion_evaluation: outcome.champion_evaluation,
+            candidate_evaluation: outcome.evaluation.as_ref().map(|evaluation| evaluation.key),
         };
         let renewed = run.policy.pull_request()?.renews_unasked().cloned();
         let (repository, number) = pull_request_of(run)?;
@@ -105,7 +114,12 @@ impl State {
     }
 
     /// Queues the statuses and comments whose verdicts depend on the alias.
-    fn report_moved_champion(&mut self, project: &ProjectName, model: &ModelName, alias: &str) {
+    pub(super) fn report_moved_champion(
+        &mut self,
+        project: &ProjectName,
+        model: &ModelName,
+        alias: &str,
+    ) {
         let is_moved = |compared: &ComparedChampion| {
             compared.alias.name == *model
                 && matches!(&compared.alias.at, ModelAt::Alias(name) if name.as_str() == alias)
@@ -150,7 +164,7 @@ impl State {
     ) -> Option<()> {
         let run = self.run(&key.project, key.run()?)?;
         run.policy.pull_request()?.renews_unasked()?;
-        let stage = run.pipeline.stage(self.tasks.get(key)?.stage.as_ref()?.as_str())?;
+        let stage = run.definition_of(self.tasks.get(key)?)?;
         let is_retried = run.retries > 0 || run.resubmits.is_some();
         if is_retried || !needs_request(&run.pipeline, stage) {
             return None;

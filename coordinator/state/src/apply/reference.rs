@@ -1,5 +1,4 @@
-//! Adds reference tasks, which run a run's own evaluation stage on another model for comparison in
-//! a gate.
+//! Adds reference tasks, which evaluate another model for comparison in a gate.
 
 use std::sync::Arc;
 
@@ -25,6 +24,7 @@ impl State {
             name: added_stage,
             input: model_input,
             root: model_root,
+            released,
         } = command;
         let run = self.run(&project, &name).ok_or_else(|| CommandError::not_found("run", &name))?;
         if run.state.is_final() {
@@ -48,6 +48,7 @@ impl State {
             .pipeline
             .stage(stage.as_str())
             .ok_or_else(|| CommandError::not_found("stage", &stage))?;
+        let definition = released.as_ref().map_or(definition, |released| &released.definition);
         let has_matrix = definition.matrix.is_some() && self.version_supports_matrix_references();
         let points = if has_matrix {
             expand_matrix(definition).map_err(|error| CommandError::Invalid {
@@ -81,7 +82,9 @@ impl State {
         let waiting = keys.len() as u32;
         let finished = 0;
         self.update_unfinished_task_counts(&project, waiting, finished);
-        self.run_mut(&project, &name)?.stages.insert(
+        let run = self.run_mut(&project, &name)?;
+        run.released_stages.extend(released.map(|released| (added_stage.clone(), released.into())));
+        run.stages.insert(
             added_stage.clone(),
             StageProgress { waiting, is_added_by_gate: true, ..StageProgress::default() },
         );

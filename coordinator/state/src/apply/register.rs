@@ -28,7 +28,7 @@ impl State {
         // A task with a `variant` was added by a gate to run the stage on another model, so its
         // outputs are not the run's.
         let Some(task) = self.tasks.get(key).filter(|task| task.variant.is_none()) else { return };
-        let stage = task.stage.as_ref().and_then(|stage| run.pipeline.stage(stage.as_str()));
+        let stage = run.definition_of(task);
 
         let mut to_register = Vec::new();
         for (name, output) in stage.iter().flat_map(|stage| &stage.outputs) {

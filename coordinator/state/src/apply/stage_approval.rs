@@ -15,7 +15,7 @@ impl State {
     /// Returns the role that has yet to approve the task's stage.
     pub(super) fn missing_approval(&self, task: &Task) -> Option<ApproverRole> {
         let run = self.run(&task.key.project, task.key.run()?)?;
-        run.missing_approval(run.pipeline.stage(task.stage.as_ref()?.as_str())?, task)
+        run.missing_approval(run.definition_of(task)?, task)
     }
 
     /// Asks for the approval of the task's stage, unless it needs none or another task has asked.

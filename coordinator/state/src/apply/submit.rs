@@ -95,6 +95,7 @@ impl State {
             policy,
             pinned,
             drift_references: BTreeMap::new(),
+            released_stages: BTreeMap::new(),
             registered: BTreeMap::new(),
             approvals: BTreeMap::new(),
             alias_moves: BTreeMap::new(),

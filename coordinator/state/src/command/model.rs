@@ -4,7 +4,7 @@ use runyard_pipeline::Inconclusive;
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, TaskKey};
 use serde::{Deserialize, Serialize};
 
-use crate::entity::{GateVerdict, ReleaseSources, RevisionRef, RevisionSpec};
+use crate::entity::{GateVerdict, JudgedEvaluation, ReleaseSources, RevisionRef, RevisionSpec};
 
 /// Records a gate's verdict, which a child process of the leader computed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -29,6 +29,15 @@ pub struct DecideGate {
     /// before state version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_test: Option<String>,
+    /// `None` before state version 6, like the fields below.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evaluation: Option<JudgedEvaluation>,
+    /// The evaluation key of the champion's release, which is checked like `champion`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub champion_evaluation: Option<Digest>,
+    /// The three scores, if an operator must decide because the champion's has fallen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub champion_drop: Option<String>,
 }
 
 /// The model to register and the alias to move when a gate passes.

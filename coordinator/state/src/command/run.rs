@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::DataTriggerChange;
 use crate::compact_types::is_default;
-use crate::entity::{GitInfo, PinnedVersion, ResolvedInput, RunPolicy, TaskResult};
+use crate::entity::{GitInfo, PinnedVersion, ReleasedStage, ResolvedInput, RunPolicy, TaskResult};
 
 /// Identifies a submission that may arrive more than once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +136,9 @@ pub struct AddReferenceTask {
     pub input: String,
     /// The other model's root in the blob store.
     pub root: Digest,
+    /// The other model's own evaluation, if that runs in place of `stage`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub released: Option<Box<ReleasedStage>>,
 }
 
 /// Ends a gate or deploy task that the leader cannot execute.

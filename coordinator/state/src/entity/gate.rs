@@ -3,7 +3,7 @@
 use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
 
-use super::Objection;
+use super::{JudgedEvaluation, Objection};
 use crate::compact_types::is_default;
 
 /// The result of a gate's statistical test.
@@ -35,8 +35,8 @@ pub enum GateDecision {
     Passed,
     /// The gate itself turned the candidate down.
     Rejected,
-    /// The gate is waiting for an approver: the verdict was inconclusive, or the model was rolled
-    /// back earlier.
+    /// The gate is waiting for an approver: the verdict was inconclusive, or the release
+    /// policy has an objection.
     Waiting,
     Approved,
     /// An approver turned the candidate down.
@@ -64,4 +64,26 @@ pub struct GateOutcome {
     /// Why the alias was not moved although the gate passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_promoted: Option<String>,
+    /// `None` before state version 6, like the fields below.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evaluation: Option<JudgedEvaluation>,
+    /// The evaluation key of the champion's release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub champion_evaluation: Option<Digest>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overridden: Option<GateOverride>,
+}
+
+impl GateOutcome {
+    /// Returns the weights and the evaluation key of the champion that the verdict is about.
+    pub(crate) fn compared_with(&self) -> [Option<Digest>; 2] {
+        [self.champion, self.champion_evaluation]
+    }
+}
+
+/// An admin's decision to release a model that its gate rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GateOverride {
+    pub principal: String,
+    pub reason: String,
 }

@@ -62,6 +62,11 @@ pub struct ComparedChampion {
     pub champion: Option<Digest>,
     /// The model that the gate would promote. Its own promotion does not outdate the verdict.
     pub candidate: Option<Digest>,
+    /// The evaluation keys of both. `None` before state version 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub champion_evaluation: Option<Digest>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub candidate_evaluation: Option<Digest>,
 }
 
 impl PullRequestOrigin {

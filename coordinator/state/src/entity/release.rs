@@ -11,8 +11,8 @@ use runyard_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Fingerprint, GateVerdict, ModelRollback, Overrides, ReleaseSources, Revision, RevisionRef,
-    RunOrigin, SuspectSources,
+    Fingerprint, GateOverride, GateVerdict, ModelRollback, Overrides, ReleaseEvaluation,
+    ReleaseMetric, ReleaseSources, Revision, RevisionRef, RunOrigin, SuspectSources,
 };
 
 /// Identifies a release by its project, model and number.
@@ -66,6 +66,15 @@ pub struct Release {
     pub rollbacks: BTreeMap<DeploymentName, String>,
     /// `None` for an old or rejected release.
     pub sources: Option<Arc<ReleaseSources>>,
+    /// `None` for an old or rejected release, and if no gate has judged its version. A later run that
+    /// changes only the test replaces it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub evaluation: Option<Arc<ReleaseEvaluation>>,
+    /// The values with which its gate judged it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub metrics: Vec<ReleaseMetric>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overridden: Option<GateOverride>,
 }
 
 impl Release {
@@ -152,6 +161,8 @@ pub enum ObjectionKind {
     Restores,
     /// The release has not had the approval that its deployment requires.
     Unapproved(ApproverRole),
+    /// The champion scores worse than at its release, and the candidate passed only against that.
+    ChampionScoresWorse,
 }
 
 /// The stage whose `approval:` every release to a deployment needs.

@@ -10,8 +10,8 @@ use runyard_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CommitAncestry, DriftReference, PinnedVersion, Registration, RunPolicy, StageAliasMove,
-    StageApproval, TaskState,
+    CommitAncestry, DriftReference, PinnedVersion, Registration, ReleasedStage, RunPolicy,
+    StageAliasMove, StageApproval, TaskState,
 };
 use crate::compact_types::is_default;
 
@@ -91,6 +91,9 @@ pub struct Run {
     /// says that their changes to a model were only drafts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub alias_moves: BTreeMap<String, StageAliasMove>,
+    /// The stages that gates have added to evaluate a baseline as it was released.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub released_stages: BTreeMap<StageName, Arc<ReleasedStage>>,
 }
 
 impl Run {

@@ -31,6 +31,7 @@ pub(crate) fn with_reference(env: &mut TestEnv) -> CommandReply {
     }
     env.resolve();
     env.ok(Command::AddReferenceTask(AddReferenceTask {
+        released: None,
         project: project(),
         run: "sharded-1".parse().expect("a run"),
         stage: stage("eval"),

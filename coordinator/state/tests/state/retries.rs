@@ -110,6 +110,7 @@ fn reference_task_cannot_be_added_to_cancelled_run() {
 
 fn reference() -> AddReferenceTask {
     AddReferenceTask {
+        released: None,
         project: project(),
         run: "digits-1".parse().expect("a run"),
         stage: stage("eval"),

@@ -198,7 +198,16 @@ impl BlobStore {
         self.check_caught_up()?;
         let trees: Result<Vec<Tree>, StoreError> =
             roots.iter().map(|root| self.tree(project, *root)).collect();
-        let BuiltTree { root, chunks, .. } = merge(&trees?).map_err(StoreError::from)?;
+        self.merge_listings(project, &trees?)
+    }
+
+    /// Like [`Self::merge_trees`], for the listings of stored trees, from which entries may be left out.
+    pub fn merge_listings(
+        &self,
+        project: &ProjectName,
+        trees: &[Tree],
+    ) -> Result<Digest, Arc<StoreError>> {
+        let BuiltTree { root, chunks, .. } = merge(trees).map_err(StoreError::from)?;
 
         let written = match self.non_waiting_handle() {
             None => run_blocking(|| self.put_chunks(project, chunks)),

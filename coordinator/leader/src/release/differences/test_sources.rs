@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{Gate, Source, Stage, param_variable};
-use runyard_state::entity::{Run, SourceKind, SourceSet};
+use runyard_pipeline::{Gate, Source, Stage, TestDefinition, param_variable};
+use runyard_state::entity::{Run, SourceKind, SourceSet, Task};
 
 use super::{RunInState, model_stage, with_lenders};
+use crate::content_key::test_file_patterns;
 use crate::release::snapshots::CodeSnapshots;
-use crate::release::sources::{SourceReader, StageFiles};
+use crate::release::sources::{SourceReader, StageFiles, add_inputs};
 use crate::stage_spec::{mentions_param, visible_params};
 
 #[derive(Debug, Default)]
@@ -17,11 +18,13 @@ pub(super) struct TestSources {
     pub(super) of_training: SourceSet,
 }
 
-/// Returns `None` if the code snapshot cannot be read.
+/// If the test is `declared`, nothing else of the evaluation counts. Returns `None` if the code
+/// snapshot cannot be read.
 pub(super) fn test_sources(
     snapshots: &dyn CodeSnapshots,
     RunInState { state, run }: RunInState<'_>,
     gate: &Gate,
+    declared: Option<&TestDefinition>,
 ) -> Option<TestSources> {
     let trainer = model_stage(run, gate);
     let mut evaluation = run.pipeline.stage(gate.results.as_str())?.clone();
@@ -30,6 +33,7 @@ pub(super) fn test_sources(
     evaluation.inputs.retain(|name, input| {
         let is_promoted = trainer.is_some() && input.source.stage() == trainer;
         !(models.contains(name) || models.is_empty() && is_promoted)
+            && declared.is_none_or(|test| test.inputs.contains(name))
     });
 
     let producers = evaluation.inputs.values().filter_map(|input| input.source.stage());
@@ -39,9 +43,14 @@ pub(super) fn test_sources(
 
     let reader = SourceReader { snapshots, state, run };
     let mut sources = TestSources::default();
-    for stage in test_stages.iter().copied().chain([&evaluation]) {
-        reader.add_common(&mut sources.own, stage);
-        add_named(&mut sources.own, snapshots, run, stage)?;
+    let baseline = gate.against_results.as_ref().and_then(|it| run.pipeline.stage(it.as_str()));
+    for stage in test_stages.iter().copied().chain(baseline).chain([&evaluation]) {
+        if let Some(test) = declared.filter(|_| stage.name == evaluation.name) {
+            add_declared(&mut sources.own, reader, stage, test)?;
+        } else {
+            reader.add_common(&mut sources.own, stage);
+            add_named(&mut sources.own, snapshots, run, stage)?;
+        }
         // As written, so that choosing another version differs from getting a newer one.
         for input in stage.inputs.values().filter(|it| !matches!(it.source, Source::File(_))) {
             sources.own.add(
@@ -54,7 +63,7 @@ pub(super) fn test_sources(
             let selector = (input.rows, input.optional);
             sources.own.add(SourceKind::Declared, format!("`rows` of input {name}"), &selector);
         }
-        if !stage.cache && stage.name != evaluation.name {
+        if !stage.cache && gate.evaluations().all(|name| *name != stage.name) {
             let tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
             let outputs = Vec::from_iter(tasks.map(|task| &task.result.outputs));
             sources.own.add(
@@ -79,6 +88,34 @@ pub(super) fn test_sources(
         }
     }
     Some(sources)
+}
+
+/// Adds what `test` names. `evaluation` has only the test's inputs.
+fn add_declared(
+    sources: &mut SourceSet,
+    reader: SourceReader<'_>,
+    evaluation: &Stage,
+    test: &TestDefinition,
+) -> Option<()> {
+    let SourceReader { snapshots, state, run } = reader;
+    let mut task = Task::clone(state.result_task(run, &evaluation.name)?);
+    task.inputs.retain(|input| test.inputs.contains(input.name.as_str()));
+    add_inputs(sources, (state, run), evaluation, &task);
+
+    let patterns = test_file_patterns(test);
+    let listing =
+        run.code_root.map_or(Some(Vec::new()), |root| snapshots.listing(&run.project, root))?;
+    for file in listing.iter().filter(|file| patterns.matches(&file.path)) {
+        sources.add(SourceKind::Declared, format!("file {}", file.path), &file.chunks);
+    }
+    for name in &test.params {
+        sources.add(
+            SourceKind::Declared,
+            format!("parameter {name}"),
+            &run.params.get(name.as_str()),
+        );
+    }
+    Some(())
 }
 
 /// Adds the files and parameters that a stage names. Files that only `code:` matches are left out,

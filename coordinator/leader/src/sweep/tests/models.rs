@@ -76,6 +76,9 @@ fn retry_reruns_the_gate_if_the_alias_went_back_to_another_trial() {
             promote,
             champion: None,
             changed_test: None,
+            evaluation: None,
+            champion_evaluation: None,
+            champion_drop: None,
             sources: None,
         })));
         let (project, run) = (it.run().project.clone(), it.run().name.clone());

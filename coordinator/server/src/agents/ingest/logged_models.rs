@@ -67,7 +67,7 @@ async fn add_to_result(ctx: &ReportContext, finish: &mut FinishAttempt) -> Resul
     let project = &finish.attempt.task.project;
     let Some((task, attempt)) = state.attempt(&finish.attempt) else { return Ok(()) };
     let run = task.key.run().and_then(|run| state.run(project, run));
-    let stage = run.and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()));
+    let stage = run.and_then(|run| run.definition_of(task));
     let Some((run, stage)) = run.zip(stage) else { return Ok(()) };
 
     let may_have_logged = (run.pipeline.version > 1 || stage.tracks_mlflow)

@@ -136,9 +136,9 @@ fn version_events(
                 .into_iter()
                 .flatten()
                 .any(|revision| revisions.contains(&(deployment.clone(), revision))),
-            EventKind::GateDecided { task, .. } | EventKind::GateApproved { task, .. } => {
-                Some(task) == version.gate.as_ref()
-            }
+            EventKind::GateDecided { task, .. }
+            | EventKind::GateApproved { task, .. }
+            | EventKind::GateOverridden { task, .. } => Some(task) == version.gate.as_ref(),
             _ => false,
         })
         .map(|event| event_view::event(event))
@@ -196,8 +196,7 @@ fn fill_run(state: &State, run: &Run, version: &ModelVersion, response: &mut Lin
         let Some(task) = state.tasks.get(&key) else { continue };
         response.data.extend(task.inputs.iter().map(|input| data_input(task, input)));
 
-        let Some(stage) = task.stage.as_ref().and_then(|stage| run.pipeline.stage(stage.as_str()))
-        else {
+        let Some(stage) = run.definition_of(task) else {
             continue;
         };
         for input in stage.inputs.values() {

@@ -342,8 +342,7 @@ pub(super) fn for_rehearsal(response: WhyResponse) -> WhyResponse {
 fn describe_waiting(state: &State, task: &Task) -> String {
     let resolving = "its inputs are being resolved".to_owned();
     let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
-    let run_and_stage =
-        run.and_then(|run| Some((run, run.pipeline.stage(task.stage.as_ref()?.as_str())?)));
+    let run_and_stage = run.and_then(|run| Some((run, run.definition_of(task)?)));
     let Some((run, stage)) = run_and_stage else { return resolving };
 
     let is_unfinished =

@@ -1,26 +1,28 @@
 //! Finds the results of a model that a gate compares with: the champion, or the anchor, which is a
-//! second baseline. Unless stored results are allowed, these come from reference tasks, which repeat
-//! the run's own evaluation with that model, or restore it from the cache.
+//! second baseline. Unless stored results are allowed, these come from reference tasks, which run an
+//! evaluation with that model, or restore it from the cache. With `test:` that is the model's own
+//! evaluation, and otherwise the run's.
 
 use std::collections::BTreeMap;
 
 use runyard_blobs::BlobStore;
-use runyard_leader::content_key;
+use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::expressions::TaskEnv;
-use runyard_leader::resolve::model_version;
+use runyard_leader::release::RunInState;
 use runyard_pipeline::{ModelRef, Stage};
-use runyard_state::entity::{ResolvedSource, Run, Task, TaskState};
+use runyard_state::entity::{ModelVersion, ReleasedStage, ResolvedSource, Run, Task, TaskState};
 use runyard_state::{AddReferenceTask, Command, State};
-use runyard_types::{Digest, Name, StageName};
+use runyard_types::{Digest, StageName, TaskKey};
 
 use super::job::JobSide;
+use super::released_run::ReleaseLookup;
 use super::rows;
 use super::siblings::SiblingTasks;
-use super::stored_rows::stored_results;
 
 const STAGE_NAME_CHARS_MAX: usize = 63;
 
 /// The evaluation stage whose results a gate checks.
+#[derive(Clone, Copy)]
 pub(super) struct Evaluation<'a> {
     pub(super) store: &'a BlobStore,
     pub(super) state: &'a State,
@@ -37,7 +39,7 @@ pub(super) enum Baseline<'a> {
     Wait,
     /// The model cannot be evaluated, for this reason.
     Broken(String),
-    /// The results with which the model passed its own gate.
+    /// Results that need no reference task: those of the model's release, or of another stage.
     Stored(JobSide),
     /// All reference tasks have succeeded.
     Evaluated {
@@ -48,40 +50,67 @@ pub(super) enum Baseline<'a> {
     },
 }
 
-impl<'a> Evaluation<'a> {
-    /// Returns the name of the input that holds the model under test.
-    pub(super) fn model_input_name(&self) -> Option<&'a str> {
-        self.stage.evaluates.iter().next().map(Name::as_str)
+/// A champion or an anchor.
+pub(super) struct BaselineModel<'a> {
+    /// `champion` or `anchor`.
+    pub(super) role: &'static str,
+    pub(super) reference: &'a ModelRef,
+    pub(super) version: &'a ModelVersion,
+    pub(super) release: &'a ReleaseLookup,
+}
+
+impl BaselineModel<'_> {
+    pub(super) fn label(&self) -> String {
+        format!("{}@{}", self.reference.name, self.version.number)
     }
 
-    /// Looks up the evaluation of `model`, whose `role` is `champion` or `anchor`. Stored results
-    /// are taken from `stored_in`, if it is given and has them.
+    /// Returns the results with which the model was released, unless they are gone.
+    pub(super) fn released_results(&self, store: &BlobStore) -> Option<JobSide> {
+        self.release.as_ref().ok()?.results(store, &self.label(), self.version.root)
+    }
+}
+
+impl<'a> Evaluation<'a> {
+    /// Returns the results with which `model` was released, if the run may read them.
+    pub(super) fn stored_baseline(&self, model: &BaselineModel<'_>) -> Option<Baseline<'a>> {
+        // Stored results have a row for each example, which may be captured traffic.
+        if self.state.has_captures(&self.run.project) && self.run.policy.is_fork() {
+            return None;
+        }
+        model.released_results(self.store).map(Baseline::Stored)
+    }
+
+    /// Returns the evaluation with which `model` was released, combined with this run's test.
+    ///
+    /// # Errors
+    /// Returns why the run cannot repeat that evaluation.
+    pub(super) fn released_stage(
+        &self,
+        model: &BaselineModel<'_>,
+    ) -> Result<ReleasedStage, String> {
+        let Self { store, state, run, stage } = *self;
+        let release = model.release.as_ref().map_err(String::clone)?;
+        let mut added = run.released_stages.values();
+        match added.find(|it| it.gate == release.gate && it.definition.name == stage.name) {
+            Some(added) => Ok(ReleasedStage::clone(added)),
+            None => release.stage_for(store, RunInState { state, run }, stage),
+        }
+    }
+
+    /// Looks up the evaluation of `model`: by `released`, or else by this run's stage.
     pub(super) fn baseline(
         &self,
-        role: &str,
-        model: &ModelRef,
-        root: Digest,
-        stored_in: Option<&State>,
+        model: &BaselineModel<'_>,
+        released: Option<&ReleasedStage>,
     ) -> Result<Baseline<'a>, String> {
-        let Self { store, state, run, stage } = *self;
-        let version = model_version(state, &run.project, model).ok();
-        let label = version.map_or_else(
-            || model.to_string(),
-            |version| format!("{}@{}", model.name, version.number),
-        );
+        let Self { state, run, .. } = *self;
+        let BaselineModel { role, reference, version, .. } = *model;
+        let (label, root) = (model.label(), version.root);
+        let stage = released.map_or(self.stage, |released| &released.definition);
 
-        // Stored results have a row for each example, which may be captured traffic.
-        let has_captures = state.has_captures(&run.project);
-        let stored = stored_in
-            .filter(|_| !(has_captures && run.policy.is_fork()))
-            .and_then(|state| stored_results(store, state, &run.project, model, root, &label));
-        if let Some(results) = stored {
-            return Ok(Baseline::Stored(results));
-        }
-
-        let input = self.model_input_name().ok_or_else(|| {
+        let input = stage.evaluates.first().ok_or_else(|| {
             format!(
-                "stage {} has no model input to swap; add `evaluates:` so that it can evaluate {model}",
+                "stage {} has no model input to swap; add `evaluates:` so that it can evaluate {reference}",
                 stage.name
             )
         })?;
@@ -99,19 +128,22 @@ impl<'a> Evaluation<'a> {
                 run: run.name.clone(),
                 stage: stage.name.clone(),
                 name: self.free_stage_name(role)?,
-                input: input.to_owned(),
+                input: input.to_string(),
                 root,
+                released: released.cloned().map(Box::new),
             }))))
         };
-        let tasks = reference_tasks(state, run, stage, input, root);
+        let find_tasks =
+            |root| reference_tasks(state, run, &stage.name, root, released.map(|it| &it.gate));
+        let tasks = find_tasks(root);
         if tasks.is_empty() {
             return add_evaluation(role, root);
         }
 
         let mut siblings = Vec::new();
-        for sibling in version.iter().flat_map(|version| &version.siblings) {
+        for sibling in &version.siblings {
             let (seed, model) = (sibling.seed, sibling.root.to_string());
-            let tasks = reference_tasks(state, run, stage, input, sibling.root);
+            let tasks = find_tasks(sibling.root);
             if tasks.is_empty() {
                 return add_evaluation(&format!("{role}-seed{seed}"), sibling.root);
             }
@@ -166,11 +198,38 @@ impl<'a> Evaluation<'a> {
         Ok(JobSide { label, model, evaluation_key, parts, siblings: Vec::new() })
     }
 
-    /// Returns the key that identifies the test: the content keys of `tasks` without the swapped
-    /// model input.
+    /// Returns the key that identifies everything around the weights.
     fn key(&self, tasks: &[&Task]) -> Result<Digest, String> {
-        let Self { store, state, run, stage } = *self;
-        let code = match run.code_root {
+        let keys = self.map_key_inputs(tasks, |inputs| inputs.key())?;
+        Ok(match keys.as_slice() {
+            [key] => *key,
+            keys => Digest::of(&runyard_types::encode(&keys)),
+        })
+    }
+
+    /// Names what differs around the weights between a baseline's task and the candidate's.
+    pub(super) fn describe_changes(
+        &self,
+        baseline: &Task,
+        candidate: &Task,
+    ) -> Result<Vec<String>, String> {
+        let [before, now] = [baseline, candidate].map(|task| self.map_key_inputs(&[task], |it| it));
+        Ok(before?
+            .iter()
+            .zip(now?)
+            .flat_map(|(before, now)| now.describe_changes_since(before))
+            .collect())
+    }
+
+    /// Applies `map` to the cache key's inputs of each task of one stage, without the model input.
+    fn map_key_inputs<T>(
+        &self,
+        tasks: &[&Task],
+        map: impl Fn(CacheKeyInputs) -> T,
+    ) -> Result<Vec<T>, String> {
+        let Self { store, state, run, .. } = *self;
+        let stage = tasks.first().and_then(|task| run.definition_of(task)).unwrap_or(self.stage);
+        let code = match tasks.first().and_then(|task| run.code_root_of(task)) {
             Some(root) => {
                 content_key::code_files(store, &run.project, root, stage, run.pipeline.version)
                     .map_err(|error| format!("failed to read the code snapshot: {error}"))?
@@ -178,11 +237,12 @@ impl<'a> Evaluation<'a> {
             None => BTreeMap::new(),
         };
 
-        let mut keys = Vec::new();
+        let mut mapped = Vec::new();
         for task in tasks {
             let env = TaskEnv { state, run, stage, task }.variables()?;
             let mut inputs = task.inputs.clone();
-            inputs.retain(|input| Some(input.name.as_str()) != self.model_input_name());
+            inputs
+                .retain(|input| stage.evaluates.first().is_none_or(|it| it.as_str() != input.name));
             for input in &mut inputs {
                 input.warning = None;
                 // Ignore mount fingerprints, which may be unknown for one side. The rows show
@@ -191,30 +251,26 @@ impl<'a> Evaluation<'a> {
                     *fingerprint = None;
                 }
             }
-            keys.push(content_key::components(run, stage, task, &inputs, &env, &code).key());
+            mapped.push(map(content_key::components(run, stage, task, &inputs, &env, &code)));
         }
-
-        Ok(match keys.as_slice() {
-            [key] => *key,
-            keys => Digest::of(&runyard_types::encode(&keys)),
-        })
+        Ok(mapped)
     }
 }
 
-/// Finds the reference tasks that evaluate the model `root`. It matches by model rather than by
-/// name, because an alias may have moved, and the anchor may be the champion.
-fn reference_tasks<'a>(
+/// Finds the reference tasks that evaluate the model `root`: as the gate `released_by` judged it, or
+/// else with the run's own stage. It matches by model rather than by name, because an alias may have
+/// moved, and the anchor may be the champion.
+pub(super) fn reference_tasks<'a>(
     state: &'a State,
     run: &Run,
-    evaluation: &Stage,
-    input: &str,
+    evaluation: &StageName,
     root: Digest,
+    released_by: Option<&TaskKey>,
 ) -> Vec<&'a Task> {
     let evaluates_model = |task: &Task| {
-        let variant = task.variant.as_deref();
-        task.stage.as_ref() == Some(&evaluation.name)
-            && variant
-                .is_some_and(|(swapped_input, model)| swapped_input == input && *model == root)
+        task.stage.as_ref() == Some(evaluation)
+            && task.variant.as_deref().is_some_and(|(_, model)| *model == root)
+            && run.released_stage(task).map(|released| &released.gate) == released_by
     };
     let tasks = |stage| state.stage_tasks(&run.project, &run.name, stage).map(|task| &**task);
 
@@ -246,25 +302,26 @@ mod tests {
                 name: name.parse().expect("a stage"),
                 input: "model".into(),
                 root,
+                released: None,
             })
         };
-        let found = |env: &StateFixture, input: &str, root| {
+        let found = |env: &StateFixture, released_by: Option<&TaskKey>, root| {
             let run = "digits-1".parse().expect("a run");
             let project = runyard_types::ProjectName::default_project();
             let run = env.state.run(&project, &run).expect("it is there");
             let evaluation = run.pipeline.stage("eval").expect("it is there");
-            reference_tasks(&env.state, run, evaluation, input, root)
+            reference_tasks(&env.state, run, &evaluation.name, root, released_by)
                 .first()
                 .map(|task| task.key.to_string())
         };
-        assert_eq!(found(&env, "model", roots[0]), None);
+        assert_eq!(found(&env, None, roots[0]), None);
         env.ok(reference("eval.champion", roots[0]));
-        assert_eq!(found(&env, "model", roots[0]).as_deref(), Some("digits-1/eval.champion"));
+        assert_eq!(found(&env, None, roots[0]).as_deref(), Some("digits-1/eval.champion"));
         // The alias has moved, so the previous champion's rows do not apply.
-        assert_eq!(found(&env, "model", roots[1]), None);
-        assert_eq!(found(&env, "tokenizer", roots[0]), None);
+        assert_eq!(found(&env, None, roots[1]), None);
+        assert_eq!(found(&env, Some(&runyard_test_state::task("digits-9/gate")), roots[0]), None);
         env.ok(reference("eval.champion-2", roots[1]));
-        assert_eq!(found(&env, "model", roots[1]).as_deref(), Some("digits-1/eval.champion-2"));
-        assert_eq!(found(&env, "model", roots[0]).as_deref(), Some("digits-1/eval.champion"));
+        assert_eq!(found(&env, None, roots[1]).as_deref(), Some("digits-1/eval.champion-2"));
+        assert_eq!(found(&env, None, roots[0]).as_deref(), Some("digits-1/eval.champion"));
     }
 }

@@ -8,7 +8,7 @@ use runyard_history::lookup::load_archived;
 use runyard_leader::release::RunInState;
 use runyard_pipeline::{Gate, StageKind};
 use runyard_state::State;
-use runyard_state::entity::{GateOutcome, ModelVersion, PullRequestOrigin, Run};
+use runyard_state::entity::{GateOutcome, PullRequestOrigin, Run};
 use runyard_types::{RunName, StageName};
 use tonic::{Code, Status};
 
@@ -51,6 +51,18 @@ impl LoadedRun {
         ctx: &ControllerContext,
         name: &RunName,
     ) -> Result<Option<Self>, Status> {
+        match self.load_required(ctx, name).await {
+            Err(_) if self.run.policy.pull_request().is_none() => Ok(None),
+            loaded => loaded,
+        }
+    }
+
+    /// Like [`Self::load_other`], but fails for every run while the archive cannot be read.
+    pub(super) async fn load_required(
+        &self,
+        ctx: &ControllerContext,
+        name: &RunName,
+    ) -> Result<Option<Self>, Status> {
         let project = &self.run.project;
         let state = if self.state.is_archived(project, name) {
             match load_archived(&ctx.history_context(), project.as_str(), &name.to_string()).await {
@@ -58,8 +70,7 @@ impl LoadedRun {
                 Err(status) if matches!(status.code(), Code::NotFound | Code::DataLoss) => {
                     return Ok(None);
                 }
-                Err(status) if self.run.policy.pull_request().is_some() => return Err(status),
-                Err(_) => return Ok(None),
+                Err(status) => return Err(status),
             }
         } else {
             Arc::clone(&self.state)
@@ -79,9 +90,8 @@ pub(super) fn runs_with_earlier_tests(
     state: &State,
     run: &Run,
     gate: &Gate,
-    champion: Option<&ModelVersion>,
+    promoting_run: Option<&RunName>,
 ) -> Vec<RunName> {
-    let promoting_run = champion.and_then(|version| version.gate.as_ref()?.run());
     // Another pipeline has another test.
     let promoting_run =
         promoting_run.filter(|name| name.pipeline == run.name.pipeline && **name != run.name);

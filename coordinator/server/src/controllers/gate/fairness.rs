@@ -20,6 +20,8 @@ use runyard_types::TaskKey;
 use tonic::Status;
 
 use super::earlier_runs::{LoadedRun, runs_with_earlier_tests};
+use super::prepare::ComparisonNotes;
+use super::released_run::releasing_gate;
 use super::rows::read_store;
 use super::test_comparison::compare_test;
 use crate::controllers::context::ControllerContext;
@@ -27,7 +29,7 @@ use crate::leaks;
 
 /// A decision record that is ready to be stored.
 pub(super) struct ReviewedRecord {
-    pub(super) bytes: Vec<u8>,
+    pub(super) record: DecisionRecord,
     /// How a pull request changes the test, if an operator must accept that.
     pub(super) changed_test: Option<String>,
 }
@@ -39,6 +41,7 @@ pub(super) async fn review(
     (run, gate): (&Run, &Gate),
     key: &TaskKey,
     record_json: &str,
+    notes: ComparisonNotes,
 ) -> Result<ReviewedRecord, Status> {
     let mut record = DecisionRecord::from_bytes(record_json.as_bytes())
         .map_err(|error| Status::internal(format!("failed to review gate {key}: {error}")))?;
@@ -50,7 +53,9 @@ pub(super) async fn review(
     let champion =
         against.and_then(|against| model_version(state, &run.project, &against.model).ok());
 
-    let earlier_runs = runs_with_earlier_tests(state, run, gate, champion);
+    let releasing_gate = releasing_gate(current.in_state(), gate, against.map(|it| &it.model));
+    let released_in = releasing_gate.and_then(|(gate, _)| gate.run());
+    let earlier_runs = runs_with_earlier_tests(state, run, gate, released_in);
     let mut test = compare_test(ctx, &current, &stage.name, &record, &earlier_runs).await?;
     // Before state version 5, the state cannot hold the status. A warning says so instead.
     let is_unheld = test.needs_approval && !state.version_has_release_policy();
@@ -68,6 +73,7 @@ pub(super) async fn review(
         training = Some(compare_training(ctx, &current, gate, (champion, earlier), &test).await?);
     }
     record.remarks.extend(test_warning(run, &test, is_unheld, champion.is_some()));
+    record.remarks.extend(notes.remarks);
     if let Some(warning) = untrusted_labels::verdict_warning(state, run, stage) {
         let text = leaks::as_sentence(&warning);
         record.remarks.push(Remark::warning("tested only on captured labels", text));
@@ -83,9 +89,9 @@ pub(super) async fn review(
     record.remarks.splice(..0, leak_remarks);
 
     if champion.is_some() || test.compared_with.is_some() {
-        record.differences = Some(Differences { training, test });
+        record.differences = Some(Differences { training, test, model: notes.model_changes });
     }
-    Ok(ReviewedRecord { bytes: record.to_bytes(), changed_test })
+    Ok(ReviewedRecord { record, changed_test })
 }
 
 async fn compare_training(

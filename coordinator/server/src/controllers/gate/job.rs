@@ -8,8 +8,8 @@ use std::io::Read;
 
 use runyard_blobs::ChunkRef;
 use runyard_evaluation::gate::{
-    Against, GateInput, GateSpec, ResultsSource, ResultsSources, SiblingSources, Siblings, Side,
-    Verdict, decide_with_siblings,
+    Against, GateInput, GateSpec, ReleasedResults, ResultsSource, ResultsSources, SiblingSources,
+    Siblings, Side, Verdict, decide_with_release,
 };
 use runyard_evaluation::results::{ResultsError, ResultsOptions, ResultsReader};
 use runyard_state::entity::GateVerdict;
@@ -28,6 +28,8 @@ pub(super) struct GateJob {
     pub(super) candidate: JobSide,
     pub(super) champion: JobBaseline,
     pub(super) anchor: JobBaseline,
+    /// For a champion that was evaluated again, its released results or why there are none.
+    pub(super) released: Option<Result<JobRelease, String>>,
     pub(super) seed: u64,
     /// How many times this gate has been evaluated before, and so has used its evaluation set.
     pub(super) set_uses: u32,
@@ -40,6 +42,16 @@ pub(super) enum JobBaseline {
     /// The model could not be evaluated, for this reason.
     Broken(String),
     Model(JobSide),
+}
+
+/// The results with which the champion was released.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct JobRelease {
+    pub(super) side: JobSide,
+    /// How its own gate read them.
+    pub(super) options: ResultsOptions,
+    /// Whether the test still has the same dataset versions and row selections.
+    pub(super) has_same_data: bool,
 }
 
 /// One model and its results.
@@ -110,7 +122,16 @@ impl JobBaseline {
 impl JobSide {
     /// Reads the contents of this side's files from `input`, and parses them.
     fn read(&self, input: &mut impl Read, job: &GateJob) -> Result<Side, String> {
-        let mut reader = ResultsReader::new(&job.options);
+        self.read_with(input, &job.options, &job.spec)
+    }
+
+    fn read_with(
+        &self,
+        input: &mut impl Read,
+        options: &ResultsOptions,
+        spec: &GateSpec,
+    ) -> Result<Side, String> {
+        let mut reader = ResultsReader::new(options);
         // The files after a faulty one are still read, because the next side's follow them.
         let mut outcome = Ok(());
         for part in &self.parts {
@@ -131,7 +152,7 @@ impl JobSide {
             evaluation_key: self.evaluation_key.clone(),
             results: outcome.and_then(|()| reader.finish()).map_err(|error| error.to_string()),
         };
-        Ok(side.narrowed_to(&job.spec))
+        Ok(side.narrowed_to(spec))
     }
 }
 
@@ -140,7 +161,29 @@ impl GateJob {
     pub(super) fn files(&self) -> impl Iterator<Item = &JobFile> {
         let baselines = self.champion.parts().iter().chain(self.anchor.parts());
         let siblings = self.siblings().into_iter().flatten().flat_map(|side| &side.parts);
-        self.candidate.parts.iter().chain(baselines).chain(siblings).flat_map(|part| &part.files)
+        let released = self.released.iter().flatten().map(|released| &released.side);
+        let released = released.flat_map(|side| [side].into_iter().chain(&side.siblings));
+        let parts = self.candidate.parts.iter().chain(baselines).chain(siblings);
+        parts.chain(released.flat_map(|side| &side.parts)).flat_map(|part| &part.files)
+    }
+
+    fn read_released(&self, input: &mut impl Read) -> Result<Option<ReleasedResults>, String> {
+        Ok(match &self.released {
+            None => None,
+            Some(Err(reason)) => {
+                let (label, model, evaluation_key) = Default::default();
+                let side = Side { label, model, evaluation_key, results: Err(reason.clone()) };
+                Some(ReleasedResults { side, siblings: Vec::new(), has_same_data: false })
+            }
+            Some(Ok(JobRelease { side, options, has_same_data })) => {
+                let mut read = |side: &JobSide| side.read_with(input, options, &self.spec);
+                Some(ReleasedResults {
+                    side: read(side)?,
+                    siblings: side.siblings.iter().map(read).collect::<Result<_, _>>()?,
+                    has_same_data: *has_same_data,
+                })
+            }
+        })
     }
 
     /// Returns the siblings of the candidate, the champion and the anchor.
@@ -164,8 +207,18 @@ impl GateJob {
         let sources_of = |parts: &[JobPart]| -> Vec<ResultsSource> {
             parts.iter().map(|part| part.source.clone()).collect()
         };
-        let [candidate, champion, anchor] = (self.siblings())
-            .map(|sides| Vec::from_iter(sides.iter().map(|side| sources_of(&side.parts))));
+        let sources_of_each =
+            |sides: &[JobSide]| Vec::from_iter(sides.iter().map(|side| sources_of(&side.parts)));
+        let [candidate, champion, anchor] = self.siblings().map(sources_of_each);
+        let released = self.released.iter().flatten().next().map(|released| ResultsSources {
+            options: released.options.clone(),
+            candidate: sources_of(&released.side.parts),
+            siblings: SiblingSources {
+                candidate: sources_of_each(&released.side.siblings),
+                ..SiblingSources::default()
+            },
+            ..ResultsSources::default()
+        });
 
         ResultsSources {
             options: self.options.clone(),
@@ -173,6 +226,7 @@ impl GateJob {
             champion: sources_of(self.champion.parts()),
             anchor: sources_of(self.anchor.parts()),
             siblings: SiblingSources { candidate, champion, anchor },
+            released: released.map(Box::new),
         }
     }
 }
@@ -206,6 +260,7 @@ pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
     let champion = job.champion.read(&mut input, &job)?;
     let anchor = job.anchor.read(&mut input, &job)?;
     let siblings = job.read_siblings(&mut input)?;
+    let released = job.read_released(&mut input)?;
 
     let first_seeds = GateInput {
         spec: &job.spec,
@@ -215,8 +270,8 @@ pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
         seed: job.seed,
         set_uses: job.set_uses,
     };
-    let mut record =
-        decide_with_siblings(&first_seeds, &siblings).map_err(|error| error.to_string())?;
+    let mut record = decide_with_release(&first_seeds, &siblings, released.as_ref())
+        .map_err(|error| error.to_string())?;
     record.sources = Some(job.sources());
 
     Ok(GateJobResult {
@@ -281,6 +336,7 @@ mod tests {
             candidate: side("new", 5, &mut contents),
             champion: JobBaseline::Model(side("champion", 5, &mut contents)),
             anchor: JobBaseline::Model(side("anchor", anchor_nth, &mut contents)),
+            released: None,
             seed: 7,
             set_uses: 0,
         };

@@ -3,14 +3,17 @@
 //! The anchor is a fixed model that limits the total loss over a chain of promotions.
 
 use runyard_blobs::BlobStore;
-use runyard_leader::resolve::model_root;
-use runyard_pipeline::{Gate, IfNone};
+use runyard_evaluation::gate::{BaselineEvaluation, GateSpec, Remark};
+use runyard_leader::release::RunInState;
+use runyard_leader::resolve::model_version;
+use runyard_pipeline::{Against, Gate, IfNone, ModelRef};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Command, State};
-use runyard_types::Digest;
+use runyard_types::{Digest, StageName};
 
-use super::baseline::{Baseline, Evaluation};
-use super::job::{GateJob, JobBaseline};
+use super::baseline::{Baseline, BaselineModel, Evaluation, reference_tasks};
+use super::job::{GateJob, JobBaseline, JobRelease, JobSide};
+use super::released_run::{ReleaseLookup, releasing_gate};
 use super::rows;
 use super::settings::{gate_spec, results_options};
 use super::siblings::{
@@ -19,67 +22,77 @@ use super::siblings::{
 
 pub(super) enum GateStep {
     Wait,
-    /// The champion or the anchor must first be scored by this run's evaluation stage.
+    /// The champion or the anchor must first be evaluated.
     Reference(Box<Command>),
-    Judge(Box<GateJob>),
+    Judge(Box<GateJob>, ComparisonNotes),
 }
 
-/// Returns the gate's next step. The two states include the runs whose gates passed the champion
-/// and the anchor, if their stored results are needed.
+/// What the decision record must say about how the baselines were evaluated.
+#[derive(Default)]
+pub(super) struct ComparisonNotes {
+    pub(super) remarks: Vec<Remark>,
+    /// What of the model differs, if the champion was evaluated as released.
+    pub(super) model_changes: Option<Vec<String>>,
+}
+
+/// Returns the gate's champion and its anchor, if it names them.
+pub(super) fn baselines(gate: &Gate) -> [Option<&ModelRef>; 2] {
+    let against = gate.against.as_ref();
+    let anchor = against.and_then(|against| against.anchor.as_ref());
+    [against.map(|against| &against.model), anchor.map(|anchor| &anchor.model)]
+}
+
+/// Returns whether all evaluations of the gate's baselines have been added, and one has not ended.
+/// A waiting gate is rechecked on every state change, so this reads neither archive nor store.
+pub(super) fn awaits_baselines(state: &State, run: &Run, gate: &Gate) -> bool {
+    let mut is_waiting = false;
+    for model in baselines(gate).into_iter().flatten() {
+        let Ok(version) = model_version(state, &run.project, model) else { continue };
+        let released_by = releasing_gate(RunInState { state, run }, gate, Some(model));
+        for root in version.roots() {
+            let mut found = [released_by.map(|(gate, _)| gate), None]
+                .into_iter()
+                .map(|released_by| reference_tasks(state, run, &gate.results, root, released_by));
+            let Some(tasks) = found.find(|tasks| !tasks.is_empty()) else { return false };
+            is_waiting |= tasks.iter().any(|task| !task.state.is_final());
+        }
+    }
+    is_waiting
+}
+
+/// Returns the gate's next step. `releases` are those of the champion and the anchor.
 pub(super) fn prepare(
     store: &BlobStore,
-    [state, anchor_state]: [&State; 2],
-    run: &Run,
-    gate: &Gate,
-    task: &Task,
+    RunInState { state, run }: RunInState<'_>,
+    (gate, task): (&Gate, &Task),
+    releases: &[ReleaseLookup; 2],
 ) -> Result<GateStep, String> {
-    let stage = run
-        .pipeline
-        .stage(gate.results.as_str())
-        .ok_or_else(|| format!("stage {} not found", gate.results))?;
-    let evaluation = Evaluation { store, state, run, stage };
+    let evaluation_named = |name: &StageName| -> Result<_, String> {
+        let stage =
+            run.pipeline.stage(name.as_str()).ok_or_else(|| format!("stage {name} not found"))?;
+        Ok(Evaluation { store, state, run, stage })
+    };
+    let evaluation @ Evaluation { stage, .. } = evaluation_named(&gate.results)?;
 
-    let candidates: Vec<&Task> =
-        state.stage_tasks(&run.project, &run.name, &gate.results).map(|task| &**task).collect();
+    let candidates = own_tasks(evaluation);
     let first_candidate =
         candidates.first().ok_or_else(|| format!("stage {} has no tasks", gate.results))?;
-    // Only check that results exist. Files are listed last, because a gate that waits for its
-    // champion is rechecked on every state change.
+    // Only check that results exist, so that no baseline is evaluated in vain. Files are listed last.
     let candidate_siblings = evaluated_siblings(state, run, stage);
     let sibling_tasks = candidate_siblings.iter().flat_map(|sibling| &sibling.tasks);
     candidates.iter().chain(sibling_tasks).try_for_each(|task| rows::results(task).map(drop))?;
 
-    let mut spec = gate_spec(gate)?;
-    let (mut champion, mut anchor) = (Baseline::Nothing, Baseline::Nothing);
-    if let Some(against) = &gate.against {
+    let (mut spec, mut notes) = (gate_spec(gate)?, ComparisonNotes::default());
+    let [champion, anchor] = if let Some(against) = &gate.against {
         check_same_test(stage, first_candidate, &candidate_siblings)?;
-
-        match model_root(state, &run.project, &against.model) {
-            Err((_, reason)) if against.if_none == IfNone::Block => return Err(reason),
-            Err(_) => {}
-            Ok(root) => {
-                // `stored_allow` permits the results with which a baseline passed its own gate.
-                let stored_in = against.stored_allow.then_some(state);
-                champion = evaluation.baseline("champion", &against.model, root, stored_in)?;
-            }
-        }
-
-        if let Some(model) = against.anchor.as_ref().map(|anchor| &anchor.model) {
-            match model_root(state, &run.project, model) {
-                // The first model has nothing to be compared with.
-                Err(_) if matches!(champion, Baseline::Nothing) => spec.anchor_margin = None,
-                Err((_, reason)) => {
-                    anchor = Baseline::Broken(format!(
-                        "{reason}; set `anchor` to a version or alias that exists"
-                    ));
-                }
-                Ok(root) => {
-                    let stored_in = against.stored_allow.then_some(anchor_state);
-                    anchor = evaluation.baseline("anchor", model, root, stored_in)?;
-                }
-            }
-        }
-    }
+        find_baselines(evaluation, against, releases, &mut spec, &mut notes.remarks)?
+    } else if let Some(name) = &gate.against_results {
+        spec.champion_evaluation = BaselineEvaluation::Stage;
+        let results = own_results(evaluation_named(name)?, name.to_string())?;
+        [Baseline::Stored(results), Baseline::Nothing]
+    } else {
+        [Baseline::Nothing, Baseline::Nothing]
+    };
 
     // Add both evaluations before waiting for either, so that they run at the same time.
     let (champion, anchor) = match (champion, anchor) {
@@ -90,32 +103,138 @@ pub(super) fn prepare(
         baselines => baselines,
     };
 
-    let load = |baseline: Baseline<'_>| -> Result<JobBaseline, String> {
-        Ok(match baseline {
-            Baseline::Nothing | Baseline::Wait | Baseline::Add(_) => JobBaseline::Nothing,
-            Baseline::Broken(reason) => JobBaseline::Broken(reason),
-            Baseline::Stored(stored_results) => JobBaseline::Model(stored_results),
-            Baseline::Evaluated { label, root, tasks, siblings } => {
-                let first_seed = evaluation.model_results(label, root.to_string(), &tasks)?;
-                JobBaseline::Model(with_siblings(store, first_seed, &siblings)?)
-            }
-        })
-    };
+    let candidate = own_results(evaluation, run.name.to_string())?;
+    let mut released = None;
+    if let Baseline::Evaluated { label, root, tasks, .. } = &champion {
+        released = Some(released_results(evaluation, task, &releases[0], (label, *root)));
+        if let Some(first) = tasks.first().filter(|task| run.released_stage(task).is_some()) {
+            let weights = (candidate.model != root.to_string()).then(|| "the weights".to_owned());
+            let others = evaluation.describe_changes(first, first_candidate)?;
+            notes.model_changes = Some(weights.into_iter().chain(others).collect());
+        }
+    }
 
-    let model = model_input(run, stage).and_then(|input| input_root(first_candidate, input));
-    let first_seed =
-        evaluation.model_results(run.name.to_string(), model.unwrap_or_default(), &candidates)?;
-    Ok(GateStep::Judge(Box::new(GateJob {
+    let job = GateJob {
         spec,
         options: results_options(stage),
-        candidate: with_siblings(store, first_seed, &candidate_siblings)?,
-        champion: load(champion)?,
-        anchor: load(anchor)?,
+        candidate,
+        champion: job_baseline(evaluation, champion)?,
+        anchor: job_baseline(evaluation, anchor)?,
+        released,
         // Seed from the task key, so that the same gate of the same run draws the same resamples.
         seed: u64::from_le_bytes(digest_prefix_bytes(&Digest::of(task.key.to_string().as_bytes()))),
         // How often the evaluation set has been used.
         set_uses: earlier_evaluations(state, run, task),
-    })))
+    };
+    Ok(GateStep::Judge(Box::new(job), notes))
+}
+
+/// Looks up the champion and the anchor, and notes in `spec` and `remarks` how each is evaluated.
+fn find_baselines<'a>(
+    evaluation: Evaluation<'a>,
+    against: &Against,
+    [champion_release, anchor_release]: &[ReleaseLookup; 2],
+    spec: &mut GateSpec,
+    remarks: &mut Vec<Remark>,
+) -> Result<[Baseline<'a>; 2], String> {
+    let Evaluation { state, run, stage, .. } = evaluation;
+    let mut find = |model: BaselineModel<'_>, how: &mut BaselineEvaluation| {
+        if against.stored_allow
+            && let Some(stored) = evaluation.stored_baseline(&model)
+        {
+            return Ok(stored);
+        }
+        let released = stage.test.as_ref().map(|_| evaluation.released_stage(&model)).transpose();
+        match &released {
+            Ok(Some(_)) => *how = BaselineEvaluation::AsReleased,
+            Ok(None) => {}
+            Err(reason) => remarks.push(fallback_warning(&model, reason)),
+        }
+        evaluation.baseline(&model, released.unwrap_or_default().as_ref())
+    };
+
+    let reference = &against.model;
+    let champion = match model_version(state, &run.project, reference) {
+        Err((_, reason)) if against.if_none == IfNone::Block => return Err(reason),
+        Err(_) => Baseline::Nothing,
+        Ok(version) => {
+            let model =
+                BaselineModel { role: "champion", reference, version, release: champion_release };
+            find(model, &mut spec.champion_evaluation)?
+        }
+    };
+
+    let Some(reference) = against.anchor.as_ref().map(|anchor| &anchor.model) else {
+        return Ok([champion, Baseline::Nothing]);
+    };
+    let anchor = match model_version(state, &run.project, reference) {
+        // The first model has nothing to be compared with.
+        Err(_) if matches!(champion, Baseline::Nothing) => {
+            spec.anchor_margin = None;
+            Baseline::Nothing
+        }
+        Err((_, reason)) => {
+            Baseline::Broken(format!("{reason}; set `anchor` to a version or alias that exists"))
+        }
+        Ok(version) => {
+            let model =
+                BaselineModel { role: "anchor", reference, version, release: anchor_release };
+            find(model, &mut spec.anchor_evaluation)?
+        }
+    };
+    Ok([champion, anchor])
+}
+
+fn fallback_warning(model: &BaselineModel<'_>, reason: &str) -> Remark {
+    let (role, label) = (model.role, model.label());
+    let text = format!(
+        "The {role} {label} ran with today's evaluation, not as it was released: {reason}."
+    );
+    Remark::warning(format!("the {role} was not evaluated as released"), text)
+}
+
+fn own_tasks(Evaluation { state, run, stage, .. }: Evaluation<'_>) -> Vec<&Task> {
+    state.stage_tasks(&run.project, &run.name, &stage.name).map(|task| &**task).collect()
+}
+
+/// Lists the results of all seeds of one of the run's own evaluations.
+fn own_results(evaluation: Evaluation<'_>, label: String) -> Result<JobSide, String> {
+    let Evaluation { store, state, run, stage } = evaluation;
+    let tasks = own_tasks(evaluation);
+    let model = model_input(run, stage).and_then(|input| input_root(tasks.first()?, input));
+    let first_seed = evaluation.model_results(label, model.unwrap_or_default(), &tasks)?;
+    with_siblings(store, first_seed, &evaluated_siblings(state, run, stage))
+}
+
+fn job_baseline(evaluation: Evaluation<'_>, baseline: Baseline<'_>) -> Result<JobBaseline, String> {
+    Ok(match baseline {
+        Baseline::Nothing | Baseline::Wait | Baseline::Add(_) => JobBaseline::Nothing,
+        Baseline::Broken(reason) => JobBaseline::Broken(reason),
+        Baseline::Stored(results) => JobBaseline::Model(results),
+        Baseline::Evaluated { label, root, tasks, siblings } => {
+            let first_seed = evaluation.model_results(label, root.to_string(), &tasks)?;
+            JobBaseline::Model(with_siblings(evaluation.store, first_seed, &siblings)?)
+        }
+    })
+}
+
+/// Lists the results with which the champion was released, or says why there are none.
+fn released_results(
+    Evaluation { store, state, run, stage }: Evaluation<'_>,
+    gate: &Task,
+    release: &ReleaseLookup,
+    (label, root): (&str, Digest),
+) -> Result<JobRelease, String> {
+    let release = release.as_ref().map_err(String::clone)?;
+    let then = release.loaded.in_state();
+    let found = release.results(store, label, root).zip(release.evaluation());
+    let (side, evaluation) =
+        found.ok_or_else(|| format!("the results of {} are no longer stored", then.run.name))?;
+
+    let test = stage.test.as_ref();
+    let has_same_data = then.state.test_data(then.run, &release.gate, test)
+        == state.test_data(run, &gate.key, test);
+    Ok(JobRelease { side, options: results_options(evaluation), has_same_data })
 }
 
 fn digest_prefix_bytes(digest: &Digest) -> [u8; 8] {
@@ -161,6 +280,8 @@ mod tests {
     use crate::controllers::gate::rows::RESULTS_OUTPUT;
     use crate::testing::TestServer;
 
+    const IMPORTED: [ReleaseLookup; 2] = [Err(String::new()), Err(String::new())];
+
     const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: x, outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: x, results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
 
     #[tokio::test]
@@ -177,7 +298,10 @@ mod tests {
             let gate = &env.state.tasks[&task("digits-1/gate")];
             let (run, rule) = gate_of(&env.state, gate).expect("a gate");
             let store = &stage.ctx.controller_context().store;
-            prepare(store, [&env.state; 2], run, rule, gate)
+            let step =
+                prepare(store, RunInState { state: &env.state, run }, (rule, gate), &IMPORTED);
+            assert_eq!(awaits_baselines(&env.state, run, rule), matches!(step, Ok(GateStep::Wait)));
+            step
         };
         let Ok(GateStep::Reference(command)) = step(&env) else {
             panic!("the champion has no rows")
@@ -216,7 +340,13 @@ mod tests {
             }
             let gate = &env.state.tasks[&task("digits-1/gate")];
             let (run, rule) = gate_of(&env.state, gate).expect("a gate");
-            prepare(&server.ctx.controller_context().store, [&env.state; 2], run, rule, gate).err()
+            prepare(
+                &server.ctx.controller_context().store,
+                RunInState { state: &env.state, run },
+                (rule, gate),
+                &IMPORTED,
+            )
+            .err()
         };
         assert_eq!(step(["same", "same"]), None);
         assert!(step(["one", "other"]).is_some_and(|reason| reason.contains("input `test`")));
@@ -239,6 +369,9 @@ mod tests {
             champion: None,
             objections: Vec::new(),
             not_promoted: None,
+            evaluation: None,
+            champion_evaluation: None,
+            overridden: None,
         };
         for key in [task("digits-1/gate"), TaskKey { project: other, ..task("digits-1/gate") }] {
             let gate = env.state.tasks.get_mut(&key).map(Arc::make_mut).expect("a gate");

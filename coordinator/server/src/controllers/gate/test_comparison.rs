@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{
-    DecisionRecord, ExampleDifferences, ResultsSource, SideRecord, TestDifferences,
+    BaselineEvaluation, DecisionRecord, ExampleDifferences, ResultsSource, SideRecord,
+    TestDifferences,
 };
 use runyard_evaluation::results::ResultsOptions;
 use runyard_leader::release::{ChangedSource, SourceOrigin, changed_test_sources};
@@ -161,7 +162,7 @@ type RecordedSide<'a> = (&'a SideRecord, Option<(&'a ResultsOptions, &'a [Result
 fn sides_of(record: &DecisionRecord) -> Vec<RecordedSide<'_>> {
     let (candidate, sources) = (&record.candidate, record.sources.as_ref());
     let champion = record.champion.iter().filter(|champion| {
-        champion.evaluation_key == candidate.evaluation_key
+        (is_champion_as_released(record) || champion.evaluation_key == candidate.evaluation_key)
             && champion.set_digest == candidate.set_digest
     });
 
@@ -170,14 +171,25 @@ fn sides_of(record: &DecisionRecord) -> Vec<RecordedSide<'_>> {
     sides
 }
 
+fn is_champion_as_released(record: &DecisionRecord) -> bool {
+    record.spec.champion_evaluation == BaselineEvaluation::AsReleased
+}
+
 /// Prefers the results of one model under both tests, which also show changes to the scoring.
 fn sides_to_compare<'a>(
     earlier: &'a DecisionRecord,
     current: &'a DecisionRecord,
 ) -> (RecordedSide<'a>, RecordedSide<'a>) {
-    let [old_sides, new_sides] = [earlier, current].map(sides_of);
-    let mut pairs = old_sides.iter().flat_map(|old| new_sides.iter().map(move |new| (*old, *new)));
-    let same_model = pairs.find(|((old, _), (new, _))| old.model == new.model);
+    let [old_sides, mut new_sides] = [earlier, current].map(sides_of);
+    // The candidate may have the same weights and still be another model, such as by its prompt.
+    if is_champion_as_released(current) && new_sides.len() > 1 {
+        new_sides.remove(0);
+    }
+
+    let pairs = old_sides.iter().flat_map(|old| new_sides.iter().map(move |new| (*old, *new)));
+    let same_model = pairs
+        .filter(|((old, _), (new, _))| old.model == new.model)
+        .min_by_key(|((old, _), (new, _))| old.evaluation_key != new.evaluation_key);
     same_model.unwrap_or((old_sides[0], new_sides[0]))
 }
 

@@ -55,7 +55,7 @@ impl<'f> GitResolver<'f> {
         // Take the stage name from the task's key: a task that a gate added to evaluate its baseline
         // waits under another name than `stage.name`.
         let (Parent::Stage { stage: name, .. }, true) =
-            (&task.key.parent, needs_pinning(run, stage))
+            (&task.key.parent, needs_pinning(run, stage) && run.released_stage(task).is_none())
         else {
             return Ok((Vec::new(), FingerprintStatus::Known));
         };

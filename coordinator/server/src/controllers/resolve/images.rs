@@ -101,7 +101,7 @@ fn resolved_in_run<'a>(
 /// Returns the lookup demand for a locally built image, which must be identical on every node that
 /// could run the task.
 fn local_image_demand(state: &State, run: &Run, task: &Task) -> Demand {
-    let stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
+    let stage = run.definition_of(task);
     let inputs = stage.iter().flat_map(|stage| stage.inputs.values());
     // The task's inputs are not in the state yet, so take the mounts from the stage.
     let mounts = inputs.filter_map(|input| match &input.source {

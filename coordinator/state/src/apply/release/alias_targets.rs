@@ -59,6 +59,7 @@ impl State {
         let [settled_from, settled_to] = [&before, &targets]
             .map(|targets| targets.settled.as_ref().map(|target| target.version));
         let is_move = is_explicit || from != to;
+        let evaluation_before = self.alias_evaluation(key).map(|evaluation| evaluation.key);
 
         let at = self.clock.wall;
         let keeps_moves = self.version_keeps_alias_history();
@@ -87,6 +88,8 @@ impl State {
                 by: moved_by.clone(),
             };
             self.emit(ctx, Some(project), event);
+        } else if self.alias_evaluation(key).map(|evaluation| evaluation.key) != evaluation_before {
+            self.report_moved_champion(project, model, name.as_str());
         }
 
         // An upgrade that makes a move pending again has nothing new for the triggers.
@@ -180,7 +183,8 @@ impl State {
 
         targets.settled = Some(match targets.settled.take() {
             Some(settled) if settled.version == target.version => {
-                AliasTarget { origin: target.origin, ..settled }
+                let release = self.adopt_evaluation(key, &settled, release);
+                AliasTarget { origin: target.origin, release, ..settled }
             }
             _ => AliasTarget { at: self.clock.wall, ..target },
         });
@@ -244,7 +248,7 @@ impl State {
         Some(())
     }
 
-    /// Moves the alias that the revision `bad` follows back to the model of `good`, unless it has
+    /// Moves the alias that the revision `bad` follows back to the release of `good`, unless it has
     /// moved since.
     pub(super) fn move_alias_back(
         &mut self,
@@ -255,30 +259,39 @@ impl State {
         by: &str,
     ) {
         let Some(alias) = &bad.spec.alias else { return };
+        let has_same_version = good.spec.model_version == bad.spec.model_version;
         // Version numbers of different models are unrelated.
-        if good.spec.model != bad.spec.model || good.spec.model_version == bad.spec.model_version {
+        if good.spec.model != bad.spec.model
+            || has_same_version && !self.version_records_evaluations()
+        {
             return;
         }
 
         let key = (project, &bad.spec.model, alias);
         let mut targets = self.alias_targets(key);
-        let pending_count = targets.pending.len();
+        let before = targets.clone();
         let bad_release = bad.release.as_ref().map(|release| release.number);
         targets.pending.retain(|target| target.release != bad_release);
 
         let production = self.production_revision((project, deployment), bad, good);
-        let points_to_bad = targets.settled.as_ref().is_some_and(|settled| {
-            if !self.version_has_release_policy() {
-                return settled.version == bad.spec.model_version;
-            }
-            self.model_root(project, &bad.spec.model, settled.version) == Some(bad.spec.model_root)
-                && production.is_none_or(|serving| serving.spec.model_root != bad.spec.model_root)
-        });
+        let points_to_bad = !has_same_version
+            && targets.settled.as_ref().is_some_and(|settled| {
+                if !self.version_has_release_policy() {
+                    return settled.version == bad.spec.model_version;
+                }
+                self.model_root(project, &bad.spec.model, settled.version)
+                    == Some(bad.spec.model_root)
+                    && production
+                        .is_none_or(|serving| serving.spec.model_root != bad.spec.model_root)
+            });
         if points_to_bad {
             targets.settled = self.restored_target(project, bad, production.unwrap_or(good));
+        } else if let Some(settled) = &mut targets.settled {
+            let restored = self.restored_holder(key, settled, [bad, production.unwrap_or(good)]);
+            settled.release = restored.or(settled.release);
         }
 
-        if points_to_bad || targets.pending.len() != pending_count {
+        if points_to_bad || targets != before {
             let by = by.to_owned();
             self.write_alias(
                 ctx,

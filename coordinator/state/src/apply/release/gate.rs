@@ -4,14 +4,14 @@
 //! checks *reject* a model, and an approver *refuses* it. An *objection* is a reason why the
 //! release policy asks for an approval. A verdict's `record` is the digest of its stored evidence.
 
-use runyard_pipeline::{Inconclusive, ModelAt, StageKind};
-use runyard_types::{Digest, Outcome, TaskKey};
+use runyard_pipeline::{Inconclusive, StageKind};
+use runyard_types::{Outcome, TaskKey};
 
 use super::policy::{AliasCause, AliasChange, Ruling};
 use crate::command::{ApproveGate, DecideGate, FailTask, Promotion};
 use crate::entity::{
-    GateDecision, GateOutcome, GateVerdict, Objection, ReleaseKey, ReleaseSources, Run, Task,
-    TaskState, promoted_alias,
+    GateDecision, GateOutcome, GateVerdict, Objection, ObjectionKind, ReleaseKey, ReleaseSources,
+    Run, Task, TaskState, promoted_alias,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -33,9 +33,16 @@ impl State {
             champion,
             sources,
             changed_test,
+            evaluation,
+            champion_evaluation,
+            champion_drop,
         } = command;
         self.check_undecided(&key)?;
-        self.check_champion(&key, champion, "the gate will be re-evaluated")?;
+        self.check_champion(
+            &key,
+            [champion, champion_evaluation],
+            "the gate will be re-evaluated",
+        )?;
         if let Some(promotion) = &promote {
             self.check_promotion(&key, promotion)?;
         }
@@ -43,7 +50,11 @@ impl State {
 
         let decision = decision_by_checks(verdict, inconclusive);
         let is_rejected = decision == GateDecision::Rejected;
-        let objections = self.gate_objections(&key, verdict, is_rejected, sources.as_ref());
+        let champion_drop = champion_drop
+            .filter(|_| !is_rejected)
+            .map(|message| Objection { kind: ObjectionKind::ChampionScoresWorse, message });
+        let mut objections = Vec::from_iter(champion_drop);
+        objections.extend(self.gate_objections(&key, verdict, is_rejected, sources.as_ref()));
         let blocker = match &promote {
             Some(promotion) if !self.version_has_release_policy() && !is_rejected => self
                 .describe_blocking_rollback(
@@ -68,6 +79,9 @@ impl State {
             champion,
             objections,
             not_promoted: None,
+            evaluation,
+            champion_evaluation,
+            overridden: None,
         }));
         let promoted = None;
         self.record_judged_data(&run, &key, promoted);
@@ -176,7 +190,7 @@ impl State {
         }
 
         let remedy = "the gate will be re-evaluated; check the result with `runyard gate show`";
-        self.check_champion(key, gate.champion, remedy)?;
+        self.check_champion(key, gate.compared_with(), remedy)?;
         if let Some(Objection { message, .. }) = self.unshown_objection(key, gate) {
             return Err(CommandError::precondition(format!("{message}; {remedy}")));
         }
@@ -186,7 +200,7 @@ impl State {
         Ok(())
     }
 
-    fn pass_gate(
+    pub(super) fn pass_gate(
         &mut self,
         ctx: &mut ApplyContext,
         run: &Run,
@@ -201,7 +215,7 @@ impl State {
         self.transition_task(ctx, key, TaskState::Succeeded, &format!("{summary}{suffix}"));
     }
 
-    fn open_gate_release(
+    pub(super) fn open_gate_release(
         &mut self,
         run: &Run,
         key: &TaskKey,
@@ -225,7 +239,7 @@ impl State {
 
     /// Returns what the release policy wants a person to approve. For a model that its checks
     /// reject, there is something only if it restores an earlier release.
-    fn gate_objections(
+    pub(super) fn gate_objections(
         &self,
         key: &TaskKey,
         verdict: GateVerdict,
@@ -317,44 +331,9 @@ impl State {
     pub fn needs_verdict(&self, gate: &Task) -> bool {
         gate.gate.as_ref().is_none_or(|outcome| {
             outcome.decision == GateDecision::Waiting
-                && (outcome.champion != self.champion_of(&gate.key)
+                && (outcome.compared_with() != self.current_champion(&gate.key)
                     || self.unshown_objection(&gate.key, outcome).is_some())
         })
-    }
-
-    /// Returns the digest of the model that the gate currently compares against. `None` if the gate
-    /// has no comparison or that model does not exist yet.
-    pub fn champion_of(&self, gate: &TaskKey) -> Option<Digest> {
-        let Some(StageKind::Gate(definition)) = self.stage_kind_of(gate) else { return None };
-        let against = &definition.against.as_ref()?.model;
-        let model = self.model(&gate.project, &against.name)?;
-        let number = match &against.at {
-            ModelAt::Version(number) => *number,
-            ModelAt::Alias(alias) => model.aliases.get(alias)?.version,
-        };
-        Some(model.version(number)?.root)
-    }
-
-    /// Checks that the champion is still the one that the gate was evaluated against. If two
-    /// candidates were compared with the same champion, the first to pass becomes the champion for
-    /// the second.
-    fn check_champion(
-        &self,
-        gate: &TaskKey,
-        evaluated_against: Option<Digest>,
-        remedy: &str,
-    ) -> Result<(), CommandError> {
-        let current = self.champion_of(gate);
-        if evaluated_against == current {
-            return Ok(());
-        }
-
-        let describe = |root: Option<Digest>| root.map_or("none".to_owned(), |root| root.short());
-        Err(CommandError::precondition(format!(
-            "gate {gate} was evaluated against champion {}, but the champion is now {}; {remedy}",
-            describe(evaluated_against),
-            describe(current)
-        )))
     }
 }
 

@@ -13,7 +13,7 @@ use crate::state::State;
 
 /// Number of releases kept for each model.
 const RELEASES_MAX: u64 = 1_000;
-/// Number of releases of each model whose sources are kept.
+/// Number of releases of each model whose sources and evaluation are kept.
 const RELEASES_WITH_SOURCES_MAX: u64 = 100;
 /// Number of a deployment's revisions whose releases are kept beyond those limits.
 const REVISIONS_KEPT: usize = 20;
@@ -91,6 +91,7 @@ impl State {
         Release {
             project: project.clone(),
             number: self.releases_of(project, &model.name).next().map_or(0, |last| last.number) + 1,
+            evaluation: self.inherited_evaluation(project, &model, version.number),
             model,
             root: version.root,
             version: (version.number > 0).then_some(version.number),
@@ -105,6 +106,8 @@ impl State {
             outcome: ReleaseOutcome::Released,
             rollbacks: Default::default(),
             sources: None,
+            metrics: Vec::new(),
+            overridden: None,
         }
     }
 
@@ -134,9 +137,10 @@ impl State {
         release.deployments.extend(stages.iter().map(|(_, deploy)| deploy.name.clone()));
         release.datasets.extend(dataset_names(&run.dataset_versions()));
         release.sources = sources.map(Arc::new).or(release.sources);
-        release.gate = gate.and_then(|gate| {
-            Some((gate.name.clone(), self.result_task(run, &gate.name)?.gate.as_ref()?.verdict))
-        });
+        release.gate = None;
+        if let Some(gate) = gate {
+            self.copy_gate_outcome(run, gate, &mut release);
+        }
 
         self.releases.open.insert_mut(release.key());
         self.store_release(release)
@@ -150,15 +154,15 @@ impl State {
         let (project, model, newest) = &key;
         let is_beyond = |number: u64, limit: u64| number.saturating_add(limit) <= *newest;
         let expired = self.releases_of(project, model).filter(|old| {
-            let limit =
-                if old.sources.is_some() { RELEASES_WITH_SOURCES_MAX } else { RELEASES_MAX };
+            let has_details = old.sources.is_some() || old.evaluation.is_some();
+            let limit = if has_details { RELEASES_WITH_SOURCES_MAX } else { RELEASES_MAX };
             is_beyond(old.number, limit) && !self.is_release_in_use(&old.key())
         });
         for old_key @ (_, _, number) in Vec::from_iter(expired.map(Release::key)) {
             if is_beyond(number, RELEASES_MAX) {
                 self.releases.history.remove_mut(&old_key);
             } else if let Some(old) = self.release_mut(&old_key) {
-                old.sources = None;
+                (old.sources, old.evaluation) = (None, None);
             }
         }
 

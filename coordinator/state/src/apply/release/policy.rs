@@ -413,6 +413,7 @@ pub(super) fn approver_role(objections: &[Objection]) -> ApproverRole {
         ObjectionKind::RolledBack(_)
         | ObjectionKind::Older(_)
         | ObjectionKind::NotCompared
+        | ObjectionKind::ChampionScoresWorse
         | ObjectionKind::Restores => ApproverRole::Operator,
     });
     roles.max().unwrap_or(ApproverRole::Operator)

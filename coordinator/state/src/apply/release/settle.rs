@@ -194,7 +194,7 @@ impl State {
         if let Some(release) = self.release_mut(key) {
             release.outcome = outcome;
             if release.version.is_none() {
-                release.sources = None;
+                (release.sources, release.evaluation) = (None, None);
             }
         }
     }

@@ -230,6 +230,17 @@ impl State {
         if objections.iter().any(|objection| matches!(objection.kind, ObjectionKind::RolledBack(_)))
         {
             self.withdraw_stage_alias_move(ctx, run, deploy);
+            // A gate lets the champion's own weights pass, but no run must be compared with what was
+            // rolled back around them.
+            if let Some(held) = self.release(&release.key).cloned()
+                && held.evaluation.is_some()
+                && held
+                    .alias_key()
+                    .and_then(|key| self.alias_targets(key).settled)
+                    .is_some_and(|settled| Some(settled.version) == held.version)
+            {
+                self.withdraw_alias_move(ctx, &held, run.name.to_string());
+            }
         }
 
         // The request replaces the last one, so it repeats what that one's approver had accepted.

@@ -1,7 +1,8 @@
 //! Tests how the verdicts of pull requests follow the champion.
 
 use runyard_state::entity::{
-    BasePosition, CheckOutcome, GateVerdict, OutboxKey, Rerun, RerunCause, RunPolicy,
+    BasePosition, CheckOutcome, GateVerdict, JudgedEvaluation, OutboxKey, OutputRoot, Rerun,
+    RerunCause, RunPolicy, TaskResult,
 };
 use runyard_state::{ClearOutbox, Command, DecideGate, RepositoryChange, Resolution};
 use runyard_types::{Digest, Outcome};
@@ -141,4 +142,49 @@ fn base_position_needs_state_version_5() {
     let policy = pull("c1", |origin| origin.base_position = Some(BasePosition::default()));
     let command = submission(&mut env, gated(), policy);
     assert!(env.refused(command).contains("version 5"));
+}
+
+/// Passes a run whose weights are always the same.
+fn pass_prompt(env: &mut TestEnv, policy: RunPolicy, prompt: &str) {
+    let (run, _) = submit(env, gated(), policy);
+    let root = Digest::of(b"weights");
+    let model = OutputRoot { root, kind: "model".into(), bytes: 1, files: 1 };
+    let result = TaskResult { outputs: [("model".into(), model)].into(), ..Default::default() };
+    let restore = Resolution::Restore {
+        content_key: root,
+        inputs: Vec::new(),
+        result,
+        reason: String::new(),
+    };
+    let items = vec![(task(&format!("{run}/train")), restore)];
+    env.ok(Command::ResolveTasks(runyard_state::ResolveTasks { items }));
+    work(env, &format!("{run}/eval"), Outcome::Succeeded);
+    env.resolve();
+
+    let mut decision = decide(env, &run, GateVerdict::Pass);
+    decision.promote = decision
+        .promote
+        .map(|promote| runyard_state::Promotion { root, ..promote })
+        .filter(|_| env.run(&run).policy.trigger.is_none());
+    decision.evaluation =
+        Some(JudgedEvaluation { key: Digest::of(prompt.as_bytes()), metrics: Vec::new() });
+    decision.champion_evaluation = env.state.champion_evaluation_of(&decision.task);
+    env.ok(Command::DecideGate(Box::new(decision)));
+}
+
+#[test]
+fn release_of_the_same_weights_outdates_the_verdict_only_with_a_third_prompt() {
+    for (prompt, is_outdated) in [("first", false), ("proposed", false), ("third", true)] {
+        let mut env = connected();
+        pass_prompt(&mut env, RunPolicy::default(), "first");
+        pass_prompt(&mut env, pull("c1", |_| {}), "proposed");
+        let items = env.state.ci.outbox.iter().map(|(key, item)| (key.clone(), item.revision));
+        let clear = Command::ClearOutbox(ClearOutbox { items: items.collect() });
+        env.ok(clear);
+
+        pass_prompt(&mut env, RunPolicy::default(), prompt);
+        assert_eq!(env.state.is_verdict_outdated(env.run("digits-2")), is_outdated, "{prompt}");
+        assert_eq!(env.state.ci.outbox.is_empty(), prompt == "first");
+        env.check_replay();
+    }
 }

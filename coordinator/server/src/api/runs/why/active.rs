@@ -160,7 +160,7 @@ fn describe_unreachable_worker(
         Parent::Stage { run, .. } => {
             let retry = state
                 .run(&task.key.project, run)
-                .and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()))
+                .and_then(|run| run.definition_of(task))
                 .map(|stage| stage.retry.clone())
                 .unwrap_or_default();
             let retries_errors = retry.on.contains(&runyard_pipeline::RetryOn::Error);

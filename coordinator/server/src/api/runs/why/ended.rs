@@ -21,7 +21,8 @@ pub(super) fn decisive_task<'a, 'b>(state: &State, tasks: &'b [&'a Task]) -> Opt
     let first_to_end_in = |states: &[TaskState]| {
         non_trials()
             .filter(|task| states.contains(&task.state))
-            .min_by_key(|task| task.ended_at.map_or(u64::MAX, |at| at.0))
+            // A baseline's evaluation does not fail the run. Its gate does, and names the remedies.
+            .min_by_key(|task| (task.variant.is_some(), task.ended_at.map_or(u64::MAX, |at| at.0)))
     };
 
     first_to_end_in(&[TaskState::Failed, TaskState::Error])

@@ -222,7 +222,9 @@ impl<'a> Look<'a> {
     ) -> Result<Option<Result<QualityTask, String>>, Status> {
         let spec = &self.revision.spec;
         let Some(watch) = spec.options.watch.quality else { return Ok(None) };
-        let Some(record) = self.model_version(self.state).and_then(|it| it.gate_record) else {
+        let release = self.state.release_of(&self.deployment.project, self.revision);
+        let record = release.and_then(|release| Some(release.evaluation.as_ref()?.record));
+        let Some(record) = record.or_else(|| self.model_version(self.state)?.gate_record) else {
             return Ok(Some(Err(format!(
                 "no gate promoted {}@{}, so it has no metrics; deploy a model that a gate promotes, or \
                  set `watch: {{ quality: false }}`",

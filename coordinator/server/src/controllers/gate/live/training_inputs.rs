@@ -69,7 +69,7 @@ fn prefer_selections(mut groups: Vec<Vec<TrainingInput>>) -> Vec<Vec<TrainingInp
 fn inputs_in_run(state: &State, version: &ModelVersion) -> Option<Vec<Vec<TrainingInput>>> {
     let task = state.tasks.get(version.task.as_ref()?)?;
     let run = state.run(&task.key.project, task.key.run()?)?;
-    let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
+    let stage = run.definition_of(task)?;
 
     let inputs_of = |stage: &Stage, task: &Task| -> Vec<TrainingInput> {
         let inputs = task.inputs.iter().filter_map(|input| {

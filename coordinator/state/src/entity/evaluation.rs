@@ -1,0 +1,99 @@
+//! The evaluation with which a release passed its gate, and how a later run repeats it.
+
+use std::collections::BTreeMap;
+
+use runyard_pipeline::{Stage, TestDefinition};
+use runyard_types::{Digest, Name, Parent, TaskKey};
+use serde::{Deserialize, Serialize};
+
+use super::{Ancestor, ResolvedInput, ResolvedSource, Run, Task};
+
+/// What a gate found out about its candidate's evaluation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JudgedEvaluation {
+    /// Identifies everything around the weights: the evaluation's cache key without the model.
+    pub key: Digest,
+    pub metrics: Vec<ReleaseMetric>,
+}
+
+/// A model's value in one of its gate's checks.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ReleaseMetric {
+    pub check: String,
+    pub metric: String,
+    pub value: f64,
+    /// Whether the value is a proportion, such as an accuracy.
+    pub is_share: bool,
+}
+
+// A gate reports only finite values.
+impl Eq for ReleaseMetric {}
+
+/// Locates the evaluation and the results that stand for a release. The gate's run has both, and is
+/// kept for as long as a release of an existing version refers to it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseEvaluation {
+    pub gate: TaskKey,
+    /// The blob that contains the gate's decision record.
+    pub record: Digest,
+    /// See [`JudgedEvaluation::key`].
+    pub key: Digest,
+    pub test: Option<TestDefinition>,
+}
+
+/// A baseline's evaluation as it was released, with what `test:` names taken from today's run.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ReleasedStage {
+    /// The gate that judged the release.
+    pub gate: TaskKey,
+    /// The released definition, with the name, the needs and the test's inputs of today's.
+    pub definition: Stage,
+    pub code_root: Option<Digest>,
+    /// The command with any appended parameters.
+    pub command: String,
+    pub params: BTreeMap<Name, String>,
+    /// The expanded `env` of each task, by its matrix label.
+    pub env: BTreeMap<String, BTreeMap<String, String>>,
+    /// The inputs other than the weights and the test's, with the image and the git requirements.
+    pub inputs: Vec<ResolvedInput>,
+    /// The `RUNYARD_COMMIT_*` variables of those inputs.
+    pub commit_variables: BTreeMap<String, String>,
+    /// The dataset and model versions among those inputs.
+    pub versions: Vec<Ancestor>,
+}
+
+impl ReleasedStage {
+    /// Returns the name and the root of each input that is in the blob store.
+    pub fn input_trees(&self) -> impl Iterator<Item = (&str, Digest)> {
+        self.inputs.iter().filter_map(|input| {
+            let ResolvedSource::Tree(root) = input.source else { return None };
+            Some((input.name.as_str(), root))
+        })
+    }
+}
+
+impl Run {
+    /// Returns the released evaluation that `task` repeats, if a gate added it for that.
+    pub fn released_stage(&self, task: &Task) -> Option<&ReleasedStage> {
+        let Parent::Stage { stage, .. } = &task.key.parent else { return None };
+        self.released_stages.get(stage).map(|released| &**released)
+    }
+
+    /// Returns the stage that defines `task`. If a gate added the task, its key names another.
+    pub fn definition_of(&self, task: &Task) -> Option<&Stage> {
+        match self.released_stage(task) {
+            Some(released) => Some(&released.definition),
+            None => self.pipeline.stage(task.stage.as_ref()?.as_str()),
+        }
+    }
+
+    /// Returns the code snapshot in which `task` runs.
+    pub fn code_root_of(&self, task: &Task) -> Option<Digest> {
+        self.released_stage(task).map_or(self.code_root, |released| released.code_root)
+    }
+
+    /// Returns the versions that the run's baselines read as they were released.
+    pub(crate) fn baseline_input_versions(&self) -> impl Iterator<Item = Ancestor> {
+        self.released_stages.values().flat_map(|released| released.versions.iter().cloned())
+    }
+}
