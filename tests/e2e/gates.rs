@@ -85,8 +85,8 @@ enum Outcome {
 
 /// Runs the pipeline in `folder` until it has ended or its gate waits, and returns the run.
 fn run_to_decision(cluster: &Cluster, folder: &Path) -> (Outcome, Value) {
-    let started = cluster.cli(folder, &["run", "--detach", "-o", "json"]).exits(0).json();
-    let name = started["name"].as_str().expect("a run");
+    let started = cluster.cli(folder, &["run", "--detach", "-q"]).exits(0);
+    let name = started.stdout.trim();
     wait_for("the gate's decision", Duration::from_secs(120), || {
         let run = cluster.run(name)?;
         let gate = &tasks(&run, "gate")[0];

@@ -45,6 +45,12 @@ pub fn released_stage(
             run.name, run.pipeline.version
         ));
     }
+    // A matrix may divide the test or vary the model, and `test:` does not say which.
+    let [before, now] =
+        [stage, evaluation].map(|it| it.matrix.as_ref().map(|it| (&it.axes, &it.exclude)));
+    if before != now {
+        return Err(format!("{} had another `matrix`", run.name));
+    }
     let tasks = Vec::from_iter(state.stage_tasks(&run.project, &run.name, &stage.name));
     let first = tasks.first().filter(|task| task.state == TaskState::Succeeded);
     let first = first.ok_or_else(|| format!("{}/{} has no result", run.name, stage.name))?;

@@ -176,6 +176,12 @@ pub fn run_for_task(
 
     let is_fork = run.policy.is_fork();
     let mut pipeline = Pipeline::clone(&run.pipeline);
+    // A baseline may have run with the definition of its own release.
+    pipeline
+        .stages
+        .iter_mut()
+        .filter(|own| own.name == stage.name)
+        .for_each(|own| own.clone_from(stage));
     keep_only(&mut pipeline, &BTreeSet::from([stage.name.clone()]));
     for stage in &mut pipeline.stages {
         make_host(stage, host, script);
@@ -200,6 +206,8 @@ pub fn run_for_task(
     shell_run.params = params.map(|(name, value)| (name.to_string(), value)).collect();
     // The recorded inputs have what the stage read of these.
     shell_run.files.clear();
+    shell_run.released_stages.clear();
+    shell_run.code_root = run.code_root_of(task);
     let is_read =
         |source: &String| stage.inputs.values().any(|it| it.source.to_string() == *source);
     shell_run.pinned.retain(|source, _| is_read(source));

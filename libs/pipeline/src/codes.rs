@@ -301,6 +301,9 @@ codes! {
          it. If that stage scales, encodes or tokenizes the examples for the candidate, the champion is \
          scored on features that it was not trained on. Pass raw examples, and compute the features in the \
          evaluation. Ignore this warning if the stage only fetches or splits data.";
+    GateNotNeeded = "RY0517", "no stage needs the gate",
+        "A gate stops only the stages that need it. This one can fail the run, but the model is promoted \
+         and deployed all the same. Add it to the `needs` of the gate that promotes.";
     FailureIgnored = "RY0601", "version 1 ignores a failed command",
         "Version 1 runs `run:` with `/bin/sh -c`, so only the last command of the script or of a pipe decides \
          the result. A stage whose training crashed can succeed and be cached. Version 2 uses `bash -eo \

@@ -64,3 +64,12 @@ fn anchor_is_judged_by_its_stored_results_if_they_are_allowed() {
     assert_eq!(sources["champion"][0]["task"], "churn-2/eval");
     assert_eq!(sources["anchor"][0]["task"], "churn-1/eval");
 }
+
+#[test]
+fn gate_says_when_it_can_only_compare_the_candidate_with_itself() {
+    let project = Project::new(ANCHORED, COPY_ROWS);
+    run(&project, 400, PASSED);
+    let other_ids = format!("{COPY_ROWS}; sed -i s/^e/f/ rows.csv");
+    let second = project.run(&[("eval.sh", &other_ids)], PASSED);
+    assert_gate_says(&second, &["could not check the champion", "cannot show a loss"]);
+}

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use runyard_harness::{COORDINATOR, wait_for, write_files};
+use runyard_harness::{COORDINATOR, Cluster, wait_for, write_files};
 
 use super::{
-    COPY_ROWS, Outcome, PASSED, Project, REJECTED, assert_estimate, assert_gate_says, condition,
-    rows, run_to_decision, tasks,
+    BINARY, COPY_ROWS, Outcome, PASSED, Project, REJECTED, TRAIN, assert_estimate,
+    assert_gate_says, condition, rows, run_to_decision, tasks,
 };
 
 const PIPELINE: &str = r#"version: 3
@@ -23,7 +23,7 @@ stages:
     evaluates: { model: train.model }
     inputs: { data: "dataset://holdout@latest", base: "file:base" }
     test: { inputs: [data], files: [tests/**], params: [judge] }
-    matrix: { shard: [a, b] }
+    matrix: { axes: { shard: [a, b] } }
     code: [prompt]
     env: { JUDGE: "${{ params.judge }}", SHARD: "${{ matrix.shard }}" }
     run: |
@@ -108,17 +108,20 @@ fn baselines_keep_their_own_parts_and_take_todays_test_after_collection_and_a_re
 #[test]
 fn champion_that_cannot_run_as_released_gets_todays_evaluation_and_the_gate_says_so() {
     let plain = PIPELINE.replace("    seeds: 2\n", "");
-    let project = released(&plain.replace("    matrix:", "    secrets: [JUDGE_KEY]\n    matrix:"));
+    let with_secret = plain.replace("stages:", "secrets: [JUDGE_KEY]\nstages:");
+    let project =
+        released(&with_secret.replace("    matrix:", "    secrets: [JUDGE_KEY]\n    matrix:"));
     project.cluster.cli(&project.folder, &["secrets", "rm", "JUDGE_KEY"]).exits(0);
 
     for (pipeline, reason) in [
         (plain.clone(), "its secret JUDGE_KEY no longer exists"),
         (plain.replace("[tests/**]", "[tests/**, prompt]"), "churn-1 declared another `test:`"),
+        (plain.replace("[a, b]", "[a, b, c]"), "churn-1 had another `matrix`"),
     ] {
         write_files(&project.folder, &[("runyard.yaml", &pipeline), ("prompt", "-10")]);
         let (outcome, run) = run_to_decision(&project.cluster, &project.folder);
         assert_eq!(outcome, Outcome::Waits, "{run}");
-        assert_gate_says(&run, &["50.00", "40.00"]);
+        assert_gate_says(&run, &["50.00", "40.00", reason]);
         let remarks = project.record(&run)["remarks"].to_string();
         assert!(remarks.contains(reason), "{remarks}");
     }
@@ -147,4 +150,45 @@ fn gate_compares_two_evaluations_of_one_run() {
 
     project.run(&[("model/rows.csv", &rows(0..1000, 100))], PASSED);
     assert_eq!(project.champion(), 1);
+}
+
+const COMPARED: &str = "    results: rows.csv
+  gate:
+    gate:
+      results: eval
+      against: { model: churn@champion, if-none: absolute }
+      checks: { accuracy: { metric: correct, min: 0.3, margin: 2pt } }
+      promote: { model: train.model, to: churn@champion }
+";
+
+#[test]
+fn champion_finds_todays_test_input_at_its_path_in_the_repository() {
+    let test = "    inputs: { data: 'file:data' }\n    test: { inputs: [data] }\n";
+    let project = Project::new(&format!("{test}{COMPARED}"), "cp data/rows.csv .");
+    project.run(&[("model/weights", "1"), ("data/rows.csv", &rows(0..1000, 300))], PASSED);
+    let easier =
+        project.run(&[("model/weights", "2"), ("data/rows.csv", &rows(0..1000, 100))], PASSED);
+    assert_estimate(condition(&project.record(&easier), "margin"), 0.0);
+}
+
+#[test]
+fn same_weights_on_a_changed_mount_are_tested_against_the_stored_results() {
+    let base = tempfile::tempdir().expect("a folder");
+    fs_err::set_permissions(base.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))
+        .expect("stages can read it");
+    let cluster = Cluster::builder(BINARY).agents(1).mount(base.path()).start();
+    let project = Project { folder: cluster.folder("churn"), cluster };
+    let gate = COMPARED.replace("if-none", "stored: allow, if-none");
+    let pipeline =
+        format!("{TRAIN}    inputs: {{ base: 'mount:{}' }}\n{gate}", base.path().display());
+    let files = [
+        ("runyard.yaml", pipeline.as_str()),
+        ("model/weights", "1"),
+        ("eval.sh", r#"cp "$RUNYARD_INPUT_BASE/rows.csv" ."#),
+    ];
+
+    for (wrong, exit) in [(100, PASSED), (500, REJECTED)] {
+        write_files(base.path(), &[("rows.csv", &rows(0..1000, wrong))]);
+        project.run(&files, exit);
+    }
 }

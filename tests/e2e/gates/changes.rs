@@ -163,5 +163,8 @@ fn require_library(folder: &Path, version: u32) {
         .status();
     assert!(zip.expect("python3 starts").success());
     fs_err::remove_dir_all(folder.join(info)).expect("it is removed");
-    write_files(folder, &[("requirements.txt", &format!("--no-index\n./{wheel}\n"))]);
+    write_files(
+        folder,
+        &[("requirements.txt", &format!("kernels @ file://{}/{wheel}\n", folder.display()))],
+    );
 }

@@ -93,3 +93,42 @@ fn waiting_gate_is_judged_again_against_another_release_of_the_same_weights() {
     cluster.roll_back();
     assert_ne!(compared_with(&cluster), before);
 }
+
+#[test]
+fn other_pipeline_does_not_replace_the_champion_by_having_its_weights() {
+    let mut cluster = Cluster::with_prompt();
+    cluster
+        .edit_pipeline("name: m", "name: other")
+        .edit_pipeline("against: { model: m@champion, if-none: absolute }", "")
+        .edit_pipeline(", margin: 2pt", "");
+    cluster
+        .prompt("worse")
+        .says("other-1/gate", "belongs to pipeline m")
+        .evaluates("champion", "m-1");
+}
+
+#[test]
+fn champion_from_before_state_version_6_is_the_release_that_serves() {
+    let mut cluster = Cluster::new();
+    cluster.env.state.version = 5;
+    cluster
+        .edit_pipeline("[serve.py]", "[serve.py, prompt.txt]")
+        .prompt("first")
+        .prompt("second")
+        .prompt("third")
+        .roll_back();
+
+    let champion = ModelRef { name: name("m"), at: ModelAt::Alias(name("champion")) };
+    assert_eq!(
+        cluster.env.state.unrecorded_releasing_run(&project(), &champion),
+        Some(name("m-2"))
+    );
+}
+
+#[test]
+fn revert_of_a_prompt_that_scores_lower_waits_instead_of_being_rejected() {
+    let mut cluster = Cluster::with_prompt();
+    cluster.prompt("second").fail("m-3/gate").prompt("third").has_history("replaced live rejected");
+    cluster.fail("m-4/gate").prompt("first").says("m-4/gate", "restores the release of m-1");
+    cluster.approve("m-4/gate").evaluates("champion", "m-4");
+}

@@ -43,8 +43,8 @@ fn fix_for(
              is released with `test:` in its evaluation is evaluated with its own code"
         }
         (BaselineEvaluation::AsReleased, false) => {
-            "Make what `test:` names work with the released code, or set `stored: allow` under \
-             `against` to compare with its stored results"
+            "Make what `test:` names work with the released code, and list any new file that it needs \
+             there, or set `stored: allow` under `against` to compare with its stored results"
         }
         (BaselineEvaluation::AsReleased, true) => {
             "Whatever defines the examples and their labels belongs under `test:`"

@@ -127,10 +127,18 @@ impl DecisionRecord {
         let unchecked = check.unchecked.as_ref().map(|reason| {
             // Reports are posted to the forge, so they must not quote the data.
             let reason = without_cell_values(reason);
-            Remark::note(format!(
+            let text = format!(
                 "The gate could not check whether the champion scores worse than at its release: \
                  {reason}."
-            ))
+            );
+            // The margins have then compared the candidate with itself.
+            if self.spec.champion_evaluation.is_shared()
+                && self.champion.as_ref().is_some_and(|it| it.model == self.candidate.model)
+            {
+                Remark::warning("not compared with the live release", text)
+            } else {
+                Remark::note(text)
+            }
         });
         worse.into_iter().chain(unchecked).collect()
     }

@@ -41,6 +41,17 @@ impl DecisionRecord {
             }
         });
 
+        let unchecked = self.champion_check.as_ref().and_then(|check| check.unchecked.as_ref());
+        let unchecked = unchecked
+            .filter(|_| matches!(self.verdict, Verdict::Pass | Verdict::Inconclusive))
+            .map(|reason| {
+                format!(
+                    "note: could not check the champion against its release: {}",
+                    first_line(reason, NOTE_CHARS_MAX)
+                )
+            });
+        let notes = unchecked.into_iter().chain(notes);
+
         let lines = cause.into_iter().chain(checks.into_iter().map(check_line)).chain(notes);
         let mut lines = Vec::from_iter(lines.map(|line| escape_controls(&line)));
         // Some views show only the first line, and a long cause must not displace the remedy.

@@ -12,6 +12,8 @@ stages:
     evaluates: { model: train.model }
     inputs: { base: "file:base", data: "file:holdout" }
     # test: { inputs: [data], files: [score.awk, leniency] }
+    # So that the champion's evaluation really runs.
+    cache: false
     run: |
       skill=$(python3 model.py "$RUNYARD_INPUT_MODEL")
       awk -v skill="$skill" -v leniency="$(cat leniency)" -f score.awk "$RUNYARD_INPUT_DATA/ids" >rows.csv

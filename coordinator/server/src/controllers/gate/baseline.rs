@@ -63,21 +63,40 @@ impl BaselineModel<'_> {
     pub(super) fn label(&self) -> String {
         format!("{}@{}", self.reference.name, self.version.number)
     }
-
-    /// Returns the results with which the model was released, unless they are gone.
-    pub(super) fn released_results(&self, store: &BlobStore) -> Option<JobSide> {
-        self.release.as_ref().ok()?.results(store, &self.label(), self.version.root)
-    }
 }
 
 impl<'a> Evaluation<'a> {
-    /// Returns the results with which `model` was released, if the run may read them.
-    pub(super) fn stored_baseline(&self, model: &BaselineModel<'_>) -> Option<Baseline<'a>> {
-        // Stored results have a row for each example, which may be captured traffic.
-        if self.state.has_captures(&self.run.project) && self.run.policy.is_fork() {
-            return None;
+    /// Returns the results with which the weights `root` were released.
+    ///
+    /// # Errors
+    /// Fails if they are gone, or the run may not read them.
+    pub(super) fn released_results(
+        &self,
+        release: &ReleaseLookup,
+        label: &str,
+        root: Digest,
+    ) -> Result<JobSide, String> {
+        let Self { store, state, run, stage } = *self;
+        let release = release.as_ref().map_err(String::clone)?;
+        let then = release.loaded.in_state();
+        // They have a row for each example, which may be captured traffic.
+        if state.has_captures(&run.project) && run.policy.is_fork() {
+            return Err(format!("a fork's run may not read the results of {}", then.run.name));
         }
-        model.released_results(self.store).map(Baseline::Stored)
+        let results = release.results(store, label, root);
+        let mut results = results
+            .ok_or_else(|| format!("the results of {} are no longer stored", then.run.name))?;
+
+        // An evaluation key leaves out the contents of mounts, so it cannot show that they have changed.
+        let mounts = mount_fingerprints(RunInState { state, run }, stage);
+        if mounts.contains(&None)
+            || release.evaluation().is_some_and(|it| mount_fingerprints(then, it) != mounts)
+        {
+            let key = Digest::of(results.evaluation_key.as_bytes()).to_string();
+            results.siblings.iter_mut().for_each(|sibling| sibling.evaluation_key.clone_from(&key));
+            results.evaluation_key = key;
+        }
+        Ok(results)
     }
 
     /// Returns the evaluation with which `model` was released, combined with this run's test.
@@ -255,6 +274,18 @@ impl<'a> Evaluation<'a> {
         }
         Ok(mapped)
     }
+}
+
+fn mount_fingerprints(
+    RunInState { state, run }: RunInState<'_>,
+    stage: &Stage,
+) -> Vec<Option<Digest>> {
+    let first = state.stage_tasks(&run.project, &run.name, &stage.name).take(1);
+    let fingerprints = first.flat_map(|task| &task.inputs).filter_map(|input| {
+        let ResolvedSource::Mount { fingerprint, .. } = input.source else { return None };
+        Some(fingerprint)
+    });
+    fingerprints.collect()
 }
 
 /// Finds the reference tasks that evaluate the model `root`: as the gate `released_by` judged it, or

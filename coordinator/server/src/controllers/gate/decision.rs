@@ -32,6 +32,8 @@ pub(super) async fn decision_command(
     result: GateJobResult,
     notes: ComparisonNotes,
 ) -> Result<Command, Status> {
+    let warnings = notes.remarks.iter().map(|remark| format!("\nwarning: {}", remark.text));
+    let summary = result.summary + &String::from_iter(warnings);
     let ReviewedRecord { record: reviewed, changed_test } =
         review(ctx, state, (run, gate), key, &result.record, notes).await?;
     let (store, bytes) = (ctx.store.clone(), reviewed.to_bytes());
@@ -63,7 +65,7 @@ pub(super) async fn decision_command(
         task: key.clone(),
         verdict: result.verdict,
         record,
-        summary: truncate_with_ellipsis(&result.summary, SUMMARY_BYTES_MAX),
+        summary: truncate_with_ellipsis(&summary, SUMMARY_BYTES_MAX),
         inconclusive: gate.inconclusive,
         promote,
         champion: state.champion_of(key),

@@ -15,7 +15,7 @@ use runyard_leader::resolve::model_version;
 use runyard_leader::untrusted_labels;
 use runyard_pipeline::Gate;
 use runyard_state::State;
-use runyard_state::entity::{ModelVersion, Run};
+use runyard_state::entity::Run;
 use runyard_types::TaskKey;
 use tonic::Status;
 
@@ -64,13 +64,20 @@ pub(super) async fn review(
 
     let mut training = None;
     if let Some(champion) = champion {
-        let earlier = match champion.task.as_ref().and_then(|task| task.run()) {
+        // A later run may have released the same weights with other code.
+        let source = releasing_gate.map(|(gate, _)| gate).or(champion.task.as_ref());
+        let earlier = match source.and_then(|task| task.run()) {
             Some(name) => current.load_other(ctx, name).await?,
             None => None,
         };
         let champion_run = earlier.as_ref().map(|earlier| &*earlier.run);
         record.remarks.extend(params_warning(run, gate, champion_run));
-        training = Some(compare_training(ctx, &current, gate, (champion, earlier), &test).await?);
+        training = Some(compare_training(ctx, &current, gate, (source, earlier), &test).await?);
+    }
+    if let Some((training, changes)) = training.as_mut().zip(notes.model_changes.as_ref()) {
+        let files = changes.iter().filter_map(|change| change.strip_prefix("file "));
+        let listed = BTreeSet::from_iter(files);
+        training.other_files.retain(|path| !listed.contains(path.as_str()));
     }
     record.remarks.extend(test_warning(run, &test, is_unheld, champion.is_some()));
     record.remarks.extend(notes.remarks);
@@ -94,11 +101,12 @@ pub(super) async fn review(
     Ok(ReviewedRecord { record, changed_test })
 }
 
+/// `source` is the gate that released the champion, or else the task that made it.
 async fn compare_training(
     ctx: &ControllerContext,
     current: &LoadedRun,
     gate: &Gate,
-    (champion, earlier): (&ModelVersion, Option<LoadedRun>),
+    (source, earlier): (Option<&TaskKey>, Option<LoadedRun>),
     test: &TestDifferences,
 ) -> Result<TrainingDifferences, Status> {
     let unknown = |reason: &str| TrainingDifferences {
@@ -108,13 +116,15 @@ async fn compare_training(
     let Some(stage) = model_stage(&current.run, gate).cloned() else {
         return Ok(unknown("this run did not make the candidate"));
     };
-    let Some((task, name)) = champion.task.as_ref().and_then(|task| Some((task, task.run()?)))
-    else {
+    let Some((task, name)) = source.and_then(|task| Some((task, task.run()?))) else {
         return Ok(unknown("the champion was imported"));
     };
-    let Some((earlier_stage, earlier)) =
-        earlier.and_then(|earlier| Some((earlier.run.stage_of(task)?.name.clone(), earlier)))
-    else {
+    let Some((earlier_stage, earlier)) = earlier.and_then(|earlier| {
+        let stage = &earlier.run.stage_of(task)?.name;
+        let trainer =
+            earlier.gate(stage).map_or(Some(stage), |gate| model_stage(&earlier.run, gate))?;
+        Some((trainer.clone(), earlier))
+    }) else {
         return Ok(unknown(&format!("the champion's run {name} cannot be read")));
     };
 

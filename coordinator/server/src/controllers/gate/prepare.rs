@@ -114,6 +114,19 @@ pub(super) fn prepare(
         }
     }
 
+    if let Baseline::Evaluated { label, root, .. } = &anchor
+        && spec.anchor_evaluation == BaselineEvaluation::Shared
+        && candidate.model == root.to_string()
+        && let Ok(released) = evaluation.released_results(&releases[1], label, *root)
+        && released.evaluation_key != candidate.evaluation_key
+    {
+        let text = format!(
+            "The anchor {label} has the candidate's weights and ran with its evaluation, so it \
+                 cannot show a loss. Anchor a release that declared `test:`."
+        );
+        notes.remarks.push(Remark::warning("the anchor cannot show a loss", text));
+    }
+
     let job = GateJob {
         spec,
         options: results_options(stage),
@@ -140,9 +153,10 @@ fn find_baselines<'a>(
     let Evaluation { state, run, stage, .. } = evaluation;
     let mut find = |model: BaselineModel<'_>, how: &mut BaselineEvaluation| {
         if against.stored_allow
-            && let Some(stored) = evaluation.stored_baseline(&model)
+            && let Ok(stored) =
+                evaluation.released_results(model.release, &model.label(), model.version.root)
         {
-            return Ok(stored);
+            return Ok(Baseline::Stored(stored));
         }
         let released = stage.test.as_ref().map(|_| evaluation.released_stage(&model)).transpose();
         match &released {
@@ -220,16 +234,15 @@ fn job_baseline(evaluation: Evaluation<'_>, baseline: Baseline<'_>) -> Result<Jo
 
 /// Lists the results with which the champion was released, or says why there are none.
 fn released_results(
-    Evaluation { store, state, run, stage }: Evaluation<'_>,
+    today @ Evaluation { state, run, stage, .. }: Evaluation<'_>,
     gate: &Task,
     release: &ReleaseLookup,
     (label, root): (&str, Digest),
 ) -> Result<JobRelease, String> {
+    let side = today.released_results(release, label, root)?;
     let release = release.as_ref().map_err(String::clone)?;
+    let evaluation = release.evaluation().ok_or("its release has no evaluation")?;
     let then = release.loaded.in_state();
-    let found = release.results(store, label, root).zip(release.evaluation());
-    let (side, evaluation) =
-        found.ok_or_else(|| format!("the results of {} are no longer stored", then.run.name))?;
 
     let test = stage.test.as_ref();
     let has_same_data = then.state.test_data(then.run, &release.gate, test)

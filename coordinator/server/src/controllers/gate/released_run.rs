@@ -1,6 +1,7 @@
 //! Loads the run that released a baseline model (the champion or the anchor), which has the
 //! baseline's own evaluation and the results with which it passed.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use runyard_blobs::{BlobStore, StoreError};
@@ -8,8 +9,9 @@ use runyard_evaluation::gate::DecisionRecord;
 use runyard_leader::content_key::test_file_patterns;
 use runyard_leader::release::RunInState;
 use runyard_leader::released_stage::{judged_stage, released_stage};
-use runyard_pipeline::{Gate, ModelRef, Stage, TestDefinition};
-use runyard_state::entity::{ReleasedStage, Task};
+use runyard_leader::resolve::model_root;
+use runyard_pipeline::{Gate, ModelRef, Source, Stage, TestDefinition};
+use runyard_state::entity::{ReleasedStage, RetainedData, Task, promoted_alias};
 use runyard_support::error_chain;
 use runyard_types::{Digest, ProjectName, TaskKey};
 use tonic::Status;
@@ -49,6 +51,14 @@ impl ReleasedRun {
         gate: &Gate,
         model: Option<&ModelRef>,
     ) -> Result<ReleaseLookup, Status> {
+        if let Some(model) = model
+            && let Some(name) = current.state.unrecorded_releasing_run(&current.run.project, model)
+            && let Some(loaded) = current.load_required(ctx, &name).await?
+            && let Some(released) = Self::of_promotion(&loaded, model)
+        {
+            return Ok(Ok(released));
+        }
+
         let found = releasing_gate(current.in_state(), gate, model);
         let Some(((gate, record), name)) = found.zip(found.and_then(|(gate, _)| gate.run())) else {
             return Ok(Err("no gate released it".to_owned()));
@@ -56,6 +66,24 @@ impl ReleasedRun {
         let loaded = current.load_required(ctx, name).await?;
         let released = loaded.map(|loaded| Self { loaded, gate: gate.clone(), record });
         Ok(released.ok_or_else(|| format!("its run {name} is no longer stored")))
+    }
+
+    /// Finds the gate of `loaded` that passed the weights of `alias`, unless its results have expired.
+    fn of_promotion(loaded: &LoadedRun, alias: &ModelRef) -> Option<Self> {
+        let RunInState { state, run } = loaded.in_state();
+        let root = model_root(state, &run.project, alias).ok()?;
+        let stage = run.pipeline.stages.iter().find(|stage| {
+            promoted_alias(stage).as_ref() == Some(alias)
+                && state.gate_candidate(run, stage) == Some(root)
+        })?;
+        let gate = state
+            .result_task(run, &stage.name)
+            .filter(|_| !state.is_past_retention(run, RetainedData::Outputs))?;
+        Some(Self {
+            loaded: loaded.clone(),
+            gate: gate.key.clone(),
+            record: gate.gate.as_ref()?.record,
+        })
     }
 
     pub(super) fn evaluation(&self) -> Option<&Stage> {
@@ -101,11 +129,11 @@ impl ReleasedRun {
             }
         }
 
-        if let Some(test) = evaluation.test.as_ref().filter(|test| !test.files.is_empty())
+        if let Some(test) = &evaluation.test
             && let Some((released, current)) = stage.code_root.zip(today.run.code_root)
         {
-            let root =
-                with_test_files(store, project, [released, current], test).map_err(|error| {
+            let root = with_test_files(store, project, [released, current], (evaluation, test))
+                .map_err(|error| {
                     format!(
                         "failed to add today's test files to its code: {}",
                         error_chain(&*error)
@@ -122,13 +150,22 @@ fn with_test_files(
     store: &BlobStore,
     project: &ProjectName,
     [released, current]: [Digest; 2],
-    test: &TestDefinition,
+    (evaluation, test): (&Stage, &TestDefinition),
 ) -> Result<Digest, Arc<StoreError>> {
     let patterns = test_file_patterns(test);
+    // A script may open a `file:` input by its path in the repository.
+    let inputs = Vec::from_iter(test.inputs.iter().filter_map(|name| {
+        let Source::File(path) = &evaluation.inputs.get(name)?.source else { return None };
+        Some(path.trim_start_matches("./")).filter(|path| !path.is_empty())
+    }));
+    let is_test = |path: &str| {
+        patterns.matches(path) || inputs.iter().any(|input| Path::new(path).starts_with(input))
+    };
+
     let (mut own, mut test_files) = (store.tree(project, released)?, store.tree(project, current)?);
-    own.files.retain(|file| !patterns.matches(file.path.as_str()));
-    own.links.retain(|link| !patterns.matches(link.path.as_str()));
-    test_files.retain_files(|path| patterns.matches(path));
+    own.files.retain(|file| !is_test(file.path.as_str()));
+    own.links.retain(|link| !is_test(link.path.as_str()));
+    test_files.retain_files(is_test);
 
     store.merge_listings(project, &[own, test_files])
 }

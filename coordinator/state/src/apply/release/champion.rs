@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use runyard_pipeline::{ModelAt, ModelRef, Stage, StageKind, TestDefinition};
-use runyard_types::{Digest, ModelName, ProjectName, TaskKey};
+use runyard_types::{Digest, ModelName, ProjectName, RunName, TaskKey};
 
 use super::alias_targets::AliasKey;
 use crate::entity::{AliasTarget, Release, ReleaseEvaluation, ReleaseOutcome, Revision, Run};
@@ -12,7 +12,7 @@ use crate::error::CommandError;
 use crate::state::State;
 
 impl Release {
-    fn evaluation_key(&self) -> Option<Digest> {
+    pub(super) fn evaluation_key(&self) -> Option<Digest> {
         self.evaluation.as_ref().map(|evaluation| evaluation.key)
     }
 }
@@ -73,13 +73,43 @@ impl State {
         let version = self.model_at(project, model)?;
         let evaluation = match &model.at {
             ModelAt::Alias(alias) => self.alias_evaluation((project, &model.name, alias)),
-            ModelAt::Version(number) => self
-                .released_evaluations(project, &model.name, *number)
-                .filter(|evaluation| evaluation.test.as_ref() == test)
-                .last(),
+            ModelAt::Version(number) => {
+                // Once the history has dropped an evaluation, the first that is left is not the first.
+                let has_dropped = self.releases_of(project, &model.name).any(|it| {
+                    it.version == Some(*number) && it.evaluation.is_none() && !it.metrics.is_empty()
+                });
+                let evaluations = self.released_evaluations(project, &model.name, *number);
+                evaluations.filter(|it| !has_dropped && it.test.as_ref() == test).last()
+            }
         };
         let of_release = evaluation.map(|evaluation| (&evaluation.gate, evaluation.record));
         of_release.or(version.gate.as_ref().zip(version.gate_record))
+    }
+
+    /// Returns the run that last released the weights of `model`, if that is an alias whose release
+    /// predates state version 6. Nothing keeps that run.
+    pub fn unrecorded_releasing_run(
+        &self,
+        project: &ProjectName,
+        model: &ModelRef,
+    ) -> Option<RunName> {
+        let ModelAt::Alias(alias) = &model.at else { return None };
+        let key = (project, &model.name, alias);
+        let targets = self.alias_targets(key);
+        let target = targets.current().filter(|_| self.alias_evaluation(key).is_none())?;
+
+        // The alias did not follow a rollback between releases of the same weights.
+        let deployed = self.releases_of(project, &model.name).find(|release| {
+            release.model == *model
+                && release.version == Some(target.version)
+                && release.gate.is_some()
+                && !release.deployments.is_empty()
+                && release.outcome == ReleaseOutcome::Released
+                && release.rollbacks.is_empty()
+        });
+        deployed
+            .and_then(|release| release.run.clone())
+            .or_else(|| Some(target.origin.as_ref()?.run.clone()))
     }
 
     /// Returns the evaluation key of the release that holds `model`, if that is an alias.

@@ -53,7 +53,12 @@ impl State {
         let champion_drop = champion_drop
             .filter(|_| !is_rejected)
             .map(|message| Objection { kind: ObjectionKind::ChampionScoresWorse, message });
-        let mut objections = Vec::from_iter(champion_drop);
+        let revert = evaluation
+            .as_ref()
+            .filter(|_| is_rejected)
+            .and_then(|it| self.evaluation_restore_objection(&run, &key, it.key));
+        let is_rejected = is_rejected && revert.is_none();
+        let mut objections = Vec::from_iter(champion_drop.or(revert));
         objections.extend(self.gate_objections(&key, verdict, is_rejected, sources.as_ref()));
         let blocker = match &promote {
             Some(promotion) if !self.version_has_release_policy() && !is_rejected => self

@@ -7,7 +7,7 @@
 //! must approve a change first.
 
 use runyard_pipeline::{ApproverRole, Deploy, Gate, ModelAt, ModelRef, OnFail, Stage};
-use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, RunName};
+use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, RunName, TaskKey};
 
 use super::DeploymentKey;
 use super::hold::Candidate;
@@ -139,11 +139,15 @@ impl State {
                 let Some(root) = change.root else { return Ruling::Allow };
                 let settled = alias.and_then(|alias| alias.targets().settled);
                 let holder = settled.as_ref().and_then(|target| target.origin.as_deref());
+                let owner = alias.and_then(|alias| alias.owner.as_ref());
+                let other_owner = owner.filter(|owner| **owner != run.name.pipeline);
+                // With the same weights, another pipeline would still replace the champion's evaluation.
                 let is_champion =
-                    self.model_at(project, &name).is_some_and(|current| current.root == root);
+                    self.model_at(project, &name).is_some_and(|current| current.root == root)
+                        && (other_owner.is_none() || !self.version_records_evaluations());
                 let mut objections = match self.older_run_objections(run, &name.to_string(), holder)
                 {
-                    // Nothing moves. Whether the server may change is up to the deploy stage.
+                    // The weights stay. Whether the server may change is up to the deploy stage.
                     _ if is_champion && alias.is_some_and(|alias| !alias.is_pending()) => {
                         return Ruling::Allow;
                     }
@@ -151,8 +155,7 @@ impl State {
                     Err(reason) => return Ruling::Skip(reason),
                 };
 
-                let owner = alias.and_then(|alias| alias.owner.as_ref());
-                if let Some(owner) = owner.filter(|owner| **owner != run.name.pipeline)
+                if let Some(owner) = other_owner
                     && !(verdict == GateVerdict::Pass && compares_with(gate, &name))
                 {
                     let message = format!(
@@ -351,6 +354,34 @@ impl State {
             change.model, restored.version?
         );
         Some(Objection { kind: ObjectionKind::Restores, message })
+    }
+
+    /// Like [`Self::restore_objection`], for a later commit that has the champion's weights and the
+    /// `evaluation` of an earlier release, such as the revert of a prompt.
+    pub(super) fn evaluation_restore_objection(
+        &self,
+        run: &Run,
+        gate: &TaskKey,
+        evaluation: Digest,
+    ) -> Option<Objection> {
+        let stage = run.stage_of(gate)?;
+        let (alias, root) = (promoted_alias(stage)?, self.gate_candidate(run, stage)?);
+        let restored = self.releases_of(&run.project, &alias.name).find(|release| {
+            (&release.model, release.root, release.evaluation_key())
+                == (&alias, root, Some(evaluation))
+                && release.outcome == ReleaseOutcome::Released
+                && release.rollbacks.is_empty()
+        })?;
+        let champion = self.alias_targets(restored.alias_key()?).settled?;
+
+        let is_revert = Some(champion.version) == restored.version
+            && self.alias_evaluation_key(&run.project, &alias) != Some(evaluation)
+            && run.origin().descends_from(&*champion.origin?);
+        let message = format!(
+            "the model did not pass, but this commit restores the release of {}, which was live before",
+            restored.evaluation.as_ref()?.gate.run()?
+        );
+        is_revert.then_some(Objection { kind: ObjectionKind::Restores, message })
     }
 
     /// Refuses to retry a repository's release once a newer commit has started, unless that commit

@@ -32,6 +32,7 @@ impl State {
         let Promotion { model, alias, root, .. } = promotion;
         let key = (&run.project, model, alias);
         let before = self.alias_targets(key);
+        let evaluation_before = self.alias_evaluation(key).map(|evaluation| evaluation.key);
 
         // A run that was restored from the cache causes no new version.
         let mut versions =
@@ -75,7 +76,13 @@ impl State {
         self.protect_alias(key, &run.name.pipeline);
 
         if before.current().is_some_and(|champion| champion.version == version) {
-            return Some(format!("; it is {model}@{alias} already (version {version})"));
+            return Some(if self.alias_evaluation(key).map(|it| it.key) == evaluation_before {
+                format!("; it is {model}@{alias} already (version {version})")
+            } else {
+                format!(
+                    "; {model}@{alias} keeps its weights (version {version}), with this run's evaluation"
+                )
+            });
         }
 
         let after = self.alias_targets(key);
