@@ -227,6 +227,8 @@ fn input_stages<'a>(run: &'a Run, own: &'a Stage) -> impl Iterator<Item = &'a St
 
 #[cfg(test)]
 mod tests {
+    use runyard_state::entity::Ciphertext;
+    use runyard_state::{Command, SetSecret};
     use runyard_test_state::{StateFixture, task};
     use runyard_types::ProjectName;
 
@@ -244,6 +246,13 @@ stages:
     fn obstacle(edits: &[(&str, &str)], forks: &[&str]) -> Option<String> {
         let mut env = StateFixture::finalized();
         env.node("n1", &[]);
+        env.ok(Command::SetSecret(SetSecret {
+            project: ProjectName::default_project(),
+            name: "KEY".parse().expect("a name"),
+            ciphertext: Ciphertext(vec![1]),
+            key_number: 0,
+            principal: "ann".into(),
+        }));
         env.submit(
             &edits.iter().fold(PIPELINE.to_owned(), |text, (old, new)| text.replace(old, new)),
         );
@@ -267,7 +276,7 @@ stages:
         let same_repository = ["m-1", "m-2"];
         let mount = ("eval: {", "eval: { inputs: { base: 'mount:/models' },");
         let tokenizer = ("eval: {", "eval: { inputs: { tokenizer: train.model },");
-        let secret = ("train: {", "train: { secrets: [KEY],");
+        let secret = ("stages:\n  train: {", "secrets: [KEY]\nstages:\n  train: { secrets: [KEY],");
         for (edits, forks, expected) in [
             (&[][..], &["m-2"][..], Some("a fork's run may not read the code of m-1")),
             (&[mount], &[], None),

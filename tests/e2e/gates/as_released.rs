@@ -88,7 +88,7 @@ fn baselines_keep_their_own_parts_and_take_todays_test_after_collection_and_a_re
     wait_for("the third run's code to expire", Duration::from_secs(60), || {
         cli(&["storage", "gc", "--grace", "0s", "--yes"]);
         let run = project.cluster.run("churn-3")?;
-        if run["code_expired"] == true { Ok(()) } else { Err(run.to_string()) }
+        if run["code_expired"].is_string() { Ok(()) } else { Err(run.to_string()) }
     });
     project.cluster.kill(COORDINATOR);
     project.cluster.start(COORDINATOR);
@@ -121,7 +121,7 @@ fn champion_that_cannot_run_as_released_gets_todays_evaluation_and_the_gate_says
         write_files(&project.folder, &[("runyard.yaml", &pipeline), ("prompt", "-10")]);
         let (outcome, run) = run_to_decision(&project.cluster, &project.folder);
         assert_eq!(outcome, Outcome::Waits, "{run}");
-        assert_gate_says(&run, &["50.00", "40.00", reason]);
+        assert_gate_says(&run, &["50.00", "40.00"]);
         let remarks = project.record(&run)["remarks"].to_string();
         assert!(remarks.contains(reason), "{remarks}");
     }

@@ -26,7 +26,7 @@ fn model_and_deployment_show_their_releases_and_what_waits() {
 
     cli(&["run", "--detach", "-p", "kind=two"]);
     ui.go("/models/served");
-    ui.wait_for_texts(&column(8), &["waiting", "live"]);
+    ui.wait_for_texts(&column(9), &["waiting", "live"]);
     ui.wait_for_text("→ 2 (pending)");
     ui.wait_for_text("champion is owned by pipeline served");
 
@@ -35,18 +35,19 @@ fn model_and_deployment_show_their_releases_and_what_waits() {
     ui.wait_for_texts("tbody .state", &["rejected", "succeeded"]);
     for page in ["/models/served", "/deployments/served"] {
         ui.go(page);
-        ui.wait_for_texts(&column(8), &["rejected", "live"]);
+        ui.wait_for_texts(&column(9), &["rejected", "live"]);
         assert_eq!(ui.texts(&column(2)), ["served@2", "served@1"]);
         assert_eq!(ui.texts(&column(6)), ["pass", "pass"]);
-        assert_eq!(ui.texts(&column(7)), ["", "admin"]);
-        assert!(ui.texts(&column(9))[0].contains(EVIL));
+        assert!(ui.texts(&column(7))[1].starts_with("score 90.00"));
+        assert_eq!(ui.texts(&column(8)), ["", "admin"]);
+        assert!(ui.texts(&column(10))[0].contains(EVIL));
         ui.assert_harmless();
     }
 
     cli(&["models", "alias", "served@champion", "2", "--override-reason", "after all"]);
     let command = ui.perform("Approve release", Some("ok"));
     assert_eq!(command, "runyard deploy promote served --model-version=2 --reason=ok");
-    ui.wait_for_texts(&column(8), &["live", "rejected", "replaced"]);
+    ui.wait_for_texts(&column(9), &["live", "rejected", "replaced"]);
 
     cli(&["rollback", "served", "--reason", EVIL]);
     cli(&["run", "--detach", "-p", "kind=two"]);
