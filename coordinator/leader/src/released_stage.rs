@@ -248,7 +248,7 @@ stages:
         env.node("n1", &[]);
         env.ok(Command::SetSecret(SetSecret {
             project: ProjectName::default_project(),
-            name: "KEY".parse().expect("a name"),
+            name: runyard_pipeline::SecretName::new("KEY").expect("a name"),
             ciphertext: Ciphertext(vec![1]),
             key_number: 0,
             principal: "ann".into(),
