@@ -46,7 +46,9 @@ impl Merge<'_> {
 
         let (project, pipeline) = (&self.run.project, &self.run.name.pipeline);
         let (alias, owner) = self.state.uncompared_foreign_alias(project, pipeline, gate)?;
-        (!self.changes_nothing(stage)).then(|| format!("{alias} belongs to pipeline {owner}"))
+        // With the same weights, the release still replaces the champion's evaluation.
+        let waits = self.state.version_records_evaluations() || !self.changes_nothing(stage);
+        waits.then(|| format!("{alias} belongs to pipeline {owner}"))
     }
 
     fn deployment_wait(&self, stage: &Stage) -> Option<(ApproverRole, String)> {
