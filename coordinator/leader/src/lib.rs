@@ -1,12 +1,12 @@
 //! The leader's decisions: the commands that follow from the replicated state, from agents' reports and from the time.
 //!
-//! The decision functions do no I/O, never wait and read no clock of their own. The server's controllers and agent sessions
+//! The decision functions do no I/O, never wait and read no clock of their own. The controllers and agent sessions
 //! call them and propose the result; `tests/simulation` runs the same functions, through the re-exports at the crate root.
 //!
 //! | Subject | Modules |
 //! |---|---|
 //! | Starting a run | [`triggers`], [`run_policy`], [`reproduction`], [`resume`], [`shell`] |
-//! | Whether a task runs, and with which inputs | [`resolve`], [`preparation`], [`content_key`], [`cache_trust`], [`sweep`] |
+//! | Whether a task runs, and with which inputs | [`resolve`], [`preparation`], [`content_key`], [`cache_use`], [`cache_trust`], [`sweep`] |
 //! | Where it runs | [`scheduling`], [`input_sizes`] |
 //! | What agents receive | [`push`], [`secrets`], [`routes`] |
 //! | What agents report | [`reports`], [`logs`], [`hangs`], [`soft_state`] |
@@ -15,6 +15,7 @@
 
 mod agent_release;
 pub mod cache_trust;
+pub mod cache_use;
 mod captured_inputs;
 pub mod content_key;
 pub mod context;

@@ -27,6 +27,7 @@ mod runs;
 mod search;
 mod server_info;
 mod tags;
+pub mod tracking;
 mod views;
 
 use std::sync::Arc;

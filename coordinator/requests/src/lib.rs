@@ -8,7 +8,7 @@
 //! | [`names`] | Resolves what it names |
 //! | [`proposals`], [`new_version`] | Make its change at most once |
 //! | [`grpc_status`], [`http_error`], [`event_view`] | Convert errors and events for its response |
-//! | [`audit`], [`latency`] | Record it |
+//! | [`audit`], [`latency`], [`metrics`] | Record it |
 
 pub mod admission;
 pub mod audit;
@@ -17,6 +17,7 @@ pub mod event_view;
 pub mod grpc_status;
 pub mod http_error;
 pub mod latency;
+pub mod metrics;
 pub mod names;
 pub mod new_version;
 pub mod proposals;

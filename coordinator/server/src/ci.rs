@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_ci::{CiContext, CiHost};
+use runyard_controllers::sweep::check_earlier_sweeps;
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_proto::v1::{Git, LogRecord, LogsRequest, SubmitRequest};
 use runyard_state::entity::PinnedVersion;
@@ -18,7 +19,6 @@ use tonic::Status;
 use crate::api::runs;
 use crate::api::runs::submit::{BlobRequirement, validate_except_secrets, validate_with_pins};
 use crate::context::ServerContext;
-use crate::controllers::sweep::check_earlier_sweeps;
 
 /// Returns the subset of handles that makes up a [`CiContext`].
 pub(crate) fn context(ctx: &ServerContext) -> CiContext {

@@ -5,9 +5,20 @@
 
 use std::sync::Arc;
 
+use runyard_agents::callbacks::PendingCallbacks;
+use runyard_agents::connectivity::ConnectivityMonitor;
+use runyard_agents::context::{LogReaderContext, SessionContext};
+use runyard_agents::exec_tunnel::AgentStream;
+use runyard_agents::input_lookup::FingerprintLookups;
 use runyard_blobs::BlobStore;
 use runyard_ci::repositories::access::RepositoryAccess;
 use runyard_ci::repositories::monitor::RepositoryMonitor;
+use runyard_cluster::blob_migration::BlobMigration;
+use runyard_cluster::context::ClusterContext;
+use runyard_cluster::local_health::disks::DiskMonitor;
+use runyard_cluster::raft_transport::PeerTransport;
+use runyard_controllers::capture_writer::CaptureWriter;
+use runyard_controllers::context::ControllerContext;
 use runyard_history::context::HistoryContext;
 use runyard_history::curves::SummaryCache;
 use runyard_history::gate_results::GatedMetricCache;
@@ -23,21 +34,9 @@ use runyard_requests::audit::AuditLog;
 use runyard_requests::auth::context::AuthContext;
 use runyard_requests::auth::failure_limiter::AuthFailureLimiter;
 use runyard_requests::auth::login_codes::LoginCodes;
+use runyard_requests::metrics::counters::EventCounters;
 use runyard_tracking::TrackingStore;
 use tonic::Status;
-
-use crate::agents::callbacks::PendingCallbacks;
-use crate::agents::connectivity::ConnectivityMonitor;
-use crate::agents::context::{LogReaderContext, SessionContext};
-use crate::agents::exec_tunnel::AgentStream;
-use crate::agents::input_lookup::FingerprintLookups;
-use crate::capture_writer::CaptureWriter;
-use crate::cluster::blob_migration::BlobMigration;
-use crate::cluster::context::ClusterContext;
-use crate::cluster::raft_transport::PeerTransport;
-use crate::controllers::context::ControllerContext;
-use crate::health::disks::DiskMonitor;
-use crate::metrics::counters::EventCounters;
 
 /// Handles to every part of the coordinator. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -106,18 +105,6 @@ impl ServerContext {
             admission: Arc::clone(&self.admission),
             auth_failures: Arc::clone(&self.auth_failures),
             latency: Arc::clone(&self.counters.latency),
-        }
-    }
-
-    /// Returns the subset of handles that makes up a `ReportContext`.
-    #[cfg(test)]
-    pub(crate) fn report_context(&self) -> crate::agents::context::ReportContext {
-        crate::agents::context::ReportContext {
-            tracking: self.tracking.clone(),
-            replicated: self.replicated.clone(),
-            soft_state: Arc::clone(&self.soft_state),
-            store: Arc::clone(&self.store),
-            counters: Arc::clone(&self.counters),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The coordinator: gRPC and HTTP services, agent sessions, controllers and startup.
+//! The coordinator: its gRPC services for users, and the startup that connects all other parts.
 //!
 //! Invariant: only the replicated state is authoritative. Everything else here can be lost at any moment and is rebuilt
 //! from the agents' reports, the log's events or the blob store.
@@ -10,46 +10,34 @@
 //! | `startup` | Starts and stops a coordinator, builds its context and its routes |
 //! | `ci`, `mlflow`, `web` | Connect the crates of those names to this one, and test them on a whole coordinator |
 //! | `api` | The gRPC services for users |
-//! | `context` | The full set of handles, from which each part below gets its own subset |
-//! | `cluster`, `controllers` | Coordinators among themselves; the leader's control loops |
-//! | `agents` | Enrolment, sessions, reports and logs of agents |
-//! | `health`, `metrics` | This coordinator's disks, readiness and counters |
+//! | `context` | The full set of handles, from which each crate below gets its own subset |
 //! | all others | Small helpers and tables |
 
-mod agents;
 mod api;
-mod capture_writer;
-mod captured_files;
 mod ci;
-mod cluster;
 mod config;
 mod context;
-mod controllers;
-mod health;
-mod leaks;
-mod metrics;
 mod mlflow;
 mod replica_readiness;
 mod sso;
-mod stage_cache;
 mod startup;
-mod storage_roots;
 #[cfg(test)]
 mod testing;
-mod tracking;
+#[cfg(test)]
+mod tests;
 mod web;
 
-pub use cluster::certificate_renewal::CertRenewalError;
-pub use cluster::join::{JoinClusterError, JoinedCluster, join as enter};
-pub use cluster::versions::PreUpgradeBackupError;
 pub use config::ServerConfig;
-pub use controllers::gate::child_process::gate_child_main;
 pub use runyard_backup::{
     BackupDir, BackupError, BackupSummary, BlobCheckReport, ClusterRecovery, ListedBackup,
     RecoveryReport, RestoreCa, RestoreReport, StoreSummary, VerifiedBackup, backup_size, inspect,
     list, prepare_recovery, reclaim_store, resolve_backup_dir, restore, restore_as,
     restored_store_use, verify, verify_backup_file,
 };
+pub use runyard_cluster::certificate_renewal::CertRenewalError;
+pub use runyard_cluster::join::{JoinClusterError, JoinedCluster, join as enter};
+pub use runyard_cluster::versions::PreUpgradeBackupError;
+pub use runyard_controllers::gate::child_process::gate_child_main;
 pub use runyard_datadir::error::InitError;
 pub use runyard_datadir::init::{ExternalCa, InitReport, init, init_cluster_with_ca};
 pub use runyard_datadir::restored::RestoreMode;

@@ -18,6 +18,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
+use runyard_ci::repositories::access::RepositoryAccess;
+use runyard_cluster::blob_migration::BlobMigration;
+use runyard_cluster::certificate_renewal::{self, CertificateSubject, ListenerCertificate};
+use runyard_cluster::local_health::disks::DiskMonitor;
+use runyard_cluster::{authority_updates, versions};
 use runyard_datadir::blob_dir::remove_setting;
 use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_datadir::error::InitError;
@@ -29,6 +34,9 @@ use runyard_pki::expiry;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_pki::keyring::EncryptionKeyStore;
 use runyard_replication::ReplicatedState;
+use runyard_requests::admission::{AdmissionControl, memory};
+use runyard_requests::audit::AuditLog;
+use runyard_requests::metrics::counters::{self, EventCounters};
 use runyard_support::{error_chain, wall_ms};
 use runyard_transport::limits::{ListenerLimits, server_builder};
 use runyard_transport::task::{self, blocking};
@@ -41,16 +49,7 @@ pub use self::error::ServerError;
 use self::leader_tasks::start_leader_tasks;
 use self::recovery::recover;
 pub use self::running_server::{RunningServer, ShutdownReason};
-use runyard_ci::repositories::access::RepositoryAccess;
-use runyard_requests::admission::{AdmissionControl, memory};
-use runyard_requests::audit::AuditLog;
-
-use crate::cluster::blob_migration::BlobMigration;
-use crate::cluster::certificate_renewal::{self, CertificateSubject, ListenerCertificate};
-use crate::cluster::{authority_updates, versions};
 use crate::config::ServerConfig;
-use crate::health::disks::DiskMonitor;
-use crate::metrics::counters::{self, EventCounters};
 
 /// Starts a coordinator, and returns once it is serving. Cancelling `shutdown` stops it.
 ///

@@ -12,23 +12,23 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::get;
+use runyard_agents::logs::reader::{LogReadPlan, follow_worker_log};
 use runyard_ci::hooks;
 use runyard_proto::v1::LogRecord;
 use runyard_proto::v1::datasets_server::Datasets;
 use runyard_proto::v1::models_server::Models;
+use runyard_requests::metrics::METRICS_PATH;
 use runyard_types::{NodeName, WorkerKey};
 use runyard_web::{DynFleet, DynRuns, HttpRoute, WebContext, WebHost};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::agents::logs::reader::{LogReadPlan, follow_worker_log};
 use crate::api::datasets::DatasetsService;
 use crate::api::fleet::FleetService;
 use crate::api::models::ModelsService;
 use crate::api::runs::RunsService;
 use crate::ci;
 use crate::context::ServerContext;
-use crate::metrics::METRICS_PATH;
 
 /// Returns the router of all HTTP routes. `services` are the gRPC services behind their auth
 /// middleware.

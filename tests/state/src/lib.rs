@@ -1,5 +1,7 @@
 //! A replicated state for the unit tests of the coordinator's crates, built with the same commands that the product uses.
 
+pub mod deployments;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -20,7 +22,7 @@ use runyard_types::{
 /// 2026-01-01.
 const START_MS: u64 = 1_767_225_600_000;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct StateFixture {
     pub state: State,
     /// How far each command advances the wall clock, which stands still by default.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use runyard_cluster::blob_migration;
 use runyard_proto::v1::fleet_server::Fleet;
 use runyard_proto::v1::{
     AddPeerRequest, AddPeerResponse, AuditEntry, AuditRequest, BackupChunk, BackupRequest,
@@ -35,7 +36,6 @@ use super::admin::backups::{self, CONCURRENT_BACKUPS_MAX};
 use super::admin::{audit, certificates, cluster, invitations, key_rotation};
 use super::nodes::{self, maintenance, upgrades};
 use super::{login_codes, queue, quotas, secrets, sso, usage, users};
-use crate::cluster::blob_migration;
 use crate::context::ServerContext;
 
 /// Implements the `Fleet` gRPC service.

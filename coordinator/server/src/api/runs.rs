@@ -32,6 +32,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use runyard_blobs::store::WriteBan;
+use runyard_cluster::follower_reads::STALE_READ_HEADER;
 use runyard_proto::v1::runs_server::Runs;
 use runyard_proto::v1::{
     CancelRequest, CancelResponse, DecideStageRequest, DeleteRequest, DeleteResponse, Event,
@@ -41,6 +42,10 @@ use runyard_proto::v1::{
     WhyResponse,
 };
 use runyard_replication::StateView;
+use runyard_requests::auth::{authentication, authorization};
+use runyard_requests::grpc_status::{self, proposal_status};
+use runyard_requests::names;
+use runyard_requests::proposals::{already_applied, propose_idempotent};
 use runyard_state::{CancelRun, Command, CommandReply, DeleteRun, RetryRun};
 use runyard_transport::FairPermit;
 use runyard_transport::task::{self, blocking};
@@ -53,13 +58,7 @@ use tonic::{Request, Response, Status};
 pub(super) use self::expiry::check_code_retained;
 pub(super) use self::list::listed_run;
 pub(super) use self::resubmit::{check_still_stored, full_submission};
-use runyard_requests::auth::{authentication, authorization};
-use runyard_requests::grpc_status::{self, proposal_status};
-use runyard_requests::names;
-use runyard_requests::proposals::{already_applied, propose_idempotent};
-
 use super::models::lineage;
-use crate::cluster::follower_reads::STALE_READ_HEADER;
 use crate::context::ServerContext;
 
 /// Implements the `Runs` gRPC service.
@@ -258,7 +257,7 @@ impl Runs for RunsService {
             Command::DeleteRun(command),
         )
         .await?;
-        crate::tracking::purge_after_run_deletion(&self.ctx.tracking, project).await;
+        runyard_mlflow::tracking::purge_after_run_deletion(&self.ctx.tracking, project).await;
         Ok(Response::new(DeleteResponse {}))
     }
 

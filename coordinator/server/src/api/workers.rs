@@ -11,6 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use runyard_agents::exec_tunnel::AgentStream;
 use runyard_proto::agent::{EnterRequest, to_agent};
 use runyard_proto::v1::errand::What;
 use runyard_proto::v1::workers_server::Workers;
@@ -29,7 +30,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::relay::{ExecSession, relay};
 use self::target::WorkerLocation;
-use crate::agents::exec_tunnel::AgentStream;
 use crate::context::ServerContext;
 
 /// Limits on open tunnels: in total, and per user.

@@ -13,6 +13,7 @@ use axum::Router;
 use axum::body::{Body, Bytes};
 use axum::http::Request;
 use futures::{TryStreamExt as _, stream};
+use runyard_agents::tracking_tunnel;
 use runyard_proto::agent::{
     TrackRequest, TrackRequestEnd, TrackRequestHead, TrackResponse, track_request, track_response,
 };
@@ -23,7 +24,6 @@ use runyard_transport::token::UserToken;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
-use crate::agents::tracking_tunnel;
 use crate::startup::routes;
 use crate::testing::{HOST, TestResponse, TestServer};
 

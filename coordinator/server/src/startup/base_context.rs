@@ -7,6 +7,9 @@ use std::time::Instant;
 use arc_swap::ArcSwapOption;
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_ci::repositories::access::RepositoryAccess;
+use runyard_cluster::blob_migration::BlobMigration;
+use runyard_cluster::local_health::disks::DiskMonitor;
+use runyard_cluster::raft_transport::PeerTransport;
 use runyard_datadir::directory::ServerIdentity;
 use runyard_datadir::restored::spend_take_over;
 use runyard_history::curves::SummaryCache;
@@ -18,16 +21,12 @@ use runyard_replication::ReplicatedState;
 use runyard_requests::admission::AdmissionControl;
 use runyard_requests::audit::AuditLog;
 use runyard_requests::auth::failure_limiter::AuthFailureLimiter;
+use runyard_requests::metrics::counters::EventCounters;
 use runyard_tracking::TrackingStore;
 use runyard_transport::task::blocking;
 
 use super::ServerError;
-use crate::cluster::blob_migration::BlobMigration;
-use crate::cluster::raft_transport::PeerTransport;
 use crate::context::ServerContext;
-use crate::controllers;
-use crate::health::disks::DiskMonitor;
-use crate::metrics::counters::EventCounters;
 
 /// The handles that a coordinator has whether or not it is the leader.
 #[derive(Debug, Clone)]
@@ -81,7 +80,7 @@ impl BaseContext {
             return Err(ServerError::NotLeading("the blobs have been moved".to_owned()));
         }
         // The packs that garbage collection has marked for deletion must not be used again.
-        let condemned = controllers::collect::condemned::by_project(&view.state);
+        let condemned = runyard_controllers::collect::condemned::by_project(&view.state);
         drop(view);
         takeover?;
         self.run_on_store(move |store| store.unindex_condemned_packs(&condemned)).await?;
@@ -112,7 +111,7 @@ impl BaseContext {
             replicated: self.replicated.clone(),
             soft_state: Arc::new(LeaderSoftState::new().with_timeouts(self.node_timeouts)),
             store: Arc::clone(&self.store),
-            tracking: crate::tracking::open(&self.replicated, &self.store),
+            tracking: runyard_mlflow::tracking::open(&self.replicated, &self.store),
             log_tails: Arc::default(),
             check_reports: Arc::default(),
             cache_reports: Arc::default(),

@@ -3,19 +3,19 @@
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use runyard_cluster::raft_transport::PeerTransport;
+use runyard_cluster::router::LeaderInfo;
 use runyard_consensus::{
     ClusterId, FatalError, FatalHook, LeaderHook, OsDisk, PeerId, RaftConfig, RaftRole,
 };
 use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_replication::{ConsensusHandle, PublishedState, RaftStateMachine};
+use runyard_requests::metrics::counters::EventCounters;
 use runyard_transport::task::blocking;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::error::{REPLAY_TIMEOUT, ServerError};
-use crate::cluster::raft_transport::PeerTransport;
-use crate::cluster::router::LeaderInfo;
-use crate::metrics::counters::EventCounters;
 
 /// Returns the Raft settings that a coordinator has with or without peers.
 pub(super) fn raft_config(

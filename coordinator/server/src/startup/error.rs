@@ -4,6 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use runyard_blobs::StoreError;
+use runyard_cluster::certificate_renewal::CertRenewalError;
+use runyard_cluster::versions::PreUpgradeBackupError;
 use runyard_consensus::StartError;
 use runyard_datadir::error::InitError;
 use runyard_datadir::shared_blob_dir::SharedBlobDirError;
@@ -11,9 +13,6 @@ use runyard_pki::error::CaSetError;
 use runyard_transport::server_tls::ListenError;
 use runyard_transport::task::BlockingError;
 use tokio::task::JoinError;
-
-use crate::cluster::certificate_renewal::CertRenewalError;
-use crate::cluster::versions::PreUpgradeBackupError;
 
 /// Timeout for replaying the WAL at startup.
 pub(super) const REPLAY_TIMEOUT: Duration = Duration::from_secs(600);

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use runyard_cluster::versions;
+use runyard_requests::metrics::traffic;
 use runyard_state::entity::TokenKind;
 use runyard_state::{Command, CreateToken};
 use runyard_support::wall_ms;
@@ -15,10 +17,8 @@ use tokio_util::task::TaskTracker;
 use super::base_context::BaseContext;
 use super::rehearsal;
 use super::routes::routes;
-use crate::cluster::versions;
+use crate::ci;
 use crate::context::ServerContext;
-use crate::metrics::traffic;
-use crate::{ci, controllers};
 
 /// Starts the leader's work, which runs until `term_stop` is cancelled. Returns the router for users and
 /// agents.
@@ -36,7 +36,7 @@ pub(super) async fn start_leader_tasks(
     // A rehearsal only answers its users. It starts no work and sends nothing.
     let is_rehearsal = rehearsal::is_rehearsal(&ctx.store);
     if !is_rehearsal {
-        controllers::start(&ctx.controller_context(), tracker, term_stop);
+        runyard_controllers::start(&ctx.controller_context(), tracker, term_stop);
         runyard_ci::start(&ci::context(ctx), tracker, term_stop);
     }
 

@@ -8,6 +8,10 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use runyard_cluster::leader_eligibility::LeaderEligibility;
+use runyard_cluster::local_health::store_ownership;
+use runyard_cluster::router::{LeaderInfo, LeaderRouter, RequestRoute};
+use runyard_cluster::{consistency_check, membership};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -15,11 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use super::base_context::BaseContext;
 use super::leader_tasks::start_leader_tasks;
-use crate::cluster::leader_eligibility::LeaderEligibility;
-use crate::cluster::router::{LeaderInfo, LeaderRouter, RequestRoute};
-use crate::cluster::{consistency_check, membership};
 use crate::context::ServerContext;
-use crate::health::store_ownership;
 
 /// Retry interval for taking over.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -27,6 +27,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const BUCKET_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new leader waits for its takeover of a bucket before it serves without it.
 const BUCKET_TAKEOVER_WAIT: Duration = Duration::from_secs(2);
+/// Interval between comparisons of the peers' states.
+const CONSISTENCY_CHECK_INTERVAL: Duration =
+    if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(300) };
 
 /// Follows Raft's leader changes until the coordinator stops, leading or forwarding requests
 /// accordingly.
@@ -103,7 +106,7 @@ async fn lead(
     };
 
     let replicated = ctx.replicated.in_term(term);
-    let tracking = crate::tracking::open(&replicated, &ctx.store);
+    let tracking = runyard_mlflow::tracking::open(&replicated, &ctx.store);
     let ctx = ServerContext { replicated, tracking, ..ctx };
     let tracker = TaskTracker::new();
     let local_routes = start_leader_tasks(&ctx, base, &tracker, term_stop).await;
@@ -117,6 +120,7 @@ async fn lead(
         tracker.track_future(consistency_check::run(
             ctx.cluster_context(),
             transport.clone(),
+            CONSISTENCY_CHECK_INTERVAL,
             term_stop.clone(),
         )),
     ));

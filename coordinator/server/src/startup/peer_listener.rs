@@ -3,6 +3,17 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use runyard_cluster::announce::announce;
+use runyard_cluster::certificate_renewal::{
+    self, CertRenewalError, CertificateSubject, ListenerCertificate,
+};
+use runyard_cluster::handshake::LocalPeer;
+use runyard_cluster::leader_eligibility::LeaderEligibility;
+use runyard_cluster::local_health::store_ownership;
+use runyard_cluster::raft_transport::PeerTransport;
+use runyard_cluster::router::{LeaderInfo, LeaderRouter, hand_over_leadership};
+use runyard_cluster::service::PeerService;
+use runyard_cluster::{blob_follower, blob_migration, client_drain};
 use runyard_consensus::OsDisk;
 use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_pki::authority::CaSet;
@@ -16,18 +27,7 @@ use tokio_util::task::TaskTracker;
 
 use super::base_context::BaseContext;
 use super::{ServerError, leadership, routes};
-use crate::cluster::announce::announce;
-use crate::cluster::certificate_renewal::{
-    self, CertRenewalError, CertificateSubject, ListenerCertificate,
-};
-use crate::cluster::handshake::LocalPeer;
-use crate::cluster::leader_eligibility::LeaderEligibility;
-use crate::cluster::raft_transport::PeerTransport;
-use crate::cluster::router::{LeaderInfo, LeaderRouter, hand_over_leadership};
-use crate::cluster::service::PeerService;
-use crate::cluster::{blob_follower, blob_migration, client_drain};
 use crate::config::ServerConfig;
-use crate::health::store_ownership;
 
 /// Maximum number of concurrent forwarded requests on one peer connection.
 const FORWARDED_REQUESTS_MAX: u32 = 1 << 16;
@@ -140,7 +140,7 @@ impl PeerListener {
             let flushed = task::blocking(move || store.flush_stage_cache());
             let _ = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;
             if let Some(tracking) = tracking.load_full() {
-                crate::tracking::prepare_hand_over(&tracking).await;
+                runyard_mlflow::tracking::prepare_hand_over(&tracking).await;
             }
             hand_over_leadership(&replicated, &mut leader_changes).await;
             handed_over.cancel();

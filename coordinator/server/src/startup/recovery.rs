@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::store::BlobLocation;
+use runyard_cluster::router::LeaderInfo;
 use runyard_consensus::{PeerId, RaftStatus};
 use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_datadir::restored::is_rehearsal;
@@ -11,6 +12,7 @@ use runyard_history::read_model::store::ReadModel;
 use runyard_pki::authority::CaSet;
 use runyard_pki::keyring::EncryptionKeyStore;
 use runyard_replication::{ConsensusHandle, PublishedState, unsupported_version_message};
+use runyard_requests::metrics::counters::EventCounters;
 use runyard_transport::task::{self, BlockingTask, blocking};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -20,9 +22,7 @@ use super::consensus::{
 };
 use super::peer_listener::PeerListener;
 use super::{ServerError, blob_store};
-use crate::cluster::router::LeaderInfo;
 use crate::config::ServerConfig;
-use crate::metrics::counters::EventCounters;
 
 /// A coordinator that has replayed its WAL and opened its blob store, but serves nothing yet.
 pub(super) struct RecoveredServer {

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
+use runyard_agents::enrol::EnrolService;
+use runyard_agents::service::AgentService;
 use runyard_blobs::BlobService;
+use runyard_cluster::follower_reads::FollowerReads;
+use runyard_cluster::join::PeerJoinService;
 use runyard_proto::agent::agent_server::AgentServer;
 use runyard_proto::agent::enrol_server::EnrolServer;
 use runyard_proto::peer::group_server::GroupServer;
@@ -23,8 +27,6 @@ use runyard_transport::flow_control;
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
 
 use super::base_context::BaseContext;
-use crate::agents::enrol::EnrolService;
-use crate::agents::service::AgentService;
 use crate::api::datasets::DatasetsService;
 use crate::api::experiments::ExperimentsService;
 use crate::api::fleet::FleetService;
@@ -36,8 +38,6 @@ use crate::api::runs::RunsService;
 use crate::api::storage::StorageService;
 use crate::api::sweeps::SweepsService;
 use crate::api::workers::WorkersService;
-use crate::cluster::follower_reads::FollowerReads;
-use crate::cluster::join::PeerJoinService;
 use crate::context::ServerContext;
 use crate::mlflow;
 use crate::web::{self, metrics_only_router};

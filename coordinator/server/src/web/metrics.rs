@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use axum::extract::{Query, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
+use runyard_cluster::expiry;
 use runyard_consensus::RaftRole;
 use runyard_state::State as ClusterState;
 use runyard_state::entity::{Liveness, Node, NodeDevice, RunState};
@@ -19,7 +20,6 @@ use runyard_support::wall_ms;
 use runyard_telemetry::{GpuMetrics, PrometheusEncoder};
 use runyard_types::{TimestampMs, WorkerKey};
 
-use crate::cluster::expiry;
 use crate::context::ServerContext;
 
 /// A node's device samples are stale once it has been silent for this many milliseconds.

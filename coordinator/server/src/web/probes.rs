@@ -3,9 +3,9 @@
 
 use axum::extract::State;
 use axum::http::StatusCode;
+use runyard_cluster::local_health::readiness::readiness;
 
 use crate::context::ServerContext;
-use crate::health::readiness::readiness;
 
 /// The liveness probe: succeeds whenever the process responds.
 pub(super) async fn alive() -> &'static str {

@@ -22,3 +22,5 @@ mod sweeps;
 mod unknown_agents;
 mod unreachable_blobs;
 mod unreadable_store;
+
+runyard_testkit::kill_descendants_on_exit!();

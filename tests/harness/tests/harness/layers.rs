@@ -43,10 +43,30 @@ const ALLOWED: &[(&str, &str)] = &[
          transport tuning types",
     ),
     (
-        "runyard-server",
-        "backup blobs capture checks ci consensus datadir encryption evaluation forge git history \
-         leader mlflow oidc pipeline pki proto replication requests scheduler state support tables telemetry \
+        "runyard-stage-cache",
+        "blobs leader mlflow pipeline replication state support tracking transport types",
+    ),
+    (
+        "runyard-agents",
+        "blobs capture leader mlflow pipeline pki proto replication requests scheduler \
+         stage-cache state support tracking transport types",
+    ),
+    (
+        "runyard-controllers",
+        "agents backup blobs capture checks ci encryption evaluation history leader mlflow \
+         pipeline pki proto replication requests scheduler stage-cache state support tables \
          text tracking transport types web",
+    ),
+    (
+        "runyard-cluster",
+        "agents backup blobs consensus datadir encryption history leader mlflow pki proto \
+         replication requests state support tracking transport types",
+    ),
+    (
+        "runyard-server",
+        "agents backup blobs capture ci cluster consensus controllers datadir encryption \
+         evaluation forge git history leader mlflow oidc pipeline pki proto replication \
+         requests scheduler state support telemetry text tracking transport types web",
     ),
     ("runyard-git", "text transport"),
     ("runyard-forge", ""),
@@ -190,7 +210,7 @@ fn cargo(arguments: &[&str]) -> String {
 }
 
 /// Returns the workspace's crates from `cargo metadata`.
-fn packages() -> Vec<serde_json::Value> {
+pub(crate) fn packages() -> Vec<serde_json::Value> {
     let metadata = cargo(&["metadata", "--format-version", "1", "--no-deps"]);
     let metadata: serde_json::Value = serde_json::from_str(&metadata).expect("JSON");
     metadata["packages"].as_array().expect("packages").clone()
@@ -225,6 +245,7 @@ fn crate_dependencies_follow_the_allowed_layering() {
         "runyard-linearizability",
         "runyard-soak",
         "runyard-test-forge",
+        "runyard-test-peer",
         "runyard-test-state",
         "runyard-testkit",
     ];

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::{join_all, ready};
 use futures::stream::once;
 use futures::{Stream, StreamExt as _};
+use runyard_cluster::raft_transport::PeerTransport;
 use runyard_proto::v1::{AuditEntry, AuditRequest};
 use runyard_requests::audit::shared_copies::AuditLocation;
 use runyard_requests::audit::stream::{
@@ -18,7 +19,6 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::cluster::raft_transport::PeerTransport;
 use crate::context::ServerContext;
 
 /// Timeout for another coordinator's initial response. Streaming its files has no timeout, because

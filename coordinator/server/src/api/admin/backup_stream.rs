@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_backup::{retain_saved_backup, write};
+use runyard_cluster::collection_hold::CollectionHold;
 use runyard_proto::v1::BackupChunk;
 use runyard_replication::StateView;
 use runyard_support::{error_chain, wall_ms};
@@ -15,7 +16,6 @@ use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
-use crate::cluster::collection_hold::CollectionHold;
 use crate::context::ServerContext;
 
 /// Maximum number of buffered chunks. A slow client applies backpressure to the writer.

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use runyard_cluster::collection_hold::CollectionHold;
+use runyard_cluster::follower_reads::STALE_READ_HEADER;
 use runyard_proto::v1::{
     BackupChunk, BackupFile, BackupRequest, BackupSchedule, ListBackupsResponse,
     ScheduleBackupsRequest,
@@ -18,8 +20,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
 
 use super::backup_stream;
-use crate::cluster::collection_hold::CollectionHold;
-use crate::cluster::follower_reads::STALE_READ_HEADER;
 use crate::context::ServerContext;
 
 /// Returns the backup schedule and the outcome of the last scheduled backup.

@@ -8,6 +8,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use runyard_cluster::admin;
+use runyard_cluster::certificates::{PeerCertificates, certificates};
 use runyard_pki::authority::CaSet;
 use runyard_proto::agent::{RenewNow, ToAgent, to_agent};
 use runyard_proto::v1::{
@@ -24,8 +26,6 @@ use runyard_types::TimestampMs;
 use tonic::{Request, Status};
 
 use crate::api::nodes::{node_name, node_not_found_error, view};
-use crate::cluster::admin;
-use crate::cluster::certificates::{PeerCertificates, certificates};
 use crate::context::ServerContext;
 
 /// Timeout for all coordinators to present certificates from the new CA.

@@ -1,6 +1,8 @@
 //! Cluster status, removing a coordinator, transferring leadership and finalizing an upgrade.
 
 use runyard_blobs::store::WriteBan;
+use runyard_cluster::local_health::disks;
+use runyard_cluster::{admin, expiry, versions};
 use runyard_proto::v1::{
     FinalizeRequest, RemovePeerRequest, StatusRequest, StatusResponse, TransferLeaderRequest,
 };
@@ -10,9 +12,7 @@ use tonic::{Request, Status};
 
 use super::{backups, invitations};
 use crate::api::users;
-use crate::cluster::{admin, expiry, versions};
 use crate::context::ServerContext;
-use crate::health::disks;
 
 /// Returns the status of the cluster as this coordinator sees it.
 pub(crate) async fn cluster_status(
@@ -109,7 +109,7 @@ pub(crate) async fn transfer_leader(
 ) -> Result<StatusResponse, Status> {
     authentication::request_principal(&ctx.replicated, &request)?;
     let TransferLeaderRequest { from, to } = request.get_ref();
-    crate::tracking::prepare_hand_over(&ctx.tracking).await;
+    runyard_mlflow::tracking::prepare_hand_over(&ctx.tracking).await;
     admin::transfer_leadership(&ctx.cluster_context(), from, to)?;
     cluster_status(ctx, request.map(|_| StatusRequest {})).await
 }

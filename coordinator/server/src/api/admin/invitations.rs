@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use runyard_cluster::admin::parse_peer_id;
+use runyard_cluster::membership::set_allow_two_voters;
 use runyard_proto::v1::{
     AddPeerRequest, AddPeerResponse, AwaitedPeer, CreateTokenRequest, ReplacePeerRequest,
     RevokeTokenRequest,
@@ -16,8 +18,6 @@ use runyard_types::TimestampMs;
 use tonic::Status;
 
 use crate::api::users;
-use crate::cluster::admin::parse_peer_id;
-use crate::cluster::membership::set_allow_two_voters;
 use crate::context::ServerContext;
 
 /// The token name that is used if no host was specified.

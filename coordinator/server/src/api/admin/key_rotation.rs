@@ -4,6 +4,7 @@
 //! as it catches up. Data encrypted with the previous key is then re-encrypted, either here or by
 //! the next leader.
 
+use runyard_controllers::reencrypt::reencrypt_next_batch;
 use runyard_encryption::reencrypt_ca_bundle;
 use runyard_proto::v1::RotateSealingKeyResponse;
 use runyard_requests::auth::authentication::Principal;
@@ -14,7 +15,6 @@ use runyard_state::{Command, SetEncryptionKey};
 use tonic::Status;
 
 use crate::context::ServerContext;
-use crate::controllers::reencrypt::reencrypt_next_batch;
 
 pub(crate) async fn rotate(
     ctx: &ServerContext,
@@ -59,6 +59,7 @@ pub(crate) async fn rotate(
 #[cfg(test)]
 mod tests {
     use futures::StreamExt as _;
+    use runyard_controllers::reencrypt::{BATCH_SIZE, pass};
     use runyard_encryption::{EncryptionKey, decrypt_secret};
     use runyard_leader::requeue::Requeue;
     use runyard_proto::v1::fleet_server::Fleet as _;
@@ -68,7 +69,6 @@ mod tests {
 
     use super::*;
     use crate::api::fleet::FleetService;
-    use crate::controllers::reencrypt::{BATCH_SIZE, pass};
     use crate::testing::TestServer;
 
     async fn stage() -> (TestServer, FleetService) {

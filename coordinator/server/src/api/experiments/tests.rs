@@ -100,7 +100,7 @@ async fn server(stop: &CancellationToken) -> TestServer {
     let (name, mut parts) = (first.name.clone(), vec![ArchiveRecord::Run(Arc::clone(first))]);
     parts.extend(env.state.tasks_of(first).map(|task| ArchiveRecord::Task(Arc::clone(task))));
     let server = TestServer::start_with_state(env.state, dir).await;
-    server.archive(&[name], parts, 7).await;
+    server.peer.archive(&[name], parts, 7).await;
     let (history, source) = (server.ctx.history_context(), server.ctx.identity.id_and_generation());
     let follow = read_model_updater::keep_updated(history, source, stop.clone());
     drop(runyard_transport::task::spawn("read-model", follow));

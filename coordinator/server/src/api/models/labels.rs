@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use runyard_controllers::capture::{LabelTable, commit};
+use runyard_controllers::capture_writer::CaptureKey;
 use runyard_proto::v1::{AddLabelsRequest, AddLabelsResponse, RowLabel};
 use runyard_proto::{LABEL_BYTES_MAX, LABELS_BYTES_MAX, LABELS_MAX, label_bytes};
 use runyard_requests::admission::storage_quota::check_storage_quota;
@@ -16,9 +18,7 @@ use runyard_types::{DeploymentName, OnAlarm};
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
-use crate::capture_writer::CaptureKey;
 use crate::context::ServerContext;
-use crate::controllers::capture::{LabelTable, commit};
 
 /// How long a client may pause, while other calls may be waiting for it.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -175,11 +175,12 @@ fn over_limit(amount: &str, limit: u64) -> Status {
 mod tests {
     use runyard_requests::auth::authentication::request_principal;
     use runyard_state::entity::Grants;
+    use runyard_test_state::deployments::serving_fixture;
     use runyard_types::CaptureSettings;
     use tonic::Code;
 
     use super::*;
-    use crate::testing::{TestServer, serving_fixture};
+    use crate::testing::TestServer;
 
     fn message(count: usize, id_bytes: usize) -> Result<AddLabelsRequest, Status> {
         let label = RowLabel { id: "x".repeat(id_bytes), ..Default::default() };

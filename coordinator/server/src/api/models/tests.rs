@@ -1,15 +1,16 @@
 //! Tests scaling and restarting, and what users see of a deployment.
 
+use runyard_agents::ingest::ingest;
 use runyard_proto::agent::{ReplicaHealth, Report, RevisionReport};
 use runyard_proto::v1::WatchSignal;
 use runyard_state::entity::{MissingEvidence, RevisionState};
 use runyard_test_state::StateFixture;
+use runyard_test_state::deployments::{change_deployment, gateway_report, serving_fixture};
 use runyard_types::NodeName;
 use tonic::Code;
 
 use super::*;
-use crate::agents::ingest::ingest;
-use crate::testing::{TestServer, change_deployment, gateway_report, serving_fixture};
+use crate::testing::TestServer;
 
 async fn start(env: StateFixture) -> (TestServer, ModelsService) {
     let dir = tempfile::tempdir().expect("a folder");
@@ -33,7 +34,7 @@ async fn report(server: &TestServer, node: &str, report: RevisionReport) -> u64 
     let session = server.ctx.soft_state.open_session(&node, sender, Default::default());
 
     let report = Report { revisions: vec![report], ..Default::default() };
-    ingest(&server.ctx.report_context(), &node, report).await;
+    ingest(&server.ctx.session_context().report_context(), &node, report).await;
     session
 }
 

@@ -212,6 +212,6 @@ mod tests {
         let watch = events(stage.ctx.clone(), stage.pass().token_id, request, send);
         let mut watch = std::pin::pin!(watch);
         assert!(futures::poll!(&mut watch).is_pending());
-        stage.wait_for_old_state_dropped().await;
+        stage.peer.wait_for_old_state_dropped().await;
     }
 }

@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use runyard_agents::logs::agent_log::follow_agent_log;
+use runyard_agents::logs::reader::{LogReadPlan, follow_worker_log};
 use runyard_blobs::manifest_chain::newest_first;
 use runyard_leader::sweep::{TrialStatus, TrialSummary};
 use runyard_proto::v1::{LogRecord, LogsRequest};
@@ -17,8 +19,6 @@ use runyard_types::{AttemptKey, NodeName, ProjectName, WorkerKey};
 use tokio::sync::{mpsc, watch};
 use tonic::{Code, Status};
 
-use crate::agents::logs::agent_log::follow_agent_log;
-use crate::agents::logs::reader::{LogReadPlan, follow_worker_log};
 use crate::context::ServerContext;
 
 /// Maximum number of logs that one request reads concurrently.

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_controllers::sweep::check_earlier_sweeps;
 use runyard_leader::deploy::warnings::deploy_stage_warnings;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster_snapshot;
@@ -33,7 +34,6 @@ use super::plan::predict::predict;
 use super::{data_trigger, shell, test_files};
 use crate::api::secrets;
 use crate::context::ServerContext;
-use crate::controllers::sweep::check_earlier_sweeps;
 
 /// Maximum absolute value of a submission's priority.
 const PRIORITY_MAX: u32 = 1_000;

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use runyard_controllers::storage_roots::{self, RootKeeper, RootsError, StorageRoot};
 use runyard_proto::v1::{StorageCheckReport, StorageProblem};
 use runyard_state::{BlobLifetime, BlobOwner, StorageKind};
 use runyard_support::error_chain;
@@ -14,7 +15,6 @@ use tonic::Status;
 use super::job::{StorageJob, UNKNOWN_SIZE};
 use super::walk::roots_containing;
 use crate::context::ServerContext;
-use crate::storage_roots::{self, RootKeeper, RootsError, StorageRoot};
 
 /// Limits on the problems in a report, and on the names for each. All are counted.
 const PROBLEMS_MAX: usize = 200;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use runyard_controllers::collect::{CollectOptions, collect_now};
+use runyard_controllers::context::ControllerContext;
 use runyard_proto::v1::{CollectStorageRequest, CollectionReport, ProjectCollection};
 use runyard_types::ProjectName;
 use tonic::Status;
 
 use super::job::{StorageJob, UNKNOWN_SIZE};
-use crate::controllers::collect::{CollectOptions, collect_now};
-use crate::controllers::context::ControllerContext;
 
 /// Collects one project after another. A project that fails does not stop the others.
 pub(super) async fn collect(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_blobs::BlobStore;
+use runyard_controllers::storage_roots::{RootKeeper, StorageRoot};
 use runyard_history::archive::scan::{ArchiveScanner, ArchivedWork};
 use runyard_pipeline::PreparationStep;
 use runyard_proto::v1::{DerivedItem, LineageNode};
@@ -15,7 +16,6 @@ use tonic::Status;
 use super::explain::ranked_keeper;
 use super::walk::roots_error_to_status;
 use crate::api::provenance::trace_dependants;
-use crate::storage_roots::{RootKeeper, StorageRoot};
 
 /// Maximum number of entries in each list of a report. All are counted.
 pub(super) const LISTED_MAX: usize = 1_000;

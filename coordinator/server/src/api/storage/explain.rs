@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 
 use runyard_blobs::BlobStore;
+use runyard_controllers::storage_roots::{RootKeeper, RootSources, StorageRoot};
 use runyard_pipeline::{DatasetAt, DatasetRef};
 use runyard_proto::v1::{StorageExplanation, StorageKeeper, StoredItem};
 use runyard_requests::names::{self, ResolvedTarget};
@@ -18,7 +19,6 @@ use tonic::Status;
 use super::job::{StorageJob, UNKNOWN_SIZE};
 use super::walk::{roots_containing, roots_error_to_status};
 use crate::context::ServerContext;
-use crate::storage_roots::{RootKeeper, RootSources, StorageRoot};
 
 /// Maximum number of keepers listed for one item. All are counted.
 const KEEPERS_MAX: usize = 10;

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use futures::future::join_all;
 use runyard_blobs::BlobStore;
 use runyard_blobs::store::ChunkWalk;
+use runyard_controllers::collect::DEFAULT_GRACE;
+use runyard_controllers::storage_roots::{RootSources, StorageRoot};
 use runyard_pipeline::{DatasetAt, DatasetRef, ModelAt, ModelRef};
 use runyard_proto::v1::{RemainingData, RemovalReport};
 use runyard_state::entity::Ancestor;
@@ -22,8 +24,6 @@ use super::job::{StorageJob, UNKNOWN_SIZE};
 use super::walk::{RootKey, roots_containing, roots_error_to_status, visit_chunks};
 use crate::api::nodes::cache::erase_copies;
 use crate::context::ServerContext;
-use crate::controllers::collect::DEFAULT_GRACE;
-use crate::storage_roots::{RootSources, StorageRoot};
 
 /// The versions that a request is about.
 #[derive(Debug, Default)]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::store::{ChunkSet, ChunkWalk};
+use runyard_controllers::storage_roots::RootSources;
 use runyard_proto::v1::{StorageUsage, StorageUsageReport};
 use runyard_state::{State, StorageKind};
 use runyard_types::ProjectName;
@@ -11,7 +12,6 @@ use tonic::Status;
 
 use super::job::StorageJob;
 use super::walk::{RootKey, roots_error_to_status, visit_chunks};
-use crate::storage_roots::RootSources;
 
 /// Counts each stored chunk once, for the first kind that has it.
 pub(super) fn measure(

@@ -5,13 +5,13 @@ use std::collections::{BTreeSet, HashMap};
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::store::{ChunkWalk, RootShape};
+use runyard_controllers::storage_roots::RootsError;
 use runyard_state::BlobShape;
 use runyard_support::error_chain;
 use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
 use super::job::StorageJob;
-use crate::storage_roots::RootsError;
 
 /// Identifies a root: a digest may be both a blob and, say, the root of a tree.
 pub(super) type RootKey = (Digest, BlobShape);

@@ -6,6 +6,7 @@ use std::future::pending;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use runyard_agents::exec_tunnel::AgentStream;
 use runyard_proto::agent::EnterOutput;
 use runyard_proto::v1::{OpenRequest, WorkerInput, WorkerOutput, worker_input, worker_output};
 use runyard_requests::audit::AuditRecord;
@@ -17,7 +18,6 @@ use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
 use super::target::{self, WorkerLocation};
-use crate::agents::exec_tunnel::AgentStream;
 use crate::context::ServerContext;
 
 const CLIENT_DISCONNECTED: &str = "the client disconnected";

@@ -1,13 +1,13 @@
 //! Tests which uses of the registry keep a cached result from being restored.
 
 use runyard_leader::cache_trust::RunTrust;
+use runyard_stage_cache::{RegistryCheck, RegistryVerdict, StageCacheEntry};
 use runyard_state::entity::{Ancestor, DraftChange, ModelNotes, TaskResult};
 use runyard_state::{REGISTRY_READS_MAX, RecordRegistryUse, RegistryAction};
 use runyard_test_state::task;
 
 use super::TestClient::{Admin, Stage};
 use super::*;
-use crate::stage_cache::{RegistryCheck, RegistryVerdict, StageCacheEntry};
 
 /// Returns the cache entry that the task of `worker` would leave now.
 fn entry(world: &MlflowFixture, worker: &str) -> StageCacheEntry {

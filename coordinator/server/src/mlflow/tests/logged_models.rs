@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use runyard_agents::ingest::ingest_workers;
 use runyard_proto::agent::{Phase, Result as WorkerResult, WorkerReport};
 use runyard_state::entity::{Task, TaskState};
 use runyard_test_state::task;
 
 use super::TestClient::{Admin, Stage};
 use super::*;
-use crate::agents::ingest::ingest_workers;
 
 const WORKER: &str = "kept-1/train.1:0";
 
@@ -49,7 +49,9 @@ async fn finish(world: &MlflowFixture) -> Arc<Task> {
     let (ctx, node) = (&world.server.ctx, "n1".parse().expect("a name"));
     // A busy machine can make the first try time out.
     loop {
-        ingest_workers(&ctx.report_context(), &node, vec![report.clone()]).await.expect("ingested");
+        ingest_workers(&ctx.session_context().report_context(), &node, vec![report.clone()])
+            .await
+            .expect("ingested");
         let ended = ctx.replicated.local_view().state.tasks.get(&task("kept-1/train")).cloned();
         if let Some(ended) = ended.filter(|task| task.state.is_final()) {
             return ended;

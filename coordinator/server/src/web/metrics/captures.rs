@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use runyard_capture::record::SkipReason;
+use runyard_controllers::capture::LEADER_SKIP_REASONS;
 use runyard_state::State;
 use runyard_state::entity::{Capture, CapturedRows};
 use runyard_telemetry::PrometheusEncoder;
-
-use crate::controllers::capture::LEADER_SKIP_REASONS;
 
 /// A dataset for which gateways record.
 struct RecordingCapture<'a> {

@@ -1,12 +1,12 @@
 //! The metrics of deployments, by project, deployment and revision.
 
 use runyard_leader::soft_state::RevisionKey;
+use runyard_requests::metrics::traffic::counts::TrafficCounts;
 use runyard_state::State;
 use runyard_state::entity::{Deployment, Revision};
 use runyard_telemetry::PrometheusEncoder;
 
 use crate::context::ServerContext;
-use crate::metrics::traffic::counts::TrafficCounts;
 use crate::replica_readiness;
 
 /// The values of the labels that name a revision.

@@ -69,7 +69,7 @@ async fn runs_are_compared_with_the_first_also_if_it_is_archived_or_their_code_i
     let (name, mut records) = (first.name.clone(), vec![ArchiveRecord::Run(Arc::clone(first))]);
     records.extend(env.state.tasks_of(first).map(|task| ArchiveRecord::Task(Arc::clone(task))));
     let server = TestServer::start_with_state(env.state, dir).await;
-    server.archive(&[name], records, 7).await;
+    server.peer.archive(&[name], records, 7).await;
     let stop = CancellationToken::new();
     let _stop_on_drop = stop.drop_guard_ref();
     let (history, source) = (server.ctx.history_context(), server.ctx.identity.id_and_generation());

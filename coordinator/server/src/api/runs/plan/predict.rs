@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use runyard_controllers::resolve::dry_run;
+use runyard_controllers::sweep::ProjectSweepStore;
 use runyard_leader::sweep::{advance_sweep, summarize_sweep};
 use runyard_pipeline::ApproverRole;
 use runyard_proto::v1::SubmitRequest;
@@ -20,8 +22,6 @@ use tonic::Status;
 
 use crate::api::runs::submit::ValidatedSubmission;
 use crate::context::ServerContext;
-use crate::controllers::resolve::dry_run;
-use crate::controllers::sweep::ProjectSweepStore;
 
 /// The predicted cache results of a submission.
 #[derive(Debug, Default)]

@@ -7,10 +7,10 @@ use runyard_state::{
     Command, Preempt, ReportWorkers, Resolution, ResolveTasks, RevisionStep, STATE_VERSION,
     SetQuota, WorkerStep,
 };
+use runyard_test_state::deployments::change_deployment;
 use runyard_test_state::{StateFixture, task};
 
 use super::*;
-use crate::testing::change_deployment;
 
 fn ask(env: &StateFixture, target: &str) -> WhyResponse {
     let request = WhyRequest { project: String::new(), target: target.into() };

@@ -1,5 +1,6 @@
 //! Tests the RPCs that no user token may call: those for joining hosts, agents and peers.
 
+use runyard_cluster::join::PeerJoinService;
 use runyard_proto::agent::JoinRequest;
 use runyard_proto::peer::EnterRequest;
 use runyard_proto::peer::group_server::GroupServer;
@@ -11,7 +12,6 @@ use runyard_transport::token::JoinToken;
 use runyard_types::{Digest, NodeName};
 
 use super::*;
-use crate::cluster::join::PeerJoinService;
 
 impl AccessFixture {
     /// Creates a join token, as an admin would.

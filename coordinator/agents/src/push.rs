@@ -1,0 +1,57 @@
+//! Pushes each node's desired set, which lists what the node should be running, to its agent.
+
+use std::time::Duration;
+
+use runyard_leader::old_agents::{hide_serving_features, refuse_unstarted_workers};
+use runyard_leader::push::PushState;
+use runyard_leader::soft_state::SessionSender;
+use runyard_proto::agent::{ToAgent, to_agent};
+use runyard_types::NodeName;
+
+use crate::context::SessionContext;
+
+/// Sends the node its full desired set whenever it changes. Changes made while the connection is
+/// busy are coalesced.
+pub(crate) async fn push_desired(ctx: SessionContext, node: NodeName, sender: SessionSender) {
+    let mut changes = ctx.replicated.watch();
+    let mut push_state = PushState::default();
+    let session =
+        ctx.soft_state.session(&node).filter(|session| session.sender.same_channel(&sender));
+    let capabilities = session.map(|session| session.capabilities).unwrap_or_default();
+
+    loop {
+        let Ok(permit) = sender.reserve().await else { return };
+        changes.mark_unchanged();
+        let now_ms = ctx.soft_state.leadership_age_ms();
+        if let Some(mut desired_set) = push_state.next_update(
+            &ctx.soft_state,
+            &ctx.replicated.local_view(),
+            ctx.identity.generation,
+            &node,
+            now_ms,
+        ) {
+            // These two change the set only for an agent that is too old for parts of it.
+            refuse_unstarted_workers(&mut desired_set, capabilities);
+            hide_serving_features(&mut desired_set, capabilities);
+            permit
+                .send(Box::new(ToAgent { message: Some(to_agent::Message::Desired(desired_set)) }));
+        }
+
+        let delay = push_state
+            .recheck_at_ms
+            .map(|until_ms| Duration::from_millis(until_ms.saturating_sub(now_ms)));
+        tokio::select! {
+            // Cancel-safe: no branch consumes data.
+            changed = changes.changed() => if changed.is_err() { return },
+            () = sleep_or_wait_forever(delay) => {}
+            () = sender.closed() => return,
+        }
+    }
+}
+
+async fn sleep_or_wait_forever(delay: Option<Duration>) {
+    match delay {
+        Some(delay) => tokio::time::sleep(delay).await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,204 @@
+//! The gate controller: reads result rows from the store, evaluates them in a child process, and
+//! proposes the verdict.
+
+mod baseline;
+pub mod child_process;
+mod decision;
+mod earlier_runs;
+mod examples_job;
+mod fairness;
+mod job;
+pub(crate) mod live;
+mod prepare;
+mod released_run;
+pub(crate) mod row_count_job;
+mod rows;
+mod settings;
+mod siblings;
+mod test_comparison;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use runyard_blobs::store::unless_unavailable;
+use runyard_leader::release::RunInState;
+use runyard_leader::requeue::Requeue;
+use runyard_leader::resolve::model_root;
+use runyard_pipeline::{Gate, StageKind};
+use runyard_replication::{ProposalError, StateView};
+use runyard_requests::grpc_status::{self, proposal_status, store_unavailable};
+use runyard_state::State;
+use runyard_state::entity::{Run, Task};
+use runyard_transport::task::blocking;
+use runyard_types::{Cause, Digest, TaskKey};
+use tokio::sync::watch;
+use tonic::Status;
+
+use self::child_process::evaluate_in_child;
+use self::decision::{decision_command, fail_command};
+use self::earlier_runs::LoadedRun;
+use self::prepare::{GateStep, awaits_baselines, baselines, prepare};
+use self::released_run::{ReleasedRun, releasing_gate};
+use self::rows::child_input;
+use crate::RETRY_INTERVAL;
+use crate::context::ControllerContext;
+
+/// Number of gates evaluated concurrently. More than one, so that a gate that takes minutes does
+/// not block others; but few, because each may use gigabytes of memory.
+const CONCURRENT_GATES_MAX: usize = 2;
+/// Minimum interval between checks for new gates while one is being evaluated.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
+    let ctx = &ctx;
+    let mut changes = ctx.replicated.watch();
+    let mut view = ctx.replicated.local_view();
+    let mut in_progress = BTreeSet::new();
+    let mut steps = FuturesUnordered::new();
+    let mut waiting = undecided_gates(&view.state, &in_progress).into_iter();
+    let mut requeue = Requeue::OnChange;
+
+    loop {
+        while steps.len() < CONCURRENT_GATES_MAX
+            && let Some(key) = waiting.next()
+        {
+            in_progress.insert(key.clone());
+            let view = Arc::clone(&view);
+            steps.push(async move { (advance(ctx, &view, &key).await, key) });
+        }
+
+        tokio::select! {
+            // Cancel-safe: unfinished steps stay in the set, and the other branch consumes nothing.
+            Some((step_requeue, key)) = steps.next() => {
+                in_progress.remove(&key);
+                let step_requeue = step_requeue.unwrap_or_else(|error| {
+                    tracing::warn!(gate = %key, %error, "gate step failed; will retry");
+                    Requeue::After(RETRY_INTERVAL)
+                });
+                if step_requeue != Requeue::OnChange {
+                    requeue = step_requeue;
+                }
+            }
+            // New gates may have appeared, or waiting ones may now be ready.
+            () = wait_for_change(&mut changes), if !steps.is_empty() => {
+                view = ctx.replicated.local_view();
+                waiting = undecided_gates(&view.state, &in_progress).into_iter();
+            }
+            else => return Ok(requeue),
+        }
+    }
+}
+
+/// Returns the undecided gates that are not in `in_progress`.
+fn undecided_gates(state: &State, in_progress: &BTreeSet<TaskKey>) -> Vec<TaskKey> {
+    let tasks = state.active_tasks.iter().filter_map(|key| state.tasks.get(key));
+    let undecided =
+        tasks.filter(|task| state.needs_verdict(task) && gate_of(state, task).is_some());
+    undecided.map(|task| task.key.clone()).filter(|key| !in_progress.contains(key)).collect()
+}
+
+/// Sleeps briefly, then waits for a state change.
+async fn wait_for_change(changes: &mut watch::Receiver<u64>) {
+    tokio::time::sleep(POLL_INTERVAL).await;
+    // Use a timeout, because some gates need rechecking even if nothing changes.
+    let _ = tokio::time::timeout(RETRY_INTERVAL, changes.changed()).await;
+}
+
+/// Advances a gate by one step, unless it has to wait. Returns when to check it again.
+async fn advance(
+    ctx: &ControllerContext,
+    view: &Arc<StateView>,
+    key: &TaskKey,
+) -> Result<Requeue, Status> {
+    let Some(task) = view.state.tasks.get(key) else { return Ok(Requeue::OnChange) };
+    let Some((run, gate)) = gate_of(&view.state, task) else { return Ok(Requeue::OnChange) };
+
+    if awaits_baselines(&view.state, run, gate) {
+        return Ok(Requeue::OnChange);
+    }
+
+    let current = LoadedRun { state: Arc::clone(&view.state), run: Arc::new(run.clone()) };
+    let [champion, anchor] =
+        baselines(gate).map(|model| ReleasedRun::load(ctx, &current, gate, model));
+    let releases = match tokio::try_join!(champion, anchor) {
+        Ok((champion, anchor)) => [champion, anchor],
+        Err(status) => {
+            tracing::debug!(gate = %key, %status, "gate is waiting for the archive");
+            return Ok(Requeue::After(RETRY_INTERVAL));
+        }
+    };
+
+    let promotes = gate.promote.is_some() && run.policy.no_promote.is_none();
+    let permission = if promotes { view.state.check_may_release(run) } else { Ok(()) };
+    // Reading and decoding rows blocks, so keep it off the async runtime's threads.
+    let prepared = if let Err(reason) = permission {
+        Err(reason)
+    } else {
+        let (ctx, current, gate, task) =
+            (ctx.clone(), current.clone(), gate.clone(), Task::clone(task));
+        blocking(move || {
+            unless_unavailable(|| {
+                prepare(&ctx.store, current.in_state(), (&gate, &task), &releases)
+            })
+        })
+        .await
+        .map_err(grpc_status::task_failed("prepare the gate"))?
+        .ok_or_else(store_unavailable)?
+    };
+
+    let command = match prepared {
+        Ok(GateStep::Wait) => return Ok(Requeue::OnChange),
+        // A baseline model must be evaluated first.
+        Ok(GateStep::Reference(command)) => *command,
+        Ok(GateStep::Judge(job, notes)) => {
+            let awaits_store = AtomicBool::new(false);
+            let input = child_input(&ctx.store, &run.project, &job, &awaits_store);
+            match evaluate_in_child(&ctx.identity.executable, input).await {
+                Err(_) if awaits_store.load(Ordering::Relaxed) => return Err(store_unavailable()),
+                // An alias moved during the evaluation. The next pass compares against the new model.
+                Ok(_)
+                    if baseline_releases(&ctx.replicated.local_view().state, run, gate)
+                        != baseline_releases(&view.state, run, gate) =>
+                {
+                    return Ok(Requeue::OnChange);
+                }
+                Ok(result) => {
+                    decision_command(ctx, &view.state, (run, gate), key, result, notes).await?
+                }
+                Err(reason) => fail_command(key, Cause::Error, reason),
+            }
+        }
+        Err(reason) => fail_command(key, Cause::Failure, reason),
+    };
+
+    match ctx.replicated.propose(command).await {
+        Err(ProposalError::Refused(refusal)) => {
+            tracing::debug!(%refusal, "gate step rejected")
+        }
+        proposed => drop(proposed.map_err(proposal_status)?),
+    }
+    Ok(Requeue::OnChange)
+}
+
+fn gate_of<'a>(state: &'a State, task: &Task) -> Option<(&'a Run, &'a Gate)> {
+    let run = state.run(&task.key.project, task.key.run()?)?;
+    match &run.definition_of(task)?.kind {
+        StageKind::Gate(gate) => Some((run, gate)),
+        _ => None,
+    }
+}
+
+/// Returns the weights and the decision record of each release that the gate now compares against.
+fn baseline_releases(
+    state: &State,
+    run: &Run,
+    gate: &Gate,
+) -> [Option<(Digest, Option<Digest>)>; 2] {
+    baselines(gate).map(|model| {
+        let record = releasing_gate(RunInState { state, run }, gate, model).map(|(_, it)| it);
+        Some((model_root(state, &run.project, model?).ok()?, record))
+    })
+}

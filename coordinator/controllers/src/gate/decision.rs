@@ -1,0 +1,104 @@
+//! Stores a gate's decision record, and turns it into the command that applies the verdict.
+
+use runyard_blobs::store::unless_unavailable;
+use runyard_evaluation::gate::{DecisionRecord, GatedMetric};
+use runyard_leader::release::{changed_servers, gate_promotion, gate_sources};
+use runyard_pipeline::{Gate, Inconclusive};
+use runyard_requests::grpc_status::{self, store_unavailable};
+use runyard_state::entity::{GateVerdict, JudgedEvaluation, ReleaseMetric, Run};
+use runyard_state::{Command, DecideGate, FailTask, State};
+use runyard_support::truncate_with_ellipsis;
+use runyard_transport::task::blocking;
+use runyard_types::{Cause, Digest, TaskKey};
+use tonic::Status;
+
+use super::fairness::{ReviewedRecord, review};
+use super::job::GateJobResult;
+use super::prepare::ComparisonNotes;
+use crate::context::ControllerContext;
+
+/// Maximum size of the summary stored in the state. The decision record has the full text.
+const SUMMARY_BYTES_MAX: usize = 4 << 10;
+
+pub(super) fn fail_command(task: &TaskKey, cause: Cause, reason: String) -> Command {
+    Command::FailTask(FailTask { task: task.clone(), cause, reason })
+}
+
+pub(super) async fn decision_command(
+    ctx: &ControllerContext,
+    state: &State,
+    (run, gate): (&Run, &Gate),
+    key: &TaskKey,
+    result: GateJobResult,
+    notes: ComparisonNotes,
+) -> Result<Command, Status> {
+    let warnings = notes.remarks.iter().map(|remark| format!("\nwarning: {}", remark.text));
+    let summary = result.summary + &String::from_iter(warnings);
+    let ReviewedRecord { record: reviewed, changed_test } =
+        review(ctx, state, (run, gate), key, &result.record, notes).await?;
+    let (store, bytes) = (ctx.store.clone(), reviewed.to_bytes());
+    let project = key.project.clone();
+    let record = blocking(move || store.put_blob(&project, bytes))
+        .await
+        .map_err(grpc_status::task_failed("store the decision record"))?
+        .map_err(grpc_status::shared_store_status)?;
+
+    let promote = match gate_promotion(state, run, gate) {
+        Ok(None) => None,
+        Ok(Some(mut promote)) => {
+            // The rolled-back revisions of this model whose server the run changes.
+            let changed =
+                unless_unavailable(|| changed_servers(&*ctx.store, state, run, promote.root));
+            promote.changed_servers = changed.ok_or_else(store_unavailable)?;
+            Some(promote)
+        }
+        Err(reason) => return Ok(fail_command(key, Cause::Failure, reason)),
+    };
+
+    let read_sources = || gate_sources(&*ctx.store, state, run, run.stage_of(key)?);
+    let sources = ctx
+        .store
+        .without_waiting(|| unless_unavailable(read_sources))
+        .ok_or_else(store_unavailable)?;
+
+    let mut decision = DecideGate {
+        task: key.clone(),
+        verdict: result.verdict,
+        record,
+        summary: truncate_with_ellipsis(&summary, SUMMARY_BYTES_MAX),
+        inconclusive: gate.inconclusive,
+        promote,
+        champion: state.champion_of(key),
+        changed_test,
+        sources,
+        evaluation: judged_evaluation(&reviewed),
+        champion_evaluation: state.champion_evaluation_of(key),
+        champion_drop: reviewed
+            .approval_reason()
+            .map(|reason| truncate_with_ellipsis(&reason, SUMMARY_BYTES_MAX)),
+    };
+    if !state.version_records_evaluations() {
+        decision.evaluation = None;
+        // Before state version 6, only an inconclusive verdict can make the gate wait.
+        if let Some(reason) = decision.champion_drop.take() {
+            (decision.verdict, decision.inconclusive) =
+                (GateVerdict::Inconclusive, Inconclusive::Ask);
+            decision.summary = format!("{reason}\n{}", decision.summary);
+        }
+    }
+    Ok(Command::DecideGate(Box::new(decision)))
+}
+
+fn judged_evaluation(record: &DecisionRecord) -> Option<JudgedEvaluation> {
+    let key = Digest::parse(&record.candidate.evaluation_key).ok()?;
+    let convert = |GatedMetric { check, metric, value, is_share }| ReleaseMetric {
+        check,
+        metric,
+        value,
+        is_share,
+    };
+    Some(JudgedEvaluation {
+        key,
+        metrics: record.gated_metrics().into_iter().map(convert).collect(),
+    })
+}

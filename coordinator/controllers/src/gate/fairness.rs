@@ -1,0 +1,200 @@
+//! Completes a decision record with what a reader needs in order to trust its verdict: what differs
+//! from the champion, how the test has changed, and whether the two models are comparable.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_blobs::BlobStore;
+use runyard_evaluation::gate::{
+    DecisionRecord, Differences, Remark, TestDifferences, TrainingDifferences,
+};
+use runyard_leader::release::{
+    SourcePart, changed_files, changed_model_sources, model_stage, pull_request_params,
+};
+use runyard_leader::resolve::model_version;
+use runyard_leader::untrusted_labels;
+use runyard_pipeline::Gate;
+use runyard_state::State;
+use runyard_state::entity::Run;
+use runyard_types::TaskKey;
+use tonic::Status;
+
+use super::earlier_runs::{LoadedRun, runs_with_earlier_tests};
+use super::prepare::ComparisonNotes;
+use super::released_run::releasing_gate;
+use super::rows::read_store;
+use super::test_comparison::compare_test;
+use crate::context::ControllerContext;
+use crate::leaks;
+
+/// A decision record that is ready to be stored.
+pub(super) struct ReviewedRecord {
+    pub(super) record: DecisionRecord,
+    /// How a pull request changes the test, if an operator must accept that.
+    pub(super) changed_test: Option<String>,
+}
+
+/// Adds the differences and the remarks to the record that the child process wrote.
+pub(super) async fn review(
+    ctx: &ControllerContext,
+    state: &State,
+    (run, gate): (&Run, &Gate),
+    key: &TaskKey,
+    record_json: &str,
+    notes: ComparisonNotes,
+) -> Result<ReviewedRecord, Status> {
+    let mut record = DecisionRecord::from_bytes(record_json.as_bytes())
+        .map_err(|error| Status::internal(format!("failed to review gate {key}: {error}")))?;
+    let Some(stage) = run.stage_of(key) else {
+        return Err(Status::internal(format!("gate {key} has no stage")));
+    };
+    let current = LoadedRun { state: Arc::new(state.clone()), run: Arc::new(run.clone()) };
+    let against = gate.against.as_ref();
+    let champion =
+        against.and_then(|against| model_version(state, &run.project, &against.model).ok());
+
+    let releasing_gate = releasing_gate(current.in_state(), gate, against.map(|it| &it.model));
+    let released_in = releasing_gate.and_then(|(gate, _)| gate.run());
+    let earlier_runs = runs_with_earlier_tests(state, run, gate, released_in);
+    let mut test = compare_test(ctx, &current, &stage.name, &record, &earlier_runs).await?;
+    // Before state version 5, the state cannot hold the status. A warning says so instead.
+    let is_unheld = test.needs_approval && !state.version_has_release_policy();
+    test.needs_approval &= !is_unheld;
+    let changed_test = test.needs_approval.then(|| test.describe_examples());
+
+    let mut training = None;
+    if let Some(champion) = champion {
+        // A later run may have released the same weights with other code.
+        let source = releasing_gate.map(|(gate, _)| gate).or(champion.task.as_ref());
+        let earlier = match source.and_then(|task| task.run()) {
+            Some(name) => current.load_other(ctx, name).await?,
+            None => None,
+        };
+        let champion_run = earlier.as_ref().map(|earlier| &*earlier.run);
+        record.remarks.extend(params_warning(run, gate, champion_run));
+        training = Some(compare_training(ctx, &current, gate, (source, earlier), &test).await?);
+    }
+    if let Some((training, changes)) = training.as_mut().zip(notes.model_changes.as_ref()) {
+        let files = changes.iter().filter_map(|change| change.strip_prefix("file "));
+        let listed = BTreeSet::from_iter(files);
+        training.other_files.retain(|path| !listed.contains(path.as_str()));
+    }
+    record.remarks.extend(test_warning(run, &test, is_unheld, champion.is_some()));
+    record.remarks.extend(notes.remarks);
+    if let Some(warning) = untrusted_labels::verdict_warning(state, run, stage) {
+        let text = leaks::as_sentence(&warning);
+        record.remarks.push(Remark::warning("tested only on captured labels", text));
+    }
+
+    let results = gate.results.clone();
+    let find_leaks = move |store: &BlobStore| {
+        let evaluation = current.run.pipeline.stage(results.as_str())?;
+        Some(leaks::remarks(store, &current.state, &current.run, evaluation))
+    };
+    // The first warning leads the comment, and a leak matters most.
+    let leak_remarks = read_store(&ctx.store, find_leaks).await?.unwrap_or_default();
+    record.remarks.splice(..0, leak_remarks);
+
+    if champion.is_some() || test.compared_with.is_some() {
+        record.differences = Some(Differences { training, test, model: notes.model_changes });
+    }
+    Ok(ReviewedRecord { record, changed_test })
+}
+
+/// `source` is the gate that released the champion, or else the task that made it.
+async fn compare_training(
+    ctx: &ControllerContext,
+    current: &LoadedRun,
+    gate: &Gate,
+    (source, earlier): (Option<&TaskKey>, Option<LoadedRun>),
+    test: &TestDifferences,
+) -> Result<TrainingDifferences, Status> {
+    let unknown = |reason: &str| TrainingDifferences {
+        unknown: Some(reason.to_owned()),
+        ..TrainingDifferences::default()
+    };
+    let Some(stage) = model_stage(&current.run, gate).cloned() else {
+        return Ok(unknown("this run did not make the candidate"));
+    };
+    let Some((task, name)) = source.and_then(|task| Some((task, task.run()?))) else {
+        return Ok(unknown("the champion was imported"));
+    };
+    let Some((earlier_stage, earlier)) = earlier.and_then(|earlier| {
+        let stage = &earlier.run.stage_of(task)?.name;
+        let trainer =
+            earlier.gate(stage).map_or(Some(stage), |gate| model_stage(&earlier.run, gate))?;
+        Some((trainer.clone(), earlier))
+    }) else {
+        return Ok(unknown(&format!("the champion's run {name} cannot be read")));
+    };
+
+    let current = current.clone();
+    let read = move |store: &BlobStore| {
+        let sides = [(earlier.in_state(), &earlier_stage), (current.in_state(), &stage)];
+        changed_model_sources(store, sides).zip(changed_files(store, [&earlier.run, &current.run]))
+    };
+    let Some((sources, mut other_files)) = read_store(&ctx.store, read).await? else {
+        return Ok(unknown(&format!("the code of the champion's run {name} is no longer stored")));
+    };
+
+    let descriptions = sources.iter().map(|source| &source.description);
+    let listed = BTreeSet::from_iter(descriptions.chain(&test.sources));
+    other_files.retain(|path| !listed.contains(path));
+    let [code, parameters, data] =
+        [SourcePart::Code, SourcePart::Parameter, SourcePart::Data].map(|part| {
+            let sources = sources.iter().filter(|source| source.part == part);
+            sources.map(|source| source.description.clone()).collect()
+        });
+    Ok(TrainingDifferences { unknown: None, code, parameters, data, other_files })
+}
+
+/// Warns if a pull request's model is trained with parameters that its change does not explain.
+fn params_warning(run: &Run, gate: &Gate, champion: Option<&Run>) -> Option<Remark> {
+    let params = pull_request_params(run, model_stage(run, gate)?, champion);
+    let values = params.iter().map(|[name, own, other]| format!("{name} {own}, not {other}"));
+    let values = Vec::from_iter(values).join("; ");
+
+    (!params.is_empty()).then(|| {
+        let text = format!(
+            "The two models are not comparable: this one was trained with other parameters than a \
+             release ({values}). Give pull requests and releases the same parameters."
+        );
+        Remark::warning("not comparable with the champion", text)
+    })
+}
+
+/// Warns about what may have made a pull request's test easier, but does not hold its status.
+fn test_warning(
+    run: &Run,
+    test: &TestDifferences,
+    is_unheld: bool,
+    has_champion: bool,
+) -> Option<Remark> {
+    run.policy.pull_request().filter(|_| !test.needs_approval)?;
+    let examples = test.describe_examples();
+    let is_altered = test.examples.is_some_and(|examples| examples.alters_examples());
+    let may_have_changed =
+        if test.compared_with.is_some() { !test.sources.is_empty() } else { has_champion };
+
+    let (title, text) = if is_unheld {
+        ("the test changed", format!("The test changed: {examples}."))
+    } else if test.examples.is_none() && may_have_changed {
+        let text = format!("Review the evaluation's code and data, because Runyard {examples}.");
+        ("the test could not be compared", text)
+    } else if !test.edits.is_empty() {
+        let edits = test.edits.join(", ");
+        let text = format!(
+            "The test has {examples}, but its results do not show every change. Review {edits}."
+        );
+        ("the test was edited", text)
+    } else if is_altered {
+        let text = format!(
+            "The base branch or its data has changed since its last verdict, which can explain the \
+             changes to the test: {examples}."
+        );
+        ("the base has not run this test yet", text)
+    } else {
+        return None;
+    };
+    Some(Remark::warning(title, text))
+}

@@ -1,0 +1,397 @@
+//! Works out a gate's next step: wait, evaluate a baseline model (the champion or the anchor), or judge.
+//!
+//! The anchor is a fixed model that limits the total loss over a chain of promotions.
+
+use runyard_blobs::BlobStore;
+use runyard_evaluation::gate::{BaselineEvaluation, GateSpec, Remark};
+use runyard_leader::release::RunInState;
+use runyard_leader::resolve::model_version;
+use runyard_pipeline::{Against, Gate, IfNone, ModelRef};
+use runyard_state::entity::{Run, Task};
+use runyard_state::{Command, State};
+use runyard_types::{Digest, StageName};
+
+use super::baseline::{Baseline, BaselineModel, Evaluation, reference_tasks};
+use super::job::{GateJob, JobBaseline, JobRelease, JobSide};
+use super::released_run::{ReleaseLookup, releasing_gate};
+use super::rows;
+use super::settings::{gate_spec, results_options};
+use super::siblings::{
+    check_same_test, evaluated_siblings, input_root, model_input, with_siblings,
+};
+
+pub(super) enum GateStep {
+    Wait,
+    /// The champion or the anchor must first be evaluated.
+    Reference(Box<Command>),
+    Judge(Box<GateJob>, ComparisonNotes),
+}
+
+/// What the decision record must say about how the baselines were evaluated.
+#[derive(Default)]
+pub(super) struct ComparisonNotes {
+    pub(super) remarks: Vec<Remark>,
+    /// What of the model differs, if the champion was evaluated as released.
+    pub(super) model_changes: Option<Vec<String>>,
+}
+
+/// Returns the gate's champion and its anchor, if it names them.
+pub(super) fn baselines(gate: &Gate) -> [Option<&ModelRef>; 2] {
+    let against = gate.against.as_ref();
+    let anchor = against.and_then(|against| against.anchor.as_ref());
+    [against.map(|against| &against.model), anchor.map(|anchor| &anchor.model)]
+}
+
+/// Returns whether all evaluations of the gate's baselines have been added, and one has not ended.
+/// A waiting gate is rechecked on every state change, so this reads neither archive nor store.
+pub(super) fn awaits_baselines(state: &State, run: &Run, gate: &Gate) -> bool {
+    let mut is_waiting = false;
+    for model in baselines(gate).into_iter().flatten() {
+        let Ok(version) = model_version(state, &run.project, model) else { continue };
+        let released_by = releasing_gate(RunInState { state, run }, gate, Some(model));
+        for root in version.roots() {
+            let mut found = [released_by.map(|(gate, _)| gate), None]
+                .into_iter()
+                .map(|released_by| reference_tasks(state, run, &gate.results, root, released_by));
+            let Some(tasks) = found.find(|tasks| !tasks.is_empty()) else { return false };
+            is_waiting |= tasks.iter().any(|task| !task.state.is_final());
+        }
+    }
+    is_waiting
+}
+
+/// Returns the gate's next step. `releases` are those of the champion and the anchor.
+pub(super) fn prepare(
+    store: &BlobStore,
+    RunInState { state, run }: RunInState<'_>,
+    (gate, task): (&Gate, &Task),
+    releases: &[ReleaseLookup; 2],
+) -> Result<GateStep, String> {
+    let evaluation_named = |name: &StageName| -> Result<_, String> {
+        let stage =
+            run.pipeline.stage(name.as_str()).ok_or_else(|| format!("stage {name} not found"))?;
+        Ok(Evaluation { store, state, run, stage })
+    };
+    let evaluation @ Evaluation { stage, .. } = evaluation_named(&gate.results)?;
+
+    let candidates = own_tasks(evaluation);
+    let first_candidate =
+        candidates.first().ok_or_else(|| format!("stage {} has no tasks", gate.results))?;
+    // Only check that results exist, so that no baseline is evaluated in vain. Files are listed last.
+    let candidate_siblings = evaluated_siblings(state, run, stage);
+    let sibling_tasks = candidate_siblings.iter().flat_map(|sibling| &sibling.tasks);
+    candidates.iter().chain(sibling_tasks).try_for_each(|task| rows::results(task).map(drop))?;
+
+    let (mut spec, mut notes) = (gate_spec(gate)?, ComparisonNotes::default());
+    let [champion, anchor] = if let Some(against) = &gate.against {
+        check_same_test(stage, first_candidate, &candidate_siblings)?;
+        find_baselines(evaluation, against, releases, &mut spec, &mut notes.remarks)?
+    } else if let Some(name) = &gate.against_results {
+        spec.champion_evaluation = BaselineEvaluation::Stage;
+        let results = own_results(evaluation_named(name)?, name.to_string())?;
+        [Baseline::Stored(results), Baseline::Nothing]
+    } else {
+        [Baseline::Nothing, Baseline::Nothing]
+    };
+
+    // Add both evaluations before waiting for either, so that they run at the same time.
+    let (champion, anchor) = match (champion, anchor) {
+        (Baseline::Add(command), _) | (_, Baseline::Add(command)) => {
+            return Ok(GateStep::Reference(command));
+        }
+        (Baseline::Wait, _) | (_, Baseline::Wait) => return Ok(GateStep::Wait),
+        baselines => baselines,
+    };
+
+    let candidate = own_results(evaluation, run.name.to_string())?;
+    let mut released = None;
+    if let Baseline::Evaluated { label, root, tasks, .. } = &champion {
+        released = Some(released_results(evaluation, task, &releases[0], (label, *root)));
+        if let Some(first) = tasks.first().filter(|task| run.released_stage(task).is_some()) {
+            let weights = (candidate.model != root.to_string()).then(|| "the weights".to_owned());
+            let others = evaluation.describe_changes(first, first_candidate)?;
+            notes.model_changes = Some(weights.into_iter().chain(others).collect());
+        }
+    }
+
+    if let Baseline::Evaluated { label, root, .. } = &anchor
+        && spec.anchor_evaluation == BaselineEvaluation::Shared
+        && candidate.model == root.to_string()
+        && let Ok(released) = evaluation.released_results(&releases[1], label, *root)
+        && released.evaluation_key != candidate.evaluation_key
+    {
+        let text = format!(
+            "The anchor {label} has the candidate's weights and ran with its evaluation, so it \
+                 cannot show a loss. Anchor a release that declared `test:`."
+        );
+        notes.remarks.push(Remark::warning("the anchor cannot show a loss", text));
+    }
+
+    let job = GateJob {
+        spec,
+        options: results_options(stage),
+        candidate,
+        champion: job_baseline(evaluation, champion)?,
+        anchor: job_baseline(evaluation, anchor)?,
+        released,
+        // Seed from the task key, so that the same gate of the same run draws the same resamples.
+        seed: u64::from_le_bytes(digest_prefix_bytes(&Digest::of(task.key.to_string().as_bytes()))),
+        // How often the evaluation set has been used.
+        set_uses: earlier_evaluations(state, run, task),
+    };
+    Ok(GateStep::Judge(Box::new(job), notes))
+}
+
+/// Looks up the champion and the anchor, and notes in `spec` and `remarks` how each is evaluated.
+fn find_baselines<'a>(
+    evaluation: Evaluation<'a>,
+    against: &Against,
+    [champion_release, anchor_release]: &[ReleaseLookup; 2],
+    spec: &mut GateSpec,
+    remarks: &mut Vec<Remark>,
+) -> Result<[Baseline<'a>; 2], String> {
+    let Evaluation { state, run, stage, .. } = evaluation;
+    let mut find = |model: BaselineModel<'_>, how: &mut BaselineEvaluation| {
+        if against.stored_allow
+            && let Ok(stored) =
+                evaluation.released_results(model.release, &model.label(), model.version.root)
+        {
+            return Ok(Baseline::Stored(stored));
+        }
+        let released = stage.test.as_ref().map(|_| evaluation.released_stage(&model)).transpose();
+        match &released {
+            Ok(Some(_)) => *how = BaselineEvaluation::AsReleased,
+            Ok(None) => {}
+            Err(reason) => remarks.push(fallback_warning(&model, reason)),
+        }
+        evaluation.baseline(&model, released.unwrap_or_default().as_ref())
+    };
+
+    let reference = &against.model;
+    let champion = match model_version(state, &run.project, reference) {
+        Err((_, reason)) if against.if_none == IfNone::Block => return Err(reason),
+        Err(_) => Baseline::Nothing,
+        Ok(version) => {
+            let model =
+                BaselineModel { role: "champion", reference, version, release: champion_release };
+            find(model, &mut spec.champion_evaluation)?
+        }
+    };
+
+    let Some(reference) = against.anchor.as_ref().map(|anchor| &anchor.model) else {
+        return Ok([champion, Baseline::Nothing]);
+    };
+    let anchor = match model_version(state, &run.project, reference) {
+        // The first model has nothing to be compared with.
+        Err(_) if matches!(champion, Baseline::Nothing) => {
+            spec.anchor_margin = None;
+            Baseline::Nothing
+        }
+        Err((_, reason)) => {
+            Baseline::Broken(format!("{reason}; set `anchor` to a version or alias that exists"))
+        }
+        Ok(version) => {
+            let model =
+                BaselineModel { role: "anchor", reference, version, release: anchor_release };
+            find(model, &mut spec.anchor_evaluation)?
+        }
+    };
+    Ok([champion, anchor])
+}
+
+fn fallback_warning(model: &BaselineModel<'_>, reason: &str) -> Remark {
+    let (role, label) = (model.role, model.label());
+    let text = format!(
+        "The {role} {label} ran with today's evaluation, not as it was released: {reason}."
+    );
+    Remark::warning(format!("the {role} was not evaluated as released"), text)
+}
+
+fn own_tasks(Evaluation { state, run, stage, .. }: Evaluation<'_>) -> Vec<&Task> {
+    state.stage_tasks(&run.project, &run.name, &stage.name).map(|task| &**task).collect()
+}
+
+/// Lists the results of all seeds of one of the run's own evaluations.
+fn own_results(evaluation: Evaluation<'_>, label: String) -> Result<JobSide, String> {
+    let Evaluation { store, state, run, stage } = evaluation;
+    let tasks = own_tasks(evaluation);
+    let model = model_input(run, stage).and_then(|input| input_root(tasks.first()?, input));
+    let first_seed = evaluation.model_results(label, model.unwrap_or_default(), &tasks)?;
+    with_siblings(store, first_seed, &evaluated_siblings(state, run, stage))
+}
+
+fn job_baseline(evaluation: Evaluation<'_>, baseline: Baseline<'_>) -> Result<JobBaseline, String> {
+    Ok(match baseline {
+        Baseline::Nothing | Baseline::Wait | Baseline::Add(_) => JobBaseline::Nothing,
+        Baseline::Broken(reason) => JobBaseline::Broken(reason),
+        Baseline::Stored(results) => JobBaseline::Model(results),
+        Baseline::Evaluated { label, root, tasks, siblings } => {
+            let first_seed = evaluation.model_results(label, root.to_string(), &tasks)?;
+            JobBaseline::Model(with_siblings(evaluation.store, first_seed, &siblings)?)
+        }
+    })
+}
+
+/// Lists the results with which the champion was released, or says why there are none.
+fn released_results(
+    today @ Evaluation { state, run, stage, .. }: Evaluation<'_>,
+    gate: &Task,
+    release: &ReleaseLookup,
+    (label, root): (&str, Digest),
+) -> Result<JobRelease, String> {
+    let side = today.released_results(release, label, root)?;
+    let release = release.as_ref().map_err(String::clone)?;
+    let evaluation = release.evaluation().ok_or("its release has no evaluation")?;
+    let then = release.loaded.in_state();
+
+    let test = stage.test.as_ref();
+    let has_same_data = then.state.test_data(then.run, &release.gate, test)
+        == state.test_data(run, &gate.key, test);
+    Ok(JobRelease { side, options: results_options(evaluation), has_same_data })
+}
+
+fn digest_prefix_bytes(digest: &Digest) -> [u8; 8] {
+    let mut bytes = [0; 8];
+    bytes.copy_from_slice(&digest.as_bytes()[..8]);
+    bytes
+}
+
+/// Returns how many times this gate of this pipeline has been evaluated before.
+fn earlier_evaluations(state: &State, run: &Run, task: &Task) -> u32 {
+    let in_state = state
+        .tasks
+        .values()
+        // Re-evaluating the same gate task counts only once.
+        .filter(|earlier| {
+            earlier.gate.is_some() && earlier.stage == task.stage && earlier.key != task.key
+        })
+        .filter(|earlier| {
+            let pipeline = earlier.key.run().map(|name| &name.pipeline);
+            earlier.key.project == run.project && pipeline == Some(&run.name.pipeline)
+        })
+        .count();
+
+    let archive = state.archives.get(&run.project);
+    let archived = archive
+        .zip(task.stage.as_ref())
+        .map_or(0, |(archive, stage)| archive.verdict_count(&run.name.pipeline, stage));
+    u32::try_from(in_state).unwrap_or(u32::MAX).saturating_add(archived)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use runyard_state::entity::{
+        GateDecision, GateOutcome, GateVerdict, ResolvedInput, ResolvedSource,
+    };
+    use runyard_test_state::{StateFixture, task};
+    use runyard_types::{ProjectName, TaskKey};
+
+    use super::*;
+    use crate::gate::gate_of;
+    use crate::gate::rows::RESULTS_OUTPUT;
+    use crate::testing::TestPeer;
+
+    const IMPORTED: [ReleaseLookup; 2] = [Err(String::new()), Err(String::new())];
+
+    const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: x, outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: x, results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
+
+    #[tokio::test]
+    async fn gate_reads_no_results_while_waiting_for_champion_evaluation() {
+        let stage = TestPeer::new().await;
+        let mut env = StateFixture::new();
+        env.node("n1", &[]);
+        env.model();
+        env.submit(GATED);
+        env.work("digits-1/train", "n1", "model");
+        // The results are not in the store, so any attempt to read them fails.
+        env.work("digits-1/eval", "n1", RESULTS_OUTPUT);
+        let step = |env: &StateFixture| {
+            let gate = &env.state.tasks[&task("digits-1/gate")];
+            let (run, rule) = gate_of(&env.state, gate).expect("a gate");
+            let store = &stage.ctx.store;
+            let step =
+                prepare(store, RunInState { state: &env.state, run }, (rule, gate), &IMPORTED);
+            assert_eq!(awaits_baselines(&env.state, run, rule), matches!(step, Ok(GateStep::Wait)));
+            step
+        };
+        let Ok(GateStep::Reference(command)) = step(&env) else {
+            panic!("the champion has no rows")
+        };
+        env.ok(*command);
+        assert!(matches!(step(&env), Ok(GateStep::Wait)), "its evaluation has not begun");
+        env.work("digits-1/eval.champion", "n1", RESULTS_OUTPUT);
+        assert!(step(&env).is_err(), "now they are read");
+    }
+
+    #[tokio::test]
+    async fn gate_refuses_seeds_whose_test_data_differs() {
+        let server = TestPeer::new().await;
+        let mut env = StateFixture::finalized();
+        env.node("n1", &[]);
+        env.model();
+        let with_seeds = GATED.replace("train: {", "train: { seeds: 2,");
+        env.submit(&with_seeds.replace("eval: {", "eval: { inputs: { test: train.model },"));
+        for seed in ["", "-seed2"] {
+            env.work(&format!("digits-1/train{seed}"), "n1", "model");
+            env.work(&format!("digits-1/eval{seed}"), "n1", RESULTS_OUTPUT);
+        }
+
+        let mut step = |test_sets: [&str; 2]| {
+            for (key, test_set) in ["digits-1/eval", "digits-1/eval-seed2"].iter().zip(test_sets) {
+                let evaluation = env.state.tasks.get_mut(&task(key)).map(Arc::make_mut);
+                evaluation.expect("a task").inputs = vec![ResolvedInput {
+                    name: "test".into(),
+                    declared_source: "train.model".into(),
+                    source: ResolvedSource::Tree(Digest::of(test_set.as_bytes())),
+                    workspace_path: None,
+                    matrix_dir: None,
+                    arch: None,
+                    warning: None,
+                }];
+            }
+            let gate = &env.state.tasks[&task("digits-1/gate")];
+            let (run, rule) = gate_of(&env.state, gate).expect("a gate");
+            prepare(
+                &server.ctx.store,
+                RunInState { state: &env.state, run },
+                (rule, gate),
+                &IMPORTED,
+            )
+            .err()
+        };
+        assert_eq!(step(["same", "same"]), None);
+        assert!(step(["one", "other"]).is_some_and(|reason| reason.contains("input `test`")));
+    }
+
+    #[test]
+    fn a22_evaluation_set_use_count_excludes_other_projects() {
+        let mut env = StateFixture::new();
+        let other: ProjectName = "vision".parse().expect("a name");
+        env.submit(GATED);
+        env.submit(GATED);
+        env.submit_to(&other, GATED);
+        let judged = GateOutcome {
+            verdict: GateVerdict::Pass,
+            decision: GateDecision::Passed,
+            record: Digest::of(b"record"),
+            summary: String::new(),
+            approver: None,
+            reason: String::new(),
+            champion: None,
+            objections: Vec::new(),
+            not_promoted: None,
+            evaluation: None,
+            champion_evaluation: None,
+            overridden: None,
+        };
+        for key in [task("digits-1/gate"), TaskKey { project: other, ..task("digits-1/gate") }] {
+            let gate = env.state.tasks.get_mut(&key).map(Arc::make_mut).expect("a gate");
+            gate.gate = Some(Box::new(judged.clone()));
+        }
+        let gate = &env.state.tasks[&task("digits-2/gate")];
+        let (run, _) = gate_of(&env.state, gate).expect("a gate");
+        assert_eq!(earlier_evaluations(&env.state, run, gate), 1);
+    }
+}

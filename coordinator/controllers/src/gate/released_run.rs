@@ -1,0 +1,265 @@
+//! Loads the run that released a baseline model (the champion or the anchor), which has the
+//! baseline's own evaluation and the results with which it passed.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use runyard_blobs::{BlobStore, StoreError};
+use runyard_evaluation::gate::DecisionRecord;
+use runyard_leader::content_key::test_file_patterns;
+use runyard_leader::release::RunInState;
+use runyard_leader::released_stage::{judged_stage, released_stage};
+use runyard_leader::resolve::model_root;
+use runyard_pipeline::{Gate, ModelRef, Source, Stage, TestDefinition};
+use runyard_state::entity::{ReleasedStage, RetainedData, Task, promoted_alias};
+use runyard_support::error_chain;
+use runyard_types::{Digest, ProjectName, TaskKey};
+use tonic::Status;
+
+use super::earlier_runs::LoadedRun;
+use super::job::JobSide;
+use super::rows;
+use super::siblings::{evaluated_siblings, with_siblings};
+use crate::context::ControllerContext;
+
+/// The run whose gate judged a baseline's release.
+#[derive(Clone)]
+pub(super) struct ReleasedRun {
+    pub(super) loaded: LoadedRun,
+    pub(super) gate: TaskKey,
+    record: Digest,
+}
+
+/// A baseline's run, or the reason why there is none.
+pub(super) type ReleaseLookup = Result<ReleasedRun, String>;
+
+/// Returns the gate that judged the release which `gate` means by `model`, and its record.
+pub(super) fn releasing_gate<'a>(
+    RunInState { state, run }: RunInState<'a>,
+    gate: &Gate,
+    model: Option<&ModelRef>,
+) -> Option<(&'a TaskKey, Digest)> {
+    let test = run.pipeline.stage(gate.results.as_str())?.test.as_ref();
+    state.releasing_gate(&run.project, model?, test)
+}
+
+impl ReleasedRun {
+    /// Loads the run that released `model`. Fails while the archive cannot be read.
+    pub(super) async fn load(
+        ctx: &ControllerContext,
+        current: &LoadedRun,
+        gate: &Gate,
+        model: Option<&ModelRef>,
+    ) -> Result<ReleaseLookup, Status> {
+        if let Some(model) = model
+            && let Some(name) = current.state.unrecorded_releasing_run(&current.run.project, model)
+            && let Some(loaded) = current.load_required(ctx, &name).await?
+            && let Some(released) = Self::of_promotion(&loaded, model)
+        {
+            return Ok(Ok(released));
+        }
+
+        let found = releasing_gate(current.in_state(), gate, model);
+        let Some(((gate, record), name)) = found.zip(found.and_then(|(gate, _)| gate.run())) else {
+            return Ok(Err("no gate released it".to_owned()));
+        };
+        let loaded = current.load_required(ctx, name).await?;
+        let released = loaded.map(|loaded| Self { loaded, gate: gate.clone(), record });
+        Ok(released.ok_or_else(|| format!("its run {name} is no longer stored")))
+    }
+
+    /// Finds the gate of `loaded` that passed the weights of `alias`, unless its results have expired.
+    fn of_promotion(loaded: &LoadedRun, alias: &ModelRef) -> Option<Self> {
+        let RunInState { state, run } = loaded.in_state();
+        let root = model_root(state, &run.project, alias).ok()?;
+        let stage = run.pipeline.stages.iter().find(|stage| {
+            promoted_alias(stage).as_ref() == Some(alias)
+                && state.gate_candidate(run, stage) == Some(root)
+        })?;
+        let gate = state
+            .result_task(run, &stage.name)
+            .filter(|_| !state.is_past_retention(run, RetainedData::Outputs))?;
+        Some(Self {
+            loaded: loaded.clone(),
+            gate: gate.key.clone(),
+            record: gate.gate.as_ref()?.record,
+        })
+    }
+
+    pub(super) fn evaluation(&self) -> Option<&Stage> {
+        judged_stage(&self.loaded.run, &self.gate)
+    }
+
+    /// Returns the results of all seeds that the gate judged, unless any are gone.
+    pub(super) fn results(&self, store: &BlobStore, label: &str, root: Digest) -> Option<JobSide> {
+        let RunInState { state, run } = self.loaded.in_state();
+        let bytes = store.get_blob(&run.project, &self.record).ok()?;
+        let record = DecisionRecord::from_bytes(&bytes).ok()?;
+
+        let evaluation = self.evaluation()?;
+        let tasks = state.stage_tasks(&run.project, &run.name, &evaluation.name);
+        let tasks: Vec<&Task> = tasks.map(|task| &**task).collect();
+        let parts = rows::list(store, &tasks).ok();
+        let first_seed = JobSide {
+            label: label.to_owned(),
+            model: root.to_string(),
+            evaluation_key: record.candidate.evaluation_key,
+            parts: parts.filter(|parts| parts.iter().any(|part| !part.files.is_empty()))?,
+            siblings: Vec::new(),
+        };
+        with_siblings(store, first_seed, &evaluated_siblings(state, run, evaluation)).ok()
+    }
+
+    /// Returns the released evaluation with the test of `today`, and stores its code.
+    ///
+    /// # Errors
+    /// Returns why today's run cannot repeat that evaluation.
+    pub(super) fn stage_for(
+        &self,
+        store: &BlobStore,
+        today: RunInState<'_>,
+        evaluation: &Stage,
+    ) -> Result<ReleasedStage, String> {
+        let project = &today.run.project;
+        let mut stage = released_stage((today, evaluation), (self.loaded.in_state(), &self.gate))?;
+        let inputs = stage.input_trees().map(|(name, root)| (format!("input `{name}`"), root));
+        for (what, root) in inputs.chain(stage.code_root.map(|root| ("code".to_owned(), root))) {
+            if !store.has_tree(project, root).unwrap_or(false) {
+                return Err(format!("its {what} is no longer stored"));
+            }
+        }
+
+        if let Some(test) = &evaluation.test
+            && let Some((released, current)) = stage.code_root.zip(today.run.code_root)
+        {
+            let root = with_test_files(store, project, [released, current], (evaluation, test))
+                .map_err(|error| {
+                    format!(
+                        "failed to add today's test files to its code: {}",
+                        error_chain(&*error)
+                    )
+                })?;
+            stage.code_root = Some(root);
+        }
+        Ok(stage)
+    }
+}
+
+/// Stores the `released` snapshot with the test's files of the `current` one, and returns its root.
+fn with_test_files(
+    store: &BlobStore,
+    project: &ProjectName,
+    [released, current]: [Digest; 2],
+    (evaluation, test): (&Stage, &TestDefinition),
+) -> Result<Digest, Arc<StoreError>> {
+    let patterns = test_file_patterns(test);
+    // A script may open a `file:` input by its path in the repository.
+    let inputs = Vec::from_iter(test.inputs.iter().filter_map(|name| {
+        let Source::File(path) = &evaluation.inputs.get(name)?.source else { return None };
+        Some(path.trim_start_matches("./")).filter(|path| !path.is_empty())
+    }));
+    let is_test = |path: &str| {
+        patterns.matches(path) || inputs.iter().any(|input| Path::new(path).starts_with(input))
+    };
+
+    let (mut own, mut test_files) = (store.tree(project, released)?, store.tree(project, current)?);
+    own.files.retain(|file| !is_test(file.path.as_str()));
+    own.links.retain(|link| !is_test(link.path.as_str()));
+    test_files.retain_files(is_test);
+
+    store.merge_listings(project, &[own, test_files])
+}
+
+#[cfg(test)]
+mod tests {
+
+    use runyard_history::read_model_updater;
+    use runyard_pipeline::StageKind;
+    use runyard_replication::ArchiveRecord;
+    use runyard_state::entity::Run;
+    use runyard_state::{CancelRun, Command, State};
+    use runyard_support::wall_ms;
+    use runyard_test_state::{StateFixture, submission, task};
+    use runyard_types::{RunName, Uid};
+    use tokio_util::sync::CancellationToken;
+    use tonic::Code;
+
+    use super::*;
+    use crate::testing::TestPeer;
+
+    const GATED: &str = "version: 1\nname: digits\nstages:\n  train: { run: 'true', outputs: { model: { path: out, type: model } } }\n  eval: { evaluates: { model: train.model }, run: 'true', results: rows.csv }\n  gate: { gate: { results: eval, against: { model: digits@1 }, checks: { accuracy: { metric: accuracy, min: 0.5 } } } }\n";
+
+    /// Adds a model whose version was evaluated by `gate`.
+    fn add_model_evaluated_by(gate: &str, state: &mut State) {
+        let mut env = StateFixture::new();
+        env.model();
+        let (key, model) = env.state.models.first().expect("a model");
+        let mut model = (**model).clone();
+        model.versions[0].gate = Some(task(gate));
+        model.versions[0].gate_record = Some(Digest::of(b"record"));
+        state.models.insert_mut(key.clone(), Arc::new(model));
+    }
+
+    fn gate(run: &Run) -> &Gate {
+        match &run.pipeline.stage("gate").expect("a stage").kind {
+            StageKind::Gate(gate) => gate,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn champion(run: &Run) -> Option<&ModelRef> {
+        gate(run).against.as_ref().map(|against| &against.model)
+    }
+
+    #[tokio::test]
+    async fn gate_waits_for_champion_run_to_load_from_archive() {
+        let stage = TestPeer::new().await;
+        let ctx = &stage.ctx;
+        let project = ProjectName::default_project();
+        let name: RunName = "digits-1".parse().expect("a run");
+        let key = Uid(ulid::Ulid::from_parts(wall_ms(), 1));
+        stage.propose(submission(GATED, key)).await;
+        let cancel = CancelRun {
+            project: project.clone(),
+            run: name.clone(),
+            reason: String::new(),
+            principal: "ann".into(),
+        };
+        stage.propose(Command::CancelRun(cancel)).await;
+        let view = ctx.replicated.linearizable_view().await.expect("it leads");
+        let run = Arc::clone(view.state.run(&project, &name).expect("a run"));
+        let tasks = view.state.tasks_of(&run).map(|task| ArchiveRecord::Task(Arc::clone(task)));
+        let parts = std::iter::once(ArchiveRecord::Run(Arc::clone(&run))).chain(tasks);
+        stage.archive(std::slice::from_ref(&name), parts.collect(), 7).await;
+        let view = ctx.replicated.linearizable_view().await.expect("it leads");
+        let mut state = State::clone(&view.state);
+        add_model_evaluated_by("digits-1/gate", &mut state);
+        let view = LoadedRun { state: Arc::new(state), run: Arc::clone(&run) };
+        assert!(view.state.run(&project, &name).is_none());
+
+        let waits = ReleasedRun::load(ctx, &view, gate(&run), champion(&run)).await;
+        assert_eq!(waits.err().expect("nobody has read the archive").code(), Code::Unavailable);
+        let stop = CancellationToken::new();
+        let found = async {
+            let end = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
+            loop {
+                match ReleasedRun::load(ctx, &view, gate(&run), champion(&run)).await {
+                    Ok(found) => break found,
+                    Err(status) => assert!(tokio::time::Instant::now() < end, "{status}"),
+                }
+            }
+        };
+        let found = async {
+            let found = found.await;
+            stop.cancel();
+            found
+        };
+        let follow = read_model_updater::keep_updated(
+            ctx.history_context(),
+            ctx.identity.id_and_generation(),
+            stop.clone(),
+        );
+        let (found, ()) = tokio::join!(found, follow);
+        assert!(found.is_ok_and(|released| released.loaded.run.name == name));
+    }
+}

@@ -1,0 +1,503 @@
+//! The resolve controller. For each waiting task whose dependencies have finished, it evaluates
+//! conditions, resolves inputs and looks up the stage cache.
+
+mod built_in;
+mod git;
+mod images;
+mod mounts;
+mod previous_inputs;
+mod selected_files;
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use runyard_blobs::store::unless_unavailable;
+use runyard_leader::cache_trust::{CacheAccess, cache_access};
+use runyard_leader::content_key::{self, CacheKeyInputs};
+use runyard_leader::release::{mentions_datasets_library, mentions_registry};
+use runyard_leader::requeue::Requeue;
+use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, task_variables};
+use runyard_leader::stage_spec;
+use runyard_pipeline::Stage;
+use runyard_proto::v1::CodeFile;
+use runyard_requests::grpc_status::{self, proposal_status};
+use runyard_stage_cache::{RegistryCheck, RegistryVerdict};
+use runyard_state::entity::{ResolvedInput, ResolvedSource, ResumePoint, Run, Task, TaskState};
+use runyard_state::{Command, Resolution, ResolveTasks, State};
+use runyard_transport::task::blocking;
+use runyard_types::{Cause, TaskKey, encode};
+use tonic::Status;
+
+use self::built_in::BuiltInResolver;
+use self::git::GitResolver;
+use self::mounts::{FingerprintStatus, MountPolicy};
+use self::previous_inputs::CacheKeyHistory;
+use self::selected_files::SelectedFiles;
+use crate::context::ControllerContext;
+
+/// Maximum number of tasks resolved per log entry.
+const BATCH_TASKS_MAX: usize = 256;
+/// Maximum size of one task's resolution, and of a whole batch: half the maximum log entry size.
+const ITEM_BYTES_MAX: usize = 512 << 10;
+
+pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
+    let view = ctx.replicated.local_view();
+    ctx.fingerprint_lookups.retain_waiting_lookups(&view.state);
+    if view.state.resolvable_stages.is_empty() {
+        return Ok(Requeue::Idle);
+    }
+
+    let blocking_ctx = ctx.clone();
+    let state = Arc::clone(&view.state);
+    // Tasks that are waiting for a fingerprint lookup are revisited when it completes.
+    let (items, requeue) = blocking(move || resolve_all(&blocking_ctx, &state))
+        .await
+        .map_err(grpc_status::task_failed("resolve tasks"))?;
+
+    for items in batches(items).into_iter().filter(|items| !items.is_empty()) {
+        ctx.replicated
+            .propose(Command::ResolveTasks(ResolveTasks { items }))
+            .await
+            .map_err(proposal_status)?;
+    }
+
+    ctx.fingerprint_lookups.retain_waiting_lookups(&ctx.replicated.local_view().state);
+    Ok(requeue)
+}
+
+/// Splits resolutions into batches that fit in a log entry. A resolution that is too large on its
+/// own fails its task.
+fn batches(items: Vec<(TaskKey, Resolution)>) -> Vec<Vec<(TaskKey, Resolution)>> {
+    let mut batches = vec![Vec::new()];
+    let mut bytes = 0;
+    for (key, resolution) in items {
+        let size = encode(&resolution).len();
+        let resolution = if size > ITEM_BYTES_MAX {
+            let reason = format!(
+                "its inputs and variables total {size} bytes, over the limit of {ITEM_BYTES_MAX}"
+            );
+            Resolution::Fail { cause: Cause::Failure, reason }
+        } else {
+            resolution
+        };
+
+        bytes += size.min(ITEM_BYTES_MAX);
+        match batches.last_mut() {
+            Some(batch) if batch.len() < BATCH_TASKS_MAX && bytes <= ITEM_BYTES_MAX => {
+                batch.push((key, resolution))
+            }
+            _ => {
+                bytes = size.min(ITEM_BYTES_MAX);
+                batches.push(vec![(key, resolution)]);
+            }
+        }
+    }
+    batches
+}
+
+/// Resolves the waiting tasks of a hypothetical run, for a plan. Stores nothing.
+pub fn dry_run(
+    ctx: &ControllerContext,
+    state: &State,
+    run: &Run,
+    files: &[CodeFile],
+) -> Vec<(TaskKey, Resolution)> {
+    let mut items = Vec::new();
+    let stages = state
+        .resolvable_stages
+        .iter()
+        .filter(|(project, name, _)| *project == run.project && *name == run.name);
+    let mut history = CacheKeyHistory::default();
+    let mut git = GitResolver::for_plan(files);
+    let mut built_in = BuiltInResolver::default();
+    let mut selected = SelectedFiles::default();
+
+    for (project, name, stage_name) in stages {
+        let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
+        let mut code = Some(content_key::code_files_in_listing(files, stage, run.pipeline.version));
+        let (registry_mention, datasets_mention) = (OnceCell::new(), OnceCell::new());
+        let waiting = state.stage_tasks(project, name, stage_name);
+        for task in waiting.filter(|task| task.state == TaskState::Waiting) {
+            let resolvers = ResolveContext {
+                code: &mut code,
+                registry_mention: &registry_mention,
+                datasets_mention: &datasets_mention,
+                history: &mut history,
+                git: &mut git,
+                built_in: &mut built_in,
+                selected: &mut selected,
+                mounts: MountPolicy::AssumeUnchanged,
+            };
+
+            let decision = decide(ctx, state, run, stage, task, resolvers);
+            let resolution = match decision {
+                Ok(
+                    ResolveDecision::Resolved(resolution) | ResolveDecision::Runs(resolution, _),
+                ) => resolution,
+                // A built-in stage waits for results that a plan does not have.
+                Ok(ResolveDecision::Later) => continue,
+                Err((cause, reason)) => Resolution::Fail { cause, reason },
+            };
+            items.push((task.key.clone(), resolution));
+        }
+    }
+
+    items
+}
+
+/// Returns the resolutions that need not wait for the blob store, and when to try the others.
+fn resolve_all(ctx: &ControllerContext, state: &State) -> (Vec<(TaskKey, Resolution)>, Requeue) {
+    ctx.store.without_waiting(|| {
+        let mut history = CacheKeyHistory::default();
+        let resolved = resolutions(ctx, state, &mut history);
+        history.store(ctx);
+        resolved
+    })
+}
+
+fn resolutions(
+    ctx: &ControllerContext,
+    state: &State,
+    history: &mut CacheKeyHistory,
+) -> (Vec<(TaskKey, Resolution)>, Requeue) {
+    let mut items = Vec::new();
+    let mut requeue = Requeue::OnChange;
+    let mut git = GitResolver::default();
+    let mut built_in = BuiltInResolver::default();
+    let mut selected = SelectedFiles::default();
+
+    for (project, name, stage_name) in state.resolvable_stages.iter() {
+        let Some(run) = state.run(project, name) else { continue };
+        if state.start_hold(run).is_some() || run.awaited_approver(stage_name).is_some() {
+            continue;
+        }
+
+        let mut code = None;
+        let (registry_mention, datasets_mention) = (OnceCell::new(), OnceCell::new());
+        for task in state
+            .stage_tasks(project, name, stage_name)
+            .filter(|task| task.state == TaskState::Waiting)
+        {
+            let Some(stage) = run.definition_of(task) else {
+                continue;
+            };
+
+            let resolvers = ResolveContext {
+                code: &mut code,
+                registry_mention: &registry_mention,
+                datasets_mention: &datasets_mention,
+                history,
+                git: &mut git,
+                built_in: &mut built_in,
+                selected: &mut selected,
+                mounts: MountPolicy::AskAgent,
+            };
+            // An outage of the store must neither fail the task nor count as a cache miss.
+            let Some(decision) =
+                unless_unavailable(|| decide(ctx, state, run, stage, task, resolvers))
+            else {
+                requeue = Requeue::After(crate::RETRY_INTERVAL);
+                break;
+            };
+
+            let resolution = match decision {
+                Ok(ResolveDecision::Resolved(resolution)) => resolution,
+                Ok(ResolveDecision::Runs(resolution, components)) => {
+                    // Later runs and plans explain cache misses from this history, so keep out the
+                    // inputs of forks, of shells and of reproductions of old runs.
+                    if !run.policy.is_fork()
+                        && stage.shell_host.is_none()
+                        && run.policy.reproduces.is_none()
+                    {
+                        history.set(ctx, &task.key, &components);
+                    }
+                    resolution
+                }
+                // All tasks of a stage share their mounts, image and requirements, so the rest must wait too.
+                Ok(ResolveDecision::Later) => break,
+                Err((cause, reason)) => Resolution::Fail { cause, reason },
+            };
+
+            items.push((task.key.clone(), resolution));
+            if items.len() >= 16 * BATCH_TASKS_MAX {
+                return (items, requeue);
+            }
+        }
+    }
+
+    (items, requeue)
+}
+
+/// The digests of a stage's code files, once its first task has read them.
+type CodeDigests = Option<BTreeMap<String, String>>;
+/// A task to resolve, with the state, run and stage that it belongs to.
+type WaitingTask<'a> = (&'a State, &'a Run, &'a Stage, &'a Task);
+
+/// The inputs to a resolution that are not in the replicated state.
+struct ResolveContext<'a, 'f> {
+    code: &'a mut CodeDigests,
+    /// Whether the stage's text mentions the model registry, once a task has searched it.
+    registry_mention: &'a OnceCell<bool>,
+    /// Whether it mentions Hugging Face's `datasets` library.
+    datasets_mention: &'a OnceCell<bool>,
+    history: &'a mut CacheKeyHistory,
+    git: &'a mut GitResolver<'f>,
+    built_in: &'a mut BuiltInResolver,
+    /// The digests of the files that inputs' patterns select.
+    selected: &'a mut SelectedFiles,
+    mounts: MountPolicy,
+}
+
+/// The result of resolving one task.
+enum ResolveDecision {
+    Resolved(Resolution),
+    /// The task has to run, with these cache key inputs.
+    Runs(Resolution, CacheKeyInputs),
+    /// A mount fingerprint, an image digest or a commit is still being looked up, or a built-in
+    /// stage waits.
+    Later,
+}
+
+/// Restores a task's ordinary result, or else one that began at an inherited checkpoint. If the cache
+/// has neither, the task runs, from its newest inherited checkpoint if it has one.
+fn decide(
+    ctx: &ControllerContext,
+    state: &State,
+    run: &Run,
+    stage: &Stage,
+    task: &Task,
+    mut resolvers: ResolveContext<'_, '_>,
+) -> Result<ResolveDecision, ResolveFailure> {
+    let mut decision = decide_from(ctx, (state, run, stage, task), None, &mut resolvers)?;
+    for point in run.resume_points(task) {
+        if matches!(decision, ResolveDecision::Runs(..)) {
+            decision = decide_from(ctx, (state, run, stage, task), Some(point), &mut resolvers)?;
+        }
+        if let ResolveDecision::Runs(Resolution::Queue { reason, .. }, _) = &mut decision {
+            *reason = format!("resumes from {}", point.label());
+        }
+    }
+    Ok(decision)
+}
+
+/// Resolves a task that starts from `point`, or from the beginning.
+fn decide_from(
+    ctx: &ControllerContext,
+    (state, run, stage, task): WaitingTask<'_>,
+    point: Option<&ResumePoint>,
+    resolvers: &mut ResolveContext<'_, '_>,
+) -> Result<ResolveDecision, ResolveFailure> {
+    let mounts = resolvers.mounts;
+    let registry_mention = resolvers.registry_mention;
+    let datasets_mention = resolvers.datasets_mention;
+    let ResolveContext { code, history, git, built_in, selected, .. } = resolvers;
+    if let Some(preparation) = &stage.preparation {
+        let resolution =
+            built_in.resolve(ctx, history, mounts, (state, run, stage, task), preparation)?;
+        return Ok(resolution.map_or(ResolveDecision::Later, ResolveDecision::Resolved));
+    }
+    let mut inputs = match task_readiness(state, run, stage, task)? {
+        TaskReadiness::Resolved(resolution) => return Ok(ResolveDecision::Resolved(resolution)),
+        TaskReadiness::Runs(inputs) => inputs,
+    };
+
+    // Fingerprint mounts even if this run bypasses the cache, because later runs may reuse its
+    // result.
+    let verified_fingerprints = mounts::fingerprints(&inputs);
+    let mut fingerprint_status = if stage.cache {
+        mounts.fill_fingerprints(ctx, history, state, task, &mut inputs)
+    } else {
+        // No reason is needed: `miss_reason` names `cache: false` first.
+        FingerprintStatus::Unknown(String::new())
+    };
+    mounts::check_still_as_verified(&verified_fingerprints, &inputs)?;
+
+    // A released evaluation already has its image and its commits among its inputs.
+    if let Some(image) = &stage.image
+        && run.released_stage(task).is_none()
+    {
+        let (input, image_status) = images::resolve(ctx, history, mounts, state, run, task, image)
+            .map_err(|reason| (Cause::Error, reason))?;
+        if image_status == FingerprintStatus::InProgress {
+            return Ok(ResolveDecision::Later);
+        }
+        inputs.push(input);
+        fingerprint_status = fingerprint_status.and(image_status);
+    }
+
+    let (commits, git_status) = git.resolve(ctx, history, (state, run, stage, task))?;
+    inputs.extend(commits);
+    if git_status == FingerprintStatus::InProgress {
+        return Ok(ResolveDecision::Later);
+    }
+    fingerprint_status = fingerprint_status.and(git_status);
+    if fingerprint_status == FingerprintStatus::InProgress {
+        return Ok(ResolveDecision::Later);
+    }
+    if state.version_records_input_warnings() {
+        selected.warn_of_unmatched_patterns(&ctx.store, (run, stage), &mut inputs)?;
+        crate::leaks::warn_of_leak(&ctx.store, (state, run, stage, task), &mut inputs);
+    }
+    if stage_spec::runs_on_coordinator(stage) || task.sweep().is_some() {
+        // The leader drives such a task itself, so it begins without being queued.
+        return Ok(ResolveDecision::Resolved(Resolution::Begin { inputs }));
+    }
+
+    inputs.extend(point.into_iter().flat_map(ResumePoint::inputs));
+    let mut variables = task_variables(state, run, stage, task)?;
+    variables.extend(runyard_leader::deployment_variables::revision_variables(state, run, stage));
+    let files = match &mut **code {
+        Some(files) => files,
+        None => code.insert(read_code_digests(ctx, run, stage, task)?),
+    };
+    let key_inputs = selected.cache_key_inputs(&ctx.store, &run.project, stage, &inputs)?;
+    let components = content_key::components(run, stage, task, &key_inputs, &variables, files);
+    let key = components.key();
+
+    let may_use_cache = stage.cache
+        && !run.no_cache
+        && !matches!(fingerprint_status, FingerprintStatus::Unknown(_));
+    let cached =
+        may_use_cache.then(|| runyard_stage_cache::find(&ctx.store, &run.project, &key)).flatten();
+    let registry = RegistryCheck {
+        tracking: &ctx.tracking,
+        soft_state: &ctx.soft_state,
+        is_plan: matches!(mounts, MountPolicy::AssumeUnchanged),
+    };
+    let is_mentioned =
+        || *registry_mention.get_or_init(|| mentions_registry(&*ctx.store, run, stage));
+    let uses_datasets =
+        || *datasets_mention.get_or_init(|| mentions_datasets_library(&*ctx.store, run, stage));
+    let sibling_seed = stage.sibling.as_ref().map(|sibling| sibling.seed);
+    let verdict = cached.as_ref().map(|entry| {
+        match runyard_stage_cache::reason_to_distrust_data(stage, entry, &uses_datasets) {
+            Some(reason) => RegistryVerdict::Run(reason),
+            None => registry.verdict(state, run, sibling_seed, entry, &is_mentioned),
+        }
+    });
+    let (cached, registry_miss) = match verdict {
+        Some(RegistryVerdict::Later) => return Ok(ResolveDecision::Later),
+        Some(RegistryVerdict::Run(reason)) => (None, Some(reason)),
+        Some(RegistryVerdict::Restore) | None => (cached, None),
+    };
+    let access = cached
+        .as_ref()
+        .map(|entry| cache_access(state, run, stage, entry.trust, entry.code.as_ref()));
+    // An adopted result counts as this run's, which has the same code. A plan must not record that.
+    if let (Some(cached), Some(CacheAccess::Adopted), MountPolicy::AskAgent) =
+        (&cached, access, mounts)
+    {
+        runyard_stage_cache::adopt_for_run(&ctx.store, (state, run), &key, cached);
+    }
+
+    let reason = match (cached, &fingerprint_status) {
+        (Some(cached), _) if access == Some(CacheAccess::Refused) => format!(
+            "its cached result is from {}, whose run had unmerged code or fewer rights, and a version is made from it",
+            cached.attempt
+        ),
+        (Some(cached), FingerprintStatus::Assumed(mounts)) => {
+            format!("restored if {mounts} is unchanged since {}, otherwise run", cached.attempt)
+        }
+        (Some(cached), _) => {
+            return Ok(ResolveDecision::Resolved(Resolution::Restore {
+                content_key: key,
+                inputs,
+                result: cached.result,
+                reason: format!("no dependency has changed since {}", cached.attempt),
+            }));
+        }
+        (None, _) => registry_miss.unwrap_or_else(|| {
+            miss_reason(ctx, history, run, stage, task, &components, &fingerprint_status)
+        }),
+    };
+
+    let has_fingerprint = |input: &ResolvedInput| {
+        !matches!(input.source, ResolvedSource::Mount { fingerprint: None, .. })
+    };
+    let content_key = inputs.iter().all(has_fingerprint).then_some(key);
+    let queued = Resolution::Queue { content_key, inputs, env: variables, reason };
+    Ok(ResolveDecision::Runs(queued, components))
+}
+
+/// Returns the digests of the stage's code files, by path.
+fn read_code_digests(
+    ctx: &ControllerContext,
+    run: &Run,
+    stage: &Stage,
+    task: &Task,
+) -> Result<BTreeMap<String, String>, ResolveFailure> {
+    let Some(root) = run.code_root_of(task) else { return Ok(BTreeMap::new()) };
+    content_key::code_files(&ctx.store, &run.project, root, stage, run.pipeline.version)
+        .map_err(|error| (Cause::Error, format!("failed to read the code snapshot: {error}")))
+}
+
+fn miss_reason(
+    ctx: &ControllerContext,
+    history: &mut CacheKeyHistory,
+    run: &Run,
+    stage: &Stage,
+    task: &Task,
+    current: &CacheKeyInputs,
+    fingerprint_status: &FingerprintStatus,
+) -> String {
+    if run.no_cache {
+        return "the cache is disabled for this run".to_owned();
+    }
+    if !stage.cache {
+        return "the stage has `cache: false`".to_owned();
+    }
+    if let FingerprintStatus::Unknown(reason) = fingerprint_status {
+        return reason.clone();
+    }
+
+    match history.get(ctx, &task.key) {
+        None => "it has not run before".to_owned(),
+        Some(previous) => {
+            let changed = current.describe_changes_since(&previous);
+            match changed.len() {
+                0 => "its previous result is no longer cached, or it did not succeed".to_owned(),
+                1..=3 => format!("changed: {}", changed.join(", ")),
+                n => format!("changed: {} and {} more", changed[..3].join(", "), n - 3),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_test_state::task;
+
+    use super::*;
+
+    #[test]
+    fn resolutions_are_batched_within_log_entry_limits() {
+        let queue = |bytes: usize| Resolution::Queue {
+            content_key: None,
+            inputs: Vec::new(),
+            env: BTreeMap::from([("BIG".to_owned(), "x".repeat(bytes))]),
+            reason: String::new(),
+        };
+        let items = |sizes: &[usize]| {
+            let item =
+                |(at, bytes): (usize, &usize)| (task(&format!("big-1/a[{at}]")), queue(*bytes));
+            sizes.iter().enumerate().map(item).collect::<Vec<_>>()
+        };
+        let cut = batches(items(&[10; 600]));
+        assert_eq!(cut.iter().map(Vec::len).collect::<Vec<_>>(), [256, 256, 88]);
+
+        let sizes = [300_000, 300_000, 100, 600_000, 500_000];
+        let cut = batches(items(&sizes));
+        let keys: Vec<_> = cut.iter().flatten().map(|(key, _)| key.clone()).collect();
+        assert_eq!(keys, items(&sizes).into_iter().map(|(key, _)| key).collect::<Vec<_>>());
+        for batch in &cut {
+            let bytes = encode(&ResolveTasks { items: batch.clone() }).len();
+            assert!(bytes < 1 << 20, "{bytes}");
+        }
+        let (_, fourth) = &cut.iter().flatten().collect::<Vec<_>>()[3];
+        let Resolution::Fail { cause: Cause::Failure, reason } = fourth else {
+            panic!("{fourth:?}")
+        };
+        assert!(reason.contains("over the limit of 524288"), "{reason}");
+    }
+}

@@ -1,0 +1,67 @@
+//! The counters of one revision's requests. Their size does not depend on what a gateway sends.
+
+use runyard_proto::agent::RevisionReport;
+use serde::{Deserialize, Serialize};
+
+const OUTCOMES: [&str; 4] = ["success", "client_error", "server_error", "abandoned"];
+/// The upper bounds of the gateways' latency buckets. The last one stands for no bound.
+const LATENCY_BOUNDS_MS: [u32; 14] =
+    [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, u32::MAX];
+
+/// Counts of requests to one revision.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrafficCounts {
+    /// The requests that were sent to a replica.
+    pub requests: u64,
+    /// The requests that were refused because of overload.
+    pub rejected: u64,
+    outcomes: [u64; OUTCOMES.len()],
+    latency: [u64; LATENCY_BOUNDS_MS.len()],
+}
+
+impl TrafficCounts {
+    pub(super) fn of(report: &RevisionReport) -> Self {
+        let mut latency = [0_u64; LATENCY_BOUNDS_MS.len()];
+        for (reported_bound, count) in &report.latency_ms {
+            let bucket = LATENCY_BOUNDS_MS.partition_point(|bound| bound < reported_bound);
+            latency[bucket] = latency[bucket].saturating_add(*count);
+        }
+
+        let outcomes = OUTCOMES.map(|name| report.outcomes.get(name).copied().unwrap_or(0));
+        Self { requests: report.requests, rejected: report.rejected, outcomes, latency }
+    }
+
+    /// Returns what one gateway has counted since `previous`. If any counter fell, the gateway has
+    /// restarted, and all of them began at zero.
+    pub(super) fn growth_since(mut self, previous: &Self) -> Self {
+        if self.values().zip(previous.values()).all(|(now, before)| now >= before) {
+            self.values_mut().zip(previous.values()).for_each(|(now, before)| *now -= before);
+        }
+        self
+    }
+
+    pub(super) fn add(&mut self, other: &Self) {
+        for (sum, value) in self.values_mut().zip(other.values()) {
+            *sum = sum.saturating_add(value);
+        }
+    }
+
+    /// Returns the number of ended requests by outcome.
+    pub fn outcomes(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        OUTCOMES.into_iter().zip(self.outcomes)
+    }
+
+    /// Returns each bucket's upper bound, with the responses whose first byte fell into it.
+    pub fn latency_ms(&self) -> impl Iterator<Item = (u32, u64)> {
+        LATENCY_BOUNDS_MS.into_iter().zip(self.latency)
+    }
+
+    fn values(&self) -> impl Iterator<Item = u64> + use<> {
+        [self.requests, self.rejected].into_iter().chain(self.outcomes).chain(self.latency)
+    }
+
+    fn values_mut(&mut self) -> impl Iterator<Item = &mut u64> {
+        let Self { requests, rejected, outcomes, latency } = self;
+        [requests, rejected].into_iter().chain(outcomes).chain(latency)
+    }
+}

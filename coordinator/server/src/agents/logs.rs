@@ -1,5 +1,0 @@
-//! Reads logs: workers' logs (sealed segments and the live tail, joined by offset) and agents' own
-//! logs, which only the agents store.
-
-pub(crate) mod agent_log;
-pub(crate) mod reader;
