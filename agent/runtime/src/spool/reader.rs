@@ -11,7 +11,9 @@ use super::record::{
 };
 use super::{CUT_FILE, segment_path, segment_start};
 
-/// Bytes read from a segment at a time.
+/// Bytes of the first read from a segment. Most logs are short, so the buffer starts small.
+const FIRST_READ_BYTES: usize = 4 << 10;
+/// The most bytes read from a segment at a time.
 const READ_BYTES: usize = 1 << 20;
 /// When the buffer has less free space than this, the unread data moves to its front.
 const FREE_BYTES_MIN: usize = 64 << 10;
@@ -332,20 +334,22 @@ impl OpenSegment {
 
     /// Reads more data into the buffer. Returns `false` at the end of the file.
     fn fill(&mut self) -> io::Result<bool> {
+        let was_full = self.filled == self.buffer.len();
         if self.consumed == self.filled {
             self.file_offset += self.consumed as u64;
             (self.consumed, self.filled) = (0, 0);
         }
-
-        // Allocate the buffer once and reuse it. Zeroing it for each small read of a followed log
-        // would cost more than the read.
         if self.buffer.len() - self.filled < FREE_BYTES_MIN {
             self.buffer.copy_within(self.consumed..self.filled, 0);
             self.file_offset += self.consumed as u64;
             (self.consumed, self.filled) = (0, self.filled - self.consumed);
-            if self.buffer.len() - self.filled < FREE_BYTES_MIN {
-                self.buffer.resize(self.filled + READ_BYTES, 0);
-            }
+        }
+
+        // Reuse the buffer, and grow it only when a read has filled it: zeroing it costs more than
+        // a small read.
+        if was_full && (self.buffer.len() < READ_BYTES || self.filled == self.buffer.len()) {
+            let len = (self.buffer.len() * 4).clamp(FIRST_READ_BYTES, self.filled + READ_BYTES);
+            self.buffer.resize(len, 0);
         }
 
         let free = &mut self.buffer[self.filled..];
@@ -364,6 +368,18 @@ mod tests {
     use super::super::SpoolWriter;
     use super::*;
     use crate::spec::SpoolLimits;
+
+    #[test]
+    fn short_log_is_read_with_a_small_buffer() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let mut writer = SpoolWriter::new(dir.path(), SpoolLimits::default());
+        let mut reader = SpoolReader::open(dir.path());
+        for at_ms in 0..10 {
+            writer.write(OutputStream::Stdout, at_ms, b"a line\n");
+            assert_eq!(reader.poll_new(READ_BYTES).expect("readable").len(), 1);
+        }
+        assert_eq!(reader.current.expect("an open segment").buffer.len(), FIRST_READ_BYTES);
+    }
 
     #[test]
     fn following_spool_reader_sees_each_record_once_with_bounded_buffer() {
