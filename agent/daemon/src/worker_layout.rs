@@ -4,6 +4,7 @@
 //! * `report`: the collected result, if collecting it again would be costly.
 //! * `uses`: the device usage.
 //! * `baseline`: the files that the stage started with, where they could be taken for its own.
+//! * `start-paths`: all paths that the stage started with, to find the files that nothing keeps.
 //! * `space/`: the workspace.
 //! * `shared-files`: the cached files that the workspace shares, if it has large inputs.
 //! * `overlay/`: the other directories of the workspace's overlay mount, if it has one.
@@ -17,6 +18,8 @@
 
 pub(crate) const SPEC_FILE: &str = "worker";
 pub(crate) const WORKSPACE_DIR: &str = "space";
+/// The paths that the worker started with and their stamps, each followed by a NUL.
+pub(crate) const START_PATHS_FILE: &str = "start-paths";
 pub(crate) const SHARED_FILES_LIST: &str = "shared-files";
 /// The directory that passes environment variables to exec sessions in a container.
 pub(crate) const EXEC_ENV_DIR: &str = "doors";

@@ -154,7 +154,10 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     // another version. Nor are those of a fork's worker, which has a cache scope.
     let is_host_process = job.spec().image.is_empty();
     let is_trusted = job.spec().cache_scope.is_empty() && !job.is_adopted();
-    let is_reusable = ctx.host.isolation.pid_namespace && is_host_process && is_trusted;
+    // A download of a cancelled preparation may still be writing.
+    let was_prepared = matches!(shim, Ok(Some(_)));
+    let is_reusable =
+        ctx.host.isolation.pid_namespace && is_host_process && is_trusted && was_prepared;
 
     let release_shim_dir = |shim: WorkerDir| {
         if is_reusable { ctx.host.shim_pool.recycle(&shim) } else { shim.remove() }
@@ -177,7 +180,9 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     }
 
     let is_pooled = match job.take_workspace_fingerprint() {
-        Some(fingerprint) if is_reusable => ctx.host.workspace_pool.take_back(&folder, fingerprint),
+        Some(fingerprint) if is_reusable => {
+            ctx.host.workspace_pool.take_back(&folder, &fingerprint)
+        }
         Some(_) => {
             ctx.host.workspace_pool.record_removal();
             false

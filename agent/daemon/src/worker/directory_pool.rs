@@ -1,9 +1,9 @@
 //! A pool of unmodified worker directories, ready for the next workers.
 //!
-//! Most short stages leave nothing in their workspace, and creating and removing its ten
+//! Most short stages change only their working directory, and creating and removing the other
 //! directories and files is their largest cost ([`runyard_runtime::WorkerDirPool`] explains why).
 //! Directories are therefore created in advance and renamed for a worker. Afterwards a directory
-//! returns to the pool if the workspace's fingerprint is unchanged. Otherwise it is deleted and
+//! returns to the pool if its workspace can be [reset](Workspace::reset). Otherwise it is deleted and
 //! replaced, off the critical path.
 
 use std::io::{self, Write as _};
@@ -16,7 +16,7 @@ use fs_err::os::unix::fs::OpenOptionsExt as _;
 use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint};
 
 use crate::state_dir::is_non_worker_dir;
-use crate::worker_layout::{SPEC_FILE, WORKSPACE_DIR};
+use crate::worker_layout::{SPEC_FILE, START_PATHS_FILE, WORKSPACE_DIR};
 
 /// Number of directories created at startup.
 const SPARES_MIN: usize = 16;
@@ -99,10 +99,10 @@ impl WorkspacePool {
         }
     }
 
-    /// Returns a removed worker's directory to the pool if its workspace still matches `fingerprint` and
+    /// Returns a removed worker's directory to the pool if its workspace can be reset to `fingerprint` and
     /// it holds nothing else. On `false`, the directory has left the pool and the caller must
     /// delete it.
-    pub(super) fn take_back(&self, folder: &Path, fingerprint: WorkspaceFingerprint) -> bool {
+    pub(super) fn take_back(&self, folder: &Path, fingerprint: &WorkspaceFingerprint) -> bool {
         let is_pooled = self.return_to_pool(folder, fingerprint);
         if !is_pooled {
             self.record_removal();
@@ -115,18 +115,16 @@ impl WorkspacePool {
         self.lock().count -= 1;
     }
 
-    fn return_to_pool(&self, folder: &Path, fingerprint: WorkspaceFingerprint) -> bool {
-        let is_unchanged = Workspace::open(&folder.join(WORKSPACE_DIR))
-            .fingerprint()
-            .is_ok_and(|current| current == fingerprint);
+    fn return_to_pool(&self, folder: &Path, original: &WorkspaceFingerprint) -> bool {
+        // If this fails, the file counts as unexpected.
+        let _ = std::fs::remove_file(folder.join(START_PATHS_FILE));
         // With `never_reuses`: another stage of the same user may still have one of its subdirectories
         // open.
-        if self.never_reuses
-            || !is_unchanged
-            || !has_only_spec_and_workspace(folder).unwrap_or(false)
-        {
+        if self.never_reuses || !has_only_spec_and_workspace(folder).unwrap_or(false) {
             return false;
         }
+        let workspace = Workspace::open(&folder.join(WORKSPACE_DIR));
+        let Ok(Some(fingerprint)) = workspace.reset(original) else { return false };
 
         // Erase the spec now rather than at the next use, since it contains the worker's
         // environment.
@@ -216,7 +214,12 @@ mod tests {
 
     fn settled(root: &Path) -> WorkspacePool {
         let spares = WorkspacePool::open(root, false).expect("opened");
-        std::thread::sleep(Duration::from_millis(25));
+        runyard_testkit::wait_for("stable timestamps", Duration::from_secs(10), || {
+            let (state, now) = (spares.lock(), SystemTime::now());
+            let is_stable =
+                state.free.iter().all(|spare| spare.fingerprint.has_stable_timestamps(now));
+            if is_stable { Ok(()) } else { Err("a spare is too new".into()) }
+        });
         spares
     }
 
@@ -236,7 +239,7 @@ mod tests {
         assert_eq!(names(dir.path()).len(), SPARES_MIN);
         let (_, marks) = spares.take(&one, b"what was wanted of the first").expect("a spare");
         assert_eq!(names(&one), [WORKSPACE_DIR, SPEC_FILE]);
-        assert!(spares.take_back(&one, marks.clone()));
+        assert!(spares.take_back(&one, &marks));
         assert_eq!(names(dir.path()).len(), SPARES_MIN);
         for spare in names(dir.path()) {
             let spec_bytes = fs::read(dir.path().join(spare).join(SPEC_FILE)).expect("read");
@@ -255,10 +258,31 @@ mod tests {
     }
 
     #[test]
+    fn directory_with_code_is_reused_with_a_new_working_directory() {
+        use std::os::unix::fs::MetadataExt as _;
+
+        let dir = tempfile::tempdir().expect("a folder");
+        let (spares, folder) = (settled(dir.path()), dir.path().join("one"));
+        let (workspace, fingerprint) = spares.take(&folder, b"x").expect("a spare");
+        fs::write(workspace.work_dir().join("train.py"), "code").expect("written");
+        fs::write(folder.join(START_PATHS_FILE), "train.py").expect("written");
+        let old_work_dir = fs::File::open(workspace.work_dir()).expect("opened");
+
+        assert!(spares.take_back(&folder, &fingerprint));
+        let spare = spares.lock().free.pop().expect("the same directory");
+        let workspace = Workspace::open(&spare.path.join(WORKSPACE_DIR));
+        assert_eq!(names(&spare.path), [WORKSPACE_DIR, SPEC_FILE]);
+        assert_eq!(names(&workspace.work_dir()), [""; 0]);
+        assert_eq!(workspace.fingerprint().expect("read"), spare.fingerprint);
+        let new_inode = workspace.work_dir().metadata().expect("read").ino();
+        assert_ne!(old_work_dir.metadata().expect("read").ino(), new_inode);
+    }
+
+    #[test]
     fn modified_directory_is_not_returned_to_pool() {
         type Touch = fn(&Path) -> io::Result<()>;
         let touches: [(&str, Touch); 5] = [
-            ("work", |f| fs::write(f.join("space/work/x"), "")),
+            ("a file beside work", |f| fs::write(f.join("space/x"), "")),
             ("metrics", |f| fs::write(f.join("space/run/metrics.jsonl"), "{}")),
             ("a result", |f| fs::write(f.join("report"), "")),
             ("a link for the spec", |f| {
@@ -275,7 +299,7 @@ mod tests {
             let (spares, folder) = (settled(dir.path()), dir.path().join("one"));
             let (_, marks) = spares.take(&folder, b"x").expect("a spare");
             touch(&folder).expect(what);
-            assert!(!spares.take_back(&folder, marks), "kept in spite of {what}");
+            assert!(!spares.take_back(&folder, &marks), "kept in spite of {what}");
             fs::remove_dir_all(&folder).expect("it is still there");
         }
     }
@@ -305,11 +329,11 @@ mod tests {
         let (used, rest) = (dir.path().join("used"), dir.path().join("one"));
         let (_, marks) = spares.take(&rest, b"x").expect("a spare");
         let (space, other) = spares.take(&used, b"x").expect("a spare");
-        fs::write(space.work_dir().join("x"), "").expect("written");
-        assert!(!spares.take_back(&used, other));
+        fs::write(space.tmp().join("x"), "").expect("written");
+        assert!(!spares.take_back(&used, &other));
         fs::remove_dir_all(&used).expect("removed");
         spares.fill();
-        assert!(spares.take_back(&rest, marks));
+        assert!(spares.take_back(&rest, &marks));
         assert_eq!(names(dir.path()).len(), SPARES_MIN);
     }
 }

@@ -1,11 +1,12 @@
-//! Detects whether a workspace has been modified since its creation, so that an untouched one can
+//! Detects what has been modified in a workspace since its creation, so that the untouched parts can
 //! be reused for another stage.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::Workspace;
+use super::{Workspace, remove_all};
 
 /// Two changes within this interval may get the same timestamp, because the kernel's file clock may
 /// tick only 100 times a second.
@@ -18,7 +19,11 @@ const TIMESTAMP_GRANULARITY: Duration = Duration::from_millis(20);
 /// entry is created or removed. It cannot be set back. Equal fingerprints therefore mean that the
 /// workspace was at most read; access times are not compared.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WorkspaceFingerprint(Vec<InodeFingerprint>);
+pub struct WorkspaceFingerprint {
+    root: InodeFingerprint,
+    work_dir: InodeFingerprint,
+    others: Vec<InodeFingerprint>,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct InodeFingerprint {
@@ -36,9 +41,7 @@ impl Workspace {
     /// Takes a fingerprint of the workspace. Symlinks are not followed.
     pub fn fingerprint(&self) -> io::Result<WorkspaceFingerprint> {
         let run = self.root.join("run");
-        let paths = [
-            self.root.clone(),
-            self.work_dir(),
+        let others = [
             self.tmp(),
             run,
             self.results_dir(),
@@ -48,16 +51,43 @@ impl Workspace {
             self.summary_file(),
         ];
 
-        let inodes = paths
-            .iter()
-            .map(|path| path.symlink_metadata().map(|meta| InodeFingerprint::from_metadata(&meta)));
-        inodes.collect::<io::Result<_>>().map(WorkspaceFingerprint)
+        Ok(WorkspaceFingerprint {
+            root: InodeFingerprint::read(&self.root)?,
+            work_dir: InodeFingerprint::read(&self.work_dir())?,
+            others: others
+                .iter()
+                .map(|path| InodeFingerprint::read(path))
+                .collect::<io::Result<_>>()?,
+        })
+    }
+
+    /// Makes the workspace as empty as it was at `original`, and returns its new fingerprint. A
+    /// modified working directory is deleted and created again. Returns `None` if anything else was
+    /// modified. No process may still use the workspace.
+    pub fn reset(
+        &self,
+        original: &WorkspaceFingerprint,
+    ) -> io::Result<Option<WorkspaceFingerprint>> {
+        let mut current = self.fingerprint()?;
+        if current.root != original.root || current.others != original.others {
+            return Ok(None);
+        }
+
+        if current.work_dir != original.work_dir {
+            let work_dir = self.work_dir();
+            remove_all(&work_dir)?;
+            std::fs::create_dir(&work_dir)?;
+            current.root = InodeFingerprint::read(&self.root)?;
+            current.work_dir = InodeFingerprint::read(&work_dir)?;
+        }
+        Ok(Some(current))
     }
 }
 
 impl InodeFingerprint {
-    fn from_metadata(meta: &std::fs::Metadata) -> Self {
-        Self {
+    fn read(path: &Path) -> io::Result<Self> {
+        let meta = path.symlink_metadata()?;
+        Ok(Self {
             device_and_inode: (meta.dev(), meta.ino()),
             mode: meta.mode(),
             owner: (meta.uid(), meta.gid()),
@@ -65,7 +95,7 @@ impl InodeFingerprint {
             size: meta.size(),
             mtime: (meta.mtime(), meta.mtime_nsec()),
             ctime: (meta.ctime(), meta.ctime_nsec()),
-        }
+        })
     }
 }
 
@@ -74,7 +104,7 @@ impl WorkspaceFingerprint {
     /// change is too old to share its timestamp.
     pub fn has_stable_timestamps(&self, now: SystemTime) -> bool {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.0.iter().all(|fingerprint| {
+        self.others.iter().chain([&self.root, &self.work_dir]).all(|fingerprint| {
             let (seconds, nanos) = fingerprint.ctime;
             let ctime = Duration::new(
                 u64::try_from(seconds).unwrap_or(0),
@@ -89,7 +119,6 @@ impl WorkspaceFingerprint {
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
-    use std::path::Path;
 
     use super::*;
 

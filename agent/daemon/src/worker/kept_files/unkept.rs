@@ -27,11 +27,8 @@ use crate::state_dir::AgentPaths;
 use crate::worker::WorkerHandle;
 use crate::worker::file_walk::{WalkEntry, walk};
 use crate::worker::input_plan::destination_of;
-use crate::worker_layout::WORKSPACE_DIR;
+use crate::worker_layout::{START_PATHS_FILE, WORKSPACE_DIR};
 
-/// The paths that the worker started with and their stamps, each followed by a NUL. It is in the worker's
-/// directory, so that it survives the agent.
-const START_PATHS_FILE: &str = "start-paths";
 /// Gitignore patterns in the working directory, for files that the user does not want.
 const SCRATCH_FILE: &str = ".runyardscratch";
 const SCRATCH_BYTES_MAX: u64 = 16 << 10;
