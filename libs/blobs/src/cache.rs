@@ -18,7 +18,7 @@ pub use shared::{CacheTempDir, SharedFiles};
 pub use state::CacheUsage;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::UNIX_EPOCH;
 
@@ -58,6 +58,8 @@ impl CacheError {
 pub struct BlobCache {
     dir: PathBuf,
     state: Mutex<BlobCacheState>,
+    /// Set once a probe has shown that the cache's file system has no reflinks.
+    pub(crate) lacks_reflinks: AtomicBool,
 }
 
 /// Returns the ID of the object that consists of `chunks`.
@@ -92,8 +94,11 @@ impl BlobCache {
             fs::create_dir_all(dir).map_err(CacheError::io("create", dir))?;
         }
 
-        let cache =
-            Self { dir: dir.to_owned(), state: Mutex::new(BlobCacheState::new(limit_bytes)) };
+        let cache = Self {
+            dir: dir.to_owned(),
+            state: Mutex::new(BlobCacheState::new(limit_bytes)),
+            lacks_reflinks: AtomicBool::new(false),
+        };
         cache.load(&objects)?;
         Ok(Arc::new(cache))
     }

@@ -164,7 +164,8 @@ fn needs_fetching(spec: &wire::WorkerSpec) -> bool {
     has_files || has_model || has_checkpoints
 }
 
-/// Downloads the code, inputs, model, overlays and checkpoint into the workspace.
+/// Downloads the code, inputs, model, overlays and checkpoint into the workspace. Runs as a transfer,
+/// which has a thread of its own.
 async fn fetch_all(
     ctx: &WorkerContext,
     job: &Arc<WorkerHandle>,
@@ -175,7 +176,7 @@ async fn fetch_all(
     let planned = inputs::plan(ctx, job, &spec).await?;
 
     if !spec.code_root.is_empty() {
-        let downloader = ctx.blobs(job).downloader("code");
+        let downloader = ctx.blobs(job).downloader("code").on_blocking_thread();
         let work = workspace.work_dir();
         let listed = downloader.tree(parse_root_digest("code", &spec.code_root)?).await;
         let mut code = listed.map_err(|error| fetch_failure("code", &error))?;

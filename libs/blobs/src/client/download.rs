@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use runyard_transport::task::blocking;
@@ -30,6 +31,10 @@ const LOCAL_READ_BYTES_MIN: u64 = 1 << 20;
 /// Attempts to fetch a tree node that arrives corrupt. Nodes are read into memory and are never
 /// larger than one chunk.
 const NODE_TRIES: u32 = 2;
+/// A step is *short* if it handles at most this many files, directories or tree nodes, of at most
+/// `SHORT_STEP_BYTES_MAX` in total. Handing it to another thread would be much of its cost.
+const SHORT_STEP_ENTRIES_MAX: usize = 16;
+const SHORT_STEP_BYTES_MAX: u64 = 256 << 10;
 
 /// Statistics of a completed download.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +52,7 @@ pub struct Downloader {
     remote: RemoteStore,
     cache: Option<Arc<BlobCache>>,
     may_fill_cache: bool,
+    may_block: bool,
     limits: TreeLimits,
     on_progress: Option<ProgressCallback>,
 }
@@ -61,7 +67,14 @@ impl Downloader {
     /// Creates a downloader that fetches from `remote`, without a cache.
     pub fn new(remote: RemoteStore) -> Self {
         let limits = TreeLimits::default();
-        Self { remote, cache: None, may_fill_cache: true, limits, on_progress: None }
+        Self {
+            remote,
+            cache: None,
+            may_fill_cache: true,
+            may_block: false,
+            limits,
+            on_progress: None,
+        }
     }
 
     /// Reads from `cache` where possible and adds downloaded data to it.
@@ -78,6 +91,13 @@ impl Downloader {
     #[must_use]
     pub fn without_filling_cache(mut self) -> Self {
         self.may_fill_cache = false;
+        self
+    }
+
+    /// Does short steps of file I/O on the caller's thread, which must be allowed to block.
+    #[must_use]
+    pub fn on_blocking_thread(mut self) -> Self {
+        self.may_block = true;
         self
     }
 
@@ -156,14 +176,15 @@ impl Downloader {
             .await?;
 
         for files in files.chunks(ROUND_FILES) {
-            let failed = run_round(&remote, jobs_for(files), &context, self.cache.as_ref()).await?;
+            let failed =
+                self.run_round(&remote, jobs_for(files), &context, self.cache.as_ref()).await?;
 
             // Retry without the cache or the local fast path. The store then reads the chunks
             // itself, so it detects corruption and may find another copy.
             let retry_jobs = failed.into_iter().map(|failed| failed.job).collect();
             let remote = remote.clone().without_local_fast_path();
             if let Some(FailedDownload { job, chunk }) =
-                run_round(&remote, retry_jobs, &context, None).await?.into_iter().next()
+                self.run_round(&remote, retry_jobs, &context, None).await?.into_iter().next()
             {
                 let (path, _executable) = &job.destinations[0];
                 return Err(TransferError::Corrupt { chunk, path: path.to_string() });
@@ -214,6 +235,45 @@ impl Downloader {
         futures::try_join!(reading, writing).map(drop)
     }
 
+    /// Runs blocking `work`, on another thread unless it is short and this one may block.
+    async fn run_step<T: Send + 'static>(
+        &self,
+        is_short: bool,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, TransferError> {
+        Ok(if is_short && self.may_block { work() } else { blocking(work).await? })
+    }
+
+    /// Runs `jobs` in parallel lanes, reusing chunks from `cache` if given. Returns the jobs that must
+    /// be retried.
+    async fn run_round(
+        &self,
+        remote: &RemoteStore,
+        jobs: Vec<DownloadJob>,
+        context: &Arc<DownloadContext>,
+        cache: Option<&Arc<BlobCache>>,
+    ) -> Result<Vec<FailedDownload>, TransferError> {
+        let sizes = || jobs.iter().flat_map(|job| job.destinations.iter().map(|_| job.size));
+        let is_short = sizes().count() <= SHORT_STEP_ENTRIES_MAX
+            && sizes().sum::<u64>() <= SHORT_STEP_BYTES_MAX;
+
+        let lanes = distribute_across_lanes(jobs).into_iter().map(|jobs| async {
+            let cache = cache.cloned();
+            let plan = self.run_step(is_short, move || LanePlan::new(jobs, cache.as_ref())).await?;
+
+            let (chunks_tx, chunks_rx) = mpsc::channel(QUEUED_CHUNKS_MAX);
+            let reading = remote.read_chunks_via_fast_path(plan.chunks_to_fetch.clone(), chunks_tx);
+            // A writer that waits for chunks must not block the thread that reads them.
+            let is_short = is_short && plan.chunks_to_fetch.is_empty();
+            let context = context.clone();
+            let writing =
+                async { self.run_step(is_short, move || context.run(plan, chunks_rx)).await? };
+            let ((), failed) = futures::try_join!(reading, writing)?;
+            Ok::<_, TransferError>(failed)
+        });
+        Ok(futures::future::try_join_all(lanes).await?.into_iter().flatten().collect())
+    }
+
     async fn prepare_destination(
         &self,
         dest: &Path,
@@ -223,7 +283,7 @@ impl Downloader {
     ) -> Result<Arc<DownloadContext>, TransferError> {
         let (dest, cache) = (dest.to_owned(), self.cache.clone());
         let may_fill_cache = self.may_fill_cache;
-        blocking(move || {
+        self.run_step(dirs.len() <= SHORT_STEP_ENTRIES_MAX, move || {
             let dest = RootDir::create(&dest)?;
             for dir in &dirs {
                 dest.create_dir(dir)?;
@@ -240,7 +300,8 @@ impl Downloader {
     /// more.
     async fn fetch_nodes(&self, ids: Vec<Digest>) -> Result<HashMap<Digest, Bytes>, TransferError> {
         let cache = self.cache.clone();
-        let (mut nodes, mut missing) = blocking(move || {
+        let is_short = ids.len() <= SHORT_STEP_ENTRIES_MAX;
+        let read_cached = move || {
             let (mut nodes, mut missing) = (HashMap::new(), Vec::new());
             for id in ids {
                 match cache.as_ref().and_then(|cache| cache.get(&id)) {
@@ -249,8 +310,8 @@ impl Downloader {
                 }
             }
             (nodes, missing)
-        })
-        .await?;
+        };
+        let (mut nodes, mut missing) = self.run_step(is_short, read_cached).await?;
 
         for _ in 0..NODE_TRIES {
             if missing.is_empty() {
@@ -328,28 +389,6 @@ fn jobs_for(files: &[&TreeFile]) -> Vec<DownloadJob> {
     jobs
 }
 
-/// Runs `jobs` in parallel lanes, reusing chunks from `cache` if given. Returns the jobs that must
-/// be retried.
-async fn run_round(
-    remote: &RemoteStore,
-    jobs: Vec<DownloadJob>,
-    context: &Arc<DownloadContext>,
-    cache: Option<&Arc<BlobCache>>,
-) -> Result<Vec<FailedDownload>, TransferError> {
-    let lanes = distribute_across_lanes(jobs).into_iter().map(|jobs| async {
-        let cache = cache.cloned();
-        let plan = blocking(move || LanePlan::new(jobs, cache.as_ref())).await?;
-
-        let (chunks_tx, chunks_rx) = mpsc::channel(QUEUED_CHUNKS_MAX);
-        let reading = remote.read_chunks_via_fast_path(plan.chunks_to_fetch.clone(), chunks_tx);
-        let context = context.clone();
-        let writing = async { blocking(move || context.run(plan, chunks_rx)).await? };
-        let ((), failed) = futures::try_join!(reading, writing)?;
-        Ok::<_, TransferError>(failed)
-    });
-    Ok(futures::future::try_join_all(lanes).await?.into_iter().flatten().collect())
-}
-
 /// Returns the tree's directories above, at and below `path`, parents before children.
 pub(super) fn dirs_to_create(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
     let is_on_path = |dir: &RelPath| {
@@ -410,7 +449,14 @@ fn can_reflink(cache: &Arc<BlobCache>, dest: &RootDir) -> bool {
         let dest_file = dest.create_file(&name, executable).ok()?;
         let reflink_result = reflink_file(cached_file.file()?, &dest_file);
         dest.remove_file(&name).ok()?;
+        // Other errors may be transient, or depend on the destination.
+        if reflink_result
+            .as_ref()
+            .is_err_and(|error| error.raw_os_error() == Some(nix::libc::EOPNOTSUPP))
+        {
+            cache.lacks_reflinks.store(true, Ordering::Relaxed);
+        }
         reflink_result.ok()
     };
-    probe().is_some()
+    !cache.lacks_reflinks.load(Ordering::Relaxed) && probe().is_some()
 }
