@@ -20,6 +20,12 @@ const COALESCE_DELAY: Duration = Duration::from_millis(8);
 /// Minimum interval between messages. The first message after a quiet period goes at once, and
 /// changes in quick succession are batched.
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(4);
+/// The interval while the node has a backlog, so that no slot waits for the leader. Each message costs
+/// the leader a Raft log entry and a pass of its controllers.
+const BACKLOG_SEND_INTERVAL: Duration = Duration::from_millis(20);
+/// A node has a backlog if this many workers wait to start for each running one. The leader prefetches
+/// further very short tasks only when no more than this many are left.
+const BACKLOG_PER_RUNNING_WORKER: usize = 8;
 
 /// The reports of all workers on this node, batched for sending to the leader.
 #[derive(Debug, Default)]
@@ -196,13 +202,14 @@ impl ReportOutbox {
     /// Cancel-safe: a report that is due stays due until it is taken.
     pub(crate) async fn wait_until_due(&self) {
         loop {
-            let (send_now, send_by, last_taken) =
-                self.with_state(|state| (state.send_now, state.send_by, state.last_taken));
+            let (send_now, send_by) = self.with_state(|state| (state.send_now, state.send_by));
             if send_now {
-                let due =
-                    last_taken.map(|at| at + SEND_INTERVAL_MIN).filter(|due| *due > Instant::now());
-                let Some(due) = due else { return };
-                return tokio::time::sleep_until(due).await;
+                while let Some(pause) =
+                    self.with_state(|state| state.batching_pause(Instant::now()))
+                {
+                    tokio::time::sleep(pause).await;
+                }
+                return;
             }
 
             let notified = self.wake_sender.notified();
@@ -219,6 +226,23 @@ impl ReportOutbox {
 }
 
 impl OutboxState {
+    /// Returns how long to collect further changes before asking again, or `None` to send now.
+    fn batching_pause(&self, now: Instant) -> Option<Duration> {
+        let elapsed = now.saturating_duration_since(self.last_taken?);
+        if elapsed < SEND_INTERVAL_MIN {
+            return Some(SEND_INTERVAL_MIN.saturating_sub(elapsed));
+        }
+
+        let remaining = BACKLOG_SEND_INTERVAL.saturating_sub(elapsed);
+        (!remaining.is_zero() && self.has_backlog()).then(|| remaining.min(SEND_INTERVAL_MIN))
+    }
+
+    fn has_backlog(&self) -> bool {
+        let count = |phase| self.reports.values().filter(|report| report.phase() == phase).count();
+        let waiting = count(Phase::Preparing) + count(Phase::Prepared);
+        waiting >= BACKLOG_PER_RUNNING_WORKER * count(Phase::Running).max(1)
+    }
+
     fn report(&mut self, key: &WorkerKey) -> &mut WorkerReport {
         self.reports.entry(key.clone()).or_insert_with(|| WorkerReport {
             project: key.attempt.task.project.to_string(),
@@ -237,6 +261,25 @@ mod tests {
     fn key(number: u32) -> WorkerKey {
         let text = format!("d-1/train[{number}].1:0");
         WorkerKey::parse(&ProjectName::default_project(), &text).expect("a key")
+    }
+
+    #[test]
+    fn reports_are_batched_for_longer_only_while_the_node_has_a_backlog() {
+        let outbox = ReportOutbox::default();
+        for number in 0..=BACKLOG_PER_RUNNING_WORKER as u32 {
+            outbox.update_now(&key(number), |report| report.set_phase(Phase::Prepared));
+        }
+
+        for (number, interval) in [(0, BACKLOG_SEND_INTERVAL), (1, SEND_INTERVAL_MIN)] {
+            outbox.take(false).expect("a message");
+            outbox.update_now(&key(number), |report| report.set_phase(Phase::Released));
+            outbox.with_state(|state| {
+                let due = state.last_taken.expect("a message was taken") + interval;
+                let moment = Duration::from_millis(1);
+                assert_eq!(state.batching_pause(due - moment), Some(moment));
+                assert_eq!(state.batching_pause(due), None);
+            });
+        }
     }
 
     #[test]
@@ -292,7 +335,7 @@ mod tests {
         board.wait_until_due().await;
         assert_eq!(board.take(false).expect("one").workers[0].phase, Phase::Running as i32);
 
-        tokio::time::sleep(SEND_INTERVAL_MIN).await;
+        board.with_state(|state| state.last_taken = Some(Instant::now() - SEND_INTERVAL_MIN));
         board.update_soon(&key(2), |report| report.phase = Phase::Running as i32);
         board.update_soon(&key(3), |report| report.phase = Phase::Running as i32);
         board.update_now(&key(2), |report| report.phase = Phase::Released as i32);
