@@ -6,6 +6,7 @@ use runyard_errors::Result;
 use runyard_proto::v1;
 use runyard_transport::retry::Backoff;
 use runyard_transport::task;
+use runyard_types::states::TaskStatus;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -29,6 +30,9 @@ pub enum RunUpdate {
 const QUEUE_CAPACITY: usize = 256;
 /// Delay after an event, so that a burst of changes causes a single fetch.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(50);
+/// A fetch returns every task, so a large run's delay is this much for each, up to `DEBOUNCE_DELAY_MAX`.
+const DEBOUNCE_DELAY_PER_TASK: Duration = Duration::from_micros(250);
+const DEBOUNCE_DELAY_MAX: Duration = Duration::from_secs(2);
 /// How often to fetch the state without an event, in case one was missed.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -165,12 +169,9 @@ impl WaitReasonPoll {
 
 /// Returns whether a run has a queued task and no active one.
 pub fn is_run_waiting(run: &v1::Run) -> bool {
-    let has_task_in = |states: &[&str]| {
-        run.stages
-            .iter()
-            .any(|stage| stage.tasks.iter().any(|task| states.contains(&task.state.as_str())))
-    };
-    has_task_in(&["queued"]) && !has_task_in(&["starting", "running", "unknown"])
+    let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
+    let mut states = tasks.filter_map(|task| TaskStatus::parse(&task.state));
+    states.clone().any(|state| state == TaskStatus::Queued) && !states.any(TaskStatus::is_active)
 }
 
 /// Fetches the run's state initially, after each event about it and periodically, and sends it when
@@ -185,6 +186,7 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
         let current = client.get_run(run).await?;
         let has_finished = is_finished(&current.state);
         let is_waiting = is_run_waiting(&current);
+        let debounce = debounce_delay(current.stages.iter().map(|stage| stage.tasks.len()).sum());
         if last_sent.as_ref() != Some(&current) {
             last_sent = Some(current.clone());
             if sender.send(Ok(RunUpdate::Run(Box::new(current)))).await.is_err() {
@@ -219,18 +221,19 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
 
         match tokio::time::timeout(
             wait_reason_poll.event_timeout(Instant::now()),
-            wait_for_event(stream),
+            next_event(stream),
         )
         .await
         {
             Err(_timed_out) => {}
-            Ok(true) => {
+            Ok(Some(event)) => {
                 stream_failures = 0;
-                tokio::time::sleep(DEBOUNCE_DELAY).await;
+                // The next fetch covers these events too. The run's end is fetched at once.
+                let _ = tokio::time::timeout(debounce, skip_until_run_ends(event, stream)).await;
             }
             // The stream ended: the reader was too slow, the coordinator was lost, or the events
             // were compacted. Resubscribe at the current index.
-            Ok(false) => {
+            Ok(None) => {
                 events = None;
                 retry_pause(stream_failures, /* last_error */ None).await;
                 stream_failures += 1;
@@ -239,20 +242,40 @@ async fn watch(client: &Client, run: &str, sender: &mpsc::Sender<Result<RunUpdat
     }
 }
 
-/// Waits for an event, and returns false if the stream ends. Skips bookmarks, which only report the
+fn debounce_delay(task_count: usize) -> Duration {
+    let delay = DEBOUNCE_DELAY_PER_TASK * u32::try_from(task_count).unwrap_or(u32::MAX);
+    delay.clamp(DEBOUNCE_DELAY, DEBOUNCE_DELAY_MAX)
+}
+
+/// Discards `event` and those after it, until the run or the stream ends.
+async fn skip_until_run_ends(mut event: v1::Event, stream: &mut Streaming<v1::Event>) {
+    while event.kind != "run.finished"
+        && let Some(next) = next_event(stream).await
+    {
+        event = next;
+    }
+}
+
+/// Waits for an event, and returns `None` if the stream ends. Skips bookmarks, which only report the
 /// current index.
-async fn wait_for_event(stream: &mut Streaming<v1::Event>) -> bool {
+async fn next_event(stream: &mut Streaming<v1::Event>) -> Option<v1::Event> {
     while let Ok(Some(event)) = stream.message().await {
         if !event.bookmark {
-            return true;
+            return Some(event);
         }
     }
-    false
+    None
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn larger_runs_are_fetched_less_often() {
+        let delays = [0, 200, 2_000, usize::MAX].map(|tasks| debounce_delay(tasks).as_millis());
+        assert_eq!(delays, [50, 50, 500, 2_000]);
+    }
 
     #[test]
     fn wait_reason_polling_backs_off() {

@@ -2,7 +2,8 @@
 //!
 //! A request with `system` asks for the agents' own logs instead.
 
-use std::collections::BTreeSet;
+mod queue;
+
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -17,8 +18,10 @@ use runyard_state::State;
 use runyard_state::entity::{Task, TaskState};
 use runyard_types::{AttemptKey, NodeName, ProjectName, WorkerKey};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
+use self::queue::{LogQueue, QueuedLog};
 use crate::context::ServerContext;
 
 /// Maximum number of logs that one request reads concurrently.
@@ -65,95 +68,75 @@ async fn send_worker_logs(
 ) -> Result<(), Status> {
     let project = names::parse_project(&request.project)?;
     let mut changes = ctx.replicated.watch();
-    let mut started_workers: BTreeSet<WorkerKey> = BTreeSet::new();
+    let mut queue = LogQueue::default();
     let mut active_reads = FuturesUnordered::new();
-    // Whether the log of an already finished worker is being read. Such logs are read one at a
-    // time.
-    let mut is_reading_ended_log = false;
+    let mut is_reading_serial_log = false;
+    // `None` if a scan is due.
+    let mut scanned_at = None;
 
     loop {
-        changes.mark_unchanged();
+        if scanned_at.is_none() {
+            changes.mark_unchanged();
+        }
         let view = ctx.replicated.local_view();
         let target = names::resolve_target(&view.state, &project, &request.target)?;
-        let is_run_target = target.tasks(&view.state).iter().any(|task| task.key.run().is_some());
-        let mut selected = selected_workers(&view.state, &target, request);
-        // After a retry, expired logs must not hide those that are kept.
-        let is_retained = |worker: &WorkerKey| check_retained(&view.state, worker).is_ok();
-        if request.follow && has_unfinished_tasks(&view.state, &target)
-            || selected.iter().any(is_retained)
+        if scanned_at.is_none() {
+            queue.scan(&view.state, &target, request);
+        }
+        while active_reads.len() < CONCURRENT_LOGS_MAX
+            && let Some(log) = queue.take(&view.state, request, !is_reading_serial_log)
         {
-            selected.retain(is_retained);
+            is_reading_serial_log |= log.is_serial;
+            active_reads.push(send_worker_log(ctx, request, log, sender));
         }
-
-        for worker in selected {
-            let attempt = view.state.worker(&worker).map(|(attempt, _)| attempt);
-            let has_ended = attempt.is_none_or(|attempt| attempt.outcome.is_some());
-            // A replica that a stage started logs for as long as it serves, so send only what it
-            // has logged so far.
-            let is_serving =
-                attempt.is_some_and(|attempt| attempt.outcome.is_none() && attempt.stop.is_none());
-            let follow = request.follow
-                && !(is_run_target && is_serving && worker.attempt.task.run().is_none());
-
-            let has_slot = if request.together {
-                !(has_ended && is_reading_ended_log) && active_reads.len() < CONCURRENT_LOGS_MAX
-            } else {
-                active_reads.is_empty()
-            };
-            if has_slot && started_workers.insert(worker.clone()) {
-                is_reading_ended_log |= has_ended;
-                active_reads.push(send_worker_log(ctx, request, worker, has_ended, follow, sender));
-            }
-        }
-
-        let may_start_more = has_unfinished_tasks(&view.state, &target);
         drop(view);
-        if active_reads.is_empty() && !(request.follow && may_start_more) {
-            return Ok(());
+
+        if active_reads.is_empty() && !queue.expects_more() {
+            // End only right after a scan.
+            match scanned_at.take() {
+                Some(_) => continue,
+                None => return Ok(()),
+            }
         }
 
         let may_add_reads = request.together || active_reads.is_empty();
         let pause = if active_reads.is_empty() { Duration::ZERO } else { POLL_INTERVAL };
+        let next_scan_at =
+            *scanned_at.get_or_insert_with(Instant::now) + pause.max(queue.scan_interval());
         tokio::select! {
             // Cancel-safe: unfinished reads stay in the set, and the other branches wait on a watch
             // channel and for a channel to close.
             Some(read) = active_reads.next() => {
-                let (is_connected, has_ended) = read?;
+                let (is_connected, was_serial) = read?;
                 if !is_connected {
                     return Ok(());
                 }
-                is_reading_ended_log &= !has_ended;
+                is_reading_serial_log &= !was_serial;
             }
-            has_changed = wait_for_change(&mut changes, pause), if may_add_reads => {
+            has_changed = wait_for_change(&mut changes, next_scan_at), if may_add_reads => {
                 if !has_changed {
                     return Ok(());
                 }
+                scanned_at = None;
             }
             () = sender.closed() => return Ok(()),
         }
     }
 }
 
-fn has_unfinished_tasks(state: &State, target: &ResolvedTarget<'_>) -> bool {
-    target.tasks(state).iter().any(|task| !task.state.is_final())
+/// Waits until `not_before`, to coalesce changes, and then for a state change, after which new workers
+/// may have started. Returns `false` if the state has shut down.
+async fn wait_for_change(changes: &mut watch::Receiver<u64>, not_before: Instant) -> bool {
+    tokio::time::sleep_until(not_before).await;
+    changes.changed().await.is_ok()
 }
 
-/// Waits for a state change, after which new workers may have started, and then for `pause`, to
-/// coalesce further changes. Returns `false` if the state has shut down.
-async fn wait_for_change(changes: &mut watch::Receiver<u64>, pause: Duration) -> bool {
-    let has_changed = changes.changed().await.is_ok();
-    tokio::time::sleep(pause).await;
-    has_changed
-}
-
-/// Sends one worker's records. Returns whether the client is still connected, and passes `has_ended`
+/// Sends one worker's records. Returns whether the client is still connected, and passes `is_serial`
 /// through.
 async fn send_worker_log(
     ctx: &ServerContext,
     request: &LogsRequest,
-    worker: WorkerKey,
-    has_ended: bool,
-    follows: bool,
+    QueuedLog { worker, follows, is_serial }: QueuedLog,
     sender: &mpsc::Sender<Result<LogRecord, Status>>,
 ) -> Result<(bool, bool), Status> {
     check_retained(&ctx.replicated.local_view().state, &worker)?;
@@ -163,7 +146,7 @@ async fn send_worker_log(
     };
     let plan =
         LogReadPlan { worker, from_offset: from, since_ms: request.since_ms, follow: follows };
-    Ok((follow_worker_log(&ctx.log_reader_context(), &plan, sender).await?, has_ended))
+    Ok((follow_worker_log(&ctx.log_reader_context(), &plan, sender).await?, is_serial))
 }
 
 fn check_retained(state: &State, worker: &WorkerKey) -> Result<(), Status> {

@@ -1,0 +1,152 @@
+//! The worker logs that a request has found and not yet begun to read.
+//!
+//! A *scan* visits all tasks of the request's target. Taking the next log does not.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use runyard_proto::v1::LogsRequest;
+use runyard_requests::names::ResolvedTarget;
+use runyard_state::State;
+use runyard_types::WorkerKey;
+
+use super::{check_retained, selected_workers};
+
+/// Minimum interval between scans, for each task of the target.
+const SCAN_INTERVAL_PER_TASK: Duration = Duration::from_micros(25);
+
+/// A log that is ready to be read.
+#[derive(Debug)]
+pub(super) struct QueuedLog {
+    pub(super) worker: WorkerKey,
+    pub(super) follows: bool,
+    /// Such logs are read one at a time: those of ended workers, or all without `together`.
+    pub(super) is_serial: bool,
+}
+
+/// Yields the log of each selected worker once, in start order.
+#[derive(Debug, Default)]
+pub(super) struct LogQueue {
+    seen: BTreeSet<WorkerKey>,
+    /// Workers that wait behind another one, so that their agents have no log to stream yet.
+    prefetched: Vec<WorkerKey>,
+    serial: VecDeque<WorkerKey>,
+    concurrent: VecDeque<WorkerKey>,
+    task_count: usize,
+    is_run_target: bool,
+    expects_more: bool,
+    skips_expired: bool,
+}
+
+impl LogQueue {
+    /// Adds the workers that have started since the last scan.
+    pub(super) fn scan(
+        &mut self,
+        state: &State,
+        target: &ResolvedTarget<'_>,
+        request: &LogsRequest,
+    ) {
+        let tasks = target.tasks(state);
+        self.task_count = tasks.len();
+        self.is_run_target = tasks.iter().any(|task| task.key.run().is_some());
+        self.expects_more = request.follow && tasks.iter().any(|task| !task.state.is_final());
+
+        let mut selected = selected_workers(state, target, request);
+        // After a retry, expired logs must not hide those that are kept.
+        self.skips_expired = self.expects_more
+            || selected.iter().any(|worker| check_retained(state, worker).is_ok());
+        selected.retain(|worker| !self.seen.contains(worker) && !self.is_skipped(state, worker));
+        self.seen.extend(selected.iter().cloned());
+
+        for worker in std::mem::take(&mut self.prefetched).into_iter().chain(selected) {
+            let Some((attempt, _)) = state.worker(&worker) else { continue };
+            if self.expects_more && attempt.is_prefetched() {
+                self.prefetched.push(worker);
+            } else if request.together && attempt.outcome.is_none() {
+                self.concurrent.push_back(worker);
+            } else {
+                self.serial.push_back(worker);
+            }
+        }
+    }
+
+    /// Takes the next log to read. It is a serial one only if `may_be_serial`.
+    pub(super) fn take(
+        &mut self,
+        state: &State,
+        request: &LogsRequest,
+        may_be_serial: bool,
+    ) -> Option<QueuedLog> {
+        loop {
+            let is_serial = may_be_serial && !self.serial.is_empty();
+            let workers = if is_serial { &mut self.serial } else { &mut self.concurrent };
+            let worker = workers.pop_front()?;
+            // The attempt or its log may have been removed since the scan.
+            let Some((attempt, _)) = state.worker(&worker) else { continue };
+            if self.is_skipped(state, &worker) {
+                continue;
+            }
+
+            // A replica that a stage started logs for as long as it serves, so send only what it
+            // has logged so far.
+            let is_serving = attempt.outcome.is_none() && attempt.stop.is_none();
+            let follows = request.follow
+                && !(self.is_run_target && is_serving && worker.attempt.task.run().is_none());
+            return Some(QueuedLog { worker, follows, is_serial });
+        }
+    }
+
+    /// Returns whether the request follows tasks that were unfinished at the last scan.
+    pub(super) fn expects_more(&self) -> bool {
+        self.expects_more
+    }
+
+    /// Returns the interval at which scans take only a small share of a core.
+    pub(super) fn scan_interval(&self) -> Duration {
+        SCAN_INTERVAL_PER_TASK * u32::try_from(self.task_count).unwrap_or(u32::MAX)
+    }
+
+    fn is_skipped(&self, state: &State, worker: &WorkerKey) -> bool {
+        self.skips_expired && check_retained(state, worker).is_err()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use runyard_requests::names;
+    use runyard_test_state::StateFixture;
+    use runyard_types::{Outcome, ProjectName};
+
+    use super::*;
+
+    #[test]
+    fn each_log_is_taken_once_and_a_prefetched_one_only_after_its_start() {
+        let mut env = StateFixture::new();
+        env.node("n1", &[]);
+        env.submit(
+            "version: 1\nname: p\nstages: { a: { run: x }, b: { run: x }, c: { run: x } }\n",
+        );
+        let [a, b, c] = ["p-1/a", "p-1/b", "p-1/c"].map(|task| {
+            env.queue(task, Vec::new());
+            env.place(task, &["n1"])
+        });
+        env.finish(a, Outcome::Succeeded, 0, Default::default());
+        let mut earlier = env.state.clone();
+        let waiting = Arc::make_mut(earlier.tasks.get_mut(&c.task).expect("a task"));
+        waiting.attempts[0].predecessor = Some(b);
+
+        let request = LogsRequest { follow: true, together: true, ..LogsRequest::default() };
+        let mut queue = LogQueue::default();
+        let mut take_all = |state: &State, may_be_serial| {
+            let target = names::resolve_target(state, &ProjectName::default_project(), "p-1");
+            queue.scan(state, &target.expect("a run"), &request);
+            let logs = std::iter::from_fn(|| queue.take(state, &request, may_be_serial));
+            logs.map(|log| log.worker.to_string()).collect::<Vec<_>>()
+        };
+        assert_eq!(take_all(&earlier, false), ["p-1/b.1:0"]);
+        assert_eq!(take_all(&earlier, true), ["p-1/a.1:0"]);
+        assert_eq!(take_all(&env.state, true), ["p-1/c.1:0"]);
+    }
+}
