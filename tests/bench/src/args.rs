@@ -23,10 +23,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
     /// Repetitions of each comparison
-    #[arg(long, value_name = "N", default_value_t = 3)]
+    #[arg(long, value_name = "N", default_value_t = 5)]
     pub(crate) rounds: usize,
     /// Tasks in one matrix, for `tasks`; may be repeated
-    #[arg(long = "tasks", value_name = "N", default_values_t = [1_000, 4_000])]
+    #[arg(long = "tasks", value_name = "N", default_values_t = [2_000])]
     pub(crate) tasks: Vec<usize>,
     /// Repetitions of one task on an idle cluster, for `latency`
     #[arg(long, value_name = "N", default_value_t = 200)]
@@ -112,7 +112,7 @@ pub(crate) struct Args {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Benchmark {
     All,
-    /// Many tasks of /bin/true in one matrix
+    /// `runyard run` with many tasks of /bin/true, compared with HyperQueue
     Tasks,
     /// Latency from submission to process start, on an idle cluster
     Latency,

@@ -36,11 +36,10 @@ for number, line in enumerate(sys.stdin):
     request = json.loads(line)
     # The Python client waits by asking once a second, so the end is a file that the last task makes.
     mark = request.get("mark") or f"{folder}/mark-{number}"
-    streams = {} if request.get("streams", True) else {"stdout": None, "stderr": None}
     job = Job(max_fails=1)
-    tasks = [job.program(request["argv"], **streams) for _ in range(request["n"])]
+    tasks = [job.program(request["argv"]) for _ in range(request["n"])]
     if not request.get("mark"):
-        job.program(["/usr/bin/touch", mark], deps=tasks, **streams)
+        job.program(["/usr/bin/touch", mark], deps=tasks)
     before = time.time_ns()
     client.submit(job)
     while not os.path.exists(mark):

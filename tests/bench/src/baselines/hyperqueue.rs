@@ -63,13 +63,13 @@ impl HyperQueue {
         let (pid, start_s) = (child.id(), hello["start_s"].as_f64().unwrap_or(f64::NAN));
         let mut own = Self { child, requests, answers, pid, start_s };
         // Warm up: the first job initializes state that later jobs share.
-        own.tasks(1, true)?;
+        own.tasks(1)?;
         Ok(Some(own))
     }
 
     /// Runs a job of `n` `/bin/true` tasks and a final task that depends on all of them.
-    pub(crate) fn tasks(&mut self, n: usize, streams: bool) -> Result<JobTiming, BenchError> {
-        self.ask(&json!({ "n": n, "argv": ["/bin/true"], "streams": streams }))
+    pub(crate) fn tasks(&mut self, n: usize) -> Result<JobTiming, BenchError> {
+        self.ask(&json!({ "n": n, "argv": ["/bin/true"] }))
     }
 
     /// Runs one task, which creates the file `mark`.
